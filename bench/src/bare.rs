@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_net::Listener;
-use ankusa_net::http1::{Handler, Head, HeadDecision, Limits, Refusal, Request, Response, Server};
+use ankusa_net::server::{Handler, Head, HeadDecision, Limits, Refusal, Request, Response, Server};
 use anyhow::Context as _;
 use glommio::{Latency, LocalExecutorBuilder, Placement, Shares};
 

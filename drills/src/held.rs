@@ -7,8 +7,8 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_wal::data_dir::{Home, shard_dir};
 use ankusa_wal::disk::blocking::{BlockingDisk, block_on};
-use ankusa_wal::home::{Home, shard_dir};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::RowId;
 use ankusa_wal::{Host, ShardId, Store, StoreConfig, TaskClass};

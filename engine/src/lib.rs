@@ -1,28 +1,23 @@
-//! The service: configuration, the ingest pipeline, claims, the committer, dispatch, sinks and
-//! administration. The binary `ankusa` is a thin caller of this library.
+//! The webhook receiver. The `ankusa` binary is a thin caller of this library.
+//!
+//! The modules are layers that follow a hook's path. From the lowest to the highest: `platform`,
+//! `syntax`, `config`, `dedupe`, `commit`, `ingest`, `delivery`, `shard`, `cores`, `services`, `admin`,
+//! `node`, `cli`. A module imports only from lower layers; `tests/layers.rs` checks this.
 
 pub mod admin;
-pub mod backup;
-pub mod claims;
 pub mod cli;
 pub mod commit;
 pub mod config;
-pub mod cpus;
+mod cores;
 pub mod dedupe;
-pub mod descriptors;
-pub mod dispatch;
-pub mod dual;
-pub mod egress;
-pub mod exit;
+pub mod delivery;
 pub mod ingest;
-pub mod logging;
-pub mod mesh;
-pub mod metrics;
 pub mod node;
-pub mod recover;
-pub mod reload;
-pub mod replay;
-pub mod runtime;
+pub mod platform;
+mod released;
+pub mod services;
 pub mod shard;
-pub mod sinks;
-pub mod verify;
+pub mod syntax;
+
+#[doc(hidden)]
+pub use released::in_root::*;

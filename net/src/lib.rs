@@ -1,6 +1,6 @@
 //! HTTP serving and calling on a glommio core, generic over a handler.
 //!
-//! - [`http1`]: the strict HTTP/1.1 server of the ingest port.
+//! - [`server`]: the strict HTTP/1.1 and HTTP/2 server of the ingest port.
 //! - [`web`]: a general server on hyper, for the operator's port.
 //! - [`client`]: calls to other servers, with connections kept.
 //! - [`tls`]: who a server is.
@@ -14,14 +14,18 @@
 
 pub mod client;
 pub mod dns;
-pub mod http1;
 mod hyper_io;
 mod listen;
 mod paced;
+pub mod server;
 pub mod tls;
 pub mod web;
 
 pub use listen::{ListenError, Listener, ensure_unclaimed};
+
+/// The path of [`server`] in release 0.1.0.
+#[doc(hidden)]
+pub use server as http1;
 
 /// The HTTP types that [`client`] and [`web`] speak in.
 pub mod types {

@@ -8,7 +8,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use ankusa_wal::home::StoreOrigin;
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::{IntakeOffset, Seq, ShardId, State};
 use thiserror::Error;
 

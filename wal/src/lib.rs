@@ -10,7 +10,7 @@
 
 pub mod ids;
 
-pub mod home;
+pub mod data_dir;
 
 pub mod host;
 
@@ -65,3 +65,7 @@ pub use store::{
     CheckpointReport, HookRoom, OpenReport, Outcome, Pin, Settled, Store, StoreStats, StoredHook,
 };
 pub use writer::GroupBuilder;
+
+/// The path of [`data_dir`] in release 0.1.0.
+#[doc(hidden)]
+pub use data_dir as home;

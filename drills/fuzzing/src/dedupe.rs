@@ -8,7 +8,8 @@
 
 use std::fmt;
 
-use ankusa_engine::dedupe::{DedupeKey, JsonPath, JsonScan, KEY_BYTES_MAX, Scalar};
+use ankusa_engine::dedupe::DedupeKey;
+use ankusa_engine::syntax::{JsonPath, JsonScan, KEY_BYTES_MAX, Scalar};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 /// See the head of this file.

@@ -11,7 +11,8 @@
 
 mod cases;
 
-use ankusa_engine::verify::{Lookup, Reason, Verified, Verifier};
+use ankusa_engine::ingest::verify::{Reason, Verified, Verifier};
+use ankusa_engine::syntax::Lookup;
 use cases::{CASES, Case, NOW_S, TOLERANCE_S};
 
 /// Name and value.

@@ -132,7 +132,7 @@ pub const MUTATIONS: [Mutation; 27] = [
     ),
     of(
         "offset_from_unconfirmed",
-        Test("dual::tests::marks::the_offset_stays_below_a_record_that_is_only_in_the_log"),
+        Test("commit::dual::tests::marks::the_offset_stays_below_a_record_that_is_only_in_the_log"),
         "begins a replay behind what only the log has",
     ),
     of(
@@ -153,14 +153,14 @@ pub const MUTATIONS: [Mutation; 27] = [
     of(
         "assume_failed_absent",
         Test(
-            "dual::tests::ack::both_halves_fail_although_the_record_landed_one_id_and_one_delivery",
+            "commit::dual::tests::ack::both_halves_fail_although_the_record_landed_one_id_and_one_delivery",
         ),
         "takes a failed publish for one that never landed",
     ),
     of(
         "forget_published_early",
         Test(
-            "dual::tests::ack::a_hook_published_before_its_groups_turn_is_carried_when_a_fence_overtakes_the_group",
+            "commit::dual::tests::ack::a_hook_published_before_its_groups_turn_is_carried_when_a_fence_overtakes_the_group",
         ),
         "forgets what it published of a group that never got to the disk",
     ),

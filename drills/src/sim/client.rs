@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use ankusa_net::http1::{Handler, HeadDecision, Request};
+use ankusa_net::server::{Handler, HeadDecision, Request};
 use ankusa_wal::disk::sim::SimDisk;
 use ankusa_wal::sim::SimRng;
 use ankusa_wal::{Host, TaskClass};

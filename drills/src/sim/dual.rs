@@ -7,21 +7,21 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_engine::claims::store::Asked;
-use ankusa_engine::claims::{Claim, ClaimStore, Claimed, Desk, KeyHash};
+use ankusa_engine::commit::dual::core_log::CoreLogParts;
+use ankusa_engine::commit::dual::{CoreLog, DualSettings, NodeLog};
 use ankusa_engine::config::Config;
-use ankusa_engine::dual::core_log::CoreLogParts;
-use ankusa_engine::dual::{CoreLog, DualSettings, NodeLog};
-use ankusa_engine::metrics::CoreMetrics;
-use ankusa_engine::recover::{ConfigToday, Part, ShardRecovery};
+use ankusa_engine::dedupe::claims::store::Asked;
+use ankusa_engine::dedupe::claims::{Claim, ClaimStore, Claimed, Desk, KeyHash};
+use ankusa_engine::platform::metrics::CoreMetrics;
+use ankusa_engine::services::recovery::{ConfigToday, Part, ShardRecovery};
 use ankusa_intake::{Expected, IntakeLog, Publisher};
 use ankusa_recovery::boot::{Gap, may_deliver};
 use ankusa_recovery::port::{
     NodePort, NodeState, PortError, PortFuture, Progress, Republished, ShardEnd, ShardMark, Stamp,
 };
 use ankusa_recovery::{Applied, Batch, Options, Refusal, Start, Summary};
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::SimDisk;
-use ankusa_wal::home::StoreOrigin;
 use ankusa_wal::sim::SimHost;
 use ankusa_wal::{HookId, Host, IntakeIdentity, ShardId};
 

@@ -3,7 +3,9 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use ankusa_engine::dispatch::{Attempt, Cause, Outcome, Plan, RetryPolicy, SinkTable, Target};
+use ankusa_engine::delivery::dispatch::{
+    Attempt, Cause, Outcome, Plan, RetryPolicy, SinkTable, Target,
+};
 use ankusa_wal::SinkName;
 use ankusa_wal::sim::{SimRng, SimWorld};
 
@@ -182,7 +184,7 @@ impl Target for ShardSink {
     fn deliver<'a>(
         &'a self,
         envelope: &'a [u8],
-        _replay: Option<ankusa_engine::replay::ReplayId>,
+        _replay: Option<ankusa_engine::delivery::ReplayId>,
     ) -> Attempt<'a> {
         Box::pin(self.sinks.attempt(self.shard, self.sink, envelope))
     }

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
-use ankusa_engine::claims::{ClaimMessage, Desk};
+use ankusa_engine::dedupe::claims::{ClaimMessage, Desk};
 use ankusa_wal::Host;
 use ankusa_wal::sim::{SimHost, SimRng, SimWorld};
 

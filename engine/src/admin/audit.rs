@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use super::input::{Query, invalid};
 use super::reply::{self, Refused, Reply};
 use crate::config::is_name;
-use crate::node::ask;
-use crate::node::core::Core;
+use crate::cores::Core;
+use crate::cores::ask;
 use crate::shard::Shard;
 
 /// Who gives an order.

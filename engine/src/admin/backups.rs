@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::audit::{Order, Trail, Who};
 use super::input::invalid;
 use super::reply::{self, Refused, Reply};
-use crate::node::core::Core;
+use crate::cores::Core;
 
 /// Longest note.
 const NOTE_BYTES_MAX: usize = 200;

@@ -14,14 +14,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::dlq::received_ms;
 use super::input::Query;
 use super::reply::{self, Refused, Reply};
 use super::waiting::waits_for;
-use crate::dispatch::DeadReason;
-use crate::dual::Halves;
-use crate::node::ask;
-use crate::node::core::Core;
+use crate::commit::dual::Halves;
+use crate::cores::Core;
+use crate::cores::ask;
+use crate::delivery::dispatch::DeadReason;
+use crate::services::scan::dead_letters::{died_ms, received_ms};
 use crate::shard::Shard;
 use ankusa_net::types::StatusCode;
 
@@ -148,7 +148,7 @@ fn rows<D: Disk>(host: &dyn Host, shard: &Shard<D>, id: HookId) -> Option<Value>
                 }
                 RowState::Dead { at_s, reason } => {
                     view["state"] = json!("dead");
-                    view["died_at"] = json!(super::dlq::died_ms(at_s, &id.0));
+                    view["died_at"] = json!(died_ms(at_s, &id.0));
                     view["reason"] = json!(DeadReason::from_code(reason).map(DeadReason::word));
                 }
                 RowState::Finished => view["state"] = json!("finished"),

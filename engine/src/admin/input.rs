@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::reply::Refused;
 use crate::config::is_name;
-use crate::replay::Wanted;
+use crate::services::redrive::Wanted;
 
 /// Items of a list where the request does not say.
 const LIMIT_DEFAULT: usize = 100;

@@ -1,11 +1,10 @@
-//! The admin port: what an operator asks of the node and tells it to do.
+//! The admin port: routes, authorization and JSON responses. Runs on core 0.
 //!
-//! Owns the route table, who may ask, and each answer. Invariants: an error is always
-//! `{"error": word, …}`; an unknown key is refused; what is reported as done is durable, where it
-//! is kept at all; no answer carries a secret, and only `/v1/hooks/{id}?body=true` a body.
-//! Does not serve hooks, and nothing here is on their path.
+//! An error is always `{"error": code, …}`, and an unknown key is refused. A stored change is
+//! durable before it is reported as done. No response contains a secret, and only
+//! `/v1/hooks/{id}?body=true` returns a hook's body.
 //!
-//! Runs on core 0 in its dispatch class; what another core owns is asked of it ([`crate::node::ask`]).
+//! May import: `services` and the modules below it.
 
 mod audit;
 mod backups;
@@ -34,7 +33,7 @@ use ankusa_wal::{Host, TaskClass};
 use bytes::Bytes;
 use http_body_util::Full;
 
-use crate::node::core::Core;
+use crate::cores::Core;
 use audit::{Trail, Who};
 use input::Query;
 use reply::{Refused, Reply};

@@ -1,4 +1,4 @@
-//! `/v1/replays…`: jobs that deliver dead letters again ([`crate::replay`]).
+//! `/v1/replays…`: jobs that deliver dead letters again ([`crate::services::redrive`]).
 //!
 //! An order goes to every core and is durable in each shard before it is reported; the audit row
 //! is written with the part of the admin core's home shard. Runs on the admin core.
@@ -14,10 +14,11 @@ use serde_json::{Map, Value, json};
 use super::audit::{Order, Trail, Who};
 use super::input::{Query, invalid, name_of};
 use super::reply::{self, Refused, Reply};
-use crate::node::ask;
-use crate::node::core::Core;
-use crate::replay::{
-    self, Filter, Part, Pause, ReplayId, ReplayState, Wanted, part_of, slot_for_new,
+use crate::cores::Core;
+use crate::cores::ask;
+use crate::delivery::ReplayId;
+use crate::services::redrive::{
+    self, Filter, Part, Pause, ReplayState, Wanted, part_of, slot_for_new,
 };
 use crate::shard::Shard;
 
@@ -341,7 +342,7 @@ async fn jobs(core: &Rc<Core>) -> Result<BTreeMap<u64, Job>, Refused> {
 
 fn parts<D: Disk>(shard: &Shard<D>) -> Vec<Told> {
     let state = shard.store.state();
-    (0..replay::PARTS_MAX)
+    (0..redrive::PARTS_MAX)
         .filter_map(|slot| Part::read(slot, |no| state.meta().counter(no)))
         .map(|part| (part, part.filter.wanted(state.names())))
         .collect()

@@ -13,9 +13,9 @@ use super::audit::{Order, Trail, Who};
 use super::input::invalid;
 use super::reply::{self, Refused, Reply};
 use crate::config::{SinkKind, SourceConfig};
-use crate::dispatch::{BreakerState, Cause, LaneState};
-use crate::node::ask;
-use crate::node::core::Core;
+use crate::cores::Core;
+use crate::cores::ask;
+use crate::delivery::dispatch::{BreakerState, Cause, LaneState};
 
 /// From best to worst.
 const BREAKER_WORDS: [&str; 3] = ["closed", "half_open", "open"];

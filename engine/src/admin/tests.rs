@@ -13,7 +13,7 @@ use super::reply::Reply;
 use super::routes::{Action, ROUTES, find};
 use super::{OPENAPI, audit, guard, hooks};
 use crate::config::Secret;
-use crate::runtime::{CoreHost, spawn_core};
+use crate::platform::runtime::{CoreHost, spawn_core};
 
 #[test]
 fn description_and_route_table_agree_on_paths_methods_query_and_body() {

@@ -10,11 +10,11 @@ use ankusa_wal::{Disk, Host};
 use serde_json::{Value, json};
 
 use super::reply::{self, Reply};
-use crate::metrics::{CONTENT_TYPE, Renderer};
-use crate::node::ask::{self, NoAnswer};
-use crate::node::core::Core;
-use crate::node::log::Intake;
-use crate::node::ready;
+use crate::commit::log::Intake;
+use crate::cores::Core;
+use crate::cores::ask::{self, NoAnswer};
+use crate::platform::metrics::{CONTENT_TYPE, Renderer};
+use crate::services::readiness;
 use crate::shard::Shard;
 
 /// `GET /health`: the process runs; nothing is asked of anybody.
@@ -30,7 +30,7 @@ pub fn health(core: &Rc<Core>) -> Reply {
 /// `GET /ready`: every core is asked, the worst answer wins. Why not, where that is known: here
 /// and not on the ingest port, which anybody may reach.
 pub async fn ready(core: &Rc<Core>) -> Reply {
-    let whole = ready::whole(core).await;
+    let whole = readiness::whole(core).await;
     let cores = whole.cores.iter().enumerate();
     let cores: Vec<Value> = cores
         .map(|(index, word)| match word {

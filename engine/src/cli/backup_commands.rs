@@ -17,9 +17,9 @@ use serde_json::{Value, json};
 use super::admin_client::{call, for_people};
 use super::args::{BackupCommand, From};
 use super::wal_commands::Progress;
-use crate::backup::Place;
 use crate::config::Config;
-use crate::exit::Exit;
+use crate::platform::exit::Exit;
+use crate::services::backup::Place;
 
 /// Between two looks at a backup under way.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

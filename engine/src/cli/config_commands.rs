@@ -6,9 +6,9 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use crate::config::descriptors;
 use crate::config::{self, Env, Place, Warning};
-use crate::descriptors;
-use crate::exit::Exit;
+use crate::platform::exit::Exit;
 
 /// Checks a file, or the try-out where there is none.
 pub(super) fn check(

@@ -1,8 +1,6 @@
-//! The command line: what may be typed, and what each command does with it.
+//! The command line: arguments, commands and exit codes. Runs on the main thread and may block.
 //!
-//! Owns the arguments, the commands about the configuration, and the exit code of every way out.
-//! The bodies of the other commands live with what they work on. Runs before the node starts, and
-//! offline; blocking.
+//! May import: every other module.
 
 mod admin_client;
 mod args;
@@ -24,7 +22,7 @@ use std::path::Path;
 use clap::{CommandFactory, Parser};
 
 use crate::config::{self, Env, Loaded};
-use crate::exit::Exit;
+use crate::platform::exit::Exit;
 
 /// Parses the arguments and runs the command. The only caller is `main`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {

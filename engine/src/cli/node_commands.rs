@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::admin_client::{CallError, call, for_people};
 use super::args::{HookCommand, ReplayCommand};
 use crate::config::Config;
-use crate::exit::Exit;
+use crate::platform::exit::Exit;
 
 /// Runs `hook …`.
 pub(super) fn hook(

@@ -8,8 +8,8 @@ use std::io::{self, Write};
 use std::rc::Rc;
 
 use ankusa_recovery::restore::{self, Plan, RestoreError};
+use ankusa_wal::data_dir::Restoring;
 use ankusa_wal::disk::glommio::GlommioDisk;
-use ankusa_wal::home::Restoring;
 use ankusa_wal::{Host, ShardId, mutations};
 use serde_json::{Value, json};
 
@@ -17,8 +17,8 @@ use super::args::From;
 use super::backup_commands::{hint, place};
 use super::wal_commands::Progress;
 use crate::config::Config;
-use crate::exit::Exit;
-use crate::runtime::{self, CoreHost};
+use crate::platform::exit::Exit;
+use crate::platform::runtime::{self, CoreHost};
 use crate::shard::store_config;
 
 /// Runs `restore`.
@@ -78,7 +78,7 @@ fn view(config: &Config, plan: &Plan) -> Value {
 
 fn carry_out(
     config: &Config,
-    place: &crate::backup::Place,
+    place: &crate::services::backup::Place,
     asked: Option<u64>,
 ) -> Result<Plan, RestoreError> {
     let (dir, folder) = (&config.node.data_dir, place.folder());

@@ -320,7 +320,7 @@ fn wal_tools_refuse_what_is_no_store_and_a_store_in_use() {
         std::fs::read_dir(dir.path()).unwrap().next().is_none(),
         "nothing was made"
     );
-    let home = ankusa_wal::home::Home::open(dir.path(), 1, |bytes| bytes.fill(7)).unwrap();
+    let home = ankusa_wal::data_dir::Home::open(dir.path(), 1, |bytes| bytes.fill(7)).unwrap();
     assert_eq!(at(&["verify"]), Exit::Failure, "a node has it");
     drop(home);
     assert_eq!(at(&["verify", "--shard", "0"]), Exit::Ok);

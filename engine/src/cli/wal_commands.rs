@@ -8,9 +8,9 @@ use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ankusa_wal::data_dir::{Home, HomeError};
 use ankusa_wal::disk::blocking::{BlockingDisk, block_on};
 use ankusa_wal::disk::glommio::GlommioDisk;
-use ankusa_wal::home::{Home, HomeError};
 use ankusa_wal::offline::judge::Expect;
 use ankusa_wal::offline::{self, BenchConfig, DumpOptions, OfflineError, RepairPlan};
 use ankusa_wal::{Lsn, ShardId};
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::args::{WalCommand, WalWhere};
 use crate::config::Config;
-use crate::exit::Exit;
+use crate::platform::exit::Exit;
 
 /// Why a tool ended early.
 #[derive(Debug, thiserror::Error)]

@@ -1,12 +1,17 @@
-//! The configuration: one YAML file, overridden by the environment, checked whole.
+//! The configuration: one YAML file with environment overrides, validated as a whole.
 //!
-//! Owns the keys, their defaults and ranges (stated once, in a table), and the way from text to
-//! the validated [`Config`] that the rest of the service reads. Does not open listeners, look up
-//! names or create files. Runs at boot, at a reload and offline; never on a reactor core.
+//! Owns the keys with their defaults and ranges, the conversion from text to [`Config`], and the
+//! rules derived from it: CPU placement, file descriptor budgets and egress. Loading blocks, so it
+//! never runs on a reactor core.
+//!
+//! May import: `syntax` and the modules below it.
 
 mod areas;
 mod commands;
+pub mod cpus;
+pub mod descriptors;
 mod effective;
+pub mod egress;
 mod expand;
 pub mod files;
 mod key;

@@ -6,10 +6,7 @@ use std::net::IpAddr;
 
 use super::areas::{Cidr, EgressRule, SignedPart, SinkUrl, UrlHost};
 use super::secret::REDACTED;
-use crate::dedupe::{JsonPath, PathError};
-use crate::ingest::same_name;
-use crate::sinks::may_be_set;
-use crate::verify::{self, decode_base64};
+use crate::syntax::{JsonPath, PathError, decode_base64, may_be_set, public_key, same_name};
 
 /// What may be shown of a value where configurations are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -193,7 +190,7 @@ pub(super) static SIGNED: Rule = rule(
 pub(super) static PUBLIC_KEY: Rule = rule(
     "an Ed25519 public key: 32 bytes in hex or base64",
     "",
-    |t| when(parse_public_key(t).is_some_and(|key| verify::public_key(&key).is_some())),
+    |t| when(parse_public_key(t).is_some_and(|key| public_key(&key).is_some())),
 );
 
 /// Whether a text may name a source, a tenant or a sink.

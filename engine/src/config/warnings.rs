@@ -14,8 +14,8 @@ use super::load::FILE_VARIABLE;
 use super::problem::Place;
 use super::values::Values;
 use super::{Config, Secret, Warning, suggest, table};
-use crate::sinks::may_never_go;
-use crate::{cpus, egress};
+use super::{cpus, egress};
+use crate::syntax::may_never_go;
 
 /// A signing secret below this can be guessed.
 const SECRET_BYTES_GOOD: usize = 16;

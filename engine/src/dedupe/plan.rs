@@ -5,12 +5,8 @@
 use ankusa_wal::ids::HookId;
 use aws_lc_rs::digest;
 
-use super::KEY_BYTES_MAX;
-use super::path::{JsonPath, PathError};
-use super::scalar::Scalar;
-use super::scan::JsonScan;
 use crate::config::DedupeKeyFrom;
-use crate::verify::Lookup;
+use crate::syntax::{JsonPath, JsonScan, KEY_BYTES_MAX, Lookup, PathError, Scalar};
 
 /// Where the key of a source's hooks is.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::config::DedupeKeyFrom;
-use crate::verify::Lookup;
+use crate::syntax::Lookup;
 
 fn scan(path: &str, body: &[u8]) -> Result<Scalar, Absence> {
     JsonScan::new(JsonPath::parse(path).unwrap()).run(body)

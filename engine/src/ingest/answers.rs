@@ -6,12 +6,12 @@
 //! that is empty or sent twice gives the hook no key (a duplicate can be told from the rest at the
 //! sink, a refused hook may be lost at its provider).
 
-use ankusa_net::http1::{Body, Refusal, Response};
+use ankusa_net::server::{Body, Refusal, Response};
 use ankusa_wal::HookId;
 use bytes::Bytes;
 
-use crate::metrics::IngestOutcome as Outcome;
-use crate::verify::Reason;
+use crate::ingest::verify::Reason;
+use crate::platform::metrics::IngestOutcome as Outcome;
 
 /// 201, with the id of the hook.
 pub(super) fn accepted(id: HookId) -> Response {
@@ -58,7 +58,7 @@ pub(super) fn unknown_source() -> Response {
 /// 405.
 pub(super) fn method_not_allowed(allow: &'static str) -> Response {
     Response::fixed(405, "{\"error\":\"method_not_allowed\"}")
-        .header("Allow", ankusa_net::http1::HeaderValue::Static(allow))
+        .header("Allow", ankusa_net::server::HeaderValue::Static(allow))
 }
 
 /// 413.
@@ -114,7 +114,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::collections::BTreeSet;
 
-    use ankusa_net::http1::Doubt;
+    use ankusa_net::server::Doubt;
     use serde_json::Value;
 
     use super::*;

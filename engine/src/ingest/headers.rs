@@ -4,15 +4,7 @@
 //! meant for this connection alone, and our own `x-ankusa-*`. What a sink gets of these is decided at delivery, by the source's
 //! `forward_headers`. The content type is kept in a place of its own.
 
-/// Whether two names are one to a server that reads `_` and `-` alike, as CGI and what came after it
-/// do: there `X_Ankusa_Id` could be taken for ours.
-pub fn same_name(a: &[u8], b: &[u8]) -> bool {
-    let fold = |byte: &u8| match byte {
-        b'_' => b'-',
-        other => other.to_ascii_lowercase(),
-    };
-    a.len() == b.len() && a.iter().map(fold).eq(b.iter().map(fold))
-}
+use crate::syntax::{is_ours, same_name};
 
 /// Whether a header of this name is kept.
 pub fn is_kept(name: &[u8]) -> bool {
@@ -70,12 +62,6 @@ impl<'a> HopByHop<'a> {
             .flat_map(|value| value.split(|b| *b == b','))
             .any(|word| word.trim_ascii().eq_ignore_ascii_case(name))
     }
-}
-
-/// Whether it is one of `x-ankusa-*`, which only this node may say.
-pub fn is_ours(name: &[u8]) -> bool {
-    name.get(..9)
-        .is_some_and(|start| same_name(start, b"x-ankusa-"))
 }
 
 #[cfg(test)]

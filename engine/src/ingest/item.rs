@@ -6,17 +6,18 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use ankusa_net::http1::{Head, Request};
+use ankusa_net::server::{Head, Request};
 use ankusa_wal::hook::{Headers, HookDraft, HookExtra, Verification};
 use ankusa_wal::{HookId, Host, Seq, mutations};
 
-use super::headers::{HopByHop, is_kept, same_name};
+use super::headers::{HopByHop, is_kept};
 use super::sources::Source;
-use crate::claims::{Claim, ClaimStore, KeyHash};
-use crate::commit::driver::LogHalf;
-use crate::commit::{Item, Remains, Verdict};
+use crate::commit::dual::shard_log;
+use crate::commit::group::driver::LogHalf;
+use crate::commit::group::{Item, Remains, Verdict};
 use crate::dedupe::DedupeKey;
-use crate::dual::{Held, Hold, shard_log};
+use crate::dedupe::claims::{Claim, ClaimStore, Held, Hold, KeyHash};
+use crate::syntax::same_name;
 
 /// Bytes of a record beside the head, the body and the names: its fixed parts, rounded up.
 const RECORD_FIXED_BYTES: usize = 256;

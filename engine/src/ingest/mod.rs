@@ -1,11 +1,10 @@
-//! The ingest pipeline: from a whole HTTP request to its one honest answer.
+//! Handles a request on the ingest port: route, check the size, read the body, verify, claim the
+//! dedupe key, commit, respond.
 //!
-//! Order: route → `Content-Length` over the limit → source → (body) → verify → claim → commit.
-//! What is refused before the body never reads it; what is refused before the commit leaves
-//! nothing behind; a 201 leaves only after the commit is complete in every place the mode
-//! promises.
+//! A request refused before the commit stores nothing. A success response is sent only after the
+//! commit is complete in every place that the mode promises. Each connection is one task on its core.
 //!
-//! Runs on a shard core, one task per connection, in its request's turn.
+//! May import: `commit` and the modules below it.
 
 mod answers;
 mod fingerprint;
@@ -14,9 +13,13 @@ mod item;
 mod mint;
 mod pipeline;
 mod sources;
+pub mod verify;
+
+#[doc(hidden)]
+pub use crate::released::in_ingest::*;
 
 pub use answers::refusal;
-pub use headers::{is_kept, is_ours, same_name};
+pub use headers::is_kept;
 pub use item::{Dedupe, IngestItem};
 pub use mint::Minter;
 pub use pipeline::{Ingest, IngestLimits, IngestParts, Observer, Readiness, ReadyProbe};

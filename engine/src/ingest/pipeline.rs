@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use ankusa_net::http1::{Doubt, Handler, Head, HeadDecision, Refusal, Request, Response};
+use ankusa_net::server::{Doubt, Handler, Head, HeadDecision, Refusal, Request, Response};
 use ankusa_wal::hook::Verification;
 use ankusa_wal::{Disk, HookId, Host};
 
@@ -12,13 +12,14 @@ use super::fingerprint;
 use super::item::{Dedupe, IngestItem};
 use super::mint::Minter;
 use super::sources::{Route, Source, SourceTable};
-use crate::claims::{ClaimStore, Claimed, KeyHash};
-use crate::commit::driver::{Commit, NotTaken};
-use crate::commit::{Item, Verdict};
+use crate::commit::group::driver::{Commit, NotTaken};
+use crate::commit::group::{Item, Verdict};
 use crate::config::OnVerifyFailure;
-use crate::dedupe::{DedupeKey, Extraction, ScanStep, dedupe_hash};
-use crate::metrics::IngestOutcome as Outcome;
-use crate::verify::{Lookup, Reason, Verified, slack_challenge};
+use crate::dedupe::claims::{ClaimStore, Claimed, KeyHash};
+use crate::dedupe::{DedupeKey, Extraction, dedupe_hash};
+use crate::ingest::verify::{Reason, Verified, slack_challenge};
+use crate::platform::metrics::IngestOutcome as Outcome;
+use crate::syntax::{Lookup, ScanStep};
 
 /// Bodies up to this are verified and scanned without a yield.
 const SHORT_BODY_BYTES: usize = 64 * 1024;
@@ -258,7 +259,7 @@ impl<D: Disk> Ingest<D> {
         key: KeyHash,
         id: HookId,
         started_us: u64,
-    ) -> Result<crate::claims::Claim, (Option<Outcome>, Response)> {
+    ) -> Result<crate::dedupe::claims::Claim, (Option<Outcome>, Response)> {
         if (self.congested)() {
             return Err(self.unavailable(Outcome::Overload));
         }

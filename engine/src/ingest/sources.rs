@@ -9,7 +9,7 @@ use ankusa_wal::SinkNo;
 
 use crate::config::{Config, OnVerifyFailure, Routing, VerifyConfig};
 use crate::dedupe::KeyPlan;
-use crate::verify::Verifier;
+use crate::ingest::verify::Verifier;
 
 /// One source.
 pub struct Source {

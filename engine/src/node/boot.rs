@@ -2,11 +2,11 @@
 //!
 //! Blocking, on the main thread. Every refusal says what is wrong and what to do.
 
+use ankusa_wal::data_dir::Home;
 use ankusa_wal::disk::preflight;
-use ankusa_wal::home::Home;
 
+use crate::config::cpus;
 use crate::config::{Config, Cores, Origin};
-use crate::cpus;
 
 /// What the cores start from.
 pub struct Prepared {

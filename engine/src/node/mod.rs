@@ -1,25 +1,22 @@
-//! The node: boot, cores, signals, the clean end. The room where everything meets, kept small:
-//! what a core does is in [`core`], what is checked first in [`boot`].
+//! Assembles and runs the process: startup checks, cores, signals and shutdown. The main thread only
+//! waits for events from the cores and for signals.
 //!
-//! The main thread only waits: for cores that report and for signals.
-
-pub mod ask;
-pub mod beats;
-pub mod boot;
-pub mod core;
-pub mod log;
-pub mod message;
-pub mod observe;
-pub mod outside;
-mod share;
+//! May import: `admin` and the modules below it.
 
 mod banner;
+pub mod beats;
+pub mod boot;
+pub(crate) mod log_boot;
 mod open;
 mod process;
-pub(crate) mod ready;
+pub(crate) mod run_core;
+mod sample;
 mod signals;
 mod stop;
 mod systemd;
+
+#[doc(hidden)]
+pub use crate::released::in_node::*;
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
@@ -36,23 +33,25 @@ use ankusa_net::ensure_unclaimed;
 use ankusa_wal::TaskClass;
 use tracing::level_filters::LevelFilter;
 
-use crate::backup::Backups;
+use crate::commit::log::Intake;
+use crate::config::cpus;
+use crate::config::descriptors;
 use crate::config::{Config, LogFormat, LogLevel};
-use crate::cpus;
-use crate::descriptors;
-use crate::exit::Exit;
-use crate::logging::{LineFormat, Log};
-use crate::mesh::Mesh;
-use crate::metrics::{MetricsConfig, Registry};
-use crate::recover::HomeKeeper;
-use crate::reload::{self, Next, ReloadNo, Round};
-use crate::runtime;
-use crate::sinks::FileWriters;
+use crate::cores::backups::Backups;
+use crate::cores::reload::{ReloadNo, Round};
+use crate::delivery::sinks::FileWriters;
+use crate::platform::exit::Exit;
+use crate::platform::logging::{LineFormat, Log};
+use crate::platform::mesh::Mesh;
+use crate::platform::metrics::{MetricsConfig, Registry};
+use crate::platform::runtime;
+use crate::services::reload::{self, Next};
+use crate::shard::home::HomeKeeper;
 
 use self::beats::Beats;
-use self::core::Start;
-use self::outside::Outside;
-use message::{Event, Message};
+use crate::cores::message::{Event, Message};
+use crate::cores::outside::Outside;
+use crate::node::run_core::Start;
 use systemd::Watchdog;
 
 /// How long the listener of a node that was killed a moment ago may still be there.
@@ -131,7 +130,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
     }
     // The threads of its client, also of one that is made later, run where this one may now.
     let spared = cpus::spared(&cpus::allowed(), &cpus);
-    let opened = cpus::within(&spared, || self::log::Intake::open(&config, cores));
+    let opened = cpus::within(&spared, || Intake::open(&config, cores));
     let intake = match opened {
         Ok(intake) => intake,
         Err(why) => return fail(&why),
@@ -202,11 +201,13 @@ pub fn serve(config: Config, log: &Log) -> Exit {
             backups: backups.clone(),
         };
         let name = format!("core-{index}");
-        if let Err(why) = runtime::spawn_core(&name, Some(*cpu), move || self::core::run(start)) {
+        if let Err(why) =
+            runtime::spawn_core(&name, Some(*cpu), move || crate::node::run_core::run(start))
+        {
             return fail(&why);
         }
     }
-    let body_bytes_held_max = self::core::body_bytes_held_max(&config, cores);
+    let body_bytes_held_max = crate::cores::body_bytes_held_max(&config, cores);
     let node = Node {
         config,
         body_bytes_held_max,
@@ -411,7 +412,7 @@ impl Node<'_> {
         Ok(())
     }
 
-    fn call(&self, core: usize, call: impl FnOnce(&Rc<self::core::Core>) + Send + 'static) {
+    fn call(&self, core: usize, call: impl FnOnce(&Rc<crate::cores::Core>) + Send + 'static) {
         self.send(core, || Message::Call(Box::new(call)));
     }
 

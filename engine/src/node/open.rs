@@ -6,14 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ankusa_wal::data_dir::{StoreFacts, shard_dir};
 use ankusa_wal::disk::glommio::GlommioDisk;
-use ankusa_wal::home::{StoreFacts, shard_dir};
 use ankusa_wal::{Host, OpenError, ShardId, mutations};
 
-use super::core::Core;
 use crate::config::Config;
+use crate::cores::Core;
+use crate::delivery::sinks::CoreSinks;
 use crate::shard::{self, Shard, ShardParts};
-use crate::sinks::CoreSinks;
 
 /// Opens the shards of this core: those whose number is its own modulo the cores. The first is
 /// its home, which takes new hooks; the others drain.

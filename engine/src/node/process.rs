@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::metrics::{Metric, Registry};
+use crate::platform::metrics::{Metric, Registry};
 
 /// Sets the gauges of the process.
 pub fn sample(registry: &Registry) {

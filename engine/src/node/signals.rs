@@ -5,7 +5,7 @@ use std::sync::mpsc::Sender;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::message::Event;
+use crate::cores::message::Event;
 
 /// Starts the thread. It ends with the process.
 pub fn watch(events: Sender<Event>) -> std::io::Result<()> {

@@ -6,12 +6,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ankusa_net::http1::Server;
+use ankusa_net::server::Server;
 use ankusa_wal::Host;
 use futures_lite::FutureExt;
 
-use super::core::Core;
-use super::log;
+use crate::cores::Core;
+use crate::services::log_monitor;
 
 /// How long what was taken on may take to be written, also when no time is left for it.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(3);
@@ -73,7 +73,7 @@ pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option
         }
     }
     if let Some(intake) = core.intake.as_ref().filter(|_| core.is_serving()) {
-        log::ask_head(intake, &*core.host).await;
+        log_monitor::ask_head(intake, &*core.host).await;
     }
     for shard in shards {
         if core.log.borrow().is_some() && !shard.commit.settle_marks(MARKS_PATIENCE).await {

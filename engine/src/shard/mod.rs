@@ -1,8 +1,11 @@
-//! One shard put together: its store, its commit and its deliveries, on the core that owns it.
+//! Assembles one shard from its store, committer and dispatcher, on the core that owns it. Also owns
+//! the metrics observer of a core and the writer of the store's node-wide metadata.
 //!
-//! Runs on a shard core.
+//! May import: `delivery` and the modules below it.
 
 mod durable;
+pub mod home;
+pub mod observe;
 #[cfg(test)]
 mod tests;
 
@@ -11,25 +14,25 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::generation::{GenerationDamage, GenerationFault, is_gone};
-use ankusa_wal::home::StoreFacts;
 use ankusa_wal::state::{HOOKS_ADMITTED_MAX, NamesFull};
 use ankusa_wal::{
     DedupeRow, Disk, Host, OpenError, OpenReport, Outcome, Seq, ShardId, SinkNo, Store,
     StoreConfig, SyncMode, mutations,
 };
 
-use crate::claims::{Desk, KeyHash};
-use crate::commit::QueueLimits;
-use crate::commit::driver::LogHalf;
-use crate::commit::driver::{Commit, GroupLimits, Listener};
+use crate::commit::dual::feeder::{self, Order};
+use crate::commit::dual::work::Work;
+use crate::commit::dual::{CoreLog, Republished, ShardLog};
+use crate::commit::group::QueueLimits;
+use crate::commit::group::driver::LogHalf;
+use crate::commit::group::driver::{Commit, GroupLimits, Listener};
 use crate::config::{Config, WalSync};
-use crate::dispatch::{Dispatch, Limits, SinkTable, StoreBacklog};
-use crate::dual::feeder::{self, Order};
-use crate::dual::work::Work;
-use crate::dual::{CoreLog, Republished, ShardLog};
-use crate::metrics::Metric;
-use crate::node::observe::CoreObserver;
+use crate::dedupe::claims::{Desk, KeyHash};
+use crate::delivery::dispatch::{Dispatch, Limits, SinkTable, StoreBacklog};
+use crate::platform::metrics::Metric;
+use crate::shard::observe::CoreObserver;
 
 /// Dedupe rows taken up before others get the core.
 const ROWS_SLICE: usize = 1024;

@@ -15,9 +15,9 @@ use ankusa_wal::sim::{SimHost, SimWorld};
 use ankusa_wal::{Envelope, HookId, SinkName, Verification};
 
 use super::*;
-use crate::commit::{Item, Remains, Verdict};
-use crate::dispatch::{Attempt, Plan, RetryPolicy, Target};
-use crate::metrics::{MetricsConfig, Registry};
+use crate::commit::group::{Item, Remains, Verdict};
+use crate::delivery::dispatch::{Attempt, Plan, RetryPolicy, Target};
+use crate::platform::metrics::{MetricsConfig, Registry};
 
 /// A sink that writes down which hooks it was given.
 #[derive(Default)]
@@ -27,18 +27,18 @@ impl Target for Given {
     fn deliver<'a>(
         &'a self,
         envelope: &'a [u8],
-        _replay: Option<crate::replay::ReplayId>,
+        _replay: Option<crate::delivery::ReplayId>,
     ) -> Attempt<'a> {
         Box::pin(async move {
             self.0
                 .borrow_mut()
                 .push(Envelope::parse(envelope).unwrap().id);
-            crate::dispatch::Outcome::Delivered
+            crate::delivery::dispatch::Outcome::Delivered
         })
     }
 }
 
-struct OneSink(Rc<Given>, crate::metrics::SinkLabel);
+struct OneSink(Rc<Given>, crate::platform::metrics::SinkLabel);
 
 impl SinkTable for OneSink {
     fn plan(&self, _name: &SinkName) -> Option<Plan> {

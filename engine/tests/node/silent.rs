@@ -138,7 +138,7 @@ fn node_under(sink: &Sink, ulimit: &str) -> Node {
 
 fn silent_clients(node: &Node, count: usize) -> Vec<TcpStream> {
     // This process may have been started under a low limit as well.
-    ankusa_engine::descriptors::raise();
+    ankusa_engine::config::descriptors::raise();
     (0..count).map(|_| connect(node.ingest)).collect()
 }
 

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ankusa_net::http1::Limits;
+use ankusa_net::server::Limits;
 
 use crate::harness::{
     Live, is_alone, lower_descriptor_limit, read_all, read_response, sockets_on_port, statuses,

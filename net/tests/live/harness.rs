@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ankusa_net::Listener;
-use ankusa_net::http1::{
+use ankusa_net::server::{
     Gauges, Handler, Head, HeadDecision, Limits, Refusal, Request, Response, Server, StopReport,
 };
 use ankusa_net::tls::{CurrentIdentity, Identity};
@@ -45,7 +45,7 @@ impl Handler for Service {
             (b"POST", b"/hook" | b"/slow") => {}
             (b"GET" | b"HEAD", b"/health") => {}
             (_, b"/hook") => {
-                let allow = ankusa_net::http1::HeaderValue::Static("POST");
+                let allow = ankusa_net::server::HeaderValue::Static("POST");
                 let response = Response::fixed(405, r#"{"error":"method_not_allowed"}"#);
                 return HeadDecision::Refuse(response.header("Allow", allow));
             }

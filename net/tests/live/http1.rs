@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::sync::atomic::Ordering;
 
-use ankusa_net::http1::Limits;
+use ankusa_net::server::Limits;
 
 use crate::harness::{BODY_MAX, Live, read_all, read_response, statuses, tls_client, wait_for};
 

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use ankusa_net::http1::Limits;
+use ankusa_net::server::Limits;
 
 use crate::harness::{
     Live, is_alone, raise_descriptor_limit, read_response, resident_peak_bytes, statuses, wait_for,

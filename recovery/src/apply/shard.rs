@@ -21,8 +21,8 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use ankusa_intake::Replayed;
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::format::record::record_len;
-use ankusa_wal::home::StoreOrigin;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::SeqSet;
 use ankusa_wal::{

@@ -8,7 +8,7 @@
 
 use std::fmt;
 
-use ankusa_wal::home::StoreFacts;
+use ankusa_wal::data_dir::StoreFacts;
 use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;

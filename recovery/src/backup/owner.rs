@@ -7,7 +7,7 @@
 //!
 //! It is a guard against mistakes, not against malice: the row is not signed. Blocking.
 
-use ankusa_wal::home::HexBytes;
+use ankusa_wal::data_dir::HexBytes;
 use serde::{Deserialize, Serialize};
 
 use super::SendError;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
-use ankusa_wal::home::StoreFacts;
+use ankusa_wal::data_dir::StoreFacts;
 
 use super::folder::Folder;
 use super::layout::{self, MANIFESTS, PARTS_MAX, PIECE_BYTES, START_ANEW};

@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::format::segment::{SEGMENT_DATA_OFFSET, store_tag};
-use ankusa_wal::home::StoreFacts;
 use ankusa_wal::{BackupSource, FileSource, SegmentSource, ShardId, mutations};
 use aws_lc_rs::digest;
 use thiserror::Error;

@@ -18,7 +18,7 @@ use std::fmt;
 use std::time::Duration;
 
 use ankusa_intake::{AskError, Expected, Finding, Skip};
-use ankusa_wal::home::StoreOrigin;
+use ankusa_wal::data_dir::StoreOrigin;
 use thiserror::Error;
 
 use crate::apply::Applied;

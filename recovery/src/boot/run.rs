@@ -10,7 +10,7 @@ mod replay;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ankusa_intake::{AskError, Asked, Bounds, From, IntakeLog, ReplayRequest, Replayed, Verified};
-use ankusa_wal::home::StoreOrigin;
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::{ShardId, mutations};
 
 use super::{

@@ -2,7 +2,7 @@
 //!
 //! Invariants: the signature and every hash are checked before anything is written, and every hash
 //! again while it is; the directory is a store only once all of it is durable
-//! ([`ankusa_wal::home::Restoring`]), so that a restore may be killed anywhere and begun again; a
+//! ([`ankusa_wal::data_dir::Restoring`]), so that a restore may be killed anywhere and begun again; a
 //! restored store has an incarnation of its own and is stamped as restored.
 //!
 //! Blocking, offline; [`stamp`] runs on whatever the disk of its store runs on.
@@ -13,7 +13,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::rc::Rc;
 
-use ankusa_wal::home::{HomeError, Restoring, StoreFacts, StoreOrigin};
+use ankusa_wal::data_dir::{HomeError, Restoring, StoreFacts, StoreOrigin};
 use ankusa_wal::{
     CloseError, Disk, Host, Incarnation, OpenError, Record, ShardId, Store, StoreConfig, TrailRow,
     mutations,
@@ -101,7 +101,7 @@ pub fn plan(
         }));
     }
     for (got, known) in [
-        (manifest.store.format, ankusa_wal::home::STORE_FORMAT),
+        (manifest.store.format, ankusa_wal::data_dir::STORE_FORMAT),
         (manifest.wal_format, ankusa_wal::format::FORMAT_VERSION),
     ] {
         if got > known {

@@ -2,8 +2,8 @@
 
 use std::cell::{Cell, RefCell};
 
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::{CrashMode, Fault, FaultPlan};
-use ankusa_wal::home::StoreOrigin;
 use ankusa_wal::{IntakeOffset, LogOffset, Record};
 
 use super::*;

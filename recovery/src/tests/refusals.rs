@@ -1,6 +1,6 @@
 //! When a run refuses, and that a refusal writes nothing.
 
-use ankusa_wal::home::StoreOrigin;
+use ankusa_wal::data_dir::StoreOrigin;
 
 use super::*;
 use crate::boot::Start;

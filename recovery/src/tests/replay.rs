@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use ankusa_wal::HookRoom;
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::{SimDisk, SimDiskConfig};
-use ankusa_wal::home::StoreOrigin;
 use ankusa_wal::sim::SimWorld;
 
 use super::*;

@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_intake::Expected;
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::{CrashMode, SimDisk, SimDiskConfig, SimImage};
-use ankusa_wal::home::StoreOrigin;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::sim::SimWorld;
 use ankusa_wal::state::RowState;

@@ -29,9 +29,9 @@ use super::OfflineError;
 use super::judge::Expect;
 use super::lost::LostHook;
 use super::verify::{VerifyReport, damage_json, verify};
+use crate::data_dir::GaveUp;
 use crate::disk::Disk;
 use crate::error::Damage;
-use crate::home::GaveUp;
 use crate::ids::{HookId, Seq, ShardId};
 
 pub(crate) use plan::make_plan;
@@ -59,7 +59,7 @@ pub struct RepairPlan {
 }
 
 impl RepairPlan {
-    /// What the shard gives up by it: for [`crate::home::StoreFacts::note_gave_up`], before it is
+    /// What the shard gives up by it: for [`crate::data_dir::StoreFacts::note_gave_up`], before it is
     /// carried out, where an intake log may have it.
     pub fn gave_up(&self, shard: ShardId) -> GaveUp {
         let mut gave_up = GaveUp::of(shard);

@@ -1,11 +1,11 @@
 //! The first look at the directory: which slots there are and what their headers say.
 
 use crate::config::StoreConfig;
+use crate::data_dir::shards::UNUSED_FILE;
 use crate::disk::{BLOCK_BYTES, Disk};
 use crate::error::{Damage, OpenError};
 use crate::format::FORMAT_VERSION;
 use crate::format::segment::{NEWER_VERSION, SegmentHeader};
-use crate::home::shards::UNUSED_FILE;
 use crate::ids::Seq;
 use crate::open::decide::{Before, Decision, Piece, Place, decide};
 use crate::slots::{ListedSlot, SLOT_CUT_SHORT, SlotNo, list};

@@ -16,7 +16,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use ankusa_net::http1::{
+use ankusa_net::server::{
     Handler, Head, HeadDecision, Limits, Refusal, Request, Response, serve_stream,
 };
 use futures_lite::io::{AsyncRead, AsyncWrite};

@@ -179,7 +179,7 @@ fn a_path_that_is_accepted_can_be_used() {
 
 #[test]
 fn a_sinks_header_that_is_accepted_can_be_sent() {
-    use crate::sinks::OwnHeaders;
+    use crate::delivery::sinks::OwnHeaders;
     for (name, is_good) in [
         ("authorization", true),
         ("X-Api-Key", true),

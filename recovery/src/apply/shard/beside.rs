@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 
 use ankusa_intake::Replayed;
-use ankusa_wal::home::StoreOrigin;
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::{Delivery, DeliveryState, Disk, HookId, Incarnation, Record, Seq, SinkNo};
 
 use super::{Cells, Inner};

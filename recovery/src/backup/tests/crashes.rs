@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ankusa_wal::home::{Home, HomeError};
+use ankusa_wal::data_dir::{Home, HomeError};
 use ankusa_wal::{DeliveryState, Seq};
 
 use super::folder::{CUTS, MemFolder};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ankusa_wal::StoreConfig;
-use ankusa_wal::home::{HexBytes, StoreFacts};
+use ankusa_wal::data_dir::{HexBytes, StoreFacts};
 
 use super::folder::{Cut, MemFolder};
 use super::rig::{Free, Rig, config, facts, key, me, prefix, restored};

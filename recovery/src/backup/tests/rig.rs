@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 
+use ankusa_wal::data_dir::{HexBytes, Restoring, StoreFacts, StoreOrigin};
 use ankusa_wal::disk::sim::{SimDisk, SimDiskConfig, SimImage};
-use ankusa_wal::home::{HexBytes, Restoring, StoreFacts, StoreOrigin};
 use ankusa_wal::sim::SimWorld;
 use ankusa_wal::{
     BackupSource, Delivery, DeliveryState, Envelope, HookDraft, HookExtra, HookId, IntakeOffset,

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::blocking::block_on;
 use ankusa_wal::disk::sim::{SimDisk, SimDiskConfig};
-use ankusa_wal::home::StoreOrigin;
 use ankusa_wal::offline::{self, judge::Expect};
 use ankusa_wal::sim::SimWorld;
 use ankusa_wal::{DeliveryState, Incarnation, LogOffset, OpenError, Record, Seq, ShardId, Store};

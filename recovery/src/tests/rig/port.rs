@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use ankusa_intake::Replayed;
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::{SimDisk, SimDiskConfig};
-use ankusa_wal::home::StoreOrigin;
 use ankusa_wal::{Envelope, Record, Seq, ShardId, Watermark};
 
 use super::{Entry, NODE, Node};

@@ -1,0 +1,252 @@
+//! What the reconciler of a shard does next: a function of the pending set and the time.
+//!
+//! At most one republish and one local write are under way. Each has its own back-off: doubling
+//! from [`BACKOFF_MIN_US`] to the probe interval while nothing gets through, the log's own word
+//! where it asks for less, none after a success. The breaker does not gate it.
+//!
+//! Pure; [`super::work`] obeys it on the shard core.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use ankusa_intake::{Class, PermanentAbout};
+use ankusa_wal::{LogOffset, Seq};
+
+use super::pending::{PendingSet, Refused, Whose};
+use crate::dedupe::claims::Held;
+
+/// Records of one republish, and of one local write.
+pub const BATCH_RECORDS_MAX: usize = 256;
+
+/// Records found past their deadline in one turn.
+const STUCK_MAX: usize = 256;
+
+/// The first pause after a failure.
+pub const BACKOFF_MIN_US: u64 = 100_000;
+
+/// Claims that are held are renewed this often, those of so many entries in one turn.
+const RENEW_US: u64 = 5_000_000;
+const RENEW_MAX: usize = 256;
+
+/// What is stuck is spoken of this often.
+const SAY_US: u64 = 60_000_000;
+
+/// Pauses between attempts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Backoff {
+    until_us: u64,
+    step_us: u64,
+}
+
+impl Backoff {
+    fn fail(&mut self, now_us: u64, most_us: u64) {
+        let most_us = most_us.max(BACKOFF_MIN_US);
+        self.step_us = (self.step_us * 2).clamp(BACKOFF_MIN_US, most_us);
+        self.until_us = now_us + self.step_us;
+    }
+
+    fn wait(&mut self, now_us: u64, us: u64) {
+        self.until_us = self.until_us.max(now_us + us);
+    }
+}
+
+/// A republish under way.
+#[derive(Debug, Default)]
+struct Batch {
+    records: usize,
+    open: BTreeSet<Seq>,
+    is_alone: bool,
+    is_any_confirmed: bool,
+    /// A failure that is not a record's own was seen: the breaker was told.
+    is_failed: bool,
+    throttled_us: Option<u64>,
+}
+
+/// What to do now.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Actions {
+    /// To publish again, one attempt each, in one call.
+    pub republish: Vec<Seq>,
+    /// To write here, in one group.
+    pub complete_local: Vec<Seq>,
+    /// Claims to give up: their records are stuck.
+    pub release: Vec<Held>,
+    /// Claims that are held, to be renewed.
+    pub renew: Vec<Held>,
+    /// There is more to decide, once others had the core.
+    pub more: bool,
+}
+
+/// What a failed republish of one record means beyond the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Failed {
+    /// The first failure of its batch that the breaker is to hear of.
+    pub counts: bool,
+    /// The log refuses this node.
+    pub is_denied: bool,
+    /// What became of the record.
+    pub refused: Refused,
+}
+
+/// Why a record is stuck; each is spoken of in its own turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stuck {
+    /// The log refuses it for good.
+    Refused,
+    /// The log confirms others, and never this one in time.
+    Unanswered,
+    /// It is past its deadline.
+    Late,
+}
+
+/// The reconciler of one shard.
+#[derive(Debug, Default)]
+pub struct Reconciler {
+    batch: Option<Batch>,
+    is_writing: bool,
+    log_pause: Backoff,
+    /// Halvings of a batch: one record may be why all that travel with it fail.
+    halved: u32,
+    local_pause: Backoff,
+    renewed_us: u64,
+    /// Where renewing goes on.
+    renew_from: Option<Seq>,
+    /// For each reason of being stuck.
+    said_us: [Option<u64>; 3],
+}
+
+impl Reconciler {
+    /// What to do at `now_us`. What it names is under way from now on.
+    pub fn decide(
+        &mut self,
+        set: &mut PendingSet,
+        now_us: u64,
+        deadline_us: u64,
+        bytes_max: usize,
+    ) -> Actions {
+        let (release, more) = set.expire(now_us, deadline_us, STUCK_MAX);
+        let mut actions = Actions {
+            release,
+            more,
+            ..Actions::default()
+        };
+        if now_us.saturating_sub(self.renewed_us) >= RENEW_US {
+            self.renewed_us = now_us;
+            self.renew_from = Some(Seq(0));
+        }
+        if let Some(from) = self.renew_from {
+            (actions.renew, self.renew_from) = set.held(from, RENEW_MAX);
+            actions.more |= self.renew_from.is_some();
+        }
+        if !self.is_writing && now_us >= self.local_pause.until_us {
+            actions.complete_local = set.take_local(BATCH_RECORDS_MAX, bytes_max);
+            self.is_writing = !actions.complete_local.is_empty();
+        }
+        if self.batch.is_none() && now_us >= self.log_pause.until_us {
+            let records_max = (BATCH_RECORDS_MAX >> self.halved).max(1);
+            let (seqs, is_alone) = set.take_log(now_us, records_max, bytes_max);
+            if !seqs.is_empty() {
+                self.batch = Some(Batch {
+                    records: seqs.len(),
+                    open: seqs.iter().copied().collect(),
+                    is_alone: is_alone || seqs.len() == 1,
+                    ..Batch::default()
+                });
+            }
+            actions.republish = seqs;
+        }
+        actions
+    }
+
+    /// Whether the republish under way waits for an answer about `seq`.
+    pub fn is_republishing(&self, seq: Seq) -> bool {
+        self.batch.as_ref().is_some_and(|b| b.open.contains(&seq))
+    }
+
+    /// The republish of `seq` was confirmed.
+    pub fn confirmed(&mut self, seq: Seq, now_us: u64, pause_max_us: u64) {
+        if let Some(batch) = &mut self.batch {
+            batch.is_any_confirmed = true;
+            batch.open.remove(&seq);
+        }
+        self.end_batch(now_us, pause_max_us);
+    }
+
+    /// The republish of `seq` failed. `head`: how far the log is known to reach now.
+    pub fn failed(
+        &mut self,
+        set: &mut PendingSet,
+        seq: Seq,
+        (class, head): (Class, Option<LogOffset>),
+        now_us: u64,
+        pause_max_us: u64,
+    ) -> Failed {
+        let Some(batch) = &mut self.batch else {
+            return Failed {
+                counts: false,
+                is_denied: false,
+                refused: Refused::No,
+            };
+        };
+        batch.open.remove(&seq);
+        let whose = match class {
+            Class::Permanent(PermanentAbout::Record) => Whose::Record,
+            Class::Unavailable => Whose::Unknown(head),
+            _ => Whose::Log,
+        };
+        let is_own = whose == Whose::Record;
+        let is_news = !is_own && !std::mem::replace(&mut batch.is_failed, true);
+        let counts = is_news && !set.is_doubtful(seq);
+        if let Class::Throttled { retry_after_ms } = class {
+            let us = retry_after_ms.map_or(BACKOFF_MIN_US, |ms| u64::from(ms) * 1000);
+            batch.throttled_us = Some(batch.throttled_us.map_or(us, |had| had.max(us)));
+        }
+        let refused = set.failed(seq, whose, batch.is_alone, now_us);
+        self.end_batch(now_us, pause_max_us);
+        Failed {
+            counts,
+            is_denied: class == Class::Permanent(PermanentAbout::Access),
+            refused,
+        }
+    }
+
+    fn end_batch(&mut self, now_us: u64, pause_max_us: u64) {
+        let Some(batch) = self.batch.take_if(|batch| batch.open.is_empty()) else {
+            return;
+        };
+        if batch.is_any_confirmed {
+            self.log_pause = Backoff::default();
+            self.halved = self.halved.saturating_sub(1);
+        } else if batch.is_failed {
+            self.log_pause.fail(now_us, pause_max_us);
+            if batch.records > 1 {
+                let half = batch.records / 2;
+                self.halved = (BATCH_RECORDS_MAX / half).ilog2();
+            }
+        }
+        if let Some(us) = batch.throttled_us {
+            self.log_pause.wait(now_us, us);
+        }
+    }
+
+    /// The local write has ended.
+    pub fn wrote(&mut self, is_durable: bool, now_us: u64, pause_max_us: u64) {
+        self.is_writing = false;
+        match is_durable {
+            true => self.local_pause = Backoff::default(),
+            false => self.local_pause.fail(now_us, pause_max_us),
+        }
+    }
+
+    /// Whether it is time to speak of the records that are stuck for this reason.
+    pub fn is_time_to_say(&mut self, why: Stuck, now_us: u64) -> bool {
+        let said_us = &mut self.said_us[why as usize];
+        let is_due = said_us.is_none_or(|at| now_us - at >= SAY_US);
+        if is_due {
+            *said_us = Some(now_us);
+        }
+        is_due
+    }
+}

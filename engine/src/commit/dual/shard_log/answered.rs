@@ -1,0 +1,93 @@
+//! What an answer of the log leads to: metrics, the breaker, and the carried record that it is about.
+//!
+//! Runs on the shard core.
+
+use ankusa_intake::{Class, PermanentAbout};
+
+use super::super::breaker::Event;
+use super::super::pending::{Progress, Refused};
+use super::super::reconciler::Stuck;
+use super::ShardLog;
+use crate::commit::group::driver::LogAnswer;
+use crate::platform::metrics::{Half, IntakeClass, PublishOutcome};
+
+impl ShardLog {
+    pub(super) fn count(&self, answer: &LogAnswer, started_us: u64) {
+        let metrics = self.core.metrics();
+        let us = self.now_us().saturating_sub(started_us);
+        let Err(failure) = answer.result else {
+            metrics.publish(PublishOutcome::Ok, us);
+            return;
+        };
+        let (outcome, class) = match failure.class {
+            Class::NotFound => (PublishOutcome::NotFound, IntakeClass::NotFound),
+            Class::Unavailable => (PublishOutcome::Unavailable, IntakeClass::Unavailable),
+            Class::Throttled { .. } => (PublishOutcome::Throttled, IntakeClass::Throttled),
+            Class::Permanent(_) => (PublishOutcome::Permanent, IntakeClass::Permanent),
+        };
+        metrics.publish(outcome, us);
+        metrics.intake_failure(class);
+    }
+
+    /// What the breaker hears of an attempt.
+    pub(super) fn tell_breaker(&self, answer: &LogAnswer, counts: bool) {
+        let node = self.core.node();
+        match answer.result {
+            Ok(()) => {
+                node.breaker_on(Event::Confirmed);
+            }
+            Err(failure) if failure.class == Class::Permanent(PermanentAbout::Access) => {
+                node.breaker_on(Event::Denied);
+            }
+            Err(_) if counts => {
+                node.breaker_on(Event::Failed);
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// An answer that no group waits for: of a republish, or a late confirm.
+    pub(super) fn answered_carried(&self, answer: &LogAnswer) {
+        let (now_us, pause_us) = (self.now_us(), self.core.node().settings().probe_us);
+        let is_batch = !answer.is_late && self.reconciler.borrow().is_republishing(answer.seq);
+        match answer.result {
+            Ok(()) => {
+                self.tell_breaker(answer, false);
+                let progress = self.pending.borrow_mut().confirmed(answer.seq);
+                let was_aside = self.confirmed_aside(answer.seq);
+                if !matches!(progress, Progress::Unknown) || was_aside {
+                    self.core.metrics().reconciled(Half::Log);
+                }
+                self.progressed(progress);
+                if is_batch {
+                    let mut reconciler = self.reconciler.borrow_mut();
+                    reconciler.confirmed(answer.seq, now_us, pause_us);
+                }
+            }
+            Err(failure) if is_batch => {
+                let failed = self.reconciler.borrow_mut().failed(
+                    &mut self.pending.borrow_mut(),
+                    answer.seq,
+                    (failure.class, self.core.node().head()),
+                    now_us,
+                    pause_us,
+                );
+                self.tell_breaker(answer, failed.counts);
+                match failed.refused {
+                    Refused::Stuck(claim) => {
+                        self.say_stuck(answer.seq, Stuck::Refused, failure.reason);
+                        self.release(claim.as_slice());
+                        self.make_room(answer.seq);
+                    }
+                    Refused::Unanswered => {
+                        self.say_stuck(answer.seq, Stuck::Unanswered, failure.reason);
+                        self.make_room(answer.seq);
+                    }
+                    Refused::No | Refused::RetryAlone => {}
+                }
+            }
+            Err(_) => {}
+        }
+        self.wake_work();
+    }
+}

@@ -1,0 +1,165 @@
+//! File descriptors: how many this process may have open, and who gets how many of them.
+//!
+//! The log opens files while the node runs. Without a share of its own it would stand still as soon as
+//! clients that say nothing had taken the rest. Runs at boot and offline; [`share_out`] is pure.
+
+use crate::config::cpus;
+use crate::config::{Config, Cores, SinkKind};
+
+/// What the node needs beside what is counted one by one: the admin port, brokers, backups, names
+/// that are looked up, the log.
+const OWN: u64 = 256;
+/// Rings, the listener, connections that are being accepted or closed.
+const PER_CORE: u64 = 64;
+/// Segments, checkpoints and dedupe rows being written, moved and read.
+const PER_SHARD: u64 = 16;
+/// One connection is kept open for so many deliveries in flight.
+const DELIVERIES_PER_IDLE: u64 = 4;
+
+/// What may be open at once, of the whole node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shares {
+    /// Connections of clients.
+    pub connections: u64,
+    /// Deliveries in flight.
+    pub deliveries: u64,
+}
+
+impl Shares {
+    /// Deliveries in flight under this configuration.
+    pub fn inflight(&self, config: &Config) -> u64 {
+        self.deliveries.min(config.dispatch.max_inflight)
+    }
+
+    /// Connections to sinks that are kept while nothing is sent.
+    pub fn idle(&self, config: &Config) -> u64 {
+        self.inflight(config) / DELIVERIES_PER_IDLE
+    }
+}
+
+/// Shares `limit` descriptors out. Where they are too few for what is configured, clients get up to three
+/// quarters of what the node does not need itself, and deliveries the rest.
+pub fn share_out(limit: u64, config: &Config, cores: usize, shards: usize) -> Shares {
+    let sinks = config.sources.iter().flat_map(|source| &source.sinks);
+    let files = sinks.filter(|sink| matches!(sink.kind, SinkKind::File { .. }));
+    let own = OWN + PER_CORE * cores as u64 + PER_SHARD * shards as u64 + files.count() as u64;
+    // Fewer than that are too few in any case: half of them still serve more than one client.
+    let left = limit - own.min(limit / 2);
+    let wanted = config.http.limits.connections;
+    let inflight = config.dispatch.max_inflight;
+    let to_deliver =
+        (inflight + inflight / DELIVERIES_PER_IDLE).min(left.saturating_sub(wanted).max(left / 4));
+    let connections = wanted.min(left - to_deliver).max(1);
+    let rest = left.saturating_sub(connections);
+    Shares {
+        connections,
+        deliveries: (rest - rest.div_ceil(DELIVERIES_PER_IDLE + 1)).max(1),
+    }
+}
+
+/// What is said where the configuration asks for more than `shares`.
+pub fn shortage(limit: u64, config: &Config, shares: Shares) -> Option<String> {
+    let connections = config.http.limits.connections;
+    let inflight = config.dispatch.max_inflight;
+    if shares.connections >= connections && shares.deliveries >= inflight {
+        return None;
+    }
+    Some(format!(
+        "this process may open {limit} files: that is enough for {} connections (of {connections}) and {} \
+         deliveries at once (of dispatch.max_inflight, {inflight}), and no more are made; set LimitNOFILE in \
+         the unit, or ulimit -n",
+        shares.connections.min(connections),
+        shares.inflight(config),
+    ))
+}
+
+/// [`shortage`] for a node that is started as this process was.
+pub fn shortage_here(config: &Config) -> Option<String> {
+    let cores = match &config.node.cores {
+        Cores::All => cpus::allowed().len(),
+        Cores::Count(count) => usize::from(*count),
+        Cores::List(list) => list.len(),
+    };
+    let shards = usize::from(config.node.shards.unwrap_or(0)).max(cores);
+    let limit = get().map_or(u64::MAX, |limit| limit.rlim_max);
+    shortage(limit, config, share_out(limit, config, cores, shards))
+}
+
+/// Lets this process have open as many as it may; says how many that are.
+pub fn raise() -> u64 {
+    let Some(now) = get() else { return u64::MAX };
+    let all = libc::rlimit {
+        rlim_cur: now.rlim_max,
+        rlim_max: now.rlim_max,
+    };
+    #[expect(unsafe_code, reason = "std has no call for it")]
+    // SAFETY: the pointer is to a whole rlimit that outlives the call.
+    let done = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const all) };
+    if done == 0 {
+        all.rlim_cur
+    } else {
+        now.rlim_cur
+    }
+}
+
+fn get() -> Option<libc::rlimit> {
+    let mut limit = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
+    #[expect(unsafe_code, reason = "std has no call for it")]
+    // SAFETY: the pointer is to a whole rlimit that outlives the call.
+    let done = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) };
+    (done == 0).then_some(limit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config() -> Config {
+        let mut config = Config::tryout();
+        config.http.limits.connections = 10_000;
+        config.dispatch.max_inflight = 4_096;
+        config
+    }
+
+    #[test]
+    fn whatever_the_limit_the_node_keeps_what_it_needs_itself() {
+        let config = config();
+        for limit in (512..20_000).step_by(7).chain([1 << 20, u64::MAX]) {
+            let shares = share_out(limit, &config, 2, 3);
+            let deliveries = shares.inflight(&config) + shares.idle(&config);
+            let own = (OWN + 2 * PER_CORE + 3 * PER_SHARD).min(limit / 2);
+            assert!(
+                shares.connections + deliveries + own <= limit,
+                "{limit}: {shares:?}"
+            );
+            assert!(
+                shares.connections >= 2 * shares.inflight(&config),
+                "{limit}"
+            );
+        }
+    }
+
+    #[test]
+    fn enough_is_shared_out_as_configured_and_too_few_are_said() {
+        let config = config();
+        let told = |limit| shortage(limit, &config, share_out(limit, &config, 2, 2));
+        assert_eq!(told(1 << 20), None);
+        assert_eq!(told(20_000), None);
+        let text = told(1_024).unwrap_or_default();
+        assert!(
+            text.starts_with("this process may open 1024 files"),
+            "{text}"
+        );
+        assert!(text.contains("(of 10000)"), "{text}");
+    }
+
+    #[test]
+    fn few_descriptors_are_too_few_for_nobody() {
+        let shares = share_out(1_024, &config(), 64, 64);
+        assert_eq!((shares.connections, shares.deliveries), (384, 102));
+        assert!(share_out(0, &config(), 1, 1).connections > 0);
+    }
+}

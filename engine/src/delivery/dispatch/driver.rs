@@ -1,0 +1,536 @@
+//! Obeys the [`Scheduler`]: reads hooks, hands them to their sinks, writes what became of them.
+//!
+//! One task per shard keeps time (due rows, breakers, deadlines) and takes up rows that
+//! became durable; deliveries run on workers, each of which goes on with the next row when one is
+//! done, so that under load no task is started per delivery. As many workers as rows in flight.
+//!
+//! Time is monotonic; the wall clock is read only to turn a persisted due time into a delay and
+//! back. Restart: everything the store says is due is due again, so what was in flight is too.
+//! A hook that cannot be read stays due: it is tried again later, loudly, and never dropped.
+//!
+//! Runs on the shard's core, in its dispatch class.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::state::SeqSet;
+use ankusa_wal::{Delivery, DeliveryState, Host, ReadError, Seq, SinkNo, TaskClass};
+
+use super::RowId;
+use super::backlog::Backlog;
+use super::breaker::BreakerState;
+use super::deadlines::Deadlines;
+use super::gauges::Gauges;
+use super::lanes::{LaneConfig, LaneState, TenantNo};
+use super::oldest::Oldest;
+use super::outcome::{Cause, Outcome};
+use super::plan::{Plan, SinkTable};
+use super::replayed::Replayed;
+use super::scheduler::{Decision, Limits, Scheduler, Start};
+use super::verdict::{DeadReason, Verdict};
+use crate::delivery::ReplayId;
+use crate::log_limited;
+use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric};
+
+mod attempt;
+mod scan;
+
+/// How often deadlines of attempts are looked at while some are in flight.
+const SWEEP_MS: u64 = 200;
+/// Rows taken up or brought forward before others get the core.
+const SLICE_ROWS: u32 = 256;
+/// How often the same kind of damage is said.
+const SAME_LOG: Duration = Duration::from_secs(1);
+/// When a hook that could not be read is tried again.
+const UNREADABLE_AGAIN_MS: u64 = 30_000;
+
+/// The dispatch of one shard. A clone is the same one.
+pub struct Dispatch<B: Backlog> {
+    inner: Rc<Inner<B>>,
+}
+
+impl<B: Backlog> Clone for Dispatch<B> {
+    fn clone(&self) -> Self {
+        Dispatch {
+            inner: Rc::clone(&self.inner),
+        }
+    }
+}
+
+struct Inner<B: Backlog> {
+    host: Rc<dyn Host>,
+    backlog: B,
+    metrics: Rc<CoreMetrics>,
+    table: RefCell<Rc<dyn SinkTable>>,
+    scheduler: RefCell<Scheduler>,
+    /// By sink number; `None`: gone or not known.
+    plans: RefCell<Vec<Option<Plan>>>,
+    tenants: RefCell<HashMap<Box<[u8]>, TenantNo>>,
+    /// The last failed attempt of each sink: when, by the wall clock, and why.
+    failures: RefCell<HashMap<SinkNo, (u64, Cause)>>,
+    oldest: Oldest,
+    /// Ranges of seqs whose rows are to be taken up. Neighbours are joined, so that it stays short
+    /// however long nobody comes to it.
+    durable: RefCell<VecDeque<(Seq, Seq)>>,
+    /// Rows that a replay made due, to be taken up alone.
+    moved: RefCell<VecDeque<(Seq, SinkNo)>>,
+    /// The first scan goes on: hooks below its end that were named since it began. It leaves them out.
+    named: RefCell<Option<(Seq, SeqSet)>>,
+    is_started: Cell<bool>,
+    deadlines: Deadlines,
+    replayed: Replayed,
+    is_woken: Cell<bool>,
+    waker: RefCell<Option<Waker>>,
+    is_stopping: Cell<bool>,
+    transitions_seen: Cell<u64>,
+}
+
+impl<B: Backlog + 'static> Dispatch<B> {
+    /// Dispatch over `backlog`. Call [`Dispatch::start`] to run it.
+    pub fn new(
+        host: Rc<dyn Host>,
+        backlog: B,
+        table: Rc<dyn SinkTable>,
+        limits: Limits,
+        metrics: Rc<CoreMetrics>,
+    ) -> Dispatch<B> {
+        let now_ms = host.mono_us() / 1_000;
+        Dispatch {
+            inner: Rc::new(Inner {
+                host,
+                backlog,
+                metrics,
+                table: RefCell::new(table),
+                scheduler: RefCell::new(Scheduler::new(limits, now_ms)),
+                plans: RefCell::default(),
+                tenants: RefCell::default(),
+                failures: RefCell::default(),
+                oldest: Oldest::default(),
+                durable: RefCell::default(),
+                moved: RefCell::default(),
+                named: RefCell::default(),
+                is_started: Cell::new(false),
+                deadlines: Deadlines::default(),
+                replayed: Replayed::default(),
+                is_woken: Cell::new(false),
+                waker: RefCell::new(None),
+                is_stopping: Cell::new(false),
+                transitions_seen: Cell::new(0),
+            }),
+        }
+    }
+
+    /// Starts dispatching: first everything the store holds that is due, and from then on what
+    /// [`Dispatch::durable`] names. Once it runs, this changes nothing.
+    pub fn start(&self) {
+        let inner = Rc::clone(&self.inner);
+        if inner.is_started.replace(true) {
+            return;
+        }
+        // What is there now is found by the scan; what comes later is told. What a boot wrote or
+        // writes is both: taken up a second time it could be delivered again, before the first outcome
+        // is applied.
+        inner.durable.borrow_mut().clear();
+        let end = inner.backlog.next_seq();
+        *inner.named.borrow_mut() = Some((end, SeqSet::new()));
+        self.inner
+            .host
+            .spawn(TaskClass::Dispatch, Box::pin(run(inner, end)));
+    }
+
+    /// The hook is durable (or has rows again that are due, after a replay): deliver it. Cheap,
+    /// called on the commit path; a hook without rows may be named too.
+    pub fn durable(&self, seq: Seq) {
+        self.inner.name(seq);
+        let mut ranges = self.inner.durable.borrow_mut();
+        match ranges.back_mut() {
+            Some((_, last)) if last.next() == seq => *last = seq,
+            _ => ranges.push_back((seq, seq)),
+        }
+        drop(ranges);
+        self.inner.wake();
+    }
+
+    /// A replay made the hook's row of this sink due again: deliver it, and name the replay.
+    pub fn replayed(&self, seq: Seq, sink: SinkNo, replay: ReplayId) {
+        self.inner.replayed.note(seq, sink, replay);
+        if self.inner.named.borrow().is_some() {
+            // The scan leaves the hook out: all of its rows are taken up for this.
+            return self.durable(seq);
+        }
+        // Of another sink of the hook the outcome may be queued, and its row still due.
+        self.inner.moved.borrow_mut().push_back((seq, sink));
+        self.inner.wake();
+    }
+
+    /// Other sinks from now on (reload). Rows, breakers and attempts in flight stay.
+    pub fn set_table(&self, table: Rc<dyn SinkTable>) {
+        *self.inner.table.borrow_mut() = table;
+        for sink in self.inner.backlog.sinks() {
+            self.inner.learn(sink);
+        }
+        self.inner.wake();
+    }
+
+    /// Other bounds from now on (reload).
+    pub fn set_limits(&self, limits: Limits) {
+        self.inner.scheduler.borrow_mut().set_limits(limits);
+        self.inner.wake();
+    }
+
+    /// Pauses or resumes a sink, until a reload finds that the file says something new of it; false when it
+    /// is not configured.
+    pub fn set_paused(&self, sink: SinkNo, paused: bool) -> bool {
+        let is_known = self.inner.scheduler.borrow_mut().set_paused(sink, paused);
+        self.inner.wake();
+        is_known
+    }
+
+    /// Where a sink's breaker stands on this core.
+    pub fn breaker(&self, sink: SinkNo) -> BreakerState {
+        self.inner.scheduler.borrow().breaker(sink)
+    }
+
+    /// When a sink's last failed attempt ended, wall milliseconds, and why; `None` when none has
+    /// failed on this core since the start.
+    pub fn last_failure(&self, sink: SinkNo) -> Option<(u64, Cause)> {
+        self.inner.failures.borrow().get(&sink).copied()
+    }
+
+    /// What a sink is today.
+    pub fn sink_state(&self, sink: SinkNo) -> LaneState {
+        if self.inner.scheduler.borrow().sink(sink) == LaneState::Unknown {
+            self.inner.learn(sink);
+        }
+        self.inner.scheduler.borrow().sink(sink)
+    }
+
+    /// Rows of a sink that could start, and rows under way.
+    pub fn sink_load(&self, sink: SinkNo) -> (u32, u32) {
+        self.inner.scheduler.borrow().sink_load(sink)
+    }
+
+    /// Gauges of this shard, as of now. Walks the sinks and a slice of the hooks: a few times a second,
+    /// not more.
+    pub fn gauges(&self) -> Gauges {
+        let scheduler = self.inner.scheduler.borrow();
+        let backlog = &self.inner.backlog;
+        let due_since = scheduler
+            .heads()
+            .filter_map(|(_, row)| backlog.due_since_ms(row))
+            .min();
+        let now_ms = self.inner.host.wall_ms();
+        let age_ms = |since: Option<u64>| since.map_or(0, |since| now_ms.saturating_sub(since));
+        Gauges {
+            counts: scheduler.counts(),
+            dead_count: backlog.dead_count(),
+            oldest_due_age_ms: age_ms(due_since),
+            oldest_age_ms: age_ms(self.inner.oldest.look(backlog)),
+        }
+    }
+
+    /// Whether it runs and has something to deliver, now or later.
+    pub fn makes_room(&self) -> bool {
+        let inner = &self.inner;
+        let is_looking = || inner.named.borrow().is_some() || !inner.durable.borrow().is_empty();
+        let has_rows = || {
+            let counts = inner.scheduler.borrow().counts();
+            counts.ready_count + counts.scheduled_count + counts.inflight.rows > 0
+        };
+        inner.is_started.get() && !inner.is_stopping.get() && (is_looking() || has_rows())
+    }
+
+    /// Starts no more deliveries from now on; those in flight go on.
+    pub fn begin_stop(&self) {
+        self.inner.is_stopping.set(true);
+        self.inner.wake();
+    }
+
+    /// Starts no more deliveries, and completes when none is in flight or `patience` is over.
+    /// True in the first case. What is left stays due in the store.
+    pub async fn stop(&self, patience: Duration) -> bool {
+        self.begin_stop();
+        let end_us = self.inner.host.mono_us() + patience.as_micros() as u64;
+        loop {
+            if self.inner.scheduler.borrow().inflight().rows == 0 {
+                return true;
+            }
+            if self.inner.host.mono_us() >= end_us {
+                return false;
+            }
+            self.inner.host.sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
+    let mut scan_from = Some(0);
+    for sink in inner.backlog.sinks() {
+        inner.learn(sink);
+    }
+    let mut timer: Option<(u64, LocalFuture<()>)> = None;
+    let mut sweep_at = 0;
+    while !inner.is_stopping.get() {
+        inner.is_woken.set(false);
+        let now_ms = inner.now_ms();
+        if let Some(from) = scan_from {
+            scan_from = inner.scan(from, end);
+        }
+        let mut has_more = scan_from.is_some();
+        has_more |= inner.take_up();
+        has_more |= inner.advance(now_ms);
+        if now_ms >= sweep_at {
+            inner.deadlines.sweep(now_ms);
+            sweep_at = now_ms + SWEEP_MS;
+        }
+        has_more |= inner.start_workers();
+        // Woken already, as after a slice of burials: the wait would not let go of the core.
+        if has_more || inner.is_woken.get() {
+            inner.host.yield_now().await;
+            continue;
+        }
+        let mut wake_at = inner.scheduler.borrow().next_wake_ms();
+        // Nothing tells when the store has room again.
+        if inner.scheduler.borrow().inflight().rows > 0 || !inner.backlog.has_room() {
+            wake_at = Some(wake_at.map_or(sweep_at, |at_ms| at_ms.min(sweep_at)));
+        }
+        inner.wait(&mut timer, wake_at).await;
+    }
+    // Deadlines go on while attempts end.
+    while inner.scheduler.borrow().inflight().rows > 0 {
+        inner.deadlines.sweep(inner.now_ms());
+        inner.host.sleep(Duration::from_millis(SWEEP_MS)).await;
+    }
+}
+
+async fn work<B: Backlog + 'static>(inner: Rc<Inner<B>>, first: Start) {
+    let mut next = Some(first);
+    while let Some(start) = next {
+        let seq = inner.backlog.seq_of(start.row);
+        let outcome = inner.attempt(&start, seq).await;
+        inner.finish(start, seq, outcome);
+        if inner.host.must_yield() {
+            inner.host.yield_now().await;
+        }
+        next = inner.next_start();
+        // The end of one may have made room for more than one.
+        if next.is_some() && inner.start_workers() {
+            inner.wake();
+        }
+    }
+}
+
+impl<B: Backlog + 'static> Inner<B> {
+    fn now_ms(&self) -> u64 {
+        self.host.mono_us() / 1_000
+    }
+
+    fn wake(&self) {
+        if !self.is_woken.replace(true)
+            && let Some(waker) = self.waker.borrow_mut().take()
+        {
+            waker.wake();
+        }
+    }
+
+    async fn wait(&self, timer: &mut Option<(u64, LocalFuture<()>)>, wake_at_ms: Option<u64>) {
+        if let Some(wake_at_ms) = wake_at_ms
+            && timer.as_ref().is_none_or(|(at_ms, _)| *at_ms > wake_at_ms)
+        {
+            let left_ms = wake_at_ms.saturating_sub(self.now_ms()).max(1);
+            *timer = Some((wake_at_ms, self.host.sleep(Duration::from_millis(left_ms))));
+        }
+        poll_fn(|cx| {
+            if self.is_woken.get() {
+                return Poll::Ready(());
+            }
+            if let Some((_, sleep)) = timer
+                && sleep.as_mut().poll(cx).is_ready()
+            {
+                *timer = None;
+                return Poll::Ready(());
+            }
+            *self.waker.borrow_mut() = Some(cx.waker().clone());
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Brings time forward by a slice; true when there is more to do.
+    fn advance(&self, now_ms: u64) -> bool {
+        let mut scheduler = self.scheduler.borrow_mut();
+        let has_more = scheduler.advance(now_ms, &self.backlog, SLICE_ROWS);
+        self.count_transitions(&scheduler);
+        has_more
+    }
+
+    fn count_transitions(&self, scheduler: &Scheduler) {
+        let now = scheduler.breaker_transitions();
+        let seen = self.transitions_seen.replace(now);
+        if now > seen {
+            self.metrics
+                .add(Metric::DispatchBreakerTransitions, now - seen);
+        }
+    }
+
+    /// Says what a breaker did: at most once per open period and sink.
+    fn tell_breaker(&self, sink: SinkNo, state: BreakerState, now_ms: u64) {
+        let failure = self.failures.borrow().get(&sink).copied();
+        let Some(name) = self.backlog.sink_name(sink) else {
+            return;
+        };
+        let [source, sink] = [&name.source, &name.name].map(|part| String::from_utf8_lossy(part));
+        let (source, sink) = (&*source, &*sink);
+        match state {
+            BreakerState::Open { until_ms } => {
+                let for_ms = until_ms.saturating_sub(now_ms);
+                let cause = failure.map(|(_, cause)| cause.to_string());
+                tracing::warn!(
+                    source,
+                    sink,
+                    cause,
+                    for_ms,
+                    "the sink fails; its deliveries wait"
+                );
+            }
+            BreakerState::Closed => tracing::info!(source, sink, "the sink works again"),
+            BreakerState::HalfOpen | BreakerState::Probing => {}
+        }
+    }
+
+    /// Looks a sink up in today's table.
+    fn learn(&self, sink: SinkNo) {
+        let Some(name) = self.backlog.sink_name(sink) else {
+            return;
+        };
+        let plan = self.table.borrow().plan(&name);
+        let before = self.plans.borrow().get(usize::from(sink.0)).cloned();
+        let state = match &plan {
+            None => LaneState::Gone,
+            Some(plan) => LaneState::Live(LaneConfig {
+                tenant: self.tenant_no(&name.tenant),
+                concurrency: plan.concurrency,
+                retry: plan.retry,
+                paused: match (before.flatten(), self.scheduler.borrow().sink(sink)) {
+                    // What was ordered meanwhile holds until the file says something new.
+                    (Some(before), LaneState::Live(lane)) if before.paused == plan.paused => {
+                        lane.paused
+                    }
+                    _ => plan.paused,
+                },
+            }),
+        };
+        let mut plans = self.plans.borrow_mut();
+        if plans.len() <= usize::from(sink.0) {
+            plans.resize(usize::from(sink.0) + 1, None);
+        }
+        plans[usize::from(sink.0)] = plan;
+        self.scheduler.borrow_mut().set_sink(sink, state);
+    }
+
+    fn tenant_no(&self, tenant: &[u8]) -> TenantNo {
+        let mut tenants = self.tenants.borrow_mut();
+        let next = TenantNo(tenants.len() as u32);
+        match tenants.get(tenant) {
+            Some(no) => *no,
+            None => *tenants.entry(tenant.into()).or_insert(next),
+        }
+    }
+
+    fn add(&self, row: RowId, sink: SinkNo, due_ms: u64) {
+        if self.scheduler.borrow().sink(sink) == LaneState::Unknown {
+            self.learn(sink);
+            if self.backlog.sink_name(sink).is_none() {
+                // A repair gave the name up, and no other will get the number: nobody can say where
+                // this hook belongs. As a dead letter it is seen.
+                let mut scheduler = self.scheduler.borrow_mut();
+                scheduler.set_sink(sink, LaneState::Gone);
+            }
+        }
+        let left_ms = due_ms.saturating_sub(self.host.wall_ms());
+        let now_ms = self.now_ms();
+        self.scheduler
+            .borrow_mut()
+            .add(row, left_ms, now_ms, &self.backlog);
+    }
+
+    /// Takes up rows of hooks that became durable; true when some are left.
+    fn take_up(&self) -> bool {
+        let mut found = Vec::new();
+        for _ in 0..SLICE_ROWS {
+            let mut ranges = self.durable.borrow_mut();
+            let Some((first, last)) = ranges.front_mut() else {
+                break;
+            };
+            let seq = *first;
+            *first = first.next();
+            if *first > *last {
+                ranges.pop_front();
+            }
+            drop(ranges);
+            self.backlog.due_rows(seq, &mut |row, sink, due_ms| {
+                found.push((row, sink, due_ms))
+            });
+            for (row, sink, due_ms) in found.drain(..) {
+                self.add(row, sink, due_ms);
+            }
+        }
+        for _ in 0..SLICE_ROWS {
+            let Some((seq, wanted)) = self.moved.borrow_mut().pop_front() else {
+                break;
+            };
+            self.backlog.due_rows(seq, &mut |row, sink, due_ms| {
+                if sink == wanted {
+                    found.push((row, sink, due_ms));
+                }
+            });
+            for (row, sink, due_ms) in found.drain(..) {
+                self.add(row, sink, due_ms);
+            }
+        }
+        !(self.durable.borrow().is_empty() && self.moved.borrow().is_empty())
+    }
+
+    /// Starts what may start, each on a worker; true when the slice was used up before that.
+    fn start_workers(self: &Rc<Self>) -> bool {
+        for _ in 0..SLICE_ROWS {
+            let Some(start) = self.next_start() else {
+                return false;
+            };
+            let worker = work(Rc::clone(self), start);
+            self.host.spawn(TaskClass::Dispatch, Box::pin(worker));
+        }
+        true
+    }
+
+    /// The next delivery to make. Rows of sinks that are gone are buried on the way.
+    fn next_start(&self) -> Option<Start> {
+        for _ in 0..SLICE_ROWS {
+            // IMPORTANT: an outcome for which there is no room is lost, and the scheduler has let go
+            // of its row by then: nothing would deliver that hook before a restart.
+            if self.is_stopping.get() || !self.backlog.has_room() {
+                return None;
+            }
+            let decision = self.scheduler.borrow_mut().next(&self.backlog)?;
+            match decision {
+                Decision::Start(start) => return Some(start),
+                Decision::SinkGone(row, sink) => {
+                    let attempts = self.attempts_of(row);
+                    self.bury(row, sink, attempts, DeadReason::SinkGone);
+                }
+            }
+        }
+        // A slice of burials: the rest in another turn.
+        self.wake();
+        None
+    }
+
+    fn attempts_of(&self, row: RowId) -> u32 {
+        self.backlog.facts(row).map_or(0, |facts| facts.attempts)
+    }
+}

@@ -1,0 +1,10 @@
+//! Delivers durable hooks at least once. [`dispatch`] schedules attempts and retries, and [`sinks`]
+//! performs them.
+//!
+//! May import: `ingest` and the modules below it.
+
+pub mod dispatch;
+mod replay_id;
+pub mod sinks;
+
+pub use replay_id::ReplayId;

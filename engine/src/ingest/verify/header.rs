@@ -1,0 +1,129 @@
+//! Reading what providers put in headers: the header itself, timestamps, and lists of candidate
+//! signatures. Pure functions over bytes; no input panics.
+
+use super::Reason;
+use super::encoding::{SIGNATURE_BYTES_MAX, decode_signature};
+use crate::config::SignatureEncoding;
+use crate::syntax::Lookup;
+
+/// How many candidate signatures one header may carry. Rotation needs two or three; the bound keeps
+/// a hostile header from buying compares.
+pub const CANDIDATES_MAX: usize = 32;
+
+/// How many of them may be Ed25519 signatures: each costs a hash of the body for every key.
+pub const ED25519_CANDIDATES_MAX: usize = 4;
+
+impl<'a> Lookup<'a> {
+    /// The value of a header that must be there once.
+    pub(super) fn required(self) -> Result<&'a [u8], Reason> {
+        match self {
+            Lookup::Absent => Err(Reason::MissingSignature),
+            Lookup::One(value) => Ok(value),
+            Lookup::Many => Err(Reason::MalformedSignature),
+        }
+    }
+}
+
+impl<'a> From<Option<&'a [u8]>> for Lookup<'a> {
+    fn from(value: Option<&'a [u8]>) -> Lookup<'a> {
+        value.map_or(Lookup::Absent, |v| Lookup::One(v.trim_ascii()))
+    }
+}
+
+/// Whole seconds in plain decimal digits. No sign, no fraction, no exponent, nothing over `u64`.
+pub(super) fn parse_seconds(text: &[u8]) -> Result<u64, Reason> {
+    if text.is_empty() || text.len() > 20 {
+        return Err(Reason::MalformedSignature);
+    }
+    let mut seconds = 0u64;
+    for byte in text {
+        if !byte.is_ascii_digit() {
+            return Err(Reason::MalformedSignature);
+        }
+        seconds = seconds
+            .checked_mul(10)
+            .and_then(|s| s.checked_add(u64::from(byte - b'0')))
+            .ok_or(Reason::MalformedSignature)?;
+    }
+    Ok(seconds)
+}
+
+/// Good within ± `tolerance_s`, both ends included.
+pub(super) fn check_window(timestamp_s: u64, now_s: u64, tolerance_s: u64) -> Result<(), Reason> {
+    if now_s.saturating_sub(timestamp_s) > tolerance_s {
+        return Err(Reason::TimestampTooOld);
+    }
+    if timestamp_s.saturating_sub(now_s) > tolerance_s {
+        return Err(Reason::TimestampInFuture);
+    }
+    Ok(())
+}
+
+/// What signatures of a scheme look like, and how many of them are looked at.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Wanted {
+    /// The length of each.
+    pub(super) bytes: usize,
+    pub(super) count_max: usize,
+}
+
+/// The decoded candidates of one request, all of one length.
+#[derive(Debug, Default)]
+pub(super) struct Candidates {
+    /// The bytes after the length that is wanted are zero.
+    decoded: Vec<[u8; SIGNATURE_BYTES_MAX]>,
+    wanted: Wanted,
+    malformed: bool,
+    other_scheme: bool,
+    seen_count: usize,
+}
+
+impl Candidates {
+    pub(super) fn new(wanted: Wanted) -> Candidates {
+        Candidates {
+            wanted,
+            ..Candidates::default()
+        }
+    }
+
+    /// Takes `text` as a candidate if it opens with `prefix`.
+    pub(super) fn offer(
+        &mut self,
+        text: &[u8],
+        prefix: &[u8],
+        encoding: SignatureEncoding,
+    ) -> Result<(), Reason> {
+        self.seen_count += 1;
+        if self.seen_count > CANDIDATES_MAX {
+            return Err(Reason::MalformedSignature);
+        }
+        let Some(digits) = text.strip_prefix(prefix) else {
+            self.other_scheme = true;
+            return Ok(());
+        };
+        let mut out = [0u8; SIGNATURE_BYTES_MAX];
+        match decode_signature(encoding, digits, &mut out) {
+            Some(len) if len == self.wanted.bytes => self.decoded.push(out),
+            _ => self.malformed = true,
+        }
+        if self.decoded.len() > self.wanted.count_max {
+            return Err(Reason::MalformedSignature);
+        }
+        Ok(())
+    }
+
+    /// At least one candidate to compare with, or the reason why there is none.
+    pub(super) fn usable(self) -> Result<Candidates, Reason> {
+        if !self.decoded.is_empty() {
+            Ok(self)
+        } else if self.malformed || !self.other_scheme {
+            Err(Reason::MalformedSignature)
+        } else {
+            Err(Reason::BadScheme)
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        self.decoded.iter().map(|c| &c[..self.wanted.bytes])
+    }
+}

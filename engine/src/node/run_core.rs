@@ -1,0 +1,340 @@
+//! Runs one core: opens its shards, starts its services and listener, and stops them.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::time::Duration;
+
+use ankusa_net::Listener;
+use ankusa_net::dns::Resolver;
+use ankusa_net::server::{Limits, Server};
+use ankusa_recovery::boot::may_deliver;
+use ankusa_wal::data_dir::StoreFacts;
+use ankusa_wal::{Host, TaskClass, mutations};
+use futures_lite::FutureExt;
+
+use crate::admin::Admin;
+use crate::commit::dual::CoreLog;
+use crate::commit::dual::core_log::CoreLogParts;
+use crate::config::descriptors::Shares;
+use crate::config::{Config, SourceConfig};
+use crate::cores::backups::Backups;
+use crate::cores::pins::Pins;
+use crate::cores::ready::ReadyCache;
+use crate::cores::reload::Place;
+use crate::cores::{Core, Flag, body_bytes_held_max};
+use crate::dedupe::claims::{ClaimStore, Desk};
+use crate::ingest::{Ingest, IngestParts, SourceTable};
+use crate::platform::mesh::{Mesh, Port};
+use crate::platform::metrics::Registry;
+use crate::platform::runtime::CoreHost;
+use crate::services::recovery::revive::Sources;
+use crate::services::reload;
+use crate::shard::home::HomeKeeper;
+
+use super::beats::Beats;
+use super::open::{all_claims, open_shards, restore_claims};
+use super::stop::shut_down;
+use crate::commit::log::{Intake, Way};
+use crate::cores::ask::Asks;
+use crate::cores::message::{Event, Message};
+use crate::cores::outside::Outside;
+use crate::services::readiness;
+use crate::shard::observe::{CoreObserver, SWEEP};
+
+/// The time to live of a key where a source says nothing: keys of a source that is gone have it too.
+const TTL_DEFAULT_S: u32 = 259_200;
+
+/// What a core is started with.
+pub struct Start {
+    /// Its number.
+    pub index: usize,
+    /// The configuration.
+    pub config: Arc<Config>,
+    /// The node-wide facts of the store.
+    pub facts: StoreFacts,
+    /// Where they are kept and changed.
+    pub home: HomeKeeper,
+    /// The way to the other cores.
+    pub mesh: Mesh<Message>,
+    /// The way to the main thread.
+    pub events: Sender<Event>,
+    /// The node's metrics.
+    pub registry: Arc<Registry>,
+    /// The body of `GET /health`.
+    pub health_body: &'static str,
+    /// What it reaches the world with.
+    pub outside: Outside,
+    /// Where it says that it comes round.
+    pub beats: Beats,
+    /// The node's intake log, where the mode has one.
+    pub intake: Option<Arc<Intake>>,
+    /// The node's backups.
+    pub backups: Backups,
+}
+
+/// Runs a core from boot to its end. Its outcome goes to the main thread as events.
+pub async fn run(start: Start) {
+    let (index, events) = (start.index, start.events.clone());
+    let told = match live(start).await {
+        Ok(why) => Event::Stopped { core: index, why },
+        Err(why) => Event::Failed { core: index, why },
+    };
+    // The main thread is gone only when the process ends.
+    let _ = events.send(told);
+    // The core goes on answering the claims of cores that are still stopping; it ends with the
+    // process.
+    std::future::pending::<()>().await;
+}
+
+/// Why it did not stop cleanly, if it did not. `Err`: it could not go on.
+async fn live(start: Start) -> Result<Option<String>, String> {
+    let (core, stop) = open(&start).await?;
+    let admin = match core.index {
+        0 => Some(Admin::start(&core)?),
+        _ => None,
+    };
+    if let Some(intake) = core.intake.clone() {
+        if may_deliver(&core.keeper.node_state(), &intake.node) {
+            start_dispatch(&core);
+        }
+        let stopped = async {
+            stop.wait().await;
+            Ok(false)
+        };
+        let booted = async { super::log_boot::boot(&core, &intake).await.map(|()| true) };
+        if !booted.or(stopped).await? {
+            return Ok(shut_down(&core, None).await);
+        }
+        all_claims(&core).await;
+    }
+    let server = begin(&core, start, admin).await?;
+    stop.wait().await;
+    Ok(shut_down(&core, Some(server)).await)
+}
+
+/// Opens the core: what it owns, its shards, the claims of all cores' shards.
+async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), String> {
+    let config = Arc::clone(&start.config);
+    let host = CoreHost::new();
+    let port = Rc::new(Port::new(start.mesh.clone(), start.index));
+    let cores = port.cores();
+    let observer = CoreObserver::new(&start.registry, start.index, &config)?;
+    let send = Rc::clone(&port);
+    let desk = Rc::new(Desk::new(
+        start.index as u16,
+        cores,
+        (config.dedupe.max_keys as usize).div_ceil(cores),
+        config.http.limits.request_deadline_ms * 1000,
+        Box::new(move |to, message| send.send(to, Message::Claim(message))),
+    ));
+    let ttls = config.sources.iter().filter_map(|s| s.dedupe.as_ref());
+    let longest = ttls.map(|d| d.ttl_seconds).max().unwrap_or(0);
+    desk.set_ttl_max(longest.max(TTL_DEFAULT_S));
+    let core = Rc::new(Core {
+        index: start.index,
+        host: Rc::clone(&host),
+        config: RefCell::new(Arc::clone(&config)),
+        port,
+        desk,
+        shards: RefCell::default(),
+        shards_of_node: usize::from(start.facts.shards),
+        facts: start.facts.clone(),
+        keeper: start.home.clone(),
+        intake: start.intake.clone(),
+        log: RefCell::new(None),
+        way: RefCell::new(None),
+        is_open: Cell::new(false),
+        may_serve: Flag::default(),
+        observer,
+        ingest: RefCell::new(None),
+        ready: ReadyCache::default(),
+        events: start.events.clone(),
+        resolver: Resolver::new(start.outside.resolver.clone()),
+        outside: start.outside.clone(),
+        backups: start.backups.clone(),
+        pins: Pins::default(),
+        prepared: Place::default(),
+        asks: Asks::default(),
+        admin: RefCell::new(None),
+        server: RefCell::new(None),
+        is_serving: Cell::new(false),
+        stopping: Cell::new(false),
+    });
+    let stop = Rc::new(Flag::default());
+    host.start(
+        TaskClass::Ingest,
+        receive(Rc::clone(&core), Rc::clone(&stop)),
+    );
+    host.start(
+        TaskClass::Ingest,
+        sweep(Rc::clone(&core), start.beats.clone()),
+    );
+
+    if let Some(intake) = &core.intake {
+        make_way(&core, intake);
+    }
+    let sinks = Rc::new(core.sinks(&config)?);
+    let lines = open_shards(&core, &start.facts, &sinks).await?;
+    mutations::point("boot.opened");
+    restore_claims(&core).await?;
+    mutations::point("boot.claims_restored");
+    let _ = start.events.send(Event::Opened {
+        core: start.index,
+        lines,
+    });
+    if core.intake.is_none() {
+        all_claims(&core).await;
+    }
+    core.is_open.set(true);
+    Ok((core, stop))
+}
+
+/// The core's side of the intake log; its publisher comes when the partition is known.
+fn make_way(core: &Rc<Core>, intake: &Arc<Intake>) {
+    let way = Rc::new(Way::default());
+    let log = CoreLog::new(CoreLogParts {
+        node: Arc::clone(&intake.log),
+        core: core.index,
+        publisher: Rc::clone(&way) as Rc<dyn ankusa_intake::Publisher>,
+        host: Rc::clone(&core.host) as Rc<dyn Host>,
+        claims: Rc::clone(&core.desk) as Rc<dyn ClaimStore>,
+        metrics: Rc::clone(&core.observer.metrics),
+    });
+    log.start();
+    *core.way.borrow_mut() = Some(way);
+    *core.log.borrow_mut() = Some(log);
+}
+
+/// Delivers what the shards hold, those that do already excepted.
+fn start_dispatch(core: &Core) {
+    for shard in core.shards.borrow().iter() {
+        shard.dispatch.start();
+    }
+}
+
+/// Takes hooks and delivers them from here on.
+async fn begin(core: &Rc<Core>, start: Start, admin: Option<SocketAddr>) -> Result<Server, String> {
+    let start = Rc::new(start);
+    let (serving, with) = (Rc::clone(core), Rc::clone(&start));
+    let server = core
+        .host
+        .within(
+            TaskClass::Ingest,
+            async move { serve(&serving, &with).await },
+        )
+        .await
+        .ok_or("the ingest queue is gone")??;
+    start_dispatch(core);
+    for shard in core.shards.borrow().iter() {
+        let host = Rc::clone(&core.host) as Rc<dyn Host>;
+        let shards = u64::from(start.facts.shards);
+        crate::services::redrive::start(&host, Rc::clone(shard), shards, sources_of(core));
+    }
+    mutations::point("boot.listening");
+    core.is_serving.set(true);
+    let _ = start.events.send(Event::Serving {
+        core: start.index,
+        ingest: server.local_addr(),
+        admin,
+    });
+    Ok(server)
+}
+
+/// The sinks of a source, in the configuration in force whenever it is asked.
+fn sources_of(core: &Rc<Core>) -> Sources {
+    let core = Rc::clone(core);
+    Rc::new(move |tenant, name| {
+        let config = core.config.borrow();
+        let is_it = |source: &&SourceConfig| {
+            source.tenant.as_bytes() == tenant && source.name.as_bytes() == name
+        };
+        let source = config.sources.iter().find(is_it)?;
+        let sinks = source.sinks.iter();
+        Some(sinks.map(|sink| sink.name.as_bytes().into()).collect())
+    })
+}
+
+async fn serve(core: &Rc<Core>, start: &Start) -> Result<Server, String> {
+    let config = Arc::clone(&core.config.borrow());
+    let home = core.home()?;
+    let sources = SourceTable::build(&config, |tenant, source, name| {
+        home.sink_no(tenant, source, name)
+            .map_err(|e| e.to_string())
+    })?;
+    // IMPORTANT: a hook is acked only when the numbers of its sinks are durable as well. Queued
+    // records ride in groups a part at a time, so a hook could overtake them.
+    while !home.commit.flush(Duration::from_secs(5)).await {
+        tracing::warn!(
+            core = core.index,
+            "the numbers of new sinks are not on the disk yet"
+        );
+    }
+    mutations::point("boot.sinks_numbered");
+    let port = Rc::clone(&core.port);
+    let ready_core = Rc::clone(core);
+    let ingest = Rc::new(Ingest::new(IngestParts {
+        host: Rc::clone(&core.host) as Rc<dyn Host>,
+        sources: Rc::new(sources),
+        claims: Rc::clone(&core.desk) as Rc<dyn ClaimStore>,
+        commit: home.commit.clone(),
+        core: core.index as u8,
+        hash_key: start.facts.hash_key.0,
+        limits: reload::ingest_limits(&config),
+        observer: Rc::clone(&core.observer) as Rc<dyn crate::ingest::Observer>,
+        health_body: start.health_body,
+        ready: Box::new(move || readiness::ask(&ready_core)),
+        congested: Box::new(move || port.held_back() > 0),
+    }));
+    let address = SocketAddr::new(config.http.ip, config.http.port);
+    let listener = Listener::bind(address).map_err(|e| e.to_string())?;
+    let limits = http_limits(&config, core.outside.shares, core.port.cores());
+    let server = Server::start(listener, Rc::clone(&ingest), limits).map_err(|e| e.to_string())?;
+    *core.server.borrow_mut() = Some(server.gauges());
+    *core.ingest.borrow_mut() = Some(ingest);
+    Ok(server)
+}
+
+fn http_limits(config: &Config, shares: Shares, cores: usize) -> Limits {
+    let limits = &config.http.limits;
+    Limits {
+        connections_max: (shares.connections as usize).div_ceil(cores.max(1)),
+        head_bytes_max: limits.head_bytes as usize,
+        headers_max: limits.header_count as usize,
+        first_byte_ms: limits.first_byte_timeout_ms,
+        head_ms: limits.head_timeout_ms,
+        body_ms: limits.body_timeout_ms,
+        idle_ms: limits.idle_timeout_ms,
+        body_bytes_held_max: body_bytes_held_max(config, cores),
+        ..Limits::default()
+    }
+}
+
+async fn receive(core: Rc<Core>, stop: Rc<Flag>) {
+    let mut batch = Vec::new();
+    loop {
+        core.port.receive(&mut batch).await;
+        let now_s = (core.host.steady_ms() / 1000) as u32;
+        for message in batch.drain(..) {
+            match message {
+                Message::Claim(message) => core.desk.receive(message, now_s),
+                Message::Call(call) => call(&core),
+                Message::Stop => stop.set(),
+            }
+        }
+        futures_lite::future::yield_now().await;
+    }
+}
+
+async fn sweep(core: Rc<Core>, beats: Beats) {
+    loop {
+        core.host.sleep(SWEEP).await;
+        beats.beat(core.index);
+        let now_s = (core.host.steady_ms() / 1000) as u32;
+        core.desk.sweep(now_s, core.host.mono_us());
+        core.port.flush();
+        core.observer.sample(&core, core.server.borrow().as_deref());
+    }
+}

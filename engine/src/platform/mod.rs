@@ -1,0 +1,10 @@
+//! Process-level facilities: executors, the message mesh between cores, logging, metrics and exit
+//! codes.
+//!
+//! May import: no other module of this crate.
+
+pub mod exit;
+pub mod logging;
+pub mod mesh;
+pub mod metrics;
+pub mod runtime;

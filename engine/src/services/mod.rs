@@ -1,0 +1,12 @@
+//! Work that runs beside the request path: backups, recovery from the intake log, resending dead
+//! letters, configuration reloads, readiness, monitoring of the intake log, and shard scans.
+//!
+//! May import: `cores` and the modules below it.
+
+pub mod backup;
+pub(crate) mod log_monitor;
+pub(crate) mod readiness;
+pub mod recovery;
+pub mod redrive;
+pub mod reload;
+pub(crate) mod scan;

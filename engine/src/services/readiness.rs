@@ -1,0 +1,167 @@
+//! Readiness: whether every core would commit a hook now, proven by committing something.
+//!
+//! A probe record is written and synced on each core when somebody asks, at most once a second. Runs
+//! on the shard cores.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_wal::Host;
+use ankusa_wal::host::LocalFuture;
+
+use crate::cores::ready::Own;
+use crate::ingest::Readiness;
+
+use crate::cores::Core;
+use crate::cores::ask::{self, NoAnswer};
+
+/// How long an answer is good for.
+const CACHE_US: u64 = 1_000_000;
+/// A failed write in the last five seconds makes the node unready.
+const FAILURE_US: u64 = 5_000_000;
+
+/// From best to worst.
+const STORE_WORDS: &[&str] = &["up", "recovering", "full", "stalled", "down"];
+
+/// What all cores together are.
+pub struct Whole {
+    /// Whether every core would commit a hook now.
+    pub is_ready: bool,
+    /// The worst word of a store.
+    pub store: &'static str,
+    /// The word of each.
+    pub cores: Vec<Result<&'static str, NoAnswer>>,
+}
+
+/// A core with a slow disk says so itself, after `wal.stall_ms` at the latest.
+fn patience(core: &Core) -> Duration {
+    Duration::from_millis(core.config.borrow().wal.stall_ms) + ask::PATIENCE
+}
+
+/// Asks every core, this one included; one that does not answer in time is down.
+pub async fn whole(core: &Rc<Core>) -> Whole {
+    let answers = ask::every_core(core, patience(core), |core| Box::pin(own(core))).await;
+    let serve = answers.iter().all(|a| a.as_ref().is_ok_and(|a| a.serves));
+    let cores: Vec<_> = answers.into_iter().map(|a| a.map(|a| a.store)).collect();
+    let rank = |word: &Result<&'static str, NoAnswer>| {
+        let word = word.as_ref().map_or("down", |word| word);
+        STORE_WORDS.iter().position(|known| *known == word)
+    };
+    let worst = cores.iter().map(rank).max().flatten();
+    let store = STORE_WORDS[worst.unwrap_or(STORE_WORDS.len() - 1)];
+    let has_log = (core.intake.as_ref()).is_none_or(|intake| intake.word() == "up");
+    Whole {
+        is_ready: serve
+            && store == "up"
+            && has_log
+            && !core.is_stopping()
+            && core.backups.lets_serve(core.host.wall_ms()),
+        store,
+        cores,
+    }
+}
+
+/// Asks the node, for the ingest port: anybody may reach it, so one question is open at a time, and
+/// meanwhile the last answer is given, unless it is of another time.
+pub fn ask(core: &Rc<Core>) -> LocalFuture<Readiness> {
+    let core = Rc::clone(core);
+    Box::pin(async move {
+        let cache = &core.ready;
+        loop {
+            let now_us = core.host.mono_us();
+            let is_asking = cache.is_asking.get();
+            let good_us = match is_asking {
+                true => CACHE_US + patience(&core).as_micros() as u64,
+                false => CACHE_US,
+            };
+            if let Some((at_us, answer)) = &*cache.node.borrow()
+                && now_us.saturating_sub(*at_us) < good_us
+            {
+                return answer.clone();
+            }
+            if !is_asking {
+                break;
+            }
+            core.host.sleep(Duration::from_millis(5)).await;
+        }
+        let asking = Asking::begin(&cache.is_asking);
+        let answer = answer(&core, &whole(&core).await);
+        *cache.node.borrow_mut() = Some((core.host.mono_us(), answer.clone()));
+        drop(asking);
+        answer
+    })
+}
+
+/// The question is over also when who asked went away.
+struct Asking<'a>(&'a Cell<bool>);
+
+impl Asking<'_> {
+    fn begin(is_asking: &Cell<bool>) -> Asking<'_> {
+        is_asking.set(true);
+        Asking(is_asking)
+    }
+}
+
+impl Drop for Asking<'_> {
+    fn drop(&mut self) {
+        self.0.set(false);
+    }
+}
+
+/// The words of the node's parts; the log's and the backups' only where there are any.
+fn answer(core: &Core, whole: &Whole) -> Readiness {
+    let intake = core.intake.as_ref().map(|intake| intake.word());
+    let backups = &core.backups;
+    let backup = backups.is_on().then(|| backups.word(core.host.wall_ms()));
+    let mut body = format!("{{\"store\":\"{}\"", whole.store);
+    for (name, word) in [("intake", intake), ("backup", backup)] {
+        if let Some(word) = word {
+            body.push_str(&format!(",\"{name}\":\"{word}\""));
+        }
+    }
+    body.push('}');
+    Readiness {
+        ready: whole.is_ready,
+        body,
+    }
+}
+
+/// This core for itself.
+async fn own(core: Rc<Core>) -> Own {
+    let now_us = core.host.mono_us();
+    if let Some((at_us, own)) = core.ready.own.get()
+        && now_us.saturating_sub(at_us) < CACHE_US
+    {
+        return own;
+    }
+    let store = probe(&core).await;
+    let own = Own {
+        serves: core.is_serving() && !core.is_stopping(),
+        store,
+    };
+    core.ready.own.set(Some((core.host.mono_us(), own)));
+    own
+}
+
+/// The state of the core's home shard, in a word.
+async fn probe(core: &Rc<Core>) -> &'static str {
+    let Ok(home) = core.home() else {
+        return "down";
+    };
+    match home.commit.admit() {
+        Err(ankusa_wal::Refusal::Full) => return "full",
+        Err(ankusa_wal::Refusal::Stalled) => return "stalled",
+        Err(_) => return "down",
+        Ok(()) => {}
+    }
+    let within = Duration::from_millis(core.config.borrow().wal.stall_ms);
+    if !home.commit.probe(within).await {
+        return "stalled";
+    }
+    let since = core.observer.since_failure_us(core.host.mono_us());
+    match since {
+        Some(us) if us < FAILURE_US => "recovering",
+        _ => "up",
+    }
+}

@@ -1,0 +1,472 @@
+//! `ankusa recover`: the steps of a boot over a stopped store, on one core.
+//!
+//! A store that a node is using is refused with its pid. A shard whose acked frames are damaged is
+//! healed first ([`super::heal`]) and the whole log read again. A dry run opens nothing: it reads.
+//! Offline; blocking but for its one core.
+
+use std::io::{self, IsTerminal, Write};
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ankusa_recovery::{Options, Refusal, Start, Summary, Today, run};
+use ankusa_wal::data_dir::{Home, Restoring, StoreFacts, StoreOrigin, shard_dir};
+use ankusa_wal::disk::blocking::BlockingDisk;
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::open::read_only;
+use ankusa_wal::{Host, OpenError, Seq, ShardId, State, TaskClass};
+use tracing::level_filters::LevelFilter;
+
+use super::dry::DryPort;
+use super::heal::{self, Healing};
+use super::local::{LocalParts, LocalPort, OpenShard};
+use super::shard::Part;
+use super::today::ConfigToday;
+use super::told::{reading, teller};
+use super::{HomeKeeper, looked_at, options};
+use crate::commit::dual::core_log::CoreLogParts;
+use crate::commit::dual::{CoreLog, DualSettings, NodeLog};
+use crate::commit::log::{Adapter, Topic};
+use crate::config::{Config, IntakeConfig};
+use crate::dedupe::claims::Desk;
+use crate::delivery::dispatch::{self, Plan, SinkTable};
+use crate::platform::exit::Exit;
+use crate::platform::logging::{LineFormat, Log};
+use crate::platform::metrics::{MetricsConfig, Registry};
+use crate::platform::runtime::{CoreHost, spawn_core};
+use crate::shard::home::node_state;
+use crate::shard::observe::CoreObserver;
+use crate::shard::{self, Shard, ShardParts};
+
+/// How long the last log lines may take.
+const LOG_PATIENCE: Duration = Duration::from_secs(2);
+
+/// A log that confirms nothing for the time of so many attempts is not waited for.
+const ATTEMPTS: u32 = 5;
+
+/// What was typed.
+#[derive(Clone, Debug, Default)]
+pub struct Request {
+    /// The node that is meant.
+    pub node: Option<String>,
+    /// Where to start.
+    pub start: Start,
+    /// Read and count only.
+    pub dry_run: bool,
+    /// Go on over a gap.
+    pub allow_gap: bool,
+}
+
+/// What a run came to.
+struct Report {
+    summary: Summary,
+    healed: Vec<String>,
+    took: Duration,
+}
+
+/// Runs `ankusa recover`.
+pub fn recover(config: Config, request: Request, out: &mut impl Write) -> io::Result<Exit> {
+    recover_from(Adapter::open, config, request, out)
+}
+
+/// The same, with the log that `open_log` gives.
+pub(super) fn recover_from(
+    open_log: impl FnOnce(&Config, &IntakeConfig) -> Result<Adapter, String>,
+    config: Config,
+    request: Request,
+    out: &mut impl Write,
+) -> io::Result<Exit> {
+    let Some(intake) = config.intake.clone() else {
+        eprintln!("ankusa: there is no intake log to recover from: wal.type is not dual");
+        return Ok(Exit::Config);
+    };
+    if let Some(node) = request.node.as_ref().filter(|n| **n != intake.node_id) {
+        eprintln!(
+            "ankusa: intake_node_mismatch: --node is `{node}`, intake.node_id is `{}`",
+            intake.node_id
+        );
+        return Ok(Exit::Failure);
+    }
+    let is_terminal = io::stderr().is_terminal();
+    let format = LineFormat::Text {
+        with_colours: is_terminal,
+    };
+    let log = Log::start(LevelFilter::WARN, format);
+    let config = Arc::new(config);
+    let done = work(open_log, Arc::clone(&config), intake, request);
+    if let Ok(log) = log {
+        log.close(LOG_PATIENCE);
+    }
+    match done {
+        Ok(report) => {
+            for line in &report.healed {
+                writeln!(out, "{line}")?;
+            }
+            writeln!(out, "{}", report.summary)?;
+            let records = report.summary.counts.records;
+            let rate = records as f64 / report.took.as_secs_f64().max(0.001);
+            eprintln!(
+                "read up to position {} in {:.1} s ({rate:.0} records/s)",
+                report.summary.read_below,
+                report.took.as_secs_f64()
+            );
+            Ok(Exit::Ok)
+        }
+        Err(why) => {
+            eprintln!("ankusa: {}", config.in_commands(&why));
+            Ok(Exit::Failure)
+        }
+    }
+}
+
+fn work(
+    open_log: impl FnOnce(&Config, &IntakeConfig) -> Result<Adapter, String>,
+    config: Arc<Config>,
+    intake: IntakeConfig,
+    request: Request,
+) -> Result<Report, String> {
+    let dir = config.node.data_dir.clone();
+    let shards = config.node.shards.unwrap_or(1);
+    let home = match request.dry_run {
+        // What would be made there is empty.
+        true if Restoring::is_empty(&dir) => None,
+        true => Some(Home::hold(&dir).map_err(|e| e.to_string())?),
+        false => {
+            let random = |bytes: &mut [u8]| {
+                let _ = aws_lc_rs::rand::fill(bytes);
+            };
+            Some(Home::open(&dir, shards, random).map_err(|e| e.to_string())?)
+        }
+    };
+    let adapter = open_log(&config, &intake)?;
+    let core = spawn_core("recover", None, move || async move {
+        let host = CoreHost::new();
+        let (core, looking) = (Rc::clone(&host), Rc::clone(&host));
+        let work = async move {
+            let began = Instant::now();
+            let mut report = match home {
+                Some(home) if !request.dry_run => {
+                    real(&core, &config, &intake, &request, &adapter, home).await
+                }
+                home => dry(&core, &config, &intake, &request, &adapter, home.as_ref()).await,
+            }?;
+            report.took = began.elapsed();
+            Ok(report)
+        };
+        let done = host.within(TaskClass::Commit, async move {
+            looked_at(&*looking, work).await
+        });
+        let gone = || Err("the commit queue is gone".into());
+        done.await.unwrap_or_else(gone)
+    })?;
+    core.join().map_err(|e| format!("the core ended: {e}"))?
+}
+
+fn asked(config: &Config, intake: &IntakeConfig, request: &Request, shards: u16) -> Options {
+    Options {
+        wait: false,
+        start: request.start,
+        replay: true,
+        allow_gap: request.allow_gap,
+        dry_run: request.dry_run,
+        ..options(config, intake, usize::from(shards))
+    }
+}
+
+async fn dry(
+    core: &Rc<CoreHost>,
+    config: &Arc<Config>,
+    intake: &IntakeConfig,
+    request: &Request,
+    adapter: &Adapter,
+    home: Option<&Home>,
+) -> Result<Report, String> {
+    let host = Rc::clone(core) as Rc<dyn Host>;
+    let fresh = StoreFacts::fresh(config.node.shards.unwrap_or(1));
+    let facts = home.map_or(&fresh, Home::facts);
+    let mut shards = Vec::new();
+    for id in (0..facts.shards).map(ShardId) {
+        shards.push(match home {
+            Some(home) => looked_over(config, &host, home, id).await?,
+            None => (State::new(0), Seq(1)),
+        });
+    }
+    let today = today(config, facts, &host);
+    let sleeper = Rc::clone(&host);
+    let sleep = Box::new(move |time| sleeper.sleep(time));
+    let topic = Topic::of(config, intake);
+    let told = teller(topic.clone());
+    let port = DryPort::new(node_state(facts), shards, today, sleep, told);
+    let options = asked(config, intake, request, facts.shards);
+    let summary = run(adapter.log(), &port, &options).await;
+    Ok(Report {
+        summary: summary.map_err(|refusal| topic.way_on(&refusal))?,
+        healed: Vec::new(),
+        took: Duration::ZERO,
+    })
+}
+
+/// A shard's state, and the first seq that an open would hand out.
+async fn looked_over(
+    config: &Config,
+    host: &Rc<dyn Host>,
+    home: &Home,
+    id: ShardId,
+) -> Result<(State, Seq), String> {
+    let (facts, dir) = (home.facts(), home.shard_dir(id));
+    let fault = |why: &dyn std::fmt::Display| format!("shard {id} ({}): {why}", dir.display());
+    let is_healed = "without --dry-run it is healed from the log";
+    if facts.origin == StoreOrigin::Existing {
+        let found = heal::look(&dir, id, facts.uuid.0, &mut reading(id))?.found();
+        found
+            .iter()
+            .for_each(|line| eprintln!("{line}; {is_healed}"));
+    }
+    let disk = BlockingDisk::open_read_only(&dir).map_err(|e| fault(&e))?;
+    let read = read_only(&disk, host, &shard::store_config(config, facts, id, 1)).await;
+    read.map_err(|error| match error {
+        OpenError::Damaged(_) => fault(&format_args!("{error}; {is_healed}")),
+        error => fault(&error),
+    })
+}
+
+fn today(config: &Config, facts: &StoreFacts, host: &Rc<dyn Host>) -> Rc<dyn Today> {
+    // Who answers retries reads the keys at the next start.
+    let remember = Box::new(|_: &[ankusa_wal::DedupeRow]| {});
+    let key = facts.hash_key.0;
+    Rc::new(ConfigToday::new(config, key, Rc::clone(host), remember))
+}
+
+async fn real(
+    host: &Rc<CoreHost>,
+    config: &Arc<Config>,
+    intake: &IntakeConfig,
+    request: &Request,
+    adapter: &Adapter,
+    home: Home,
+) -> Result<Report, String> {
+    let keeper = HomeKeeper::new(home);
+    let facts = keeper.facts();
+    if let Some(store) = facts.intake_node.as_ref().filter(|n| **n != intake.node_id) {
+        let refusal = Refusal::NodeMismatch {
+            store: store.clone(),
+            config: intake.node_id.clone(),
+        };
+        return Err(refusal.to_string());
+    }
+    let topic = Topic::of(config, intake);
+    let core = OfflineCore::start(config, intake, adapter, &facts, host).await?;
+    let (mut shards, mut healing) = (Vec::new(), Vec::new());
+    for number in 0..facts.shards {
+        let (shard, found) = core.open_or_heal(&keeper, ShardId(number)).await?;
+        shards.push(shard);
+        healing.extend(found);
+    }
+    let mut options = asked(config, intake, request, facts.shards);
+    if !healing.is_empty() {
+        // They may lie anywhere below the offset: what is there already is passed over.
+        options.start = Start::Earliest;
+    }
+    healing.extend(Healing::of(&keeper.facts()));
+    let dyn_host = Rc::clone(host) as Rc<dyn Host>;
+    let port = LocalPort::new(
+        LocalParts {
+            host: Rc::clone(&dyn_host),
+            facts: Rc::new(keeper.clone()),
+            today: today(config, &facts, &dyn_host),
+            part_of: part_of(config, intake, request, &facts, healing.clone()),
+            open: core.opener(&keeper),
+            told: teller(topic.clone()),
+        },
+        shards,
+    );
+    let done = run(adapter.log(), &port, &options).await;
+    let parts = port.shards();
+    for part in &parts {
+        part.shard.commit.drain().await;
+        if let Err(error) = part.shard.store.close().await {
+            tracing::warn!(shard = %part.shard.id, %error, "not a clean close");
+        }
+    }
+    core.log.stop();
+    let summary = done.map_err(|refusal| {
+        for line in healing.iter().flat_map(Healing::found) {
+            eprintln!("{line}");
+        }
+        let why = topic.way_on(&refusal);
+        match healing.is_empty() {
+            true => why,
+            false => format!("{why}\nankusa: what was damaged is not back from the log yet"),
+        }
+    })?;
+    let mut lines = Vec::new();
+    for healing in &healing {
+        let part = parts.iter().find(|part| part.shard.id == healing.shard());
+        lines.extend(
+            part.into_iter()
+                .flat_map(|part| healing.report(&part.apply.back())),
+        );
+    }
+    Ok(Report {
+        summary,
+        healed: lines,
+        took: Duration::ZERO,
+    })
+}
+
+fn part_of(
+    config: &Config,
+    intake: &IntakeConfig,
+    request: &Request,
+    facts: &StoreFacts,
+    healing: Vec<Healing>,
+) -> Box<dyn Fn(ShardId) -> Part> {
+    let (origin, give_up) = (facts.origin, request.allow_gap);
+    let group_bytes = config.wal.group_max_bytes as usize;
+    let attempt = Duration::from_millis(intake.publish_timeout_ms + intake.probe_ms);
+    Box::new(move |shard| {
+        let (damaged, lost) = heal::watched(&healing, shard);
+        Part {
+            origin,
+            give_up,
+            replays: true,
+            damaged,
+            lost,
+            group_bytes,
+            patience: Some(attempt * ATTEMPTS),
+        }
+    })
+}
+
+/// What a shard needs around it, without a listener, deliveries or other cores.
+#[derive(Clone)]
+struct OfflineCore {
+    config: Arc<Config>,
+    host: Rc<CoreHost>,
+    observer: Rc<CoreObserver>,
+    log: Rc<CoreLog>,
+}
+
+impl OfflineCore {
+    async fn start(
+        config: &Arc<Config>,
+        intake: &IntakeConfig,
+        adapter: &Adapter,
+        facts: &StoreFacts,
+        host: &Rc<CoreHost>,
+    ) -> Result<OfflineCore, String> {
+        let settings = DualSettings::of(config).ok_or("wal.type is not dual")?;
+        let registry = Registry::new(MetricsConfig {
+            cores: 1,
+            sources: Vec::new(),
+            sinks: Vec::new(),
+            with_intake: true,
+        });
+        let observer = CoreObserver::new(&registry, 0, config)?;
+        let (log, topic) = (adapter.log(), Topic::of(config, intake));
+        let why = |error| topic.what_to_do(&error);
+        let partition = match facts.intake_partition {
+            Some(partition) => partition,
+            None => {
+                let assigned = log.assign_partition(&intake.node_id).await;
+                assigned.map_err(why)?
+            }
+        };
+        let head = log.bounds(partition).await.map_err(why)?.head;
+        let publisher = adapter.publisher(0, partition, &intake.node_id).await;
+        let node_log = NodeLog::new(settings, 1);
+        node_log.note_head(head, node_log.ask_head());
+        let keys = config.dedupe.max_keys as usize;
+        let desk = Desk::new(0, 1, keys, u64::MAX, Box::new(|_, _| {}));
+        let core_log = CoreLog::new(CoreLogParts {
+            node: node_log,
+            core: 0,
+            publisher: publisher.map_err(why)?,
+            host: Rc::clone(host) as Rc<dyn Host>,
+            claims: Rc::new(desk),
+            metrics: Rc::clone(&observer.metrics),
+        });
+        core_log.start();
+        Ok(OfflineCore {
+            config: Arc::clone(config),
+            host: Rc::clone(host),
+            observer,
+            log: core_log,
+        })
+    }
+
+    async fn open(
+        &self,
+        facts: &StoreFacts,
+        id: ShardId,
+        dir: &Path,
+    ) -> Result<Rc<Shard<GlommioDisk>>, OpenError> {
+        let disk = GlommioDisk::open(dir).map_err(|source| OpenError::Io {
+            doing: "opening the directory",
+            source,
+        })?;
+        let config = &self.config;
+        let opened = Shard::open(ShardParts {
+            disk,
+            host: Rc::clone(&self.host) as Rc<dyn Host>,
+            store: shard::store_config(config, facts, id, 1),
+            queue: shard::queue_limits(config, 1),
+            group: shard::group_limits(config),
+            deliveries: dispatch::limits(&config.dispatch, config.dispatch.max_inflight, 1),
+            sinks: Rc::new(NoSinks),
+            observer: Rc::clone(&self.observer),
+            log: Some(Rc::clone(&self.log)),
+        });
+        opened.await.map(Rc::new)
+    }
+
+    /// Opens a shard, without what is damaged where it must be. Answers the live hooks that cannot
+    /// be read; what was given up is in the facts.
+    async fn open_or_heal(
+        &self,
+        keeper: &HomeKeeper,
+        id: ShardId,
+    ) -> Result<(Rc<Shard<GlommioDisk>>, Option<Healing>), String> {
+        let (dir, facts) = (shard_dir(&self.config.node.data_dir, id), keeper.facts());
+        let fault = |why: &dyn std::fmt::Display| format!("shard {id} ({}): {why}", dir.display());
+        // What was restored was read whole a moment ago.
+        let is_doubtful = facts.origin == StoreOrigin::Existing;
+        let found = is_doubtful.then(|| heal::look(&dir, id, facts.uuid.0, &mut reading(id)));
+        match self.open(&facts, id, &dir).await {
+            Ok(shard) => {
+                let found = found.transpose()?;
+                Ok((shard, found.filter(|found| !found.unreadable.is_empty())))
+            }
+            Err(OpenError::Damaged(damage)) => {
+                eprintln!("shard {id}: acked data is damaged: {damage}; healing it from the log");
+                let mut note = |gave_up| keeper.note_gave_up(gave_up).map_err(|e| e.to_string());
+                heal::heal(&dir, id, facts.uuid.0, &damage, &mut note)?;
+                let shard = self.open(&facts, id, &dir).await.map_err(|e| fault(&e))?;
+                Ok((shard, None))
+            }
+            Err(error) => Err(fault(&error)),
+        }
+    }
+
+    fn opener(&self, keeper: &HomeKeeper) -> OpenShard<GlommioDisk> {
+        let (core, keeper) = (self.clone(), keeper.clone());
+        Box::new(move |id| {
+            let (core, facts) = (core.clone(), keeper.facts());
+            Box::pin(async move {
+                let dir = shard_dir(&core.config.node.data_dir, id);
+                let opened = core.open(&facts, id, &dir).await;
+                opened.map_err(|e| format!("shard {id} ({}): {e}", dir.display()))
+            })
+        })
+    }
+}
+
+/// Nothing is delivered.
+struct NoSinks;
+
+impl SinkTable for NoSinks {
+    fn plan(&self, _name: &ankusa_wal::SinkName) -> Option<Plan> {
+        None
+    }
+}

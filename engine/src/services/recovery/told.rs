@@ -1,0 +1,55 @@
+//! What `ankusa recover` says on a terminal while it runs.
+//!
+//! Offline.
+
+use std::cell::Cell;
+use std::io::{self, IsTerminal};
+use std::time::Instant;
+
+use ankusa_recovery::port::Progress;
+use ankusa_wal::ShardId;
+
+use crate::commit::log::Topic;
+
+/// Says on a terminal how far the reading of a shard is.
+pub(super) fn reading(shard: ShardId) -> impl FnMut(u64, u64) {
+    let (is_terminal, mut shown) = (io::stderr().is_terminal(), None);
+    move |done, of| {
+        let percent = (done * 100).checked_div(of).unwrap_or(100);
+        if is_terminal && shown.replace(percent) != Some(percent) {
+            eprint!("\rshard {shard}: looking for damage, {percent} %\x1b[K\r");
+        }
+    }
+}
+
+/// Says on a terminal how far it is.
+pub(super) fn teller(topic: Topic) -> Box<dyn Fn(&Progress)> {
+    let is_terminal = io::stderr().is_terminal();
+    let said = Cell::new(None::<Instant>);
+    Box::new(move |progress| match progress {
+        Progress::Waiting(refusal) => eprintln!("waiting: {}", topic.way_on(refusal)),
+        // Logged where it was found.
+        Progress::Warning(_) => {}
+        Progress::Replaying {
+            partition,
+            read_below,
+            head,
+            counts,
+        } => {
+            let is_due = said.get().is_none_or(|at| at.elapsed().as_millis() > 200);
+            if is_terminal && (is_due || read_below >= head) {
+                said.set(Some(Instant::now()));
+                let end = if read_below >= head { "\n" } else { "" };
+                eprint!(
+                    "\rpartition {partition}: position {read_below} of {head}, {} records, {} \
+                     applied\x1b[K{end}",
+                    counts.records, counts.applied
+                );
+            }
+        }
+        Progress::Republishing(shard) if is_terminal => {
+            eprint!("\rshard {shard}: publishing what only this host has\x1b[K\r");
+        }
+        Progress::Republishing(_) => {}
+    })
+}

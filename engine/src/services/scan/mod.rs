@@ -1,0 +1,5 @@
+//! Scans over the deliveries of one shard. Each runs on the shard's core and yields between slices.
+
+pub(crate) mod dead_letters;
+pub(crate) mod purge;
+pub(crate) mod waiting;

@@ -1,0 +1,96 @@
+//! Finds the oldest waiting deliveries of one shard.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ankusa_wal::state::RowState;
+use ankusa_wal::{Disk, HookId, Host, SinkNo};
+
+use super::dead_letters::received_ms;
+use crate::services::redrive::Wanted;
+use crate::shard::Shard;
+
+/// A shard with millions of hooks under load takes a while to be looked through; it looks no longer.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Deliveries looked at without a yield, and the hooks of the last one.
+const SLICE: usize = 1024;
+
+/// A delivery that waits.
+pub(crate) struct Waiting {
+    pub(crate) id: HookId,
+    pub(crate) sink: SinkNo,
+    pub(crate) attempts: u16,
+    pub(crate) due_ms: u64,
+}
+
+/// Those of one shard, by when their hooks were received.
+pub(crate) type Oldest = BTreeMap<(u64, u32), Waiting>;
+
+pub(crate) async fn oldest<D: Disk>(
+    host: &dyn Host,
+    shard: &Shard<D>,
+    wanted: &Wanted,
+    limit: usize,
+) -> Oldest {
+    let mut oldest = Oldest::new();
+    let end_us = host.mono_us() + PATIENCE.as_micros() as u64;
+    let mut from = Some(0);
+    // Nobody waits for the answer any more after that.
+    while let Some(at) = from.filter(|_| host.mono_us() < end_us) {
+        from = look(shard, wanted, limit, at, &mut oldest);
+        host.yield_now().await;
+    }
+    oldest
+}
+
+/// One slice; where the next one begins.
+fn look<D: Disk>(
+    shard: &Shard<D>,
+    wanted: &Wanted,
+    limit: usize,
+    mut from: u32,
+    oldest: &mut Oldest,
+) -> Option<u32> {
+    let state = shard.store.state();
+    let mut looked = 0;
+    while looked < SLICE {
+        let slot = match state.next_hook(from) {
+            Ok(Some(slot)) => slot,
+            Ok(None) => return None,
+            Err(next) => return Some(next),
+        };
+        from = slot.0 + 1;
+        looked += 1;
+        let Some(hook) = state.hook(slot) else {
+            continue;
+        };
+        let received_ms = received_ms(&hook.id.0);
+        let is_younger = |(last, _): (&(u64, u32), _)| last.0 <= received_ms;
+        if oldest.len() >= limit && oldest.last_key_value().is_some_and(is_younger) {
+            continue;
+        }
+        for row_id in state.rows(slot) {
+            looked += 1;
+            let row = state.row(row_id);
+            let RowState::Due { due_ms } = row.state else {
+                continue;
+            };
+            let name = state.names().get(row.sink);
+            if !name.map_or(wanted.is_all(), |name| wanted.is(name)) {
+                continue;
+            }
+            let waiting = Waiting {
+                id: hook.id,
+                sink: row.sink,
+                attempts: row.attempts,
+                due_ms,
+            };
+            oldest.insert((received_ms, row_id.0), waiting);
+        }
+        while oldest.len() > limit {
+            oldest.pop_last();
+        }
+    }
+    Some(from)
+}

@@ -1,0 +1,193 @@
+//! Where a core's counts go: from the pipeline, the commit and the sweep into its metric cells.
+//!
+//! Runs on the shard core that owns the cells.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use ankusa_net::server::Doubt;
+use ankusa_wal::Outcome as GroupOutcome;
+
+use crate::config::Config;
+use crate::ingest::Observer;
+use crate::ingest::verify::Reason;
+use crate::platform::logging::Site;
+use crate::platform::metrics::{
+    CoreMetrics, IngestOutcome, IntakeRefusal, Metric, RefusedReason, Registry, SourceLabel,
+    StallMeter,
+};
+
+/// How often deadlines of claims and held-back messages are looked at.
+pub(crate) const SWEEP: Duration = Duration::from_millis(100);
+
+/// A sweep that is late by more than this means that the core stalled.
+const STALL_TOLERANCE: Duration = Duration::from_millis(50);
+
+/// Between two log lines about malformed requests: anybody can send them.
+const MALFORMED_EVERY: Duration = Duration::from_secs(10);
+
+/// Between two log lines about requests to one source that failed for one reason.
+const VERIFY_FAILED_EVERY: Duration = Duration::from_secs(60);
+
+/// What is said of a source's failed verifications, by reason.
+type VerifySites = [Site; Reason::ALL.len()];
+
+/// By source, for all cores together. Locked at a boot and a reload only.
+static VERIFY_SITES: Mutex<BTreeMap<String, Arc<VerifySites>>> = Mutex::new(BTreeMap::new());
+
+/// A source as its requests are counted.
+struct Counted {
+    name: String,
+    label: SourceLabel,
+    verify_sites: Arc<VerifySites>,
+}
+
+/// One core's observer.
+pub struct CoreObserver {
+    /// The core's cells.
+    pub metrics: Rc<CoreMetrics>,
+    sources: RefCell<Vec<Counted>>,
+    last_failure_us: Cell<Option<u64>>,
+    pub(crate) last_busy_us: Cell<(u64, u64)>,
+    pub(crate) stalls: StallMeter,
+}
+
+impl CoreObserver {
+    /// The observer of a core; its cells can be taken once.
+    pub fn new(
+        registry: &Arc<Registry>,
+        core: usize,
+        config: &Config,
+    ) -> Result<Rc<CoreObserver>, String> {
+        let metrics = registry
+            .core(core)
+            .ok_or_else(|| format!("the metrics of core {core} are taken"))?;
+        Ok(Rc::new(CoreObserver {
+            metrics: Rc::new(metrics),
+            sources: RefCell::new(counted(registry, config)),
+            last_failure_us: Cell::new(None),
+            last_busy_us: Cell::new((0, 0)),
+            stalls: StallMeter::new(SWEEP, STALL_TOLERANCE),
+        }))
+    }
+
+    /// Other sources from now on (a reload): those that the first file did not name count as
+    /// `other`.
+    pub fn set_sources(&self, config: &Config) {
+        *self.sources.borrow_mut() = counted(self.metrics.registry(), config);
+    }
+
+    /// A group settled so, after so long.
+    pub fn group_settled(&self, outcome: GroupOutcome, micros: u64, now_us: u64) {
+        self.metrics.observe(Metric::WalSyncDuration, micros);
+        if outcome == GroupOutcome::Fenced {
+            self.last_failure_us.set(Some(now_us));
+        }
+    }
+
+    /// Microseconds since the last failed write or sync.
+    pub fn since_failure_us(&self, now_us: u64) -> Option<u64> {
+        self.last_failure_us
+            .get()
+            .map(|at| now_us.saturating_sub(at))
+    }
+}
+
+fn counted(registry: &Arc<Registry>, config: &Config) -> Vec<Counted> {
+    let mut sites = VERIFY_SITES.lock().unwrap_or_else(PoisonError::into_inner);
+    let sources = config.sources.iter();
+    sources
+        .map(|s| Counted {
+            name: s.name.clone(),
+            label: registry.source(&s.name),
+            verify_sites: Arc::clone(sites.entry(s.name.clone()).or_default()),
+        })
+        .collect()
+}
+
+impl Observer for CoreObserver {
+    fn ended(&self, source_index: usize, outcome: IngestOutcome, micros: u64) {
+        if let Some(source) = self.sources.borrow().get(source_index) {
+            self.metrics.ingest_request(source.label, outcome);
+        }
+        self.metrics.observe(Metric::IngestDuration, micros);
+        if outcome == IngestOutcome::Overload {
+            self.metrics.inc(Metric::LoadShed);
+        }
+    }
+
+    fn committed(&self, micros: u64) {
+        self.metrics.observe(Metric::WalCommitDuration, micros);
+    }
+
+    fn malformed(&self, doubt: Doubt) {
+        self.metrics.malformed(doubt);
+        let reason = doubt.word();
+        crate::log_limited!(
+            info,
+            MALFORMED_EVERY,
+            reason,
+            "a malformed request was refused"
+        );
+    }
+
+    fn mismatched(&self) {
+        self.metrics.inc(Metric::DedupeMismatches);
+    }
+
+    fn verify_failed(&self, source_index: usize, reason: Reason) {
+        self.metrics.inc(Metric::VerifyFailures);
+        let sources = self.sources.borrow();
+        let Some(source) = sources.get(source_index) else {
+            return;
+        };
+        let site = &source.verify_sites[reason as usize];
+        if let Some(left_out) = site.admit(VERIFY_FAILED_EVERY) {
+            let (source, reason) = (source.name.as_str(), reason.as_str());
+            tracing::warn!(left_out, source, reason, "a request did not verify");
+        }
+    }
+
+    fn refused(&self, reason: &'static str) {
+        if let Some(reason) = IntakeRefusal::from_word(reason) {
+            self.metrics.intake_refused(reason);
+        } else if let Some(reason) = RefusedReason::from_word(reason) {
+            self.metrics.ingest_refused(reason);
+            if reason == RefusedReason::Overload {
+                self.metrics.inc(Metric::LoadShed);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::platform::metrics::MetricsConfig;
+
+    /// What was refused before its source was known counted in one family only.
+    #[test]
+    fn load_is_shed_before_and_behind_the_source() {
+        let registry = Registry::new(MetricsConfig {
+            cores: 1,
+            sources: vec!["demo".into()],
+            sinks: Vec::new(),
+            with_intake: false,
+        });
+        let observer = CoreObserver::new(&registry, 0, &Config::tryout()).unwrap();
+        observer.refused("overload");
+        observer.ended(0, IngestOutcome::Overload, 1);
+        observer.refused("unknown_source");
+        let text = registry.render();
+        for line in [
+            "ankusa_load_shed_total 2",
+            "ankusa_ingest_refused_total{reason=\"overload\"} 1",
+        ] {
+            assert!(text.lines().any(|l| l == line), "{line}\n{text}");
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! Small parsers and rules that the configuration and the request path share: JSON paths, the
+//! incremental JSON scanner, header names and key decoding. All of it is pure.
+//!
+//! May import: `platform`.
+
+mod headers;
+mod keys;
+mod path;
+mod scalar;
+mod scan;
+
+#[cfg(test)]
+pub(crate) use headers::NEVER;
+pub use headers::{Lookup, is_ours, may_be_set, may_never_go, same_name};
+pub(crate) use keys::BASE64;
+pub use keys::{decode_base64, public_key};
+pub use path::{JsonPath, PathError};
+pub use scalar::Scalar;
+pub use scan::{Absence, DEPTH_MAX, JsonScan, SCAN_STEP_BYTES, ScanStep};
+
+/// The longest key that is kept as it is.
+pub const KEY_BYTES_MAX: usize = 200;

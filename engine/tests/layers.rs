@@ -1,0 +1,109 @@
+//! Checks that each top-level module of the engine imports only from the layers below it.
+//!
+//! Test files are exempt: a test may assemble higher layers around the code that it tests.
+
+#![allow(clippy::unwrap_used)]
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// From the lowest to the highest.
+const LAYERS: [&str; 13] = [
+    "platform", "syntax", "config", "dedupe", "commit", "ingest", "delivery", "shard", "cores",
+    "services", "admin", "node", "cli",
+];
+
+fn src() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
+}
+
+fn source_files(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
+    paths
+        .filter(|path| path.file_stem().unwrap() != "tests")
+        .flat_map(|path| {
+            if path.is_dir() {
+                source_files(&path)
+            } else {
+                vec![path]
+            }
+        })
+        .filter(|path| path.extension().is_some_and(|e| e == "rs"))
+        .collect()
+}
+
+/// The lines of a file in `LAYERS[layer]` that name anything else at the crate root than that layer,
+/// a lower one or a macro. `depth` is the number of `super::` that lead from the file to the root.
+fn violations(text: &str, layer: usize, depth: usize) -> Vec<&str> {
+    let released = format!("released::in_{}::*", LAYERS[layer]);
+    let starts_with = |path: &str, names: &[&str]| {
+        let first = path
+            .split(|c: char| !c.is_alphanumeric() && c != '_')
+            .next();
+        names.contains(&first.unwrap())
+    };
+    let is_allowed = |path: &str| {
+        starts_with(path, &LAYERS[..=layer])
+            || starts_with(path, &["log_limited"])
+            || path.starts_with(&released)
+    };
+    let to_root = "super::".repeat(depth);
+    text.lines()
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .filter(|line| {
+            !line.split("crate::").skip(1).all(is_allowed)
+                || (line.split(&to_root).skip(1))
+                    .any(|path| starts_with(path, &LAYERS[layer + 1..]))
+        })
+        .collect()
+}
+
+#[test]
+fn no_module_imports_a_higher_layer() {
+    let mut found = Vec::new();
+    for (layer, name) in LAYERS.iter().enumerate() {
+        for file in source_files(&src().join(name)) {
+            let relative = file.strip_prefix(src()).unwrap();
+            let depth = relative.iter().count() - usize::from(file.ends_with("mod.rs"));
+            for line in violations(&fs::read_to_string(&file).unwrap(), layer, depth) {
+                found.push(format!("{}: {}", relative.display(), line.trim()));
+            }
+        }
+    }
+    assert!(
+        found.is_empty(),
+        "imports of a higher layer or of a 0.1.0 path:\n{}",
+        found.join("\n")
+    );
+}
+
+#[test]
+fn every_top_level_module_is_a_layer_and_says_what_it_may_import() {
+    for entry in fs::read_dir(src()).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if ["lib.rs", "main.rs", "released.rs"].contains(&name.as_str()) {
+            continue;
+        }
+        assert!(LAYERS.contains(&name.as_str()), "{name} is not a layer");
+        let text = fs::read_to_string(src().join(&name).join("mod.rs")).unwrap();
+        assert!(
+            text.contains("//! May import:"),
+            "{name} has no import rule"
+        );
+    }
+}
+
+#[test]
+fn the_check_finds_each_spelling_of_an_upward_import() {
+    let config = 2;
+    for line in [
+        "use crate::node::serve;",
+        "use crate::{node, syntax};",
+        "use crate::sinks::Sink;",
+        "use super::super::admin::Admin;",
+        "let x = crate::syntax::f(crate::cli::run());",
+    ] {
+        assert_eq!(violations(line, config, 2), [line]);
+    }
+    assert!(violations("use crate::syntax::Lookup;\n// crate::node", config, 2).is_empty());
+}

@@ -36,9 +36,13 @@ pub trait ClaimStore {
     /// `expiry_s`. A key that another hook holds by now is left alone.
     fn promote(&self, claim: Claim, expiry_s: u32, now_s: u32);
 
-    /// The hook is stuck: its key is free, whether its claim is pending or was promoted (it came from
-    /// the store at a boot, or the log lost it). A key that another hook holds is left alone.
+    /// Frees the key of a hook that can never be completed, whether its claim is pending or promoted.
+    /// A key that another hook holds is left alone.
     fn give_up(&self, claim: Claim, now_s: u32);
+
+    /// Releases only the fleet-wide claim of a stuck hook, so that another node can accept a retry.
+    /// This node keeps its own claim, which is later promoted or given up. Does nothing by default.
+    fn release_fleet(&self, _claim: Claim) {}
 }
 
 impl ClaimStore for Desk {

@@ -95,6 +95,14 @@ groups:
         expr: increase(ankusa_verify_failures_total[15m]) > 100
         labels: { severity: ticket }
         annotations: { summary: "signatures do not verify on {{ $labels.instance }}" }
+      - alert: AnkusaDedupeKeyMissing
+        expr: increase(ankusa_dedupe_key_missing_total[15m]) > 0
+        labels: { severity: ticket }
+        annotations: { summary: "requests to {{ $labels.source_id }} on {{ $labels.instance }} have no dedupe key; the log gives the reason" }
+      - alert: AnkusaDedupeWindowShort
+        expr: min without (core) (ankusa_dedupe_window_seconds) and increase(ankusa_dedupe_evicted_total[15m]) > 0
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} keeps dedupe keys for only {{ $value | humanizeDuration }}; raise dedupe.max_keys" }
       - alert: AnkusaCoreStalls
         expr: increase(ankusa_core_reactor_stalls_total[5m]) > 10
         for: 5m

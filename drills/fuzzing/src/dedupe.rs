@@ -22,7 +22,9 @@ pub fn check(input: &[u8]) {
     let Ok(path) = std::str::from_utf8(path) else {
         return;
     };
-    let Ok(parsed) = JsonPath::parse(path) else {
+    let names: Vec<&str> = path.split('.').collect();
+    check_spellings(path, &names);
+    let Ok(parsed) = JsonPath::new(&names) else {
         return;
     };
     let found = JsonScan::new(parsed.clone()).run(body);
@@ -50,6 +52,16 @@ pub fn check(input: &[u8]) {
     // A broken end after the value changes nothing.
     let with = [body, b"]}\"\0"].concat();
     assert_eq!(JsonScan::new(parsed).run(&with), Ok(found));
+}
+
+/// Any name can be written in quotes, and plain names need none.
+fn check_spellings(path: &str, names: &[&str]) {
+    let quote = |name: &&str| format!("['{}']", name.replace('\\', "\\\\").replace('\'', "\\'"));
+    let quoted: String = names.iter().map(quote).collect();
+    assert!(names.contains(&"") || JsonPath::parse(&quoted) == JsonPath::new(names));
+    let as_written = JsonPath::parse(path);
+    let is_plain = |name: &&str| !name.is_empty() && name.chars().all(char::is_alphanumeric);
+    assert!(!names.iter().all(is_plain) || as_written == JsonPath::new(names));
 }
 
 fn scalar(bytes: &[u8]) -> Scalar {

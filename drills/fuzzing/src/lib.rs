@@ -9,6 +9,7 @@
 
 pub mod config;
 pub mod dedupe;
+pub mod dedupe_body;
 pub mod http;
 pub mod manifest;
 mod memory;
@@ -29,6 +30,7 @@ pub struct Target {
 pub const TARGETS: &[Target] = &[
     target("config", config::check),
     target("dedupe", dedupe::check),
+    target("dedupe_body", dedupe_body::check),
     target("http", http::check),
     target("manifest", manifest::check),
     target("record", record::check),

@@ -175,6 +175,7 @@ pub(super) static EGRESS: Rule = rule(
 );
 /// A path into a JSON body.
 pub(super) static JSON_PATH: Rule = rule("a path such as data.id", "", |t| {
+    crate::syntax::split_path(t).map_err(|error| error.hint())?;
     JsonPath::parse(t).map(drop).map_err(|error| match error {
         PathError::EmptySegment => "",
         PathError::TooLong => "it may have 16 names and 256 bytes",

@@ -73,6 +73,9 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
         None => {}
     }
     for source in &c.sources {
+        if let Some(text) = super::areas::dedupe_key::preset_mismatch(source) {
+            warn(format!("sources.{}.dedupe", source.name), text);
+        }
         let never = |name: &&String| *name == "*" || may_never_go(name.as_bytes());
         for name in source.forward_headers.iter().flatten().filter(never) {
             let why = match name.as_str() {

@@ -8,14 +8,19 @@
 //!
 //! May import: `config` and the modules below it.
 
+mod body;
 pub mod claims;
+mod extract;
 mod hash;
 mod plan;
 #[cfg(test)]
 mod tests;
+mod window;
 
 #[doc(hidden)]
 pub use crate::released::in_dedupe::*;
 
+pub use extract::MissingKey;
 pub use hash::{DEDUPE_HASH_BYTES, dedupe_hash};
 pub use plan::{DedupeKey, Extraction, KeyPlan, idempotency_key, write_idempotency_key};
+pub(crate) use window::WindowMonitor;

@@ -19,6 +19,10 @@ pub enum KeyPlan {
     Shopify,
     /// In the JSON body.
     Json(JsonPath),
+    /// In this field of a URL-encoded form body.
+    Form(Box<str>),
+    /// Joined from these parts, none of which is itself `Parts`.
+    Parts(Box<[KeyPlan]>),
 }
 
 /// What the head of a request says about its key.
@@ -43,10 +47,15 @@ impl KeyPlan {
             DedupeKeyFrom::Stripe => KeyPlan::Json(JsonPath::parse("id")?),
             DedupeKeyFrom::Header(name) => headers(&[&name.to_ascii_lowercase()]),
             DedupeKeyFrom::Json(members) => KeyPlan::Json(JsonPath::new(members)?),
+            DedupeKeyFrom::Form(name) => KeyPlan::Form(name.as_str().into()),
+            DedupeKeyFrom::Parts(parts) => {
+                KeyPlan::Parts(parts.iter().map(KeyPlan::build).collect::<Result<_, _>>()?)
+            }
         })
     }
 
-    /// Starts the extraction. A header sent twice gives no key: guessing wrong could lose a hook.
+    /// Starts the extraction of a header or JSON key. A header sent twice gives no key: guessing
+    /// wrong could lose a hook. For forms, composite keys and gzip bodies, use [`KeyPlan::run`].
     pub fn begin<'h>(&self, headers: impl Fn(&str) -> Lookup<'h>) -> Extraction {
         let key = match self {
             KeyPlan::Json(path) => {
@@ -63,17 +72,14 @@ impl KeyPlan {
                 first_of(names.into_iter().map(&headers))
             }
             KeyPlan::Shopify => shopify(headers),
+            KeyPlan::Form(_) | KeyPlan::Parts(_) => None,
         };
         key.map_or(Extraction::Absent, Extraction::Key)
     }
 
     /// The whole extraction at once: for short bodies and work off the request path.
     pub fn run<'h>(&self, headers: impl Fn(&str) -> Lookup<'h>, body: &[u8]) -> Option<DedupeKey> {
-        match self.begin(headers) {
-            Extraction::Key(key) => Some(key),
-            Extraction::Absent => None,
-            Extraction::Scan(scan) => scan.run(body).ok().and_then(DedupeKey::of_scalar),
-        }
+        futures_lite::future::block_on(self.extract(headers, body, || async {})).ok()
     }
 }
 

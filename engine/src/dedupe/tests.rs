@@ -282,7 +282,7 @@ fn long_bodies_are_scanned_in_steps() {
 
 #[test]
 fn unusable_paths_are_refused() {
-    for path in ["", ".", "a.", ".a", "a..b"] {
+    for path in ["", ".", "a.", "a..b"] {
         assert_eq!(JsonPath::parse(path), Err(PathError::EmptySegment));
     }
     assert_eq!(

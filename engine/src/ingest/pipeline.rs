@@ -16,10 +16,10 @@ use crate::commit::group::driver::{Commit, NotTaken};
 use crate::commit::group::{Item, Verdict};
 use crate::config::OnVerifyFailure;
 use crate::dedupe::claims::{ClaimStore, Claimed, KeyHash};
-use crate::dedupe::{DedupeKey, Extraction, dedupe_hash};
+use crate::dedupe::{MissingKey, dedupe_hash};
 use crate::ingest::verify::{Reason, Verified, slack_challenge};
 use crate::platform::metrics::IngestOutcome as Outcome;
-use crate::syntax::{Lookup, ScanStep};
+use crate::syntax::Lookup;
 
 /// Bodies up to this are verified and scanned without a yield.
 const SHORT_BODY_BYTES: usize = 64 * 1024;
@@ -49,6 +49,8 @@ pub trait Observer {
     fn malformed(&self, doubt: Doubt);
     /// A duplicate had another body than the hook that it repeats.
     fn mismatched(&self);
+    /// A request lacks the dedupe key that its source is configured with.
+    fn key_missing(&self, _source_index: usize, _reason: MissingKey) {}
 }
 
 /// What `GET /ready` answers with.
@@ -321,17 +323,12 @@ impl<D: Disk> Ingest<D> {
     async fn dedupe(&self, request: &Request, source: &Source) -> Option<Dedupe> {
         let (plan, ttl_s) = source.dedupe.as_ref()?;
         let head = request.head();
-        let key = match plan.begin(|name| Lookup::of(name, head.headers())) {
-            Extraction::Key(key) => Some(key),
-            Extraction::Absent => None,
-            Extraction::Scan(mut scan) => loop {
-                match scan.scan_step(&request.body) {
-                    ScanStep::Found(value) => break DedupeKey::of_scalar(value),
-                    ScanStep::Absent(_) => break None,
-                    ScanStep::Pending => self.breathe().await,
-                }
-            },
-        }?;
+        let headers = |name: &str| Lookup::of(name, head.headers());
+        let key = plan
+            .extract(headers, &request.body, || self.breathe())
+            .await
+            .inspect_err(|reason| self.observer.key_missing(source.index, *reason))
+            .ok()?;
         let hash = dedupe_hash(&self.hash_key, &source.tenant, &source.name, key.as_bytes());
         Some(Dedupe {
             key,

@@ -40,6 +40,8 @@ impl CoreObserver {
         let (keys, _, evicted, _) = core.desk.counts();
         m.set(Metric::DedupeKeys, keys as u64);
         m.set(Metric::DedupeEvicted, evicted);
+        self.dedupe_window
+            .sample(&core.desk, &core.config.borrow(), core.host.wall_ms(), m);
         if let Some(server) = server {
             m.set(Metric::CoreConnections, server.connections_open.get());
             m.set(Metric::IngestBodyBytes, server.body_bytes_held.get());

@@ -12,6 +12,7 @@ use ankusa_net::server::Doubt;
 use ankusa_wal::Outcome as GroupOutcome;
 
 use crate::config::Config;
+use crate::dedupe::{MissingKey, WindowMonitor};
 use crate::ingest::Observer;
 use crate::ingest::verify::Reason;
 use crate::platform::logging::Site;
@@ -32,6 +33,9 @@ const MALFORMED_EVERY: Duration = Duration::from_secs(10);
 /// Between two log lines about requests to one source that failed for one reason.
 const VERIFY_FAILED_EVERY: Duration = Duration::from_secs(60);
 
+/// Interval at which a core logs the missing dedupe keys of one source.
+const KEY_MISSING_EVERY: Duration = Duration::from_secs(300);
+
 /// What is said of a source's failed verifications, by reason.
 type VerifySites = [Site; Reason::ALL.len()];
 
@@ -42,6 +46,7 @@ static VERIFY_SITES: Mutex<BTreeMap<String, Arc<VerifySites>>> = Mutex::new(BTre
 struct Counted {
     name: String,
     label: SourceLabel,
+    key_missing_site: Site,
     verify_sites: Arc<VerifySites>,
 }
 
@@ -53,6 +58,7 @@ pub struct CoreObserver {
     last_failure_us: Cell<Option<u64>>,
     pub(crate) last_busy_us: Cell<(u64, u64)>,
     pub(crate) stalls: StallMeter,
+    pub(crate) dedupe_window: WindowMonitor,
 }
 
 impl CoreObserver {
@@ -71,6 +77,7 @@ impl CoreObserver {
             last_failure_us: Cell::new(None),
             last_busy_us: Cell::new((0, 0)),
             stalls: StallMeter::new(SWEEP, STALL_TOLERANCE),
+            dedupe_window: WindowMonitor::default(),
         }))
     }
 
@@ -103,6 +110,7 @@ fn counted(registry: &Arc<Registry>, config: &Config) -> Vec<Counted> {
         .map(|s| Counted {
             name: s.name.clone(),
             label: registry.source(&s.name),
+            key_missing_site: Site::new(),
             verify_sites: Arc::clone(sites.entry(s.name.clone()).or_default()),
         })
         .collect()
@@ -136,6 +144,22 @@ impl Observer for CoreObserver {
 
     fn mismatched(&self) {
         self.metrics.inc(Metric::DedupeMismatches);
+    }
+
+    fn key_missing(&self, source_index: usize, reason: MissingKey) {
+        let sources = self.sources.borrow();
+        let Some(source) = sources.get(source_index) else {
+            return;
+        };
+        self.metrics.dedupe_key_missing(source.label);
+        if let Some(left_out) = source.key_missing_site.admit(KEY_MISSING_EVERY) {
+            tracing::warn!(
+                left_out,
+                source = source.name.as_str(),
+                %reason,
+                "a request has no dedupe key and is treated as a new hook; check the source's dedupe setting"
+            );
+        }
     }
 
     fn verify_failed(&self, source_index: usize, reason: Reason) {

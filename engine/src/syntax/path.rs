@@ -10,7 +10,7 @@ const PATH_BYTES_MAX: usize = 256;
 /// A path that cannot be used.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum PathError {
-    /// Empty, or with an empty segment.
+    /// The path or one of its segments is empty.
     #[error("a JSON path is names separated by single dots, such as data.id")]
     EmptySegment,
     /// More segments or bytes than a path may have.
@@ -46,9 +46,13 @@ impl JsonPath {
         Ok(JsonPath { segments })
     }
 
-    /// Parses the dotted form.
+    /// Parses `data.id`, `$.data.id`, `/data/id`, `events[0].id` and similar spellings.
+    /// Any other text is read as literal names between dots; the configuration rejects it earlier.
     pub fn parse(text: &str) -> Result<JsonPath, PathError> {
-        JsonPath::new(&text.split('.').collect::<Vec<_>>())
+        match super::split_path(text) {
+            Ok(segments) => JsonPath::new(&segments),
+            Err(_) => JsonPath::new(&text.split('.').collect::<Vec<_>>()),
+        }
     }
 
     pub(super) fn segment(&self, depth: usize) -> Option<&Segment> {

@@ -135,28 +135,31 @@ impl JsonScan {
 
     /// Looks at the next [`SCAN_STEP_BYTES`] of `body`, which must be the same each time.
     pub fn scan_step(&mut self, body: &[u8]) -> ScanStep {
-        if self.at == 0 && body.starts_with(b"\xEF\xBB\xBF") {
-            self.at = 3;
+        let rest = body.get(self.at..).unwrap_or_default();
+        match self.feed(&rest[..rest.len().min(SCAN_STEP_BYTES)]) {
+            ScanStep::Pending if self.at >= body.len() => ScanStep::Absent(Absence::Malformed),
+            step => step,
         }
-        let end = body.len().min(self.at.saturating_add(SCAN_STEP_BYTES));
-        while self.at < end {
-            let run = self.plain_run(&body[self.at..end]);
-            if run > 0 {
-                self.at += run;
-                continue;
-            }
-            let byte = body[self.at];
-            self.at += 1;
+    }
+
+    /// Reads the next chunk of the body. `Pending` after the last chunk means truncated JSON.
+    pub(crate) fn feed(&mut self, chunk: &[u8]) -> ScanStep {
+        let mut rest = match chunk.strip_prefix(b"\xEF\xBB\xBF") {
+            Some(after_bom) if self.at == 0 => after_bom,
+            _ => chunk,
+        };
+        self.at += chunk.len();
+        loop {
+            rest = &rest[self.plain_run(rest)..];
+            let Some((&byte, after)) = rest.split_first() else {
+                return ScanStep::Pending;
+            };
+            rest = after;
             match self.take(byte) {
                 Ok(()) => {}
                 Err(End::Found) => return ScanStep::Found(self.value.take()),
                 Err(End::Absent(absence)) => return ScanStep::Absent(absence),
             }
-        }
-        if self.at >= body.len() {
-            ScanStep::Absent(Absence::Malformed)
-        } else {
-            ScanStep::Pending
         }
     }
 

@@ -10,6 +10,8 @@ mod backups;
 
 mod dual;
 
+mod dedupe;
+
 mod described;
 
 mod purged;

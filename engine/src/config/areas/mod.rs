@@ -4,6 +4,7 @@
 //! Runs at boot and offline.
 
 pub mod dedupe;
+pub(super) mod dedupe_key;
 pub mod dispatch;
 pub mod http;
 pub mod intake;

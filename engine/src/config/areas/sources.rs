@@ -39,6 +39,10 @@ pub enum DedupeKeyFrom {
     Header(String),
     /// This path into the JSON body, one entry a member.
     Json(Vec<String>),
+    /// This field of a URL-encoded form body.
+    Form(String),
+    /// Several values joined into one key. A part cannot itself have parts.
+    Parts(Vec<DedupeKeyFrom>),
 }
 
 /// What to do while the fleet's claims cannot be reached.
@@ -87,11 +91,16 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("sources.*.tenant", &text::NAME, "Whose the source is.").or("default").live(),
     Key::map("sources.*.verify", "How a request is verified.").required().live(),
     Key::word("sources.*.on_verify_failure", &["reject", "quarantine", "accept_flag"], "What becomes of a request that fails: answered 401, held in the pen, or accepted and flagged.").or("reject").live(),
-    Key::map_or("sources.*.dedupe", "preset", "Where the dedupe key is found: a preset, a header or a path into the JSON body. Absent: hooks have none.").live(),
+    Key::map_or("sources.*.dedupe", "preset", "Where the dedupe key is found: one of `preset`, `header`, `json`, `form` and `parts`. If absent, every request is a new hook.").live(),
     Key::word("sources.*.dedupe.preset", PRESETS, "The provider's documented event id.").live(),
     Key::text("sources.*.dedupe.header", &text::HEADER, "The header that holds the key.").live(),
-    Key::text("sources.*.dedupe.json", &text::JSON_PATH, "The path of the key in the JSON body, with dots between members.").live(),
-    Key::int("sources.*.dedupe.ttl_seconds", 1, 31_536_000, Unit::Seconds, "How long a key is remembered.").or("259200").live(),
+    Key::text("sources.*.dedupe.json", &text::JSON_PATH, "The path of the key in the JSON body: `data.id`, `$.data.id`, `/data/id` or `events[0].id`.").live(),
+    Key::text("sources.*.dedupe.form", &text::ANY, "The field of a URL-encoded form body that holds the key.").live(),
+    Key::list("sources.*.dedupe.parts", 1, 8, "Values that together form the key. A request that lacks one of them has no key.").live(),
+    Key::text("sources.*.dedupe.parts.#.header", &text::HEADER, "The header that holds this part.").live(),
+    Key::text("sources.*.dedupe.parts.#.json", &text::JSON_PATH, "The path of this part in the JSON body.").live(),
+    Key::text("sources.*.dedupe.parts.#.form", &text::ANY, "The form field that holds this part.").live(),
+    Key::int("sources.*.dedupe.ttl_seconds", 1, 31_536_000, Unit::Seconds, "How long a key is kept, unless `dedupe.max_keys` evicts it earlier.").or("259200").live(),
     Key::word("sources.*.dedupe.on_fleet_down", &["refuse", "node"], "Under `dedupe.scope: fleet`, while Redis is down: answer 503, or fall back to this node's keys.").or("refuse").live(),
     Key::texts("sources.*.forward_headers", &text::HEADER, "The provider's headers that are forwarded. Absent: every one but authorization, cookies, framing, hop-by-hop and `x-ankusa-*`.").live(),
     Key::int("sources.*.retry.base_ms", 1, 3_600_000, Unit::Millis, "The wait after the first failure; it doubles.").or_computed("dispatch.retry.base_ms").live(),
@@ -158,31 +167,7 @@ impl SourceConfig {
 
 impl SourceDedupeConfig {
     fn read(r: &Reader<'_>, verify: &VerifyConfig) -> Option<SourceDedupeConfig> {
-        let ways = ["preset", "header", "json"];
-        let given: Vec<&str> = ways.into_iter().filter(|way| r.has(way)).collect();
-        if given.len() != 1 {
-            // A way that was there and faulty has been reported already.
-            if !ways
-                .iter()
-                .any(|way| r.values.faulty(&format!("{}.{way}", r.path)))
-            {
-                r.fault(
-                    "",
-                    Fault::Rule("needs exactly one of preset, header and json".into()),
-                );
-            }
-            return None;
-        }
-        let key = match given[0] {
-            "header" => DedupeKeyFrom::Header(r.text("header").to_ascii_lowercase()),
-            "json" => DedupeKeyFrom::Json(r.text("json").split('.').map(str::to_string).collect()),
-            _ => match r.text("preset").as_str() {
-                "github" => DedupeKeyFrom::GitHub,
-                "shopify" => DedupeKeyFrom::Shopify,
-                "stripe" => DedupeKeyFrom::Stripe,
-                _ => DedupeKeyFrom::StandardWebhooks,
-            },
-        };
+        let key = super::dedupe_key::read(r)?;
         let ttl_seconds: u32 = r.small("ttl_seconds");
         // A request stamped at the far edge of the future stays valid for twice the tolerance.
         if let Some(tolerance) = verify

@@ -332,6 +332,11 @@ impl Desk {
         )
     }
 
+    /// The hook of the oldest key, and the newest hook whose key was evicted before it expired.
+    pub(crate) fn oldest_and_evicted(&self) -> (Option<HookId>, Option<HookId>) {
+        self.claims.borrow().rows.oldest_and_evicted()
+    }
+
     fn forget(&self, ticket: Ticket, key: KeyHash) {
         let open = self.questions.borrow_mut().remove(&ticket.number);
         if let Some(question) = open {

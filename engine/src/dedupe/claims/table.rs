@@ -87,6 +87,8 @@ pub struct KeyTable {
     index: Index,
     keys_max: usize,
     evicted_count: u64,
+    /// The newest hook whose key was evicted before it expired.
+    newest_evicted: Option<HookId>,
 }
 
 impl KeyTable {
@@ -101,6 +103,7 @@ impl KeyTable {
             index: Index::new(),
             keys_max: keys_max.clamp(1, u32::MAX as usize / 2),
             evicted_count: 0,
+            newest_evicted: None,
         }
     }
 
@@ -189,6 +192,7 @@ impl KeyTable {
         let row = rows[self.passed];
         if row.expiry_s > now_s {
             self.evicted_count += 1;
+            self.newest_evicted = self.newest_evicted.max(Some(HookId(row.id)));
         }
         self.remove(KeyHash(row.key));
     }
@@ -259,6 +263,13 @@ impl KeyTable {
     /// Keys dropped at the ceiling while still live.
     pub fn evicted_count(&self) -> u64 {
         self.evicted_count
+    }
+
+    /// The hook of the oldest key, and the newest hook whose key was evicted before it expired.
+    pub(super) fn oldest_and_evicted(&self) -> (Option<HookId>, Option<HookId>) {
+        let chunk = self.order.front().map(|&n| &self.chunks.0[n as usize]);
+        let oldest = chunk.and_then(|chunk| chunk.rows.iter().find(|row| row.expiry_s != 0));
+        (oldest.map(|row| HookId(row.id)), self.newest_evicted)
     }
 
     /// Heap bytes of rows and index.

@@ -302,9 +302,15 @@ families! {
     DedupeKeys "ankusa_dedupe_keys" GaugeSum(Whole), [], false,
         "Dedupe keys kept.";
     DedupeEvicted "ankusa_dedupe_evicted_total" Counter, [], false,
-        "Dedupe keys dropped before their time.";
+        "Dedupe keys evicted before their TTL because dedupe.max_keys was reached.";
     DedupeMismatches "ankusa_dedupe_mismatches_total" Counter, [], false,
-        "Duplicates whose body was another one.";
+        "Duplicates whose body differed from that of the original hook.";
+    DedupeKeyMissing "ankusa_dedupe_key_missing_total" Counter, [Sources], false,
+        "Requests that lacked the dedupe key configured for their source.";
+    DedupeWindow "ankusa_dedupe_window_seconds" GaugePerCore(Whole), [], false,
+        "How long dedupe keys are kept: the longest TTL, or less after evictions.";
+    DedupeOldestKeyAge "ankusa_dedupe_oldest_key_age_seconds" GaugeMax(Whole), [], false,
+        "Age of the oldest dedupe key in memory.";
     QuarantineHooks "ankusa_quarantine_hooks" GaugeSum(Whole), [], false,
         "Hooks in quarantine.";
     QuarantineBytes "ankusa_quarantine_bytes" GaugeSum(Whole), [], false,

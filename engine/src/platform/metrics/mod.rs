@@ -254,6 +254,11 @@ impl CoreMetrics {
         self.add_at(Metric::IngestRefused, reason as usize, 1);
     }
 
+    /// Counts a request that lacks its dedupe key.
+    pub(crate) fn dedupe_key_missing(&self, source: SourceLabel) {
+        self.add_at(Metric::DedupeKeyMissing, source.0 as usize, 1);
+    }
+
     /// Counts a request refused as malformed.
     pub fn malformed(&self, doubt: Doubt) {
         self.add_at(Metric::IngestMalformed, doubt as usize, 1);

@@ -1,0 +1,84 @@
+//! Reads a request body in chunks, decompressing gzip on the way.
+//!
+//! Memory use is constant, and both the work per chunk and the total expansion are limited. The
+//! stored and delivered body stays compressed. Pure; runs on a shard core.
+
+use std::io::{self, ErrorKind, Read};
+
+use flate2::read::MultiGzDecoder;
+
+use super::MissingKey;
+use crate::syntax::SCAN_STEP_BYTES;
+
+/// A gzip body is searched up to this multiple of its size, within the two limits below.
+const EXPANSION_MAX: usize = 100;
+const EXPANDED_BYTES_MIN: usize = 1 << 20;
+const EXPANDED_BYTES_MAX: usize = 32 << 20;
+
+/// Compressed bytes read per chunk. A gzip stream can consume any amount without producing output.
+const INPUT_STEP_BYTES: usize = 2048;
+
+/// The decoded chunks of one body.
+pub(super) enum Chunks<'b> {
+    Plain(std::slice::Chunks<'b, u8>),
+    Gzip(Box<Gzip<'b>>),
+}
+
+pub(super) struct Gzip<'b> {
+    decoder: MultiGzDecoder<Input<'b>>,
+    buffer: Vec<u8>,
+    /// Decompressed bytes that may still be read.
+    left: usize,
+}
+
+impl<'b> Chunks<'b> {
+    /// Detects gzip by its magic number, with which neither JSON nor a form can start.
+    pub(super) fn of(body: &'b [u8]) -> Self {
+        if !body.starts_with(b"\x1f\x8b") {
+            return Chunks::Plain(body.chunks(SCAN_STEP_BYTES));
+        }
+        let limit = body.len().saturating_mul(EXPANSION_MAX);
+        Chunks::Gzip(Box::new(Gzip {
+            decoder: MultiGzDecoder::new(Input(body.take(INPUT_STEP_BYTES as u64))),
+            buffer: vec![0; SCAN_STEP_BYTES],
+            left: limit.clamp(EXPANDED_BYTES_MIN, EXPANDED_BYTES_MAX),
+        }))
+    }
+
+    /// Returns the next chunk, which may be empty, or `None` at the end of the body.
+    pub(super) fn next_chunk(&mut self) -> Result<Option<&[u8]>, MissingKey> {
+        match self {
+            Chunks::Plain(chunks) => Ok(chunks.next()),
+            Chunks::Gzip(gzip) => gzip.next_chunk(),
+        }
+    }
+}
+
+impl Gzip<'_> {
+    fn next_chunk(&mut self) -> Result<Option<&[u8]>, MissingKey> {
+        self.decoder.get_mut().0.set_limit(INPUT_STEP_BYTES as u64);
+        let wanted = self.left.clamp(1, self.buffer.len());
+        match self.decoder.read(&mut self.buffer[..wanted]) {
+            Ok(0) => Ok(None),
+            Ok(_) if self.left == 0 => Err(MissingKey::ExpansionLimit),
+            Ok(len) => {
+                self.left -= len;
+                Ok(Some(&self.buffer[..len]))
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(Some(&[])),
+            Err(_) => Err(MissingKey::InvalidGzip),
+        }
+    }
+}
+
+/// Compressed input that suspends the decoder when the allowance of a step is used up.
+struct Input<'b>(io::Take<&'b [u8]>);
+
+impl Read for Input<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        match self.0.limit() {
+            0 => Err(ErrorKind::WouldBlock.into()),
+            _ => self.0.read(out),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Dedupe keys on a running node.
+
+use std::io::Write;
+
+use flate2::{Compression, write::GzEncoder};
+use serde_json::Value;
+
+use crate::harness::*;
+
+const SOURCES: &str = "  keyed:
+    verify: { type: none }
+    dedupe: { parts: [ { form: id }, { form: status } ] }
+    sinks: [ { type: log } ]
+";
+
+/// Posts raw bytes and returns the status and the response.
+fn send(node: &Node, source: &str, body: &[u8]) -> (u16, Value) {
+    let mut stream = connect(node.ingest);
+    let length = body.len();
+    let head =
+        format!("POST /webhooks/{source} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n");
+    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
+    let (status, text) = read_answer(&mut stream).unwrap();
+    (status, serde_json::from_str(&text).unwrap())
+}
+
+#[test]
+fn composite_keys_survive_a_restart_and_missing_keys_are_reported() {
+    let mut node = Node::start_as(Sink::start(200).address, &[], "", SOURCES);
+    let id = |node: &Node, body: &[u8]| {
+        let (status, answer) = send(node, "keyed", body);
+        assert_eq!(status, 201);
+        answer["id"].clone()
+    };
+    let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+    gzip.write_all(b"id=1&status=paid").unwrap();
+    let first = id(&node, &gzip.finish().unwrap());
+    assert_ne!(id(&node, b"id=1&status=open"), first);
+
+    assert_ne!(id(&node, b"id=1"), id(&node, b"id=1"));
+    let series = "ankusa_dedupe_key_missing_total{source_id=\"keyed\"}";
+    assert_eq!(node.metric(series), 2.0);
+    node.stop();
+    assert!(node.log().contains("the body has no such field"));
+
+    node.child = node.run_again();
+    node.until("ready", || node.get("/ready").0 == 200);
+    assert_eq!(id(&node, b"status=paid&id=1"), first);
+}

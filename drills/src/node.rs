@@ -1,23 +1,22 @@
 //! The built binary under a drill: started, asked whether it is ready, killed.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::net::SocketAddr;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::process::Child;
+use std::time::Duration;
 
+use ankusa_harness::http::get;
+use ankusa_harness::node::{self, Boot};
+pub use ankusa_harness::process::end_with_parent as end_with_us;
+use ankusa_harness::{free_address, process};
 use anyhow::{Context, Result, anyhow, bail};
 
 use crate::power::host::Interrupt;
 
 /// How long a boot may take.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Where ports of nodes are taken from.
-const PORTS: std::ops::Range<u16> = 20_000..30_000;
 
 /// What a node is started with.
 #[derive(Clone, Debug)]
@@ -50,7 +49,7 @@ impl NodePlan {
     /// kept waiting is tried again soon: a hook that is late must not look lost.
     pub fn start(&self, env: &[(&str, &str)]) -> Result<Node> {
         fs::create_dir_all(&self.dir)?;
-        let (http, admin) = (free_port()?, free_port()?);
+        let (http, admin) = (free_address()?.port(), free_address()?.port());
         let config = format!(
             "node: {{ name: drill, data_dir: {data}, cores: {cores} }}\n\
              log: {{ format: text }}\n\
@@ -76,24 +75,9 @@ impl NodePlan {
             sink = self.sink,
             paused = self.keyed_paused,
         );
-        let file = self.dir.join("ankusa.yml");
-        fs::write(&file, config)?;
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.log_file())?;
-        let mut command = Command::new(&self.binary);
-        command
-            .arg("serve")
-            .arg("--config")
-            .arg(&file)
-            .current_dir(&self.dir)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
-        for (name, value) in env {
-            command.env(name, value);
-        }
+        fs::write(self.dir.join(node::CONFIG_FILE), config)?;
+        let mut command = node::serve(&self.binary, &self.dir, &self.log_file())?;
+        command.current_dir(&self.dir).envs(env.iter().copied());
         end_with_us(&mut command, libc::SIGKILL);
         let child = command
             .spawn()
@@ -116,62 +100,35 @@ impl NodePlan {
     }
 }
 
-/// The process that is started gets this signal when the thread that starts it ends, however that is.
-pub fn end_with_us(command: &mut Command, signal: i32) {
-    let ask = move || {
-        #[expect(unsafe_code, reason = "std does not ask for it")]
-        // SAFETY: a plain system call on numbers.
-        let done = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, signal) };
-        match done {
-            0 => Ok(()),
-            _ => Err(std::io::Error::last_os_error()),
-        }
-    };
-    #[expect(unsafe_code, reason = "it runs between fork and exec")]
-    // SAFETY: the closure makes a system call, allocates nothing and takes no lock.
-    unsafe {
-        command.pre_exec(ask);
-    }
-}
-
 impl Node {
     /// Where hooks go.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Waits until `GET /ready` says 200. False: the node ended before.
+    /// Waits until `/ready` answers 200. Returns false if the node exits first.
     pub fn wait_ready(&mut self) -> Result<bool> {
-        let end = Instant::now() + BOOT_TIMEOUT;
-        while Instant::now() < end {
-            Interrupt::check_installed()?;
-            if self.child.try_wait()?.is_some() {
-                return Ok(false);
-            }
-            if get_status(self.address, "/ready").is_ok_and(|status| status == 200) {
-                return Ok(true);
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Err(self.not_up())
+        self.wait(|_| false)
     }
 
-    /// As [`Node::wait_ready`], but a full disk counts as up: such a node refuses hooks, and
-    /// delivers those that it has.
+    /// Like [`Node::wait_ready`], but also accepts a node whose disk is full. Such a node refuses
+    /// new hooks and delivers the stored ones.
     pub fn wait_up(&mut self) -> Result<bool> {
-        let end = Instant::now() + BOOT_TIMEOUT;
-        while Instant::now() < end {
-            Interrupt::check_installed()?;
-            if self.child.try_wait()?.is_some() {
-                return Ok(false);
-            }
-            match self.ready_word() {
-                Some((200, _)) => return Ok(true),
-                Some((_, word)) if word == "full" => return Ok(true),
-                _ => std::thread::sleep(Duration::from_millis(20)),
-            }
+        self.wait(|body| {
+            let ready: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
+            ready["store"] == "full" && ready["intake"] != "recovering"
+        })
+    }
+
+    fn wait(&mut self, is_up: impl Fn(&str) -> bool) -> Result<bool> {
+        let is_final = |body: &str| is_up(body) || Interrupt::check_installed().is_err();
+        let boot = node::wait_ready(&mut self.child, self.address, BOOT_TIMEOUT, is_final)?;
+        Interrupt::check_installed()?;
+        match boot {
+            Boot::Ready | Boot::Unready(_) => Ok(true),
+            Boot::Exited(_) => Ok(false),
+            Boot::TimedOut(_) => Err(self.not_up()),
         }
-        Err(self.not_up())
     }
 
     /// Why a boot is given up: what the node says, what its threads do, and the end of its log.
@@ -187,12 +144,12 @@ impl Node {
 
     /// Whether `GET /ready` says 200.
     pub fn is_ready(&self) -> bool {
-        get_status(self.address, "/ready").is_ok_and(|status| status == 200)
+        get(self.address, "/ready").is_ok_and(|(status, _)| status == 200)
     }
 
     /// Whether `GET /ready` says 503: a node that does not answer tells nothing.
     pub fn tells_trouble(&self) -> bool {
-        get_status(self.address, "/ready").is_ok_and(|status| status == 503)
+        get(self.address, "/ready").is_ok_and(|(status, _)| status == 503)
     }
 
     /// What `GET /ready` says: its status and the word for the store; `None`: no answer.
@@ -205,9 +162,7 @@ impl Node {
 
     /// SIGKILL, now.
     pub fn kill(&mut self) -> Result<()> {
-        self.child.kill()?;
-        self.child.wait()?;
-        Ok(())
+        Ok(process::kill(&mut self.child)?)
     }
 
     /// Whether the node has ended by itself.
@@ -229,25 +184,12 @@ impl Node {
 
     /// SIGTERM; does not wait.
     pub fn ask_to_stop(&self) {
-        #[expect(unsafe_code, reason = "std sends no signal but SIGKILL")]
-        // SAFETY: the pid is that of our own child, which has not been waited for.
-        unsafe {
-            libc::kill(self.child.id() as i32, libc::SIGTERM);
-        }
+        process::signal(&self.child, libc::SIGTERM);
     }
 
-    /// SIGTERM, and waits for the clean end.
+    /// Sends SIGTERM and waits. Returns true if the node exits with code 0.
     pub fn stop(&mut self) -> Result<bool> {
-        self.ask_to_stop();
-        let end = Instant::now() + BOOT_TIMEOUT;
-        while Instant::now() < end {
-            if let Some(status) = self.child.try_wait()? {
-                return Ok(status.success());
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        self.kill()?;
-        Ok(false)
+        Ok(process::stop(&mut self.child, BOOT_TIMEOUT)?.success())
     }
 }
 
@@ -282,40 +224,5 @@ fn threads(pid: u32) -> String {
 
 /// The last lines of a node's log.
 pub fn log_tail(file: &Path) -> String {
-    let text = fs::read_to_string(file).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(25)..].join("\n")
-}
-
-/// A port that nobody listens on, below those that the kernel gives to outgoing connections: one of
-/// those could take it between here and the node's bind.
-fn free_port() -> Result<u16> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    for _ in 0..PORTS.len() {
-        let at = std::process::id() * 13 + NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = PORTS.start + (at % PORTS.len() as u32) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return Ok(port);
-        }
-    }
-    bail!("no free port in {PORTS:?}")
-}
-
-fn get_status(address: SocketAddr, path: &str) -> std::io::Result<u16> {
-    get(address, path).map(|(status, _)| status)
-}
-
-fn get(address: SocketAddr, path: &str) -> std::io::Result<(u16, String)> {
-    let mut stream = TcpStream::connect_timeout(&address, Duration::from_millis(500))?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-    stream.write_all(
-        format!("GET {path} HTTP/1.1\r\nHost: drill\r\nConnection: close\r\n\r\n").as_bytes(),
-    )?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    let status = text.split(' ').nth(1).and_then(|s| s.parse().ok());
-    let body = text.split_once("\r\n\r\n").map(|(_, body)| body.to_owned());
-    status
-        .zip(body)
-        .ok_or_else(|| std::io::ErrorKind::InvalidData.into())
+    process::log_tail(file, 25)
 }

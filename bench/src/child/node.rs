@@ -3,12 +3,14 @@
 //! One shard on one core by default. Ports are free ones of loopback, chosen just before the
 //! start. Everything it says goes to `node.log` in its directory.
 
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+use std::{fs, io};
+
+pub use ankusa_harness::http::get;
+use ankusa_harness::node::{self, Boot};
+use ankusa_harness::{free_address, process};
 
 use super::process::{Child, ChildError};
 
@@ -108,8 +110,6 @@ pub struct Node {
     data: PathBuf,
 }
 
-const READY_POLL: Duration = Duration::from_millis(2);
-
 impl NodePlan {
     /// A plan with the defaults of the benches.
     pub fn new(program: PathBuf, dir: PathBuf, core: usize) -> NodePlan {
@@ -176,59 +176,38 @@ impl NodePlan {
             move |source| ChildError::Io { what, source }
         };
         fs::create_dir_all(&self.dir).map_err(io("making the node's directory"))?;
-        let (ingest, admin) = free_ports().map_err(io("finding free ports"))?;
-        let config = self.dir.join("ankusa.yml");
-        fs::write(&config, self.configuration(ingest, admin))
+        let ingest = free_address().map_err(io("finding a free port"))?;
+        let admin = free_address().map_err(io("finding a free port"))?;
+        let config = self.configuration(ingest.port(), admin.port());
+        fs::write(self.dir.join(node::CONFIG_FILE), config)
             .map_err(io("writing the node's configuration"))?;
-        let log_path = self.dir.join("node.log");
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(&log_path)
-            .map_err(io("opening the node's log"))?;
-        let mut command = Command::new(&self.program);
-        command
-            .arg("serve")
-            .arg("--config")
-            .arg(&config)
-            .stdin(Stdio::null());
-        command
-            .stdout(log.try_clone().map_err(io("opening the node's log"))?)
-            .stderr(log);
+        let log = self.dir.join("node.log");
+        let mut command =
+            node::serve(&self.program, &self.dir, &log).map_err(io("opening the node's log"))?;
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         let begun = Instant::now();
         let core = (self.cores.len() == 1 && !self.is_floating).then(|| self.cores[0]);
         let mut child = Child::start(command, "ankusa", core)?;
-        let [ingest, admin] =
-            [ingest, admin].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-        loop {
-            let state = match get(ingest, "/ready") {
-                Ok((200, _)) => break,
-                Ok((status, body)) => format!("{status} {body}"),
-                Err(e) => e.to_string(),
-            };
-            if !child.is_running() {
-                return Err(ChildError::Ended {
-                    what: "ankusa".to_owned(),
-                    last_line: last_line(&log_path),
-                });
-            }
-            if begun.elapsed() > patience {
-                return Err(ChildError::NotReady {
-                    what: "ankusa".to_owned(),
-                    after: patience,
-                    state,
-                });
-            }
-            std::thread::sleep(READY_POLL);
+        let boot = node::wait_ready(&mut child.inner, ingest, patience, |_| false);
+        let what = "ankusa".to_owned();
+        match boot.map_err(io("waiting for the node"))? {
+            Boot::Ready => Ok(Node {
+                child,
+                ingest,
+                admin,
+                boot: begun.elapsed(),
+                data: self.dir.join("data"),
+            }),
+            Boot::Exited(_) => Err(ChildError::Ended {
+                what,
+                last_line: process::log_tail(&log, 1),
+            }),
+            Boot::Unready(state) | Boot::TimedOut(state) => Err(ChildError::NotReady {
+                what,
+                after: patience,
+                state,
+            }),
         }
-        Ok(Node {
-            child,
-            ingest,
-            admin,
-            boot: begun.elapsed(),
-            data: self.dir.join("data"),
-        })
     }
 }
 
@@ -254,7 +233,7 @@ impl Node {
         if status != 200 {
             return None;
         }
-        sum_metric(&text, name, label)
+        node::metric(&text, name, label)
     }
 
     /// Resident memory in bytes.
@@ -276,71 +255,5 @@ impl Node {
     /// The data directory.
     pub fn data(&self) -> &Path {
         &self.data
-    }
-}
-
-/// Two ports nobody listens on right now.
-fn free_ports() -> io::Result<(u16, u16)> {
-    let first = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let second = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    Ok((first.local_addr()?.port(), second.local_addr()?.port()))
-}
-
-/// One GET; the connection is closed after it.
-pub fn get(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
-    let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))?;
-    stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-    stream.write_all(
-        format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes(),
-    )?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    let text = String::from_utf8_lossy(&answer);
-    let bad = || io::Error::new(io::ErrorKind::InvalidData, "not an HTTP answer");
-    let status = text
-        .get(9..12)
-        .and_then(|s| s.parse().ok())
-        .ok_or_else(bad)?;
-    let body = text
-        .split_once("\r\n\r\n")
-        .map(|(_, body)| body.to_owned())
-        .ok_or_else(bad)?;
-    Ok((status, body))
-}
-
-fn sum_metric(text: &str, name: &str, label: &str) -> Option<f64> {
-    let mut sum = None;
-    for line in text.lines().filter(|line| !line.starts_with('#')) {
-        let Some(rest) = line.strip_prefix(name) else {
-            continue;
-        };
-        if !rest.starts_with(['{', ' ']) || !rest.contains(label) {
-            continue;
-        }
-        if let Some(value) = rest.rsplit(' ').next().and_then(|v| v.parse::<f64>().ok()) {
-            sum = Some(sum.unwrap_or(0.0) + value);
-        }
-    }
-    sum
-}
-
-fn last_line(path: &Path) -> String {
-    crate::hostfacts::read(path)
-        .lines()
-        .last()
-        .unwrap_or("it said nothing")
-        .to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn metric_is_the_sum_of_the_series_asked_for() {
-        let text = "# TYPE a counter\na{x=\"1\",y=\"2\"} 3\na{x=\"2\"} 4\nab 9\n";
-        assert_eq!(sum_metric(text, "a", ""), Some(7.0));
-        assert_eq!(sum_metric(text, "a", "x=\"1\""), Some(3.0));
-        assert_eq!(sum_metric(text, "b", ""), None);
     }
 }

@@ -4,13 +4,15 @@ use std::io::{self, BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use ankusa_harness::process;
 
 use crate::sys;
 
 /// A child process; killed and reaped when dropped.
 pub struct Child {
-    inner: std::process::Child,
+    pub(super) inner: std::process::Child,
     what: String,
 }
 
@@ -133,31 +135,14 @@ impl Child {
         matches!(self.inner.try_wait(), Ok(None))
     }
 
-    /// Asks it to stop and waits; kills it after `patience`. True when it ended by itself with 0.
-    #[expect(
-        unsafe_code,
-        reason = "kill has no safe wrapper among the dependencies"
-    )]
-    pub fn stop(&mut self, patience: Duration) -> bool {
-        // SAFETY: the process is our unreaped child, so its id cannot mean another process.
-        unsafe {
-            libc::kill(self.inner.id() as libc::pid_t, libc::SIGTERM);
-        }
-        let deadline = Instant::now() + patience;
-        while Instant::now() < deadline {
-            if let Ok(Some(status)) = self.inner.try_wait() {
-                return status.success();
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        self.kill();
-        false
+    /// Sends SIGTERM, and SIGKILL after `timeout`. Returns true if the child exits with code 0.
+    pub fn stop(&mut self, timeout: Duration) -> bool {
+        process::stop(&mut self.inner, timeout).is_ok_and(|status| status.success())
     }
 
-    /// Ends it at once.
+    /// Sends SIGKILL and waits for the child to exit.
     pub fn kill(&mut self) {
-        let _ = self.inner.kill();
-        let _ = self.inner.wait();
+        let _ = process::kill(&mut self.inner);
     }
 }
 

@@ -1,7 +1,7 @@
 //! A peer's server process: started on a free port, waited for, stopped.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ pub(crate) struct Server {
 
 /// A port of loopback that nobody listens on right now.
 pub(crate) fn free_address() -> anyhow::Result<SocketAddr> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
+    Ok(ankusa_harness::free_address()?)
 }
 
 impl Server {

@@ -8,12 +8,11 @@ pub mod kill;
 pub mod points;
 mod prober;
 pub mod records;
-mod topic;
+pub(crate) mod topic;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -91,14 +90,7 @@ pub fn admin_text(node: &NodePlan, path: &str) -> Result<String> {
     let port = line.and_then(|line| line.rsplit("port: ").next());
     let port = port.and_then(|port| port.trim_end_matches([' ', '}']).parse().ok());
     let to = SocketAddr::from(([127, 0, 0, 1], port.context("no admin port")?));
-    let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2))?;
-    stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-    let head = format!("GET {path} HTTP/1.1\r\nHost: {to}\r\nConnection: close\r\n\r\n");
-    stream.write_all(head.as_bytes())?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    let (_, body) = text.split_once("\r\n\r\n").context("no answer")?;
-    Ok(body.to_owned())
+    Ok(ankusa_harness::http::get(to, path)?.1)
 }
 
 /// Removes a folder that may not be there.

@@ -1,17 +1,18 @@
-//! A node, its sink, and what the tests ask of them.
+//! The node and sink of these tests: a layer over `ankusa_harness` that panics on failure.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use ankusa_harness::http::{self, Connection, Message, Server};
+use ankusa_harness::{node, poll, process};
 use serde_json::Value;
 
-/// Nothing here takes that long.
+/// The timeout of every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Head and body of a request.
@@ -28,51 +29,23 @@ pub(crate) struct Sink {
 
 impl Sink {
     pub(crate) fn start(status: u16) -> Sink {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let sink = Sink {
-            address: listener.local_addr().unwrap(),
-            status: Arc::new(AtomicU16::new(status)),
-            hits: Arc::default(),
-            seen: Arc::default(),
-        };
-        let own = sink.clone();
-        std::thread::spawn(move || {
-            for stream in listener.incoming() {
-                let own = own.clone();
-                std::thread::spawn(move || own.answer(stream.unwrap()));
-            }
+        let status = Arc::new(AtomicU16::new(status));
+        let hits = Arc::<AtomicUsize>::default();
+        let seen = Arc::<Mutex<Vec<Request>>>::default();
+        let shared = (status.clone(), hits.clone(), seen.clone());
+        let server = Server::start(Connection::Close, move |request| {
+            let (status, hits, seen) = &shared;
+            let status = status.load(Ordering::SeqCst);
+            seen.lock().unwrap().push((request.head, request.body));
+            hits.fetch_add(1, Ordering::SeqCst);
+            status
         });
-        sink
-    }
-
-    /// One request, one answer, close.
-    fn answer(&self, mut stream: TcpStream) {
-        let (mut got, mut buffer) = (Vec::new(), [0; 4096]);
-        // Where the body begins, and its length.
-        let shape = |got: &[u8]| {
-            let end = got.windows(4).position(|w| w == b"\r\n\r\n")? + 4;
-            let head = String::from_utf8_lossy(&got[..end]).to_ascii_lowercase();
-            let length = head.split("content-length: ").nth(1);
-            let length = length.and_then(|rest| rest.split("\r\n").next());
-            Some((end, length.map_or(0, |n| n.parse().unwrap_or(0))))
-        };
-        let (end, length) = loop {
-            match shape(&got) {
-                Some((end, length)) if got.len() >= end + length => break (end, length),
-                _ => {}
-            }
-            match stream.read(&mut buffer) {
-                Ok(n) if n > 0 => got.extend_from_slice(&buffer[..n]),
-                _ => return,
-            }
-        };
-        let status = self.status.load(Ordering::SeqCst);
-        let head = String::from_utf8_lossy(&got[..end]).into_owned();
-        let body = got[end..end + length].to_vec();
-        self.seen.lock().unwrap().push((head, body));
-        self.hits.fetch_add(1, Ordering::SeqCst);
-        let text = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-        let _ = stream.write_all(text.as_bytes());
+        Sink {
+            address: server.unwrap().address(),
+            status,
+            hits,
+            seen,
+        }
     }
 }
 
@@ -86,8 +59,7 @@ pub(crate) struct Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = process::kill(&mut self.child);
         if std::thread::panicking() {
             let log = fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
             eprintln!("{log}");
@@ -95,16 +67,9 @@ impl Drop for Node {
     }
 }
 
-/// A port that no other test of this run gets, below those that the kernel gives to clients.
+/// A loopback address that no other test gets, in this process or another.
 pub(crate) fn free_port() -> SocketAddr {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let first = 12_000 + (std::process::id() % 200) as u16 * 100;
-    loop {
-        let port = first + NEXT.fetch_add(1, Ordering::SeqCst) % 100;
-        if let Ok(listener) = TcpListener::bind(("127.0.0.1", port)) {
-            return listener.local_addr().unwrap();
-        }
-    }
+    ankusa_harness::free_address().unwrap()
 }
 
 pub(crate) fn binary() -> Command {
@@ -164,19 +129,11 @@ impl Node {
     }
 
     fn run(dir: &tempfile::TempDir, env: &[(&str, &str)]) -> Child {
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(dir.path().join("log"))
-            .unwrap();
-        binary()
-            .args(["serve", "--config"])
-            .arg(dir.path().join("ankusa.yml"))
+        let binary = env!("CARGO_BIN_EXE_ankusa").as_ref();
+        node::serve(binary, dir.path(), &dir.path().join("log"))
+            .unwrap()
             .current_dir(dir.path())
             .envs(env.iter().copied())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
             .spawn()
             .unwrap()
     }
@@ -195,13 +152,11 @@ impl Node {
     }
 
     pub(crate) fn until(&self, what: &str, holds: impl Fn() -> bool) {
-        let end = Instant::now() + PATIENCE;
-        while !holds() {
-            assert!(Instant::now() < end, "never came: {what}\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let held = poll(PATIENCE, || holds().then_some(()));
+        assert!(held.is_some(), "timed out: {what}\n{}", self.log());
     }
 
+    /// Returns the status and body, or status 0 if there was no response.
     pub(crate) fn call(
         &self,
         to: SocketAddr,
@@ -210,22 +165,7 @@ impl Node {
         body: Option<&Value>,
     ) -> (u16, String) {
         let body = body.map(Value::to_string).unwrap_or_default();
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nhost: {to}\r\nconnection: close\r\n\
-             content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        let Ok(mut stream) = TcpStream::connect(to) else {
-            return (0, String::new());
-        };
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let mut text = String::new();
-        if stream.write_all(head.as_bytes()).is_err() || stream.read_to_string(&mut text).is_err() {
-            return (0, String::new());
-        }
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
-        let status = head.split(' ').nth(1).and_then(|s| s.parse().ok());
-        (status.unwrap_or(0), body.to_string())
+        http::request(to, method, path, &body, PATIENCE).unwrap_or_default()
     }
 
     pub(crate) fn get(&self, path: &str) -> (u16, Value) {
@@ -249,12 +189,7 @@ impl Node {
 
     pub(crate) fn metric(&self, series: &str) -> f64 {
         let (_, text) = self.call(self.admin, "GET", "/metrics", None);
-        let line = text
-            .lines()
-            .find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
-        line.unwrap_or_else(|| panic!("no series {series}"))
-            .parse()
-            .unwrap()
+        node::metric(&text, series, "").unwrap_or_else(|| panic!("no series {series}"))
     }
 
     pub(crate) fn signal(&self, signal: &str) {
@@ -264,16 +199,8 @@ impl Node {
     }
 
     pub(crate) fn stop(&mut self) {
-        self.signal("-TERM");
-        let end = Instant::now() + PATIENCE;
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                assert_eq!(status.code(), Some(0), "{}", self.log());
-                return;
-            }
-            assert!(Instant::now() < end, "does not stop\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let status = process::stop(&mut self.child, PATIENCE).unwrap();
+        assert!(status.success(), "{status}\n{}", self.log());
     }
 
     /// A command of the binary that asks the running node.
@@ -296,30 +223,15 @@ pub(crate) fn read_answer(stream: &mut TcpStream) -> Option<(u16, String)> {
     read_whole(stream).map(|(status, _, body)| (status, body))
 }
 
-/// One answer: its status, its head in small letters, its body.
+/// Reads one response: the status, the head in lower case, and the body.
 pub(crate) fn read_whole(stream: &mut TcpStream) -> Option<(u16, String, String)> {
-    let (mut got, mut byte) = (Vec::new(), [0; 1]);
-    while !got.ends_with(b"\r\n\r\n") {
-        if !matches!(stream.read(&mut byte), Ok(1)) {
-            return None;
-        }
-        got.push(byte[0]);
-    }
-    let head = String::from_utf8(got).unwrap().to_ascii_lowercase();
-    let status = head.split(' ').nth(1)?.parse().ok()?;
-    let length = head.split("content-length: ").nth(1);
-    let length = length.map_or(0, |rest| {
-        rest.split("\r\n").next().unwrap().parse().unwrap()
-    });
-    let mut body = vec![0; length];
-    stream.read_exact(&mut body).ok()?;
-    Some((status, head, String::from_utf8(body).unwrap()))
+    let response = Message::read(stream).ok()?;
+    let (status, head) = (response.status()?, response.head.to_ascii_lowercase());
+    Some((status, head, String::from_utf8(response.body).unwrap()))
 }
 
 pub(crate) fn connect(to: SocketAddr) -> TcpStream {
-    let stream = TcpStream::connect(to).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream
+    http::connect(to, PATIENCE).unwrap()
 }
 
 /// The id of a hook in what a sink was given.

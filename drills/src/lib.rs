@@ -16,6 +16,7 @@ pub mod disk;
 pub mod dm;
 pub mod dual;
 pub mod envelope;
+pub mod fleet;
 pub mod held;
 pub mod kill;
 pub mod ledger;

@@ -13,6 +13,8 @@ use ankusa_drills::cores::{self, CoresPlan};
 use ankusa_drills::disk::{self, DiskPlan};
 use ankusa_drills::dm::{self, DmPlan};
 use ankusa_drills::dual::broker::{self, BrokerPlan};
+use ankusa_drills::fleet::host_loss::{self, HostLossOptions};
+use ankusa_drills::fleet::operator::{self, OperatorOptions};
 use ankusa_drills::power::host::{HOST_LACKS, HostLacks};
 use ankusa_drills::power::{self, PowerPlan};
 use ankusa_drills::shutdown::{self, ShutdownPlan};
@@ -58,6 +60,10 @@ enum Drill {
     PowerShutdown(ShutdownPlan),
     /// A disk that fails, fills, slows down or stops answering, and is well again
     Disk(DiskPlan),
+    /// Lose a host under load and replace it with `ankusa serve` alone, on three real brokers
+    HostLoss(HostLossOptions),
+    /// Lose, restore, copy and reconfigure a node's store in seeded random order
+    Operator(OperatorOptions),
 }
 
 fn main() -> ExitCode {
@@ -91,6 +97,8 @@ fn run(drill: Drill) -> Result<bool> {
             }
             Ok(verdict.holds())
         }
+        Drill::HostLoss(options) => host_loss::run(&options),
+        Drill::Operator(options) => operator::run(&options),
         Drill::PowerFuse(plan) => power::run(&plan),
         Drill::All(plan) => all::run(&plan),
         Drill::Disk(plan) => disk::run(&plan),

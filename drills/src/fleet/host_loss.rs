@@ -1,0 +1,91 @@
+//! The `host-loss` drill: one node is lost under load and replaced with `ankusa serve` alone.
+
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::{Context, Result};
+
+use super::brokers::LogOptions;
+use super::host::Host;
+use super::provider::Provider;
+use super::replace::lose_host;
+use super::verdict::Outcome;
+use super::{Wal, in_directory};
+use crate::again::ask_again;
+use crate::sink::Sink;
+
+/// Options of the `host-loss` drill.
+#[derive(Clone, Debug, clap::Args)]
+pub struct HostLossOptions {
+    /// The ankusa binary
+    #[arg(long)]
+    binary: PathBuf,
+    #[command(flatten)]
+    log: LogOptions,
+    /// New hooks per second
+    #[arg(long, default_value = "1000")]
+    rate: NonZeroU32,
+    /// Hooks to ack in each phase
+    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(50..))]
+    hooks: u32,
+}
+
+/// Runs the drill and returns whether it passed.
+pub fn run(options: &HostLossOptions) -> Result<bool> {
+    in_directory("host-loss", |dir| run_in(options, dir))
+}
+
+fn run_in(options: &HostLossOptions, dir: &Path) -> Result<bool> {
+    let (wal, hooks, sink) = (options.log.wal, options.hooks as usize, Sink::start()?);
+    let mut host = Host::new(&options.binary, dir, "a", sink.address())?;
+    let brokers = options.log.start()?;
+    host.set_wal(wal);
+    if let Some(brokers) = &brokers {
+        brokers.configure(&mut host);
+    }
+    host.serve()?;
+    let provider = Provider::endless(host.ingest, options.rate);
+    let rate = provider.until_acked(hooks)?;
+    println!(
+        "host-loss: {rate:.0} hooks/s achieved, {} requested",
+        options.rate
+    );
+
+    // The second loss restores a backup that the first replacement took.
+    let mut losses = Vec::new();
+    for cores in [2, 1] {
+        let loss = lose_host(&mut host, &provider, &sink, brokers.as_deref(), hooks)?;
+        println!("host-loss: {}", loss.summary);
+        losses.push(loss);
+        let started = Instant::now();
+        host.set_cores(cores);
+        host.serve()?;
+        let took = started.elapsed();
+        let backup = host
+            .backup_now()
+            .context("the replacement cannot take a backup")?;
+        println!(
+            "host-loss: the replacement (cores={cores}) was ready in {took:.1?} and took backup {}",
+            backup.number
+        );
+    }
+    sink.resume();
+    provider.finish()?;
+    host.until_drained()?;
+
+    let outcome = Outcome::new(&provider, &sink, &losses);
+    println!("host-loss: responses: {:?}", provider.ledger().answers());
+    let mut passed = outcome.report("host-loss", wal, &[]);
+    if wal == Wal::Dual {
+        let asked = ask_again(host.ingest, &provider.ledger().rows());
+        println!(
+            "host-loss: keys_forgotten={} of {}",
+            asked.forgotten.len(),
+            asked.keys
+        );
+        passed &= asked.forgotten.is_empty();
+    }
+    host.stop()?;
+    Ok(passed)
+}

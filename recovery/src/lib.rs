@@ -24,6 +24,8 @@ pub mod port;
 
 pub mod backup;
 
+pub mod objects;
+
 pub mod restore;
 
 #[cfg(test)]

@@ -50,18 +50,19 @@ pub enum Command {
         #[command(subcommand)]
         command: ReplayCommand,
     },
-    /// Take a backup now, list the backups, check one
+    /// Take, list, verify or set aside backups
     Backup {
         /// What to do.
         #[command(subcommand)]
         command: BackupCommand,
     },
-    /// Write the store of a backup into an empty data directory; the node must not run
+    /// Restore a backup into an empty data directory while the node is stopped
+    #[command(after_help = "Example: ankusa restore --from secondary --manifest 12")]
     Restore {
-        /// Which of the places that backups go to
-        #[arg(long, value_enum, default_value_t = From::Primary)]
+        /// The backup store to restore from
+        #[arg(long, value_enum, default_value_t = From::All)]
         from: From,
-        /// The backup, by its number [default: the newest]
+        /// The backup ID, in the primary store unless --from names another [default: the newest]
         #[arg(long, value_name = "ID")]
         manifest: Option<u64>,
         /// Print JSON
@@ -225,38 +226,49 @@ pub enum ReplayCommand {
     },
 }
 
-/// `backup …`; `now` asks the running node, the others read the place where backups lie.
+/// `backup …`. `now` calls the running node; the others access the backup stores directly.
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Take a backup now and wait for it; what was acked before is in it
+    /// Back up every hook acknowledged so far, and wait for the result
     Now {
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// List the backups, newest first
+    /// List the backups of this node, newest first
     List {
+        /// The backup store to list
+        #[arg(long, value_enum, default_value_t = From::All)]
+        from: From,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Read a backup again: its signature, every hash, and whether its shards open
+    /// Read a whole backup and check its signature, its hashes and its shards
     Verify {
-        /// Which of the places that backups go to
+        /// The backup store to read
         #[arg(long, value_enum, default_value_t = From::Primary)]
         from: From,
-        /// The backup, by its number [default: the newest]
+        /// The backup ID [default: the newest]
         #[arg(long, value_name = "ID")]
         manifest: Option<u64>,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
+    /// Move the backups of this node to another prefix, so that it can start without them
+    SetAside {
+        /// The backup store to change
+        #[arg(long, value_enum, default_value_t = From::All)]
+        from: From,
+    },
 }
 
-/// A place that backups go to.
+/// A selection of backup stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum From {
+    /// Every configured store
+    All,
     /// `backup.store`
     Primary,
     /// `backup.secondary`

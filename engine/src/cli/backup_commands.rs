@@ -1,36 +1,81 @@
-//! `backup now | list | verify`.
+//! `backup now | list | verify | set-aside`.
 //!
-//! `now` asks the running node; the others read the folder, with or without a node. Runs offline.
+//! `now` calls the running node. The other commands access the backup stores directly. Runs offline.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_recovery::backup::{
-    BackupDisk, CatalogError, Folder, LocalFolder, Manifest, catalog, check_objects,
+    BackupDisk, CatalogError, Folder, Listed, Manifest, catalog, check_objects,
 };
+use ankusa_recovery::restore::search::{self, Found};
 use ankusa_wal::ShardId;
 use ankusa_wal::disk::blocking::block_on;
 use ankusa_wal::offline::{self, judge::Expect};
 use serde_json::{Value, json};
 
-use super::admin_client::{call, for_people};
+use super::admin_client::{CallError, call, for_people};
 use super::args::{BackupCommand, From};
 use super::wal_commands::Progress;
 use crate::config::Config;
 use crate::platform::exit::Exit;
-use crate::services::backup::Place;
+use crate::services::backup::restore::{self, Choice};
+use crate::services::backup::stores::{Role, SetupError, Stores};
+use crate::services::backup::text::{size, time};
 
-/// Between two looks at a backup under way.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// How often `backup now` polls the node.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How many other prefixes the `no_backup` message names.
+const PREFIXES_SHOWN_MAX: usize = 20;
 
-/// What of the configuration the command needs.
+/// Why a backup or restore command failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error(transparent)]
+    Output(#[from] io::Error),
+    #[error(transparent)]
+    Setup(#[from] SetupError),
+    #[error("{0}")]
+    Admin(CallError),
+    #[error(transparent)]
+    Restore(#[from] restore::Error),
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
+    #[error("{place}: {source}. `ankusa backup list` shows the other backups")]
+    Invalid { place: String, source: CatalogError },
+    #[error("cannot read shard {0} of the backup: {1}")]
+    Shard(u16, String),
+    #[error("cannot set {0} aside: {1}")]
+    SetAside(String, io::Error),
+    #[error(
+        "{0}: the data directory is not empty. It may hold acknowledged hooks that are in no backup. \
+         Let the node deliver them, stop it, move the directory away, and restore again"
+    )]
+    NotEmpty(PathBuf),
+    /// The output of the command has the details.
+    #[error("{0}")]
+    Reported(&'static str),
+}
+
+/// Prints the failure of a command, if any, and returns its exit code.
+pub(super) fn exit(config: &Config, result: Result<(), Failure>) -> io::Result<Exit> {
+    let (exit, failure) = match result {
+        Ok(()) => return Ok(Exit::Ok),
+        Err(Failure::Output(error)) => return Err(error),
+        Err(failure @ Failure::Setup(_)) => (Exit::Config, failure),
+        Err(failure) => (Exit::Failure, failure),
+    };
+    eprintln!("ankusa: {}", config.in_commands(&failure.to_string()));
+    Ok(exit)
+}
+
+/// The parts of the configuration that the command needs.
 pub(super) fn parts(command: &BackupCommand) -> &'static [&'static str] {
     match command {
         BackupCommand::Now { .. } => &["admin"],
-        BackupCommand::List { .. } | BackupCommand::Verify { .. } => {
-            &["backup", "node.name", "wal.type", "intake.node_id"]
-        }
+        _ => &["backup", "node.name", "wal.type", "intake.node_id"],
     }
 }
 
@@ -40,159 +85,167 @@ pub(super) fn backup(
     command: &BackupCommand,
     out: &mut impl Write,
 ) -> io::Result<Exit> {
-    match command {
-        BackupCommand::Now { json } => now(config, *json, out),
-        BackupCommand::List { json } => list(config, *json, out),
+    let result = match *command {
+        BackupCommand::Now { json } => now(config, json, out),
+        BackupCommand::List { from, json } => list(config, from, json, out),
         BackupCommand::Verify {
             from,
             manifest,
             json,
-        } => verify(config, *from, *manifest, *json, out),
-    }
-}
-
-/// Where the backups are, or the exit code of a configuration that does not say.
-pub(super) fn place(config: &Config, from: From) -> Result<Place, Exit> {
-    let fault = |text: &str| {
-        eprintln!("ankusa: {text}");
-        Exit::Config
+        } => verify(config, from, manifest, json, out),
+        BackupCommand::SetAside { from } => set_aside(config, from, out),
     };
-    match from {
-        From::Primary => Place::of(config).map_err(fault),
-        From::Secondary => Err(fault(
-            "backup.secondary: a second place for backups is not in this version yet",
-        )),
-    }
+    exit(config, result)
 }
 
-/// What else there is to say: whose backups are there, or which others there are.
-pub(super) fn hint(place: &Place, error: &CatalogError) -> Option<String> {
-    match error {
-        CatalogError::None { .. } => others_of(place),
-        CatalogError::Foreign { .. } | CatalogError::Superseded { .. } => None,
-        CatalogError::Manifest { .. } | CatalogError::Damaged { .. } | CatalogError::Io { .. } => {
-            let folder = place.folder();
-            let listed = catalog::list(&folder, &place.key).ok()?;
-            let sound = listed.iter().filter(|backup| backup.manifest.is_ok());
-            let numbers: Vec<String> = sound.map(|b| b.number.to_string()).collect();
-            // The newest is the one that was read, unless its manifest does not fit.
-            let is_read = !matches!(error, CatalogError::Manifest { .. });
-            let place = folder.describe();
-            Some(match numbers.get(usize::from(is_read)) {
-                None => format!("that is in {place}; no other manifest there fits"),
-                Some(other) => format!(
-                    "that is in {place}; manifests that fit: {}. `ankusa restore --manifest {other}` \
-                     takes another backup. Where the node still runs: remove a damaged object, and \
-                     the next backup sends it again",
-                    numbers.join(", ")
-                ),
-            })
+/// Opens the stores that `--from` and `--manifest` select. Each store numbers its own backups, so a
+/// number without a store refers to the primary.
+pub(super) fn selection(
+    config: &Config,
+    from: From,
+    asked: Option<u64>,
+) -> Result<(Stores, Choice), SetupError> {
+    let only = match from {
+        From::All => asked.map(|_| Role::Primary),
+        From::Primary => Some(Role::Primary),
+        From::Secondary => Some(Role::Secondary),
+    };
+    Ok((
+        Stores::open(config, only)?,
+        asked.map_or(Choice::Newest, Choice::Number),
+    ))
+}
+
+/// The error for a missing backup. It names the other prefixes, because a wrong node name is likely.
+pub(super) fn no_backup(stores: &Stores, asked: Option<u64>) -> CatalogError {
+    let node = &stores.names.prefix;
+    let others = stores
+        .list
+        .iter()
+        .flat_map(|s| s.objects.nodes().unwrap_or_default());
+    let mut others: Vec<String> = others.filter(|other| other != node).collect();
+    others.sort();
+    others.dedup();
+    others.truncate(PREFIXES_SHOWN_MAX);
+    let what = match asked {
+        Some(number) => format!("node {node} has no backup {number}; see `ankusa backup list`"),
+        None if others.is_empty() => format!(
+            "node {node} has no backups, and neither has any other node. Check the location and, for a \
+             directory, that it is mounted"
+        ),
+        None => format!(
+            "node {node} has no backups. Other prefixes: {}. Check node.name, or intake.node_id in \
+             dual mode",
+            others.join(", ")
+        ),
+    };
+    let prefix = stores.describe();
+    CatalogError::None { prefix, what }
+}
+
+/// The node's prefixes in the stores that answer, and an error if a store does not.
+fn prefixes(stores: &Stores) -> Result<(Vec<Found>, Result<(), Failure>), Failure> {
+    let (found, unavailable) = stores.scan();
+    let found = search::select(found, &stores.names).map_err(restore::Error::from)?;
+    let error = unavailable
+        .into_iter()
+        .next()
+        .map(restore::Error::Unavailable);
+    Ok((found, error.map_or(Ok(()), |error| Err(error.into()))))
+}
+
+fn now(config: &Config, as_json: bool, out: &mut impl Write) -> Result<(), Failure> {
+    let request = |method, body: Option<&Value>| {
+        call(&config.admin, method, "/v1/backups", body).map_err(Failure::Admin)
+    };
+    let started = request("POST", Some(&json!({})))?;
+    let view = loop {
+        let view = request("GET", None)?;
+        if view["runs_ended"].as_u64() >= started["run"].as_u64()
+            && view["secondary"]["runs_ended"].as_u64() >= started["secondary_run"].as_u64()
+        {
+            break view;
         }
+        std::thread::sleep(POLL_INTERVAL);
+    };
+    let mut last = view["last"].clone();
+    if !view["secondary"].is_null() {
+        last["secondary"] = view["secondary"]["last"].clone();
     }
-}
-
-/// Why there is no backup to be found there, as far as can be told.
-fn others_of(place: &Place) -> Option<String> {
-    let nodes = LocalFolder::nodes(&place.root).ok()?;
-    let nodes: Vec<String> = nodes.into_iter().filter(|n| *n != place.node).collect();
-    let key = "node.name (intake.node_id under wal.type: dual)";
-    match nodes.is_empty() {
-        true => Some(format!(
-            "{} holds backups of no node: is it mounted?",
-            place.root.display()
-        )),
-        false => Some(format!(
-            "{} holds backups of {}; this node is {}, as {key} says",
-            place.root.display(),
-            nodes.join(", "),
-            place.node
-        )),
-    }
-}
-
-fn now(config: &Config, as_json: bool, out: &mut impl Write) -> io::Result<Exit> {
-    let failed = |error: super::admin_client::CallError| {
-        eprintln!("ankusa: {error}");
-        Ok(Exit::Failure)
-    };
-    let run = match call(&config.admin, "POST", "/v1/backups", Some(&json!({}))) {
-        Ok(answer) => answer["run"].as_u64().unwrap_or(0),
-        Err(error) => return failed(error),
-    };
-    let last = loop {
-        match call(&config.admin, "GET", "/v1/backups", None) {
-            Ok(view) if view["runs_ended"].as_u64() >= Some(run) => break view["last"].clone(),
-            Ok(_) => std::thread::sleep(LOOK_EVERY),
-            Err(error) => return failed(error),
-        }
-    };
     if as_json {
         writeln!(out, "{last:#}")?;
     } else {
         write!(out, "{}", for_people(&last))?;
     }
-    Ok(match last["failed"] {
-        Value::Null => Exit::Ok,
-        _ => Exit::Failure,
-    })
+    match (
+        last["failed"].is_null(),
+        last["secondary"]["failed"].is_null(),
+    ) {
+        (true, true) => Ok(()),
+        (false, true) => Err(Failure::Reported("the backup to backup.store failed")),
+        (true, false) => Err(Failure::Reported("the backup to backup.secondary failed")),
+        (false, false) => Err(Failure::Reported("the backup failed in both stores")),
+    }
 }
 
-fn list(config: &Config, as_json: bool, out: &mut impl Write) -> io::Result<Exit> {
-    let place = match place(config, From::Primary) {
-        Ok(place) => place,
-        Err(exit) => return Ok(exit),
-    };
-    let folder = place.folder();
-    let listed = match catalog::list(&folder, &place.key) {
-        Ok(listed) => listed,
-        Err(error) => {
-            eprintln!("ankusa: {error}");
-            return Ok(Exit::Failure);
+fn list(config: &Config, from: From, as_json: bool, out: &mut impl Write) -> Result<(), Failure> {
+    let (stores, _) = selection(config, from, None)?;
+    let (mut found, availability) = prefixes(&stores)?;
+    found.sort_by_key(|found| (found.store, found.prefix != stores.names.prefix));
+    let mut items = Vec::new();
+    for found in found {
+        let store = &stores.list[found.store];
+        let folder = store.objects.folder(&found.prefix);
+        let listed = catalog::list(&*folder, &stores.key)?;
+        if !as_json && !listed.is_empty() {
+            writeln!(out, "{} store, {}", store.role.name(), folder.describe())?;
+            table(&listed, out)?;
         }
-    };
-    let views: Vec<Value> = listed
-        .iter()
-        .map(|backup| match &backup.manifest {
-            Ok(manifest) => view(manifest),
-            Err(error) => json!({ "backup": backup.number, "unusable": error.to_string() }),
-        })
-        .collect();
+        for backup in listed {
+            let mut item = match &backup.manifest {
+                Ok(manifest) => view(manifest),
+                Err(error) => json!({ "backup": backup.number, "unusable": error.to_string() }),
+            };
+            item["store"] = json!(store.role.name());
+            item["place"] = json!(folder.describe());
+            items.push(item);
+        }
+    }
     if as_json {
-        writeln!(
-            out,
-            "{:#}",
-            json!({ "place": folder.describe(), "items": views })
-        )?;
-        return Ok(Exit::Ok);
+        let place = stores.list[0]
+            .objects
+            .folder(&stores.names.prefix)
+            .describe();
+        writeln!(out, "{:#}", json!({ "place": place, "items": items }))?;
+    } else if items.is_empty() && availability.is_ok() {
+        writeln!(out, "{}", no_backup(&stores, None))?;
     }
-    if views.is_empty() {
-        writeln!(out, "no backups in {}", folder.describe())?;
-        if let Some(hint) = others_of(&place) {
-            writeln!(out, "{hint}")?;
-        }
-    }
-    for backup in &listed {
+    availability
+}
+
+fn table(listed: &[Listed], out: &mut impl Write) -> io::Result<()> {
+    writeln!(
+        out,
+        "{:>8}  {:<20}  {:>10}  {:>10}  SHARDS  INCARNATION  LOG OFFSET",
+        "ID", "TAKEN AT", "HOOKS", "SIZE"
+    )?;
+    for backup in listed {
         match &backup.manifest {
             Ok(m) => writeln!(
                 out,
-                "{:>10}  {}  {} shards, {} hooks, {} MiB, incarnation {}, offset {}",
+                "{:>8}  {:<20}  {:>10}  {:>10}  {:>6}  {:>11}  {:>10}",
                 m.number,
                 time(m.began_at_ms),
+                m.hooks(),
+                size(m.bytes()),
                 m.shards.len(),
-                m.shards.iter().map(|s| s.hooks).sum::<u64>(),
-                m.bytes() >> 20,
                 m.store.incarnation,
                 m.offset().map_or("-".into(), |offset| offset.to_string()),
             )?,
-            Err(error) => writeln!(out, "{:>10}  UNUSABLE: {error}", backup.number)?,
+            Err(error) => writeln!(out, "{:>8}  UNUSABLE: {error}", backup.number)?,
         }
     }
-    Ok(Exit::Ok)
-}
-
-fn time(ms: u64) -> String {
-    let at = jiff::Timestamp::from_millisecond(ms as i64);
-    at.map_or_else(|_| ms.to_string(), |at| format!("{at:.0}"))
+    Ok(())
 }
 
 fn view(manifest: &Manifest) -> Value {
@@ -217,48 +270,53 @@ fn view(manifest: &Manifest) -> Value {
         "log": manifest.store.intake_log,
         "offset": manifest.offset(),
         "bytes": manifest.bytes(),
+        "hooks": manifest.hooks(),
         "release": manifest.release,
         "shards": shards,
     })
 }
 
+/// Verifies one backup in each selected store. With `--json`, prints one object per store.
 fn verify(
     config: &Config,
     from: From,
     asked: Option<u64>,
     as_json: bool,
     out: &mut impl Write,
-) -> io::Result<Exit> {
-    let place = match place(config, from) {
-        Ok(place) => place,
-        Err(exit) => return Ok(exit),
-    };
-    let folder = Rc::new(place.folder());
-    let read = catalog::pick(&*folder, &place.key, asked).and_then(|manifest| {
+) -> Result<(), Failure> {
+    let (stores, choice) = selection(config, from, asked)?;
+    let (found, availability) = prefixes(&stores)?;
+    availability?;
+    let candidates = choice.filter(search::order(found, &stores.names));
+    for (index, store) in stores.list.iter().enumerate() {
+        let Some(candidate) = candidates.iter().find(|c| c.store == index) else {
+            return Err(no_backup(&Stores::open(config, Some(store.role))?, asked).into());
+        };
+        let folder: Rc<dyn Folder> = store.objects.folder(&candidate.prefix).into();
+        let invalid = |source| Failure::Invalid {
+            place: folder.describe(),
+            source,
+        };
+        let manifest = catalog::read(&*folder, &stores.key, candidate.number).map_err(invalid)?;
         let mut bar = Progress::new(format!("backup {}", manifest.number));
         let checked = check_objects(&*folder, &manifest, &mut |n, of| bar.show(n, of));
         bar.end();
-        checked.map(|()| manifest)
-    });
-    let manifest = match read {
-        Ok(manifest) => manifest,
-        Err(error) => {
-            eprintln!("ankusa: {error}");
-            if let Some(hint) = hint(&place, &error) {
-                eprintln!("ankusa: {}", config.in_commands(&hint));
-            }
-            return Ok(Exit::Failure);
-        }
-    };
-    // The objects are read twice, and a node that goes on removes its oldest backup.
-    let is_gone = || {
-        let gone = catalog::superseded(&*folder, &manifest);
-        gone.inspect(|error| eprintln!("ankusa: {error}")).is_some()
-    };
+        checked.map_err(invalid)?;
+        verify_shards(&folder, &manifest, as_json, out)?;
+    }
+    Ok(())
+}
+
+fn verify_shards(
+    folder: &Rc<dyn Folder>,
+    manifest: &Manifest,
+    as_json: bool,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
     let mut sound = true;
     let mut views = Vec::new();
     for shard in &manifest.shards {
-        let disk = BackupDisk::new(Rc::clone(&folder) as Rc<dyn Folder>, shard);
+        let disk = BackupDisk::new(Rc::clone(folder), shard);
         let expect = Expect {
             store_uuid: Some(manifest.store.uuid.0),
             shard: Some(ShardId(shard.shard)),
@@ -267,41 +325,63 @@ fn verify(
         let mut bar = Progress::new(format!("shard {}", shard.shard));
         let report = block_on(offline::verify(&disk, expect, &mut |n, of| bar.show(n, of)));
         bar.end();
-        let report = match report {
-            Ok(report) => report,
-            Err(error) => {
-                if !is_gone() {
-                    eprintln!("ankusa: shard {}: {error}", shard.shard);
-                }
-                return Ok(Exit::Failure);
-            }
-        };
-        let is_whole = report.judgement.last_kept().0 >= shard.durable_lsn;
-        sound &= report.is_sound() && is_whole;
-        if !sound && is_gone() {
-            return Ok(Exit::Failure);
+        let read = report.as_ref().ok();
+        let is_whole = read.is_some_and(|r| r.judgement.last_kept().0 >= shard.durable_lsn);
+        sound &= is_whole && read.is_some_and(|r| r.is_sound());
+        // A running node may have deleted the backup in the meantime.
+        if !sound && let Some(gone) = catalog::superseded(&**folder, manifest) {
+            return Err(gone.into());
         }
+        let report = report.map_err(|error| Failure::Shard(shard.shard, error.to_string()))?;
         if as_json {
             views.push(report.to_json());
         } else {
             writeln!(out, "shard {}:\n{report}", shard.shard)?;
             if !is_whole {
-                writeln!(out, "it ends before LSN {}", shard.durable_lsn)?;
+                writeln!(out, "the shard ends before LSN {}", shard.durable_lsn)?;
             }
         }
     }
+    let place = folder.describe();
     if as_json {
-        let view = json!({ "sound": sound, "backup": view(&manifest), "shards": views });
+        let backup = view(manifest);
+        let view = json!({ "sound": sound, "place": place, "backup": backup, "shards": views });
         writeln!(out, "{view:#}")?;
     } else {
-        let word = if sound { "sound" } else { "NOT sound" };
         writeln!(
             out,
-            "backup {} of {}: signature and {} MiB of objects are right; its shards are {word}",
+            "backup {} in {place}, taken at {}: the signature and {} of objects are valid; {}",
             manifest.number,
             time(manifest.began_at_ms),
-            manifest.bytes() >> 20
+            size(manifest.bytes()),
+            if sound {
+                "every shard is intact"
+            } else {
+                "a shard is DAMAGED"
+            }
         )?;
     }
-    Ok(if sound { Exit::Ok } else { Exit::Failure })
+    sound
+        .then_some(())
+        .ok_or(Failure::Reported("the backup is damaged"))
+}
+
+fn set_aside(config: &Config, from: From, out: &mut impl Write) -> Result<(), Failure> {
+    let (stores, _) = selection(config, from, None)?;
+    let (found, availability) = prefixes(&stores)?;
+    availability?;
+    if found.is_empty() {
+        return Err(no_backup(&stores, None).into());
+    }
+    let label = jiff::Timestamp::now()
+        .strftime("%Y%m%dT%H%M%S%.3fZ")
+        .to_string();
+    for found in found {
+        let objects = &stores.list[found.store].objects;
+        let folder = objects.folder(&found.prefix);
+        let failed = |error| Failure::SetAside(folder.describe(), error);
+        let target = objects.set_aside(&found.prefix, &label).map_err(failed)?;
+        writeln!(out, "moved {} to {target}", folder.describe())?;
+    }
+    Ok(())
 }

@@ -95,7 +95,10 @@ fn command(cli: Cli, out: &mut impl Write) -> io::Result<Exit> {
             manifest,
             json,
         } => match loaded() {
-            Ok(loaded) => restore_command::restore(&loaded.config, from, manifest, json, out),
+            Ok(loaded) => {
+                let result = restore_command::restore(&loaded.config, from, manifest, json, out);
+                backup_commands::exit(&loaded.config, result)
+            }
             Err(exit) => Ok(exit),
         },
         Command::Recover(args) => match loaded() {

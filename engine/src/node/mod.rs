@@ -9,6 +9,7 @@ pub mod boot;
 pub(crate) mod log_boot;
 mod open;
 mod process;
+mod restore;
 pub(crate) mod run_core;
 mod sample;
 mod signals;
@@ -106,6 +107,13 @@ fn format(format: LogFormat) -> LineFormat {
 
 /// Runs a node until a signal stops it.
 pub fn serve(config: Config, log: &Log) -> Exit {
+    let (events, inbox) = channel();
+    if let Err(error) = signals::watch(events.clone()) {
+        return fail(&format!("cannot watch signals: {error}"));
+    }
+    if let std::ops::ControlFlow::Break(exit) = restore::if_empty(&config, &inbox) {
+        return exit;
+    }
     let prepared = match boot::prepare(&config) {
         Ok(prepared) => prepared,
         Err(why) => return fail(&config.in_commands(&why)),
@@ -149,10 +157,6 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         sinks: sink_labels(&config),
         with_intake: config.intake.is_some(),
     });
-    let (events, inbox) = channel();
-    if let Err(error) = signals::watch(events.clone()) {
-        return fail(&format!("cannot watch signals: {error}"));
-    }
     let mesh: Mesh<Message> = Mesh::new(cores);
     let health_body: &'static str = Box::leak(
         serde_json::json!({"status": "ok", "instance": config.node.name})

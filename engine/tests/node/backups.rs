@@ -1,5 +1,8 @@
 //! Backups of a live node, and a store restored from them elsewhere.
 
+mod empty_dir;
+mod site;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::process::{Child, Output, Stdio};
@@ -191,7 +194,7 @@ fn store_restored_elsewhere_has_every_hook_acked_before_the_backup_began() {
     assert!(
         backed
             .refused(&["restore", "--from", "secondary"])
-            .contains("not in this version")
+            .contains("backup.secondary is not set")
     );
     backed.on("elsewhere");
     let restored = backed.ask(&["restore", "--manifest", "2"]);
@@ -282,8 +285,11 @@ fn node_that_must_have_fresh_backups_is_not_ready_without_one_and_another_store_
     let mut backed = Backed::start(
         sink.address,
         "interval_ms: 1000, max_age_ms: 7200000, require_fresh: true",
-        // A file where the folder should be.
-        |dir| fs::write(dir.join("backups"), b"").unwrap(),
+        // A file where the directory of a shard should be.
+        |dir| {
+            fs::create_dir_all(dir.join("backups/tested")).unwrap();
+            fs::write(dir.join("backups/tested/shard-000"), b"").unwrap();
+        },
     );
     backed.node.until("a failed backup", || {
         backed.node.get("/v1/backups").1["last"]["failed"]["error"] == "io"
@@ -301,13 +307,19 @@ fn node_that_must_have_fresh_backups_is_not_ready_without_one_and_another_store_
     );
     // Hooks are taken and kept all the same.
     let meanwhile = backed.node.post("app", &json!({}));
-    fs::remove_file(backed.node.dir.path().join("backups")).unwrap();
+    fs::remove_file(backed.path("backups/tested/shard-000")).unwrap();
     backed.until_ready();
     assert!(backed.has(&meanwhile));
     backed.node.stop();
 
-    // A fresh store under the same name does not push the old backups out.
+    // A store that was created while the backups were not mounted does not replace them.
+    fs::rename(backed.path("backups"), backed.path("unmounted")).unwrap();
     backed.on("fresh");
+    backed.serve();
+    backed.until_ready();
+    backed.kill();
+    fs::remove_dir_all(backed.path("backups")).unwrap();
+    fs::rename(backed.path("unmounted"), backed.path("backups")).unwrap();
     backed.serve();
     backed.node.until("refused", || {
         let failed = &backed.node.get("/v1/backups").1["last"]["failed"];

@@ -428,6 +428,7 @@ fn emptied_host_is_made_whole_from_the_log() {
     let ids: Vec<String> = (0..5).map(|n| dual.accepted(&n.to_string())).collect();
     dual.kill();
     fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
+    let _ = fs::remove_dir_all(dual.0.dir.path().join("backup"));
     sink.status.store(200, Ordering::SeqCst);
     sink.hits.store(0, Ordering::SeqCst);
     dual.restart();

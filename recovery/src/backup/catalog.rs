@@ -68,6 +68,16 @@ pub enum CatalogError {
 }
 
 impl CatalogError {
+    /// Whether the backup itself is invalid, so that neither a retry nor an upgrade helps.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            CatalogError::Manifest { source, .. } => !matches!(source, ManifestError::Newer(_)),
+            CatalogError::Foreign { .. } | CatalogError::Damaged { .. } => true,
+            CatalogError::Io { source, .. } => source.kind() == io::ErrorKind::FileTooLarge,
+            CatalogError::None { .. } | CatalogError::Superseded { .. } => false,
+        }
+    }
+
     /// The word for it.
     pub fn word(&self) -> &'static str {
         match self {
@@ -94,7 +104,7 @@ pub struct Listed {
 }
 
 /// The numbers of the manifests, newest first.
-pub(super) fn numbers(folder: &dyn Folder) -> io::Result<Vec<u64>> {
+pub(crate) fn numbers(folder: &dyn Folder) -> io::Result<Vec<u64>> {
     let listed = folder.list(MANIFESTS)?;
     let mut numbers: Vec<u64> = listed
         .iter()

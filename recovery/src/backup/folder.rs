@@ -63,6 +63,14 @@ pub fn read_small(folder: &dyn Folder, path: &str, bytes_max: usize) -> io::Resu
     }
 }
 
+/// Writes a small file at the top of the prefix, durably but not atomically.
+pub(crate) fn write_small(folder: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let mut file = folder.create(name)?;
+    file.write(bytes)?;
+    file.sync()?;
+    folder.sync_dir("")
+}
+
 /// A directory of this host, or one mounted into it.
 #[derive(Clone, Debug)]
 pub struct LocalFolder {

@@ -13,6 +13,8 @@
 
 /// The owner row.
 pub const OWNER: &str = "owner.json";
+/// Holds `node.name` where the prefix is named after `intake.node_id`.
+pub const NODE_NAME: &str = "node-name";
 /// The directory of the manifests.
 pub const MANIFESTS: &str = "manifests";
 /// Put there by an operator: backups that were here may be begun anew.

@@ -195,6 +195,13 @@ impl Manifest {
             .fold(0, |sum, part| sum.saturating_add(part.bytes))
     }
 
+    /// The approximate number of hooks in the backup.
+    pub fn hooks(&self) -> u64 {
+        self.shards
+            .iter()
+            .fold(0, |sum, shard| sum.saturating_add(shard.hooks))
+    }
+
     /// The least offset of its shards: where a replay begins. `None`: from the start.
     pub fn offset(&self) -> Option<u64> {
         self.shards.iter().map(|shard| shard.offset).min().flatten()

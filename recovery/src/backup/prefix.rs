@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use ankusa_wal::data_dir::StoreFacts;
 
-use super::folder::Folder;
-use super::layout::{self, MANIFESTS, PARTS_MAX, PIECE_BYTES, START_ANEW};
+use super::folder::{Folder, read_small, write_small};
+use super::layout::{self, MANIFESTS, NODE_NAME, PARTS_MAX, PIECE_BYTES, START_ANEW};
 use super::manifest::{FileEntry, Manifest, Part};
 use super::owner::{self, Owner};
 use super::send::{Run, SendError, Sent};
@@ -33,6 +33,8 @@ pub struct Prefix {
     pub(super) is_tidy: bool,
     /// Once lost it is not taken again: two copies would take it from each other for ever.
     pub(super) lost: bool,
+    /// `node.name`, if it differs from the name of the prefix.
+    node_name: Option<String>,
 }
 
 impl Prefix {
@@ -50,7 +52,13 @@ impl Prefix {
             is_behind: false,
             is_tidy: false,
             lost: false,
+            node_name: None,
         }
+    }
+
+    /// Records `node.name` with the next backup, so that a node in disk mode finds this prefix.
+    pub fn set_node_name(&mut self, name: &str) {
+        self.node_name = (name != self.me.node).then(|| name.into());
     }
 
     /// What the store knows of itself now; a boot may raise its incarnation. The next backup takes the
@@ -95,46 +103,59 @@ impl Prefix {
         })
     }
 
+    /// Checks that this process may write to the prefix, and takes ownership if it has none yet.
     fn take(&mut self) -> Result<Known, SendError> {
         let folder = &*self.folder;
+        let place = folder.describe();
         if self.lost {
             return Err(SendError::Shared {
-                prefix: folder.describe(),
-                what: "this process has lost it".into(),
+                prefix: place,
+                what: "another process has taken over the prefix".into(),
             });
         }
-        let io = |doing| move |error| SendError::io(doing, "", error);
-        let is_moved_away = self.is_behind && owner::read(folder)?.is_none();
-        self.claimed &= !is_moved_away;
+        let io = |doing, error| SendError::io(doing, &place, error);
+        let found = owner::read(folder)?;
         let mut is_anew = false;
-        if self.claimed {
-            owner::check(folder, &self.me)?;
-            if self.is_row_old {
-                owner::claim(folder, &self.me)?;
+        match &found {
+            Some(_) if self.claimed => owner::check(folder, &self.me)?,
+            Some(found) => {
+                // A store that was lost before its first backup must not block its replacement.
+                let is_abandoned = (found.format, &found.node) == (self.me.format, &self.me.node)
+                    && found.store != self.me.store
+                    && catalog::numbers(folder)
+                        .map_err(|e| io("listing", e))?
+                        .is_empty();
+                if !is_abandoned {
+                    owner::may_claim(&place, found, &self.me)?;
+                }
             }
-        } else if let Some(found) = owner::read(folder)? {
-            owner::may_claim(&folder.describe(), &found, &self.me)?;
-        } else if self.was_here && !is_moved_away {
-            // IMPORTANT: a folder that is not mounted yet looks like one that was never used. Backups on
-            // the host's own disk would pass for good ones.
-            let files = folder.list("").map_err(io("listing"))?;
-            is_anew = files.iter().any(|(name, _)| name == START_ANEW);
-            if !is_anew {
-                return Err(SendError::Absent(folder.describe()));
+            None => {
+                let files = folder.list("").map_err(|e| io("listing", e))?;
+                is_anew = files.iter().any(|(name, _)| name == START_ANEW);
+                // IMPORTANT: an unmounted directory looks like an unused one. Backups written there
+                // would be on the host's own disk, and would be reported as successful.
+                if (self.claimed || self.was_here) && !self.is_behind && !is_anew {
+                    return Err(SendError::Absent(place));
+                }
+                self.claimed = false;
             }
         }
         let known = Known::read(folder, &self.key, &self.me)?;
-        if !self.claimed {
-            folder.make_dir("").map_err(io("creating"))?;
+        if !self.claimed || self.is_row_old {
+            folder.make_dir("").map_err(|e| io("creating", e))?;
             owner::claim(folder, &self.me)?;
-            folder.make_dir(MANIFESTS).map_err(io("creating"))?;
-            (self.claimed, self.is_behind) = (true, false);
+            folder.make_dir(MANIFESTS).map_err(|e| io("creating", e))?;
+            if let Some(name) = self.node_name.as_deref().map(str::as_bytes)
+                && read_small(folder, NODE_NAME, name.len()).ok().as_deref() != Some(name)
+            {
+                write_small(folder, NODE_NAME, name).map_err(|e| io("writing to", e))?;
+            }
+            (self.claimed, self.is_behind, self.is_row_old) = (true, false, false);
         }
         if is_anew {
-            // It is ours now; what is left of the mark would only speak for another time.
+            // The marker permits one new start only.
             let _ = folder.remove(START_ANEW);
         }
-        self.is_row_old = false;
         if !std::mem::replace(&mut self.is_tidy, false) {
             prune::tidy(folder, &self.me)?;
         }

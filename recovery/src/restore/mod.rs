@@ -1,11 +1,13 @@
 //! Restoring a store from a backup, into an empty data directory.
 //!
-//! Invariants: the signature and every hash are checked before anything is written, and every hash
-//! again while it is; the directory is a store only once all of it is durable
-//! ([`ankusa_wal::data_dir::Restoring`]), so that a restore may be killed anywhere and begun again; a
-//! restored store has an incarnation of its own and is stamped as restored.
+//! The signature is checked before anything is written, and every hash while its object is written.
+//! The directory becomes a store only when all of it is durable
+//! ([`ankusa_wal::data_dir::Restoring`]), so a restore can be killed at any point and repeated. A
+//! restored store gets a new incarnation and is marked as restored.
 //!
 //! Blocking, offline; [`stamp`] runs on whatever the disk of its store runs on.
+
+pub mod search;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -92,7 +94,27 @@ pub fn plan(
     asked: Option<u64>,
     progress: Progress<'_>,
 ) -> Result<Plan, RestoreError> {
-    let manifest = catalog::pick(folder, key, asked)?;
+    let plan = plan_for(folder, key, node, catalog::pick(folder, key, asked)?)?;
+    catalog::check_objects(folder, &plan.manifest, progress)?;
+    Ok(plan)
+}
+
+/// Checks the manifest of a backup without reading its objects. [`unpack`] verifies those.
+pub fn prepare(
+    folder: &dyn Folder,
+    key: &SigningKey,
+    node: &str,
+    number: u64,
+) -> Result<Plan, RestoreError> {
+    plan_for(folder, key, node, catalog::read(folder, key, number)?)
+}
+
+fn plan_for(
+    folder: &dyn Folder,
+    key: &SigningKey,
+    node: &str,
+    manifest: Manifest,
+) -> Result<Plan, RestoreError> {
     if manifest.node != node {
         return Err(RestoreError::Backup(CatalogError::Foreign {
             number: manifest.number,
@@ -109,7 +131,6 @@ pub fn plan(
             return Err(RestoreError::Newer { number, got, known });
         }
     }
-    catalog::check_objects(folder, &manifest, progress)?;
     let facts = StoreFacts {
         incarnation: next_incarnation(folder, key, &manifest)?,
         origin: StoreOrigin::Restored,
@@ -215,18 +236,47 @@ pub async fn stamp<D: Disk>(
     incarnation: u32,
     event: Option<Box<[u8]>>,
 ) -> Result<(), RestoreError> {
+    stamp_with(
+        disk,
+        host,
+        config,
+        incarnation,
+        Trail { event, audit: None },
+    )
+    .await
+}
+
+/// The JSON records that announce a restore.
+#[derive(Debug, Default)]
+pub struct Trail {
+    /// The lifecycle event.
+    pub event: Option<Box<[u8]>>,
+    /// The audit record.
+    pub audit: Option<Box<[u8]>>,
+}
+
+/// Like [`stamp`], and can also write an audit record.
+pub async fn stamp_with<D: Disk>(
+    disk: D,
+    host: Rc<dyn Host>,
+    config: StoreConfig,
+    incarnation: u32,
+    Trail { event, audit }: Trail,
+) -> Result<(), RestoreError> {
     let shard = config.shard;
     let at_ms = host.wall_ms();
     let opened = Store::open(disk, host, config).await;
     let (store, _) = opened.map_err(|source| RestoreError::Open { shard, source })?;
     let no = store.state().meta().lifecycle_last() + 1;
     let row = event.map(|body| Record::Lifecycle(TrailRow { no, at_ms, body }));
+    let no = store.state().meta().audit_last() + 1;
+    let audit = audit.map(|body| Record::Audit(TrailRow { no, at_ms, body }));
     let stamp = Record::Incarnation(Incarnation {
         incarnation,
         first_seq: store.next_seq(),
     });
     let failed = |why: String| RestoreError::Stamp { shard, why };
-    for record in [Some(stamp), row].into_iter().flatten() {
+    for record in [Some(stamp), row, audit].into_iter().flatten() {
         if !store.enqueue(record) {
             return Err(failed("its queue is full".into()));
         }

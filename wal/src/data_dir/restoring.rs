@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use super::facts::{self, STORE_FILE};
 use super::{
-    HomeError, LOCK_FILE, RESTORE_FILE, StoreFacts, io_error, lock, make_dir, shard_dir, shards,
-    sync_dir,
+    HomeError, LOCK_FILE, RESTORE_FILE, StoreFacts, StoreOrigin, io_error, lock, make_dir,
+    shard_dir, shards, sync_dir,
 };
 use crate::ids::ShardId;
 use crate::mutations;
@@ -53,11 +53,52 @@ impl Restoring {
         !dir.join(RESTORE_FILE).exists() && Restoring::check(dir).is_ok()
     }
 
+    /// Whether the directory holds no store, an incomplete restore, or a new store whose shards were
+    /// never opened. Unrelated files do not count.
+    pub fn is_vacant(dir: &Path) -> bool {
+        if !dir.exists() || dir.join(RESTORE_FILE).exists() {
+            return true;
+        }
+        let is_unopened = |facts: StoreFacts| {
+            facts.origin == StoreOrigin::Fresh
+                && facts.backed_up_to.is_none()
+                && shards::check(dir, facts.shards).is_ok()
+        };
+        matches!(shards::used(dir, 0), Ok(None))
+            && facts::read(dir).is_ok_and(|facts| facts.is_none_or(is_unopened))
+    }
+
+    /// Removes an incomplete restore. Does nothing if the directory holds none.
+    pub fn discard(dir: &Path) -> Result<(), HomeError> {
+        let mark = dir.join(RESTORE_FILE);
+        if !mark.exists() {
+            return Ok(());
+        }
+        let _lock = lock(dir)?;
+        // Another process may have completed the restore before it released the lock.
+        if mark.exists() {
+            clear(dir)?;
+            fs::remove_file(&mark).map_err(|e| io_error("removing", &mark, e))?;
+        }
+        sync_dir(dir)
+    }
+
     /// Takes the directory and marks it, with `count` empty shards in it.
     pub fn begin(dir: &Path, count: u16) -> Result<Restoring, HomeError> {
+        Restoring::begin_if(dir, count, |_| false)
+    }
+
+    /// Like [`Restoring::begin`], and also accepts a directory that [`Restoring::is_vacant`].
+    pub fn begin_vacant(dir: &Path, count: u16) -> Result<Restoring, HomeError> {
+        Restoring::begin_if(dir, count, Restoring::is_vacant)
+    }
+
+    fn begin_if(dir: &Path, count: u16, accept: fn(&Path) -> bool) -> Result<Restoring, HomeError> {
         make_dir(dir)?;
         let lock = lock(dir)?;
-        Restoring::check(dir)?;
+        if !accept(dir) {
+            Restoring::check(dir)?;
+        }
         let mark = dir.join(RESTORE_FILE);
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
@@ -102,9 +143,11 @@ fn clear(dir: &Path) -> Result<(), HomeError> {
         let entry = entry.map_err(|e| io_error("listing", dir, e))?;
         let (path, name) = (entry.path(), entry.file_name());
         let name = name.to_string_lossy();
-        let removed = if name.starts_with("shard-") {
+        // An operator's copies, such as `shard-000.old` or `store.json.bak`, are kept.
+        let shard = name.strip_prefix("shard-");
+        let removed = if shard.is_some_and(|number| number.parse::<u16>().is_ok()) {
             fs::remove_dir_all(&path)
-        } else if name.starts_with(STORE_FILE) {
+        } else if [STORE_FILE, facts::COPY_FILE].contains(&name.trim_end_matches(".new")) {
             fs::remove_file(&path)
         } else {
             Ok(())
@@ -151,6 +194,26 @@ mod tests {
         assert!(Home::open(&data, 2, |_| {}).is_err());
         Restoring::begin(&data, 1).unwrap();
         assert!(!data.join(STORE_FILE).exists());
+    }
+
+    #[test]
+    fn store_is_vacant_until_a_shard_has_been_opened() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        drop(Home::open(dir, 1, |b| b.fill(1)).unwrap());
+        fs::create_dir(dir.join("shard-000.old")).unwrap();
+        drop(Restoring::begin_vacant(dir, 1).unwrap());
+        Restoring::discard(dir).unwrap();
+        assert!(dir.join("shard-000.old").exists());
+
+        drop(Home::open(dir, 1, |b| b.fill(1)).unwrap());
+        let wal = dir.join("shard-000/slot-0000.wal");
+        fs::write(&wal, b"hooks").unwrap();
+        assert!(Restoring::begin_vacant(dir, 1).is_err());
+        fs::remove_file(dir.join(STORE_FILE)).unwrap();
+        assert!(Restoring::begin_vacant(dir, 1).is_err());
+        Restoring::discard(dir).unwrap();
+        assert!(wal.exists());
     }
 
     #[test]

@@ -208,6 +208,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("backup.max_age_ms", 1_000, 2_592_000_000, Unit::Millis, "How old the last backup may be, above `backup.interval_ms`; required under `wal.type: dual` and with `backup.require_fresh`."),
     Key::boolean("backup.require_fresh", "Whether a stale backup makes the node unready.").or("false"),
     Key::int("backup.keep", 1, 1_000, Unit::Of("backups"), "How many are kept.").or("3"),
+    Key::int("backup.fallback_after_ms", 0, 86_400_000, Unit::Millis, "How long a node with an empty data directory waits for an unavailable backup store before it restores from the other store.").or("10000"),
     Key::map("backup.store", "Where backups go; required with `backup.enabled`."),
     Key::word("backup.store.type", OBJECTS, "A folder or a bucket.").required(),
     Key::text("backup.store.root", &text::PATH, "The folder.").required().types(&["local"]),

@@ -3,6 +3,7 @@
 //! Every field is in range and every rule between keys holds by the time one of these exists.
 //! Runs at boot and offline.
 
+mod backup;
 pub mod dedupe;
 pub(super) mod dedupe_key;
 pub mod dispatch;

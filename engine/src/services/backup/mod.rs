@@ -7,6 +7,10 @@
 //!
 //! What lies in the folder is the crate `ankusa-recovery`'s. Runs anywhere; never blocks.
 
+pub(crate) mod restore;
+mod stamp;
+pub(crate) mod stores;
+pub(crate) mod text;
 mod worker;
 
 pub mod pins;
@@ -59,10 +63,7 @@ impl Place {
         let key = key.ok_or("backup.signing_key is not set: backups are signed with it")?;
         Ok(Place {
             root,
-            node: match &config.intake {
-                Some(intake) => intake.node_id.clone(),
-                None => config.node.name.clone(),
-            },
+            node: stores::prefix_of(config),
             key: SigningKey::new(key.expose()),
         })
     }
@@ -98,6 +99,7 @@ impl Backups {
         let (orders, inbox) = sync_channel(ORDERS_MAX);
         worker::start(worker::Parts {
             place,
+            node_name: config.node.name.clone(),
             data_dir: config.node.data_dir.clone(),
             home: home.clone(),
             interval: Duration::from_millis(config.backup.interval_ms),

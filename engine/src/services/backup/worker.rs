@@ -37,6 +37,7 @@ const NICE: i32 = 10;
 /// What the thread is started with.
 pub(super) struct Parts {
     pub(super) place: Place,
+    pub(super) node_name: String,
     pub(super) data_dir: PathBuf,
     pub(super) home: HomeKeeper,
     pub(super) interval: Duration,
@@ -106,7 +107,8 @@ impl Worker {
             since_ms: wall_ms(),
         };
         let folder = Box::new(parts.place.folder());
-        let prefix = Prefix::new(folder, parts.place.key.clone(), me, parts.keep);
+        let mut prefix = Prefix::new(folder, parts.place.key.clone(), me, parts.keep);
+        prefix.set_node_name(&parts.node_name);
         Worker {
             last_lsns: Vec::new(),
             prefix,

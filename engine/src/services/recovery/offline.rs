@@ -130,7 +130,7 @@ fn work(
     let shards = config.node.shards.unwrap_or(1);
     let home = match request.dry_run {
         // What would be made there is empty.
-        true if Restoring::is_empty(&dir) => None,
+        true if Restoring::is_vacant(&dir) => None,
         true => Some(Home::hold(&dir).map_err(|e| e.to_string())?),
         false => {
             let random = |bytes: &mut [u8]| {

@@ -68,6 +68,7 @@ fn emptied_host_whose_log_is_cut_off_stays_unready_and_says_why_and_so_does_the_
     (0..5).for_each(|n| drop(dual.accepted(&n.to_string())));
     dual.kill();
     fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
+    let _ = fs::remove_dir_all(dual.0.dir.path().join("backup"));
     let log = dual.log_of_stopped();
     let partition = wait_for(log.assign_partition("n-1")).unwrap();
     wait_for(log.drop_below(partition, 3)).unwrap();

@@ -1,0 +1,112 @@
+//! The boot step that restores an empty data directory from the backup stores.
+//!
+//! The restore runs on its own thread, because a store can block for a long time. The main thread
+//! handles signals, reports progress and extends the start timeout of systemd.
+
+use std::ops::ControlFlow;
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::{fail, signals, systemd};
+use crate::config::Config;
+use crate::cores::message::Event;
+use crate::platform::exit::Exit;
+use crate::services::backup::restore::{self, Choice, Request};
+use crate::services::backup::stores::Stores;
+use crate::services::backup::text;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval of progress lines in the log and of notifications to systemd.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Restores the data directory if it holds no store and the node has a backup. On `Break` the process
+/// must exit: the restore failed, or a signal interrupted it and the next start repeats it.
+pub(super) fn if_empty(config: &Config, events: &Receiver<Event>) -> ControlFlow<Exit> {
+    if !restore::is_needed(config) {
+        return ControlFlow::Continue(());
+    }
+    let status = Arc::new(Mutex::new(String::from(
+        "the data directory is empty; looking for a backup",
+    )));
+    let spawned = std::thread::Builder::new().name("restore".into()).spawn({
+        let (config, status) = (config.clone(), Arc::clone(&status));
+        let set = move |text| *status.lock().unwrap_or_else(PoisonError::into_inner) = text;
+        move || restore_with_retries(&config, set)
+    });
+    let thread = match spawned {
+        Ok(thread) => thread,
+        Err(e) => {
+            return ControlFlow::Break(fail(&format!("cannot start the restore thread: {e}")));
+        }
+    };
+    let mut next_report = Instant::now();
+    while !thread.is_finished() {
+        if Instant::now() >= next_report {
+            next_report = Instant::now() + REPORT_INTERVAL;
+            systemd::starting(REPORT_INTERVAL * 4);
+            let text = status.lock().unwrap_or_else(PoisonError::into_inner);
+            tracing::info!("{text}");
+        }
+        if let Ok(Event::Signal(signal)) = events.recv_timeout(POLL_INTERVAL) {
+            if signals::stops(signal) {
+                tracing::info!("stopped before the restore completed; the next start repeats it");
+                return ControlFlow::Break(Exit::Ok);
+            }
+            tracing::warn!("reload: the node is still starting; send the signal again");
+        }
+    }
+    systemd::starting(REPORT_INTERVAL * 4);
+    match thread.join() {
+        Ok(Ok(())) => ControlFlow::Continue(()),
+        Ok(Err(error)) => ControlFlow::Break(fail(&config.in_commands(&error.to_string()))),
+        Err(_) => ControlFlow::Break(fail("the restore thread panicked")),
+    }
+}
+
+/// Retries for as long as a store is unavailable. After `backup.fallback_after_ms`, a backup in the
+/// other store is accepted.
+fn restore_with_retries(
+    config: &Config,
+    set_status: impl Fn(String),
+) -> Result<(), restore::Error> {
+    let stores = Stores::open(config, None)?;
+    let mut failing_since: Option<Instant> = None;
+    let restored = loop {
+        let waited = failing_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let request = Request {
+            actor: "ankusa serve",
+            choice: Choice::NewestValid,
+            may_fall_back: waited >= config.backup_fallback_after(),
+        };
+        let mut progress = |step: &str, done, total| set_status(text::progress(step, done, total));
+        match restore::run(config, &stores, request, &mut progress) {
+            Err(error) if error.is_temporary() => {
+                let text =
+                    format!("{error}. The data directory is empty, so the node waits and retries");
+                if failing_since.is_none() {
+                    failing_since = Some(Instant::now());
+                    tracing::error!("{text}");
+                }
+                set_status(text);
+                std::thread::sleep(RETRY_INTERVAL);
+            }
+            result => break result?,
+        }
+    };
+    match restored {
+        Some(restored) => {
+            tracing::info!("{restored}");
+            if let Some(warning) = restored.warning() {
+                tracing::error!("{warning}");
+            }
+        }
+        None => tracing::info!(
+            "node {} has no backup in {}; creating a new store",
+            stores.names.prefix,
+            stores.describe()
+        ),
+    }
+    Ok(())
+}

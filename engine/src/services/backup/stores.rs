@@ -1,0 +1,142 @@
+//! Opens the configured backup stores. Opening a store sends no request to it.
+//!
+//! Runs at boot, on a backup thread and offline.
+
+use std::io;
+
+use ankusa_recovery::backup::SigningKey;
+use ankusa_recovery::objects::{BackupStore, LocalStore};
+use ankusa_recovery::restore::search::{self, Found, NodeNames};
+
+use crate::config::{Config, ObjectStoreConfig};
+
+/// One of the two backup stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Primary,
+    Secondary,
+}
+
+/// A backup store cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetupError {
+    #[error("{0} is not set")]
+    Missing(&'static str),
+    #[error("{0}: {1}")]
+    Client(&'static str, io::Error),
+}
+
+/// A backup store does not answer, or refuses access.
+#[derive(Debug, thiserror::Error)]
+#[error("backup_store_unavailable: cannot read {} ({place}): {cause}", role.key())]
+pub(crate) struct Unavailable {
+    pub(crate) role: Role,
+    place: String,
+    cause: String,
+}
+
+/// An open backup store.
+pub(crate) struct Store {
+    pub(crate) role: Role,
+    pub(crate) objects: Box<dyn BackupStore>,
+}
+
+/// The backup stores of a node, primary first, and what is needed to read them.
+pub(crate) struct Stores {
+    pub(crate) list: Vec<Store>,
+    pub(crate) key: SigningKey,
+    pub(crate) names: NodeNames,
+}
+
+impl Role {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Role::Primary => "primary",
+            Role::Secondary => "secondary",
+        }
+    }
+
+    /// The configuration key of the store.
+    pub(crate) fn key(self) -> &'static str {
+        match self {
+            Role::Primary => "backup.store",
+            Role::Secondary => "backup.secondary",
+        }
+    }
+
+    fn config(self, config: &Config) -> Option<&ObjectStoreConfig> {
+        match self {
+            Role::Primary => config.backup.store.as_ref(),
+            Role::Secondary => config.backup.secondary.as_ref(),
+        }
+    }
+}
+
+impl Store {
+    pub(crate) fn open(config: &Config, role: Role) -> Result<Store, SetupError> {
+        let objects: Box<dyn BackupStore> = match role.config(config) {
+            None => return Err(SetupError::Missing(role.key())),
+            Some(ObjectStoreConfig::Local { root }) => Box::new(LocalStore(root.clone())),
+            Some(ObjectStoreConfig::S3 { .. }) => {
+                let error = io::ErrorKind::Unsupported.into();
+                return Err(SetupError::Client(role.key(), error));
+            }
+        };
+        Ok(Store { role, objects })
+    }
+
+    pub(crate) fn unavailable(&self, cause: &dyn std::error::Error) -> Unavailable {
+        Unavailable {
+            role: self.role,
+            place: self.objects.describe(),
+            cause: cause.to_string(),
+        }
+    }
+}
+
+impl Stores {
+    /// Opens one store, or every configured store if `only` is `None`.
+    pub(crate) fn open(config: &Config, only: Option<Role>) -> Result<Stores, SetupError> {
+        let mut list = vec![Store::open(config, only.unwrap_or(Role::Primary))?];
+        if only.is_none() && config.backup.secondary.is_some() {
+            list.push(Store::open(config, Role::Secondary)?);
+        }
+        let key = config.backup.signing_key.as_ref();
+        let key = key.ok_or(SetupError::Missing("backup.signing_key"))?;
+        Ok(Stores {
+            list,
+            key: SigningKey::new(key.expose()),
+            names: NodeNames {
+                prefix: prefix_of(config),
+                name: config.node.name.clone(),
+                node_id: config.backup_node_id().map(Into::into),
+            },
+        })
+    }
+
+    /// Returns the prefixes that may be this node's, and the stores that could not be read. Blocking.
+    pub(crate) fn scan(&self) -> (Vec<Found>, Vec<Unavailable>) {
+        let (mut found, mut unavailable) = (Vec::new(), Vec::new());
+        for (index, store) in self.list.iter().enumerate() {
+            match search::scan(&*store.objects, index, &self.key, &self.names) {
+                Ok(prefixes) => found.extend(prefixes),
+                Err(error) => unavailable.push(store.unavailable(&error)),
+            }
+        }
+        (found, unavailable)
+    }
+
+    /// The locations of the stores, for messages.
+    pub(crate) fn describe(&self) -> String {
+        let places: Vec<String> = self.list.iter().map(|s| s.objects.describe()).collect();
+        places.join(" or ")
+    }
+}
+
+/// The prefix that the node writes to.
+pub(super) fn prefix_of(config: &Config) -> String {
+    match &config.intake {
+        Some(intake) => intake.node_id.clone(),
+        None => config.node.name.clone(),
+    }
+}

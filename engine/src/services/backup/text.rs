@@ -1,0 +1,21 @@
+//! Times, sizes and progress in messages about backups. Pure.
+
+/// A time in milliseconds since 1970, in RFC 3339 format.
+pub(crate) fn time(ms: u64) -> String {
+    let at = jiff::Timestamp::from_millisecond(ms as i64);
+    at.map_or_else(|_| ms.to_string(), |at| format!("{at:.0}"))
+}
+
+/// A size in KiB, MiB or GiB. Only an empty size is shown as zero.
+pub(crate) fn size(bytes: u64) -> String {
+    match bytes {
+        ..0x10_0000 => format!("{} KiB", bytes.div_ceil(1024)),
+        0x10_0000..0x4000_0000 => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
+        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
+    }
+}
+
+/// One line of progress.
+pub(crate) fn progress(step: &str, done: u64, total: u64) -> String {
+    format!("{step}: {} of {}", size(done), size(total))
+}

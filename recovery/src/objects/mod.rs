@@ -1,0 +1,31 @@
+//! Backup stores. A store holds one prefix per node, and each prefix is used as a [`Folder`].
+//!
+//! Every call blocks. Runs on a side thread or offline.
+
+mod local;
+
+use std::io;
+
+pub use local::LocalStore;
+
+use crate::backup::Folder;
+
+/// The directory that receives prefixes that were set aside. `=` is not valid in a node name.
+fn set_aside_dir(label: &str) -> String {
+    format!("set-aside={label}")
+}
+
+/// A directory or bucket that holds the backups of one or more nodes.
+pub trait BackupStore: Send + Sync {
+    /// The prefix of `node`. Creates nothing.
+    fn folder(&self, node: &str) -> Box<dyn Folder>;
+
+    /// The names of the prefixes, sorted. A prefix does not have to contain a backup.
+    fn nodes(&self) -> io::Result<Vec<String>>;
+
+    /// Moves the prefix of `node` to `set-aside=<label>/<node>` and returns the new location.
+    fn set_aside(&self, node: &str, label: &str) -> io::Result<String>;
+
+    /// The path or URL of the store, for messages.
+    fn describe(&self) -> String;
+}

@@ -3,7 +3,7 @@
 //! - [`server`]: the strict HTTP/1.1 and HTTP/2 server of the ingest port.
 //! - [`web`]: a general server on hyper, for the operator's port.
 //! - [`client`]: calls to other servers, with connections kept.
-//! - [`tls`]: who a server is.
+//! - [`tls`]: the certificate and key of a server.
 //! - [`dns`]: names to addresses on threads of their own.
 //!
 //! Knows nothing of the product: which paths exist, what an error is called and what a request
@@ -21,7 +21,7 @@ pub mod server;
 pub mod tls;
 pub mod web;
 
-pub use listen::{ListenError, Listener, ensure_unclaimed};
+pub use listen::{ListenError, Listener, ReservedPort, ensure_unclaimed};
 
 /// The path of [`server`] in release 0.1.0.
 #[doc(hidden)]

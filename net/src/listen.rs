@@ -7,6 +7,7 @@
 use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{FromRawFd, IntoRawFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use socket2::{Domain, Protocol, Socket, Type};
@@ -16,6 +17,9 @@ const BACKLOG: i32 = 4096;
 
 /// Between two looks at an address that is taken.
 const CLAIM_LOOK: Duration = Duration::from_millis(20);
+
+/// How often the borrower of a [`ReservedPort`] checks for a new connection.
+const BORROWED_POLL: Duration = Duration::from_millis(5);
 
 /// A listening socket could not be made.
 #[derive(Debug, thiserror::Error)]
@@ -29,14 +33,85 @@ pub struct ListenError {
     pub source: io::Error,
 }
 
+/// A port that listens before its server exists. Clones refer to the same socket.
+///
+/// A temporary server borrows the socket until the first real server takes it. The socket is never
+/// closed in between, so no queued connection is reset.
+#[derive(Clone)]
+pub struct ReservedPort {
+    socket: Arc<Mutex<Option<Socket>>>,
+    address: SocketAddr,
+}
+
+impl ReservedPort {
+    /// Binds `address` and listens. May be called on any thread.
+    pub fn bind(address: SocketAddr) -> Result<ReservedPort, ListenError> {
+        let (socket, address) = listen(address)?;
+        socket
+            .set_nonblocking(true)
+            .map_err(failed(address, "O_NONBLOCK"))?;
+        Ok(ReservedPort {
+            socket: Arc::new(Mutex::new(Some(socket))),
+            address,
+        })
+    }
+
+    /// Returns a listener that accepts until [`ReservedPort::take`] is first called.
+    pub fn lend(&self) -> Listener {
+        Listener {
+            source: Source::Borrowed(self.clone()),
+            address: self.address,
+        }
+    }
+
+    /// Returns a listener for the current glommio core. The first caller gets the reserved socket
+    /// with its queued connections; later callers get a new socket on the same address.
+    pub fn take(&self) -> Result<Listener, ListenError> {
+        let Some(socket) = self.socket().take() else {
+            return Listener::bind(self.address);
+        };
+        socket
+            .set_nonblocking(false)
+            .map_err(failed(self.address, "O_NONBLOCK"))?;
+        Listener::owning(socket, self.address)
+    }
+
+    /// Whether [`ReservedPort::take`] has been called.
+    pub fn is_taken(&self) -> bool {
+        self.socket().is_none()
+    }
+
+    fn socket(&self) -> MutexGuard<'_, Option<Socket>> {
+        self.socket.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// NOTE: polls, because cancelling an io_uring accept at the hand-over could lose a connection.
+    async fn accept(&self) -> io::Result<glommio::net::TcpStream> {
+        loop {
+            let accepted = self.socket().as_ref().map(Socket::accept);
+            match accepted.ok_or(io::ErrorKind::NotConnected)? {
+                Ok((socket, _)) => return Ok(socket.into()),
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                Err(_) => glommio::timer::sleep(BORROWED_POLL).await,
+            }
+        }
+    }
+}
+
 /// A bound, listening socket of this core.
 pub struct Listener {
-    /// The half that accepts.
-    accepting: glommio::net::TcpListener,
-    /// A second descriptor of the same socket: shutting it down ends a pending accept without
-    /// cancelling it, so that no accepted descriptor can get lost.
-    socket: Socket,
+    source: Source,
     address: SocketAddr,
+}
+
+enum Source {
+    Owned {
+        accepting: glommio::net::TcpListener,
+        /// A second descriptor of the same socket: shutting it down ends a pending accept without
+        /// cancelling it, so that no accepted descriptor can get lost.
+        socket: Socket,
+    },
+    Borrowed(ReservedPort),
 }
 
 impl Listener {
@@ -44,27 +119,15 @@ impl Listener {
     ///
     /// Must be called on the glommio core that will accept.
     pub fn bind(address: SocketAddr) -> Result<Listener, ListenError> {
-        let fail = |step| {
-            move |source| ListenError {
-                address,
-                step,
-                source,
-            }
-        };
-        let domain = Domain::for_address(address);
-        let socket =
-            Socket::new(domain, Type::STREAM, Some(Protocol::TCP)).map_err(fail("socket"))?;
-        socket.set_reuse_port(true).map_err(fail("SO_REUSEPORT"))?;
-        // Connections of ours that linger in the kernel inherit it and then do not hold the port
-        // against a plain bind ([`ensure_unclaimed`]).
-        socket
-            .set_reuse_address(true)
-            .map_err(fail("SO_REUSEADDR"))?;
-        socket.set_nodelay(true).map_err(fail("TCP_NODELAY"))?;
-        socket.bind(&address.into()).map_err(fail("bind"))?;
-        socket.listen(BACKLOG).map_err(fail("listen"))?;
-        let bound = socket.local_addr().map_err(fail("getsockname"))?;
-        let accepting = socket.try_clone().map_err(fail("dup"))?.into_raw_fd();
+        let (socket, address) = listen(address)?;
+        Listener::owning(socket, address)
+    }
+
+    fn owning(socket: Socket, address: SocketAddr) -> Result<Listener, ListenError> {
+        let accepting = socket
+            .try_clone()
+            .map_err(failed(address, "dup"))?
+            .into_raw_fd();
         #[expect(
             unsafe_code,
             reason = "glommio takes a configured listener only as a descriptor"
@@ -73,9 +136,8 @@ impl Listener {
         // owned by nobody else.
         let accepting = unsafe { glommio::net::TcpListener::from_raw_fd(accepting) };
         Ok(Listener {
-            accepting,
-            socket,
-            address: bound.as_socket().unwrap_or(address),
+            source: Source::Owned { accepting, socket },
+            address,
         })
     }
 
@@ -90,15 +152,53 @@ impl Listener {
     /// Not safe to drop while pending: a connection accepted meanwhile would be lost. End it with
     /// [`Listener::shut`] instead.
     pub(crate) async fn accept(&self) -> io::Result<glommio::net::TcpStream> {
-        let accepted = self.accepting.shared_accept().await.map_err(io_error)?;
-        Ok(accepted.bind_to_executor())
+        match &self.source {
+            Source::Owned { accepting, .. } => {
+                let accepted = accepting.shared_accept().await.map_err(io_error)?;
+                Ok(accepted.bind_to_executor())
+            }
+            Source::Borrowed(port) => port.accept().await,
+        }
     }
 
-    /// Stops listening. A pending and every later `accept` fails.
+    /// Whether the socket was borrowed and now belongs to another server.
+    pub(crate) fn is_handed_over(&self) -> bool {
+        matches!(&self.source, Source::Borrowed(port) if port.is_taken())
+    }
+
+    /// Stops listening, so that a pending and every later `accept` fails. A borrowed socket stays
+    /// open.
     pub(crate) fn shut(&self) {
-        if let Err(error) = self.socket.shutdown(Shutdown::Both) {
-            tracing::debug!(%error, address = %self.address, "shutting a listener down");
+        if let Source::Owned { socket, .. } = &self.source
+            && let Err(error) = socket.shutdown(Shutdown::Both)
+        {
+            tracing::debug!(%error, address = %self.address, "cannot shut down the listener");
         }
+    }
+}
+
+/// Returns a listening socket and the address it is bound to.
+fn listen(address: SocketAddr) -> Result<(Socket, SocketAddr), ListenError> {
+    let fail = |step| failed(address, step);
+    let domain = Domain::for_address(address);
+    let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP)).map_err(fail("socket"))?;
+    socket.set_reuse_port(true).map_err(fail("SO_REUSEPORT"))?;
+    // Connections in TIME_WAIT inherit this, so they do not block the bind in `ensure_unclaimed`.
+    socket
+        .set_reuse_address(true)
+        .map_err(fail("SO_REUSEADDR"))?;
+    socket.set_nodelay(true).map_err(fail("TCP_NODELAY"))?;
+    socket.bind(&address.into()).map_err(fail("bind"))?;
+    socket.listen(BACKLOG).map_err(fail("listen"))?;
+    let bound = socket.local_addr().map_err(fail("getsockname"))?;
+    Ok((socket, bound.as_socket().unwrap_or(address)))
+}
+
+fn failed(address: SocketAddr, step: &'static str) -> impl FnOnce(io::Error) -> ListenError {
+    move |source| ListenError {
+        address,
+        step,
+        source,
     }
 }
 

@@ -1,11 +1,10 @@
-//! Who a server is over TLS: certificate and key, and which are current on a core.
+//! The certificate and key of a TLS server, and their replacement at run time.
 //!
 //! [`Identity::from_pem`] is pure and costs milliseconds: not on a busy reactor core. Replacing the
 //! current identity affects connections that come later. No client certificates.
 
-use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use futures_rustls::TlsAcceptor;
 use rustls::ServerConfig;
@@ -42,7 +41,9 @@ impl Identity {
             .collect::<Result<_, _>>()
             .map_err(|e| IdentityError::Certificate(e.to_string()))?;
         if chain.is_empty() {
-            return Err(IdentityError::Certificate("none in the file".to_owned()));
+            return Err(IdentityError::Certificate(
+                "the file contains no PEM certificate".to_owned(),
+            ));
         }
         let key =
             PrivateKeyDer::from_pem_slice(key).map_err(|e| IdentityError::Key(e.to_string()))?;
@@ -60,23 +61,29 @@ impl Identity {
     }
 }
 
-/// The identity that new connections of this core are shown.
-pub struct CurrentIdentity(RefCell<TlsAcceptor>);
+/// The identity presented to new connections. Clones share it, also across threads.
+#[derive(Clone)]
+pub struct CurrentIdentity(Arc<RwLock<Identity>>);
+
+impl From<Identity> for CurrentIdentity {
+    fn from(identity: Identity) -> CurrentIdentity {
+        CurrentIdentity(Arc::new(RwLock::new(identity)))
+    }
+}
 
 impl CurrentIdentity {
     /// Begins with `identity`.
     pub fn new(identity: Identity) -> Rc<CurrentIdentity> {
-        Rc::new(CurrentIdentity(RefCell::new(TlsAcceptor::from(
-            identity.config,
-        ))))
+        Rc::new(identity.into())
     }
 
-    /// Shows `identity` from the next connection on.
+    /// Presents `identity` from the next connection on.
     pub fn replace(&self, identity: Identity) {
-        self.0.replace(TlsAcceptor::from(identity.config));
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = identity;
     }
 
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
-        self.0.borrow().clone()
+        let identity = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        TlsAcceptor::from(Arc::clone(&identity.config))
     }
 }

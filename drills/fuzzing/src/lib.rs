@@ -13,6 +13,7 @@ pub mod dedupe_body;
 pub mod http;
 pub mod manifest;
 mod memory;
+pub mod proxy;
 pub mod record;
 pub mod signature;
 pub mod wal_frame;
@@ -33,6 +34,7 @@ pub const TARGETS: &[Target] = &[
     target("dedupe_body", dedupe_body::check),
     target("http", http::check),
     target("manifest", manifest::check),
+    target("proxy", proxy::check),
     target("record", record::check),
     target("signature", signature::check),
     target("wal_frame", wal_frame::check),

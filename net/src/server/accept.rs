@@ -14,7 +14,7 @@ use glommio::timer::Timer;
 
 use super::core::Core;
 use super::limits::SWEEP_MS;
-use super::{Gauges, Handler, Limits, LimitsError, connection};
+use super::{Gauges, Handler, Limits, LimitsError, Transport, connection, transport};
 use crate::Listener;
 use crate::tls::CurrentIdentity;
 
@@ -38,6 +38,18 @@ pub struct StopReport {
     pub connections_left: usize,
 }
 
+/// The clock of a server under test, see [`Server::manual_clock`].
+#[doc(hidden)]
+pub struct ManualClock(Rc<Core>);
+
+impl ManualClock {
+    /// Advances the clock and signals every connection whose timeout has expired.
+    pub fn advance(&self, ms: u64) {
+        self.0.clock.advance_manually(ms);
+        self.0.sweep();
+    }
+}
+
 impl Server {
     /// Begins to accept and serve plain HTTP.
     pub fn start<H: Handler>(
@@ -45,7 +57,7 @@ impl Server {
         handler: Rc<H>,
         limits: Limits,
     ) -> Result<Server, LimitsError> {
-        Server::start_with(listener, handler, limits, None)
+        Server::start_with(listener, handler, limits, Transport::default())
     }
 
     /// Begins to accept and serve HTTP over TLS. What `identity` holds when a connection comes is
@@ -56,26 +68,25 @@ impl Server {
         limits: Limits,
         identity: Rc<CurrentIdentity>,
     ) -> Result<Server, LimitsError> {
-        Server::start_with(listener, handler, limits, Some(identity))
+        let transport = Transport {
+            tls: Some(Rc::unwrap_or_clone(identity)),
+            ..Transport::default()
+        };
+        Server::start_with(listener, handler, limits, transport)
     }
 
-    fn start_with<H: Handler>(
+    /// Begins to accept and serve HTTP over `transport`.
+    pub fn start_with<H: Handler>(
         listener: Listener,
         handler: Rc<H>,
         limits: Limits,
-        identity: Option<Rc<CurrentIdentity>>,
+        transport: Transport,
     ) -> Result<Server, LimitsError> {
         limits.check()?;
-        let core = Rc::new(Core::new(limits));
+        let core = Rc::new(Core::new(limits, transport));
         let listener = Rc::new(listener);
         glommio::spawn_local(sweep(Rc::clone(&core))).detach();
-        glommio::spawn_local(accept(
-            Rc::clone(&core),
-            Rc::clone(&listener),
-            handler,
-            identity,
-        ))
-        .detach();
+        glommio::spawn_local(accept(Rc::clone(&core), Rc::clone(&listener), handler)).detach();
         Ok(Server { core, listener })
     }
 
@@ -87,6 +98,20 @@ impl Server {
     /// Its gauges and counters.
     pub fn gauges(&self) -> Arc<Gauges> {
         Arc::clone(&self.core.gauges)
+    }
+
+    /// For tests: stops the clock that drives timeouts. Only the returned handle advances it.
+    #[doc(hidden)]
+    pub fn manual_clock(&self) -> ManualClock {
+        self.core.clock.advance_manually(0);
+        ManualClock(Rc::clone(&self.core))
+    }
+
+    /// Keeps serving, but ends each connection after its next response: with `Connection: close`
+    /// on HTTP/1.1 and GOAWAY on HTTP/2. Idle connections stay open, because a request may already
+    /// be in transit.
+    pub fn disable_keep_alive(&self) {
+        self.core.keep_alive.set(false);
     }
 
     /// Stops listening, closes idle connections, lets requests in flight end with their real
@@ -113,7 +138,7 @@ pub async fn serve_stream<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
     limits: Limits,
 ) -> Result<(), LimitsError> {
     limits.check()?;
-    let core = Rc::new(Core::new(limits));
+    let core = Rc::new(Core::new(limits, Transport::default()));
     connection::run(core.open(), handler, stream, peer).await;
     Ok(())
 }
@@ -125,12 +150,7 @@ async fn sweep(core: Rc<Core>) {
     }
 }
 
-async fn accept<H: Handler>(
-    core: Rc<Core>,
-    listener: Rc<Listener>,
-    handler: Rc<H>,
-    identity: Option<Rc<CurrentIdentity>>,
-) {
+async fn accept<H: Handler>(core: Rc<Core>, listener: Rc<Listener>, handler: Rc<H>) {
     let mut pause_ms = ACCEPT_PAUSE_MS.0;
     let mut run = 0;
     loop {
@@ -140,7 +160,7 @@ async fn accept<H: Handler>(
         match listener.accept().await {
             Ok(stream) => {
                 pause_ms = ACCEPT_PAUSE_MS.0;
-                // Only now: nobody has to leave for a client that may never come.
+                // Evict only after the accept, when a new client is known to be waiting.
                 poll_fn(|cx| core.poll_room(cx)).await;
                 if core.is_stopping() {
                     return;
@@ -150,29 +170,23 @@ async fn accept<H: Handler>(
                         let entry = core.open();
                         let handler = Rc::clone(&handler);
                         let peer = canonical(peer);
-                        match &identity {
-                            None => {
-                                glommio::spawn_local(connection::run(entry, handler, stream, peer))
-                                    .detach()
-                            }
-                            Some(identity) => {
-                                let tls = identity.acceptor();
-                                glommio::spawn_local(connection::run_tls(
-                                    entry, handler, stream, peer, tls,
-                                ))
-                                .detach()
-                            }
-                        };
+                        if core.transport.has_handshake() {
+                            glommio::spawn_local(transport::run(entry, handler, stream, peer))
+                                .detach();
+                        } else {
+                            glommio::spawn_local(connection::run(entry, handler, stream, peer))
+                                .detach();
+                        }
                     }
                     // The client is gone already.
                     Err(error) => tracing::debug!(%error, "accepted connection without a peer"),
                 }
             }
-            Err(_) if core.is_stopping() => return,
+            Err(_) if core.is_stopping() || listener.is_handed_over() => return,
             Err(error) => {
                 core.gauges.accept_failures.add(1);
                 if pause_ms == ACCEPT_PAUSE_MS.0 {
-                    tracing::warn!(%error, address = %listener.local_addr(), "accepting a connection");
+                    tracing::warn!(%error, address = %listener.local_addr(), "cannot accept a connection");
                 }
                 Timer::new(Duration::from_millis(pause_ms)).await;
                 pause_ms = (pause_ms * 2).min(ACCEPT_PAUSE_MS.1);

@@ -9,6 +9,7 @@ pub(crate) const DATE_LEN: usize = 29;
 
 pub(crate) struct Clock {
     start: Instant,
+    is_manual: Cell<bool>,
     now_ms: Cell<u64>,
     date_s: Cell<u64>,
     date: Cell<[u8; DATE_LEN]>,
@@ -18,6 +19,7 @@ impl Clock {
     pub(crate) fn new() -> Self {
         let clock = Clock {
             start: Instant::now(),
+            is_manual: Cell::new(false),
             now_ms: Cell::new(0),
             date_s: Cell::new(u64::MAX),
             date: Cell::new([0; DATE_LEN]),
@@ -35,9 +37,17 @@ impl Clock {
         self.date.get()
     }
 
+    /// Adds `ms` and detaches the clock from real time permanently. For tests.
+    pub(crate) fn advance_manually(&self, ms: u64) {
+        self.is_manual.set(true);
+        self.now_ms.set(self.now_ms.get() + ms);
+    }
+
     pub(crate) fn tick(&self) {
-        self.now_ms
-            .set(u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX));
+        if !self.is_manual.get() {
+            self.now_ms
+                .set(u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX));
+        }
         let wall_s = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |d| d.as_secs());

@@ -5,7 +5,7 @@
 //! is parsed; an idle connection holds no receive buffer; nothing is read while the handler runs.
 //! Generic over the stream, so that TLS can lie under it.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -13,15 +13,11 @@ use std::task::Poll;
 
 use bytes::BytesMut;
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use futures_rustls::TlsAcceptor;
 
-use super::core::{Core, Entry, Phase, Signal};
+use super::core::{Core, Entry, Phase};
 use super::head::{Head, HeadFault, ParsedHead, Version};
-use super::http2;
 use super::response::ConnectionHeader;
-use super::{Handler, HeadDecision, Refusal, Request, Response};
-use crate::paced::Paced;
-use crate::tls::ALPN_HTTP2;
+use super::{Handler, HeadDecision, Refusal, Request, Response, TransportError, proxy};
 
 mod receive;
 mod send;
@@ -52,41 +48,6 @@ impl From<HeadFault> for Stop {
             HeadFault::Malformed(doubt) => Refusal::Malformed(doubt),
             HeadFault::TooLarge => Refusal::HeadTooLarge,
         })
-    }
-}
-
-/// Agrees on TLS, under the deadline of a head, then serves. A handshake that fails ends quietly.
-pub(super) async fn run_tls<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
-    entry: Entry,
-    handler: Rc<H>,
-    stream: S,
-    peer: SocketAddr,
-    tls: TlsAcceptor,
-) {
-    entry.enter(Phase::Head);
-    let slot = Rc::clone(&entry.slot);
-    let mut handshake = Box::pin(tls.accept(Paced::new(stream)));
-    let agreed = poll_fn(|cx| {
-        if slot.signal() != Signal::None {
-            return Poll::Ready(None);
-        }
-        let polled = Pin::new(&mut handshake).poll(cx);
-        if polled.is_pending() {
-            slot.park(cx);
-        }
-        polled.map(Result::ok)
-    })
-    .await;
-    drop(handshake);
-    match agreed {
-        Some(stream) => {
-            entry.enter_first();
-            if stream.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2) {
-                return http2::run(entry, handler, stream, peer).await;
-            }
-            run(entry, handler, stream, peer).await;
-        }
-        None => entry.core().gauges.handshakes_failed.add(1),
     }
 }
 
@@ -153,7 +114,9 @@ struct Connection<H, S> {
 impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
     /// One request and its answer. `Ok(false)`: answered, and the connection is to end.
     async fn exchange(&mut self, head_len: usize, parsed: ParsedHead) -> Result<bool, Stop> {
-        let head = Head::new(&self.buffer[..head_len], &parsed, self.peer);
+        let bytes = &self.buffer[..head_len];
+        let peer = self.core().client(&Head::new(bytes, &parsed, self.peer));
+        let head = Head::new(bytes, &parsed, peer);
         let without_body = head.method() == b"HEAD";
         let (bytes_max, admitted) = match self.handler.on_head(&head) {
             HeadDecision::Body {
@@ -176,7 +139,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
             head,
             parsed,
             body,
-            peer: self.peer,
+            peer,
         };
 
         self.entry.enter(Phase::Handling);
@@ -212,7 +175,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         keeps: bool,
         without_body: bool,
     ) -> Result<bool, Stop> {
-        let keeps = keeps && !response.closes() && !self.core().is_stopping();
+        let keeps = keeps && !response.closes() && self.core().keep_alive.get();
         let connection = match (keeps, version) {
             (false, _) => ConnectionHeader::Close,
             (true, Version::Http10) => ConnectionHeader::KeepAlive,
@@ -237,6 +200,10 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
 
     fn count_refusal(&self, refusal: Refusal) {
         self.core().count_refusal(refusal);
+        if proxy::is_header(&self.buffer) {
+            let error = TransportError::UnexpectedProxyHeader;
+            self.core().transport.report(self.peer, &error);
+        }
     }
 }
 

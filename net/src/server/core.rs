@@ -2,6 +2,9 @@
 //! table the deadline sweep walks. Runs on its reactor core; every borrow is within one poll.
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -9,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::BytesMut;
 
 use super::clock::Clock;
-use super::{Gauges, Limits, Refusal};
+use super::{Gauges, Head, Limits, Refusal, Transport};
 
 /// Receive memory shared by the connections of a core. A read lands at its front and what came
 /// is split off; requests lie in it back to back, and it is freed when the last of them is.
@@ -25,6 +28,9 @@ const SILENT_BODY_MS: u64 = 1_000;
 
 pub(super) struct Core {
     pub(super) limits: Limits,
+    pub(super) transport: Transport,
+    /// Whether a connection may stay open after a response.
+    pub(super) keep_alive: Cell<bool>,
     pub(super) clock: Clock,
     pub(super) gauges: Arc<Gauges>,
     slab: RefCell<BytesMut>,
@@ -33,7 +39,7 @@ pub(super) struct Core {
     slots: RefCell<Slots>,
     stopping: Cell<bool>,
     /// When the last of a request must have come, once the server stops.
-    received_until_ms: Cell<u64>,
+    pub(super) received_until_ms: Cell<u64>,
     open: Cell<usize>,
     held: Cell<u64>,
     phase_serial: Cell<u64>,
@@ -98,6 +104,19 @@ impl Slot {
         }
     }
 
+    /// Runs `work`. Drops it and returns `None` if the connection times out or is told to close.
+    pub(super) async fn until_signal<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        poll_fn(|cx| {
+            if self.signal() != Signal::None {
+                return Poll::Ready(None);
+            }
+            self.park(cx);
+            work.as_mut().poll(cx).map(Some)
+        })
+        .await
+    }
+
     pub(super) fn note_body_bytes(&self, n: usize, now_ms: u64) {
         self.body_bytes.set(self.body_bytes.get() + n as u64);
         self.last_byte_ms.set(now_ms);
@@ -118,16 +137,16 @@ impl Slot {
             return true;
         }
         let body_ms = now_ms.saturating_sub(self.body_start_ms.get());
-        self.phase.get() == Phase::Body
-            && body_ms > limits.body_rate_grace_ms
-            && self.body_bytes.get() < limits.body_rate_min.saturating_mul(body_ms) / 1000
+        self.phase.get() == Phase::Body && limits.is_too_slow(self.body_bytes.get(), body_ms)
     }
 }
 
 impl Core {
-    pub(super) fn new(limits: Limits) -> Core {
+    pub(super) fn new(limits: Limits, transport: Transport) -> Core {
         Core {
             limits,
+            transport,
+            keep_alive: Cell::new(true),
             clock: Clock::new(),
             gauges: Arc::default(),
             slab: RefCell::new(BytesMut::new()),
@@ -145,6 +164,16 @@ impl Core {
 
     pub(super) fn is_stopping(&self) -> bool {
         self.stopping.get()
+    }
+
+    /// The client address of a request. Headers are read only if the peer is a trusted proxy.
+    #[inline]
+    pub(super) fn client(&self, head: &Head<'_>) -> SocketAddr {
+        let trusted = &self.transport.trusted_proxies;
+        match trusted.contains(head.peer().ip()) {
+            true => trusted.client(head.peer(), head.headers()),
+            false => head.peer(),
+        }
     }
 
     /// Reads with `read` into the shared slab and splits off what came.
@@ -218,6 +247,7 @@ impl Core {
     /// No new request is begun from here on; idle connections close.
     pub(super) fn begin_stop(&self) {
         self.stopping.set(true);
+        self.keep_alive.set(false);
         let drained_ms = self.clock.now_ms() + STOPPING_DRAIN_MS;
         let received_ms = self.clock.now_ms() + STOPPING_RECEIVE_MS;
         self.received_until_ms.set(received_ms);

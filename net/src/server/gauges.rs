@@ -32,7 +32,7 @@ pub struct Gauges {
     pub connections_evicted: Counter,
     /// Accepts that failed (out of descriptors, mostly).
     pub accept_failures: Counter,
-    /// TLS handshakes that failed or took too long.
+    /// TLS handshakes and PROXY protocol headers that were invalid or timed out.
     pub handshakes_failed: Counter,
     /// Requests given to the handler.
     pub requests: Counter,

@@ -281,7 +281,7 @@ impl<'a> Head<'a> {
         self.parsed.version
     }
 
-    /// The other end of the connection.
+    /// The client: the other end of the connection, or the address that a trusted proxy stated.
     pub fn peer(&self) -> SocketAddr {
         self.peer
     }

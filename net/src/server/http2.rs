@@ -8,7 +8,6 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -16,7 +15,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_lite::FutureExt;
-use futures_lite::io::{AsyncRead, AsyncWrite};
+use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, sink};
 use glommio::timer::Timer;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
@@ -37,12 +36,14 @@ const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Answers waiting for the client, per stream.
 const SEND_BYTES_MAX: usize = 64 * 1024;
+/// How often an incomplete body is checked against its timeout and minimum rate.
+const BODY_CHECK: Duration = Duration::from_millis(500);
 
 /// Serves a connection until its client ends it, it is idle too long, or the server stops.
 pub(super) async fn run<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
     entry: Entry,
     handler: Rc<H>,
-    stream: S,
+    mut stream: S,
     peer: SocketAddr,
 ) {
     let core = Rc::clone(entry.core());
@@ -52,10 +53,15 @@ pub(super) async fn run<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
         handler,
         peer,
         open: Cell::new(0),
+        body_bytes: Cell::new(0),
+        is_closing: Cell::new(false),
     });
     let service = {
         let streams = Rc::clone(&streams);
         service_fn(move |request| {
+            if !streams.entry.core().keep_alive.get() {
+                streams.is_closing.set(true);
+            }
             let streams = Rc::clone(&streams);
             async move { Ok::<_, Infallible>(answer(streams, request).await) }
         })
@@ -66,30 +72,43 @@ pub(super) async fn run<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_header_list_size(core.limits.head_bytes_max as u32)
         .max_send_buf_size(SEND_BYTES_MAX)
-        .serve_connection(HyperIo::new(stream), service);
-    let mut connection = pin!(connection);
-    let mut told = false;
-    poll_fn(|cx| {
-        let signal = slot.signal();
-        if signal == Signal::Expired {
-            return Poll::Ready(());
+        .serve_connection(HyperIo::new(&mut stream), service);
+    let mut connection = Box::pin(connection);
+    let mut sent_goaway = false;
+    let end = poll_fn(|cx| {
+        if slot.signal() == Signal::Expired {
+            return Poll::Ready(None);
         }
-        if !told && (signal == Signal::Close || core.is_stopping()) {
-            told = true;
+        slot.park(cx);
+        let polled = connection.as_mut().poll(cx).map(Some);
+        let must_close =
+            streams.is_closing.get() || slot.signal() == Signal::Close || core.is_stopping();
+        if must_close && !sent_goaway && polled.is_pending() {
+            sent_goaway = true;
+            streams.is_closing.set(true);
             connection.as_mut().graceful_shutdown();
             if streams.open.get() == 0 {
                 streams.entry.enter(Phase::Draining);
             }
+            cx.waker().wake_by_ref();
         }
-        slot.park(cx);
-        connection.as_mut().poll(cx).map(|end| {
-            if let Err(error) = end {
-                tracing::debug!(%error, "HTTP/2 connection");
-                core.gauges.connections_broken.add(1);
-            }
-        })
+        polled
     })
     .await;
+    drop(connection);
+    let Some(end) = end else { return };
+    if let Err(error) = end {
+        tracing::debug!(%error, "HTTP/2 connection failed");
+        core.gauges.connections_broken.add(1);
+    }
+    // Closing with unread data resets the connection, and the client could miss the last frames.
+    streams.is_closing.set(true);
+    streams.entry.enter(Phase::Draining);
+    let linger = async {
+        stream.close().await?;
+        copy(stream.take(core.limits.drain_bytes_max), sink()).await
+    };
+    slot.until_signal(linger).await;
 }
 
 /// What the streams of a connection share.
@@ -98,6 +117,28 @@ struct Streams<H> {
     handler: Rc<H>,
     peer: SocketAddr,
     open: Cell<usize>,
+    /// Body bytes received on all streams.
+    body_bytes: Cell<u64>,
+    /// The connection ends when its open streams have ended.
+    is_closing: Cell<bool>,
+}
+
+impl<H> Streams<H> {
+    /// Completes when a body that starts now has timed out. The minimum rate applies to the whole
+    /// connection, because a client may send its bodies one after another.
+    async fn body_timeout(&self) {
+        let core = self.entry.core();
+        let (start_ms, start_bytes) = (core.clock.now_ms(), self.body_bytes.get());
+        loop {
+            Timer::new(BODY_CHECK).await;
+            let now_ms = core.clock.now_ms();
+            let end_ms = (start_ms + core.limits.body_ms).min(core.received_until_ms.get());
+            let bytes = self.body_bytes.get() - start_bytes;
+            if now_ms >= end_ms || core.limits.is_too_slow(bytes, now_ms - start_ms) {
+                return;
+            }
+        }
+    }
 }
 
 /// A stream being answered: while there is one, the connection is under no deadline of its own.
@@ -117,8 +158,7 @@ impl<H> Drop for OpenStream<H> {
         let streams = &self.0;
         streams.open.set(streams.open.get() - 1);
         if streams.open.get() == 0 {
-            let stopping = streams.entry.core().is_stopping();
-            streams.entry.enter(if stopping {
+            streams.entry.enter(if streams.is_closing.get() {
                 Phase::Draining
             } else {
                 Phase::Idle
@@ -161,30 +201,27 @@ async fn exchange<H: Handler>(
         // No length was announced, and there is a body.
         parsed.body = BodyFraming::Chunked;
     }
-    let (bytes_max, admitted) =
-        match streams
-            .handler
-            .on_head(&Head::new(&head, &parsed, streams.peer))
-        {
-            HeadDecision::Body {
-                bytes_max,
-                admitted,
-            } => (bytes_max, admitted),
-            HeadDecision::Refuse(response) => {
-                core.gauges.refused_at_head.add(1);
-                return Ok(response);
-            }
-        };
+    let peer = core.client(&Head::new(&head, &parsed, streams.peer));
+    let (bytes_max, admitted) = match streams.handler.on_head(&Head::new(&head, &parsed, peer)) {
+        HeadDecision::Body {
+            bytes_max,
+            admitted,
+        } => (bytes_max, admitted),
+        HeadDecision::Refuse(response) => {
+            core.gauges.refused_at_head.add(1);
+            return Ok(response);
+        }
+    };
     core.gauges.bytes_in.add(head.len() as u64);
     let mut held = Held::new(core);
     let late = async {
-        Timer::new(Duration::from_millis(core.limits.body_ms)).await;
+        streams.body_timeout().await;
         Err(Refusal::Timeout)
     };
     let body = if body.is_end_stream() {
         Bytes::new()
     } else {
-        collect(body, &parsed, bytes_max, &mut held)
+        collect(streams, body, &parsed, bytes_max, &mut held)
             .or(late)
             .await?
     };
@@ -192,7 +229,7 @@ async fn exchange<H: Handler>(
         head,
         parsed,
         body,
-        peer: streams.peer,
+        peer,
     };
     handle(streams, request, admitted, held)
         .await
@@ -219,7 +256,8 @@ async fn handle<H: Handler>(
     glommio::spawn_local(task).detach().await
 }
 
-async fn collect(
+async fn collect<H>(
+    streams: &Streams<H>,
     mut body: Incoming,
     parsed: &ParsedHead,
     bytes_max: u64,
@@ -242,7 +280,13 @@ async fn collect(
         if !held.add(data.len() as u64) {
             return Err(Refusal::Overload);
         }
+        streams.body_bytes.update(|n| n + data.len() as u64);
+        streams.entry.core().gauges.bytes_in.add(data.len() as u64);
         whole.extend_from_slice(&data);
+    }
+    // IMPORTANT: hyper reports RST_STREAM(NO_ERROR) as a normal end. Only END_STREAM completes a body.
+    if !body.is_end_stream() {
+        return Err(Refusal::BodyCut);
     }
     Ok(whole.freeze())
 }

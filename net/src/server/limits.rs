@@ -71,6 +71,12 @@ pub struct LimitsError {
 }
 
 impl Limits {
+    /// Whether `bytes` received in `elapsed_ms` is below the minimum body rate.
+    pub(super) fn is_too_slow(&self, bytes: u64, elapsed_ms: u64) -> bool {
+        elapsed_ms > self.body_rate_grace_ms
+            && bytes < self.body_rate_min.saturating_mul(elapsed_ms) / 1000
+    }
+
     /// Checks every range.
     pub fn check(&self) -> Result<(), LimitsError> {
         const DAY_MS: u64 = 86_400_000;

@@ -16,12 +16,15 @@ mod gauges;
 pub mod head;
 mod http2;
 mod limits;
+pub mod proxy;
 mod request;
 mod response;
+mod transport;
 
-pub use accept::{Server, StopReport, serve_stream};
+pub use accept::{ManualClock, Server, StopReport, serve_stream};
 pub use gauges::{Counter, Gauges};
 pub use head::{Doubt, Head, Version};
 pub use limits::{Limits, LimitsError};
 pub use request::{Handler, HeadDecision, Refusal, Request};
 pub use response::{Body, HeaderValue, InlineBody, Response};
+pub use transport::{Transport, TransportError};

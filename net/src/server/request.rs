@@ -14,7 +14,7 @@ pub struct Request {
     pub(crate) parsed: ParsedHead,
     /// The body, exactly as sent (chunks joined).
     pub body: Bytes,
-    /// The other end of the connection.
+    /// The client: the other end of the connection, or the address that a trusted proxy stated.
     pub peer: SocketAddr,
 }
 

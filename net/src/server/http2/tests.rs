@@ -12,7 +12,7 @@ use hyper::{Method, Request as HttpRequest, StatusCode};
 use super::*;
 use crate::Listener;
 use crate::client::TlsClient;
-use crate::server::{HeaderValue, Limits, Server};
+use crate::server::{HeaderValue, Limits, ManualClock, Server};
 use crate::tls::{CurrentIdentity, Identity};
 
 const BODY_MAX: u64 = 100_000;
@@ -113,6 +113,7 @@ impl Body for Upload {
 
 struct Live {
     server: Server,
+    clock: ManualClock,
     service: Rc<Service>,
 }
 
@@ -130,11 +131,14 @@ impl Live {
             CurrentIdentity::new(identity),
         )
         .unwrap();
-        Live { server, service }
+        Live {
+            clock: server.manual_clock(),
+            server,
+            service,
+        }
     }
 
-    /// A client's connection; it lives as long as its sender.
-    async fn connect(&self) -> SendRequest<Upload> {
+    async fn connect_tls(&self) -> futures_rustls::client::TlsStream<TcpStream> {
         let authority = include_bytes!(concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/tests/live/tls/ca.pem"
@@ -143,10 +147,14 @@ impl Live {
         config.alpn_protocols = vec![b"h2".to_vec()];
         let tcp = TcpStream::connect(self.server.local_addr()).await.unwrap();
         let tls = TlsConnector::from(Arc::new(config));
-        let stream = tls
-            .connect("hooks.test".try_into().unwrap(), tcp)
+        tls.connect("hooks.test".try_into().unwrap(), tcp)
             .await
-            .unwrap();
+            .unwrap()
+    }
+
+    /// A client's connection; it lives as long as its sender.
+    async fn connect(&self) -> SendRequest<Upload> {
+        let stream = self.connect_tls().await;
         let (sender, connection) =
             hyper::client::conn::http2::handshake(LocalExecutor, HyperIo::new(stream))
                 .await
@@ -288,31 +296,92 @@ fn a_reset_stream_does_not_end_its_handler_and_stopping_waits_for_it() {
     });
 }
 
+async fn until(condition: impl Fn() -> bool) {
+    for _ in 0..60_000 {
+        if condition() {
+            return;
+        }
+        Timer::new(Duration::from_millis(1)).await;
+    }
+    panic!("the condition never became true");
+}
+
 #[test]
 fn idle_connections_and_slow_bodies_meet_their_deadlines() {
-    on_core(async {
-        let live = Live::start(Limits {
-            first_byte_ms: 200,
-            head_ms: 200,
-            idle_ms: 200,
-            body_ms: 100,
-            ..Limits::default()
-        });
-        let sender = live.connect().await;
-        let never = HttpRequest::builder()
-            .method("POST")
-            .uri("https://hooks.test/hook");
-        let never = never
-            .body(Upload {
+    let limits = Limits::default();
+    for (body_rate_min, timeout_ms) in [(0, limits.body_ms), (1024, limits.body_rate_grace_ms + 1)]
+    {
+        on_core(async {
+            let live = Live::start(Limits {
+                body_rate_min,
+                ..limits
+            });
+            let (sender, gauges) = (live.connect().await, live.server.gauges());
+            let stalled = Upload {
                 stalls: true,
                 ..Upload::new(b"abc".to_vec())
-            })
-            .unwrap();
-        assert_eq!(send(&sender, never).await.0, StatusCode::REQUEST_TIMEOUT);
-        let gauges = live.server.gauges();
-        while gauges.connections_open.get() > 0 {
-            Timer::new(Duration::from_millis(1)).await;
+            };
+            let response = sender
+                .clone()
+                .send_request(request(Method::POST, "/hook", stalled));
+            until(|| gauges.body_bytes_held.get() == 3).await;
+            live.clock.advance(timeout_ms);
+            assert_eq!(
+                response.await.unwrap().status(),
+                StatusCode::REQUEST_TIMEOUT
+            );
+            live.clock.advance(limits.idle_ms);
+            until(|| gauges.connections_open.get() == 0).await;
+        });
+    }
+}
+
+#[test]
+fn a_body_cut_by_a_reset_never_reaches_the_handler() {
+    let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
+        [
+            &[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream],
+            payload,
+        ]
+        .concat()
+    };
+    // NO_ERROR and CANCEL.
+    for code in [0, 8] {
+        on_core(async {
+            let live = Live::start(Limits::default());
+            let (mut stream, gauges) = (live.connect_tls().await, live.server.gauges());
+            // The preface, SETTINGS, HEADERS of `POST https://a/hook`, DATA without END_STREAM.
+            let start = [
+                b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+                frame(4, 0, 0, b""),
+                frame(1, 4, 1, b"\x83\x87\x04\x05/hook\x01\x01a"),
+                frame(0, 0, 1, b"abc"),
+            ];
+            stream.write_all(&start.concat()).await.unwrap();
+            until(|| gauges.body_bytes_held.get() == 3).await;
+            stream
+                .write_all(&frame(3, 0, 1, &[0, 0, 0, code]))
+                .await
+                .unwrap();
+            until(|| gauges.body_bytes_held.get() == 0).await;
+            assert_eq!(gauges.requests.get(), 0);
+        });
+    }
+}
+
+#[test]
+fn without_keep_alive_a_connection_ends_after_its_next_response() {
+    on_core(async {
+        let live = Live::start(Limits::default());
+        let old = live.connect().await;
+        assert_eq!(send(&old, post("/hook", 5)).await.0, StatusCode::CREATED);
+        live.server.disable_keep_alive();
+        for sender in [old, live.connect().await] {
+            assert_eq!(
+                send(&sender, post("/hook", 90_000)).await.0,
+                StatusCode::CREATED
+            );
+            until(|| sender.is_closed()).await;
         }
-        assert_eq!(gauges.refused_timeout.get(), 1);
     });
 }

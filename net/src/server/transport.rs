@@ -1,0 +1,125 @@
+//! The steps before the first request of a connection: PROXY protocol header, then TLS handshake.
+//!
+//! Both share the timeout of a request head. A server that uses neither never calls this code.
+//! Runs on a reactor core.
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use futures_lite::AsyncReadExt;
+use glommio::net::TcpStream;
+
+use super::core::{Entry, Phase};
+use super::proxy::{self, HeaderError, Parsed, TrustedProxies};
+use super::{Handler, connection, http2};
+use crate::paced::Paced;
+use crate::tls::{ALPN_HTTP2, CurrentIdentity};
+
+/// How clients reach a server. The default is plain HTTP/1.1 without proxies.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Transport {
+    /// Requires TLS, and offers HTTP/2 through ALPN.
+    pub tls: Option<CurrentIdentity>,
+    /// Peers whose `X-Forwarded-For` is used as the client address.
+    pub trusted_proxies: TrustedProxies,
+    /// Requires a PROXY protocol header from trusted proxies. Other peers must not send one.
+    pub proxy_protocol: bool,
+    /// Called for each rejected connection. Clients control how often, so limit any logging.
+    pub on_error: Option<fn(SocketAddr, &TransportError)>,
+}
+
+/// Why a connection was rejected before its first request.
+#[derive(Debug, thiserror::Error)]
+pub enum TransportError {
+    /// A trusted proxy sent no valid header.
+    #[error(transparent)]
+    ProxyHeader(#[from] HeaderError),
+    /// The PROXY protocol is off, or the peer is not trusted.
+    #[error("received an unexpected PROXY protocol header")]
+    UnexpectedProxyHeader,
+    /// The peer sent an alert or invalid TLS data.
+    #[error("the TLS handshake failed: {0}")]
+    Tls(io::Error),
+}
+
+impl Transport {
+    pub(super) fn has_handshake(&self) -> bool {
+        self.tls.is_some() || self.proxy_protocol
+    }
+
+    pub(super) fn report(&self, peer: SocketAddr, error: &TransportError) {
+        if let Some(on_error) = self.on_error {
+            on_error(peer, error);
+        }
+    }
+}
+
+/// Performs the configured handshakes, then serves the connection.
+pub(super) async fn run<H: Handler>(
+    entry: Entry,
+    handler: Rc<H>,
+    mut stream: TcpStream,
+    mut peer: SocketAddr,
+) {
+    let core = Rc::clone(entry.core());
+    let transport = &core.transport;
+    let reject = |peer, error: Option<TransportError>| {
+        core.gauges.handshakes_failed.add(1);
+        if let Some(error) = error {
+            transport.report(peer, &error);
+        }
+    };
+    entry.enter(Phase::Head);
+    if transport.proxy_protocol && transport.trusted_proxies.contains(peer.ip()) {
+        match entry
+            .slot
+            .until_signal(read_proxy_header(&mut stream, peer))
+            .await
+        {
+            Some(Ok(Some(client))) => peer = client,
+            Some(Ok(None)) => return,
+            Some(Err(error)) => return reject(peer, Some(error.into())),
+            None => return reject(peer, None),
+        }
+    }
+    let Some(identity) = &transport.tls else {
+        entry.enter_first();
+        return connection::run(entry, handler, stream, peer).await;
+    };
+    let handshake = Box::pin(identity.acceptor().accept(Paced::new(stream)));
+    let stream = match entry.slot.until_signal(handshake).await {
+        Some(Ok(stream)) => Box::new(stream),
+        Some(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+            return reject(peer, Some(TransportError::Tls(error)));
+        }
+        // The peer closed the connection, as a TCP health check does.
+        Some(Err(_)) => return,
+        None => return reject(peer, None),
+    };
+    entry.enter_first();
+    if stream.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2) {
+        Box::pin(http2::run(entry, handler, stream, peer)).await;
+    } else {
+        connection::run(entry, handler, stream, peer).await;
+    }
+}
+
+/// Reads exactly one header and returns the client address, or `None` if the connection ends first.
+async fn read_proxy_header(
+    stream: &mut TcpStream,
+    peer: SocketAddr,
+) -> Result<Option<SocketAddr>, HeaderError> {
+    let mut header = Vec::new();
+    loop {
+        let start = header.len();
+        match proxy::parse_header(&header)? {
+            Parsed::Client(client) => return Ok(Some(client.unwrap_or(peer))),
+            Parsed::Needs(more) => header.resize(start + more, 0),
+        }
+        if stream.read_exact(&mut header[start..]).await.is_err() {
+            return Ok(None);
+        }
+    }
+}

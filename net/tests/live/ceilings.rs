@@ -23,34 +23,34 @@ fn quick() -> Limits {
         ..Limits::default()
     }
 }
+
 #[test]
 fn slow_heads_and_bodies_are_refused_and_silent_connections_closed() {
     let live = Live::start(quick());
     // Nothing at all: closed without a word.
-    assert_eq!(read_all(&mut live.connect()), "");
+    let mut silent = live.connect_accepted();
+    live.advance(300);
+    assert_eq!(read_all(&mut silent), "");
     for part in [
         &b"P"[..],
         b"POST /hook HTTP/1.1\r\nHost: a\r\n",
         b"\r\nPOST /hook HTTP/1.1\r",
         b"POST /hook HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nhello",
+        b"POST /hook HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhel",
     ] {
         let mut stream = live.connect();
-        stream.write_all(part).unwrap();
+        live.send(&mut stream, part);
+        live.advance(301);
         let answer = read_all(&mut stream);
         assert_eq!(statuses(&answer), [408], "{answer:?}");
     }
-    let mut stream = live.connect();
-    stream
-        .write_all(b"POST /hook HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhel")
-        .unwrap();
-    assert_eq!(statuses(&read_all(&mut stream)), [408]);
     assert_eq!(live.gauges.refused_timeout.get(), 5);
 
     // An idle connection is under another, longer deadline.
     let mut stream = live.connect();
     stream.write_all(GOOD).unwrap();
     assert!(read_response(&mut stream).starts_with("HTTP/1.1 201"));
-    std::thread::sleep(std::time::Duration::from_millis(600));
+    live.advance(59_999);
     stream.write_all(GOOD).unwrap();
     assert!(read_response(&mut stream).starts_with("HTTP/1.1 201"));
 }
@@ -62,31 +62,15 @@ fn heads_and_bodies_that_come_byte_by_byte_are_refused() {
     let head = "POST /hook HTTP/1.1\r\nHost: a\r\n";
     let length = format!("{head}Content-Length: 20000\r\n\r\n");
     let chunks = format!("{head}Transfer-Encoding: chunked\r\n\r\n4e20\r\n");
-    // Whole, each would take minutes.
-    let long = "x".repeat(20_000);
-    let requests = [
-        ("", format!("{head}{long}")),
-        (head, long.clone()),
-        (&length, long.clone()),
-        (&chunks, long),
-    ];
-    for (at_once, slowly) in &requests {
+    let requests = ["POST /", head, &length, &chunks];
+    for start in requests {
         let mut stream = live.connect();
-        stream.write_all(at_once.as_bytes()).unwrap();
-        let mut writer = stream.try_clone().unwrap();
-        std::thread::scope(|scope| {
-            scope.spawn(move || {
-                for byte in slowly.as_bytes().chunks(1) {
-                    if writer.write_all(byte).is_err() {
-                        return;
-                    }
-                    std::thread::sleep(Duration::from_millis(10));
-                }
-            });
-            let answer = read_response(&mut stream);
-            let _ = stream.shutdown(std::net::Shutdown::Both);
-            assert_eq!(statuses(&answer), [408], "{answer:?}");
-        });
+        live.send(&mut stream, start.as_bytes());
+        for _ in 0..4 {
+            live.send(&mut stream, b"x");
+            live.advance(80);
+        }
+        assert_eq!(statuses(&read_response(&mut stream)), [408]);
     }
     assert_eq!(live.gauges.refused_timeout.get(), requests.len() as u64);
     assert_eq!(live.seen.handled.load(Ordering::SeqCst), 0);
@@ -100,7 +84,9 @@ fn an_idle_connection_is_closed_silently_at_its_deadline() {
     });
     let mut stream = live.connect();
     stream.write_all(GOOD).unwrap();
-    assert_eq!(statuses(&read_all(&mut stream)), [201]);
+    assert_eq!(statuses(&read_response(&mut stream)), [201]);
+    live.advance(200);
+    assert_eq!(read_all(&mut stream), "");
 }
 
 #[test]
@@ -242,8 +228,8 @@ fn a_connection_that_was_busy_makes_room_once_it_waits() {
     });
     let mut next = live.connect();
     next.write_all(GOOD).unwrap();
-    // Long enough for the next one to be at the door while nobody can leave.
-    std::thread::sleep(Duration::from_millis(300));
+    // The listener and both connections: the second is accepted and waits for a free slot.
+    wait_for("the accept", || sockets_on_port(live.addr.port()) == 3);
     live.seen.gate.store(true, Ordering::SeqCst);
     assert!(read_response(&mut busy).starts_with("HTTP/1.1 201"));
     assert!(read_response(&mut next).starts_with("HTTP/1.1 201"));
@@ -279,20 +265,19 @@ fn at_the_ceiling_bodies_of_which_nothing_comes_make_room() {
         .map(|_| {
             let mut stream = live.connect();
             let head = b"POST /hook HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
-            stream.write_all(head).unwrap();
+            live.send(&mut stream, head);
             stream
         })
         .collect();
     wait_for("all to be there", || {
         live.gauges.connections_open.get() == 50
     });
-    let asked = std::time::Instant::now();
+    // Long enough to count as silent, and too short for any timeout.
+    live.advance(1_000);
     let mut stream = live.connect();
     stream.write_all(GOOD).unwrap();
     assert!(read_response(&mut stream).starts_with("HTTP/1.1 201"));
-    // Without it: when the first of them is too slow.
-    let grace = Limits::default().body_rate_grace_ms;
-    assert!(asked.elapsed().as_millis() < u128::from(grace));
+    assert_eq!(live.gauges.refused_timeout.get(), 0);
     drop(silent);
 }
 
@@ -334,18 +319,22 @@ fn a_chunked_body_counts_as_what_it_carries() {
 #[test]
 fn a_client_that_takes_no_answers_is_cut_off() {
     let live = Live::start(Limits {
-        write_ms: 200,
+        write_ms: 1,
+        first_byte_ms: 600_000,
+        head_ms: 600_000,
+        body_rate_min: 0,
         ..Limits::default()
     });
     let mut stream = live.connect();
-    stream
-        .set_write_timeout(Some(std::time::Duration::from_millis(100)))
-        .unwrap();
-    let many = GOOD.repeat(1000);
+    let writer = std::thread::spawn(move || {
+        let many = GOOD.repeat(1000);
+        while stream.write_all(&many).is_ok() {}
+    });
     wait_for("the connection to be cut", || {
-        let _ = stream.write(&many);
+        live.advance(1);
         live.gauges.connections_broken.get() == 1
     });
+    writer.join().unwrap();
 }
 
 #[test]
@@ -356,9 +345,8 @@ fn stopping_closes_idle_connections_and_lets_requests_end() {
         stream.write_all(GOOD).unwrap();
         assert!(read_response(stream).starts_with("HTTP/1.1 201"));
     }
-    // Before the others, so that it is read by the time at which their handlers run.
     let mut partial = live.connect();
-    partial.write_all(&GOOD[..30]).unwrap();
+    live.send(&mut partial, &GOOD[..30]);
     let mut busy: Vec<_> = (0..200).map(|_| live.connect()).collect();
     for stream in &mut busy {
         stream
@@ -401,14 +389,12 @@ fn a_stop_does_not_wait_for_the_rest_of_a_head_or_a_body_for_long() {
         ..Limits::default()
     });
     let (mut head, mut body) = (live.connect(), live.connect());
-    head.write_all(&GOOD[..30]).unwrap();
-    body.write_all(b"POST /hook HTTP/1.1\r\nHost: a\r\nContent-Length: 50\r\n\r\nhello")
-        .unwrap();
-    wait_for("both to be open", || {
-        live.gauges.connections_open.get() == 2
-    });
-    std::thread::sleep(Duration::from_millis(200));
+    live.send(&mut head, &GOOD[..30]);
+    live.send(&mut body, &GOOD[..GOOD.len() - 1]);
+    let mut idle = live.connect_accepted();
     live.begin_stop();
+    assert_eq!(read_all(&mut idle), "", "the stop has begun");
+    live.advance(5_000);
     for stream in [&mut head, &mut body] {
         let answer = read_all(stream);
         assert_eq!(statuses(&answer), [408], "{answer:?}");

@@ -164,17 +164,15 @@ fn a_connection_is_kept_and_used_again() {
 /// It was the next call's, which waited for as long as it had.
 #[test]
 fn a_connection_on_which_a_request_is_still_going_out_is_not_used_again() {
-    let (to, server) = serve(2, |n, stream, received| {
+    // The channel keeps the first connection open and unread.
+    let (keep, _kept) = std::sync::mpsc::channel();
+    let (to, server) = serve(2, move |n, stream, received| {
         if n == 1 {
             read_request(stream, received);
         } else {
             let mut some = [0; 100];
             stream.read_exact(&mut some).unwrap();
-            let kept = stream.try_clone().unwrap();
-            std::thread::spawn(move || {
-                std::thread::sleep(Duration::from_secs(20));
-                drop(kept);
-            });
+            keep.send(stream.try_clone().unwrap()).unwrap();
         }
         stream
             .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
@@ -184,10 +182,7 @@ fn a_connection_on_which_a_request_is_still_going_out_is_not_used_again() {
         let client = Client::new(ClientConfig::default());
         let large = post([Bytes::from(vec![7; 32 << 20])]);
         assert_eq!(client.call(&to, large).await.unwrap().status, 200);
-        let next = Call {
-            total_ms: 10_000,
-            ..post([Bytes::from_static(b"next")])
-        };
+        let next = post([Bytes::from_static(b"next")]);
         assert_eq!(client.call(&to, next).await.unwrap().status, 200);
     });
     assert!(server.join().unwrap()[1].ends_with(b"next"));
@@ -321,13 +316,13 @@ fn an_answer_stands_once_its_head_is_there() {
 
 #[test]
 fn deadlines_end_a_call_and_its_connection() {
-    let (destination, server) = serve(2, |_, stream, received| {
-        read_request(stream, received);
-        assert!(
-            matches!(stream.read(&mut [0]), Ok(0) | Err(_)),
-            "the client stayed"
-        );
-    });
+    // The kernel completes the connections, and nobody answers on them.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let destination = to(
+        Scheme::Http,
+        "hooks.test",
+        silent.local_addr().unwrap().port(),
+    );
     on_core(async {
         let client = Client::new(ClientConfig::default());
         for _ in 0..2 {
@@ -346,7 +341,9 @@ fn deadlines_end_a_call_and_its_connection() {
             Timer::new(Duration::from_millis(1)).await;
         }
     });
-    server.join().unwrap();
+    const ESTABLISHED: &str = "01";
+    let states = || connections_to(destination.port);
+    crate::harness::wait_for("the close", || states().iter().all(|s| s != ESTABLISHED));
 }
 
 /// Each destination kept its own: with many of them the descriptors went to connections nobody used.
@@ -501,26 +498,16 @@ fn what_cannot_be_connected_is_told() {
             "{end:?}"
         );
         assert_eq!(client.gauges().connections_open.get(), 0);
-        let waiting = glommio::spawn_local({
-            let (client, destination) = (client.clone(), Rc::clone(&destination));
-            async move {
-                client
-                    .call(
-                        &destination,
-                        Call {
-                            connect_ms: 300,
-                            ..post([])
-                        },
-                    )
-                    .await
-            }
-        });
-        while client.gauges().connections_open.get() == 0 {
-            Timer::new(Duration::from_millis(1)).await;
-        }
+        // A call that is no longer polled keeps its connection and cannot time out.
+        let mut waiting = Box::pin(client.call(&destination, post([])));
+        assert!(
+            futures_lite::future::poll_once(&mut waiting)
+                .await
+                .is_none()
+        );
         let end = client.call(&destination, post([])).await;
         assert!(matches!(end, Err(CallError::TooManyConnections)), "{end:?}");
-        assert!(waiting.await.is_err());
+        drop(waiting);
         let without = Client::new(ClientConfig::default());
         assert!(matches!(
             without.call(&destination, post([])).await,

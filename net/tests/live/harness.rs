@@ -94,12 +94,14 @@ impl Handler for Service {
     }
 }
 
-/// A running server.
+/// A running server. Its clock stands still, so a timeout expires only through [`Live::advance`].
 pub struct Live {
     pub addr: SocketAddr,
     pub gauges: Arc<Gauges>,
     pub seen: Arc<Seen>,
     stop: Arc<AtomicBool>,
+    /// Milliseconds that the server thread has yet to add to its clock.
+    pending_ms: Arc<AtomicU64>,
     thread: Option<JoinHandle<StopReport>>,
 }
 
@@ -122,6 +124,8 @@ impl Live {
         let stop = Arc::new(AtomicBool::new(false));
         let seen = Arc::new(Seen::default());
         let (stop_flag, seen_there) = (Arc::clone(&stop), Arc::clone(&seen));
+        let pending_ms = Arc::new(AtomicU64::new(0));
+        let pending = Arc::clone(&pending_ms);
         let thread = std::thread::spawn(move || {
             let executor = LocalExecutorBuilder::new(Placement::Unbound)
                 .make()
@@ -138,6 +142,17 @@ impl Live {
                 } else {
                     Server::start(listener, service, limits).unwrap()
                 };
+                let clock = server.manual_clock();
+                let _clock_task = glommio::spawn_local(async move {
+                    loop {
+                        let ms = pending.load(Ordering::SeqCst);
+                        if ms > 0 {
+                            clock.advance(ms);
+                            pending.fetch_sub(ms, Ordering::SeqCst);
+                        }
+                        Timer::new(Duration::from_millis(2)).await;
+                    }
+                });
                 tell.send((server.local_addr(), server.gauges())).unwrap();
                 while !stop_flag.load(Ordering::SeqCst) {
                     Timer::new(Duration::from_millis(2)).await;
@@ -151,8 +166,46 @@ impl Live {
             gauges,
             seen,
             stop,
+            pending_ms,
             thread: Some(thread),
         }
+    }
+
+    /// Advances the server's clock. Returns after the server has checked its timeouts.
+    pub fn advance(&self, ms: u64) {
+        self.pending_ms.fetch_add(ms, Ordering::SeqCst);
+        wait_for("the clock", || {
+            self.pending_ms.load(Ordering::SeqCst) == 0 || self.has_ended()
+        });
+    }
+
+    /// Advances the clock until every accepted connection has timed out.
+    pub fn expire_all(&self) {
+        wait_for("connections to time out", || {
+            self.advance(1_000);
+            self.gauges.connections_open.get() == 0
+        });
+    }
+
+    /// Sends `bytes` and waits until the server has read them.
+    pub fn send(&self, stream: &mut TcpStream, bytes: &[u8]) {
+        let total = self.gauges.bytes_in.get() + bytes.len() as u64;
+        stream.write_all(bytes).unwrap();
+        wait_for("the server to read", || self.gauges.bytes_in.get() >= total);
+    }
+
+    /// Connects and waits until the server has accepted the connection.
+    pub fn connect_accepted(&self) -> TcpStream {
+        let before = self.gauges.connections_accepted.get();
+        let stream = self.connect();
+        wait_for("the accept", || {
+            self.gauges.connections_accepted.get() > before
+        });
+        stream
+    }
+
+    fn has_ended(&self) -> bool {
+        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
     pub fn begin_stop(&self) {
@@ -161,6 +214,10 @@ impl Live {
 
     pub fn stop(mut self) -> StopReport {
         self.begin_stop();
+        // Lets connections time out whose clients have not closed them after the last response.
+        while !self.has_ended() {
+            self.advance(1);
+        }
         self.thread.take().unwrap().join().unwrap()
     }
 

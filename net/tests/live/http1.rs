@@ -319,11 +319,7 @@ fn a_handler_runs_to_its_end_though_the_client_is_gone() {
 
 #[test]
 fn tls_lies_under_the_same_server() {
-    let live = Live::start_tls(Limits {
-        first_byte_ms: 500,
-        head_ms: 500,
-        ..Limits::default()
-    });
+    let live = Live::start_tls(Limits::default());
     let mut stream = tls_client(live.connect());
     let large = format!(
         "POST /hook HTTP/1.1\r\nHost: a\r\nContent-Length: {BODY_MAX}\r\n\r\n{}",
@@ -346,14 +342,16 @@ fn tls_lies_under_the_same_server() {
     // Plain HTTP, silence, and a half-sent greeting do not get far.
     let plain = live.converse(GOOD);
     assert!(!plain.contains("HTTP"), "{plain:?}");
-    assert_eq!(read_all(&mut live.connect()), "");
-    let mut half = live.connect();
+    let (mut silent, mut half) = (live.connect_accepted(), live.connect_accepted());
     half.write_all(&[22, 3, 1, 0]).unwrap();
-    assert_eq!(read_all(&mut half), "");
+    live.expire_all();
+    assert_eq!(read_all(&mut silent), "");
     assert_eq!(live.gauges.handshakes_failed.get(), 3);
-    // Greeted, then silent: closed at the same deadline.
+    // An idle connection is closed with a TLS close_notify.
     let mut silent = tls_client(live.connect());
-    silent.flush().unwrap();
+    silent.write_all(GOOD).unwrap();
+    assert_eq!(statuses(&read_response(&mut silent)), [201]);
+    live.expire_all();
     assert_eq!(read_all(&mut silent), "");
     assert_eq!(live.stop().connections_left, 0);
 }

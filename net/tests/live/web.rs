@@ -14,7 +14,7 @@ use bytes::Bytes;
 use glommio::timer::Timer;
 use glommio::{LocalExecutorBuilder, Placement};
 
-use crate::harness::{read_all, statuses};
+use crate::harness::{read_all, statuses, wait_for};
 
 struct Echo;
 
@@ -121,14 +121,12 @@ fn slow_clients_are_cut_off_and_idle_ones_closed_at_the_stop() {
         ..WebLimits::default()
     };
     with_server(limits, |address| {
+        // Repeats, because the timeout may expire before a delayed test has sent anything.
         for part in ["", "GET /"] {
-            assert_eq!(converse(address, part), "");
+            wait_for("a silent close", || converse(address, part).is_empty());
         }
-        let text = converse(
-            address,
-            "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nabc",
-        );
-        assert_eq!(statuses(&text), [408], "{text}");
+        let half = "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nabc";
+        wait_for("a 408", || statuses(&converse(address, half)) == [408]);
     });
     let left = with_server(WebLimits::default(), |address| {
         let mut stream = connect(address);

@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ankusa_net::client::{Call, CallError, Client, ClientConfig, Scheme, TlsClient};
+use ankusa_net::client::{CallError, Client, ClientConfig, Scheme, TlsClient};
 use bytes::Bytes;
 use glommio::timer::Timer;
 use rustls::pki_types::pem::PemObject;
@@ -103,6 +103,7 @@ fn a_peer_that_stops_reading_keeps_no_connection() {
     for scheme in [Scheme::Http, Scheme::Https] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
+        let (stalled, has_stalled) = mpsc::channel();
         let (done, is_done) = mpsc::channel::<()>();
         let server = std::thread::spawn(move || {
             let (tcp, _) = listener.accept().unwrap();
@@ -111,6 +112,7 @@ fn a_peer_that_stops_reading_keeps_no_connection() {
                 Scheme::Https => Box::new(accept_tls(tcp)),
             };
             stream.read_exact(&mut [0; 4]).unwrap();
+            stalled.send(()).unwrap();
             // The socket stays open, and nobody reads.
             is_done.recv().unwrap_err();
         });
@@ -119,12 +121,19 @@ fn a_peer_that_stops_reading_keeps_no_connection() {
                 tls: Some(TlsClient::only(include_bytes!("../tls/ca.pem")).unwrap()),
                 ..ClientConfig::default()
             });
-            let call = Call {
-                total_ms: 5_000,
-                ..post([Bytes::from(vec![b'z'; 16 << 20])])
+            let call = async {
+                let large = post([Bytes::from(vec![b'z'; 16 << 20])]);
+                Some(client.call(&to(scheme, "hooks.test", port), large).await)
             };
-            let end = client.call(&to(scheme, "hooks.test", port), call).await;
-            assert!(matches!(end, Err(CallError::Timeout(_))), "{end:?}");
+            // Drops the call as its timeout would.
+            let abandon = async {
+                while has_stalled.try_recv().is_err() {
+                    Timer::new(Duration::from_millis(1)).await;
+                }
+                None
+            };
+            let end = futures_lite::future::or(call, abandon).await;
+            assert!(end.is_none(), "{end:?}");
             let mut waited = 0;
             while client.gauges().connections_open.get() > 0 {
                 assert!(waited < 20_000, "{scheme:?}: the connection is still there");

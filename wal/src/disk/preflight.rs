@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 
 use super::{BLOCK_BYTES, sys};
 
-/// Locked memory that each core needs for its rings and registered buffers.
+/// The lowest memlock limit at which glommio starts an executor. Each executor compares the process
+/// limit with this value, so the requirement does not grow with the number of cores.
 pub const MEMLOCK_PER_CORE_BYTES: u64 = 512 << 10;
 
 /// How far a file system can be trusted with a log.
@@ -80,8 +81,8 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Judges what was found, for `cores` shard cores. Empty: go ahead.
-pub fn judge(found: &Found, cores: u64) -> Vec<Finding> {
+/// Returns the problems in `found`. None of them depends on the number of cores.
+pub fn judge(found: &Found, _cores: u64) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut add = |fatal, message| findings.push(Finding { message, fatal });
     let dir = found.dir.display();
@@ -102,20 +103,8 @@ pub fn judge(found: &Found, cores: u64) -> Vec<Finding> {
             ),
         ),
     }
-    if let Some(errno) = found.io_uring {
-        add(true, io_uring_message(errno));
-    }
-    let need = MEMLOCK_PER_CORE_BYTES.saturating_mul(cores);
-    if found.memlock_bytes < need {
-        add(
-            true,
-            format!(
-                "locked memory is limited to {} KiB, {cores} cores need {} KiB; set \
-                 LimitMEMLOCK=infinity in the unit, or ulimit -l unlimited",
-                found.memlock_bytes >> 10,
-                need >> 10
-            ),
-        );
+    for message in executor_problems(found.io_uring, found.memlock_bytes) {
+        add(true, message);
     }
     match (found.direct_io, judge_fs(found.magic)) {
         // The executor does buffered I/O there by itself.
@@ -138,18 +127,46 @@ pub fn judge(found: &Found, cores: u64) -> Vec<Finding> {
     findings
 }
 
+/// Raises the soft memlock limit, then checks that this process can start an executor. Needs no
+/// data directory. Every finding is fatal.
+pub fn prepare_process() -> Vec<Finding> {
+    let memlock_bytes = sys::raise_memlock().unwrap_or(u64::MAX);
+    executor_problems(errno(sys::io_uring_setup()), memlock_bytes)
+        .map(|message| Finding {
+            message,
+            fatal: true,
+        })
+        .collect()
+}
+
+fn executor_problems(io_uring: Option<i32>, memlock_bytes: u64) -> impl Iterator<Item = String> {
+    let memlock = (memlock_bytes < MEMLOCK_PER_CORE_BYTES).then(|| {
+        format!(
+            "locked memory is limited to {} KiB, but io_uring needs {} KiB; set \
+             LimitMEMLOCK=infinity in the systemd unit, or run ulimit -l unlimited",
+            memlock_bytes >> 10,
+            MEMLOCK_PER_CORE_BYTES >> 10
+        )
+    });
+    io_uring.map(io_uring_message).into_iter().chain(memlock)
+}
+
+fn errno(result: io::Result<()>) -> Option<i32> {
+    result.err().map(|e| e.raw_os_error().unwrap_or(libc::EIO))
+}
+
 fn io_uring_message(errno: i32) -> String {
     let why = match errno {
         libc::EPERM => {
-            "it is switched off: check sysctl kernel.io_uring_disabled, and the seccomp profile \
+            "it is disabled; check sysctl kernel.io_uring_disabled, and the seccomp profile \
              of the container"
         }
-        libc::ENOSYS => "the kernel has none: 5.8 or newer is needed",
-        libc::ENOMEM => "no memory may be locked: raise LimitMEMLOCK",
+        libc::ENOSYS => "Linux 5.8 or newer is required",
+        libc::ENOMEM => "the memlock limit is too low; raise LimitMEMLOCK",
         _ => "unexpected error",
     };
     format!(
-        "no io_uring ({}): {why}",
+        "io_uring is not available ({}): {why}",
         io::Error::from_raw_os_error(errno)
     )
 }
@@ -157,8 +174,6 @@ fn io_uring_message(errno: i32) -> String {
 /// Looks at the machine and the directory (which must exist).
 pub fn look(dir: &Path) -> io::Result<Found> {
     let dir = dir.canonicalize()?;
-    let errno =
-        |result: io::Result<()>| result.err().map(|e| e.raw_os_error().unwrap_or(libc::EIO));
     Ok(Found {
         magic: sys::fs_magic(&dir)?,
         io_uring: errno(sys::io_uring_setup()),
@@ -218,6 +233,15 @@ fn block_device_fault(sysfs: &Path, dev: u64) -> Option<String> {
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
         Err(error) => return Some(format!("{}: {error}", device.display())),
+    }
+    if device.join("partition").exists() {
+        return Some(format!(
+            "the I/O library (glommio) reads them from device {major}:0, which on this host is a \
+             partition and has none. This affects every disk with major number {major}. Put \
+             node.data_dir on an LVM or other device-mapper volume, which can be on the same disk; \
+             see \"NVMe device numbers\" in docs/deployment.md",
+            major = libc::major(dev)
+        ));
     }
     let queue = device.join("queue");
     for name in [

@@ -143,6 +143,19 @@ pub(super) fn memlock() -> io::Result<(u64, u64)> {
     Ok((limit.rlim_cur, limit.rlim_max))
 }
 
+/// Raises the soft limit of locked memory to the hard limit and returns the limit now in effect.
+pub(super) fn raise_memlock() -> io::Result<u64> {
+    let (soft, hard) = memlock()?;
+    let limit = libc::rlimit {
+        rlim_cur: hard,
+        rlim_max: hard,
+    };
+    #[expect(unsafe_code, reason = "std has no setrlimit")]
+    // SAFETY: the pointer is to a whole rlimit that outlives the call.
+    let rc = unsafe { libc::setrlimit(libc::RLIMIT_MEMLOCK, &raw const limit) };
+    Ok(if rc == 0 { hard } else { soft })
+}
+
 /// Asks the kernel for an io_uring and gives it back.
 pub(super) fn io_uring_setup() -> io::Result<()> {
     // `struct io_uring_params`, 120 bytes, all zero: no flags.

@@ -79,7 +79,7 @@ fn what_nothing_can_run_without_is_fatal() {
             ..sound()
         },
         &[true],
-        "2048 KiB",
+        "needs 512 KiB",
     );
     check(
         Found {
@@ -154,4 +154,23 @@ fn a_look_leaves_nothing_behind() {
 fn a_full_disk_says_nothing_about_direct_io() {
     assert!(is_full(libc::ENOSPC) && is_full(libc::EDQUOT));
     assert!(!is_full(libc::EINVAL) && !is_full(libc::EROFS));
+}
+
+#[test]
+fn the_common_memlock_limit_is_enough_for_64_cores() {
+    let found = Found {
+        memlock_bytes: 8 << 20,
+        ..sound()
+    };
+    assert_eq!(judge(&found, 64), []);
+}
+
+#[test]
+fn a_partition_at_minor_zero_is_reported_with_a_workaround() {
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join("259:0")).unwrap();
+    fs::write(root.path().join("259:0/partition"), "16").unwrap();
+    let text = block_device_fault(root.path(), libc::makedev(259, 3)).unwrap();
+    assert!(text.contains("259:0, which on this host is a partition"));
+    assert!(text.contains("LVM"));
 }

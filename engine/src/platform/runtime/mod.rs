@@ -11,7 +11,7 @@ pub(crate) mod pulse;
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, mpsc};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ankusa_wal::host::LocalFuture;
@@ -168,6 +168,7 @@ fn seed_from_os() -> u64 {
 }
 
 /// Starts an executor on its own thread, pinned to `cpu` when one is given, and runs `main` on it.
+/// Blocks until the executor exists, and returns the cause if it cannot be created.
 pub fn spawn_core<F, T>(
     name: &str,
     cpu: Option<usize>,
@@ -181,16 +182,54 @@ where
         Some(cpu) => Placement::Fixed(cpu),
         None => Placement::Unbound,
     };
-    LocalExecutorBuilder::new(placement)
+    let builder =
+        LocalExecutorBuilder::new(placement).io_memory(ankusa_wal::disk::glommio::REGISTERED_BYTES);
+    spawn(builder, name, main).map_err(|error| error.to_string())
+}
+
+/// Like [`spawn_core`] for work without disk I/O: unpinned, with the smallest buffer pool.
+pub(crate) fn spawn_small<F: Future<Output = ()> + 'static>(
+    name: &str,
+    main: impl FnOnce() -> F + Send + 'static,
+) -> Result<(), SpawnError> {
+    spawn(LocalExecutorBuilder::default().io_memory(0), name, main).map(drop)
+}
+
+/// An executor could not be created.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot start the executor {name}: {cause}. Check the limits on locked memory (ulimit -l), open \
+     files (ulimit -n) and threads (ulimit -u), or lower node.cores"
+)]
+pub(crate) struct SpawnError {
+    name: String,
+    cause: String,
+}
+
+fn spawn<F, T>(
+    builder: LocalExecutorBuilder,
+    name: &str,
+    main: impl FnOnce() -> F + Send + 'static,
+) -> Result<glommio::ExecutorJoinHandle<T>, SpawnError>
+where
+    F: Future<Output = T> + 'static,
+    T: Send + 'static,
+{
+    let failed = |cause| SpawnError {
+        name: name.to_owned(),
+        cause,
+    };
+    let (started, has_started) = mpsc::channel();
+    let handle = builder
         .name(name)
         // IMPORTANT: long. A thread that loses its CPU for longer than this before it ran its very
         // first task sleeps forever, see [`pulse`]. Every queue with work of ours has its own slice.
         .preempt_timer(BOOTSTRAP)
-        .io_memory(ankusa_wal::disk::glommio::REGISTERED_BYTES)
         .spawn(move || {
+            let _ = started.send(());
             let main = main();
             async move {
-                pulse::follow();
+                let _pulse = pulse::follow();
                 // NOTE: the first timer of an executor can be tens of milliseconds late.
                 glommio::spawn_local(glommio::timer::sleep(Duration::from_micros(10))).detach();
                 let urgent = Latency::Matters(SLICE);
@@ -202,5 +241,29 @@ where
                 }
             }
         })
-        .map_err(|e| format!("cannot start core {name}: {e}"))
+        .map_err(|error| failed(error.to_string()))?;
+    // NOTE: glommio creates the executor on the new thread. On failure it drops the closure, and
+    // only the join handle has the error.
+    if has_started.recv().is_err() {
+        let cause = handle.join().err().map(|error| error.to_string());
+        return Err(failed(cause.unwrap_or_default()));
+    }
+    Ok(handle)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_executor_that_cannot_be_created_is_an_error() {
+        // The kernel refuses a ring of this size.
+        let builder = LocalExecutorBuilder::default().ring_depth(1 << 20);
+        let error = spawn(builder, "core-7", || async {}).err();
+        let text = error.map(|error| error.to_string()).unwrap_or_default();
+        assert!(
+            text.contains("core-7") && text.contains("os error"),
+            "{text}"
+        );
+    }
 }

@@ -66,18 +66,31 @@ fn beat() {
     }
 }
 
-/// Lets this executor be woken with every beat, for as long as it lives.
-pub(crate) fn follow() {
+/// Ends the beats of one executor when dropped. Wakes of an executor that has exited are never
+/// consumed, and would eventually overflow glommio's reference count.
+pub(crate) struct Subscription(Arc<Listener>);
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut all = listeners().lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|listener| listener.as_ptr() != Arc::as_ptr(&self.0));
+    }
+}
+
+/// Wakes the current executor with every beat until the result is dropped.
+pub(crate) fn follow() -> Subscription {
     let listener: Arc<Listener> = Arc::default();
     listeners()
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .push(Arc::downgrade(&listener));
+    let subscription = Subscription(Arc::clone(&listener));
     let listening = poll_fn(move |cx| {
         listener.ran(cx.waker());
         Poll::<()>::Pending
     });
     glommio::spawn_local(listening).detach();
+    subscription
 }
 
 impl Listener {

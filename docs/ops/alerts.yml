@@ -21,11 +21,15 @@ groups:
         labels: { severity: page }
         annotations: { summary: "{{ $labels.instance }} gets more than it can commit" }
       - alert: AnkusaDiskSoonFull
-        # Yours: with wal.min_free_bytes free (two segments a shard, where not set) hooks are refused.
-        expr: ankusa_store_free_bytes < 5e9
+        # Adjust the margin of 5 GB to your ingest rate.
+        expr: ankusa_store_free_bytes < ankusa_store_min_free_bytes + 5e9
         for: 5m
         labels: { severity: page }
         annotations: { summary: "{{ $value | humanize1024 }}B free for the store of {{ $labels.instance }}" }
+      - alert: AnkusaIngestCertificate
+        expr: ankusa_ingest_certificate_end_timestamp_seconds > 0 and ankusa_ingest_certificate_end_timestamp_seconds < time() + 1209600
+        labels: { severity: ticket }
+        annotations: { summary: "The TLS certificate of {{ $labels.instance }} expires within two weeks. Renew http.tls.cert and check the log for reload errors." }
       - alert: AnkusaDeliveriesLate
         # Yours: how long a hook may wait for its sink.
         expr: ankusa_dispatch_oldest_due_age_seconds > 300

@@ -48,6 +48,9 @@ pub async fn ready(core: &Rc<Core>) -> Reply {
     if core.backups.is_on() {
         body["backup"] = json!(core.backups.word(core.host.wall_ms()));
     }
+    if core.ready.is_draining() {
+        body["draining"] = json!(true);
+    }
     body["cores"] = json!(cores);
     if whole.is_ready {
         return reply::ok(&body);

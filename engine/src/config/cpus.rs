@@ -22,6 +22,12 @@ pub fn allowed() -> Vec<usize> {
     if cpus.is_empty() { vec![0] } else { cpus }
 }
 
+/// The number of cores for `node.cores: all`: the allowed CPUs, limited by the cgroup (v1 or v2) CPU
+/// quota, rounded down. At least 1.
+pub(crate) fn usable_count() -> usize {
+    std::thread::available_parallelism().map_or_else(|_| allowed().len(), usize::from)
+}
+
 /// Those of the allowed that no core uses; all of them where every one has a core.
 pub fn spared(allowed: &[usize], used: &[usize]) -> Vec<usize> {
     let spared = allowed.iter().copied().filter(|cpu| !used.contains(cpu));
@@ -57,7 +63,7 @@ fn allow(cpus: &[usize]) {
     };
     if result != 0 {
         let error = std::io::Error::last_os_error();
-        tracing::warn!(%error, "side threads cannot be kept on CPUs {}", spoken(cpus));
+        tracing::warn!(%error, "cannot restrict background threads to CPUs {}", spoken(cpus));
     }
 }
 

@@ -76,7 +76,7 @@ pub fn shortage(limit: u64, config: &Config, shares: Shares) -> Option<String> {
 /// [`shortage`] for a node that is started as this process was.
 pub fn shortage_here(config: &Config) -> Option<String> {
     let cores = match &config.node.cores {
-        Cores::All => cpus::allowed().len(),
+        Cores::All => cpus::usable_count(),
         Cores::Count(count) => usize::from(*count),
         Cores::List(list) => list.len(),
     };

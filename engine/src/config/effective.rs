@@ -57,6 +57,14 @@ impl Diff {
     }
 }
 
+impl super::Config {
+    /// The value in effect of a key that has no struct field; null if it is unset.
+    pub(super) fn effective_value(&self, path: &str) -> &Value {
+        let entry = self.effective.iter().find(|entry| entry.path == path);
+        entry.map_or(&Value::Null, |entry| &entry.value)
+    }
+}
+
 /// Compares two configurations, key by key.
 pub(super) fn diff(old: &[Entry], new: &[Entry]) -> Diff {
     let index = |entries: &'_ [Entry]| -> HashMap<String, Option<Data>> {

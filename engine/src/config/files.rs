@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use super::certificate::PemFiles;
 use super::problem::Place;
 use super::{Config, KafkaConfig, SinkKind, Warning};
 
@@ -18,12 +19,10 @@ pub fn missing(c: &Config) -> Vec<Warning> {
         let place = Place::Default;
         out.push(Warning { path, place, text });
     };
-    if let Some(tls) = &c.http.tls {
-        for (key, file) in [("http.tls.cert", &tls.cert), ("http.tls.key", &tls.key)] {
-            if let Some(text) = unreadable(file) {
-                warn(key.into(), text);
-            }
-        }
+    if let Some(tls) = &c.http.tls
+        && let Err(error) = PemFiles::read(tls).and_then(|files| files.parse())
+    {
+        warn("http.tls".into(), error.to_string());
     }
     for (key, file) in c.intake.iter().flat_map(|intake| of_kafka(&intake.kafka)) {
         if let Some(text) = unreadable(file) {

@@ -21,14 +21,16 @@ pub const DEFAULT_FILE: &str = "/etc/ankusa/ankusa.yml";
 /// The variable that names the file.
 pub const FILE_VARIABLE: &str = "ANKUSA_CONFIG";
 
-/// What holds where there is no file at all.
+/// The configuration without a file, apart from `node.cores`, which depends on the host.
 const TRYOUT: &str = "\
 http: { ip: 127.0.0.1 }
 sources:
   demo:
     verify: { type: none }
     sinks: [ { name: file, type: file, path: ./delivered.ndjson } ]
+wal: { segment_bytes: 16777216 }
 ";
+const TRYOUT_CORES_MAX: usize = 2;
 
 /// The file to read: the flag's, else the variable's, else the usual one where it exists.
 pub fn file_of(flag: Option<&Path>, env: &Env) -> Option<PathBuf> {
@@ -80,7 +82,11 @@ type Counts<'a> = &'a dyn Fn(&Problem) -> bool;
 
 fn load_checked(file: Option<&Path>, env: &Env, counts: Counts<'_>) -> Result<Loaded, ConfigError> {
     match file {
-        None => build_where(TRYOUT.as_bytes(), Origin::Tryout, env, NOT_BUILT, counts),
+        None => {
+            let cores = super::cpus::usable_count().min(TRYOUT_CORES_MAX);
+            let text = format!("{TRYOUT}node: {{ cores: {cores} }}\n");
+            build_where(text.as_bytes(), Origin::Tryout, env, NOT_BUILT, counts)
+        }
         Some(file) => {
             let bytes = read(file).map_err(|error| ConfigError {
                 file: Some(file.to_path_buf()),

@@ -7,6 +7,7 @@
 //! May import: `syntax` and the modules below it.
 
 mod areas;
+pub(crate) mod certificate;
 mod commands;
 pub mod cpus;
 pub mod descriptors;

@@ -90,10 +90,6 @@ pub(super) const NOT_BUILT: &[NotBuilt] = &[
         "the quarantine pen is not in this version yet",
     ),
     key("rate_limits", "rate limits are not in this version yet"),
-    key(
-        "http.tls",
-        "TLS on the ingest port is not in this version yet; put a proxy in front",
-    ),
     word(
         "sources.*.on_verify_failure",
         "quarantine",

@@ -53,6 +53,13 @@ const EXAMPLE_ENV: &[(&str, &str)] = &[
 ];
 
 #[test]
+fn tryout_is_small_on_any_host() {
+    let config = Config::tryout();
+    assert!(matches!(config.node.cores, Cores::Count(1 | 2)));
+    assert_eq!(config.wal.segment_bytes, 16 << 20);
+}
+
+#[test]
 fn tryout_listens_on_loopback_only() {
     let config = Config::tryout();
     assert!(config.http.ip.is_loopback() && config.admin.ip.is_loopback());

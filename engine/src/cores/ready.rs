@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use super::Flag;
 use crate::ingest::Readiness;
 
 /// The last answers of a core: for itself, and for the node.
@@ -10,6 +11,20 @@ pub struct ReadyCache {
     pub(crate) own: Cell<Option<(u64, Own)>>,
     pub(crate) node: RefCell<Option<(u64, Readiness)>>,
     pub(crate) is_asking: Cell<bool>,
+    /// Set when the drain period of a shutdown begins.
+    pub(crate) draining: Flag,
+}
+
+impl ReadyCache {
+    /// Makes the core permanently unready, without waiting for the cached result to expire.
+    pub(crate) fn begin_drain(&self) {
+        self.draining.set();
+        self.node.take();
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining.set.get()
+    }
 }
 
 /// What one core says of itself.

@@ -54,13 +54,19 @@ pub fn dual_line(promise: &DualPromise<'_>) -> String {
     )
 }
 
-/// Where the node listens.
-pub fn listening_line(ingest: SocketAddr, admin: Option<SocketAddr>) -> String {
+/// The startup line that states the listening addresses.
+pub fn listening_line(config: &Config, ingest: SocketAddr, admin: Option<SocketAddr>) -> String {
+    let line = format!("listening: hooks on {}://{ingest}", scheme(config));
     match admin {
-        Some(admin) => {
-            format!("listening: hooks on http://{ingest}, administration on http://{admin}")
-        }
-        None => format!("listening: hooks on http://{ingest}"),
+        Some(admin) => format!("{line}, administration on http://{admin}"),
+        None => line,
+    }
+}
+
+fn scheme(config: &Config) -> &'static str {
+    match config.http.tls {
+        Some(_) => "https",
+        None => "http",
     }
 }
 
@@ -77,8 +83,10 @@ pub fn try_lines(config: &Config, ingest: SocketAddr, admin: Option<SocketAddr>)
     let mut lines = vec![
         "try it:".to_string(),
         format!(
-            "  curl -i http://{ingest}{}/{} -H 'content-type: application/json' -d '{{\"hello\":\"world\"}}'",
-            config.http.prefix, source.name
+            "  curl -i {}://{ingest}{}/{} -H 'content-type: application/json' -d '{{\"hello\":\"world\"}}'",
+            scheme(config),
+            config.http.prefix,
+            source.name
         ),
     ];
     for sink in &source.sinks {

@@ -22,7 +22,6 @@ pub struct Prepared {
 /// A text for the operator.
 pub fn prepare(config: &Config) -> Result<Prepared, String> {
     let allowed = cpus::allowed();
-    let crowded = cpus::oddness(&config.node.cores, &allowed);
     let cpus = cpus(&config.node.cores, allowed)?;
     let shards = config.node.shards.unwrap_or(cpus.len() as u16);
     let random = |bytes: &mut [u8]| {
@@ -32,7 +31,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, String> {
     };
     let mut home = Home::open(&config.node.data_dir, shards, random).map_err(|e| e.to_string())?;
     let found = preflight::look(home.dir())
-        .map_err(|e| format!("cannot look at {}: {e}", home.dir().display()))?;
+        .map_err(|e| format!("cannot inspect {}: {e}", home.dir().display()))?;
     let lenient = config.wal.allow_unsafe_filesystem || config.origin == Origin::Tryout;
     let mut fatal = Vec::new();
     for finding in preflight::judge(&found, cpus.len() as u64) {
@@ -43,8 +42,6 @@ pub fn prepare(config: &Config) -> Result<Prepared, String> {
         }
     }
     if !fatal.is_empty() {
-        // Too many cores may be all that is wrong.
-        fatal.extend(crowded.map(|why| format!("node.cores: {why}")));
         return Err(fatal.join("\n"));
     }
     home.grow(cpus.len() as u16).map_err(|e| e.to_string())?;
@@ -54,7 +51,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, String> {
 /// The CPUs to run on: those that this process may use, or the ones named.
 fn cpus(cores: &Cores, allowed: Vec<usize>) -> Result<Vec<usize>, String> {
     match cores {
-        Cores::All => Ok(allowed),
+        Cores::All => Ok(allowed.into_iter().take(cpus::usable_count()).collect()),
         Cores::Count(count) => {
             let count = usize::from(*count);
             // More cores than CPUs share them, and a warning was given.

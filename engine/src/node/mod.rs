@@ -6,8 +6,11 @@
 mod banner;
 pub mod beats;
 pub mod boot;
+mod certificate;
+mod drain;
 pub(crate) mod log_boot;
 mod open;
+mod port;
 mod process;
 mod restore;
 pub(crate) mod run_core;
@@ -30,14 +33,14 @@ use std::time::{Duration, Instant};
 
 use ankusa_net::client::TlsClient;
 use ankusa_net::dns::ResolverThreads;
-use ankusa_net::ensure_unclaimed;
 use ankusa_wal::TaskClass;
+use ankusa_wal::disk::preflight;
 use tracing::level_filters::LevelFilter;
 
 use crate::commit::log::Intake;
 use crate::config::cpus;
 use crate::config::descriptors;
-use crate::config::{Config, LogFormat, LogLevel};
+use crate::config::{Config, Cores, LogFormat, LogLevel};
 use crate::cores::backups::Backups;
 use crate::cores::reload::{ReloadNo, Round};
 use crate::delivery::sinks::FileWriters;
@@ -50,13 +53,11 @@ use crate::services::reload::{self, Next};
 use crate::shard::home::HomeKeeper;
 
 use self::beats::Beats;
+use self::port::IngestPort;
 use crate::cores::message::{Event, Message};
 use crate::cores::outside::Outside;
 use crate::node::run_core::Start;
 use systemd::Watchdog;
-
-/// How long the listener of a node that was killed a moment ago may still be there.
-const CLAIM_PATIENCE: Duration = Duration::from_secs(3);
 
 /// How long the last log lines may take to be written.
 const LOG_PATIENCE: Duration = Duration::from_secs(2);
@@ -111,6 +112,17 @@ pub fn serve(config: Config, log: &Log) -> Exit {
     if let Err(error) = signals::watch(events.clone()) {
         return fail(&format!("cannot watch signals: {error}"));
     }
+    let open_max = descriptors::raise();
+    if let Some(finding) = preflight::prepare_process().first() {
+        return fail(&finding.message);
+    }
+    let health = serde_json::json!({"status": "ok", "instance": config.node.name});
+    let health_body: &'static str = health.to_string().leak();
+    // IMPORTANT: before any slow step, so that a liveness probe does not kill a restore or recovery.
+    let (port, certificate) = match IngestPort::open(&config, health_body) {
+        Ok(opened) => opened,
+        Err(error) => return fail(&error.to_string()),
+    };
     if let std::ops::ControlFlow::Break(exit) = restore::if_empty(&config, &inbox) {
         return exit;
     }
@@ -120,17 +132,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
     };
     let (home, cpus) = (HomeKeeper::new(prepared.home), prepared.cpus);
     let config = Arc::new(config);
-    for (ip, port) in [
-        (config.http.ip, config.http.port),
-        (config.admin.ip, config.admin.port),
-    ] {
-        // Every core binds the same address, so a second node would bind it too, silently.
-        if let Err(error) = ensure_unclaimed(SocketAddr::new(ip, port), CLAIM_PATIENCE) {
-            return fail(&error.to_string());
-        }
-    }
     let cores = cpus.len();
-    let open_max = descriptors::raise();
     let shards = usize::from(home.facts().shards);
     let shares = descriptors::share_out(open_max, &config, cores, shards);
     if let Some(text) = descriptors::shortage(open_max, &config, shares) {
@@ -157,18 +159,16 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         sinks: sink_labels(&config),
         with_intake: config.intake.is_some(),
     });
+    if let Some(Err(error)) = certificate.map(|c| c.watch(Arc::clone(&registry))) {
+        return fail(&format!(
+            "cannot start the certificate reload thread: {error}"
+        ));
+    }
     let mesh: Mesh<Message> = Mesh::new(cores);
-    let health_body: &'static str = Box::leak(
-        serde_json::json!({"status": "ok", "instance": config.node.name})
-            .to_string()
-            .into_boxed_str(),
-    );
     let resolver = match ResolverThreads::start() {
         Ok(resolver) => resolver,
         Err(error) => {
-            return fail(&format!(
-                "cannot start the threads that look names up: {error}"
-            ));
+            return fail(&format!("cannot start the DNS resolver threads: {error}"));
         }
     };
     let tls = match TlsClient::load(None) {
@@ -189,6 +189,8 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         Ok(backups) => backups,
         Err(why) => return fail(&why),
     };
+    // Under a CPU quota the host is shared, and every node would pin itself to the same first CPUs.
+    let is_pinned = config.node.cores != Cores::All || cores == cpus::allowed().len();
     for (index, cpu) in cpus.iter().enumerate() {
         let start = Start {
             index,
@@ -205,9 +207,8 @@ pub fn serve(config: Config, log: &Log) -> Exit {
             backups: backups.clone(),
         };
         let name = format!("core-{index}");
-        if let Err(why) =
-            runtime::spawn_core(&name, Some(*cpu), move || crate::node::run_core::run(start))
-        {
+        let (cpu, port) = (is_pinned.then_some(*cpu), port.clone());
+        if let Err(why) = runtime::spawn_core(&name, cpu, move || run_core::run_on(start, port)) {
             return fail(&why);
         }
     }
@@ -258,7 +259,7 @@ impl Node<'_> {
         let mut addresses: (Option<SocketAddr>, Option<SocketAddr>) = (None, None);
         loop {
             let Some(event) = self.next_event() else {
-                return fail("every core is gone");
+                return fail("all cores exited unexpectedly");
             };
             match event {
                 Event::Opened { core, lines } => {
@@ -281,7 +282,12 @@ impl Node<'_> {
                 Event::Stopped { core, why } => {
                     return fail(&format!("core {core} stopped: {}", why.unwrap_or_default()));
                 }
-                Event::Signal(signal) if signals::stops(signal) => return self.stop(),
+                Event::Signal(signal) if signals::stops(signal) => {
+                    if serving > 0 {
+                        self.drain();
+                    }
+                    return self.stop();
+                }
                 Event::Signal(_) if serving < self.cores => {
                     tracing::warn!("reload: the node is still starting; send the signal again");
                 }
@@ -298,12 +304,11 @@ impl Node<'_> {
 
     fn serves(&mut self, addresses: (Option<SocketAddr>, Option<SocketAddr>)) {
         if let Some(ingest) = addresses.0 {
-            self.status = banner::listening_line(ingest, addresses.1);
+            self.status = banner::listening_line(&self.config, ingest, addresses.1);
             tracing::info!("{}", self.status);
             if !ankusa_wal::disk::rings::are_cooperative() {
                 tracing::warn!(
-                    "the kernel interrupts the cores for every packet, which Linux 5.19 and newer need not: \
-                     they take in less than they could"
+                    "this kernel interrupts a core for every packet, which lowers throughput; upgrade to Linux 5.19 or newer"
                 );
             }
             let mut stderr = std::io::stderr().lock();
@@ -324,7 +329,7 @@ impl Node<'_> {
         loop {
             if self.status.is_empty() {
                 // A log that does not answer is waited for, longer than a manager waits for us.
-                systemd::starting(self.watchdog.tick() * 4);
+                systemd::extend_timeout(self.watchdog.tick() * 4);
             }
             self.watchdog.look(&self.beats);
             process::sample(&self.registry);
@@ -343,7 +348,7 @@ impl Node<'_> {
         let next = match reload::read(&self.config, self.body_bytes_held_max) {
             Ok(next) => next,
             Err(error) => {
-                tracing::error!("reload refused, the configuration in force stays:\n{error}");
+                tracing::error!("reload refused, keeping the current configuration:\n{error}");
                 return;
             }
         };
@@ -376,7 +381,7 @@ impl Node<'_> {
             for core in 0..self.cores {
                 self.call(core, move |core| core.prepared.abandon(reload));
             }
-            tracing::error!("reload refused, the configuration in force stays: {why}");
+            tracing::error!("reload refused, keeping the current configuration: {why}");
             return;
         }
         for core in 0..self.cores {
@@ -389,7 +394,7 @@ impl Node<'_> {
         self.log.set_level(level(config.log.level));
         self.config = config;
         match diff.live.is_empty() {
-            true => tracing::info!("reload: nothing to take over"),
+            true => tracing::info!("reload: no changes to apply"),
             false => tracing::info!("reload: taken over: {}", diff.live.join(", ")),
         }
     }
@@ -408,7 +413,7 @@ impl Node<'_> {
                 }) => round.answer(reload, core, result)?,
                 Ok(other) => self.held.push_back(other),
                 Err(_) if wait.is_zero() => {
-                    return Err(format!("{} cores do not answer", round.left()));
+                    return Err(format!("{} cores did not respond in time", round.left()));
                 }
                 Err(_) => {}
             }
@@ -429,7 +434,7 @@ impl Node<'_> {
     }
 
     fn stop(mut self) -> Exit {
-        tracing::info!("stopping: no new requests, what is in flight ends");
+        tracing::info!("stopping: closing the ingest port and finishing active requests");
         systemd::stopping();
         for core in 0..self.cores {
             self.send(core, || Message::Stop);
@@ -441,11 +446,12 @@ impl Node<'_> {
         while left > 0 {
             let wait = deadline.saturating_duration_since(Instant::now());
             self.watchdog.look(&self.beats);
-            match self.inbox.recv_timeout(wait.min(self.watchdog.tick())) {
+            let next = || self.inbox.recv_timeout(wait.min(self.watchdog.tick()));
+            match self.held.pop_front().map_or_else(next, Ok) {
                 Ok(Event::Stopped { core, why }) => {
                     left -= 1;
                     if let Some(why) = why {
-                        tracing::warn!(core, "not a clean stop: {why}");
+                        tracing::warn!(core, "unclean shutdown: {why}");
                     }
                 }
                 Ok(Event::Failed { core, why }) => {
@@ -469,12 +475,11 @@ impl Node<'_> {
         if !self.backups.is_on() {
             return;
         }
-        tracing::info!("the last backup");
+        tracing::info!("taking the final backup");
         let (watchdog, beats) = (&mut self.watchdog, &self.beats);
         if !self.backups.last(BACKUP_PATIENCE, || watchdog.look(beats)) {
             tracing::warn!(
-                "the last backup did not come to its end: what was acked since the one before is in \
-                 the store only"
+                "the final backup did not complete; hooks acknowledged since the previous backup are not backed up"
             );
         }
     }

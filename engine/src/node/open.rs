@@ -93,16 +93,16 @@ async fn open_shard(
 fn what_helps(error: &OpenError, config: &Config, id: ShardId) -> String {
     match (error, config.intake.is_some()) {
         (OpenError::Damaged(_), true) => {
-            ". `ankusa recover` gives up what is damaged and fills it from the intake log; `ankusa wal verify` shows all of it".into()
+            ". `ankusa recover` replaces the damaged data from the intake log; `ankusa wal verify` lists the damage".into()
         }
         (OpenError::Damaged(_), false) => {
             let restore = match config.backup.enabled {
-                true => "`ankusa restore` goes back to the last backup, ",
+                true => "`ankusa restore` restores the last backup, ",
                 false => "",
             };
             format!(
-                ". `ankusa wal verify` shows all of it; {restore}`ankusa wal repair --shard {id}` \
-                 goes on without what is damaged, and says what is lost"
+                ". `ankusa wal verify` lists the damage; {restore}`ankusa wal repair --shard {id}` \
+                 removes the damaged data and reports the lost hooks"
             )
         }
         _ => String::new(),

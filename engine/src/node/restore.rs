@@ -45,7 +45,7 @@ pub(super) fn if_empty(config: &Config, events: &Receiver<Event>) -> ControlFlow
     while !thread.is_finished() {
         if Instant::now() >= next_report {
             next_report = Instant::now() + REPORT_INTERVAL;
-            systemd::starting(REPORT_INTERVAL * 4);
+            systemd::extend_timeout(REPORT_INTERVAL * 4);
             let text = status.lock().unwrap_or_else(PoisonError::into_inner);
             tracing::info!("{text}");
         }
@@ -57,7 +57,7 @@ pub(super) fn if_empty(config: &Config, events: &Receiver<Event>) -> ControlFlow
             tracing::warn!("reload: the node is still starting; send the signal again");
         }
     }
-    systemd::starting(REPORT_INTERVAL * 4);
+    systemd::extend_timeout(REPORT_INTERVAL * 4);
     match thread.join() {
         Ok(Ok(())) => ControlFlow::Continue(()),
         Ok(Err(error)) => ControlFlow::Break(fail(&config.in_commands(&error.to_string()))),

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use ankusa_net::Listener;
 use ankusa_net::dns::Resolver;
 use ankusa_net::server::{Limits, Server};
 use ankusa_recovery::boot::may_deliver;
@@ -36,6 +35,7 @@ use crate::shard::home::HomeKeeper;
 
 use super::beats::Beats;
 use super::open::{all_claims, open_shards, restore_claims};
+use super::port::{self, IngestPort};
 use super::stop::shut_down;
 use crate::commit::log::{Intake, Way};
 use crate::cores::ask::Asks;
@@ -75,10 +75,22 @@ pub struct Start {
     pub backups: Backups,
 }
 
-/// Runs a core from boot to its end. Its outcome goes to the main thread as events.
+/// Runs a core on a listening socket of its own, without certificate reload. Its outcome goes to the
+/// main thread as events.
 pub async fn run(start: Start) {
+    match IngestPort::bind(&start.config) {
+        Ok((listener, _)) => run_on(start, listener).await,
+        Err(error) => {
+            let (core, why) = (start.index, error.to_string());
+            let _ = start.events.send(Event::Failed { core, why });
+        }
+    }
+}
+
+/// Runs a core from boot to shutdown. Its outcome goes to the main thread as events.
+pub(super) async fn run_on(start: Start, listener: IngestPort) {
     let (index, events) = (start.index, start.events.clone());
-    let told = match live(start).await {
+    let told = match live(start, listener).await {
         Ok(why) => Event::Stopped { core: index, why },
         Err(why) => Event::Failed { core: index, why },
     };
@@ -89,8 +101,8 @@ pub async fn run(start: Start) {
     std::future::pending::<()>().await;
 }
 
-/// Why it did not stop cleanly, if it did not. `Err`: it could not go on.
-async fn live(start: Start) -> Result<Option<String>, String> {
+/// Runs the core until shutdown. Returns the faults of an unclean shutdown, or `Err` if startup fails.
+async fn live(start: Start, listener: IngestPort) -> Result<Option<String>, String> {
     let (core, stop) = open(&start).await?;
     let admin = match core.index {
         0 => Some(Admin::start(&core)?),
@@ -110,7 +122,9 @@ async fn live(start: Start) -> Result<Option<String>, String> {
         }
         all_claims(&core).await;
     }
-    let server = begin(&core, start, admin).await?;
+    let server = begin(&core, start, listener, admin).await?;
+    core.ready.draining.wait().or(stop.wait()).await;
+    server.disable_keep_alive();
     stop.wait().await;
     Ok(shut_down(&core, Some(server)).await)
 }
@@ -216,17 +230,21 @@ fn start_dispatch(core: &Core) {
 }
 
 /// Takes hooks and delivers them from here on.
-async fn begin(core: &Rc<Core>, start: Start, admin: Option<SocketAddr>) -> Result<Server, String> {
+async fn begin(
+    core: &Rc<Core>,
+    start: Start,
+    listener: IngestPort,
+    admin: Option<SocketAddr>,
+) -> Result<Server, String> {
     let start = Rc::new(start);
     let (serving, with) = (Rc::clone(core), Rc::clone(&start));
     let server = core
         .host
-        .within(
-            TaskClass::Ingest,
-            async move { serve(&serving, &with).await },
-        )
+        .within(TaskClass::Ingest, async move {
+            serve(&serving, &with, listener).await
+        })
         .await
-        .ok_or("the ingest queue is gone")??;
+        .ok_or("cannot start the ingest task")??;
     start_dispatch(core);
     for shard in core.shards.borrow().iter() {
         let host = Rc::clone(&core.host) as Rc<dyn Host>;
@@ -257,7 +275,7 @@ fn sources_of(core: &Rc<Core>) -> Sources {
     })
 }
 
-async fn serve(core: &Rc<Core>, start: &Start) -> Result<Server, String> {
+async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<Server, String> {
     let config = Arc::clone(&core.config.borrow());
     let home = core.home()?;
     let sources = SourceTable::build(&config, |tenant, source, name| {
@@ -269,7 +287,7 @@ async fn serve(core: &Rc<Core>, start: &Start) -> Result<Server, String> {
     while !home.commit.flush(Duration::from_secs(5)).await {
         tracing::warn!(
             core = core.index,
-            "the numbers of new sinks are not on the disk yet"
+            "still waiting for new sink names to be written to the WAL; check the disk"
         );
     }
     mutations::point("boot.sinks_numbered");
@@ -288,27 +306,19 @@ async fn serve(core: &Rc<Core>, start: &Start) -> Result<Server, String> {
         ready: Box::new(move || readiness::ask(&ready_core)),
         congested: Box::new(move || port.held_back() > 0),
     }));
-    let address = SocketAddr::new(config.http.ip, config.http.port);
-    let listener = Listener::bind(address).map_err(|e| e.to_string())?;
     let limits = http_limits(&config, core.outside.shares, core.port.cores());
-    let server = Server::start(listener, Rc::clone(&ingest), limits).map_err(|e| e.to_string())?;
+    let server = listener
+        .serve(Rc::clone(&ingest), limits)
+        .map_err(|e| e.to_string())?;
     *core.server.borrow_mut() = Some(server.gauges());
     *core.ingest.borrow_mut() = Some(ingest);
     Ok(server)
 }
 
 fn http_limits(config: &Config, shares: Shares, cores: usize) -> Limits {
-    let limits = &config.http.limits;
     Limits {
-        connections_max: (shares.connections as usize).div_ceil(cores.max(1)),
-        head_bytes_max: limits.head_bytes as usize,
-        headers_max: limits.header_count as usize,
-        first_byte_ms: limits.first_byte_timeout_ms,
-        head_ms: limits.head_timeout_ms,
-        body_ms: limits.body_timeout_ms,
-        idle_ms: limits.idle_timeout_ms,
         body_bytes_held_max: body_bytes_held_max(config, cores),
-        ..Limits::default()
+        ..port::limits(config, (shares.connections as usize).div_ceil(cores.max(1)))
     }
 }
 

@@ -1,12 +1,12 @@
 //! Copies the current state of a core into its gauges, once per sweep.
 
 use ankusa_net::server::Gauges;
-use ankusa_wal::{Disk, Host};
+use ankusa_wal::{Disk, Host, ShardId};
 
 use crate::cores::Core;
 use crate::platform::metrics::Metric;
-use crate::shard::Shard;
 use crate::shard::observe::CoreObserver;
+use crate::shard::{Shard, store_config};
 
 impl CoreObserver {
     /// Writes the gauges of the core.
@@ -26,6 +26,8 @@ impl CoreObserver {
         m.set(Metric::StoreOldestLiveSeq, sums.oldest_live.unwrap_or(0));
         m.set(Metric::StoreDiskBytes, sums.disk_bytes);
         m.set(Metric::StoreFreeBytes, sums.free_bytes);
+        let store = store_config(&core.config.borrow(), &core.facts, ShardId(0), 1);
+        m.set(Metric::StoreMinFreeBytes, store.min_free_bytes);
         m.set(Metric::StoreSlots, sums.slots);
         m.set(Metric::StoreSlotsSpare, sums.slots_spare);
         m.set(Metric::StoreAppendedBytes, sums.appended_bytes);
@@ -45,6 +47,10 @@ impl CoreObserver {
         if let Some(server) = server {
             m.set(Metric::CoreConnections, server.connections_open.get());
             m.set(Metric::IngestBodyBytes, server.body_bytes_held.get());
+            m.set(
+                Metric::IngestHandshakeFailures,
+                server.handshakes_failed.get(),
+            );
             m.set(Metric::IngestEvicted, server.connections_evicted.get());
             m.set(Metric::IngestAcceptFailures, server.accept_failures.get());
         }

@@ -52,7 +52,7 @@ pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option
     for shard in &shards {
         if !shard.dispatch.stop(left()).await {
             faults.push(format!(
-                "shard {}: deliveries were still under way",
+                "shard {}: deliveries were still in progress",
                 shard.id
             ));
         }
@@ -78,7 +78,7 @@ pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option
     for shard in shards {
         if core.log.borrow().is_some() && !shard.commit.settle_marks(MARKS_PATIENCE).await {
             faults.push(format!(
-                "shard {}: its place in the intake log could not be written down; the next boot reads more of it",
+                "shard {}: cannot save the intake log offset; the next start replays from an earlier one",
                 shard.id
             ));
         }

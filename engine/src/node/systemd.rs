@@ -15,8 +15,8 @@ pub fn ready(status: &str) {
     tell(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
-/// The node is on its way to serving, and says so again within `within`.
-pub fn starting(within: Duration) {
+/// Asks the service manager to wait at least `within` for the current start or stop.
+pub fn extend_timeout(within: Duration) {
     let micros = u32::try_from(within.as_micros()).unwrap_or(u32::MAX);
     tell(&[NotifyState::ExtendTimeoutUsec(micros)]);
 }
@@ -65,7 +65,10 @@ impl Watchdog {
         self.next = Instant::now() + self.tick() / 2;
         match beats.stuck(patience / 2) {
             None => tell(&[NotifyState::Watchdog]),
-            Some(core) => tracing::error!(core, "the core does not come round; no ping"),
+            Some(core) => tracing::error!(
+                core,
+                "the core is unresponsive; not sending the watchdog ping"
+            ),
         }
     }
 }

@@ -55,6 +55,7 @@ pub async fn whole(core: &Rc<Core>) -> Whole {
         is_ready: serve
             && store == "up"
             && has_log
+            && !core.ready.is_draining()
             && !core.is_stopping()
             && core.backups.lets_serve(core.host.wall_ms()),
         store,
@@ -119,6 +120,9 @@ fn answer(core: &Core, whole: &Whole) -> Readiness {
         if let Some(word) = word {
             body.push_str(&format!(",\"{name}\":\"{word}\""));
         }
+    }
+    if core.ready.is_draining() {
+        body.push_str(",\"draining\":true");
     }
     body.push('}');
     Readiness {

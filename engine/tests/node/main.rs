@@ -14,6 +14,8 @@ mod dedupe;
 
 mod described;
 
+mod port;
+
 mod purged;
 
 mod said;

@@ -5,10 +5,13 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use crate::config::Secret;
+use ipnet::IpNet;
+
 use crate::config::key::{Key, Unit};
+use crate::config::problem::Fault;
 use crate::config::text;
 use crate::config::values::Reader;
+use crate::config::{Config, Secret};
 
 /// Which path names a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,26 +88,69 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("http.max_body_bytes", 1, 64 << 20, Unit::Bytes, "The largest body that is accepted; a larger one is answered 413.").or("8000000").live(),
     Key::text("http.prefix", &text::PREFIX, "The path before the source; `/` for none.").or("/webhooks"),
     Key::word("http.routing", &["path", "tenant_path"], "`path`: `<prefix>/{source}` and `<prefix>/{tenant}/{source}`. `tenant_path`: only the latter. The tenant is the source's own; a path that names another is unknown.").or("path"),
-    Key::map("http.tls", "TLS on the ingest listener."),
-    Key::text("http.tls.cert", &text::PATH, "PEM file of the certificate chain.").required(),
-    Key::text("http.tls.key", &text::PATH, "PEM file of the private key.").required(),
-    Key::int("http.limits.head_bytes", 1 << 10, 65_535, Unit::Bytes, "The largest request line and headers together; more is answered 431.").or("32768"),
-    Key::int("http.limits.header_count", 8, 128, Unit::Of("headers"), "The most headers of a request; more is answered 431.").or("100"),
-    Key::int("http.limits.first_byte_timeout_ms", 100, 600_000, Unit::Millis, "From a new connection to its first byte.").or("10000"),
-    Key::int("http.limits.head_timeout_ms", 100, 600_000, Unit::Millis, "From the first byte of a request to the end of its head; later is answered 408.").or("10000"),
-    Key::int("http.limits.body_timeout_ms", 100, 3_600_000, Unit::Millis, "From the end of the head to the end of the body; later is answered 408.").or("60000"),
-    Key::int("http.limits.idle_timeout_ms", 100, 3_600_000, Unit::Millis, "How long a connection may stay without a request.").or("75000"),
-    Key::int("http.limits.connections", 1, 1_000_000, Unit::Of("connections"), "The most connections of the node; fewer where the process may not open as many files. At the ceiling a new one takes the place of one that only waits.").or("10000"),
-    Key::int("http.limits.request_deadline_ms", 1_000, 60_000, Unit::Millis, "From a whole request to its answer; a commit that has not ended by then is answered 503 and goes on.").or("15000"),
+    Key::map("http.tls", "Enables TLS and HTTP/2 on the ingest port. The node reloads both files when their contents change."),
+    Key::text("http.tls.cert", &text::PATH, "PEM file of the certificate chain, server certificate first.").required(),
+    Key::text("http.tls.key", &text::PATH, "PEM file of the private key, unencrypted.").required(),
+    Key::texts("http.trusted_proxies", &NETWORK, "Addresses or CIDR blocks of your proxies. The node takes the client address from `X-Forwarded-For` or the PROXY protocol only on connections from these."),
+    Key::boolean("http.proxy_protocol", "Requires a PROXY protocol header (version 1 or 2) on connections from `http.trusted_proxies`. Other peers connect without one.").or("false"),
+    Key::int("http.limits.head_bytes", 1 << 10, 65_535, Unit::Bytes, "Size limit of the request line and headers together. A larger request gets 431.").or("32768"),
+    Key::int("http.limits.header_count", 8, 128, Unit::Of("headers"), "Maximum number of request headers. A request with more gets 431.").or("100"),
+    Key::int("http.limits.first_byte_timeout_ms", 100, 600_000, Unit::Millis, "Timeout for the first request byte on a new connection.").or("10000"),
+    Key::int("http.limits.head_timeout_ms", 100, 600_000, Unit::Millis, "Timeout from the first byte of a request to the end of its headers (408). Also limits the PROXY protocol header and TLS handshake.").or("10000"),
+    Key::int("http.limits.body_timeout_ms", 100, 3_600_000, Unit::Millis, "Timeout for receiving the body (408).").or("60000"),
+    Key::int("http.limits.idle_timeout_ms", 100, 3_600_000, Unit::Millis, "Timeout of an idle keep-alive connection.").or("75000"),
+    Key::int("http.limits.connections", 1, 1_000_000, Unit::Of("connections"), "Connection limit of the node; lowered if the open file limit is too small. At the limit, the node closes idle or stalled connections to accept new ones.").or("10000"),
+    Key::int("http.limits.request_deadline_ms", 1_000, 60_000, Unit::Millis, "Time limit for responding to a complete request. After it the client gets 503, but the commit may still complete.").or("15000"),
     Key::int("admin.port", 1, 65_535, Unit::Of(""), "The TCP port of the admin listener.").or("4002"),
     Key::text("admin.ip", &text::IP, "The address the admin listener binds.").or("127.0.0.1"),
     Key::secret("admin.token", "The bearer token of the admin listener; required when `admin.ip` is not a loopback address.").live(),
 ];
 
+static NETWORK: text::Rule = text::Rule {
+    want: "an IP address or a CIDR block such as 10.0.0.0/8",
+    pattern: "",
+    check: |text| network(text).map(drop),
+    show: text::Show::Whole,
+};
+
+fn network(text: &str) -> Result<IpNet, &'static str> {
+    if let Ok(ip) = text.parse::<IpAddr>() {
+        return Ok(ip.to_canonical().into());
+    }
+    match text.parse::<IpNet>() {
+        Ok(network) if network == network.trunc() => Ok(network),
+        Ok(_) => Err("it has bits set beyond the prefix length"),
+        Err(_) => Err(""),
+    }
+}
+
+impl Config {
+    /// `http.trusted_proxies`.
+    pub(crate) fn trusted_proxies(&self) -> impl Iterator<Item = IpNet> {
+        let texts = self.effective_value("http.trusted_proxies").as_array();
+        texts
+            .into_iter()
+            .flatten()
+            .filter_map(|text| network(text.as_str()?).ok())
+    }
+
+    /// `http.proxy_protocol`.
+    pub(crate) fn proxy_protocol(&self) -> bool {
+        self.effective_value("http.proxy_protocol").as_bool() == Some(true)
+    }
+}
+
 impl HttpConfig {
     pub(in crate::config) fn read(r: &Reader<'_>) -> HttpConfig {
         let prefix = r.text("prefix");
         let tls = r.at("tls");
+        if r.boolean("proxy_protocol")
+            && r.texts("trusted_proxies").unwrap_or_default().is_empty()
+            && !r.values.faulty("http.trusted_proxies")
+        {
+            let why = "requires http.trusted_proxies, the addresses that send the header";
+            r.fault("proxy_protocol", Fault::Rule(why.into()));
+        }
         HttpConfig {
             port: r.small("port"),
             ip: ip(r, "ip"),

@@ -3,6 +3,7 @@
 //!
 //! Runs at boot and offline.
 
+use crate::config::Config;
 use crate::config::key::{Key, Unit};
 use crate::config::text;
 use crate::config::values::Reader;
@@ -11,7 +12,7 @@ use std::path::PathBuf;
 /// The CPUs the reactor cores are pinned to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cores {
-    /// Every CPU this process may run on.
+    /// Every CPU this process may run on, up to its cgroup CPU quota.
     All,
     /// So many of them, the lowest first.
     Count(u16),
@@ -70,14 +71,22 @@ pub struct LogConfig {
 }
 
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::text("node.name", &text::NODE_NAME, "What the APIs return as `instance`.").or_computed("the host name"),
-    Key::text("node.data_dir", &text::PATH, "The directory of the store. Relative to the working directory.").or("./data"),
-    Key::cores("node.cores", "The CPUs that reactor cores are pinned to: `all`, how many, or a list of their numbers. More than there are CPUs share them (a warning), and each locks memory of its own; a listed CPU must be there.").or("all"),
-    Key::int("node.shards", 1, 1024, Unit::Of("shards"), "Shards of the store at its first boot; later boots keep what the store has, and add shards up to the number of cores.").or_computed("as many as cores"),
-    Key::int("node.shutdown_ms", 100, 600_000, Unit::Millis, "How long a stop may take to finish what is in flight.").or("30000").live(),
+    Key::text("node.name", &text::NODE_NAME, "Node name, returned by the APIs as `instance`.").or_computed("the host name"),
+    Key::text("node.data_dir", &text::PATH, "Data directory. A relative path starts at the working directory.").or("./data"),
+    Key::cores("node.cores", "Cores to run: `all` (every allowed CPU, up to the cgroup CPU quota), a count, or a list of CPU numbers. Each core has its own memory and WAL segments. A count above the number of CPUs gives a warning; an unavailable CPU in a list is an error. At most 2 without a configuration file.").or("all"),
+    Key::int("node.shards", 1, 1024, Unit::Of("shards"), "Number of shards in a new store. An existing store keeps its shards, and gains more if there are more cores.").or_computed("as many as cores"),
+    Key::int("node.drain_ms", 0, 600_000, Unit::Millis, "How long the node keeps accepting hooks after SIGTERM or SIGINT while `/ready` returns 503. Set it above the time that the load balancer needs to remove the node. A second signal ends the period.").or("0").live(),
+    Key::int("node.shutdown_ms", 100, 600_000, Unit::Millis, "Time limit for finishing active requests and deliveries at shutdown. Starts after `node.drain_ms`.").or("30000").live(),
     Key::word("log.level", &["trace", "debug", "info", "warn", "warning", "error"], "The least severe level that is logged. `warning` is `warn`.").or("info").live(),
     Key::word("log.format", &["auto", "text", "json"], "`auto` is text on a terminal, else one JSON object a line.").or("auto"),
 ];
+
+impl Config {
+    /// `node.drain_ms`.
+    pub(crate) fn drain_ms(&self) -> u64 {
+        self.effective_value("node.drain_ms").as_u64().unwrap_or(0)
+    }
+}
 
 impl NodeConfig {
     pub(in crate::config) fn read(r: &Reader<'_>) -> NodeConfig {

@@ -244,7 +244,7 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
 #[test]
 fn what_is_not_built_is_refused_in_plain_words() {
     check(
-        "wal: { type: none }\ndedupe: { scope: fleet }\nfleet: { redis_url: 'redis://x' }\nintake: { type: jetstream }\nbackup:\n  store: { type: s3, s3: { bucket: b, region: r } }\n  secondary: { type: local, root: /b }\nstorage: { type: s3 }\nquarantine: { burst: 1 }\nrate_limits: {}\nhttp: { tls: { cert: a, key: b } }\n",
+        "wal: { type: none }\ndedupe: { scope: fleet }\nfleet: { redis_url: 'redis://x' }\nintake: { type: jetstream }\nbackup:\n  store: { type: s3, s3: { bucket: b, region: r } }\n  secondary: { type: local, root: /b }\nstorage: { type: s3 }\nquarantine: { burst: 1 }\nrate_limits: {}\n",
         &[
             "f:1:14: wal.type: none is not in this version yet; disk and dual are",
             "f:2:18: dedupe.scope: fleet is not in this version yet; node is",
@@ -255,7 +255,6 @@ fn what_is_not_built_is_refused_in_plain_words() {
             "f:8:10: storage: the archive is not in this version yet",
             "f:9:13: quarantine: the quarantine pen is not in this version yet",
             "f:10:14: rate_limits: rate limits are not in this version yet",
-            "f:11:14: http.tls: TLS on the ingest port is not in this version yet; put a proxy in front",
         ],
     );
     check(

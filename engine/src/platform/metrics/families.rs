@@ -223,6 +223,10 @@ families! {
         "Bytes of the bodies that requests hold.";
     IngestEvicted "ankusa_ingest_connections_evicted_total" Counter, [], false,
         "Connections that only waited and were closed to make room for others.";
+    IngestHandshakeFailures "ankusa_ingest_handshake_failures_total" Counter, [], false,
+        "Connections whose TLS handshake or PROXY protocol header was invalid or timed out.";
+    IngestCertificateEnd "ankusa_ingest_certificate_end_timestamp_seconds" GaugeMax(Whole), [], false,
+        "Expiry of the certificate in use on the ingest port, in seconds since 1970; 0 without TLS.";
     IngestAcceptFailures "ankusa_ingest_accept_failures_total" Counter, [], false,
         "Connections that could not be accepted, mostly for want of file descriptors.";
     VerifyFailures "ankusa_verify_failures_total" Counter, [], false,
@@ -283,6 +287,8 @@ families! {
         "The lowest seq of a live hook in a shard of the core; 0 without one.";
     StoreFreeBytes "ankusa_store_free_bytes" GaugeMax(Whole), [], false,
         "Free bytes of the store's file system.";
+    StoreMinFreeBytes "ankusa_store_min_free_bytes" GaugeMax(Whole), [], false,
+        "Free disk space below which hooks are refused: wal.min_free_bytes or its default.";
     StoreSlots "ankusa_store_slots" GaugeSum(Whole), [], false,
         "Segment slots.";
     StoreSlotsSpare "ankusa_store_slots_spare" GaugeSum(Whole), [], false,

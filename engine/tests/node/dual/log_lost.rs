@@ -82,7 +82,7 @@ fn emptied_host_whose_log_is_cut_off_stays_unready_and_says_why_and_so_does_the_
         });
         assert_eq!(dual.0.get("/health").0, 200);
         assert!(
-            TcpStream::connect(dual.0.ingest).is_err(),
+            dual.0.call(dual.0.ingest, "POST", "/webhooks/app", None).0 == 503,
             "no hook is taken"
         );
         dual.0.stop();

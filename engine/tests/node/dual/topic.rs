@@ -52,7 +52,7 @@ fn brokers_that_do_not_answer_at_boot_are_waited_for() {
     let (status, answer) = dual.0.order("POST", "/v1/replays", &order);
     assert_eq!((status, answer), (503, json!({ "error": "starting" })));
     assert!(
-        TcpStream::connect(dual.0.ingest).is_err(),
+        dual.0.call(dual.0.ingest, "POST", "/webhooks/app", None).0 == 503,
         "no hook is taken"
     );
     dual.0.stop();

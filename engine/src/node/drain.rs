@@ -1,0 +1,40 @@
+//! The drain period before a shutdown: the node reports unready but still accepts hooks, so that a
+//! load balancer can remove it without failed requests. Runs on the main thread.
+
+use std::time::{Duration, Instant};
+
+use super::{BACKUP_PATIENCE, Node, SHUTDOWN_MARGIN, signals, systemd};
+use crate::cores::message::Event;
+
+impl Node<'_> {
+    /// Drains until `node.drain_ms` has passed, a second stop signal arrives or a core fails.
+    pub(super) fn drain(&mut self) {
+        let drain_ms = self.config.drain_ms();
+        if drain_ms == 0 {
+            return;
+        }
+        let period = Duration::from_millis(drain_ms);
+        let shutdown = Duration::from_millis(self.config.node.shutdown_ms) + SHUTDOWN_MARGIN;
+        systemd::stopping();
+        systemd::extend_timeout(period + shutdown + BACKUP_PATIENCE);
+        for core in 0..self.cores {
+            self.call(core, |core| core.ready.begin_drain());
+        }
+        tracing::info!(
+            "draining for {drain_ms} ms: /ready returns 503 and hooks are still accepted; send \
+             the signal again to stop now"
+        );
+        let end = Instant::now() + period;
+        while let Some(left) = end.checked_duration_since(Instant::now()) {
+            self.watchdog.look(&self.beats);
+            match self.inbox.recv_timeout(left.min(self.watchdog.tick())) {
+                Ok(Event::Signal(signal)) if signals::stops(signal) => return,
+                Ok(Event::Signal(_)) => tracing::warn!("reload ignored: the node is stopping"),
+                Ok(event @ (Event::Failed { .. } | Event::Stopped { .. })) => {
+                    return self.held.push_back(event);
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+}

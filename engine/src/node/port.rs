@@ -1,0 +1,208 @@
+//! The ingest port: bound before the data directory is opened, then handed to the cores.
+//!
+//! Restore and recovery can take long. Until the first core serves, a temporary thread answers
+//! `/health` with 200 and everything else with 503, and extends systemd's start timeout.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use ankusa_net::server::{
+    Handler, Head, HeadDecision, Limits, LimitsError, Refusal, Request, Response, Server,
+    Transport, TransportError,
+};
+use ankusa_net::{ListenError, ReservedPort, ensure_unclaimed};
+use ankusa_wal::data_dir::{Home, HomeError};
+
+use super::certificate::Certificate;
+use super::systemd;
+use crate::config::Config;
+use crate::config::certificate::CertificateError;
+use crate::log_limited;
+use crate::platform::runtime::{self, SpawnError};
+
+/// How long to wait for the kernel to release the ports of a node that was just killed.
+const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Connection limit during startup. Low, to leave file descriptors for recovery.
+const STARTUP_CONNECTIONS_MAX: usize = 128;
+/// How often the startup thread checks whether it can exit.
+const STARTUP_POLL: Duration = Duration::from_millis(100);
+/// How far each notification extends systemd's start timeout.
+const START_EXTENSION: Duration = Duration::from_secs(20);
+/// Minimum time between two log lines about rejected connections of one kind.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The listening socket with its TLS and proxy settings. Each core gets a clone.
+#[derive(Clone)]
+pub(super) struct IngestPort {
+    socket: ReservedPort,
+    transport: Transport,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PortError {
+    #[error("{1}. Check {0}.ip and {0}.port, and whether another process uses the port")]
+    Listen(&'static str, ListenError),
+    #[error(transparent)]
+    AlreadyRunning(Box<HomeError>),
+    #[error("http.tls: {0}")]
+    Certificate(#[from] CertificateError),
+    #[error("http.limits: {0}")]
+    Limits(#[from] LimitsError),
+    #[error(transparent)]
+    Spawn(#[from] SpawnError),
+}
+
+impl IngestPort {
+    /// Checks that both ports are free, binds the ingest port and starts answering on it.
+    pub(super) fn open(
+        config: &Config,
+        health_body: &'static str,
+    ) -> Result<(IngestPort, Option<Certificate>), PortError> {
+        for (area, ip, port) in [
+            ("http", config.http.ip, config.http.port),
+            ("admin", config.admin.ip, config.admin.port),
+        ] {
+            // With SO_REUSEPORT, a second node would otherwise share the port without an error.
+            if let Err(error) = ensure_unclaimed(SocketAddr::new(ip, port), PORT_RELEASE_TIMEOUT) {
+                return Err(match Home::hold(&config.node.data_dir) {
+                    Err(locked @ HomeError::Locked { .. }) => {
+                        PortError::AlreadyRunning(Box::new(locked))
+                    }
+                    _ => PortError::Listen(area, error),
+                });
+            }
+        }
+        let (port, certificate) = IngestPort::bind(config)?;
+        let limits = limits(config, STARTUP_CONNECTIONS_MAX);
+        let startup = port.clone();
+        runtime::spawn_small("startup", move || {
+            startup.answer_until_taken(Starting { health_body }, limits)
+        })?;
+        Ok((port, certificate))
+    }
+
+    /// Loads the certificate, if one is configured, and binds the port.
+    pub(super) fn bind(config: &Config) -> Result<(IngestPort, Option<Certificate>), PortError> {
+        let certificate = config
+            .http
+            .tls
+            .as_ref()
+            .map(Certificate::load)
+            .transpose()?;
+        let mut transport = Transport::default();
+        transport.tls = certificate.as_ref().map(|c| c.identity.clone());
+        transport.trusted_proxies = config.trusted_proxies().collect();
+        transport.proxy_protocol = config.proxy_protocol();
+        transport.on_error = Some(log_rejected);
+        let socket = ReservedPort::bind(SocketAddr::new(config.http.ip, config.http.port))
+            .map_err(|error| PortError::Listen("http", error))?;
+        Ok((IngestPort { socket, transport }, certificate))
+    }
+
+    /// Starts the server of the current core.
+    pub(super) fn serve(
+        self,
+        handler: Rc<impl Handler>,
+        limits: Limits,
+    ) -> Result<Server, PortError> {
+        let listener = self
+            .socket
+            .take()
+            .map_err(|error| PortError::Listen("http", error))?;
+        Ok(Server::start_with(
+            listener,
+            handler,
+            limits,
+            self.transport,
+        )?)
+    }
+
+    async fn answer_until_taken(self, handler: Starting, limits: Limits) {
+        let server = match Server::start_with(
+            self.socket.lend(),
+            Rc::new(handler),
+            limits,
+            self.transport,
+        ) {
+            Ok(server) => server,
+            Err(error) => return tracing::error!("{}", PortError::from(error)),
+        };
+        // No client may stay connected to this server after the cores have started.
+        server.disable_keep_alive();
+        let mut extend_at = Instant::now();
+        while !self.socket.is_taken() {
+            if Instant::now() >= extend_at {
+                systemd::extend_timeout(START_EXTENSION);
+                extend_at = Instant::now() + START_EXTENSION / 4;
+            }
+            glommio::timer::sleep(STARTUP_POLL).await;
+        }
+        // Each accepted connection still gets its response, or reaches a timeout.
+        while server.gauges().connections_open.get() > 0 {
+            glommio::timer::sleep(STARTUP_POLL).await;
+        }
+        server.stop(Duration::ZERO).await;
+    }
+}
+
+/// The limits of one server, from `http.limits`.
+pub(super) fn limits(config: &Config, connections_max: usize) -> Limits {
+    let limits = &config.http.limits;
+    Limits {
+        connections_max,
+        head_bytes_max: limits.head_bytes as usize,
+        headers_max: limits.header_count as usize,
+        first_byte_ms: limits.first_byte_timeout_ms,
+        head_ms: limits.head_timeout_ms,
+        body_ms: limits.body_timeout_ms,
+        idle_ms: limits.idle_timeout_ms,
+        ..Limits::default()
+    }
+}
+
+fn log_rejected(peer: SocketAddr, error: &TransportError) {
+    match error {
+        TransportError::ProxyHeader(_) => log_limited!(
+            warn, LOG_INTERVAL, %peer,
+            "{error}. With http.proxy_protocol, every address in http.trusted_proxies must send \
+             the header, also for health checks"
+        ),
+        TransportError::UnexpectedProxyHeader => log_limited!(
+            warn, LOG_INTERVAL, %peer,
+            "{error}. If this peer is your proxy, set http.proxy_protocol: true and add it to \
+             http.trusted_proxies"
+        ),
+        TransportError::Tls(_) => log_limited!(
+            info, LOG_INTERVAL, %peer,
+            "{error}. Check that the client uses https and trusts the certificate, and that \
+             http.proxy_protocol matches the proxy's setting"
+        ),
+    }
+}
+
+/// Answers requests while the node starts. Stores nothing.
+struct Starting {
+    health_body: &'static str,
+}
+
+impl Handler for Starting {
+    type Admitted = std::convert::Infallible;
+
+    fn on_head(&self, head: &Head<'_>) -> HeadDecision<Self::Admitted> {
+        let unavailable = |body| Response::fixed(503, body).retry_after(1);
+        HeadDecision::Refuse(match (head.method(), head.path()) {
+            (b"GET" | b"HEAD", b"/health") => Response::fixed(200, self.health_body),
+            (b"GET" | b"HEAD", b"/ready") => unavailable(r#"{"store":"recovering"}"#),
+            _ => unavailable(r#"{"error":"starting"}"#),
+        })
+    }
+
+    async fn handle(&self, _: Request, admitted: Self::Admitted) -> Response {
+        match admitted {}
+    }
+
+    fn refusal(&self, refusal: Refusal) -> Response {
+        crate::ingest::refusal(refusal)
+    }
+}

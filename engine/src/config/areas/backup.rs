@@ -4,8 +4,6 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 use crate::config::Config;
 
 impl Config {
@@ -21,10 +19,5 @@ impl Config {
             Some(intake) => Some(&intake.node_id),
             None => self.effective_value("intake.node_id").as_str(),
         }
-    }
-
-    fn effective_value(&self, path: &str) -> &Value {
-        let entry = self.effective.iter().find(|entry| entry.path == path);
-        entry.map_or(&Value::Null, |entry| &entry.value)
     }
 }

@@ -99,6 +99,14 @@ groups:
         expr: increase(ankusa_verify_failures_total[15m]) > 100
         labels: { severity: ticket }
         annotations: { summary: "signatures do not verify on {{ $labels.instance }}" }
+      - alert: AnkusaDedupeFleetDown
+        expr: avg_over_time(ankusa_dedupe_fleet_down[2m]) > 0.5
+        labels: { severity: page }
+        annotations: { summary: "{{ $labels.instance }} cannot use Redis for dedupe; the log gives the cause" }
+      - alert: AnkusaDedupeFleetKeysLost
+        expr: increase(ankusa_dedupe_fleet_resets_total[15m]) > 0 or increase(ankusa_dedupe_fleet_dropped_total[15m]) > 0
+        labels: { severity: ticket }
+        annotations: { summary: "Redis lacks dedupe keys of {{ $labels.instance }}; retries may be delivered twice" }
       - alert: AnkusaDedupeKeyMissing
         expr: increase(ankusa_dedupe_key_missing_total[15m]) > 0
         labels: { severity: ticket }

@@ -9,6 +9,7 @@ mod ports;
 pub mod process;
 #[cfg(test)]
 mod tests;
+pub mod valkey;
 
 use std::time::{Duration, Instant};
 

@@ -50,16 +50,6 @@ pub(super) const NOT_BUILT: &[NotBuilt] = &[
         "none is not in this version yet; disk and dual are",
     ),
     word(
-        "dedupe.scope",
-        "fleet",
-        "fleet is not in this version yet; node is",
-    ),
-    key("fleet", "claims of a fleet are not in this version yet"),
-    key(
-        "sources.*.dedupe.on_fleet_down",
-        "claims of a fleet are not in this version yet",
-    ),
-    word(
         "intake.type",
         "jetstream",
         "jetstream is not in this version yet; kafka and memory are",

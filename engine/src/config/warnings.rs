@@ -52,6 +52,12 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
     if c.admin.token.as_ref().is_some_and(|t| t.len() < 16) {
         warn("admin.token".into(), "is shorter than 16 characters".into());
     }
+    if c.dedupe.scope == super::DedupeScope::Node && c.dedupe.redis_url.is_some() {
+        warn(
+            "fleet.redis_url".into(),
+            "has no effect: set dedupe.scope to fleet".into(),
+        );
+    }
     if c.wal.allow_unsafe_filesystem {
         warn(
             "wal.allow_unsafe_filesystem".into(),

@@ -11,6 +11,7 @@
 mod body;
 pub mod claims;
 mod extract;
+pub mod fleet;
 mod hash;
 mod plan;
 #[cfg(test)]

@@ -81,6 +81,9 @@ pub(super) fn unavailable(outcome: Outcome, intake_retry_after_s: u64) -> Respon
         Outcome::IntakePending => {
             Response::fixed(503, "{\"error\":\"intake_pending\"}").retry_after(1)
         }
+        Outcome::DedupeUnavailable => {
+            Response::fixed(503, "{\"error\":\"dedupe_unavailable\"}").retry_after(1)
+        }
         Outcome::DedupePending => {
             Response::fixed(409, "{\"error\":\"dedupe_pending\"}").retry_after(1)
         }

@@ -16,6 +16,7 @@ use crate::commit::group::driver::{Commit, NotTaken};
 use crate::commit::group::{Item, Verdict};
 use crate::config::OnVerifyFailure;
 use crate::dedupe::claims::{ClaimStore, Claimed, KeyHash};
+use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 use crate::dedupe::{MissingKey, dedupe_hash};
 use crate::ingest::verify::{Reason, Verified, slack_challenge};
 use crate::platform::metrics::IngestOutcome as Outcome;
@@ -215,6 +216,26 @@ impl<D: Disk> Ingest<D> {
                 Err(answer) => return answer,
             },
         };
+        if let Some((claim, dedupe)) = claim.zip(dedupe.as_ref()) {
+            let key = FleetKey {
+                tenant: &source.tenant,
+                source: &source.name,
+                key: dedupe.key.as_bytes(),
+                on_down: source.on_fleet_down,
+            };
+            if let Some(answer) = self.claims.claim_fleet(claim, key) {
+                match answer.await {
+                    FleetAnswer::Granted => {}
+                    FleetAnswer::Duplicate(original) => {
+                        return (Some(Outcome::Duplicate), answers::duplicate(original));
+                    }
+                    FleetAnswer::Pending => return self.unavailable(Outcome::DedupePending),
+                    FleetAnswer::Unavailable => {
+                        return self.unavailable(Outcome::DedupeUnavailable);
+                    }
+                }
+            }
+        }
         let item = Rc::new(IngestItem {
             id,
             request,

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use ankusa_wal::SinkNo;
 
-use crate::config::{Config, OnVerifyFailure, Routing, VerifyConfig};
+use crate::config::{Config, OnFleetDown, OnVerifyFailure, Routing, VerifyConfig};
 use crate::dedupe::KeyPlan;
 use crate::ingest::verify::Verifier;
 
@@ -27,6 +27,8 @@ pub struct Source {
     pub on_verify_failure: OnVerifyFailure,
     /// Where its dedupe key is, and for how many seconds it is remembered.
     pub dedupe: Option<(KeyPlan, u32)>,
+    /// What happens to its hooks while fleet dedupe is unavailable.
+    pub on_fleet_down: OnFleetDown,
     /// Its sinks, by their numbers in the core's home shard.
     pub sinks: Box<[SinkNo]>,
 }
@@ -81,6 +83,10 @@ impl SourceTable {
                 answers_challenge: matches!(source.verify, VerifyConfig::Slack { .. }),
                 on_verify_failure: source.on_verify_failure,
                 dedupe,
+                on_fleet_down: source
+                    .dedupe
+                    .as_ref()
+                    .map_or(OnFleetDown::Refuse, |d| d.on_fleet_down),
                 sinks: source
                     .sinks
                     .iter()

@@ -43,6 +43,7 @@ use crate::config::descriptors;
 use crate::config::{Config, Cores, LogFormat, LogLevel};
 use crate::cores::backups::Backups;
 use crate::cores::reload::{ReloadNo, Round};
+use crate::dedupe::fleet::Fleet;
 use crate::delivery::sinks::FileWriters;
 use crate::platform::exit::Exit;
 use crate::platform::logging::{LineFormat, Log};
@@ -164,6 +165,10 @@ pub fn serve(config: Config, log: &Log) -> Exit {
             "cannot start the certificate reload thread: {error}"
         ));
     }
+    let fleet = match cpus::within(&spared, || Fleet::start(&config.dedupe, &registry)) {
+        Ok(fleet) => fleet,
+        Err(error) => return fail(&format!("cannot start fleet dedupe: {error}")),
+    };
     let mesh: Mesh<Message> = Mesh::new(cores);
     let resolver = match ResolverThreads::start() {
         Ok(resolver) => resolver,
@@ -206,9 +211,12 @@ pub fn serve(config: Config, log: &Log) -> Exit {
             intake: intake.clone(),
             backups: backups.clone(),
         };
+        let fleet = fleet.clone();
         let name = format!("core-{index}");
         let (cpu, port) = (is_pinned.then_some(*cpu), port.clone());
-        if let Err(why) = runtime::spawn_core(&name, cpu, move || run_core::run_on(start, port)) {
+        if let Err(why) =
+            runtime::spawn_core(&name, cpu, move || run_core::run_on(start, port, fleet))
+        {
             return fail(&why);
         }
     }
@@ -230,6 +238,9 @@ pub fn serve(config: Config, log: &Log) -> Exit {
     };
     // `home` stays until the end: it holds the lock of the data directory.
     let exit = node.run();
+    if let Some(fleet) = fleet {
+        fleet.stop();
+    }
     drop(home);
     exit
 }

@@ -25,6 +25,7 @@ use crate::cores::ready::ReadyCache;
 use crate::cores::reload::Place;
 use crate::cores::{Core, Flag, body_bytes_held_max};
 use crate::dedupe::claims::{ClaimStore, Desk};
+use crate::dedupe::fleet::{Fleet, FleetClient};
 use crate::ingest::{Ingest, IngestParts, SourceTable};
 use crate::platform::mesh::{Mesh, Port};
 use crate::platform::metrics::Registry;
@@ -75,11 +76,11 @@ pub struct Start {
     pub backups: Backups,
 }
 
-/// Runs a core on a listening socket of its own, without certificate reload. Its outcome goes to the
-/// main thread as events.
+/// Runs a core on a listening socket of its own, without certificate reload or fleet dedupe. Its
+/// outcome goes to the main thread as events.
 pub async fn run(start: Start) {
     match IngestPort::bind(&start.config) {
-        Ok((listener, _)) => run_on(start, listener).await,
+        Ok((listener, _)) => run_on(start, listener, None).await,
         Err(error) => {
             let (core, why) = (start.index, error.to_string());
             let _ = start.events.send(Event::Failed { core, why });
@@ -88,9 +89,9 @@ pub async fn run(start: Start) {
 }
 
 /// Runs a core from boot to shutdown. Its outcome goes to the main thread as events.
-pub(super) async fn run_on(start: Start, listener: IngestPort) {
+pub(super) async fn run_on(start: Start, listener: IngestPort, fleet: Option<Fleet>) {
     let (index, events) = (start.index, start.events.clone());
-    let told = match live(start, listener).await {
+    let told = match live(start, listener, fleet).await {
         Ok(why) => Event::Stopped { core: index, why },
         Err(why) => Event::Failed { core: index, why },
     };
@@ -102,8 +103,17 @@ pub(super) async fn run_on(start: Start, listener: IngestPort) {
 }
 
 /// Runs the core until shutdown. Returns the faults of an unclean shutdown, or `Err` if startup fails.
-async fn live(start: Start, listener: IngestPort) -> Result<Option<String>, String> {
+async fn live(
+    start: Start,
+    listener: IngestPort,
+    fleet: Option<Fleet>,
+) -> Result<Option<String>, String> {
     let (core, stop) = open(&start).await?;
+    if let Some(fleet) = fleet {
+        let metrics = Rc::clone(&core.observer.metrics);
+        core.desk
+            .join_fleet(FleetClient::start(fleet, &*core.host, metrics));
+    }
     let admin = match core.index {
         0 => Some(Admin::start(&core)?),
         _ => None,

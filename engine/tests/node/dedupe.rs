@@ -1,5 +1,7 @@
 //! Dedupe keys on a running node.
 
+mod with_valkey;
+
 use std::io::Write;
 
 use flate2::{Compression, write::GzEncoder};

@@ -15,3 +15,4 @@ mod reconcile;
 mod refused;
 mod rig;
 mod script;
+mod with_valkey;

@@ -2,9 +2,10 @@
 //!
 //! Runs at boot and offline.
 
+use super::fleet::FleetConfig;
 use crate::config::Secret;
 use crate::config::key::{Key, Unit};
-use crate::config::problem::Fault;
+use crate::config::text;
 use crate::config::values::Reader;
 
 /// Who remembers keys.
@@ -27,29 +28,31 @@ pub struct DedupeConfig {
     pub redis_url: Option<Secret>,
     /// How long a claim of the fleet may stay unsettled.
     pub pending_ttl_ms: u64,
+    /// The other `fleet.*` settings.
+    pub fleet: FleetConfig,
 }
 
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::word("dedupe.scope", &["node", "fleet"], "Who remembers the keys of hooks: this node, or all nodes over Redis.").or("node"),
-    Key::int("dedupe.max_keys", 1_000, 1_000_000_000, Unit::Of("keys"), "The most keys of the node, in memory and on the disk; the oldest goes first, which can cost a duplicate and never a hook.").or("20000000"),
-    Key::secret("fleet.redis_url", "The fleet's Redis, `redis://` or `rediss://`; required for `dedupe.scope: fleet`."),
-    Key::int("fleet.pending_ttl_ms", 1_000, 600_000, Unit::Millis, "How long a claim of the fleet may stay unsettled.").or("30000"),
+    Key::word("dedupe.scope", &["node", "fleet"], "Whether duplicates are detected on this node only, or across all nodes through Redis or Valkey.").or("node"),
+    Key::int("dedupe.max_keys", 1_000, 1_000_000_000, Unit::Of("keys"), "Maximum number of keys that the node keeps in memory and on disk. At the limit the oldest key is evicted, which shortens the dedupe window.").or("20000000"),
+    Key::secret("fleet.redis_url", "`redis://user:password@host:port/database`, or `rediss://` for TLS. Required for `dedupe.scope: fleet`."),
+    Key::secret("fleet.password", "The Redis password, without URL encoding. Overrides the password in the URL."),
+    Key::word("fleet.mode", &["standalone", "sentinel", "cluster"], "Whether the host in the URL is a single server, a Sentinel or a cluster member.").or("standalone"),
+    Key::texts("fleet.nodes", &text::BROKER, "Further Sentinels or cluster members."),
+    Key::text("fleet.sentinel.master", &text::ANY, "The name under which Sentinel monitors the primary.").or_computed("mymaster"),
+    Key::text("fleet.sentinel.username", &text::ANY, "The ACL user on the Sentinels."),
+    Key::secret("fleet.sentinel.password", "The password of the Sentinels. The credentials in the URL are for the primary."),
+    Key::text("fleet.tls.ca", &text::PATH, "PEM file of trusted CA certificates. If absent, the system's are used."),
+    Key::text("fleet.tls.cert", &text::PATH, "PEM file of the client certificate chain."),
+    Key::text("fleet.tls.key", &text::PATH, "PEM file of the client's private key."),
+    Key::text("fleet.namespace", &text::LOG_NAME, "Prefix of all Redis keys. Nodes with the same namespace share dedupe keys.").or("ankusa"),
+    Key::int("fleet.timeout_ms", 10, 10_000, Unit::Millis, "Timeout of a request to Redis. After a timeout, `on_fleet_down` applies until Redis answers again.").or("1000"),
+    Key::int("fleet.pending_ttl_ms", 1_000, 600_000, Unit::Millis, "How long the pending claims of a crashed node block their keys.").or("30000"),
 ];
 
 impl DedupeConfig {
     pub(in crate::config) fn read(r: &Reader<'_>) -> DedupeConfig {
         let (dedupe, fleet) = (r.at("dedupe"), r.at("fleet"));
-        let redis_url = fleet.secret("redis_url");
-        if redis_url.as_ref().is_some_and(|url| {
-            !["redis://", "rediss://"]
-                .iter()
-                .any(|s| url.expose_str().starts_with(s))
-        }) {
-            fleet.fault(
-                "redis_url",
-                Fault::Secret("must start with redis:// or rediss://"),
-            );
-        }
         DedupeConfig {
             scope: if dedupe.text("scope") == "fleet" {
                 DedupeScope::Fleet
@@ -57,7 +60,8 @@ impl DedupeConfig {
                 DedupeScope::Node
             },
             max_keys: dedupe.int("max_keys"),
-            redis_url,
+            redis_url: fleet.secret("redis_url"),
+            fleet: FleetConfig::read(&fleet),
             pending_ttl_ms: fleet.int("pending_ttl_ms"),
         }
     }

@@ -7,6 +7,7 @@ mod backup;
 pub mod dedupe;
 pub(super) mod dedupe_key;
 pub mod dispatch;
+pub mod fleet;
 pub mod http;
 pub mod intake;
 pub mod node;

@@ -247,8 +247,6 @@ fn what_is_not_built_is_refused_in_plain_words() {
         "wal: { type: none }\ndedupe: { scope: fleet }\nfleet: { redis_url: 'redis://x' }\nintake: { type: jetstream }\nbackup:\n  store: { type: s3, s3: { bucket: b, region: r } }\n  secondary: { type: local, root: /b }\nstorage: { type: s3 }\nquarantine: { burst: 1 }\nrate_limits: {}\n",
         &[
             "f:1:14: wal.type: none is not in this version yet; disk and dual are",
-            "f:2:18: dedupe.scope: fleet is not in this version yet; node is",
-            "f:3:8: fleet: claims of a fleet are not in this version yet",
             "f:4:17: intake.type: jetstream is not in this version yet; kafka and memory are",
             "f:6:18: backup.store.type: s3 is not in this version yet; local is",
             "f:7:14: backup.secondary: a second place for backups is not in this version yet",

@@ -232,7 +232,7 @@ fn the_schema_offers_nothing_that_is_not_built() {
         at("/properties/wal/properties/type/anyOf/0/enum"),
         json!(["disk", "dual"])
     );
-    for area in ["quarantine", "fleet"] {
+    for area in ["quarantine", "rate_limits"] {
         assert_eq!(at(&format!("/properties/{area}/not")), json!({}));
     }
     assert!(schema.pointer("/properties/queue/not").is_none());

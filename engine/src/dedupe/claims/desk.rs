@@ -5,7 +5,7 @@
 //!
 //! Runs on a shard core. Names neither the mesh nor a clock: the sender and the time are given.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -14,6 +14,7 @@ use std::task::{Poll, Waker};
 use ankusa_wal::HookId;
 
 use super::{Answer, Claims, KeyHash, Reply, Ticket};
+use crate::dedupe::fleet::FleetClient;
 
 /// What cores tell each other about claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +83,7 @@ pub struct Desk {
     rows_done: RefCell<Vec<bool>>,
     deadline_us: u64,
     ttl_max_s: Cell<u32>,
+    pub(super) fleet: OnceCell<Rc<FleetClient>>,
     send: Box<dyn Fn(usize, ClaimMessage)>,
 }
 
@@ -103,8 +105,14 @@ impl Desk {
             rows_done: RefCell::new(vec![false; cores]),
             deadline_us,
             ttl_max_s: Cell::new(u32::MAX),
+            fleet: OnceCell::new(),
             send,
         }
+    }
+
+    /// Enables fleet scope for the claims made through [`super::ClaimStore`].
+    pub(crate) fn join_fleet(&self, client: Rc<FleetClient>) {
+        assert!(self.fleet.set(client).is_ok(), "a core joins one fleet");
     }
 
     /// No row lives longer than this from its restoring on: one that was written while the clock was

@@ -1,5 +1,5 @@
-//! The seam to whoever keeps dedupe claims: the core's [`Desk`] under `dedupe.scope: node`, a store
-//! shared by the fleet otherwise.
+//! The interface through which the ack path claims and settles dedupe keys. A node implements it
+//! with the core's [`Desk`].
 //!
 //! Runs on shard cores; only the question waits.
 
@@ -9,9 +9,13 @@ use std::pin::Pin;
 use ankusa_wal::HookId;
 
 use super::{Claim, Claimed, Desk, KeyHash};
+use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 
 /// A question on its way.
 pub type Asked<'a> = Pin<Box<dyn Future<Output = Claimed> + 'a>>;
+
+/// A fleet claim in progress.
+pub type FleetAsked<'a> = Pin<Box<dyn Future<Output = FleetAnswer> + 'a>>;
 
 /// Where claims are asked for and settled. Every claim that is granted is settled once: promoted,
 /// released, or given up.
@@ -21,6 +25,14 @@ pub trait ClaimStore {
     /// # Cancel safety
     /// Dropping the question leaves no claim behind.
     fn claim(&self, key: KeyHash, id: HookId, now_s: u32, now_us: u64) -> Asked<'_>;
+
+    /// Extends a granted claim to the fleet. Returns `None` under node scope.
+    ///
+    /// # Cancel safety
+    /// The claim is released unless the future completes with `Granted`.
+    fn claim_fleet<'a>(&'a self, _claim: Claim, _key: FleetKey<'a>) -> Option<FleetAsked<'a>> {
+        None
+    }
 
     /// The claim is still needed. Asked for every few seconds while its hook's commit is open or its
     /// record is carried, since claims of a fleet expire.
@@ -50,11 +62,32 @@ impl ClaimStore for Desk {
         Box::pin(Desk::claim(self, key, id, now_s, now_us))
     }
 
+    fn claim_fleet<'a>(&'a self, claim: Claim, key: FleetKey<'a>) -> Option<FleetAsked<'a>> {
+        let fleet = self.fleet.get()?;
+        let release = ReleaseOnDrop(self, claim);
+        Some(Box::pin(async move {
+            let answer = fleet.claim(claim.id, key).await;
+            if answer == FleetAnswer::Granted {
+                std::mem::forget(release);
+            }
+            answer
+        }))
+    }
+
+    fn release_fleet(&self, claim: Claim) {
+        if let Some(fleet) = self.fleet.get() {
+            fleet.suspend(claim.id);
+        }
+    }
+
     fn renew(&self, _claim: Claim) {
-        // A claim of this node ends with the process.
+        // Local claims do not expire, and the Redis thread renews fleet claims on its own timer.
     }
 
     fn release(&self, claim: Claim) {
+        if let Some(fleet) = self.fleet.get() {
+            fleet.release(claim.id);
+        }
         Desk::release(self, claim);
     }
 
@@ -63,10 +96,24 @@ impl ClaimStore for Desk {
     }
 
     fn promote(&self, claim: Claim, expiry_s: u32, now_s: u32) {
+        if let Some(fleet) = self.fleet.get() {
+            fleet.promote(claim.id, expiry_s.saturating_sub(now_s));
+        }
         Desk::promote(self, claim, expiry_s, now_s);
     }
 
     fn give_up(&self, claim: Claim, now_s: u32) {
+        if let Some(fleet) = self.fleet.get() {
+            fleet.release(claim.id);
+        }
         Desk::give_up(self, claim, now_s);
+    }
+}
+
+struct ReleaseOnDrop<'a>(&'a dyn ClaimStore, Claim);
+
+impl Drop for ReleaseOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.release(self.1);
     }
 }

@@ -126,7 +126,7 @@ words! {
         QuarantineRateLimited = "quarantine_rate_limited", QuarantineFull = "quarantine_full",
         Overload = "overload", StoreUnavailable = "store_unavailable", StoreFull = "store_full",
         IntakeUnavailable = "intake_unavailable", IntakePending = "intake_pending",
-        DedupePending = "dedupe_pending",
+        DedupePending = "dedupe_pending", DedupeUnavailable = "dedupe_unavailable",
     }
 }
 words! {
@@ -138,6 +138,13 @@ words! {
         MalformedRequest = "malformed_request", BodyReadFailed = "body_read_failed",
         RequestTimeout = "request_timeout", TooManyConnections = "too_many_connections",
         Overload = "overload",
+    }
+}
+words! {
+    /// The result of claiming a dedupe key in Redis.
+    FleetClaimResult {
+        Granted = "granted", Duplicate = "duplicate", Pending = "pending", Refused = "refused",
+        Fallback = "fallback",
     }
 }
 words! {
@@ -317,6 +324,18 @@ families! {
         "How long dedupe keys are kept: the longest TTL, or less after evictions.";
     DedupeOldestKeyAge "ankusa_dedupe_oldest_key_age_seconds" GaugeMax(Whole), [], false,
         "Age of the oldest dedupe key in memory.";
+    DedupeFleetClaims "ankusa_dedupe_fleet_claims_total" Counter, [Words("result", FleetClaimResult::WORDS)], false,
+        "Fleet claims by result. Refused and fallback mean that Redis was unavailable.";
+    DedupeFleetDuration "ankusa_dedupe_fleet_duration_seconds" Histogram(Micro), [], false,
+        "Round-trip time of one batch to Redis.";
+    DedupeFleetDown "ankusa_dedupe_fleet_down" GaugeMax(Whole), [], false,
+        "1 while fleet dedupe is configured and Redis is unavailable.";
+    DedupeFleetBacklog "ankusa_dedupe_fleet_backlog" GaugeMax(Whole), [], false,
+        "Key updates that Redis has not confirmed yet.";
+    DedupeFleetDropped "ankusa_dedupe_fleet_dropped_total" Counter, [], false,
+        "Key updates dropped because the backlog was full.";
+    DedupeFleetResets "ankusa_dedupe_fleet_resets_total" Counter, [], false,
+        "Times that Redis was found to have lost its keys.";
     QuarantineHooks "ankusa_quarantine_hooks" GaugeSum(Whole), [], false,
         "Hooks in quarantine.";
     QuarantineBytes "ankusa_quarantine_bytes" GaugeSum(Whole), [], false,

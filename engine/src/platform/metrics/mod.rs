@@ -254,6 +254,11 @@ impl CoreMetrics {
         self.add_at(Metric::IngestRefused, reason as usize, 1);
     }
 
+    /// Counts a fleet claim.
+    pub(crate) fn fleet_claim(&self, result: families::FleetClaimResult) {
+        self.add_at(Metric::DedupeFleetClaims, result as usize, 1);
+    }
+
     /// Counts a request that lacks its dedupe key.
     pub(crate) fn dedupe_key_missing(&self, source: SourceLabel) {
         self.add_at(Metric::DedupeKeyMissing, source.0 as usize, 1);

@@ -1,6 +1,6 @@
 //! One core with one shard in dual mode, put together as a node would.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io::Write as _;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, Once, OnceLock};
@@ -19,9 +19,10 @@ use crate::commit::group::QueueLimits;
 use crate::commit::group::driver::GroupLimits;
 use crate::config::{Config, Env, load};
 use crate::dedupe::claims::{ClaimStore, Desk};
+use crate::dedupe::fleet::testing::Member;
 use crate::delivery::dispatch::{Attempt, Limits, Plan, RetryPolicy, SinkTable, Target};
 use crate::ingest::{Ingest, IngestLimits, IngestParts, Observer, Readiness, SourceTable};
-use crate::platform::metrics::{MetricsConfig, Registry, SinkLabel};
+use crate::platform::metrics::{CoreMetrics, MetricsConfig, Registry, SinkLabel};
 use crate::shard::observe::CoreObserver;
 use crate::shard::{Shard, ShardParts};
 
@@ -165,6 +166,9 @@ pub struct Rig {
     pub script: Rc<Script>,
     pub given: Rc<Given>,
     pub registry: Arc<Registry>,
+    pub metrics: Rc<CoreMetrics>,
+    /// The other node, under fleet scope.
+    pub peer: OnceCell<Member>,
     ingest: Rc<Ingest<SimDisk>>,
 }
 
@@ -193,6 +197,18 @@ impl Rig {
         settings: DualSettings,
         claims: Option<Rc<dyn ClaimStore>>,
     ) -> Rig {
+        Rig::boot_as(world, disk, script, settings, claims, true)
+    }
+
+    /// Boots in dual mode or in disk mode.
+    pub fn boot_as(
+        world: SimWorld,
+        disk: SimDisk,
+        script: Rc<Script>,
+        settings: DualSettings,
+        claims: Option<Rc<dyn ClaimStore>>,
+        is_dual: bool,
+    ) -> Rig {
         let host = world.host();
         let host_dyn = Rc::clone(&host) as Rc<dyn Host>;
         let registry = Registry::new(MetricsConfig {
@@ -202,6 +218,7 @@ impl Rig {
             ..MetricsConfig::default()
         });
         let observer = CoreObserver::new(&registry, 0, config()).unwrap();
+        let metrics = Rc::clone(&observer.metrics);
         let given = Rc::new(Given::default());
         let desk = Rc::new(Desk::new(0, 1, 1000, 15_000_000, Box::new(|_, _| {})));
         desk.rows_done();
@@ -240,7 +257,7 @@ impl Rig {
             deliveries: Limits::default(),
             sinks: Rc::new(OneSink(Rc::clone(&given), registry.sink("x"))),
             observer: Rc::clone(&observer),
-            log: Some(Rc::clone(&core)),
+            log: is_dual.then(|| Rc::clone(&core)),
         };
         let shard = Rc::new(world.block_on(Shard::open(parts)).unwrap().unwrap());
         let restored = shard.restore_claims(&desk, host.steady_ms() / 1000, || async {});
@@ -282,8 +299,13 @@ impl Rig {
             script,
             given,
             registry,
+            metrics,
+            peer: OnceCell::new(),
             ingest,
         };
+        if let Ok(url) = std::env::var(super::with_valkey::URL_VARIABLE) {
+            rig.peer.get_or_init(|| rig.join_fleet(&url));
+        }
         let flush = rig.shard.commit.flush(Duration::from_secs(5));
         assert!(rig.world.block_on(flush).unwrap());
         rig
@@ -373,6 +395,7 @@ impl Rig {
     pub fn posted(&self, key: &str) -> Rc<Sent> {
         let sent = self.post(key);
         self.until(|| !sent.is_open());
+        self.check_peer(key, &sent.answered());
         sent
     }
 

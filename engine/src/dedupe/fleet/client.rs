@@ -1,0 +1,124 @@
+//! One core's side of fleet dedupe: batches requests for the Redis thread and hands out its answers.
+//!
+//! A batch is whatever the ready tasks queue before the sending task gets its turn. No timer delays
+//! it, and each batch costs one cross-thread wake-up in each direction. Runs on a shard core.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use ankusa_wal::{HookId, Host, TaskClass};
+use futures_channel::oneshot;
+use tokio::sync::{Notify, mpsc};
+
+use super::ledger::Request;
+use super::protocol::Digest;
+use super::worker::Batch;
+use super::{Fleet, FleetAnswer, FleetKey};
+use crate::config::OnFleetDown;
+use crate::platform::metrics::CoreMetrics;
+use crate::platform::metrics::families::FleetClaimResult as Counted;
+
+/// Unanswered claims per core. Further claims are treated as if Redis were down.
+const WAITING_MAX: usize = 16_384;
+
+/// The fleet claims of one core.
+pub(crate) struct FleetClient {
+    outbox: RefCell<Vec<Request>>,
+    has_requests: Notify,
+    waiting: RefCell<HashMap<HookId, oneshot::Sender<FleetAnswer>, foldhash::fast::RandomState>>,
+    metrics: Rc<CoreMetrics>,
+}
+
+impl FleetClient {
+    /// Starts the core's sending and receiving tasks.
+    pub(crate) fn start(fleet: Fleet, host: &dyn Host, metrics: Rc<CoreMetrics>) -> Rc<Self> {
+        Self::start_with(move |batch| fleet.submit(batch), host, metrics)
+    }
+
+    pub(super) fn start_with(
+        submit: impl Fn(Batch) + 'static,
+        host: &dyn Host,
+        metrics: Rc<CoreMetrics>,
+    ) -> Rc<Self> {
+        let client = Rc::new(FleetClient {
+            outbox: RefCell::default(),
+            has_requests: Notify::new(),
+            waiting: RefCell::default(),
+            metrics,
+        });
+        let (reply_to, mut replies) = mpsc::unbounded_channel::<Vec<(HookId, FleetAnswer)>>();
+        let (sender, receiver) = (Rc::clone(&client), Rc::clone(&client));
+        let send = async move {
+            loop {
+                sender.has_requests.notified().await;
+                let (requests, reply_to) = (sender.outbox.take(), reply_to.clone());
+                submit(Batch { requests, reply_to });
+            }
+        };
+        let receive = async move {
+            while let Some(answers) = replies.recv().await {
+                for (id, answer) in answers {
+                    let waiter = receiver.waiting.borrow_mut().remove(&id);
+                    if let Some(waiter) = waiter {
+                        // A cancelled request has already released its claim.
+                        let _ = waiter.send(answer);
+                    }
+                }
+            }
+        };
+        host.spawn(TaskClass::Ingest, Box::pin(send));
+        host.spawn(TaskClass::Ingest, Box::pin(receive));
+        client
+    }
+
+    /// Claims `key` for the hook `id`, and applies the source's policy if Redis is unavailable.
+    ///
+    /// # Cancel safety
+    /// The caller must promote or release `id` whatever the answer, also if it drops the future.
+    pub(crate) async fn claim(&self, id: HookId, key: FleetKey<'_>) -> FleetAnswer {
+        let has_capacity = self.waiting.borrow().len() < WAITING_MAX;
+        let answer = if has_capacity {
+            let (waiter, answer) = oneshot::channel();
+            self.waiting.borrow_mut().insert(id, waiter);
+            self.queue(Request::Claim(id, Digest::of(&key)));
+            answer.await.unwrap_or(FleetAnswer::Unavailable)
+        } else {
+            FleetAnswer::Unavailable
+        };
+        let (counted, answer) = match (answer, key.on_down) {
+            (FleetAnswer::Granted, _) => (Counted::Granted, answer),
+            (FleetAnswer::Duplicate(_), _) => (Counted::Duplicate, answer),
+            (FleetAnswer::Pending, _) => (Counted::Pending, answer),
+            (FleetAnswer::Unavailable, OnFleetDown::Refuse) => (Counted::Refused, answer),
+            (FleetAnswer::Unavailable, OnFleetDown::Node) => {
+                (Counted::Fallback, FleetAnswer::Granted)
+            }
+        };
+        self.metrics.fleet_claim(counted);
+        answer
+    }
+
+    /// Makes other nodes answer the key with `id` for `ttl_s` seconds.
+    pub(crate) fn promote(&self, id: HookId, ttl_s: u32) {
+        self.queue(Request::Promote(id, ttl_s));
+    }
+
+    /// Frees the key permanently.
+    pub(crate) fn release(&self, id: HookId) {
+        self.queue(Request::Release(id));
+    }
+
+    /// Frees the key of a stuck hook. A later promotion takes it back if it is still free.
+    pub(crate) fn suspend(&self, id: HookId) {
+        self.queue(Request::Suspend(id));
+    }
+
+    fn queue(&self, request: Request) {
+        let mut outbox = self.outbox.borrow_mut();
+        if outbox.is_empty() {
+            self.has_requests.notify_one();
+        }
+        outbox.push(request);
+    }
+}

@@ -1,0 +1,208 @@
+//! Opens connections to a single Redis server, to the primary that Sentinel names, or to a cluster.
+//!
+//! TLS files are read for each new connection, so renewed certificates need no restart. Runs on the
+//! Redis thread.
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use redis::aio::MultiplexedConnection;
+use redis::cluster::ClusterClient;
+use redis::cluster_async::ClusterConnection;
+use redis::io::tcp::TcpSettings;
+use redis::{
+    AsyncConnectionConfig, Client, ClientTlsConfig, Cmd, ConnectionAddr, ConnectionInfo,
+    FromRedisValue, RedisConnectionInfo, RedisResult, TlsCertificates,
+};
+
+use super::FleetError;
+use crate::config::Secret;
+use crate::config::fleet::{FleetConfig, RedisMode};
+
+/// Connecting takes several round trips, so it gets at least this long.
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
+/// A pipelined connection. Clones share it.
+#[derive(Clone)]
+pub(super) enum Connection {
+    Single(MultiplexedConnection),
+    Cluster(ClusterConnection),
+}
+
+impl Connection {
+    pub(super) fn is_cluster(&self) -> bool {
+        matches!(self, Connection::Cluster(_))
+    }
+
+    pub(super) async fn query<T: FromRedisValue>(&self, command: &Cmd) -> RedisResult<T> {
+        match self.clone() {
+            Connection::Single(mut single) => command.query_async(&mut single).await,
+            Connection::Cluster(mut cluster) => command.query_async(&mut cluster).await,
+        }
+    }
+}
+
+pub(super) struct Connector {
+    config: FleetConfig,
+    /// The server of the URL, with the credentials and database of the data servers.
+    url: ConnectionInfo,
+    /// Index of the Sentinel to ask first.
+    next_sentinel: Cell<usize>,
+    pub(super) timeout: Duration,
+}
+
+impl Connector {
+    pub(super) fn new(url: &Secret, config: &FleetConfig) -> Result<Connector, FleetError> {
+        let url: ConnectionInfo = url.expose_str().parse()?;
+        let login = with_password(url.redis_settings().clone(), config.password.as_ref());
+        let tcp = TcpSettings::default().set_nodelay(true);
+        Ok(Connector {
+            config: config.clone(),
+            url: url.set_redis_settings(login).set_tcp_settings(tcp),
+            next_sentinel: Cell::new(0),
+            timeout: config.timeout.max(CONNECT_TIMEOUT_MIN),
+        })
+    }
+
+    /// Returns a new connection and the address of its server.
+    pub(super) async fn connect(&self) -> Result<(Connection, ConnectionAddr), FleetError> {
+        // A Sentinel that is cut off from the others keeps naming the old primary.
+        self.next_sentinel.set(self.next_sentinel.get() + 1);
+        let server = self.primary().await?;
+        let connection = match self.config.mode {
+            RedisMode::Cluster => self.open_cluster().await?,
+            _ => self.open(server.clone()).await?,
+        };
+        Ok((connection, server.addr().clone()))
+    }
+
+    /// The current primary according to Sentinel. In other modes, the server of the URL.
+    pub(super) async fn primary(&self) -> Result<ConnectionInfo, FleetError> {
+        let RedisMode::Sentinel {
+            master,
+            username,
+            password,
+        } = &self.config.mode
+        else {
+            return Ok(self.url.clone());
+        };
+        let mut login = with_password(RedisConnectionInfo::default(), password.as_ref());
+        if let Some(username) = username {
+            login = login.set_username(username);
+        }
+        let sentinels = self.seeds();
+        let last = self.next_sentinel.get() + sentinels.len() - 1;
+        loop {
+            let index = self.next_sentinel.get();
+            let sentinel = sentinels[index % sentinels.len()].clone();
+            match self
+                .ask_sentinel(sentinel.set_redis_settings(login.clone()), master)
+                .await
+            {
+                Err(_) if index < last => self.next_sentinel.set(index + 1),
+                Err(FleetError::Credentials(error) | FleetError::Permission(error)) => {
+                    return Err(FleetError::SentinelCredentials(error));
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn ask_sentinel(
+        &self,
+        sentinel: ConnectionInfo,
+        master: &str,
+    ) -> Result<ConnectionInfo, FleetError> {
+        let connection = self.open(sentinel).await?;
+        let mut command = redis::cmd("SENTINEL");
+        command.arg("GET-MASTER-ADDR-BY-NAME").arg(master);
+        let address: Option<(String, u16)> =
+            FleetError::within(self.timeout, connection.query(&command)).await?;
+        let address = address.ok_or_else(|| FleetError::UnknownMaster(master.into()))?;
+        Ok(self.server_at(address))
+    }
+
+    async fn open(&self, server: ConnectionInfo) -> Result<Connection, FleetError> {
+        let client = match self.certificates()? {
+            Some(certificates) => Client::build_with_tls(server, certificates)?,
+            None => Client::open(server)?,
+        };
+        let config = AsyncConnectionConfig::new()
+            .set_connection_timeout(None)
+            .set_response_timeout(None);
+        let connecting = client.get_multiplexed_async_connection_with_config(&config);
+        let connection = Connection::Single(FleetError::within(self.timeout, connecting).await?);
+        // A server that wants a password says so only for short commands. A batch gets a protocol error.
+        let ping = redis::cmd("PING");
+        match FleetError::within(self.timeout, connection.query::<()>(&ping)).await {
+            Ok(()) | Err(FleetError::Permission(_)) => Ok(connection),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn open_cluster(&self) -> Result<Connection, FleetError> {
+        // The retries follow slot migrations. The default waits are longer than a claim's timeout.
+        let mut builder = ClusterClient::builder(self.seeds())
+            .tcp_settings(self.url.tcp_settings().clone())
+            .connection_timeout(self.timeout)
+            .response_timeout(self.timeout)
+            .retries(4)
+            .min_retry_wait(5)
+            .max_retry_wait(50);
+        if let Some(certificates) = self.certificates()? {
+            builder = builder.certs(certificates);
+        }
+        let client = builder.build()?;
+        // Discovery waits for unreachable seeds, then for unreachable members.
+        let connection = FleetError::within(self.timeout * 4, client.get_async_connection());
+        Ok(Connection::Cluster(connection.await?))
+    }
+
+    /// The server of the URL, followed by `fleet.nodes`.
+    fn seeds(&self) -> Vec<ConnectionInfo> {
+        let others = self
+            .config
+            .nodes
+            .iter()
+            .map(|node| self.server_at(node.clone()));
+        std::iter::once(self.url.clone()).chain(others).collect()
+    }
+
+    /// Another server, with the scheme and credentials of the URL.
+    fn server_at(&self, other: (String, u16)) -> ConnectionInfo {
+        let mut address = self.url.addr().clone();
+        if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } =
+            &mut address
+        {
+            (*host, *port) = other;
+        }
+        self.url.clone().set_addr(address)
+    }
+
+    fn certificates(&self) -> Result<Option<TlsCertificates>, FleetError> {
+        let Some(tls) = &self.config.tls else {
+            return Ok(None);
+        };
+        let read = |file: &Option<PathBuf>| {
+            let read =
+                |path: &PathBuf| std::fs::read(path).map_err(|e| FleetError::File(path.clone(), e));
+            file.as_ref().map(read).transpose()
+        };
+        let identity = read(&tls.cert)?.zip(read(&tls.key)?);
+        Ok(Some(TlsCertificates {
+            client_tls: identity.map(|(client_cert, client_key)| ClientTlsConfig {
+                client_cert,
+                client_key,
+            }),
+            root_cert: read(&tls.ca)?,
+        }))
+    }
+}
+
+fn with_password(login: RedisConnectionInfo, password: Option<&Secret>) -> RedisConnectionInfo {
+    match password {
+        Some(password) => login.set_password(password.expose_str()),
+        None => login,
+    }
+}

@@ -1,0 +1,130 @@
+//! `dedupe.scope: fleet`: shares claims between nodes through Redis or Valkey.
+//!
+//! A request claims its key on the node first, and in Redis only if the node grants it. That
+//! second claim is the only round trip on the ack path; renewal, promotion and release run in the
+//! background. A lost write to Redis can cause a duplicate or a delay, never the loss of a hook.
+//!
+//! `client` runs on each shard core and sends batches to one thread per node. There, `ledger`
+//! decides what to write, `worker` writes it, and `supervisor` keeps a healthy connection.
+
+mod client;
+mod connection;
+mod error;
+mod ledger;
+mod protocol;
+mod supervisor;
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod with_valkey;
+mod worker;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_wal::HookId;
+use tokio::sync::{mpsc, watch};
+
+pub(crate) use client::FleetClient;
+pub(crate) use error::FleetError;
+
+use self::connection::Connector;
+use self::protocol::Protocol;
+use self::supervisor::Supervisor;
+use self::worker::{Batch, Message, Worker};
+use crate::config::{DedupeConfig, DedupeScope, OnFleetDown};
+use crate::platform::metrics::Registry;
+
+/// How long a shutdown waits for the remaining writes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A dedupe key as all nodes know it, and the policy of its source.
+#[derive(Clone, Copy, Debug)]
+pub struct FleetKey<'a> {
+    pub(crate) tenant: &'a [u8],
+    pub(crate) source: &'a [u8],
+    pub(crate) key: &'a [u8],
+    pub(crate) on_down: OnFleetDown,
+}
+
+/// The result of claiming a key in the fleet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FleetAnswer {
+    /// The hook may be committed.
+    Granted,
+    /// This committed hook holds the key.
+    Duplicate(HookId),
+    /// Another node is committing a hook with the key.
+    Pending,
+    /// Redis did not answer, or rejected the claim.
+    Unavailable,
+}
+
+/// Handle to the node's Redis thread. The thread ends when the last handle is dropped.
+#[derive(Clone)]
+pub(crate) struct Fleet {
+    /// Each core limits its unanswered claims, and the worker never stops reading.
+    inbox: mpsc::UnboundedSender<Message>,
+}
+
+impl Fleet {
+    /// Starts the thread and blocks until its first connection attempt has ended. Returns `None`
+    /// under node scope.
+    ///
+    /// Fails only for errors that need a configuration change. During a Redis outage the node must
+    /// still start, to deliver the hooks it has acknowledged.
+    pub(crate) fn start(
+        config: &DedupeConfig,
+        registry: &Arc<Registry>,
+    ) -> Result<Option<Fleet>, FleetError> {
+        let (DedupeScope::Fleet, Some(url)) = (config.scope, &config.redis_url) else {
+            return Ok(None);
+        };
+        let connector = Connector::new(url, &config.fleet)?;
+        let protocol = Protocol::new(config);
+        let registry = Arc::clone(registry);
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().map_err(FleetError::Thread)?;
+        let (inbox, messages) = mpsc::unbounded_channel();
+        let (started, first_attempt) = std::sync::mpsc::channel();
+        let run = move || {
+            runtime.block_on(async {
+                let (publish, sessions) = watch::channel(None);
+                let supervisor = Supervisor::new(connector, &protocol, &registry, publish);
+                tokio::select! {
+                    () = Worker::new(&protocol, &registry).run(messages, sessions) => {}
+                    () = supervisor.run(started) => {}
+                }
+            });
+        };
+        let thread = std::thread::Builder::new().name("fleet-dedupe".into());
+        thread.spawn(run).map_err(FleetError::Thread)?;
+        match first_attempt.recv() {
+            Ok(error) => Err(error),
+            Err(_closed) => Ok(Some(Fleet { inbox })),
+        }
+    }
+
+    /// Queues a batch without blocking.
+    fn submit(&self, batch: Batch) {
+        // The worker runs as long as this handle exists.
+        let _ = self.inbox.send(Message::Batch(batch));
+    }
+
+    /// Blocks until everything submitted is written or Redis is down. Returns whether it was written.
+    fn flush(&self, timeout: Duration) -> bool {
+        let (done, result) = std::sync::mpsc::channel();
+        let _ = self.inbox.send(Message::Flush(done));
+        result.recv_timeout(timeout).unwrap_or(false)
+    }
+
+    /// Writes the remaining promotions and releases. Call after the cores have stopped.
+    pub(crate) fn stop(self) {
+        if !self.flush(STOP_TIMEOUT) {
+            tracing::warn!(
+                "some dedupe keys were not written to Redis before shutdown; other nodes may accept \
+                 retries of those hooks as new"
+            );
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The keys and values stored in Redis, and the script call that changes them.
+//!
+//! | key | value |
+//! |---|---|
+//! | `<namespace>:dedupe:<digest>` | `pending:<process>:<hook id>`, or `<hook id>` once committed |
+//! | `<namespace>:marker:<number>` | a random ID, which changes only if Redis loses its data |
+//!
+//! Nodes of different versions share these, so the format must not change.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
+
+use ankusa_wal::HookId;
+use aws_lc_rs::digest;
+use futures_util::future::try_join_all;
+use redis::{Cmd, ErrorKind, RedisResult, Script, ServerErrorKind};
+
+use super::connection::Connection;
+use super::{FleetAnswer, FleetError, FleetKey};
+use crate::config::DedupeConfig;
+
+const SCRIPT: &str = include_str!("claims.lua");
+const PENDING: &str = "pending:";
+
+/// Operations per script call. Redis serves no other client during a call.
+pub(super) const CALL_OPS_MAX: usize = 256;
+
+/// The first 128 bits of the SHA-256 of tenant, source and key, each prefixed with its length.
+/// Unlike the hash stored on disk, it is the same on every node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Digest(pub(super) [u8; 16]);
+
+impl Digest {
+    pub(super) fn of(key: &FleetKey<'_>) -> Digest {
+        let mut sha256 = digest::Context::new(&digest::SHA256);
+        for part in [key.tenant, key.source, key.key] {
+            sha256.update(&(part.len() as u32).to_le_bytes());
+            sha256.update(part);
+        }
+        let sha256 = sha256.finish();
+        Digest(std::array::from_fn(|at| sha256.as_ref()[at]))
+    }
+}
+
+/// What to do with a key. No action changes a key that another node holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Claim,
+    Renew,
+    /// The expiry is on the clock of [`Protocol::now_ms`].
+    Promote {
+        expiry_ms: u64,
+    },
+    Release,
+    /// Creates a marker unless it exists. The first byte of the digest is the marker's number.
+    Mark,
+}
+
+/// One operation on one key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Op {
+    pub(super) action: Action,
+    digest: Digest,
+    pub(super) id: HookId,
+}
+
+impl Op {
+    pub(super) fn new(action: Action, digest: Digest, id: HookId) -> Op {
+        Op { action, digest, id }
+    }
+}
+
+/// Encodes and runs operations for one process.
+pub(super) struct Protocol {
+    namespace: String,
+    pending_prefix: String,
+    pub(super) pending_ttl_ms: u64,
+    timeout: Duration,
+    script: Script,
+    started: Instant,
+}
+
+impl Protocol {
+    pub(super) fn new(config: &DedupeConfig) -> Protocol {
+        Protocol {
+            namespace: config.fleet.namespace.clone(),
+            pending_prefix: format!("{PENDING}{}:", hex::encode(&unique_id().0[8..])),
+            pending_ttl_ms: config.pending_ttl_ms,
+            timeout: config.fleet.timeout,
+            script: Script::new(SCRIPT),
+            started: Instant::now(),
+        }
+    }
+
+    /// Monotonic time. Redis is only given durations, so clocks need not agree between hosts.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    /// Runs `ops` in one round trip and returns the script's reply to each. After an error, any of
+    /// them may or may not have been applied.
+    pub(super) async fn run(
+        &self,
+        connection: &Connection,
+        ops: &[Op],
+    ) -> Result<Vec<Vec<u8>>, FleetError> {
+        // In a cluster, the keys of one call must share a slot. The calls are pipelined instead.
+        let per_call = if connection.is_cluster() {
+            1
+        } else {
+            CALL_OPS_MAX
+        };
+        let calls = try_join_all(ops.chunks(per_call).map(|ops| self.call(connection, ops)));
+        let replies = FleetError::within(self.timeout, calls).await?;
+        Ok(replies.into_iter().flatten().collect())
+    }
+
+    async fn call(&self, connection: &Connection, ops: &[Op]) -> RedisResult<Vec<Vec<u8>>> {
+        match connection
+            .query(&self.command("EVALSHA", self.script.get_hash(), ops))
+            .await
+        {
+            Err(error) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) => {
+                connection.query(&self.command("EVAL", SCRIPT, ops)).await
+            }
+            result => result,
+        }
+    }
+
+    fn command(&self, name: &str, script: &str, ops: &[Op]) -> Cmd {
+        let mut command = redis::cmd(name);
+        command.arg(script).arg(ops.len());
+        for op in ops {
+            command.arg(match op.action {
+                Action::Mark => format!("{}:marker:{}", self.namespace, op.digest.0[0]),
+                _ => format!(
+                    "{}:dedupe:{:032x}",
+                    self.namespace,
+                    u128::from_be_bytes(op.digest.0)
+                ),
+            });
+        }
+        command.arg(&self.pending_prefix);
+        let (now_ms, mut id) = (self.now_ms(), [0; 36]);
+        for op in ops {
+            let (action, ttl_ms) = match op.action {
+                Action::Claim => ("claim", self.pending_ttl_ms),
+                Action::Renew => ("renew", self.pending_ttl_ms),
+                Action::Promote { expiry_ms } if expiry_ms > now_ms => {
+                    ("promote", expiry_ms - now_ms)
+                }
+                Action::Promote { .. } | Action::Release => ("release", 0),
+                Action::Mark => ("mark", 0),
+            };
+            op.id.write_text(&mut id);
+            command.arg(action).arg(&id[..]).arg(ttl_ms);
+        }
+        command
+    }
+}
+
+/// Interprets the script's reply to one operation. An unknown value is never taken for a duplicate.
+pub(super) fn parse_reply(reply: &[u8]) -> Result<FleetAnswer, FleetError> {
+    let text = String::from_utf8_lossy(&reply[..reply.len().min(200)]);
+    if text.is_empty() {
+        Ok(FleetAnswer::Granted)
+    } else if text.starts_with(PENDING) {
+        Ok(FleetAnswer::Pending)
+    } else {
+        let id = HookId::parse(&text).ok_or_else(|| FleetError::UnexpectedValue(text.into_owned()));
+        id.map(FleetAnswer::Duplicate)
+    }
+}
+
+/// A random ID. The standard library seeds `RandomState` from the operating system.
+pub(crate) fn unique_id() -> HookId {
+    let state = RandomState::new();
+    HookId(std::array::from_fn(|at| state.hash_one(at) as u8))
+}

@@ -90,6 +90,11 @@ groups:
         for: 10m
         labels: { severity: ticket }
         annotations: { summary: "one in a hundred publishes of {{ $labels.instance }} takes {{ $value | humanizeDuration }}" }
+      - alert: AnkusaIntakeThrottled
+        expr: ankusa_intake_throttle_seconds > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations: { summary: "a Kafka quota delays publishes of {{ $labels.instance }}; raise the quota" }
       - alert: AnkusaIntakeCertificate
         expr: ankusa_intake_certificate_end_timestamp_seconds > 0 and ankusa_intake_certificate_end_timestamp_seconds < time() + 1209600
         labels: { severity: ticket }

@@ -2,14 +2,16 @@
 //! stream of chunks, both executor-neutral.
 //!
 //! Invariants: a question that its thread drops answers `Closed`; the feeding side of a stream
-//! never holds more than its bound and ends when the reading side is gone. A lock is held only to
-//! move a value, never over I/O. Runs: reading side on a core, the other on a side thread.
+//! never holds more than its bound and ends when the reading side is gone. Runs: reading side on a core,
+//! the other on a side thread.
 
-use std::collections::VecDeque;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+
+use futures_channel::{mpsc, oneshot};
+use futures_util::{FutureExt, StreamExt};
 
 use crate::log::{AskError, Chunk, Replay};
 
@@ -17,72 +19,50 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-enum Slot<T> {
-    Waiting(Option<Waker>),
-    Done(Result<T, AskError>),
-    Taken,
-}
-
 /// The answer to a question, once it is there.
 ///
 /// # Cancel safety
 /// Dropping it drops the answer; the question is still worked on.
-pub struct Asked<T>(Arc<Mutex<Slot<T>>>);
+pub struct Asked<T>(oneshot::Receiver<Result<T, AskError>>);
 
-/// The side that answers.
-pub struct Answering<T>(Option<Arc<Mutex<Slot<T>>>>);
+/// The side that answers. Dropping it answers [`AskError::Closed`].
+pub struct Answering<T>(oneshot::Sender<Result<T, AskError>>);
+
+// A panic cannot leave a one-shot channel half updated.
+impl<T> std::panic::UnwindSafe for Asked<T> {}
+impl<T> std::panic::RefUnwindSafe for Asked<T> {}
+impl<T> std::panic::UnwindSafe for Answering<T> {}
+impl<T> std::panic::RefUnwindSafe for Answering<T> {}
 
 /// A question and its answer, for adapters and doubles.
 pub fn question<T>() -> (Answering<T>, Asked<T>) {
-    let slot = Arc::new(Mutex::new(Slot::Waiting(None)));
-    (Answering(Some(Arc::clone(&slot))), Asked(slot))
+    let (sender, receiver) = oneshot::channel();
+    (Answering(sender), Asked(receiver))
 }
 
 impl<T> Asked<T> {
     /// An answer that is known at once.
     pub fn known(answer: Result<T, AskError>) -> Asked<T> {
-        Asked(Arc::new(Mutex::new(Slot::Done(answer))))
+        let (answering, asked) = question();
+        answering.answer(answer);
+        asked
     }
 }
 
 impl<T> Answering<T> {
-    /// Answers and wakes.
-    pub fn answer(mut self, answer: Result<T, AskError>) {
-        self.put(answer);
-    }
-
-    fn put(&mut self, answer: Result<T, AskError>) {
-        if let Some(slot) = self.0.take() {
-            let before = std::mem::replace(&mut *lock(&slot), Slot::Done(answer));
-            if let Slot::Waiting(Some(waker)) = before {
-                waker.wake();
-            }
-        }
-    }
-}
-
-impl<T> Drop for Answering<T> {
-    fn drop(&mut self) {
-        self.put(Err(AskError::Closed));
+    /// Sends the answer and wakes the waiting task, if there still is one.
+    pub fn answer(self, answer: Result<T, AskError>) {
+        let _ = self.0.send(answer);
     }
 }
 
 impl<T> Future for Asked<T> {
     type Output = Result<T, AskError>;
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut slot = lock(&self.0);
-        match &mut *slot {
-            Slot::Waiting(waker) => {
-                *waker = Some(cx.waker().clone());
-                Poll::Pending
-            }
-            Slot::Taken => Poll::Ready(Err(AskError::Closed)),
-            Slot::Done(_) => match std::mem::replace(&mut *slot, Slot::Taken) {
-                Slot::Done(answer) => Poll::Ready(answer),
-                _ => Poll::Ready(Err(AskError::Closed)),
-            },
-        }
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0
+            .poll_unpin(cx)
+            .map(|answer| answer.unwrap_or(Err(AskError::Closed)))
     }
 }
 
@@ -107,102 +87,38 @@ pub fn wait_for<F: Future>(future: F) -> F::Output {
     }
 }
 
-struct StreamState {
-    chunks: VecDeque<Result<Chunk, AskError>>,
-    reader: Option<Waker>,
-    feeding: bool,
-    reading: bool,
-}
-
-struct Stream {
-    state: Mutex<StreamState>,
-    room: Condvar,
-    bound: usize,
-}
-
 /// The reading side of a replay that a side thread feeds.
-pub(crate) struct FedReplay(Arc<Stream>);
+pub(crate) struct FedReplay(mpsc::Receiver<Result<Chunk, AskError>>);
 
 /// The feeding side.
-pub(crate) struct Feed(Arc<Stream>);
+pub(crate) struct Feed(mpsc::Sender<Result<Chunk, AskError>>);
 
 /// A stream that holds at most `bound` chunks.
 pub(crate) fn stream(bound: usize) -> (Feed, FedReplay) {
-    let stream = Arc::new(Stream {
-        state: Mutex::new(StreamState {
-            chunks: VecDeque::with_capacity(bound),
-            reader: None,
-            feeding: true,
-            reading: true,
-        }),
-        room: Condvar::new(),
-        bound,
-    });
-    (Feed(Arc::clone(&stream)), FedReplay(stream))
+    // The channel adds one slot for each sender.
+    let (sender, receiver) = mpsc::channel(bound.saturating_sub(1));
+    (Feed(sender), FedReplay(receiver))
 }
 
 impl Feed {
-    /// Waits for room; false when nobody reads any more.
-    pub(crate) fn send(&self, chunk: Result<Chunk, AskError>) -> bool {
-        let mut state = lock(&self.0.state);
-        while state.reading && state.chunks.len() >= self.0.bound {
-            state = self
-                .0
-                .room
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
-        }
-        if !state.reading {
-            return false;
-        }
-        state.chunks.push_back(chunk);
-        let reader = state.reader.take();
-        // Woken without the lock: the core would wait for it.
-        drop(state);
-        if let Some(waker) = reader {
-            waker.wake();
-        }
-        true
+    /// Queues a chunk once there is space. Returns false if the reader is gone.
+    pub(crate) async fn push(&mut self, chunk: Result<Chunk, AskError>) -> bool {
+        poll_fn(|cx| self.0.poll_ready(cx)).await.is_ok() && self.0.start_send(chunk).is_ok()
     }
 
-    /// False when nobody reads any more.
-    #[cfg(feature = "kafka")]
+    /// The blocking form of [`Feed::push`].
+    pub(crate) fn send(&mut self, chunk: Result<Chunk, AskError>) -> bool {
+        wait_for(self.push(chunk))
+    }
+
+    /// Whether the reader still exists.
     pub(crate) fn is_read(&self) -> bool {
-        lock(&self.0.state).reading
-    }
-}
-
-impl Drop for Feed {
-    fn drop(&mut self) {
-        let reader = {
-            let mut state = lock(&self.0.state);
-            state.feeding = false;
-            state.reader.take()
-        };
-        if let Some(waker) = reader {
-            waker.wake();
-        }
+        !self.0.is_closed()
     }
 }
 
 impl Replay for FedReplay {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Chunk, AskError>>> {
-        let mut state = lock(&self.0.state);
-        if let Some(chunk) = state.chunks.pop_front() {
-            self.0.room.notify_one();
-            return Poll::Ready(Some(chunk));
-        }
-        if !state.feeding {
-            return Poll::Ready(None);
-        }
-        state.reader = Some(cx.waker().clone());
-        Poll::Pending
-    }
-}
-
-impl Drop for FedReplay {
-    fn drop(&mut self) {
-        lock(&self.0.state).reading = false;
-        self.0.room.notify_all();
+        self.0.poll_next_unpin(cx)
     }
 }

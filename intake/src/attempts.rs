@@ -14,7 +14,7 @@ use crate::log::{Answer, Class, Confirm, Failure};
 /// The failure of an attempt whose deadline has passed.
 pub(crate) const DEADLINE: Failure = Failure {
     class: Class::Unavailable,
-    reason: "deadline",
+    reason: "a timeout (intake.publish_timeout_ms)",
 };
 
 /// Names one attempt: slot in the low half, generation in the high half. Never 0.

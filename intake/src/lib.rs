@@ -20,6 +20,7 @@ pub mod verify;
 
 mod ask;
 mod attempts;
+mod certificate;
 mod replay;
 
 pub use ask::{Answering, question, wait_for};

@@ -192,13 +192,13 @@ pub enum AskError {
     #[error("the intake log does not answer: {0}")]
     Unreachable(String),
     /// The topic or partition is not there.
-    #[error("the intake topic {0} is not there, and the node never makes one")]
+    #[error("the intake topic or stream {0} does not exist")]
     NotFound(String),
     /// The log answers and refuses: credentials or rights.
-    #[error("the intake log refuses: {0}")]
+    #[error("cannot access the intake log: {0}")]
     Denied(String),
     /// The log no longer holds what was asked for.
-    #[error("the intake log reaches back to {earliest} only, {wanted} was asked for")]
+    #[error("position {wanted} is no longer in the intake log, which starts at {earliest}")]
     Truncated {
         /// Position asked for.
         wanted: u64,
@@ -206,7 +206,7 @@ pub enum AskError {
         earliest: u64,
     },
     /// The log's head is below what was asked for: it lost what it held.
-    #[error("the intake log ends at {head}, {wanted} was asked for")]
+    #[error("position {wanted} is past the end of the intake log ({head})")]
     AboveHead {
         /// Position asked for.
         wanted: u64,
@@ -217,7 +217,7 @@ pub enum AskError {
     #[error("the intake log is damaged: {0}")]
     Damaged(String),
     /// Too many questions are waiting.
-    #[error("too many questions to the intake log are waiting")]
+    #[error("too many requests to the intake log are queued")]
     Busy,
     /// The adapter is being closed.
     #[error("the intake log's client is closed")]
@@ -339,7 +339,7 @@ impl dyn Replay + '_ {
 /// from memory at once.
 pub trait IntakeLog {
     /// Asks the log for its identity and settings and holds them against `expected`: every
-    /// finding at once. To be asked at boot and every minute.
+    /// finding at once. To be asked at boot and periodically.
     fn verify(&self, expected: Expected) -> Asked<Verified>;
 
     /// The positions that a partition still holds, as its leader names them. One that has just come

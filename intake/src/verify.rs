@@ -56,6 +56,54 @@ pub struct Verified {
     pub warnings: Vec<Finding>,
 }
 
+/// The finding reported when the brokers refuse to show the topic settings.
+const UNREADABLE: &str = "the topic configuration";
+
+/// Settings whose wrong value lets the log lose a record right after confirming it.
+const DURABILITY_SETTINGS: &[&str] = &[
+    "replication factor",
+    "min.insync.replicas",
+    "unclean.leader.election.enable",
+    "cleanup.policy",
+];
+
+/// The part of `intake.max_record_bytes` that is reserved for everything but the body.
+const ENVELOPE_BYTES: u64 = 65_536;
+
+impl Verified {
+    /// Whether a finding makes the log's confirmations unreliable, so that no hook may be
+    /// acknowledged. `None` if the settings could not be read.
+    pub fn is_unsafe(&self) -> Option<bool> {
+        let has = |setting: &&str| self.findings.iter().any(|f| f.setting == *setting);
+        let is_unsafe = DURABILITY_SETTINGS.iter().any(has);
+        (is_unsafe || !has(&UNREADABLE)).then_some(is_unsafe)
+    }
+}
+
+/// Whether `identity` identifies a log. Brokers without topic ids report the all-zero id, which
+/// stores written by 0.1.0 may contain.
+pub fn is_known_identity(identity: &str) -> bool {
+    !matches!(identity, "" | "AAAAAAAAAAAAAAAAAAAAAA")
+}
+
+/// Whether two identities prove that the log was re-created. An unknown identity proves nothing.
+pub fn is_other_log(stored: &str, found: &str) -> bool {
+    is_known_identity(stored) && is_known_identity(found) && stored != found
+}
+
+/// The requirement on a size limit of the log. Managed services cap such limits, so the text also
+/// names the keys to lower.
+pub(crate) fn size_requirement(wanted: u64, limit: Option<u64>) -> String {
+    match limit.filter(|limit| *limit > ENVELOPE_BYTES) {
+        Some(limit) => format!(
+            "at least {wanted} (or lower intake.max_record_bytes to {limit}, with \
+             http.max_body_bytes at most {})",
+            limit - ENVELOPE_BYTES
+        ),
+        None => format!("at least {wanted} (intake.max_record_bytes)"),
+    }
+}
+
 /// A topic as the brokers describe it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicFacts {
@@ -110,9 +158,9 @@ impl TopicFacts {
         }
         if let Some(command) = &self.refused {
             findings.push(Finding {
-                setting: "every setting of the topic",
-                is: "not told".into(),
-                must_be: "readable (the right DescribeConfigs)".into(),
+                setting: UNREADABLE,
+                is: "not reported".into(),
+                must_be: "readable (needs the DescribeConfigs permission)".into(),
                 command: command.clone(),
             });
             return self.verified(findings, warnings);
@@ -133,7 +181,7 @@ impl TopicFacts {
             if !value.as_deref().is_some_and(ok) {
                 findings.push(Finding {
                     setting,
-                    is: value.clone().unwrap_or_else(|| "not told".into()),
+                    is: value.clone().unwrap_or_else(|| "not reported".into()),
                     must_be,
                     command: alter(setting, set),
                 });
@@ -164,7 +212,10 @@ impl TopicFacts {
             "max.message.bytes",
             &self.max_message_bytes,
             &|v| not_below(v, wanted_bytes),
-            format!("at least {wanted_bytes} (intake.max_record_bytes)"),
+            size_requirement(
+                wanted_bytes,
+                self.max_message_bytes.as_ref().and_then(|v| v.parse().ok()),
+            ),
             &wanted_bytes.to_string(),
         );
         rule(
@@ -184,7 +235,7 @@ impl TopicFacts {
                 is: self
                     .retention_bytes
                     .clone()
-                    .unwrap_or_else(|| "not told".into()),
+                    .unwrap_or_else(|| "not reported".into()),
                 must_be: "-1, or enough for retention.ms at the node's rate".into(),
                 command: alter("retention.bytes", "-1"),
             });
@@ -195,8 +246,8 @@ impl TopicFacts {
                 is: self
                     .timestamp_type
                     .clone()
-                    .unwrap_or_else(|| "not told".into()),
-                must_be: "LogAppendTime (else retention follows the node's clock)".into(),
+                    .unwrap_or_else(|| "not reported".into()),
+                must_be: "LogAppendTime (otherwise retention follows the node's clock)".into(),
                 command: alter("message.timestamp.type", "LogAppendTime"),
             });
         }

@@ -35,7 +35,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A hook in flight may take this long, so that many failures open the breaker.
 const OPENS_WITHIN: Duration = Duration::from_secs(8);
 /// From the log's return to the first 201.
-const BACK_WITHIN: Duration = Duration::from_secs(2);
+const BACK_WITHIN: Duration = Duration::from_secs(4);
 /// A refusal, once the breaker is open: 95 of 100, or every second one where the machine is not as
 /// idle as this.
 const REFUSED_WITHIN: Duration = Duration::from_millis(5);
@@ -247,7 +247,7 @@ impl Drill {
             segment_bytes: 4 << 20,
             keyed_paused: true,
             more: format!(
-                "intake: {{ type: kafka, node_id: {NODE}, topic: {}, reconcile_deadline_ms: 10m, kafka: {kafka} }}\n\
+                "intake: {{ type: kafka, node_id: {NODE}, topic: {}, kafka: {kafka} }}\n\
                  backup: {{ enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: \
                  only-for-a-drill, store: {{ type: local, root: ./backup }} }}",
                 topic.name

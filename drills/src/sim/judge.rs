@@ -65,7 +65,8 @@ fn duplicates(book: &Book) {
     }
     let given_up = book.given_up.borrow();
     for ids in by_key.values_mut() {
-        // A carried hook that gave its claim up, or was on a lost host only, may have a second.
+        // A hook that became unreadable, or was only on a lost host, may have a second id. A stuck
+        // hook may not.
         ids.retain(|id| !given_up.contains(id));
     }
     for (key, ids) in by_key.iter().filter(|(_, ids)| ids.len() > 1) {

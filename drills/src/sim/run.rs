@@ -99,7 +99,7 @@ tally! {
     groups,
     /// Hosts lost with everything on them.
     hosts_lost,
-    /// Claims that carried records gave up.
+    /// Hooks that became unreadable or were lost before their commit completed.
     gave_up,
     /// Stable sectors damaged, each in a copy of the medium.
     damaged,

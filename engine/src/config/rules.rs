@@ -304,6 +304,11 @@ fn kafka(kafka: &KafkaConfig, r: &Rules<'_>) {
         why,
     );
     r.required("intake.kafka.sasl.password", password, mechanism, why);
+    r.check(
+        &["intake.kafka.sasl.extensions"],
+        sasl.extensions.is_empty(),
+        || "requires the mechanism oauthbearer".into(),
+    );
     r.check(&["intake.kafka.sasl.token_file"], !file, || {
         "has a meaning for the mechanism oauthbearer only".into()
     });

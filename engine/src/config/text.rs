@@ -165,6 +165,12 @@ pub(super) static NATS_URL: Rule = Rule {
     },
     show: Show::Whole,
 };
+/// Names of SASL extensions (RFC 7628).
+pub(super) static SASL_EXTENSION: Rule = rule(
+    "a name of 1 to 64 letters other than `auth`",
+    "^[A-Za-z]{1,64}$",
+    |t| when(all(t, 64, "") && !t.contains(char::is_numeric) && t != "auth"),
+);
 /// Kafka brokers.
 pub(super) static BROKER: Rule = rule("host:port", "^.+:[0-9]{1,5}$", |t| when(host_port(t)));
 /// What a sink may reach.

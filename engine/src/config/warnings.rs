@@ -184,7 +184,7 @@ fn dual_warnings(c: &Config, intake: &IntakeConfig, warn: &mut impl FnMut(String
         warn(
             "intake.reconcile_deadline_ms".into(),
             format!(
-                "{reconcile} ms is not above intake.publish_timeout_ms ({publish} ms): a hook whose publish times out gives its claim up at once"
+                "{reconcile} ms is not above intake.publish_timeout_ms ({publish} ms): a hook whose publish times out is stuck at once"
             ),
         );
     }

@@ -1,5 +1,5 @@
 //! What is asked of the log all the time: is it there (from memory, several times a second), what
-//! does it hold (each second), is its topic still as it must be (each minute).
+//! does it hold (each second), is its topic still as it must be (every ten seconds).
 //!
 //! Invariants: a setting that turned bad makes the node unready with the finding, and a good answer
 //! makes it ready again; an answer that does not come changes nothing that was known of the topic.
@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_intake::verify::{is_known_identity, is_other_log};
 use ankusa_intake::{AskError, Bounds, Readiness, Verified};
 use ankusa_recovery::Stamp;
 use ankusa_wal::{Host, IntakeIdentity, TaskClass};
@@ -26,8 +27,10 @@ use crate::platform::metrics::Metric;
 const LOOK: Duration = Duration::from_millis(100);
 const ASK: Duration = Duration::from_secs(1);
 const CONFIRM: Duration = Duration::from_secs(5);
-/// Rounds of questions between two about the topic.
-const VERIFY_ROUNDS: u32 = 60;
+/// Rounds between two checks of the topic settings. An unsafe setting goes unnoticed for this long.
+const VERIFY_ROUNDS: u32 = 10;
+/// How long the throttle gauge keeps a peak, so that a scrape sees it.
+const THROTTLE_PEAK_US: u64 = 60_000_000;
 /// How long the last question of a clean stop may take.
 const HEAD_PATIENCE: Duration = Duration::from_secs(1);
 /// A certificate that ends within this is said so, once a day.
@@ -66,15 +69,18 @@ async fn doubt(intake: &Intake, host: &dyn Host) {
         let asked = intake.log.ask_head();
         match intake.adapter.log().confirmed_head(partition).await {
             Ok(head) => intake.log.note_confirmed(head, asked),
-            Err(error) => tracing::debug!(%error, "the intake log confirms nothing"),
+            Err(error) => tracing::debug!(%error, "the probe record was not confirmed"),
         }
     }
 }
 
+/// Copies the adapter's state to the breaker and the gauges, and logs changes. Never waits for a broker.
 async fn look(core: &Rc<Core>, intake: &Arc<Intake>) {
     let registry = Arc::clone(core.observer.metrics.registry());
     let mut last = None;
     let (mut said_days, mut said_unknown) = (None, 0);
+    let mut logged_errors = Vec::new();
+    let (mut peak_ms, mut peak_until_us) = (0, 0);
     loop {
         let readiness = intake.adapter.log().ready();
         // Only a change is news: what was said a second ago must not undo a confirm since.
@@ -85,12 +91,31 @@ async fn look(core: &Rc<Core>, intake: &Arc<Intake>) {
             intake.log.set_readiness(readiness);
             last = Some(readiness);
         }
+        match intake.log.last_error() {
+            Some(error) if !logged_errors.contains(&error) => {
+                logged_errors.push(error);
+                tracing::warn!("publishing to the intake log fails with {error}");
+            }
+            Some(_) => {}
+            None => logged_errors.clear(),
+        }
+        let (throttle_ms, now_us) = (intake.adapter.take_throttle_ms(), core.host.mono_us());
+        if throttle_ms > peak_ms || now_us >= peak_until_us {
+            if peak_ms == 0 && throttle_ms > 0 {
+                tracing::warn!(
+                    throttle_ms,
+                    "a Kafka quota delays publishes; raise the quota"
+                );
+            }
+            (peak_ms, peak_until_us) = (throttle_ms, now_us + THROTTLE_PEAK_US);
+            registry.node_set(Metric::IntakeThrottle, peak_ms.into());
+        }
         let unknown = intake.adapter.unknown_codes();
         if unknown > said_unknown {
             said_unknown = unknown;
             tracing::warn!(
                 count = unknown,
-                "the brokers gave an error code that this version does not know: taken for `unavailable`"
+                "the brokers returned an unknown error code; treating it as `unavailable`"
             );
         }
         let sums = intake.log.pending();
@@ -108,8 +133,13 @@ async fn look(core: &Rc<Core>, intake: &Arc<Intake>) {
             if left_s < CERTIFICATE_SOON_S && said_days != Some(days) {
                 said_days = Some(days);
                 match days < 0 {
-                    true => tracing::error!("a certificate of intake.kafka.ssl has ended"),
-                    false => tracing::warn!(days, "a certificate of intake.kafka.ssl ends soon"),
+                    true => tracing::error!(
+                        "a TLS certificate of the intake client has expired; replace it"
+                    ),
+                    false => tracing::warn!(
+                        days,
+                        "a TLS certificate of the intake client expires soon; renew it"
+                    ),
                 }
             }
         }
@@ -137,7 +167,7 @@ async fn question(core: &Rc<Core>, intake: &Arc<Intake>) {
                 intake.log.note_head(bounds.head, asked);
                 lag.note_head(bounds.head, epoch, core.host.mono_us() / 1000);
             }
-            Err(error) => tracing::debug!(%error, "the intake log's bounds"),
+            Err(error) => tracing::debug!(%error, "cannot read the offsets of the intake log"),
         }
         if let Some(below) = read_below(core).await {
             let lag_ms = lag.of(below, core.host.mono_us() / 1000);
@@ -157,7 +187,12 @@ async fn question(core: &Rc<Core>, intake: &Arc<Intake>) {
         if round % VERIFY_ROUNDS == 0 || is_bad {
             let epoch = intake.log.epoch();
             let answer = intake.adapter.log().verify(intake.topic.expected).await;
+            let identity = answer
+                .as_ref()
+                .ok()
+                .map(|verified| verified.identity.clone());
             judge(core, intake, answer, epoch);
+            adopt_identity(core, identity).await;
         }
     }
 }
@@ -182,11 +217,13 @@ async fn which_log(core: &Rc<Core>, intake: &Arc<Intake>, is_last: bool) {
     match intake.adapter.log().verify(intake.topic.expected).await {
         Ok(verified) => another_log(core, intake, &verified.identity, epoch),
         Err(error) if !is_last => {
-            tracing::debug!(%error, "which log this is, is not known yet");
+            tracing::debug!(%error, "cannot read the id of the intake topic; will retry");
             return;
         }
         // Published again all the same. If it is another one after all, the next answer shows it.
-        Err(error) => tracing::warn!(%error, "nobody says which log this is"),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the id of the intake topic; republishing anyway")
+        }
     }
     if intake.log.epoch() == epoch {
         intake.log.is_sure();
@@ -221,7 +258,22 @@ async fn stamp_identity(core: &Rc<Core>, intake: &Arc<Intake>) {
         ..Stamp::default()
     };
     if let Err(error) = core.keeper.stamp(stamp).await {
-        tracing::warn!(%error, "the new identity of the intake log is not written down yet");
+        tracing::warn!(%error, "cannot store the new id of the intake topic; will retry");
+    }
+}
+
+/// Stores the first topic id reported by brokers that had none when the node started.
+async fn adopt_identity(core: &Core, found: Option<String>) {
+    let is_known = |id: &Option<String>| id.as_deref().is_some_and(is_known_identity);
+    if !is_known(&found) || is_known(&core.keeper.facts().intake_log) {
+        return;
+    }
+    let stamp = Stamp {
+        log: found,
+        ..Stamp::default()
+    };
+    if let Err(error) = core.keeper.stamp(stamp).await {
+        tracing::warn!(%error, "cannot store the id of the intake topic; will retry");
     }
 }
 
@@ -303,7 +355,8 @@ fn is_refusing(readiness: Readiness) -> bool {
     matches!(readiness, Readiness::Denied | Readiness::NotFound)
 }
 
-/// What an answer about the topic means for a node that serves.
+/// Applies a check of the topic settings. Any finding makes the node unready; an unsafe one also
+/// stops acknowledgements.
 fn judge(core: &Rc<Core>, intake: &Arc<Intake>, answer: Result<Verified, AskError>, epoch: u64) {
     match answer {
         Ok(verified) => {
@@ -313,17 +366,19 @@ fn judge(core: &Rc<Core>, intake: &Arc<Intake>, answer: Result<Verified, AskErro
             }
             let findings: Vec<String> = verified.findings.iter().map(ToString::to_string).collect();
             let is_good = findings.is_empty();
-            let why = (!is_good).then(|| {
-                format!(
-                    "the intake topic is not as it must be: {}",
-                    findings.join("; ")
-                )
-            });
+            if let Some(is_unsafe) = verified.is_unsafe() {
+                intake.log.set_unsafe(is_unsafe);
+            }
+            let problem = match intake.log.is_unsafe() {
+                true => "the intake topic is unsafe, so hooks get 503",
+                false => "the intake topic is misconfigured",
+            };
+            let why = (!is_good).then(|| format!("{problem}: {}", findings.join("; ")));
             intake.log.set_verified(is_good);
             if intake.status.set_topic_reason(why.clone()) {
                 match why {
                     Some(why) => tracing::error!("not ready: {why}"),
-                    None => tracing::info!("the intake topic is as it must be again"),
+                    None => tracing::info!("the intake topic settings are correct again"),
                 }
             }
         }
@@ -341,23 +396,28 @@ fn judge(core: &Rc<Core>, intake: &Arc<Intake>, answer: Result<Verified, AskErro
                 tracing::error!("not ready: {why}");
             }
         }
-        Err(error) => tracing::warn!(%error, "the intake topic could not be asked about"),
+        Err(error) => tracing::warn!(%error, "cannot check the intake topic settings"),
     }
 }
 
-/// The log under this name is another one than the store knows.
+/// Starts a republish if `identity` shows that the topic was re-created.
 fn another_log(core: &Rc<Core>, intake: &Arc<Intake>, identity: &str, epoch: u64) {
     let Ok(home) = core.home() else { return };
     let known = home.store.state().meta().intake.clone();
     let Some(known) = known else { return };
     let told = intake.log.identity().unwrap_or(known);
-    if &*told.log == identity.as_bytes() {
+    let mut known = String::from_utf8_lossy(&told.log).into_owned();
+    if !is_known_identity(&known) {
+        // An id adopted while serving reaches the shards only at the next boot.
+        known = core.keeper.facts().intake_log.clone().unwrap_or_default();
+    }
+    if !is_other_log(&known, identity) {
         return;
     }
     tracing::error!(
-        known = %String::from_utf8_lossy(&told.log),
+        known,
         found = identity,
-        "the intake topic is another one under the same name: it was deleted and made again"
+        "the intake topic was deleted and re-created"
     );
     let identity = IntakeIdentity {
         log: identity.as_bytes().into(),

@@ -29,7 +29,7 @@ use crate::commit::group::QueueLimits;
 use crate::commit::group::driver::LogHalf;
 use crate::commit::group::driver::{Commit, GroupLimits, Listener};
 use crate::config::{Config, WalSync};
-use crate::dedupe::claims::{Desk, KeyHash};
+use crate::dedupe::claims::{Claim, Desk, KeyHash};
 use crate::delivery::dispatch::{Dispatch, Limits, SinkTable, StoreBacklog};
 use crate::platform::metrics::Metric;
 use crate::shard::observe::CoreObserver;
@@ -289,17 +289,23 @@ impl<D: Disk> Shard<D> {
         self.work.is_some() && !state.meta().is_confirmed(seq) && state.slot_of_seq(seq).is_some()
     }
 
-    /// Hands over the rows that [`Shard::restore_claims`] held back, once the local tail was
-    /// published. A hook that the log still lacks is safe in one place only: its row counts as
-    /// absent until it is complete, also beside the row of a later hook that was acked for its key.
+    /// Restores the dedupe rows that [`Shard::restore_claims`] held back, after the boot has
+    /// republished the local hooks. The key of a stuck hook becomes pending, unless a later hook has
+    /// it. The key of an unreadable hook stays free.
     pub fn restore_deferred(&self, desk: &Desk, now_s: u64) {
+        let Some(log) = self.log() else { return };
+        let mut stuck = Vec::new();
         for row in self.deferred.take() {
-            let is_carried = self
-                .log()
-                .is_some_and(|log| log.halves(row.id).is_some() || log.lacks(row.seq));
-            if !is_carried {
+            if log.halves(row.id).is_some() || log.aside(row.seq).is_some() {
+                stuck.push(row);
+            } else if !log.lacks(row.seq) {
                 restore_row(desk, &row, now_s);
             }
+        }
+        for row in stuck {
+            restore_row(desk, &row, now_s);
+            let (key, id) = (KeyHash(row.hash), row.id);
+            desk.carry(Claim { key, id });
         }
     }
 

@@ -387,7 +387,7 @@ fn failed_publishes_open_the_breaker_and_the_reconciler_closes_it() {
     dual.0.until("not ready", || dual.0.get("/ready").0 == 503);
     let (_, ready) = dual.0.get("/ready");
     let why = ready["intake_reason"].as_str().unwrap();
-    assert!(why.contains("answers and does not confirm"), "{why}");
+    assert!(why.contains("publishing fails with "), "{why}");
     dual.log_does("", "up");
     dual.0
         .until("closed", || dual.view()["breaker"] == "closed");

@@ -16,7 +16,7 @@ use rdkafka::client::DefaultClientContext;
 use rdkafka::error::KafkaError;
 
 use super::codes::failure_of;
-use super::settings::KafkaSettings;
+use super::settings::ClientSettings;
 use super::token;
 use crate::log::{AskError, Class, PermanentAbout};
 
@@ -47,15 +47,18 @@ fn worth(code: i32, text: &str) -> u8 {
 /// A client for questions, and the last thing that it said by itself. One thread's.
 pub(super) struct Admin {
     pub(super) client: AdminClient<DefaultClientContext>,
-    settings: Arc<KafkaSettings>,
+    settings: Arc<ClientSettings>,
     /// Since the last question that was answered; the client does not repeat itself.
     said: RefCell<Option<(i32, String)>>,
 }
 
 impl Admin {
     /// Makes the client; no broker need be there.
-    pub(super) fn new(settings: &Arc<KafkaSettings>) -> Result<Admin, KafkaError> {
+    pub(super) fn new(settings: &Arc<ClientSettings>) -> Result<Admin, KafkaError> {
         let mut config = settings.common("ask");
+        // librdkafka keeps using the broker it used last until that connection is closed. With the
+        // default of 60 s, one frozen broker would look like an outage of the whole cluster.
+        config.set("socket.timeout.ms", "2000");
         // Errors and wishes for a token come as events, for us to take.
         let events = sys::RD_KAFKA_EVENT_ERROR | sys::RD_KAFKA_EVENT_OAUTHBEARER_TOKEN_REFRESH;
         config.set("enabled_events", events.to_string());
@@ -137,10 +140,10 @@ impl Admin {
             (Class::NotFound, _) => AskError::NotFound(self.topic().to_owned()),
             (_, Some((AUTHENTICATION, text))) => AskError::Denied(self.credentials(text)),
             (_, Some((code, text))) if is_tls(*code, text) => AskError::Denied(format!(
-                "{text}; see intake.kafka.ssl: its ca must be the brokers' authority, its cert known to them, and neither that nor the brokers' own may have ended"
+                "{text}; check intake.kafka.ssl: ca must have signed the brokers' certificates, the brokers must trust cert, and no certificate may be expired"
             )),
             (_, Some((_, text))) if text.contains(HUNG_UP) => AskError::Denied(format!(
-                "{text}; the broker hangs up on us: see intake.kafka.ssl and intake.kafka.sasl"
+                "{text}; the broker closed the connection: check intake.kafka.ssl and intake.kafka.sasl"
             )),
             (Class::Permanent(PermanentAbout::Access), _) if code == AUTHENTICATION => {
                 AskError::Denied(self.credentials(failure.reason))
@@ -163,7 +166,7 @@ impl Admin {
             Some(name) => {
                 format!("{text}; see intake.kafka.sasl ({name}): user, password or token")
             }
-            None => format!("{text}; the brokers want SASL: set intake.kafka.sasl"),
+            None => format!("{text}; the brokers require SASL: set intake.kafka.sasl"),
         }
     }
 

@@ -15,7 +15,7 @@ use atomic_waker::AtomicWaker;
 
 use super::admin::Admin;
 use super::raw::{RawClient, Report, Says};
-use super::settings::KafkaSettings;
+use super::settings::ClientSettings;
 use super::topic;
 use crate::log::AskError;
 use crate::record::probe_headers;
@@ -27,7 +27,7 @@ const LOOK: Duration = Duration::from_millis(2);
 /// The position of a record confirmed just now.
 pub(super) fn confirmed(
     admin: &Admin,
-    settings: &KafkaSettings,
+    settings: &ClientSettings,
     partition: u32,
 ) -> Result<u64, AskError> {
     topic::has_partition(admin, partition)?;
@@ -59,13 +59,15 @@ pub(super) fn confirmed(
                 ..
             }) => return Ok(position),
             Some(Report { code: 0, .. }) => {
-                return Err(AskError::Unreachable("a confirm names no position".into()));
+                return Err(AskError::Unreachable(
+                    "the broker confirmed the probe record without an offset".into(),
+                ));
             }
             Some(Report { code, .. }) => return Err(admin.error(code)),
             None => std::thread::sleep(LOOK),
         }
     }
     Err(AskError::Unreachable(format!(
-        "nothing is confirmed within {patience:?}"
+        "the probe record was not confirmed within {patience:?}"
     )))
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use atomic_waker::AtomicWaker;
 
 use super::raw::RawClient;
-use super::settings::KafkaSettings;
+use super::settings::ClientSettings;
 use crate::ask::lock;
 use crate::attempts::{Attempts, Key};
 use crate::log::{Class, Failure};
@@ -100,7 +100,7 @@ impl Grave {
             .name("ankusa-kafka-end".into())
             .spawn(move || grave.wait());
         if let Err(error) = spawned {
-            tracing::error!(%error, "no thread to end a Kafka client on");
+            tracing::error!(%error, "cannot start a thread to close a Kafka client");
         }
     }
 
@@ -125,7 +125,7 @@ impl Grave {
             // NOTE: the client may still read these bytes: both stay for ever.
             tracing::error!(
                 records = self.attempts.held().0,
-                "a Kafka client does not give its records back: it is left behind"
+                "a Kafka client did not close in time; its memory stays allocated"
             );
             std::mem::forget(Arc::clone(&self.client));
         }
@@ -141,7 +141,7 @@ impl Drop for Grave {
 }
 
 /// Starts the keeper.
-pub(super) fn start(settings: Arc<KafkaSettings>) -> std::io::Result<SyncSender<Chore>> {
+pub(super) fn start(settings: Arc<ClientSettings>) -> std::io::Result<SyncSender<Chore>> {
     let (chores, queue): (SyncSender<Chore>, Receiver<Chore>) = sync_channel(WAITING_MAX);
     std::thread::Builder::new()
         .name("ankusa-kafka-keep".into())
@@ -159,7 +159,7 @@ pub(super) fn core_role(core: u16) -> String {
 }
 
 /// Does one chore. Blocking.
-pub(super) fn work(settings: &KafkaSettings, chore: Chore) {
+pub(super) fn work(settings: &ClientSettings, chore: Chore) {
     match chore {
         Chore::Refresh(client, asking) => {
             let _ = client.refresh(REFRESH_WAIT);
@@ -167,7 +167,7 @@ pub(super) fn work(settings: &KafkaSettings, chore: Chore) {
         }
         Chore::Token(client) => {
             if let Err(why) = client.give_token(settings) {
-                tracing::warn!("the intake log's client gets no token: {why}");
+                tracing::warn!("cannot refresh the OAUTHBEARER token: {why}");
             }
         }
         Chore::Build(core, wake, slot) => {
@@ -177,7 +177,7 @@ pub(super) fn work(settings: &KafkaSettings, chore: Chore) {
                     slot.there.store(true, Ordering::Release);
                 }
                 Err(error) => {
-                    tracing::error!(error, core, "no new Kafka client");
+                    tracing::error!(error, core, "cannot create a new Kafka client");
                     slot.ordered.store(false, Ordering::Release);
                 }
             }

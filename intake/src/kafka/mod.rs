@@ -13,8 +13,6 @@
 pub mod codes;
 
 mod admin;
-mod base64;
-mod certificate;
 mod head;
 mod keeper;
 mod publisher;
@@ -29,7 +27,7 @@ pub use publisher::KafkaPublisher;
 pub use settings::{KafkaSettings, Sasl, SaslMechanism, Tls};
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant, SystemTime};
@@ -39,6 +37,7 @@ use atomic_waker::AtomicWaker;
 use self::admin::Admin;
 use self::keeper::Chore;
 use self::raw::RawClient;
+use self::settings::ClientSettings;
 use self::side::SideThread;
 use crate::ask::{Asked, lock, stream};
 use crate::log::{AskError, Bounds, IntakeLog, Readiness, Replay, ReplayRequest, partition_of};
@@ -47,18 +46,21 @@ use crate::verify::{Expected, Verified};
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// While it is not there: its return is seen soon.
 const WATCH_AWAY_EVERY: Duration = Duration::from_millis(200);
-const WATCH_WAIT: Duration = Duration::from_millis(900);
-/// Files are looked at every so many rounds of the watcher.
-const FILES_ROUNDS: u32 = 10;
+/// How long metadata requests may fail before a healthy log counts as unreachable. In this time the
+/// client drops a silent broker (2 s timeout, checked once a second) and connects to another.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(6);
+/// Interval between checks of the certificate files.
+const FILES_EVERY: Duration = Duration::from_secs(10);
 /// A wall clock that went back by less is slewed, not set.
 const SET_BACK_MS: i64 = 5_000;
 
 struct Inner {
-    settings: Arc<KafkaSettings>,
+    settings: Arc<ClientSettings>,
     asker: SideThread<Admin>,
     chores: SyncSender<Chore>,
     ready: Arc<AtomicU8>,
     files_changed: Arc<AtomicU64>,
+    throttle_ms: Arc<AtomicU32>,
     /// The partition that readiness is about; negative: any.
     watched: AtomicI64,
     described: Mutex<Option<String>>,
@@ -74,7 +76,18 @@ impl KafkaLog {
     /// Makes the clients and starts the side threads; does not need a broker to be there. Blocking
     /// for some milliseconds: at boot, before cores are pinned.
     pub fn open(settings: KafkaSettings) -> Result<KafkaLog, AskError> {
-        let settings = Arc::new(settings);
+        KafkaLog::open_with_extensions(settings, Vec::new())
+    }
+
+    /// Like [`KafkaLog::open`], and sends these SASL extensions with every OAUTHBEARER token.
+    pub fn open_with_extensions(
+        kafka: KafkaSettings,
+        sasl_extensions: Vec<(String, String)>,
+    ) -> Result<KafkaLog, AskError> {
+        let settings = Arc::new(ClientSettings {
+            kafka,
+            sasl_extensions,
+        });
         let thread = |error: std::io::Error| AskError::Unreachable(error.to_string());
         // A setting or a file that the client refuses shows here.
         let refused = |error: String| AskError::Denied(error);
@@ -86,6 +99,7 @@ impl KafkaLog {
             chores: keeper::start(Arc::clone(&settings)).map_err(thread)?,
             ready: Arc::new(AtomicU8::new(Readiness::Unknown as u8)),
             files_changed: Arc::default(),
+            throttle_ms: Arc::default(),
             watched: AtomicI64::new(-1),
             described: Mutex::default(),
             certificate_ends_s: AtomicI64::new(certificate_end(&settings)),
@@ -106,6 +120,12 @@ impl KafkaLog {
         (ends_s < i64::MAX).then_some(ends_s)
     }
 
+    /// The longest delay that a broker quota has imposed on a publisher since the previous call, in
+    /// milliseconds.
+    pub fn take_throttle_ms(&self) -> u32 {
+        self.0.throttle_ms.swap(0, Ordering::Relaxed)
+    }
+
     /// One core's way into a partition; its client is made on a side thread.
     pub fn publisher(&self, core: u16, partition: u32) -> Asked<KafkaPublisher> {
         let settings = Arc::clone(&self.0.settings);
@@ -115,6 +135,7 @@ impl KafkaLog {
             chores: self.0.chores.clone(),
             ready: Arc::clone(&self.0.ready),
             files_changed: Arc::clone(&self.0.files_changed),
+            throttle_ms: Arc::clone(&self.0.throttle_ms),
             wake: Arc::clone(&wake),
         };
         self.0.asker.ask(move |_| {
@@ -165,7 +186,7 @@ impl IntakeLog for KafkaLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        let (feed, replay) = stream(2);
+        let (mut feed, replay) = stream(2);
         let bounds = self.bounds(request.partition);
         let settings = Arc::clone(&self.0.settings);
         // NOTE: started by a side thread: the client's threads may run where the one may that started them,
@@ -173,9 +194,9 @@ impl IntakeLog for KafkaLog {
         drop(self.0.asker.ask(move |_| {
             let spawned = std::thread::Builder::new()
                 .name("ankusa-replay".into())
-                .spawn(move || read::read_back(&settings, request, bounds, &feed));
+                .spawn(move || read::read_back(&settings, request, bounds, &mut feed));
             if let Err(error) = spawned {
-                tracing::error!(%error, "no thread for a replay");
+                tracing::error!(%error, "cannot start the replay thread");
             }
             Ok(())
         }));
@@ -211,15 +232,17 @@ impl IntakeLog for KafkaLog {
 }
 
 /// Never, where nothing ends.
-fn certificate_end(settings: &KafkaSettings) -> i64 {
+fn certificate_end(settings: &ClientSettings) -> i64 {
     let tls = settings.tls.as_ref();
-    tls.and_then(certificate::earliest_end_s)
-        .unwrap_or(i64::MAX)
+    tls.and_then(|tls| {
+        crate::certificate::earliest_end_s(tls.certificate.as_deref(), tls.ca.as_deref())
+    })
+    .unwrap_or(i64::MAX)
 }
 
 type Stamps = Vec<(PathBuf, Option<SystemTime>)>;
 
-fn stamps(settings: &KafkaSettings) -> Stamps {
+fn stamps(settings: &ClientSettings) -> Stamps {
     let files = settings.watched_files().into_iter();
     files
         .map(|file| {
@@ -229,21 +252,27 @@ fn stamps(settings: &KafkaSettings) -> Stamps {
         .collect()
 }
 
-/// The watcher's body: ends when the log is gone.
+/// Polls topic metadata for readiness and reloads changed certificates, until the log is dropped.
 fn watch(log: &Weak<Inner>, mut admin: Admin) {
     let Some(settings) = log.upgrade().map(|inner| Arc::clone(&inner.settings)) else {
         return;
     };
     let mut seen = stamps(&settings);
     let mut clock = StepClock::new();
-    let mut round = 0;
+    let mut files_checked = Instant::now();
+    let mut last_up: Option<Instant> = None;
     loop {
-        let layout = topic::layout(&admin, WATCH_WAIT);
+        let layout = topic::layout(&admin, topic::ASK_WAIT);
         let Some(inner) = log.upgrade() else { return };
         let ready = readiness(&layout, inner.watched.load(Ordering::Acquire));
-        inner.ready.store(ready as u8, Ordering::Release);
-        round += 1;
-        if round % FILES_ROUNDS == 0 {
+        let is_failing_over = ready == Readiness::Unreachable
+            && last_up.is_some_and(|at| at.elapsed() < WATCH_EVERY + FAILOVER_TIMEOUT);
+        if !is_failing_over {
+            inner.ready.store(ready as u8, Ordering::Release);
+            last_up = (ready == Readiness::Up).then(Instant::now);
+        }
+        if files_checked.elapsed() >= FILES_EVERY {
+            files_checked = Instant::now();
             let now = stamps(&settings);
             if now != seen && now.iter().all(|(_, at)| at.is_some()) {
                 let ends_s = certificate_end(&settings);
@@ -327,11 +356,11 @@ fn renew(inner: &Inner, admin: &mut Admin, why: &str) -> bool {
                 Ok(())
             }));
             inner.files_changed.fetch_add(1, Ordering::AcqRel);
-            tracing::info!("new clients of the intake log: {why}");
+            tracing::info!("replaced the Kafka clients: {why}");
             true
         }
         (Err(error), _) | (_, Err(error)) => {
-            tracing::warn!(%error, "no new clients of the intake log, though {why}");
+            tracing::warn!(%error, "{why}, but new Kafka clients cannot be created");
             false
         }
     }

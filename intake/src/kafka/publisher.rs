@@ -7,7 +7,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::task::{Context, Poll};
 
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::codes::{INVALID_TIMESTAMP, failure_of};
 use super::keeper::{Chore, Grave, Replacement};
 use super::raw::{FATAL, RawClient, Report, Says};
-use crate::attempts::{Attempts, Key};
+use crate::attempts::{Attempts, DEADLINE, Key};
 use crate::log::{Answer, Class, Failure, Outgoing, Publisher, Readiness};
 use crate::record::{HeaderRoom, RecordHead};
 
@@ -37,6 +37,15 @@ const RECENT_US: u64 = 10_000_000;
 /// A clock that is off is said again so often.
 const SAY_AGAIN_US: u64 = 60_000_000;
 
+/// Requests that queued behind a quota delay may still time out this long after it.
+const THROTTLE_AFTERMATH_US: u64 = 3_000_000;
+
+const THROTTLED: Failure = Failure {
+    class: Class::Throttled {
+        retry_after_ms: None,
+    },
+    reason: "a timeout caused by a broker quota",
+};
 const FULL: Failure = Failure {
     class: Class::Unavailable,
     reason: "queue full",
@@ -53,6 +62,8 @@ pub(super) struct Shared {
     pub(super) ready: Arc<std::sync::atomic::AtomicU8>,
     /// Raised when a key or certificate file has changed.
     pub(super) files_changed: Arc<AtomicU64>,
+    /// See [`super::KafkaLog::take_throttle_ms`].
+    pub(super) throttle_ms: Arc<AtomicU32>,
     pub(super) wake: Arc<AtomicWaker>,
 }
 
@@ -84,6 +95,8 @@ pub struct KafkaPublisher {
     files_seen: Cell<u64>,
     replacement: Replacement,
     rebuilds: Cell<u64>,
+    /// While set, timeouts are attributed to a broker quota.
+    throttled_until_us: Cell<Option<u64>>,
 }
 
 impl KafkaPublisher {
@@ -115,6 +128,7 @@ impl KafkaPublisher {
             wants_token: Cell::new(false),
             replacement: Replacement::default(),
             rebuilds: Cell::new(0),
+            throttled_until_us: Cell::new(None),
         }
     }
 
@@ -169,6 +183,40 @@ impl KafkaPublisher {
             self.refuse(out.token, failure_of(code));
             // A topic that was refused or gone stays so for the client until it asks again.
             self.nudge(now_us);
+        }
+    }
+
+    /// Tracks the quota delays that the brokers report.
+    fn note_throttle(&self, now_us: u64) {
+        let ms = self
+            .client
+            .borrow()
+            .as_ref()
+            .map_or(0, |c| c.take_throttle_ms());
+        let mut until_us = self.throttled_until_us.get().filter(|at| *at > now_us);
+        if ms > 0 {
+            self.shared.throttle_ms.fetch_max(ms, Ordering::Relaxed);
+            until_us = until_us.max(Some(now_us + u64::from(ms) * 1000 + THROTTLE_AFTERMATH_US));
+        }
+        self.throttled_until_us.set(until_us);
+    }
+
+    /// Reclassifies client-side timeouts during a quota delay. A broker enforces a quota by not
+    /// reading requests, so there is no error code for it.
+    fn mark_throttled(&self, answers: &mut [Answer]) {
+        if self.throttled_until_us.get().is_none() {
+            return;
+        }
+        for answer in answers {
+            if let Answer::Failed { failure, .. } = answer
+                && (*failure == DEADLINE
+                    || matches!(
+                        failure.reason,
+                        "_TIMED_OUT" | "_TIMED_OUT_QUEUE" | "_MSG_TIMED_OUT"
+                    ))
+            {
+                *failure = THROTTLED;
+            }
         }
     }
 
@@ -367,6 +415,7 @@ impl Publisher for KafkaPublisher {
             let each = |report: Report| out.extend(self.settled(attempts, &report));
             more |= client.drain(DRAIN_MAX, each, |_| ());
         }
+        self.mark_throttled(&mut out[before..]);
         if more {
             cx.waker().wake_by_ref();
         }
@@ -380,6 +429,8 @@ impl Publisher for KafkaPublisher {
         let oldest = self.attempts.borrow().oldest_open_us();
         let before = out.len();
         self.attempts.borrow_mut().expire(now_us, out);
+        self.note_throttle(now_us);
+        self.mark_throttled(&mut out[before..]);
         let failed = self.failed.replace(false) || out.len() > before;
         if failed {
             self.note_failure(now_us);

@@ -12,14 +12,15 @@
     reason = "the library's queue and event calls have no safe wrapper"
 )]
 
-use std::ffi::{CStr, CString, c_char, c_void};
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use atomic_waker::AtomicWaker;
 use rdkafka::bindings as sys;
 
-use super::settings::KafkaSettings;
+use super::settings::ClientSettings;
 use super::token;
 use crate::record::HEADERS;
 
@@ -49,6 +50,8 @@ pub(super) struct RawClient {
     topic: *mut sys::rd_kafka_topic_t,
     /// Kept alive until the client is destroyed: the callback points at it.
     _wake: Arc<AtomicWaker>,
+    /// The longest quota delay not yet taken. The client's opaque pointer refers to it.
+    throttle_ms: Arc<AtomicU32>,
 }
 
 // SAFETY: the library's handles may be used from any thread, several at a time.
@@ -75,15 +78,28 @@ unsafe extern "C" fn on_event(_: *mut sys::rd_kafka_t, wake: *mut c_void) {
     unsafe { &*wake.cast::<AtomicWaker>() }.wake();
 }
 
+/// Records the throttle time of a response. Runs inside [`RawClient::drain`].
+unsafe extern "C" fn on_throttle(
+    _: *mut sys::rd_kafka_t,
+    _broker_name: *const c_char,
+    _broker_id: i32,
+    ms: c_int,
+    longest: *mut c_void,
+) {
+    // SAFETY: `longest` is the client's `throttle_ms`, which outlives the library's handle.
+    unsafe { &*longest.cast::<AtomicU32>() }.fetch_max(ms.max(0) as u32, Ordering::Relaxed);
+}
+
 impl RawClient {
     pub(super) fn new(
-        settings: &KafkaSettings,
+        settings: &ClientSettings,
         role: &str,
         wake: Arc<AtomicWaker>,
     ) -> Result<RawClient, String> {
         let config = settings.producer(role);
         let topic = CString::new(settings.topic.as_str()).map_err(|e| e.to_string())?;
         let native = config.create_native_config().map_err(|e| e.to_string())?;
+        let throttle_ms = Arc::new(AtomicU32::new(0));
         let mut text = [0 as c_char; 512];
         // SAFETY: the configuration is valid; its duplicate is owned by us until `rd_kafka_new`
         // takes it, which it does only on success. All pointers outlive the calls.
@@ -94,6 +110,8 @@ impl RawClient {
                 | sys::RD_KAFKA_EVENT_OAUTHBEARER_TOKEN_REFRESH;
             sys::rd_kafka_conf_set_events(conf, events);
             sys::rd_kafka_conf_set_log_cb(conf, None);
+            sys::rd_kafka_conf_set_opaque(conf, Arc::as_ptr(&throttle_ms).cast_mut().cast());
+            sys::rd_kafka_conf_set_throttle_cb(conf, Some(on_throttle));
             let rk = sys::rd_kafka_new(
                 sys::rd_kafka_type_t::RD_KAFKA_PRODUCER,
                 conf,
@@ -108,7 +126,7 @@ impl RawClient {
             let handle = sys::rd_kafka_topic_new(rk, topic.as_ptr(), std::ptr::null_mut());
             if handle.is_null() {
                 sys::rd_kafka_destroy(rk);
-                return Err("the client refuses the topic's name".to_owned());
+                return Err("the topic name is invalid".to_owned());
             }
             // A token that cannot be had is not the end: the client asks for it again.
             let _ = token::give(rk, settings);
@@ -123,6 +141,7 @@ impl RawClient {
                 queue,
                 topic: handle,
                 _wake: wake,
+                throttle_ms,
             })
         }
     }
@@ -241,6 +260,11 @@ impl RawClient {
         true
     }
 
+    /// The longest quota delay drained since the previous call, in milliseconds.
+    pub(super) fn take_throttle_ms(&self) -> u32 {
+        self.throttle_ms.swap(0, Ordering::Relaxed)
+    }
+
     /// Asks the brokers about the topic, which also makes the client learn of a new leader.
     /// Blocking. The code, when it is not answered.
     pub(super) fn refresh(&self, timeout: Duration) -> Result<(), i32> {
@@ -263,7 +287,7 @@ impl RawClient {
     }
 
     /// Gives it a new token. Reads a file: side thread.
-    pub(super) fn give_token(&self, settings: &KafkaSettings) -> Result<(), String> {
+    pub(super) fn give_token(&self, settings: &ClientSettings) -> Result<(), String> {
         // SAFETY: the handle is valid.
         unsafe { token::give(self.rk, settings) }
     }

@@ -16,8 +16,8 @@ use rdkafka::types::RDKafkaErrorCode;
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::admin::consumer_error;
-use super::settings::KafkaSettings;
-use super::token::Bearer;
+use super::settings::ClientSettings;
+use super::token;
 use crate::ask::{Asked, Feed, wait_for};
 use crate::log::{AskError, Bounds, ReplayRequest};
 use crate::replay::Chunker;
@@ -30,6 +30,8 @@ const END_WAIT: Duration = Duration::from_secs(2);
 
 /// Nothing read for this long ends a replay with an error.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Interval at which the OAUTHBEARER token is read again.
+const TOKEN_EVERY: Duration = Duration::from_secs(5);
 const POLL_WAIT: Duration = Duration::from_millis(200);
 
 /// What is known of an end that a broker named.
@@ -44,10 +46,10 @@ enum End {
 
 /// The thread's body.
 pub(super) fn read_back(
-    settings: &Arc<KafkaSettings>,
+    settings: &Arc<ClientSettings>,
     request: ReplayRequest,
     bounds: Asked<Bounds>,
-    feed: &Feed,
+    feed: &mut Feed,
 ) {
     if let Err(error) = read(settings, request, bounds, feed) {
         feed.send(Err(error));
@@ -55,10 +57,10 @@ pub(super) fn read_back(
 }
 
 fn read(
-    settings: &Arc<KafkaSettings>,
+    settings: &Arc<ClientSettings>,
     request: ReplayRequest,
     bounds: Asked<Bounds>,
-    feed: &Feed,
+    feed: &mut Feed,
 ) -> Result<(), AskError> {
     let mut bounds = wait_for(bounds)?;
     let is_confirmed = request.below.is_some();
@@ -72,10 +74,7 @@ fn read(
         return Ok(());
     }
     let told = |error: &KafkaError| consumer_error(error, topic);
-    let consumer: BaseConsumer<Bearer> = settings
-        .consumer()
-        .create_with_context(Bearer(Arc::clone(settings)))
-        .map_err(|e| told(&e))?;
+    let consumer: BaseConsumer = settings.consumer().create().map_err(|e| told(&e))?;
     let read_from = |position: u64| {
         let mut at = TopicPartitionList::new();
         at.add_partition_offset(topic, partition, Offset::Offset(position as i64))?;
@@ -89,7 +88,12 @@ fn read(
     // again before it is believed.
     let mut missing: Option<Instant> = None;
     let mut end = End::Ahead;
+    let mut token_given: Option<Instant> = None;
     while feed.is_read() {
+        if token_given.is_none_or(|at| at.elapsed() > TOKEN_EVERY) {
+            token::give_to_consumer(&consumer, settings);
+            token_given = Some(Instant::now());
+        }
         match consumer.poll(POLL_WAIT) {
             None => {}
             Some(Ok(message)) => {
@@ -136,8 +140,8 @@ fn read(
                 // that leads it.
                 Some(RDKafkaErrorCode::BadMessage | RDKafkaErrorCode::BadCompression) => {
                     return Err(AskError::Unreachable(format!(
-                        "{topic}, partition {partition}: what lies at position {next} or soon after it is \
-                         damaged on the broker that leads the partition; let another replica lead it"
+                        "{topic}, partition {partition}: a record at or soon after offset {next} is \
+                         corrupt on the leader; make another replica the leader"
                     )));
                 }
                 _ => match told(&error) {
@@ -147,7 +151,7 @@ fn read(
                         if since.elapsed() > MISSING_MAX {
                             return Err(AskError::NotFound(text));
                         }
-                        last_error = Some(format!("{text} is not there"));
+                        last_error = Some(format!("{text} does not exist"));
                     }
                     other => return Err(other),
                 },

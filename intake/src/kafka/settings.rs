@@ -26,6 +26,21 @@ pub struct KafkaSettings {
     pub sasl: Option<Sasl>,
 }
 
+/// Everything needed to create a client.
+pub(super) struct ClientSettings {
+    pub(super) kafka: KafkaSettings,
+    /// Names and values sent with an OAUTHBEARER token.
+    pub(super) sasl_extensions: Vec<(String, String)>,
+}
+
+impl std::ops::Deref for ClientSettings {
+    type Target = KafkaSettings;
+
+    fn deref(&self) -> &KafkaSettings {
+        &self.kafka
+    }
+}
+
 /// TLS files, PEM.
 #[derive(Clone, Default)]
 pub struct Tls {
@@ -80,7 +95,7 @@ impl SaslMechanism {
 const RECORD_MARGIN_BYTES: u32 = 65_536;
 
 impl KafkaSettings {
-    /// What every client has.
+    /// The settings shared by all clients.
     pub(super) fn common(&self, role: &str) -> ClientConfig {
         let mut config = ClientConfig::new();
         let mut set = |key: &str, value: &str| {
@@ -94,9 +109,11 @@ impl KafkaSettings {
         // from questions about the head too.
         set("isolation.level", "read_uncommitted");
         set("socket.keepalive.enable", "true");
-        set("socket.connection.setup.timeout.ms", "1000");
+        // Covers TCP, TLS and SASL together.
+        set("socket.connection.setup.timeout.ms", "5000");
         set("reconnect.backoff.ms", "20");
-        set("reconnect.backoff.max.ms", "250");
+        // Managed services limit new connections per second.
+        set("reconnect.backoff.max.ms", "2000");
         set("retry.backoff.ms", "20");
         set("topic.metadata.refresh.fast.interval.ms", "20");
         set("topic.metadata.refresh.interval.ms", "10000");

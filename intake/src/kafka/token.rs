@@ -7,12 +7,12 @@
 use std::ffi::{CStr, CString, c_char};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use rdkafka::bindings as sys;
-use rdkafka::client::{ClientContext, OAuthToken};
-use rdkafka::consumer::ConsumerContext;
+use rdkafka::consumer::{BaseConsumer, Consumer};
 
-use super::base64;
-use super::settings::{KafkaSettings, Sasl, SaslMechanism};
+use super::settings::{ClientSettings, Sasl, SaslMechanism};
 
 /// How long a token that does not say is taken to be good.
 const UNSAID: Duration = Duration::from_secs(300);
@@ -48,7 +48,10 @@ impl Token {
 
 /// The `exp` of a JSON web token.
 fn ends_s(token: &str) -> Option<i64> {
-    let claims = base64::decode(token.split('.').nth(1)?)?;
+    // Some issuers pad the claims or use the standard alphabet.
+    let claims = token.split('.').nth(1)?.trim_end_matches('=');
+    let claims = claims.replace('+', "-").replace('/', "_");
+    let claims = BASE64_URL_SAFE_NO_PAD.decode(claims).ok()?;
     let claims = String::from_utf8(claims).ok()?;
     let after = claims.split("\"exp\"").nth(1)?;
     let number = after.trim_start().strip_prefix(':')?.trim_start();
@@ -56,13 +59,13 @@ fn ends_s(token: &str) -> Option<i64> {
     digits.parse().ok()
 }
 
-fn bearer(settings: &KafkaSettings) -> Option<&Sasl> {
+fn bearer(settings: &ClientSettings) -> Option<&Sasl> {
     let sasl = settings.sasl.as_ref();
     sasl.filter(|sasl| sasl.mechanism == SaslMechanism::Oauthbearer)
 }
 
 /// Whether clients need one.
-pub(super) fn is_used(settings: &KafkaSettings) -> bool {
+pub(super) fn is_used(settings: &ClientSettings) -> bool {
     bearer(settings).is_some()
 }
 
@@ -73,14 +76,14 @@ pub(super) fn is_used(settings: &KafkaSettings) -> bool {
 /// `rk` is a client that lives.
 pub(super) unsafe fn give(
     rk: *mut sys::rd_kafka_t,
-    settings: &KafkaSettings,
+    settings: &ClientSettings,
 ) -> Result<(), String> {
     let Some(sasl) = bearer(settings) else {
         return Ok(());
     };
     let refused = match Token::read(sasl) {
         // SAFETY: passed on.
-        Ok(token) => unsafe { set(rk, &token) },
+        Ok(token) => unsafe { set(rk, &token, &settings.sasl_extensions) },
         Err(why) => Err(why),
     };
     if let Err(why) = &refused
@@ -94,9 +97,20 @@ pub(super) unsafe fn give(
 
 /// # Safety
 /// `rk` is a client that lives.
-unsafe fn set(rk: *mut sys::rd_kafka_t, token: &Token) -> Result<(), String> {
-    let c = |text: &str| CString::new(text).map_err(|_| "the token holds a zero byte".to_owned());
+unsafe fn set(
+    rk: *mut sys::rd_kafka_t,
+    token: &Token,
+    extensions: &[(String, String)],
+) -> Result<(), String> {
+    let c = |text: &str| {
+        CString::new(text).map_err(|_| "the token or an extension contains a zero byte".to_owned())
+    };
     let (text, principal) = (c(&token.text)?, c(&token.principal)?);
+    let extensions = extensions
+        .iter()
+        .flat_map(|(name, value)| [c(name), c(value)]);
+    let extensions = extensions.collect::<Result<Vec<_>, _>>()?;
+    let mut pointers: Vec<_> = extensions.iter().map(|text| text.as_ptr()).collect();
     let mut error = [0 as c_char; 512];
     // SAFETY: every pointer outlives the call, which copies what it keeps; the library ends the
     // text of an error with a zero.
@@ -106,8 +120,8 @@ unsafe fn set(rk: *mut sys::rd_kafka_t, token: &Token) -> Result<(), String> {
             text.as_ptr(),
             token.ends_ms,
             principal.as_ptr(),
-            std::ptr::null_mut(),
-            0,
+            pointers.as_mut_ptr(),
+            pointers.len(),
             error.as_mut_ptr(),
             error.len(),
         );
@@ -120,27 +134,12 @@ unsafe fn set(rk: *mut sys::rd_kafka_t, token: &Token) -> Result<(), String> {
     }
 }
 
-/// A consumer's side of it: the client library asks this when it wants a token.
-pub(super) struct Bearer(pub(super) std::sync::Arc<KafkaSettings>);
-
-impl ClientContext for Bearer {
-    const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
-
-    fn generate_oauth_token(
-        &self,
-        _: Option<&str>,
-    ) -> Result<OAuthToken, Box<dyn std::error::Error>> {
-        let sasl = bearer(&self.0).ok_or("no token is configured")?;
-        let token = Token::read(sasl)?;
-        Ok(OAuthToken {
-            token: token.text,
-            principal_name: token.principal,
-            lifetime_ms: token.ends_ms,
-        })
-    }
+/// Gives a consumer the current token. The caller repeats this periodically, because the refresh
+/// callback of the `rdkafka` crate cannot send extensions. A failure surfaces as a consumer error.
+pub(super) fn give_to_consumer(consumer: &BaseConsumer, settings: &ClientSettings) {
+    // SAFETY: the client lives as long as `consumer`.
+    let _ = unsafe { give(consumer.client().native_ptr(), settings) };
 }
-
-impl ConsumerContext for Bearer {}
 
 #[cfg(test)]
 mod tests {

@@ -17,7 +17,7 @@ use rdkafka::types::RDKafkaErrorCode;
 use super::admin::Admin;
 use crate::ask::wait_for;
 use crate::log::{AskError, Bounds};
-use crate::verify::TopicFacts;
+use crate::verify::{TopicFacts, is_known_identity};
 
 /// How long one question may take.
 pub(super) const ASK_WAIT: Duration = Duration::from_secs(3);
@@ -76,7 +76,7 @@ pub(super) fn layout(admin: &Admin, wait: Duration) -> Result<Layout, AskError> 
     })
 }
 
-/// Everything that the rules need.
+/// Reads the id, replicas and settings of the topic.
 pub(super) fn facts(admin: &Admin) -> Result<TopicFacts, AskError> {
     let topic = admin.topic();
     let layout = known_layout(admin)?;
@@ -93,7 +93,7 @@ pub(super) fn facts(admin: &Admin) -> Result<TopicFacts, AskError> {
     // The client library says nothing of a refusal that is about one topic: there are no settings then.
     let refused = described.entries.is_empty().then(|| admin.grant());
     let get = |name: &str| described.get(name).and_then(|entry| entry.value.clone());
-    Ok(TopicFacts {
+    let facts = TopicFacts {
         topic: topic.to_owned(),
         identity,
         partitions: layout.has_leader.len() as u32,
@@ -106,7 +106,23 @@ pub(super) fn facts(admin: &Admin) -> Result<TopicFacts, AskError> {
         cleanup_policy: get("cleanup.policy"),
         timestamp_type: get("message.timestamp.type"),
         refused,
-    })
+    };
+    let names = described.entries.iter().map(|entry| entry.name.as_str());
+    Ok(with_implied_settings(facts, names))
+}
+
+/// Fills in what Redpanda guarantees without a setting: Raft confirms a record on a majority of the
+/// replicas and never elects one that lacks it. `names` are the settings that the broker reported.
+fn with_implied_settings<'a>(
+    mut facts: TopicFacts,
+    mut names: impl Iterator<Item = &'a str>,
+) -> TopicFacts {
+    if names.any(|name| name.starts_with("redpanda.")) {
+        // With too few replicas, the replication factor is the only setting to correct.
+        facts.min_insync = Some((facts.replicas / 2 + 1).max(2).to_string());
+        facts.unclean = Some("false".to_owned());
+    }
+    facts
 }
 
 /// A partition that is not there is looked for until the time is up: to be asked first.
@@ -156,6 +172,7 @@ impl Drop for Question {
     }
 }
 
+/// The topic id, or an empty string if the brokers have no topic ids.
 fn topic_id(admin: &Admin, topic: &str) -> Result<String, AskError> {
     let name = CString::new(topic).map_err(|_| AskError::NotFound(topic.to_owned()))?;
     let rk = admin.native();
@@ -182,7 +199,9 @@ fn topic_id(admin: &Admin, topic: &str) -> Result<String, AskError> {
         sys::rd_kafka_DescribeTopics(rk, question.names, question.options, question.queue);
         question.event = sys::rd_kafka_queue_poll(question.queue, wait_ms + 1_000);
         if question.event.is_null() {
-            return Err(AskError::Unreachable("DescribeTopics".to_owned()));
+            return Err(AskError::Unreachable(
+                "no response to DescribeTopics".to_owned(),
+            ));
         }
         let code = sys::rd_kafka_event_error(question.event) as i32;
         if code != 0 {
@@ -195,7 +214,9 @@ fn topic_id(admin: &Admin, topic: &str) -> Result<String, AskError> {
             false => sys::rd_kafka_DescribeTopics_result_topics(result, &mut count),
         };
         if topics.is_null() || count == 0 {
-            return Err(AskError::Unreachable("DescribeTopics".to_owned()));
+            return Err(AskError::Unreachable(
+                "no response to DescribeTopics".to_owned(),
+            ));
         }
         let error = sys::rd_kafka_TopicDescription_error(*topics);
         if !error.is_null() {
@@ -210,8 +231,41 @@ fn topic_id(admin: &Admin, topic: &str) -> Result<String, AskError> {
             false => sys::rd_kafka_Uuid_base64str(id),
         };
         if text.is_null() {
-            return Err(AskError::Unreachable("the topic id is not told".to_owned()));
+            return Ok(String::new());
         }
-        Ok(CStr::from_ptr(text).to_string_lossy().into_owned())
+        let id = CStr::from_ptr(text).to_string_lossy().into_owned();
+        Ok(if is_known_identity(&id) {
+            id
+        } else {
+            String::new()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Expected;
+
+    #[test]
+    fn redpanda_needs_three_replicas_and_no_isr_settings() {
+        let findings = |replicas, name| {
+            let facts = TopicFacts {
+                replicas,
+                retention_ms: Some("-1".into()),
+                max_message_bytes: Some("1".into()),
+                cleanup_policy: Some("delete".into()),
+                ..TopicFacts::default()
+            };
+            let expected = Expected {
+                backup_max_age_ms: 1,
+                max_record_bytes: 1,
+            };
+            let verified = with_implied_settings(facts, [name].into_iter()).judge(expected);
+            Vec::from_iter(verified.findings.iter().map(|f| f.setting))
+        };
+        assert!(findings(3, "redpanda.remote.read").is_empty());
+        assert_eq!(findings(1, "redpanda.remote.read"), ["replication factor"]);
+        assert_eq!(findings(3, "segment.bytes").len(), 2);
     }
 }

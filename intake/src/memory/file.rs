@@ -99,7 +99,7 @@ impl PartitionFile {
                     self.refuse_damage(at, len)?;
                     tracing::warn!(
                         file = %self.path.display(), at, bytes = len - at,
-                        "cutting the torn tail of a memory log"
+                        "truncating an incomplete record at the end of the memory log"
                     );
                     self.file.set_len(at)?;
                     return self.file.sync_all();

@@ -317,7 +317,7 @@ impl IntakeLog for MemoryLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        let (feed, replay) = stream(2);
+        let (mut feed, replay) = stream(2);
         let start = self.ask({
             let (partition, from) = (request.partition, request.from);
             move |store| {
@@ -333,9 +333,9 @@ impl IntakeLog for MemoryLog {
         });
         let spawned = std::thread::Builder::new()
             .name("ankusa-replay".into())
-            .spawn(move || read_back(request, start, &feed));
+            .spawn(move || read_back(request, start, &mut feed));
         if let Err(error) = spawned {
-            tracing::error!(%error, "no thread for a replay");
+            tracing::error!(%error, "cannot start the replay thread");
         }
         Box::new(replay)
     }
@@ -380,7 +380,7 @@ impl Bounds {
     }
 }
 
-fn read_back(request: ReplayRequest, start: Asked<(file::Reader, u64)>, feed: &Feed) {
+fn read_back(request: ReplayRequest, start: Asked<(file::Reader, u64)>, feed: &mut Feed) {
     let (mut reader, head) = match crate::ask::wait_for(start) {
         Ok(start) => start,
         Err(error) => {

@@ -99,6 +99,8 @@ fn each_bad_setting_is_named_with_what_it_must_be_and_the_command() {
         ),
     ];
     for (setting, facts) in cases {
+        let is_unsafe = !matches!(setting, "retention.ms" | "max.message.bytes");
+        assert_eq!(facts.judge(EXPECTED).is_unsafe(), Some(is_unsafe));
         let findings = facts.judge(EXPECTED).findings;
         let names: Vec<_> = findings.iter().map(|f| f.setting).collect();
         assert_eq!(names, [setting]);
@@ -130,6 +132,32 @@ fn settings_that_are_not_told_are_one_finding_with_the_right_to_ask() {
     let verified = facts.judge(EXPECTED);
     assert_eq!((&*verified.identity, verified.partitions), ("id", 8));
     assert_eq!((verified.findings.len(), verified.warnings.len()), (1, 0));
+    assert_eq!(verified.is_unsafe(), None);
     let text = verified.findings[0].to_string();
     assert!(text.contains("DescribeConfigs") && text.ends_with("kafka-acls.sh --topic t"));
+}
+
+#[test]
+fn a_capped_message_size_names_the_keys_to_lower() {
+    let capped = TopicFacts {
+        max_message_bytes: Some("8388608".into()),
+        ..good()
+    };
+    let text = capped.judge(EXPECTED).findings[0].to_string();
+    assert!(
+        text.contains("intake.max_record_bytes to 8388608"),
+        "{text}"
+    );
+    assert!(
+        text.contains("http.max_body_bytes at most 8323072"),
+        "{text}"
+    );
+}
+
+#[test]
+fn an_unknown_topic_id_never_shows_a_recreated_topic() {
+    for unknown in ["", "AAAAAAAAAAAAAAAAAAAAAA"] {
+        assert!(!is_other_log(unknown, "a") && !is_other_log("a", unknown));
+    }
+    assert!(is_other_log("a", "b") && !is_other_log("a", "a"));
 }

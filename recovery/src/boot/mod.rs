@@ -309,7 +309,7 @@ pub fn log_identity(
     allow_gap: bool,
 ) -> LogIdentity {
     // An identity that could not be asked for says nothing.
-    let is_other = known.is_some_and(|known| !found.is_empty() && known != found);
+    let is_other = known.is_some_and(|known| ankusa_intake::verify::is_other_log(known, found));
     let is_behind = offset.is_some_and(|offset| head <= offset);
     match (known, is_other || is_behind, origin, allow_gap) {
         (None, false, ..) => LogIdentity::First,

@@ -312,7 +312,7 @@ impl Drill {
         }
     }
 
-    /// Two settings turn bad at once: the node is unready and names both, then one, then none.
+    /// Two settings turn bad at once: the node stops acknowledging and names both, then one, then none.
     pub(super) fn setting_changed(&mut self) -> Result<String> {
         let (replicas, retention) = ("min.insync.replicas", "retention.ms");
         self.topic
@@ -320,6 +320,12 @@ impl Drill {
         let changed = Instant::now();
         self.unready_for(&[replicas, retention], &[])?;
         let unready = changed.elapsed();
+        if self
+            .accepted(Instant::now(), Duration::from_secs(2))
+            .is_ok()
+        {
+            bail!("a hook was acknowledged with {replicas}=1");
+        }
         self.topic.topic("set", &format!("{replicas}=2"))?;
         self.unready_for(&[retention], &[replicas])?;
         self.topic.topic("set", &format!("{retention}=604800000"))?;

@@ -10,7 +10,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_intake::{Answer, Class, Failure, Publisher};
+use ankusa_intake::{Answer, Class, Failure, PermanentAbout, Publisher};
 use ankusa_wal::{Host, TaskClass};
 
 use super::breaker::{BreakerState, Event};
@@ -27,7 +27,13 @@ pub const TICK: Duration = Duration::from_millis(20);
 /// An attempt that was handed over to a log that has been lost since.
 pub(super) const ANOTHER_LOG: Failure = Failure {
     class: Class::Unavailable,
-    reason: "the log went back",
+    reason: "the intake log lost records",
+};
+
+/// Replaces a confirmation from a topic that may lose the record.
+const UNSAFE_TOPIC: Failure = Failure {
+    class: Class::Permanent(PermanentAbout::Access),
+    reason: "the topic settings are unsafe",
 };
 
 /// What a core's side of the log is made of.
@@ -116,11 +122,11 @@ impl CoreLog {
         self.shards.borrow_mut().push(Rc::downgrade(shard));
     }
 
-    /// Whether a hook of so many bytes may be taken on: breaker, then ceilings.
+    /// Admits a hook of `bytes` if the topic is safe and the breaker and the pending limits allow it.
     pub(super) fn admit(&self, bytes: u64) -> Result<Admitted, IntakeRefusal> {
         let node = &self.parts.node;
         let state = node.breaker();
-        if state == BreakerState::Open || state == BreakerState::Probing {
+        if node.is_unsafe() || state == BreakerState::Open || state == BreakerState::Probing {
             return Err(IntakeRefusal::Breaker);
         }
         if state == BreakerState::HalfOpen && node.has_probes() {
@@ -150,8 +156,10 @@ impl CoreLog {
         self.lease.give(&self.parts.node.ceilings, records, bytes);
     }
 
+    /// Passes the publisher's answers to their shards and advances the known head of the log.
     fn route(&self, answers: &mut Vec<Answer>) {
         let shards = self.shards.borrow();
+        let is_unsafe = self.parts.node.is_unsafe();
         let mut holds_below = 0;
         for answer in answers.drain(..) {
             let (token, result, is_late, went_back, position) = match answer {
@@ -182,11 +190,17 @@ impl CoreLog {
             if let Some(position) = position.filter(|_| !is_stale && !went_back) {
                 holds_below = holds_below.max(position + 1);
             }
+            let result = match result {
+                _ if is_stale => Err(ANOTHER_LOG),
+                Ok(()) if is_unsafe && is_late => continue,
+                Ok(()) if is_unsafe => Err(UNSAFE_TOPIC),
+                result => result,
+            };
             let is_this = |s: &Rc<ShardLog>| s.id().0 == token.shard;
             if let Some(shard) = shards.iter().filter_map(Weak::upgrade).find(is_this) {
                 shard.receive(LogAnswer {
                     seq: ankusa_wal::Seq(token.seq),
-                    result: if is_stale { Err(ANOTHER_LOG) } else { result },
+                    result,
                     is_late,
                 });
             }

@@ -207,7 +207,7 @@ impl<'a, D: Disk> Feed<'a, D> {
                 Err(error) if attempt == READS => {
                     tracing::error!(
                         shard = %log.id(), %seq, %error,
-                        "a hook cannot be read to be published again"
+                        "cannot read a stored hook to republish it; run `ankusa wal verify`"
                     );
                     log.note_unreadable(seq);
                     self.fed.unreadable += 1;
@@ -286,7 +286,7 @@ impl<'a, D: Disk> Feed<'a, D> {
             self.said_us = now_us;
             tracing::info!(
                 shard = %log.id(), records = fed.records, refused = fed.refused, open = self.open.len(),
-                "publishing to the intake log what it is not known to have"
+                "republishing unconfirmed hooks to the intake log"
             );
         }
     }

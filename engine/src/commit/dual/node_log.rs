@@ -1,7 +1,7 @@
 //! What all cores know of the intake log: the breaker, whether it answers, how far it reaches.
 //!
-//! Atomics only on the request path; the one lock is for the identity, which is read when the log
-//! went back. Written by the core that keeps the log's affairs (readiness, bounds, verdict) and, for
+//! Atomics only on the request path; locks are taken only after a publish failed or the log
+//! lost records. Written by the core that keeps the log's affairs (readiness, bounds, verdict) and, for
 //! the breaker, by every core. Runs on shard cores; may be asked from anywhere.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -19,7 +19,7 @@ use crate::config::Config;
 pub struct DualSettings {
     /// Longest time of one attempt.
     pub publish_timeout_us: u64,
-    /// How long a half may be missing before its claim is given up, from the claim.
+    /// How long a half may be missing before the hook is stuck, counted from the claim.
     pub reconcile_deadline_us: u64,
     /// Failed attempts in a row that open the breaker.
     pub breaker_failures: u16,
@@ -111,6 +111,9 @@ pub struct NodeLog {
     breaker: AtomicU64,
     readiness: AtomicU8,
     is_verified: AtomicBool,
+    is_unsafe: AtomicBool,
+    /// The error of the latest failed publish since the last confirmed one.
+    last_error: Mutex<Option<&'static str>>,
     head: AtomicU64,
     epoch: AtomicU64,
     identity: Mutex<Option<IntakeIdentity>>,
@@ -130,6 +133,8 @@ impl NodeLog {
             breaker: AtomicU64::new(Breaker::CLOSED.pack()),
             readiness: AtomicU8::new(Readiness::Unknown as u8),
             is_verified: AtomicBool::new(false),
+            is_unsafe: AtomicBool::new(false),
+            last_error: Mutex::new(None),
             head: AtomicU64::new(UNKNOWN),
             epoch: AtomicU64::new(0),
             identity: Mutex::new(None),
@@ -177,6 +182,34 @@ impl NodeLog {
     /// Whether they were.
     pub fn is_verified(&self) -> bool {
         self.is_verified.load(Ordering::Acquire)
+    }
+
+    /// Records whether a topic setting allows a confirmed record to be lost. While one does, no hook
+    /// is admitted and no confirmation counts.
+    pub(crate) fn set_unsafe(&self, is_unsafe: bool) {
+        self.is_unsafe.store(is_unsafe, Ordering::Release);
+    }
+
+    pub(crate) fn is_unsafe(&self) -> bool {
+        self.is_unsafe.load(Ordering::Acquire)
+    }
+
+    /// Reports a failed publish to the breaker and keeps its error for `/ready` and the log.
+    pub(super) fn publish_failed(&self, event: Event, error: &'static str) {
+        *self.lock_last_error() = Some(error);
+        self.breaker_on(event);
+    }
+
+    /// The latest publish error, while the breaker refuses hooks.
+    pub(crate) fn last_error(&self) -> Option<&'static str> {
+        let error = *self.lock_last_error();
+        error.filter(|_| self.breaker() != BreakerState::Closed)
+    }
+
+    fn lock_last_error(&self) -> std::sync::MutexGuard<'_, Option<&'static str>> {
+        self.last_error
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The position that the log's next record takes, at least; none before it was asked.
@@ -265,9 +298,7 @@ impl NodeLog {
             .compare_exchange(epoch, next, Ordering::AcqRel, Ordering::Acquire);
         if raised.is_ok() {
             self.head.store(UNKNOWN, Ordering::Release);
-            tracing::error!(
-                "the intake log lost what it held; everything in the store is published to it again"
-            );
+            tracing::error!("the intake log lost records; republishing all stored hooks");
         }
     }
 
@@ -322,6 +353,9 @@ impl NodeLog {
             );
             match swapped {
                 Ok(_) => {
+                    if event == Event::Confirmed {
+                        *self.lock_last_error() = None;
+                    }
                     tell(before.state, after.state);
                     return before.state != after.state;
                 }
@@ -378,10 +412,10 @@ impl NodeLog {
 fn tell(before: BreakerState, after: BreakerState) {
     match (before, after) {
         (BreakerState::Closed, BreakerState::Open) => {
-            tracing::warn!("the intake log does not confirm: hooks are refused until it does");
+            tracing::warn!("the intake log is unavailable: hooks get 503 until a publish succeeds");
         }
         (BreakerState::Closed, _) => {}
-        (_, BreakerState::Closed) => tracing::info!("the intake log confirms again"),
+        (_, BreakerState::Closed) => tracing::info!("the intake log is available again"),
         _ => {}
     }
 }

@@ -12,8 +12,8 @@
 //! | half log | log | write the local half |
 //! | both pending | neither | write the local half, then republish |
 //!
-//! A *stuck* entry is past its deadline, or permanently refused by the log: its claim was given
-//! up, it is counted and goes on like any other. One that the log does not confirm in time while it
+//! A *stuck* entry is past its deadline, or permanently refused by the log: its fleet claim was
+//! released, it is counted and goes on like any other. One that the log does not confirm in time while it
 //! confirms others (too large for the way there) is taken for refused: else it would keep the others,
 //! the breaker and a boot waiting for ever. Bounded by the ceilings that admission keeps.
 //! Pure; owned by its shard.
@@ -66,9 +66,9 @@ pub enum Refused {
     No,
     /// To be tried by itself.
     RetryAlone,
-    /// By itself and for good: stuck. The claim to give up, where it had not been.
+    /// By itself and for good: stuck. The fleet claim to release, where it had not been.
     Stuck(Option<Held>),
-    /// Not in time, again and again, while others were confirmed. Its claim is kept until its deadline.
+    /// Not in time, again and again, while others were confirmed. Its fleet claim is kept until its deadline.
     Unanswered,
 }
 
@@ -288,7 +288,7 @@ impl PendingSet {
         self.line_up(seq);
     }
 
-    /// Marks it stuck. The claim to give up, the first time.
+    /// Marks it stuck. The fleet claim to release, the first time.
     pub fn stick(&mut self, seq: Seq) -> Option<Held> {
         let entry = self.entries.get_mut(&seq)?;
         self.hopeful.remove(&(entry.kept.first_us, seq));
@@ -302,7 +302,7 @@ impl PendingSet {
         entry.held
     }
 
-    /// Marks as stuck what is older than the deadline, so many at a time. The claims to give up, and
+    /// Marks as stuck what is older than the deadline, so many at a time. The fleet claims to release, and
     /// whether there are more.
     pub fn expire(&mut self, now_us: u64, deadline_us: u64, most: usize) -> (Vec<Held>, bool) {
         let mut released = Vec::new();

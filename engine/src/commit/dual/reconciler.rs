@@ -71,7 +71,7 @@ pub struct Actions {
     pub republish: Vec<Seq>,
     /// To write here, in one group.
     pub complete_local: Vec<Seq>,
-    /// Claims to give up: their records are stuck.
+    /// Fleet claims to release: their records are stuck.
     pub release: Vec<Held>,
     /// Claims that are held, to be renewed.
     pub renew: Vec<Held>,

@@ -376,16 +376,19 @@ impl ShardLog {
         }
     }
 
-    pub(super) fn release(&self, claims: &[Held]) {
-        let now_s = (self.core.host().steady_ms() / 1000) as u32;
+    /// Releases the fleet claims of hooks that have become stuck. This node keeps their keys and
+    /// answers retries with `intake_pending`: a second hook would only get stuck as well.
+    pub(super) fn release_fleet(&self, claims: &[Held]) {
         for held in claims {
-            self.core.claims().give_up(held.claim, now_s);
+            // The key of a hook that the log confirmed and then lost is still promoted.
+            self.core.claims().carry(held.claim);
+            self.core.claims().release_fleet(held.claim);
         }
     }
 
     /// Puts a record of a hook that is durable here in line to be published; false when there is no
     /// room for it now. `even_without_room` it goes all the same, and holds no place. Should it get
-    /// stuck, `held` is given up: no `duplicate` for a hook that is safe in one place only.
+    /// stuck, `held` becomes pending: no `duplicate` for a hook that is safe in one place only.
     pub(super) fn feed(
         &self,
         seq: Seq,
@@ -411,7 +414,7 @@ impl ShardLog {
             pending.hold(id, held);
         }
         if refused.is_some() {
-            // Its claim was given up long ago, and the watermark goes on naming it.
+            // Its fleet claim was released long ago, and the watermark goes on naming it.
             pending.stick(seq);
             pending.was_refused(seq);
         }

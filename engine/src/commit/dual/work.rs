@@ -75,7 +75,7 @@ impl<D: Disk> Work<D> {
             mutations::point("dual.marks_due");
         }
         let actions = self.log.decide();
-        self.log.release(&actions.release);
+        self.log.release_fleet(&actions.release);
         if actions.more {
             self.log.wake_work();
         }
@@ -231,7 +231,7 @@ async fn start_over<D: Disk>(work: Rc<Work<D>>, epoch: u64, limit: Seq) {
         tracing::info!(
             shard = %work.log.id(), records = fed.records, refused = fed.refused,
             unreadable = fed.unreadable,
-            "what the store holds was published to the intake log again"
+            "republished the stored hooks to the intake log"
         );
     }
     mutations::point("dual.published_again");

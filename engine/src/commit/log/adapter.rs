@@ -42,7 +42,11 @@ impl Adapter {
                 if let Some(missing) = files::missing_for_kafka(&intake.kafka) {
                     return Err(missing);
                 }
-                KafkaLog::open(kafka_settings(intake))
+                let sasl = intake.kafka.sasl.iter();
+                let extensions = sasl
+                    .flat_map(|sasl| &sasl.extensions)
+                    .map(|(name, value)| (name.clone(), value.expose_str().to_owned()));
+                KafkaLog::open_with_extensions(kafka_settings(intake), extensions.collect())
                     .map(Adapter::Kafka)
                     .map_err(|e| format!("intake.kafka: {e}"))
             }
@@ -76,6 +80,15 @@ impl Adapter {
         match self {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(_) => ankusa_intake::kafka::codes::unknown_codes(),
+            Adapter::Memory(_) => 0,
+        }
+    }
+
+    /// The longest delay that a broker quota has imposed since the previous call, in milliseconds.
+    pub(crate) fn take_throttle_ms(&self) -> u32 {
+        match self {
+            #[cfg(feature = "kafka")]
+            Adapter::Kafka(log) => log.take_throttle_ms(),
             Adapter::Memory(_) => 0,
         }
     }

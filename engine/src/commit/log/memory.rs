@@ -50,7 +50,7 @@ impl Orders {
                     orders.lose_from = Some((*partition as u32, *position, *no));
                 }
                 ("", _) => {}
-                _ => tracing::warn!("the memory log does not know the order {line:?}"),
+                _ => tracing::warn!("memory log: unknown control command {line:?}"),
             }
         }
         orders
@@ -89,8 +89,8 @@ pub(super) fn obey(log: &MemoryLog, dir: PathBuf) -> std::io::Result<()> {
 
 fn told(order: &str, result: Result<(), ankusa_intake::AskError>) {
     match result {
-        Ok(()) => tracing::warn!("the memory log did as it was told: {order}"),
-        Err(error) => tracing::warn!(%error, "the memory log could not: {order}"),
+        Ok(()) => tracing::warn!("memory log: ran the control command {order}"),
+        Err(error) => tracing::warn!(%error, "memory log: the control command {order} failed"),
     }
 }
 

@@ -105,7 +105,7 @@ impl Status {
         is_news
     }
 
-    /// Why the node is not ready, as far as its log is concerned; `adapter`: how that stands.
+    /// Why the intake log keeps the node unready. `adapter` is the client's view of the brokers.
     pub fn reason(&self, log: &NodeLog, adapter: Readiness) -> Option<String> {
         let boot = lock(&self.boot).clone();
         let topic = lock(&self.topic).clone();
@@ -113,9 +113,10 @@ impl Status {
             "up" => None,
             _ if self.phase() != Phase::Serving => boot.or(topic),
             _ => topic.or_else(|| {
-                let how = match adapter {
-                    Readiness::Up => "it answers and does not confirm",
-                    _ => &adapter.to_string(),
+                let how = match (adapter, log.last_error()) {
+                    (Readiness::Up, Some(error)) => format!("publishing fails with {error}"),
+                    (Readiness::Up, None) => "waiting for a confirmed publish".to_owned(),
+                    _ => adapter.to_string(),
                 };
                 let breaker = log.breaker().word();
                 Some(format!("the intake log: {how}; the breaker is {breaker}"))

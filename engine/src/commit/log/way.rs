@@ -12,7 +12,7 @@ use ankusa_intake::{Answer, Class, Failure, Outgoing, Publisher};
 
 const CLOSED: Failure = Failure {
     class: Class::Unavailable,
-    reason: "the way into the log is not open yet",
+    reason: "the intake client has not started yet",
 };
 
 /// The way, open or not.

@@ -33,6 +33,8 @@ pub struct SaslConfig {
     pub password: Option<Secret>,
     /// The file of a token that somebody renews.
     pub token_file: Option<PathBuf>,
+    /// SASL extensions sent with an OAUTHBEARER token.
+    pub extensions: Vec<(String, Secret)>,
 }
 
 /// A SASL mechanism.
@@ -102,7 +104,7 @@ pub struct IntakeConfig {
     pub memory_dir: Option<PathBuf>,
     /// The longest a publish may take.
     pub publish_timeout_ms: u64,
-    /// How long a half may be missing before its claim is given up.
+    /// How long a half may be missing before the hook is stuck.
     pub reconcile_deadline_ms: u64,
     /// Failures in a row that open the breaker.
     pub breaker_failures: u64,
@@ -172,35 +174,36 @@ const OBJECTS: &[&str] = &["local", "s3"];
 
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::map("intake", "The intake log of `wal.type: dual`."),
-    Key::word("intake.type", &["kafka", "jetstream", "memory"], "Which log; required under `wal.type: dual`."),
-    Key::text("intake.node_id", &text::LOG_NAME, "The stable identity of this node in the log; required under `wal.type: dual`."),
-    Key::text("intake.fleet", &text::LOG_NAME, "The fleet.").or("default"),
-    Key::text("intake.topic", &text::TOPIC, "The topic.").or_computed("ankusa.intake.<fleet>"),
-    Key::texts("intake.kafka.brokers", &text::BROKER, "The brokers."),
-    Key::map_or("intake.kafka.ssl", "enabled", "TLS; `true` for the host's authorities."),
-    Key::boolean("intake.kafka.ssl.enabled", "Whether to speak TLS.").or("true"),
-    Key::text("intake.kafka.ssl.ca", &text::PATH, "PEM file of the accepted authorities; absent: the host's."),
-    Key::text("intake.kafka.ssl.cert", &text::PATH, "PEM file of the client's certificate and its chain. A changed file is taken over without a restart."),
+    Key::word("intake.type", &["kafka", "jetstream", "memory"], "The type of intake log. Required with `wal.type: dual`."),
+    Key::text("intake.node_id", &text::LOG_NAME, "The id of this node in the intake log. A replacement host keeps it. Required with `wal.type: dual`."),
+    Key::text("intake.fleet", &text::LOG_NAME, "The name shared by all nodes that use one topic or stream.").or("default"),
+    Key::text("intake.topic", &text::TOPIC, "The Kafka topic. The node never creates it.").or_computed("ankusa.intake.<fleet>"),
+    Key::texts("intake.kafka.brokers", &text::BROKER, "The bootstrap brokers."),
+    Key::map_or("intake.kafka.ssl", "enabled", "TLS settings. `true` uses the system's CA certificates."),
+    Key::boolean("intake.kafka.ssl.enabled", "Whether to use TLS.").or("true"),
+    Key::text("intake.kafka.ssl.ca", &text::PATH, "PEM file of trusted CA certificates. Default: the system's."),
+    Key::text("intake.kafka.ssl.cert", &text::PATH, "PEM file of the client certificate and its chain. Reloaded when it changes."),
     Key::text("intake.kafka.ssl.key", &text::PATH, "PEM file of the client's key."),
-    Key::map("intake.kafka.sasl", "SASL; absent: none."),
+    Key::map("intake.kafka.sasl", "SASL settings. Omit to connect without SASL."),
     Key::word("intake.kafka.sasl.mechanism", &["plain", "scram_sha_256", "scram_sha_512", "oauthbearer"], "The mechanism.").required(),
-    Key::text("intake.kafka.sasl.username", &text::ANY, "The user; under oauthbearer the principal (`ankusa`, where not set)."),
-    Key::secret("intake.kafka.sasl.password", "The password; under oauthbearer a token that does not change."),
+    Key::text("intake.kafka.sasl.username", &text::ANY, "The user name. With oauthbearer, the principal (default `ankusa`)."),
+    Key::secret("intake.kafka.sasl.password", "The password. With oauthbearer, a static token."),
     Key::text("intake.kafka.sasl.token_file", &text::PATH, "Under oauthbearer: a file with the token, read again whenever the client needs a new one."),
+    Key::pairs("intake.kafka.sasl.extensions", &text::SASL_EXTENSION, "With oauthbearer: SASL extensions to send, such as `logicalCluster` and `identityPoolId` for Confluent Cloud."),
     Key::text("intake.jetstream.url", &text::NATS_URL, "The server."),
     Key::text("intake.jetstream.stream", &text::TOPIC, "The stream."),
     Key::secret("intake.jetstream.credentials", "The text of a credentials file."),
     Key::boolean("intake.memory.allow_unsafe", "Lets the memory log, which is lost with this host, serve a listener off loopback.").or("false"),
     Key::text("intake.memory.dir", &text::PATH, "Where the memory log keeps its files.").or_computed("<node.data_dir>.intake"),
-    Key::int("intake.publish_timeout_ms", 100, 60_000, Unit::Millis, "The longest that a publish may take; below `http.limits.request_deadline_ms`.").or("2000"),
-    Key::int("intake.reconcile_deadline_ms", 1_000, 600_000, Unit::Millis, "How long a half may be missing before its claim is given up; below `fleet.pending_ttl_ms` under `dedupe.scope: fleet`.").or("20000"),
+    Key::int("intake.publish_timeout_ms", 100, 60_000, Unit::Millis, "Timeout of one publish. Must be below `http.limits.request_deadline_ms`.").or("2000"),
+    Key::int("intake.reconcile_deadline_ms", 1_000, 600_000, Unit::Millis, "Time after which an incomplete commit counts as stuck and releases its fleet dedupe claim. With `dedupe.scope: fleet`, must be below `fleet.pending_ttl_ms`.").or("20000"),
     Key::int("intake.breaker_failures", 1, 100, Unit::Of("failures"), "Failures in a row that open the breaker.").or("3"),
-    Key::int("intake.probe_ms", 100, 60_000, Unit::Millis, "Between two probes of an open breaker.").or("1000"),
-    Key::int("intake.retry_after_s", 1, 300, Unit::Seconds, "What a refused client is told to wait.").or("2"),
-    Key::int("intake.offset_flush_ms", 100, 60_000, Unit::Millis, "Between two writes of the offset.").or("1000"),
-    Key::int("intake.pending.max_records", 1, 10_000_000, Unit::Of("hooks"), "Hooks not confirmed in both places.").or("50000"),
-    Key::int("intake.pending.max_bytes", 1 << 20, 1 << 40, Unit::Bytes, "Bytes of them.").or("256 MiB"),
-    Key::int("intake.max_record_bytes", 65_537, 128 << 20, Unit::Bytes, "The largest record; at least `http.max_body_bytes` + 65536.").or("10000000"),
+    Key::int("intake.probe_ms", 100, 60_000, Unit::Millis, "Interval between probes while the breaker is open.").or("1000"),
+    Key::int("intake.retry_after_s", 1, 300, Unit::Seconds, "The `Retry-After` value of a 503 `intake_unavailable`.").or("2"),
+    Key::int("intake.offset_flush_ms", 100, 60_000, Unit::Millis, "Interval at which an idle node stores its position in the intake log.").or("1000"),
+    Key::int("intake.pending.max_records", 1, 10_000_000, Unit::Of("hooks"), "Limit on hooks that are not yet both on disk and in the intake log.").or("50000"),
+    Key::int("intake.pending.max_bytes", 1 << 20, 1 << 40, Unit::Bytes, "Limit on the total size of those hooks.").or("256 MiB"),
+    Key::int("intake.max_record_bytes", 65_537, 128 << 20, Unit::Bytes, "Size limit of one record. Must be at least `http.max_body_bytes` + 65536, and at most what the brokers accept.").or("10000000"),
     Key::boolean("intake.recover_on_boot", "Whether a boot replays the log.").or("true"),
     Key::boolean("intake.verify_topic", "Whether the topic's settings are checked.").or("true"),
     Key::boolean("backup.enabled", "Whether backups are taken; required under `wal.type: dual`.").or("false"),
@@ -297,6 +300,7 @@ impl KafkaConfig {
                 username: sasl.text("username"),
                 password: sasl.secret("password"),
                 token_file: sasl.text_opt("token_file").map(PathBuf::from),
+                extensions: sasl.pairs("extensions"),
             }),
         }
     }

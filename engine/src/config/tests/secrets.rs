@@ -20,7 +20,7 @@ fleet: {{ redis_url: 'redis://:{CANARY}@host/0' }}
 intake:
   type: kafka
   node_id: n
-  kafka: {{ brokers: 'b:9092', ssl: true, sasl: {{ mechanism: plain, username: u, password: {secret} }} }}
+  kafka: {{ brokers: 'b:9092', ssl: true, sasl: {{ mechanism: oauthbearer, extensions: {{ a: {secret} }}, password: {secret} }} }}
   jetstream: {{ credentials: {secret} }}
 backup:
   enabled: true

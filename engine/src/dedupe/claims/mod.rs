@@ -211,9 +211,18 @@ impl Claims {
         self.release(key, id, out);
     }
 
-    /// One half of `id`'s commit failed and is being completed: whoever waits, and whoever comes,
-    /// is told so until it is promoted or released.
+    /// Marks the claim of `id` as carried: retries get [`Answer::Carried`] until it is promoted or
+    /// released. A promoted key becomes pending again, which happens when the hook was read from the
+    /// store at boot or the intake log lost it.
     pub fn carry(&mut self, key: KeyHash, id: HookId, out: &mut Vec<Reply>) {
+        if self.rows.get(key, 0) == Some(id) {
+            self.rows.remove(key);
+            self.pending.entry(key).or_insert(Pending {
+                holder: id,
+                carried: true,
+                waiters: VecDeque::new(),
+            });
+        }
         let Some(pending) = self.pending.get_mut(&key) else {
             return;
         };

@@ -385,4 +385,6 @@ families! {
         "Records replayed from the intake log.";
     IntakeReplayDuration "ankusa_intake_replay_duration_seconds" Histogram(Micro), [], true,
         "One boot replay.";
+    IntakeThrottle "ankusa_intake_throttle_seconds" GaugeMax(Milli), [], true,
+        "Longest delay that a Kafka quota imposed on a publish in about the last minute.";
 }

@@ -23,6 +23,21 @@ fn topic_that_is_not_as_it_must_be_is_named_and_waited_for() {
 }
 
 #[test]
+fn topic_that_turns_unsafe_stops_acknowledgements_until_it_is_repaired() {
+    let sink = Sink::start(200);
+    let mut dual = Dual::start(sink.address, MEMORY);
+    dual.log_does("bad_topic", "up");
+    dual.0.until("the finding", || {
+        dual.view()["reason"].to_string().contains("is unsafe")
+    });
+    dual.refused("k", "intake_unavailable", 3);
+    dual.log_does("", "up");
+    dual.until_ready();
+    dual.accepted("k");
+    dual.0.stop();
+}
+
+#[test]
 fn unverified_topic_is_said_in_the_start_up_line() {
     let sink = Sink::start(200);
     let mut dual = Dual::start(sink.address, &format!("{MEMORY}, verify_topic: false"));

@@ -7,19 +7,24 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::task::{Wake, Waker};
 
 use super::super::keeper;
-use super::super::settings::{KafkaSettings, Sasl, SaslMechanism};
+use super::super::settings::{ClientSettings, KafkaSettings, Sasl, SaslMechanism};
 use super::*;
 
 /// Nobody to connect to: once it was heard, such a client has nothing more to say.
-fn settings(sasl: Option<Sasl>) -> KafkaSettings {
-    KafkaSettings {
+fn settings(sasl: Option<Sasl>) -> ClientSettings {
+    let kafka = KafkaSettings {
         brokers: Vec::new(),
         topic: "topic".to_owned(),
         node: "node".to_owned(),
-        publish_timeout_ms: 2_000,
+        // Long enough that the library's own clock never expires a record.
+        publish_timeout_ms: 300_000,
         max_record_bytes: 1_000_000,
         tls: None,
         sasl,
+    };
+    ClientSettings {
+        kafka,
+        sasl_extensions: Vec::new(),
     }
 }
 
@@ -40,6 +45,7 @@ fn alone() -> Alone {
         chores,
         ready: Arc::clone(&ready),
         files_changed: Arc::clone(&files),
+        throttle_ms: Arc::default(),
         wake,
     };
     Alone {
@@ -189,7 +195,8 @@ fn a_client_whose_files_have_changed_keeps_what_it_was_handed() {
     assert_eq!(alone.publisher.outstanding().0, 3);
     alone.publish(4..5, 3, 3_000_000);
     alone.publisher.tick(2_000_001, &mut out);
-    let due = |answer: &Answer| matches!(answer, Answer::Failed { failure, .. } if failure.reason == "deadline");
+    let due =
+        |answer: &Answer| matches!(answer, Answer::Failed { failure, .. } if *failure == DEADLINE);
     assert_eq!((out.len(), out.iter().all(due)), (3, true));
     assert_eq!(
         alone.publisher.outstanding().0,

@@ -29,7 +29,7 @@ impl ShardLog {
         metrics.intake_failure(class);
     }
 
-    /// What the breaker hears of an attempt.
+    /// Reports the outcome of a publish to the breaker. A failure is counted only if `counts`.
     pub(super) fn tell_breaker(&self, answer: &LogAnswer, counts: bool) {
         let node = self.core.node();
         match answer.result {
@@ -37,10 +37,10 @@ impl ShardLog {
                 node.breaker_on(Event::Confirmed);
             }
             Err(failure) if failure.class == Class::Permanent(PermanentAbout::Access) => {
-                node.breaker_on(Event::Denied);
+                node.publish_failed(Event::Denied, failure.reason);
             }
-            Err(_) if counts => {
-                node.breaker_on(Event::Failed);
+            Err(failure) if counts => {
+                node.publish_failed(Event::Failed, failure.reason);
             }
             Err(_) => {}
         }
@@ -76,7 +76,7 @@ impl ShardLog {
                 match failed.refused {
                     Refused::Stuck(claim) => {
                         self.say_stuck(answer.seq, Stuck::Refused, failure.reason);
-                        self.release(claim.as_slice());
+                        self.release_fleet(claim.as_slice());
                         self.make_room(answer.seq);
                     }
                     Refused::Unanswered => {

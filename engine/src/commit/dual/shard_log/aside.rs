@@ -31,7 +31,7 @@ pub(super) struct Aside {
 pub(super) struct Refused {
     /// When it was first carried, or fed.
     pub(super) since_us: u64,
-    /// Its claim, which was given up.
+    /// The claim that this node still holds for the hook.
     held: Option<Held>,
 }
 
@@ -125,8 +125,8 @@ impl ShardLog {
         is_refused || self.aside.unreadable.borrow().contains(&seq)
     }
 
-    /// A hook that the log just refused for good gives its place back once its claim was given up: else
-    /// the refused ones and their senders' repeats would have all the room, and each new hook a 503. Only
+    /// A hook that the log just refused for good gives its place back once it is stuck: else
+    /// the refused ones would have all the room, and each new hook a 503. Only
     /// as many as the watermark can name, or it stands still, and every delivered hook stays in the store.
     pub(super) fn make_room(&self, seq: Seq) {
         let is_stuck = self.pending.borrow().get(seq).is_some_and(Entry::is_stuck);
@@ -151,7 +151,7 @@ impl ShardLog {
             drop(pending);
             self.free_place(&entry);
             if !entry.is_stuck() {
-                self.release(entry.claim().as_slice());
+                self.release_fleet(entry.claim().as_slice());
             }
             self.aside.add(seq, &entry, self.now_us());
             return Fed::Refused;
@@ -164,13 +164,17 @@ impl ShardLog {
     }
 
     pub(in crate::commit::dual) fn note_unreadable(&self, seq: Seq) {
-        self.aside.forget(seq);
+        self.note_gone(seq);
         self.aside.unreadable.borrow_mut().insert(seq);
     }
 
-    /// It is finished, or undone.
+    /// Stops tracking a hook that can no longer be read from the store. It will never be published,
+    /// so its key is freed for the provider's retry.
     pub(in crate::commit::dual) fn note_gone(&self, seq: Seq) {
-        self.aside.forget(seq);
+        if let Some(held) = self.aside.forget(seq).and_then(|refused| refused.held) {
+            let now_s = (self.core.host().steady_ms() / 1000) as u32;
+            self.core.claims().give_up(held.claim, now_s);
+        }
     }
 
     /// Whether it is time to feed the refused ones again. Not before everything was fed once.

@@ -23,20 +23,20 @@ impl ShardLog {
         let (hook, _, source) = envelope::peek(value);
         let remedy = match why {
             Stuck::Refused => {
-                "the intake log refuses it for good; where it is too large, raise max.message.bytes \
-                 of the topic"
+                "the intake log rejects the record. If it is too large, raise max.message.bytes \
+                 (Kafka) or max_msg_size and max_payload (JetStream)"
             }
             Stuck::Unanswered => {
-                "the intake log confirms others, and never this one in time; where it is large, raise \
+                "this record times out while others are confirmed. If it is large, raise \
                  intake.publish_timeout_ms"
             }
-            Stuck::Late => "see whether the intake log confirms and the disk can be written",
+            Stuck::Late => "check the brokers and the local disk",
         };
         tracing::error!(
             shard = %self.id, %seq, %hook, source = %String::from_utf8_lossy(source),
             bytes = value.len(), halves = entry.done().word(), reason,
             stuck = pending.stuck() + self.aside.refused(),
-            "a hook is in one of its two places only; it is kept and tried again: {remedy}"
+            "the commit of a hook is stuck and will be retried: {remedy}"
         );
     }
 }

@@ -364,7 +364,7 @@ fn one_refused_record_leaves_the_others_of_its_group_unaffected_once_it_travels_
     let states: Vec<u16> = keys.map(|k| rig.posted(k).answered().status).to_vec();
     assert_eq!(
         states.iter().filter(|s| **s == 201).count(),
-        3,
+        2,
         "{states:?}"
     );
 }

@@ -50,6 +50,7 @@ fn a_boot_ends_and_new_hooks_are_taken_though_more_are_refused_than_there_is_roo
     rig.script.refuses.borrow_mut().extend(ids[..4].to_vec());
     let republished = republish(&rig, None);
     assert_eq!((republished.records, republished.refused), (5, 4));
+    rig.shard.restore_deferred(&rig.desk, 0);
     assert_eq!(rig.logged(), ids[4..]);
     assert_eq!(rig.posted("new").answered().status, 201);
     rig.run_ms(1_200);
@@ -64,25 +65,26 @@ fn a_boot_ends_and_new_hooks_are_taken_though_more_are_refused_than_there_is_roo
     }
     rig.run_ms(62_000);
     assert_eq!(rig.node.pending().stuck, 4, "tried again, refused again");
+    assert_eq!(rig.posted("k0").told().1, "intake_pending");
     rig.script.refuses.borrow_mut().clear();
     rig.run_ms(62_000);
     assert!(ids.iter().all(|id| rig.logged().contains(id)));
     assert_eq!(rig.node.pending().carried, 0);
     assert_eq!(rig.stored_marks().1, [0; 0]);
-    assert!(rig.posted("k0").answered().duplicate);
+    assert_eq!(rig.posted("k0").id(), ids[0]);
 }
 
 #[test]
 fn a_hook_refused_at_a_boot_is_named_in_the_log_once_a_minute() {
     let (rig, ids) = local_only(3, room(1));
     rig.script.refuses.borrow_mut().extend(ids);
-    let said = logged_while("one of its two", || {
+    let said = logged_while("a hook is stuck", || {
         republish(&rig, None);
         rig.run_ms(50_000);
     });
     assert_eq!(said.len(), 1, "{said:?}");
     assert!(said[0].contains("max.message.bytes"), "{said:?}");
-    let said = logged_while("one of its two", || rig.run_ms(60_000));
+    let said = logged_while("a hook is stuck", || rig.run_ms(60_000));
     assert_eq!(said.len(), 1, "{said:?}");
     assert!(said[0].contains("max.message.bytes"), "{said:?}");
 }
@@ -134,7 +136,7 @@ fn how_far_it_is_is_said_while_the_log_keeps_a_boot_waiting() {
     let script = std::rc::Rc::clone(&rig.script);
     rig.world
         .after(35_000_000, move || script.set(Mode::Confirm(1)));
-    let said = logged_while("publishing to the intake log", || {
+    let said = logged_while("republishing unconfirmed hooks", || {
         assert_eq!(republish(&rig, None).records, 3);
     });
     assert_eq!(said.len(), 3, "{said:?}");

@@ -107,6 +107,10 @@ impl ClaimStore for Fleet {
         }
     }
 
+    fn release_fleet(&self, claim: Claim) {
+        self.free(claim);
+    }
+
     fn give_up(&self, claim: Claim, _now_s: u32) {
         self.free(claim);
     }

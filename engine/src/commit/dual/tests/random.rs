@@ -25,8 +25,8 @@ fn rig(seed: u64, rng: &mut SimRng) -> Rig {
     let settings = DualSettings {
         breaker_failures: if rng.below(2) == 0 { 3 } else { 1_000 },
         pending_max_records: if rng.below(3) == 0 { 12 } else { 10_000 },
-        // Claims are never given up in these histories, so one key is one hook.
-        reconcile_deadline_us: 3_600_000_000,
+        // Short, so that hooks get stuck: one key must still be one hook.
+        reconcile_deadline_us: 3_000_000,
         ..settings()
     };
     Rig::boot(world, disk, script, settings).serve()

@@ -103,7 +103,7 @@ fn a_local_half_that_is_written_again_and_again_under_fences_is_one_hook() {
 }
 
 #[test]
-fn a_stuck_entry_past_the_deadline_releases_its_claim_raises_the_gauge_and_goes_on() {
+fn a_stuck_entry_past_the_deadline_keeps_its_claim_raises_the_gauge_and_goes_on() {
     let rig = rig().serve();
     rig.log_down();
     rig.posted("a");
@@ -113,29 +113,17 @@ fn a_stuck_entry_past_the_deadline_releases_its_claim_raises_the_gauge_and_goes_
     assert_eq!(rig.posted("a").told().1, "intake_pending");
     rig.run_ms(1_100);
     assert_eq!(rig.node.pending().stuck, 1);
-    // The retry is a new hook with the same key.
-    let retry = rig.posted("a");
-    assert_eq!(retry.told().1, "intake_unavailable");
+    assert_eq!(rig.posted("a").told().1, "intake_pending");
     rig.log_up();
     rig.run_ms(3_000);
     assert_eq!(rig.node.pending().stuck, 0, "it went on");
     assert_eq!(rig.node.pending().carried, 0);
-    let second = rig.delivered()[1];
-    assert_ne!(first, second);
-    let mut logged = rig.logged();
-    logged.sort();
-    let mut both = vec![first, second];
-    both.sort();
-    assert_eq!(logged, both);
-    assert_eq!(
-        rig.posted("a").id(),
-        second,
-        "the late completion overwrote nothing"
-    );
+    assert_eq!(rig.posted("a").id(), first);
+    assert_eq!((rig.logged(), rig.delivered()), (vec![first], vec![first]));
 }
 
 #[test]
-fn a_stuck_entry_that_completes_late_leaves_a_key_that_another_hook_was_acked_under() {
+fn retries_of_a_hook_that_the_log_rejects_create_no_new_hook() {
     let rig = rig().serve();
     rig.log_down();
     rig.posted("a");
@@ -144,14 +132,16 @@ fn a_stuck_entry_that_completes_late_leaves_a_key_that_another_hook_was_acked_un
     rig.log_up();
     rig.run_ms(1_000);
     assert_eq!(rig.node.pending().stuck, 1, "refused for good: at once");
-    let second = rig.posted("a");
-    assert_eq!(second.answered().status, 201);
-    assert_ne!(second.id(), first);
+    for _ in 0..15 {
+        assert_eq!(rig.posted("a").told().1, "intake_pending");
+        rig.run_ms(10_000);
+    }
     rig.script.refuses.borrow_mut().clear();
     rig.run_ms(61_000);
     assert_eq!(rig.node.pending().carried, 0);
     assert!(rig.logged().contains(&first));
-    assert_eq!(rig.posted("a").id(), second.id());
+    assert_eq!(rig.posted("a").id(), first);
+    assert_eq!(rig.delivered(), [first]);
 }
 
 #[test]
@@ -200,7 +190,7 @@ fn records_refused_together_are_tried_one_by_one_and_only_the_bad_one_is_stuck()
 
 /// What is said of stuck hooks while `run` goes on.
 fn logged_while(run: impl FnOnce()) -> Vec<String> {
-    rig::logged_while("one of its two", run)
+    rig::logged_while("a hook is stuck", run)
 }
 
 #[test]

@@ -155,7 +155,7 @@ fn records_that_the_log_refuses_for_good_are_no_probe_so_a_new_hook_is() {
     assert_eq!(rig.node.breaker(), BreakerState::Closed);
 }
 
-/// They kept their places, and so did each repeat of their senders: soon every source got a 503.
+/// Rejected hooks must not use up the pending limit, or every source would get 503.
 #[test]
 fn hooks_that_the_log_refuses_for_good_leave_room_for_others() {
     let rig = rig_with(DualSettings {
@@ -166,8 +166,8 @@ fn hooks_that_the_log_refuses_for_good_leave_room_for_others() {
     rig.shard.dispatch.set_paused(rig.sink(), true);
     rig.script
         .set(Mode::Fail(Class::Permanent(PermanentAbout::Record), 1));
-    for _ in 0..3 {
-        for key in ["a", "b"] {
+    for keys in [["a", "b"], ["d", "e"], ["f", "g"]] {
+        for key in keys {
             assert_eq!(rig.posted(key).told().1, "intake_unavailable");
         }
         rig.run_ms(500);
@@ -180,4 +180,23 @@ fn hooks_that_the_log_refuses_for_good_leave_room_for_others() {
     assert_eq!(rig.node.pending().stuck, 0, "tried again");
     assert_eq!(rig.logged().len(), 7);
     assert!(rig.posted("a").answered().duplicate);
+}
+
+#[test]
+fn an_unsafe_topic_acknowledges_neither_new_hooks_nor_those_in_flight() {
+    let rig = three();
+    rig.script.set(Mode::Confirm(50));
+    let in_flight = rig.post("a");
+    rig.run_ms(10);
+    rig.node.set_unsafe(true);
+    assert_eq!(rig.posted("b").told(), (503, "intake_unavailable".into()));
+    rig.run_ms(30_000);
+    assert_eq!(in_flight.told().1, "intake_unavailable");
+    assert_eq!(rig.posted("a").told().1, "intake_pending");
+    assert!(rig.node.last_error().unwrap().contains("unsafe"));
+    rig.node.set_unsafe(false);
+    rig.run_ms(2_000);
+    assert_eq!(rig.delivered(), [rig.posted("a").id()]);
+    assert_eq!(rig.posted("b").answered().status, 201);
+    assert_eq!(rig.node.last_error(), None);
 }

@@ -1,7 +1,7 @@
 //! The intake log: the second durable home of a hook, a partition of a replicated topic.
 //!
 //! Owns the record ([`record`]), the interface every adapter answers ([`log`]), the adapters
-//! ([`memory`], and Kafka behind the `kafka` feature) and the rules a topic's settings must meet
+//! ([`memory`], [`jetstream`], and Kafka behind the `kafka` feature) and the rules a topic's settings must meet
 //! ([`verify`]). Every adapter passes one suite of cases: `tests/conformance`. Knows nothing of the rest
 //! of the product: plain integers and bytes go in and come out.
 //!
@@ -11,6 +11,7 @@
 //! Runs: [`log::Publisher`] on a reactor core, never blocking it; everything else is asked there
 //! and answered by side threads.
 
+pub mod jetstream;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 pub mod log;

@@ -65,6 +65,12 @@ const DURABILITY_SETTINGS: &[&str] = &[
     "min.insync.replicas",
     "unclean.leader.election.enable",
     "cleanup.policy",
+    // JetStream.
+    "num_replicas",
+    "storage",
+    "retention",
+    "max_msgs_per_subject",
+    "subject_transform",
 ];
 
 /// The part of `intake.max_record_bytes` that is reserved for everything but the body.

@@ -4,6 +4,7 @@
 //! Callers write their own configuration and judge their own results. Every function blocks.
 
 pub mod http;
+pub mod nats;
 pub mod node;
 mod ports;
 pub mod process;

@@ -29,6 +29,13 @@ pub fn missing(c: &Config) -> Vec<Warning> {
             warn(key.into(), text);
         }
     }
+    if let Some(tls) = c.intake.as_ref().and_then(|i| i.jetstream.tls.as_ref()) {
+        for (key, file) in [("ca", &tls.ca), ("cert", &tls.cert), ("key", &tls.key)] {
+            if let Some(text) = file.as_deref().and_then(unreadable) {
+                warn(format!("intake.jetstream.tls.{key}"), text);
+            }
+        }
+    }
     for source in &c.sources {
         for (i, sink) in source.sinks.iter().enumerate() {
             let SinkKind::File { path } = &sink.kind else {

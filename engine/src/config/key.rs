@@ -243,10 +243,15 @@ impl Key {
             Kind::Text(rule) | Kind::Texts(rule) => match (rule.check)(text) {
                 Ok(()) => Ok(Data::Text(text.to_string())),
                 // A URL may hold a password or a token.
-                Err(why) if rule.show == super::text::Show::Origin => Err(Fault::NotValid {
-                    got: "its value".into(),
-                    want: format!("{}: {why}", rule.want),
-                }),
+                Err(why)
+                    if rule.show == super::text::Show::Origin
+                        || (text.contains("://") && text.contains('@')) =>
+                {
+                    Err(Fault::NotValid {
+                        got: "its value".into(),
+                        want: format!("{}: {why}", rule.want),
+                    })
+                }
                 Err("") => Err(not_valid()),
                 Err(why) => Err(Fault::NotValid {
                     got: given.show(),

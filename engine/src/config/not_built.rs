@@ -49,15 +49,6 @@ pub(super) const NOT_BUILT: &[NotBuilt] = &[
         "none",
         "none is not in this version yet; disk and dual are",
     ),
-    word(
-        "intake.type",
-        "jetstream",
-        "jetstream is not in this version yet; kafka and memory are",
-    ),
-    key(
-        "intake.jetstream",
-        "jetstream is not in this version yet; kafka and memory are",
-    ),
     #[cfg(not(feature = "kafka"))]
     word(
         "intake.type",

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use super::Config;
-use super::areas::{DedupeScope, IntakeType, KafkaConfig, SaslMechanism, WalType};
+use super::areas::{DedupeScope, IntakeConfig, IntakeType, KafkaConfig, SaslMechanism, WalType};
 use super::problem::{Fault, Place};
 use super::values::Values;
 
@@ -223,10 +223,7 @@ fn dual(c: &Config, r: &Rules<'_>) {
     if found("intake.type") {
         match intake.kind {
             IntakeType::Kafka => kafka(&intake.kafka, r),
-            IntakeType::Jetstream => {
-                r.required("intake.jetstream.url", !intake.jetstream.url.is_empty(), "intake.type", "intake.type is jetstream");
-                r.required("intake.jetstream.stream", !intake.jetstream.stream.is_empty(), "intake.type", "intake.type is jetstream");
-            }
+            IntakeType::Jetstream => jetstream(intake, r),
             IntakeType::Memory => r.check(&["intake.type", "http.ip", "intake.memory"], c.http.ip.is_loopback() || intake.memory_allow_unsafe, || {
                 format!("memory is lost with this host, and http.ip is {}, which is not a loopback address; for a test set intake.memory.allow_unsafe: true", c.http.ip)
             }),
@@ -269,6 +266,46 @@ fn dual(c: &Config, r: &Rules<'_>) {
                 intake.pending_max_bytes
             )
         },
+    );
+}
+
+fn jetstream(intake: &IntakeConfig, r: &Rules<'_>) {
+    let nats = &intake.jetstream;
+    for (key, value) in [
+        ("intake.jetstream.url", &nats.url),
+        ("intake.jetstream.stream", &nats.stream),
+    ] {
+        r.required(
+            key,
+            !value.is_empty(),
+            "intake.type",
+            "intake.type is jetstream",
+        );
+    }
+    for (key, name) in [
+        ("intake.fleet", &intake.fleet),
+        ("intake.node_id", &intake.node_id),
+    ] {
+        r.check(&[key], !name.split('.').any(str::is_empty), || {
+            "is part of a NATS subject, so it must not have a leading, trailing or double dot"
+                .into()
+        });
+    }
+    let password = "intake.jetstream.password";
+    r.check(
+        &[password, "intake.jetstream.username"],
+        nats.username.is_some() == nats.password.is_some(),
+        || "username and password must be set together".into(),
+    );
+    let methods = [&nats.credentials, &nats.password, &nats.token];
+    r.check(
+        &[
+            "intake.jetstream.credentials",
+            password,
+            "intake.jetstream.token",
+        ],
+        methods.into_iter().flatten().count() <= 1,
+        || "set only one of credentials, password and token".into(),
     );
 }
 

@@ -159,12 +159,27 @@ pub(super) static NATS_URL: Rule = Rule {
             .or_else(|| t.strip_prefix("tls://"))
             .ok_or("")?;
         if rest.contains('@') {
-            return Err("user and password belong into intake.jetstream.credentials");
+            return Err("credentials have keys of their own and must not be in the URL");
         }
         when(host_port(rest))
     },
     show: Show::Whole,
 };
+/// The servers of a NATS cluster.
+pub(super) static NATS_URLS: Rule = rule(
+    "a comma-separated list of URLs such as nats://host:4222 or tls://host:4222",
+    "",
+    |t| {
+        t.split(',')
+            .try_for_each(|url| (NATS_URL.check)(url.trim()))
+    },
+);
+/// JetStream streams.
+pub(super) static STREAM: Rule = rule(
+    "a name of 1 to 249 letters, digits, - and _",
+    "^[A-Za-z0-9_-]{1,249}$",
+    |t| when(all(t, 249, "_-")),
+);
 /// Names of SASL extensions (RFC 7628).
 pub(super) static SASL_EXTENSION: Rule = rule(
     "a name of 1 to 64 letters other than `auth`",

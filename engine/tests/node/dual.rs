@@ -4,6 +4,7 @@
 mod log_lost;
 
 mod topic;
+mod with_nats;
 
 use std::fs;
 use std::io::{Read, Write};

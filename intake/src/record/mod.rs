@@ -175,7 +175,6 @@ impl RecordHead<'_> {
 }
 
 /// The headers of a probe: the first of [`NAMES`].
-#[cfg(feature = "kafka")]
 pub(crate) fn probe_headers(node: &[u8]) -> [&[u8]; 3] {
     [b"2", b"probe", node]
 }

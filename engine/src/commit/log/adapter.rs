@@ -6,11 +6,13 @@
 
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::time::Duration;
 
+use ankusa_intake::jetstream::{self, Auth, JetstreamLog, JetstreamSettings};
 use ankusa_intake::memory::{MemoryLog, MemoryOptions};
 use ankusa_intake::{AskError, IntakeLog, Publisher};
 
-use crate::config::{Config, IntakeConfig, IntakeType, files};
+use crate::config::{Config, IntakeConfig, IntakeType, Secret, files};
 
 #[cfg(feature = "kafka")]
 use ankusa_intake::kafka::{KafkaLog, KafkaSettings, Sasl, SaslMechanism, Tls};
@@ -28,6 +30,8 @@ pub enum Adapter {
     Kafka(KafkaLog),
     /// Files on this host.
     Memory(MemoryLog),
+    /// NATS JetStream.
+    Jetstream(JetstreamLog),
 }
 
 impl Adapter {
@@ -62,7 +66,11 @@ impl Adapter {
                 super::memory::obey(&log, dir).map_err(|e| format!("intake.memory: {e}"))?;
                 Ok(Adapter::Memory(log))
             }
-            _ => Err("intake.type: this binary has no such log".into()),
+            IntakeType::Jetstream => JetstreamLog::open(jetstream_settings(intake))
+                .map(Adapter::Jetstream)
+                .map_err(|e| e.to_string()),
+            #[cfg(not(feature = "kafka"))]
+            IntakeType::Kafka => Err("intake.type: this binary was built without Kafka".into()),
         }
     }
 
@@ -72,6 +80,7 @@ impl Adapter {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log,
             Adapter::Memory(log) => log,
+            Adapter::Jetstream(log) => log,
         }
     }
 
@@ -80,7 +89,7 @@ impl Adapter {
         match self {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(_) => ankusa_intake::kafka::codes::unknown_codes(),
-            Adapter::Memory(_) => 0,
+            Adapter::Memory(_) | Adapter::Jetstream(_) => 0,
         }
     }
 
@@ -89,7 +98,7 @@ impl Adapter {
         match self {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log.take_throttle_ms(),
-            Adapter::Memory(_) => 0,
+            Adapter::Memory(_) | Adapter::Jetstream(_) => 0,
         }
     }
 
@@ -114,6 +123,7 @@ impl Adapter {
                 Ok(Rc::new(publisher) as Rc<dyn Publisher>)
             }
             Adapter::Memory(log) => Ok(Rc::new(log.publisher(partition, node))),
+            Adapter::Jetstream(log) => Ok(Rc::new(log.publisher())),
         }
     }
 
@@ -123,6 +133,7 @@ impl Adapter {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log.certificate_ends_s(),
             Adapter::Memory(_) => None,
+            Adapter::Jetstream(log) => log.certificate_ends_s(),
         }
     }
 
@@ -139,6 +150,27 @@ pub fn memory_dir(config: &Config, intake: &IntakeConfig) -> PathBuf {
         name.push(".intake");
         PathBuf::from(name)
     })
+}
+
+pub(super) fn jetstream_settings(intake: &IntakeConfig) -> JetstreamSettings {
+    let nats = &intake.jetstream;
+    let text = |secret: &Option<Secret>| secret.as_ref().map(|s| s.expose_str().to_owned());
+    let login = nats.username.clone().zip(text(&nats.password));
+    JetstreamSettings {
+        servers: nats.url.split(',').map(|url| url.trim().into()).collect(),
+        stream: nats.stream.clone(),
+        fleet: intake.fleet.clone(),
+        node: intake.node_id.clone(),
+        publish_timeout: Duration::from_millis(intake.publish_timeout_ms),
+        auth: login
+            .map(|(user, password)| Auth::Password(user, password))
+            .or(text(&nats.credentials).map(Auth::Credentials))
+            .or(text(&nats.token).map(Auth::Token)),
+        tls: nats.tls.clone().map(|tls| jetstream::Tls {
+            ca: tls.ca,
+            identity: tls.cert.zip(tls.key),
+        }),
+    }
 }
 
 #[cfg(feature = "kafka")]

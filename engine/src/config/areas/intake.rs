@@ -75,12 +75,20 @@ pub struct KafkaConfig {
 /// `intake.jetstream.*`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JetstreamConfig {
-    /// `nats://host:port` or `tls://host:port`.
+    /// Comma-separated server URLs, each `nats://host:port` or `tls://host:port`.
     pub url: String,
     /// The stream.
     pub stream: String,
     /// The text of a credentials file.
     pub credentials: Option<Secret>,
+    /// The user name for `password`.
+    pub username: Option<String>,
+    /// The password.
+    pub password: Option<Secret>,
+    /// An authentication token.
+    pub token: Option<Secret>,
+    /// TLS files, if any are configured.
+    pub tls: Option<TlsClientConfig>,
 }
 
 /// `intake.*`.
@@ -190,9 +198,16 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::secret("intake.kafka.sasl.password", "The password. With oauthbearer, a static token."),
     Key::text("intake.kafka.sasl.token_file", &text::PATH, "Under oauthbearer: a file with the token, read again whenever the client needs a new one."),
     Key::pairs("intake.kafka.sasl.extensions", &text::SASL_EXTENSION, "With oauthbearer: SASL extensions to send, such as `logicalCluster` and `identityPoolId` for Confluent Cloud."),
-    Key::text("intake.jetstream.url", &text::NATS_URL, "The server."),
-    Key::text("intake.jetstream.stream", &text::TOPIC, "The stream."),
-    Key::secret("intake.jetstream.credentials", "The text of a credentials file."),
+    Key::text("intake.jetstream.url", &text::NATS_URLS, "The NATS servers. List several, so that the node can start while one is down."),
+    Key::text("intake.jetstream.stream", &text::STREAM, "The stream. It must cover the subjects `ankusa.intake.<fleet>.>`. The node never creates it."),
+    Key::secret("intake.jetstream.credentials", "The contents of a `.creds` file, or an NKey user seed."),
+    Key::text("intake.jetstream.username", &text::ANY, "The user name, for authentication by password."),
+    Key::secret("intake.jetstream.password", "The password of that user."),
+    Key::secret("intake.jetstream.token", "The token, for authentication by token."),
+    Key::map("intake.jetstream.tls", "TLS files, read again for every new connection. If set, TLS is required."),
+    Key::text("intake.jetstream.tls.ca", &text::PATH, "PEM file of trusted CA certificates. Default: the system's."),
+    Key::text("intake.jetstream.tls.cert", &text::PATH, "PEM file of the client certificate and its chain."),
+    Key::text("intake.jetstream.tls.key", &text::PATH, "PEM file of the client's key."),
     Key::boolean("intake.memory.allow_unsafe", "Lets the memory log, which is lost with this host, serve a listener off loopback.").or("false"),
     Key::text("intake.memory.dir", &text::PATH, "Where the memory log keeps its files.").or_computed("<node.data_dir>.intake"),
     Key::int("intake.publish_timeout_ms", 100, 60_000, Unit::Millis, "Timeout of one publish. Must be below `http.limits.request_deadline_ms`.").or("2000"),
@@ -255,6 +270,10 @@ impl IntakeConfig {
                 url: jetstream.text("url"),
                 stream: jetstream.text("stream"),
                 credentials: jetstream.secret("credentials"),
+                username: jetstream.text_opt("username"),
+                password: jetstream.secret("password"),
+                token: jetstream.secret("token"),
+                tls: TlsClientConfig::read(&jetstream.at("tls")),
             },
             memory_allow_unsafe: r.at("memory").boolean("allow_unsafe"),
             memory_dir: r.at("memory").text_opt("dir").map(PathBuf::from),
@@ -273,23 +292,30 @@ impl IntakeConfig {
     }
 }
 
-impl KafkaConfig {
-    fn read(r: &Reader<'_>) -> KafkaConfig {
-        let (ssl, sasl) = (r.at("ssl"), r.at("sasl"));
-        let path = |name: &str| ssl.text_opt(name).map(PathBuf::from);
-        if ssl.has("cert") != ssl.has("key") {
-            ssl.fault(
-                if ssl.has("cert") { "key" } else { "cert" },
+impl TlsClientConfig {
+    /// Reads `ca`, `cert` and `key`. Returns `None` if the section is absent.
+    fn read(r: &Reader<'_>) -> Option<TlsClientConfig> {
+        let path = |name: &str| r.text_opt(name).map(PathBuf::from);
+        if r.has("cert") != r.has("key") {
+            r.fault(
+                if r.has("cert") { "key" } else { "cert" },
                 Fault::Missing(": a certificate and its key belong together".into()),
             );
         }
+        r.present().then(|| TlsClientConfig {
+            ca: path("ca"),
+            cert: path("cert"),
+            key: path("key"),
+        })
+    }
+}
+
+impl KafkaConfig {
+    fn read(r: &Reader<'_>) -> KafkaConfig {
+        let (ssl, sasl) = (r.at("ssl"), r.at("sasl"));
         KafkaConfig {
             brokers: r.texts("brokers").unwrap_or_default(),
-            ssl: (ssl.present() && ssl.boolean("enabled")).then(|| TlsClientConfig {
-                ca: path("ca"),
-                cert: path("cert"),
-                key: path("key"),
-            }),
+            ssl: TlsClientConfig::read(&ssl).filter(|_| ssl.boolean("enabled")),
             sasl: sasl.present().then(|| SaslConfig {
                 mechanism: match sasl.text("mechanism").as_str() {
                     "scram_sha_256" => SaslMechanism::ScramSha256,

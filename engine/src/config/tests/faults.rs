@@ -247,7 +247,6 @@ fn what_is_not_built_is_refused_in_plain_words() {
         "wal: { type: none }\ndedupe: { scope: fleet }\nfleet: { redis_url: 'redis://x' }\nintake: { type: jetstream }\nbackup:\n  store: { type: s3, s3: { bucket: b, region: r } }\n  secondary: { type: local, root: /b }\nstorage: { type: s3 }\nquarantine: { burst: 1 }\nrate_limits: {}\n",
         &[
             "f:1:14: wal.type: none is not in this version yet; disk and dual are",
-            "f:4:17: intake.type: jetstream is not in this version yet; kafka and memory are",
             "f:6:18: backup.store.type: s3 is not in this version yet; local is",
             "f:7:14: backup.secondary: a second place for backups is not in this version yet",
             "f:8:10: storage: the archive is not in this version yet",
@@ -264,17 +263,8 @@ fn what_is_not_built_is_refused_in_plain_words() {
         ],
     );
     assert_eq!(
-        problems(
-            "sources: {}",
-            &[
-                ("ANKUSA_WAL_TYPE", "none"),
-                ("ANKUSA_INTAKE_JETSTREAM_STREAM", "x")
-            ]
-        ),
-        [
-            "ANKUSA_INTAKE_JETSTREAM_STREAM: intake.jetstream.stream: jetstream is not in this version yet; kafka and memory are",
-            "ANKUSA_WAL_TYPE: wal.type: none is not in this version yet; disk and dual are",
-        ]
+        problems("sources: {}", &[("ANKUSA_WAL_TYPE", "none"),]),
+        ["ANKUSA_WAL_TYPE: wal.type: none is not in this version yet; disk and dual are",]
     );
     check(
         "wal: { type: disk }\nbackup: { enabled: true, store: { type: local, root: /b }, signing_key: k }\ndedupe: { scope: node }\n",

@@ -97,6 +97,17 @@ fn dual_needs_its_log_and_its_backups() {
     );
     assert_eq!(sasl("mechanism: oauthbearer, password: p"), "");
     assert_eq!(dual("type: memory", "type: jetstream").len(), 2);
+    for (keys, errors) in [
+        ("stream: s, username: u, password: p, tls: { ca: c }", 0),
+        ("stream: a.b", 1),
+        ("stream: s, username: u", 1),
+        ("stream: s, token: t, credentials: c", 1),
+        ("stream: s, tls: { cert: c }", 1),
+    ] {
+        let intake =
+            format!("type: jetstream, jetstream: {{ url: 'nats://a:1, tls://b:2', {keys} }}");
+        assert_eq!(dual("type: memory", &intake).len(), errors, "{keys}");
+    }
     assert_eq!(
         dual("node_id: n", "node_id: N"),
         [

@@ -21,7 +21,7 @@ intake:
   type: kafka
   node_id: n
   kafka: {{ brokers: 'b:9092', ssl: true, sasl: {{ mechanism: oauthbearer, extensions: {{ a: {secret} }}, password: {secret} }} }}
-  jetstream: {{ credentials: {secret} }}
+  jetstream: {{ credentials: {secret}, password: {secret}, token: {secret} }}
 backup:
   enabled: true
   max_age_ms: 1h

@@ -1,0 +1,83 @@
+//! A node on a JetStream cluster of three real servers.
+
+use ankusa_harness::nats::Cluster;
+
+use super::*;
+
+fn intake(cluster: &Cluster) -> String {
+    let url = cluster.urls().join(",");
+    format!("type: jetstream, node_id: n-1, jetstream: {{ url: '{url}', stream: default }}")
+}
+
+impl Dual {
+    fn until_reason(&self, text: &str) {
+        self.0.until(text, || {
+            self.0.get("/ready").1["intake_reason"]
+                .to_string()
+                .contains(text)
+        });
+    }
+
+    /// Posts until the hook is acknowledged, as a provider does, and returns its id.
+    fn acknowledged(&self, key: usize) -> Value {
+        let attempt = || Some(self.post(&key.to_string())).filter(|answer| answer.0 == 201);
+        ankusa_harness::poll(PATIENCE, attempt).unwrap().2["id"].clone()
+    }
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn boot_names_a_missing_stream_and_a_small_max_payload() {
+    let (dir, sink) = (tempfile::tempdir().unwrap(), Sink::start(200));
+    let cluster = Cluster::start(dir.path(), 3, "").unwrap();
+    let mut dual = Dual::launch(sink.address, &intake(&cluster));
+    dual.until_reason("stream add default --subjects 'ankusa.intake.default.>'");
+    cluster.create_stream("default").unwrap();
+    dual.until_reason("max_payload is 1048576, must be at least 10000000");
+    dual.0.stop();
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn hooks_survive_a_move_to_jetstream_a_recreated_stream_and_host_loss() {
+    let (dir, sink) = (tempfile::tempdir().unwrap(), Sink::start(500));
+    let cluster = Cluster::start(dir.path(), 3, "max_payload: 10000000").unwrap();
+    cluster.create_stream("default").unwrap();
+    let mut dual = Dual::start(sink.address, MEMORY);
+    let mut ids: Vec<_> = (0..5).map(|key| dual.acknowledged(key)).collect();
+    dual.0.stop();
+    dual.intake(&intake(&cluster));
+    dual.restart();
+
+    cluster.delete_stream("default").unwrap();
+    dual.until_reason("does not exist");
+    assert_eq!(dual.post("5").0, 503);
+    let republished = || dual.0.log().matches("republished the stored hooks").count();
+    let before = republished();
+    cluster.create_stream("default").unwrap();
+    dual.0
+        .until("a republish by both shards", || republished() >= before + 2);
+    ids.extend((5..10).map(|key| dual.acknowledged(key)));
+
+    // The backups go too, so that every hook must come from the stream.
+    dual.kill();
+    for lost in ["data", "backup"] {
+        let _ = fs::remove_dir_all(dual.0.dir.path().join(lost));
+    }
+    let sink = Sink::start(200);
+    dual.0.sink = sink.address;
+    dual.intake(&intake(&cluster));
+    dual.restart();
+    assert_eq!(
+        dual.0
+            .metric("ankusa_intake_replay_total{result=\"applied\"}"),
+        10.0
+    );
+    dual.0
+        .until("all delivered", || sink.hits.load(Ordering::SeqCst) == 10);
+    assert_eq!(
+        Vec::from_iter((0..10).map(|key| dual.acknowledged(key))),
+        ids
+    );
+    dual.0.stop();
+}

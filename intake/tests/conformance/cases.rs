@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ankusa_intake::{Answer, AskError, Expected, From, Publisher, partition_of, wait_for};
+use ankusa_intake::{Answer, AskError, Expected, From, Publisher, partition_of};
 use bytes::Bytes;
 
-use crate::driver::{Driver, Harness, NODE, id, read_back, read_back_to};
+use crate::driver::{Driver, Harness, NODE, PATIENCE, ask, id, read_back, read_back_to};
 
 pub const EXPECTED: Expected = Expected {
     backup_max_age_ms: 3_600_000,
@@ -30,7 +30,7 @@ cases!(
     every_record_gets_one_answer_and_its_bytes_are_given_back,
     a_passed_deadline_is_answered_at_once_and_the_confirm_still_comes,
     replay_filters_by_node_and_names_what_it_skips,
-    a_duplicate_record_is_returned_twice,
+    a_republished_record_is_confirmed_and_does_not_look_like_log_loss,
     replay_starts_where_it_is_told_and_says_when_it_cannot,
     retention_that_passed_the_start_is_an_error,
     another_log_under_the_same_name_has_another_identity_and_a_lower_position,
@@ -48,7 +48,7 @@ fn what_was_confirmed_is_read_back_byte_for_byte_at_its_position<H: Harness>(h: 
     let mut driver = Driver::new(h.publisher(2, NODE));
     let values: Vec<Bytes> = (0..300).map(body).collect();
     let positions = driver.commit_all(1000, &values);
-    let below = wait_for(h.log().confirmed_head(2)).unwrap();
+    let below = ask(|| h.log().confirmed_head(2)).unwrap();
     let (chunks, summary) = read_back_to(h.log(), NODE, 2, From::Earliest, Some(below)).unwrap();
     let read: Vec<_> = chunks.iter().flat_map(|c| &c.records).collect();
     for (at, position) in positions.iter().enumerate() {
@@ -62,7 +62,7 @@ fn what_was_confirmed_is_read_back_byte_for_byte_at_its_position<H: Harness>(h: 
     }
     let seqs: BTreeSet<u64> = read.iter().map(|r| r.seq).collect();
     assert_eq!(seqs.len(), 300, "something else was read");
-    let bounds = wait_for(h.log().bounds(2)).unwrap();
+    let bounds = ask(|| h.log().bounds(2)).unwrap();
     assert!(bounds.earliest == 0 && bounds.head >= below, "{bounds:?}");
     assert!(summary.records >= 300 && summary.read_below >= below);
     assert!(chunks.iter().all(|c| c.records.len() <= 100));
@@ -73,7 +73,7 @@ fn every_record_gets_one_answer_and_its_bytes_are_given_back<H: Harness>(h: &H) 
     let value = Bytes::from(vec![3; 900]);
     let group: Vec<Bytes> = (0..50).map(|_| value.clone()).collect();
     for first in 0..20 {
-        driver.publish(first * 50, &group, 20_000_000);
+        driver.publish(first * 50, &group, PATIENCE.as_micros() as u64);
     }
     driver.until("all answers", |got| got.len() == 1000);
     for (token, answers) in &driver.answers {
@@ -143,7 +143,7 @@ fn replay_filters_by_node_and_names_what_it_skips<H: Harness>(h: &H) {
     assert_eq!(read, [(0, 1), (7, 5)]);
     assert_eq!(
         (summary.other_nodes, summary.skipped, summary.read_below),
-        (1, 5, 8)
+        (u64::from(!H::FILTERS_BY_NODE), 5, 8)
     );
     let newer: Vec<_> = chunks
         .iter()
@@ -153,18 +153,23 @@ fn replay_filters_by_node_and_names_what_it_skips<H: Harness>(h: &H) {
     assert_eq!(newer, [(3, 3)], "only a hook holds the offset");
 }
 
-fn a_duplicate_record_is_returned_twice<H: Harness>(h: &H) {
+fn a_republished_record_is_confirmed_and_does_not_look_like_log_loss<H: Harness>(h: &H) {
     let mut driver = Driver::new(h.publisher(0, NODE));
     let first = driver.commit_one(4, b"same");
-    let again = driver.commit_one(4, b"same");
-    assert!(again > first);
+    driver.answers.clear();
+    let again = driver.commit(4, &[Bytes::from_static(b"same")])[0];
+    let Answer::Confirmed { confirm, .. } = again else {
+        panic!("{again:?}")
+    };
+    assert_eq!(confirm.position, (!H::DEDUPLICATES).then_some(first + 1));
+    assert!(!confirm.log_went_back());
     let (chunks, _) = read_back(h.log(), NODE, 0, From::Earliest).unwrap();
     let seqs: Vec<_> = chunks
         .iter()
         .flat_map(|c| &c.records)
         .map(|r| r.seq)
         .collect();
-    assert_eq!(seqs, [4, 4]);
+    assert_eq!(seqs, vec![4; if H::DEDUPLICATES { 1 } else { 2 }]);
 }
 
 fn replay_starts_where_it_is_told_and_says_when_it_cannot<H: Harness>(h: &H) {
@@ -193,7 +198,7 @@ fn retention_that_passed_the_start_is_an_error<H: Harness>(h: &H) {
     let values: Vec<Bytes> = (0..10).map(body).collect();
     driver.commit(0, &values);
     h.drop_below(0, 6);
-    let bounds = wait_for(h.log().bounds(0)).unwrap();
+    let bounds = ask(|| h.log().bounds(0)).unwrap();
     assert_eq!((bounds.earliest, bounds.head), (6, 10));
     let early = read_back(h.log(), NODE, 0, From::Position(5)).map(|(_, s)| s);
     assert_eq!(
@@ -211,10 +216,10 @@ fn another_log_under_the_same_name_has_another_identity_and_a_lower_position<H: 
     let mut driver = Driver::new(h.publisher(0, NODE));
     let values: Vec<Bytes> = (0..20).map(body).collect();
     driver.commit(0, &values);
-    let before = wait_for(h.log().verify(EXPECTED)).unwrap().identity;
+    let before = ask(|| h.log().verify(EXPECTED)).unwrap().identity;
     assert!(!before.is_empty());
     h.recreate();
-    let after = wait_for(h.log().verify(EXPECTED)).unwrap().identity;
+    let after = ask(|| h.log().verify(EXPECTED)).unwrap().identity;
     assert_ne!(before, after);
     driver.commit_one(100, b"into the new one");
     let confirm = driver.answers[&100].iter().find_map(|a| match a {
@@ -243,37 +248,40 @@ fn a_large_record_comes_back_whole<H: Harness>(h: &H) {
 }
 
 fn the_partition_of_a_node_is_told_once_and_used_as_told<H: Harness>(h: &H) {
-    let assigned = wait_for(h.log().assign_partition(NODE)).unwrap();
-    assert_eq!(assigned, partition_of(NODE, 8));
-    for partition in [assigned, (assigned + 1) % 8] {
+    let assigned = ask(|| h.log().assign_partition(NODE)).unwrap();
+    assert_eq!(assigned, partition_of(NODE, H::PARTITIONS));
+    for partition in BTreeSet::from([assigned, (assigned + 1) % H::PARTITIONS]) {
         let mut driver = Driver::new(h.publisher(partition, NODE));
         driver.commit_one(1, b"here");
-        assert_eq!(wait_for(h.log().bounds(partition)).unwrap().head, 1);
+        assert_eq!(ask(|| h.log().bounds(partition)).unwrap().head, 1);
     }
 }
 
 fn a_good_log_has_no_findings<H: Harness>(h: &H) {
-    let verified = wait_for(h.log().verify(EXPECTED)).unwrap();
+    let verified = ask(|| h.log().verify(EXPECTED)).unwrap();
     assert_eq!(verified.findings, []);
-    assert_eq!(verified.partitions, 8);
+    assert_eq!(verified.partitions, H::PARTITIONS);
     let stricter = Expected {
         max_record_bytes: u64::MAX,
         ..EXPECTED
     };
-    let findings = wait_for(h.log().verify(stricter)).unwrap().findings;
+    let findings = ask(|| h.log().verify(stricter)).unwrap().findings;
     assert_eq!(findings.len(), 1, "{findings:?}");
-    assert_eq!(findings[0].setting, "max.message.bytes");
+    assert_eq!(findings[0].setting, H::SIZE_SETTING);
 }
 
 fn a_partition_that_is_not_there_is_not_found<H: Harness>(h: &H) {
     let mut driver = Driver::new(h.publisher(77, NODE));
+    if H::PARTITIONS == 1 {
+        return assert_eq!(driver.commit_one(1, b"anywhere"), 0);
+    }
     let answer = driver.commit(1, &[Bytes::from_static(b"nowhere")])[0];
     let Answer::Failed { failure, .. } = answer else {
         panic!("{answer:?}");
     };
     assert_eq!(failure.class, ankusa_intake::Class::NotFound, "{failure:?}");
     assert!(matches!(
-        wait_for(h.log().bounds(77)),
+        ask(|| h.log().bounds(77)),
         Err(AskError::NotFound(_))
     ));
 }

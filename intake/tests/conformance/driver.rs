@@ -7,18 +7,26 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use ankusa_intake::{
-    Answer, AskError, Chunk, From, IntakeLog, Outgoing, Publisher, ReplayRequest, ReplaySummary,
-    wait_for,
+    Answer, AskError, Asked, Chunk, Failure, From, IntakeLog, Outgoing, Publisher, ReplayRequest,
+    ReplaySummary, wait_for,
 };
 use bytes::Bytes;
 
 /// No case waits longer than this for an answer.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
 pub const NODE: &str = "node-a";
 
-/// What a case needs of an adapter. One fresh log of eight partitions per harness.
+/// What a case needs of an adapter. Each harness has a fresh log.
 pub trait Harness {
+    /// The partition count. A log with one partition ignores partition numbers.
+    const PARTITIONS: u32 = 8;
+    /// Whether the log stores a republished record only once.
+    const DEDUPLICATES: bool = false;
+    /// Whether the server leaves other nodes' records out of a replay.
+    const FILTERS_BY_NODE: bool = false;
+    /// The setting that limits the size of a record.
+    const SIZE_SETTING: &str = "max.message.bytes";
     type Publisher: Publisher;
     fn log(&self) -> &dyn IntakeLog;
     fn publisher(&self, partition: u32, node: &str) -> Self::Publisher;
@@ -28,6 +36,26 @@ pub trait Harness {
     fn drop_below(&self, partition: u32, position: u64);
     /// Deletes the log and makes it anew under the same name.
     fn recreate(&self);
+}
+
+/// Polls until `condition` holds.
+#[track_caller]
+pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    let reached = ankusa_harness::poll(PATIENCE, || condition().then_some(()));
+    assert!(reached.is_some(), "timed out waiting for {what}");
+}
+
+/// Repeats a request while it times out, as it may on an overloaded machine.
+pub fn ask<T>(request: impl Fn() -> Asked<T>) -> Result<T, AskError> {
+    retry(|| wait_for(request()))
+}
+
+fn retry<T>(attempt: impl Fn() -> Result<T, AskError>) -> Result<T, AskError> {
+    let answer = ankusa_harness::poll(PATIENCE, || match attempt() {
+        Err(AskError::Unreachable(_)) => None,
+        answer => Some(answer),
+    });
+    answer.unwrap_or_else(attempt)
 }
 
 struct Unpark(Thread);
@@ -98,7 +126,7 @@ impl<P: Publisher> Driver<P> {
 
     /// Publishes and waits until each record has an answer.
     pub fn commit(&mut self, first: u64, values: &[Bytes]) -> Vec<Answer> {
-        self.publish(first, values, 20_000_000);
+        self.publish(first, values, PATIENCE.as_micros() as u64);
         let tokens: Vec<u64> = (first..first + values.len() as u64).collect();
         self.until("answer", |got| tokens.iter().all(|t| got.contains_key(t)));
         tokens.iter().map(|t| self.answers[t][0]).collect()
@@ -117,14 +145,47 @@ impl<P: Publisher> Driver<P> {
 
     /// Publishes until it is confirmed, each attempt under the same seq; its position.
     pub fn commit_one(&mut self, seq: u64, value: &[u8]) -> u64 {
-        let begun = Instant::now();
-        loop {
+        let mut confirmed = None;
+        eventually("a confirmation", || {
             self.answers.remove(&seq);
-            let answer = self.commit(seq, &[Bytes::copy_from_slice(value)])[0];
-            if let Some(at) = position(answer) {
-                return at;
+            confirmed = position(self.commit(seq, &[Bytes::copy_from_slice(value)])[0]);
+            confirmed.is_some()
+        });
+        confirmed.unwrap()
+    }
+
+    /// Publishes a new record with a deadline of two seconds, and returns its first answer.
+    pub fn attempt(&mut self) -> Answer {
+        let seq = self.answers.last_key_value().map_or(0, |(seq, _)| seq + 1);
+        self.publish(seq, &[Bytes::from(vec![1; 10_000])], 2_000_000);
+        self.until("answer", |got| got.contains_key(&seq));
+        self.answers[&seq][0]
+    }
+
+    /// Publishes new records until one is confirmed.
+    pub fn until_confirmed(&mut self) {
+        eventually("a confirmation", || position(self.attempt()).is_some());
+    }
+
+    /// Publishes a new record that must not be confirmed.
+    pub fn failure(&mut self) -> Failure {
+        match self.attempt() {
+            Answer::Failed { failure, .. } => failure,
+            confirmed => panic!("{confirmed:?}"),
+        }
+    }
+
+    /// Asserts that partition 0 has every confirmed record at the reported position.
+    pub fn check_log(&self, log: &dyn IntakeLog) {
+        let below = ask(|| log.confirmed_head(0)).unwrap();
+        let (chunks, _) =
+            retry(|| read_back_to(log, NODE, 0, From::Earliest, Some(below))).unwrap();
+        let records = chunks.iter().flat_map(|chunk| &chunk.records);
+        let held: BTreeMap<_, _> = records.map(|r| (r.position, r.seq)).collect();
+        for (seq, answers) in &self.answers {
+            for at in answers.iter().copied().filter_map(position) {
+                assert_eq!(held.get(&at), Some(seq), "a confirmed record is missing");
             }
-            assert!(begun.elapsed() < PATIENCE, "never confirmed: {answer:?}");
         }
     }
 }
@@ -150,7 +211,7 @@ pub fn read_back(
     partition: u32,
     from: From,
 ) -> Result<(Vec<Chunk>, ReplaySummary), AskError> {
-    read_back_to(log, node, partition, from, None)
+    retry(|| read_back_to(log, node, partition, from, None))
 }
 
 /// The same up to a head that was confirmed, as a boot does.

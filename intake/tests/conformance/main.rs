@@ -1,22 +1,15 @@
-//! The cases that every adapter must pass, run against each.
+//! The cases that every adapter must pass, and the tests of each adapter against its servers.
 //!
-//! The memory adapter runs always. Kafka runs with the `kafka` feature once `drills/kafka up` has
-//! been called and `ANKUSA_KAFKA` is the path of that script; with `ANKUSA_KAFKA_FAULTS=1` brokers
-//! are killed and paused too (then run this test alone: the others share the brokers).
+//! Tests that need servers are ignored by default. Select them with `--ignored` and a module name:
+//! `with_kafka` needs `drills/kafka up separate`, and `with_nats` needs `nats-server` on `PATH`.
+//! Tests in a `slow` module kill and pause servers.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod cases;
 mod driver;
-#[cfg(feature = "kafka")]
-mod faults;
-#[cfg(feature = "kafka")]
-mod kafka;
 mod memory;
 #[cfg(feature = "kafka")]
-mod no_group;
+mod mock_kafka;
 #[cfg(feature = "kafka")]
-mod no_name;
-#[cfg(feature = "kafka")]
-mod short_end;
-#[cfg(feature = "kafka")]
-mod threads;
+mod with_kafka;
+mod with_nats;

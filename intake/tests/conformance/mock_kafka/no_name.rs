@@ -1,16 +1,14 @@
 //! Brokers whose name nobody knows: a log that cannot be reached, and nothing worse.
 
-use std::time::Duration;
-
 use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
 use ankusa_intake::{Answer, AskError, IntakeLog, Readiness, wait_for};
 use bytes::Bytes;
 
-use crate::driver::{Driver, NODE};
-use crate::kafka::settings;
+use crate::driver::{Driver, NODE, eventually};
+use crate::with_kafka::settings;
 
-/// A name that no resolver may ever know.
-const BROKER: &str = "broker.invalid:9092";
+/// The empty label makes the lookup fail without a DNS query.
+const BROKER: &str = "broker..invalid:9092";
 
 #[test]
 fn brokers_whose_name_does_not_resolve_are_unreachable_and_their_name_is_said() {
@@ -26,15 +24,9 @@ fn brokers_whose_name_does_not_resolve_are_unreachable_and_their_name_is_said() 
         matches!(driver.answers[&1][..], [Answer::Failed { failure, .. }]
         if failure.class.label() == "unavailable")
     );
-    // The resolver has its own time.
-    let said = (0..10).find_map(|_| match wait_for(log.bounds(0)) {
-        Err(AskError::Unreachable(text)) if text.contains(BROKER) => Some(text),
-        Err(AskError::Unreachable(_)) => {
-            std::thread::sleep(Duration::from_millis(200));
-            None
-        }
+    eventually("the broker's name", || match wait_for(log.bounds(0)) {
+        Err(AskError::Unreachable(text)) => text.contains(BROKER),
         other => panic!("{other:?}"),
     });
-    println!("{}", said.unwrap());
-    assert_eq!(log.ready(), Readiness::Unreachable);
+    eventually("readiness", || log.ready() == Readiness::Unreachable);
 }

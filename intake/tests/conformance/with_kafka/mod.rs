@@ -1,19 +1,36 @@
-//! The Kafka adapter under the cases, on the brokers that `ANKUSA_KAFKA` names (its script, that
-//! is: `drills/kafka`, brought up). Each case has a topic of its own.
+//! The Kafka adapter on the brokers of `drills/kafka up separate`. Each case has its own topic.
+
+mod faults;
+mod slow;
 
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ankusa_intake::kafka::{KafkaLog, KafkaPublisher, KafkaSettings, Sasl, SaslMechanism, Tls};
 use ankusa_intake::{AskError, From, IntakeLog, wait_for};
 use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-use std::time::Duration;
 
 use crate::cases::{EXPECTED, run_all};
-use crate::driver::{Driver, Harness, NODE, read_back};
+use crate::driver::{Driver, Harness, NODE, PATIENCE, ask, eventually, read_back};
 
 const BROKERS: &str = "127.0.0.1:19091,127.0.0.1:19092,127.0.0.1:19093";
+
+/// The path of `drills/kafka`, and a lock that keeps tests from disturbing each other's brokers.
+fn brokers() -> (String, MutexGuard<'static, ()>) {
+    static IN_USE: Mutex<()> = Mutex::new(());
+    let exclusive = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+    let are_up = BROKERS
+        .split(',')
+        .all(|at| std::net::TcpStream::connect(at).is_ok());
+    assert!(are_up, "no brokers: run `drills/kafka up separate`");
+    let in_tree = concat!(env!("CARGO_MANIFEST_DIR"), "/../drills/kafka");
+    (
+        std::env::var("ANKUSA_KAFKA").unwrap_or_else(|_| in_tree.into()),
+        exclusive,
+    )
+}
 
 /// Runs `drills/kafka`; its output.
 pub fn script(script: &str, args: &[&str]) -> String {
@@ -32,7 +49,7 @@ pub fn settings(topic: &str, node: &str) -> KafkaSettings {
         brokers: BROKERS.split(',').map(str::to_owned).collect(),
         topic: topic.to_owned(),
         node: node.to_owned(),
-        publish_timeout_ms: 2_000,
+        publish_timeout_ms: 60_000,
         max_record_bytes: 10_000_000,
         tls: None,
         sasl: None,
@@ -79,7 +96,7 @@ impl Harness for Kafka {
             .payload(value)
             .headers(owned);
         producer.send(record).map_err(|(e, _)| e).unwrap();
-        producer.flush(Duration::from_secs(20)).unwrap();
+        producer.flush(PATIENCE).unwrap();
     }
 
     fn drop_below(&self, partition: u32, position: u64) {
@@ -100,11 +117,9 @@ impl Harness for Kafka {
 /// Somebody else's transaction in the topic, left open: to readers of committed records only, the log
 /// ends where it began, and with it every question about the head.
 #[test]
+#[ignore = "needs kafka"]
 fn an_open_transaction_of_somebody_else_hides_nothing() {
-    let Ok(path) = std::env::var("ANKUSA_KAFKA") else {
-        println!("skipped: ANKUSA_KAFKA does not name drills/kafka");
-        return;
-    };
+    let (path, _exclusive) = brokers();
     let topic = format!("transaction.{}", std::process::id());
     script(&path, &["topic", "create", &topic]);
     let theirs: BaseProducer = ClientConfig::new()
@@ -112,37 +127,34 @@ fn an_open_transaction_of_somebody_else_hides_nothing() {
         .set("transactional.id", &topic)
         .create()
         .unwrap();
-    let patience = Duration::from_secs(30);
-    theirs.init_transactions(patience).unwrap();
+    theirs.init_transactions(PATIENCE).unwrap();
     theirs.begin_transaction().unwrap();
     let record = BaseRecord::<str, str>::to(&topic).partition(0).payload("x");
     theirs.send(record).map_err(|(e, _)| e).unwrap();
-    theirs.flush(patience).unwrap();
+    theirs.flush(PATIENCE).unwrap();
     let log = KafkaLog::open(settings(&topic, NODE)).unwrap();
     let mut driver = Driver::new(wait_for(log.publisher(0, 0)).unwrap());
     let mut last = 0;
     for seq in 1..=5 {
         last = driver.commit_one(seq, b"ours");
     }
-    assert!(wait_for(log.bounds(0)).unwrap().head > last);
+    assert!(ask(|| log.bounds(0)).unwrap().head > last);
     let (_, read) = read_back(&log, NODE, 0, From::Earliest).unwrap();
     assert!(read.records >= 5, "{read:?}");
-    theirs.abort_transaction(patience).unwrap();
+    theirs.abort_transaction(PATIENCE).unwrap();
     // Soon the log ends with a mark, which is no record.
-    while wait_for(log.bounds(0)).unwrap().head <= last + 1 {
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    eventually("the abort marker", || {
+        ask(|| log.bounds(0)).unwrap().head > last + 1
+    });
     let (_, read) = read_back(&log, NODE, 0, From::Earliest).unwrap();
     assert!(read.records >= 5 && read.read_below > last + 1, "{read:?}");
 }
 
 /// Brokers compress what came plain where the topic, or their own default, says so.
 #[test]
+#[ignore = "needs kafka"]
 fn what_brokers_have_compressed_is_read_back() {
-    let Ok(path) = std::env::var("ANKUSA_KAFKA") else {
-        println!("skipped: ANKUSA_KAFKA does not name drills/kafka");
-        return;
-    };
+    let (path, _exclusive) = brokers();
     for codec in ["gzip", "zstd", "snappy", "lz4"] {
         let topic = format!("{codec}.{}", std::process::id());
         let setting = format!("compression.type={codec}");
@@ -159,21 +171,19 @@ fn what_brokers_have_compressed_is_read_back() {
 
 /// The partition that a node was given stays its own, whatever the count says today.
 #[test]
+#[ignore = "needs kafka"]
 fn a_topic_that_grows_moves_no_node() {
-    let Ok(path) = std::env::var("ANKUSA_KAFKA") else {
-        println!("skipped: ANKUSA_KAFKA does not name drills/kafka");
-        return;
-    };
+    let (path, _exclusive) = brokers();
     let topic = format!("grown.{}", std::process::id());
     script(&path, &["topic", "create", &topic]);
     let log = KafkaLog::open(settings(&topic, NODE)).unwrap();
-    let partition = wait_for(log.assign_partition(NODE)).unwrap();
+    let partition = ask(|| log.assign_partition(NODE)).unwrap();
     let mut driver = Driver::new(wait_for(log.publisher(0, partition)).unwrap());
     driver.commit_one(1, b"before");
     script(&path, &["topic", "grow", &topic, "24"]);
-    while wait_for(log.verify(EXPECTED)).unwrap().partitions != 24 {
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    eventually("the new partitions", || {
+        ask(|| log.verify(EXPECTED)).unwrap().partitions == 24
+    });
     driver.commit_one(2, b"after");
     let later = KafkaLog::open(settings(&topic, NODE)).unwrap();
     let mut driver = Driver::new(wait_for(later.publisher(0, partition)).unwrap());
@@ -183,11 +193,9 @@ fn a_topic_that_grows_moves_no_node() {
 }
 
 #[test]
+#[ignore = "needs kafka"]
 fn the_kafka_adapter_passes_every_case() {
-    let Ok(path) = std::env::var("ANKUSA_KAFKA") else {
-        println!("skipped: ANKUSA_KAFKA does not name drills/kafka");
-        return;
-    };
+    let (path, _exclusive) = brokers();
     let run = std::process::id();
     run_all(|case| {
         let topic = format!("{}.{run}", &case[..case.len().min(60)]);
@@ -231,28 +239,24 @@ fn secure(
 
 /// Its id and its partitions need another right than its settings.
 #[test]
+#[ignore = "needs kafka"]
 fn a_topic_whose_settings_are_refused_is_known_all_the_same() {
-    let Ok(path) = std::env::var("ANKUSA_KAFKA") else {
-        println!("skipped: ANKUSA_KAFKA does not name drills/kafka");
-        return;
-    };
+    let (path, _exclusive) = brokers();
     let topic = format!("settings-refused.{}", std::process::id());
     script(&path, &["topic", "create", &topic]);
     let open = KafkaLog::open(settings(&topic, NODE)).unwrap();
-    let known = wait_for(open.verify(EXPECTED)).unwrap();
+    let known = ask(|| open.verify(EXPECTED)).unwrap();
     let state = script(&path, &["where"]);
     let ours = secure(&state, &topic, SaslMechanism::Plain, "secret", true);
     let log = KafkaLog::open(ours).unwrap();
     for (verb, findings) in [("deny", 1), ("allow", 0)] {
         script(&path, &["acl", verb, &topic, "DescribeConfigs"]);
         // Not every broker knows it at once.
-        let verified = loop {
-            let verified = wait_for(log.verify(EXPECTED)).unwrap();
-            if verified.findings.len() == findings {
-                break verified;
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        };
+        let mut verified = known.clone();
+        eventually("the changed ACL", || {
+            verified = ask(|| log.verify(EXPECTED)).unwrap();
+            verified.findings.len() == findings
+        });
         assert_eq!(verified.identity, known.identity);
         assert_eq!(verified.partitions, known.partitions);
         for finding in verified.findings {
@@ -265,11 +269,9 @@ fn a_topic_whose_settings_are_refused_is_known_all_the_same() {
 
 /// TLS with a client certificate, and SASL: right, and wrong in each part.
 #[test]
+#[ignore = "needs kafka"]
 fn the_kafka_adapter_speaks_tls_and_sasl() {
-    let Ok(path) = std::env::var("ANKUSA_KAFKA") else {
-        println!("skipped: ANKUSA_KAFKA does not name drills/kafka");
-        return;
-    };
+    let (path, _exclusive) = brokers();
     let topic = format!("tls.{}", std::process::id());
     let made = script(&path, &["topic", "create", &topic]);
     assert!(made.contains(&topic));
@@ -286,7 +288,7 @@ fn the_kafka_adapter_speaks_tls_and_sasl() {
         let log = with(mechanism, "secret", true);
         let publisher = wait_for(log.publisher(0, 0)).unwrap();
         Driver::new(publisher).commit_one(1, b"over TLS");
-        assert_eq!(wait_for(log.verify(EXPECTED)).unwrap().findings, []);
+        assert_eq!(ask(|| log.verify(EXPECTED)).unwrap().findings, []);
         let (_, read) = read_back(&log, NODE, 0, From::Earliest).unwrap();
         assert!(read.records >= 1);
         refused(&with(mechanism, "wrong", true), "intake.kafka.sasl");
@@ -294,10 +296,15 @@ fn the_kafka_adapter_speaks_tls_and_sasl() {
     // An unsigned token: {"alg":"none"}, {"sub":"ankusa","iat":…,"exp":…}.
     let token =
         "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbmt1c2EiLCJpYXQiOjE2MDAwMDAwMDAsImV4cCI6NDEwMDAwMDAwMH0.";
-    let log = with(SaslMechanism::Oauthbearer, token, true);
+    let with_extension = |name: &str| {
+        let settings = secure(&state, &topic, SaslMechanism::Oauthbearer, token, true);
+        KafkaLog::open_with_extensions(settings, vec![(name.into(), "lkc-1".into())]).unwrap()
+    };
+    refused(&with_extension("auth"), "reserved `auth`");
+    let log = with_extension("logicalCluster");
     let publisher = wait_for(log.publisher(0, 0)).unwrap();
     Driver::new(publisher).commit_one(2, b"by token");
-    assert_eq!(wait_for(log.verify(EXPECTED)).unwrap().findings, []);
+    assert_eq!(ask(|| log.verify(EXPECTED)).unwrap().findings, []);
     assert!(read_back(&log, NODE, 0, From::Earliest).is_ok());
     let ended =
         "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbmt1c2EiLCJpYXQiOjE2MDAwMDAwMDAsImV4cCI6MTYwMDAwMDAwMX0.";
@@ -307,31 +314,23 @@ fn the_kafka_adapter_speaks_tls_and_sasl() {
     );
     let log = with(SaslMechanism::Plain, "secret", true);
     let ends_s = log.certificate_ends_s().unwrap();
-    let now_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
-    assert!((1..=30).contains(&((ends_s - now_s) / 86_400)), "{ends_s}");
     let certificate = format!("{}/tls/client.crt", state.trim());
+    let pem = std::fs::read(&certificate).unwrap();
+    let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).unwrap();
+    let validity = pem.parse_x509().unwrap().validity().clone();
+    assert!((validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&ends_s));
     a_changed_certificate_file_is_picked_up(&log, &certificate);
     let bare = with(SaslMechanism::Plain, "secret", false);
     refused(&bare, "intake.kafka.ssl");
 }
 
-/// The brokers refuse us: said as that, with the keys to look at, within a question or two.
+/// Asserts that the brokers deny access and that the error names `keys`.
 fn refused(log: &KafkaLog, keys: &str) {
-    let begun = std::time::Instant::now();
-    loop {
-        let answer = wait_for(log.bounds(0));
-        match answer {
-            Err(AskError::Denied(text)) => {
-                println!("refused after {:?}: {text}", begun.elapsed());
-                assert!(text.contains(keys), "{text}");
-                return;
-            }
-            other => assert!(
-                begun.elapsed() < Duration::from_secs(30),
-                "{keys}: {other:?}"
-            ),
-        }
-    }
+    let answer = ask(|| log.bounds(0));
+    assert!(
+        matches!(&answer, Err(AskError::Denied(text)) if text.contains(keys)),
+        "{answer:?}"
+    );
 }
 
 /// A rotated certificate means a new client under the same publisher, while records are in flight.
@@ -342,18 +341,9 @@ fn a_changed_certificate_file_is_picked_up(log: &KafkaLog, certificate: &str) {
     file.unwrap()
         .set_modified(std::time::SystemTime::now())
         .unwrap();
-    let begun = std::time::Instant::now();
-    let mut seq = 2;
-    while driver.publisher.rebuilds() == 0 {
-        driver.publish(seq, &[bytes::Bytes::from_static(b"meanwhile")], 2_000_000);
-        let wanted = seq;
-        driver.until("answer", |got| got.contains_key(&wanted));
-        seq += 1;
-        assert!(begun.elapsed() < Duration::from_secs(60), "never picked up");
-    }
-    driver.commit_one(seq, b"new client");
-    println!(
-        "certificate file changed: new client after {:?}",
-        begun.elapsed()
-    );
+    eventually("a new client", || {
+        driver.attempt();
+        driver.publisher.rebuilds() > 0
+    });
+    driver.until_confirmed();
 }

@@ -8,7 +8,7 @@ use ankusa_intake::{From, IntakeLog, ReplayRequest, wait_for};
 use rdkafka::mocking::MockCluster;
 
 use crate::driver::{Driver, NODE};
-use crate::kafka::settings;
+use crate::with_kafka::settings;
 
 const TOPIC: &str = "threads";
 

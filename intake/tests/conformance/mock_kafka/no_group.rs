@@ -1,21 +1,19 @@
 //! A cluster that gives a node rights on its topic and on nothing else: the client library's own mock
 //! cluster, which refuses to say who coordinates a group.
 
-use std::time::Duration;
-
 use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
 use ankusa_intake::{From, wait_for};
-use rdkafka::mocking::MockCluster;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 
-use crate::driver::{Driver, NODE, read_back_to};
-use crate::kafka::settings;
+use crate::driver::{Driver, NODE, eventually, read_back_to};
+use crate::with_kafka::settings;
 
 const TOPIC: &str = "no-group";
 
 #[test]
 fn a_replay_needs_no_right_to_a_group() {
-    let cluster = MockCluster::new(1).unwrap();
+    let mock = super::Recording::new(1);
+    let cluster = mock.cluster();
     cluster.create_topic(TOPIC, 1, 1).unwrap();
     let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_GROUP_AUTHORIZATION_FAILED; 1000];
     cluster.request_errors(RDKafkaApiKey::FindCoordinator, &refused);
@@ -31,7 +29,9 @@ fn a_replay_needs_no_right_to_a_group() {
     let read = std::thread::scope(|scope| {
         let reading = scope.spawn(|| read_back_to(&log, NODE, 0, From::Earliest, Some(4)));
         // The refusal comes while the last record is awaited.
-        std::thread::sleep(Duration::from_secs(2));
+        eventually("a repeated refusal", || {
+            mock.count(RDKafkaApiKey::FindCoordinator) >= 2 || reading.is_finished()
+        });
         driver.commit_one(3, b"the last one");
         reading.join().unwrap()
     });

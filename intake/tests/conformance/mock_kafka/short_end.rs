@@ -3,21 +3,20 @@
 //!
 //! Found on brokers that had just come up: a replay ended there, short of what was confirmed.
 
-use std::time::Duration;
-
 use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
 use ankusa_intake::{From, IntakeLog, wait_for};
-use rdkafka::mocking::MockCluster;
+use rdkafka::types::RDKafkaApiKey;
 
-use crate::driver::{Driver, NODE, read_back_to};
-use crate::kafka::settings;
+use crate::driver::{Driver, NODE, ask, eventually, read_back_to};
+use crate::with_kafka::settings;
 
 const TOPIC: &str = "short-end";
 const NOBODY: i32 = -1;
 
 #[test]
 fn an_end_short_of_what_was_confirmed_does_not_end_a_replay() {
-    let cluster = MockCluster::new(2).unwrap();
+    let mock = super::Recording::new(2);
+    let cluster = mock.cluster();
     cluster.create_topic(TOPIC, 1, 2).unwrap();
     cluster.partition_leader(TOPIC, 0, Some(1)).unwrap();
     let brokers = cluster.bootstrap_servers();
@@ -30,7 +29,7 @@ fn an_end_short_of_what_was_confirmed_does_not_end_a_replay() {
     for seq in 0..10 {
         driver.commit_one(seq, b"confirmed");
     }
-    let below = wait_for(log.confirmed_head(0)).unwrap();
+    let below = ask(|| log.confirmed_head(0)).unwrap();
     assert_eq!(below, 10);
     cluster.partition_follower(TOPIC, 0, 2).unwrap();
     cluster
@@ -38,7 +37,9 @@ fn an_end_short_of_what_was_confirmed_does_not_end_a_replay() {
         .unwrap();
     let read = std::thread::scope(|scope| {
         let reading = scope.spawn(|| read_back_to(&log, NODE, 0, From::Earliest, Some(below)));
-        std::thread::sleep(Duration::from_secs(4));
+        eventually("repeated fetches at the short end", || {
+            mock.count(RDKafkaApiKey::Fetch) >= 10 || reading.is_finished()
+        });
         assert!(!reading.is_finished(), "ended at a replica that lags");
         cluster.partition_follower(TOPIC, 0, NOBODY).unwrap();
         reading.join().unwrap()

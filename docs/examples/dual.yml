@@ -1,5 +1,5 @@
 # Dual mode on the three brokers of `drills/kafka`: a 201 is on this host's disk and confirmed by two
-# brokers. A try-out: everything is on one host. What production wants: docs/deployment.md.
+# brokers. A try-out: everything is on one host. For production, see docs/dual-mode.md.
 node: { data_dir: ./data-dual }
 http: { ip: 127.0.0.1 }
 wal: { type: dual }

@@ -126,9 +126,15 @@ groups:
         labels: { severity: ticket }
         annotations: { summary: "core {{ $labels.core }} of {{ $labels.instance }} does not get its CPU" }
       - alert: AnkusaBackupFailing
-        expr: increase(ankusa_backup_runs_total{result="failed"}[15m]) > 0
+        expr: increase(ankusa_backup_store_failures_total[15m]) > 0
         labels: { severity: ticket }
-        annotations: { summary: "{{ $labels.instance }} could not take a backup; GET /v1/backups says why" }
+        annotations: { summary: "{{ $labels.instance }} could not back up to its {{ $labels.store }} store; GET /v1/backups shows the cause" }
+      - alert: AnkusaBackupStoreOld
+        # Set the threshold to backup.max_age_ms. AnkusaBackupOld fires when every store is old.
+        expr: ankusa_backup_store_age_seconds > 3600
+        for: 5m
+        labels: { severity: ticket }
+        annotations: { summary: "the newest backup in the {{ $labels.store }} store of {{ $labels.instance }} is {{ $value | humanizeDuration }} old" }
       - alert: AnkusaBackupOld
         # Yours: backup.max_age_ms; under wal.type dual at most half of the topic's retention.
         expr: ankusa_backup_age_seconds > 3600

@@ -13,8 +13,8 @@
 //! And the way back onto an empty host: [`backup`] and [`restore`], blocking calls for a side
 //! thread or offline.
 //!
-//! Deliberately absent: sockets, threads, clocks (time comes through the port), and the dual
-//! commit of a running node. All but backups runs on a shard core at boot, and offline.
+//! Only the S3 client in [`objects`] uses sockets and threads. Everything else gets the time through
+//! the port. The dual commit of a running node is not in this crate.
 
 pub mod apply;
 

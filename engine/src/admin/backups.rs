@@ -13,13 +13,22 @@ use super::audit::{Order, Trail, Who};
 use super::input::invalid;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
+use crate::cores::backups::Backups;
 
 /// Longest note.
 const NOTE_BYTES_MAX: usize = 200;
 
 /// `GET /v1/backups`.
 pub fn show(core: &Rc<Core>) -> Reply {
-    let (backups, now_ms) = (&core.backups, core.host.wall_ms());
+    let now_ms = core.host.wall_ms();
+    let mut view = store_view(&core.backups, now_ms);
+    if let Some(secondary) = core.backups.secondary() {
+        view["secondary"] = store_view(secondary, now_ms);
+    }
+    reply::ok(&view)
+}
+
+fn store_view(backups: &Backups, now_ms: u64) -> Value {
     let (begun, ended, last) = backups.runs();
     let newest = backups.newest().map(|(number, began_at_ms)| {
         json!({
@@ -43,7 +52,7 @@ pub fn show(core: &Rc<Core>) -> Reply {
             "failed": error,
         })
     });
-    reply::ok(&json!({
+    json!({
         "enabled": backups.is_on(),
         "place": backups.is_on().then(|| backups.place()),
         "backup": backups.word(now_ms),
@@ -52,7 +61,7 @@ pub fn show(core: &Rc<Core>) -> Reply {
         "runs_ended": ended,
         "newest": newest,
         "last": last,
-    }))
+    })
 }
 
 /// `POST /v1/backups`.
@@ -78,12 +87,14 @@ pub async fn start(
         after: json!({ "note": note }),
     };
     let begin = async {
-        let run = core.backups.now();
-        run.ok_or_else(|| Refused::unavailable("busy"))
+        let busy = || Refused::unavailable("busy");
+        let secondary = core.backups.secondary().map(Backups::now);
+        let mut runs = json!({ "run": core.backups.now().ok_or_else(busy)? });
+        if let Some(run) = secondary {
+            runs["secondary_run"] = json!(run.ok_or_else(busy)?);
+        }
+        Ok(runs)
     };
-    let run = trail.carry_out(core, who, &order, begin).await?;
-    Ok(reply::json_with(
-        StatusCode::ACCEPTED,
-        &json!({ "run": run }),
-    ))
+    let runs = trail.carry_out(core, who, &order, begin).await?;
+    Ok(reply::json_with(StatusCode::ACCEPTED, &runs))
 }

@@ -10,7 +10,7 @@ use super::args::From;
 use super::backup_commands::{Failure, no_backup, selection};
 use crate::config::Config;
 use crate::services::backup::restore::{self, Choice, Request, Restored};
-use crate::services::backup::stores::Stores;
+use crate::services::backup::stores::{Role, Stores};
 use crate::services::backup::text;
 
 /// Runs `restore`.
@@ -29,7 +29,8 @@ pub(super) fn restore(
             error => restore::Error::Restore(error.into()).into(),
         })?;
     }
-    let restored = run(config, &stores, "ankusa restore", choice)?;
+    let only = (stores.list.len() == 1).then(|| stores.list[0].role);
+    let restored = run(config, only, "ankusa restore", choice)?;
     let restored = restored.ok_or_else(|| no_backup(&stores, asked))?;
     if as_json {
         writeln!(out, "{:#}", view(config, &restored))?;
@@ -51,8 +52,7 @@ pub(super) fn before_recover(config: &Config, dry_run: bool) -> Result<(), Failu
         eprintln!("ankusa: {}", config.in_commands(note));
         return Ok(());
     }
-    let stores = Stores::open(config, None)?;
-    if let Some(restored) = run(config, &stores, "ankusa recover", Choice::NewestValid)? {
+    if let Some(restored) = run(config, None, "ankusa recover", Choice::NewestValid)? {
         eprintln!("{restored}");
     }
     Ok(())
@@ -60,13 +60,15 @@ pub(super) fn before_recover(config: &Config, dry_run: bool) -> Result<(), Failu
 
 fn run(
     config: &Config,
-    stores: &Stores,
+    only: Option<Role>,
     actor: &'static str,
     choice: Choice,
 ) -> Result<Option<Restored>, restore::Error> {
+    let stores = Stores::open(config, None)?;
     let request = Request {
         actor,
         choice,
+        only,
         may_fall_back: true,
     };
     // A terminal gets one line that is overwritten. A pipe gets a new line every few seconds.
@@ -75,7 +77,7 @@ fn run(
         false => (Duration::from_secs(5), "", "\n"),
     };
     let mut shown = Instant::now();
-    let result = restore::run(config, stores, request, &mut |step, done, total| {
+    let result = restore::run(config, &stores, request, &mut |step, done, total| {
         if shown.elapsed() >= interval {
             shown = Instant::now();
             eprint!("{clear}{}{end}", text::progress(step, done, total));

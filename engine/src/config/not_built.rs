@@ -55,15 +55,6 @@ pub(super) const NOT_BUILT: &[NotBuilt] = &[
         "kafka",
         "this binary is built without the feature kafka",
     ),
-    word(
-        "backup.store.type",
-        "s3",
-        "s3 is not in this version yet; local is",
-    ),
-    key(
-        "backup.secondary",
-        "a second place for backups is not in this version yet",
-    ),
     key("storage", "the archive is not in this version yet"),
     key("archive", "the archive is not in this version yet"),
     key(

@@ -5,6 +5,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use crate::config::Config;
+
 /// How a backup ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LastRun {
@@ -24,7 +26,7 @@ pub struct LastRun {
     pub error: Option<(&'static str, String)>,
 }
 
-/// What the cores and the main thread may know.
+/// The state of one backup store, shared with its worker thread.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     pub(crate) max_age_ms: Option<u64>,
@@ -42,6 +44,10 @@ pub(crate) struct Shared {
     /// Stop where it is.
     pub(crate) is_given_up: AtomicBool,
     pub(crate) last: Mutex<LastRun>,
+    /// A reloaded configuration that the worker has not applied yet.
+    pub(crate) reloaded: Mutex<Option<Arc<Config>>>,
+    /// The handle of the secondary store. Set only in the state of the primary.
+    pub(crate) secondary: Option<Backups>,
 }
 
 pub(crate) enum Order {
@@ -53,8 +59,9 @@ pub(crate) enum Order {
     Last(SyncSender<()>),
 }
 
-/// The node's backups, as seen from anywhere. A clone is the same.
-#[derive(Clone)]
+/// A handle to the node's backups. `place`, `now`, `runs` and `newest` refer to one store: the primary,
+/// unless this is the handle of the secondary. The other methods cover both.
+#[derive(Clone, Debug)]
 pub struct Backups {
     pub(crate) shared: Arc<Shared>,
     /// `None`: no backups are taken.
@@ -80,9 +87,28 @@ impl Backups {
         &self.shared.place
     }
 
-    /// The node serves: the first one is due.
+    /// Starts the backup schedule. Call once, when the node begins to serve.
     pub fn begin(&self) {
-        self.order(Order::Begin);
+        for store in self.stores() {
+            store.order(Order::Begin);
+        }
+    }
+
+    /// Makes the next backups use the credentials in `config`.
+    pub(crate) fn reload(&self, config: &Arc<Config>) {
+        for store in self.stores().filter(|store| store.is_on()) {
+            let reloaded = store.shared.reloaded.lock();
+            *reloaded.unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(config));
+        }
+    }
+
+    pub(crate) fn secondary(&self) -> Option<&Backups> {
+        self.shared.secondary.as_ref()
+    }
+
+    /// The handle of each store, primary first.
+    pub(crate) fn stores(&self) -> impl Iterator<Item = &Backups> {
+        std::iter::once(self).chain(self.secondary())
     }
 
     /// Asks for one now; the answer is the number of the run that will hold everything acked
@@ -97,10 +123,11 @@ impl Backups {
         orders.is_some_and(|orders| orders.try_send(order).is_ok())
     }
 
-    /// The word of the readiness: `off`, `none` (there is no backup yet), `fresh`, or `stale`
-    /// (older than `backup.max_age_ms`).
+    /// The readiness state of the newest backup in any store: `off`, `none` (no backup yet), `fresh`,
+    /// or `stale` (older than `backup.max_age_ms`).
     pub fn word(&self, now_ms: u64) -> &'static str {
-        let newest_ms = self.shared.newest_ms.load(Ordering::SeqCst);
+        let newest = self.stores().filter_map(Backups::newest);
+        let newest_ms = newest.map(|(_, at_ms)| at_ms).max().unwrap_or(0);
         match (self.is_on(), newest_ms, self.shared.max_age_ms) {
             (false, ..) => "off",
             (true, 0, _) => "none",
@@ -132,30 +159,37 @@ impl Backups {
         (at_ms > 0).then_some((number, at_ms))
     }
 
-    /// Takes the last backup, of the closed shards, and waits for it. `tick` is called meanwhile;
-    /// after `patience` it is given up: the one before stands. False when there is none of now.
-    pub fn last(&self, patience: Duration, mut tick: impl FnMut()) -> bool {
-        let Some(orders) = &self.orders else {
+    /// Takes the final backup of the closed shards in every store at once, and calls `tick` while it
+    /// waits. Returns true if at least one store completed the backup within `timeout`.
+    pub fn last(&self, timeout: Duration, mut tick: impl FnMut()) -> bool {
+        if !self.is_on() {
             return true;
-        };
+        }
+        let end = std::time::Instant::now() + timeout;
+        let pending: Vec<_> = self.stores().map(Backups::request_last).collect();
+        let mut has_succeeded = false;
+        for (store, done) in self.stores().zip(pending) {
+            let has_ended = wait(&done, end, &mut tick);
+            store.shared.is_given_up.store(true, Ordering::SeqCst);
+            if !has_ended {
+                tracing::warn!("the final backup to {} timed out", store.place());
+            }
+            has_succeeded |= has_ended && store.runs().2.error.is_none();
+        }
+        has_succeeded
+    }
+
+    fn request_last(&self) -> Receiver<()> {
         self.shared.is_hurried.store(true, Ordering::SeqCst);
         let (done, is_done) = sync_channel(1);
-        let end = std::time::Instant::now() + patience;
-        let mut order = Order::Last(done);
-        while let Err(error) = orders.try_send(order) {
-            order = match error {
-                std::sync::mpsc::TrySendError::Full(order) if std::time::Instant::now() < end => {
-                    order
-                }
-                _ => return false,
-            };
-            tick();
-            std::thread::sleep(Duration::from_millis(10));
+        if !self.order(Order::Last(done.clone()))
+            && let Some(orders) = self.orders.clone()
+        {
+            // The queue of a stalled store is full. Waiting for it here would delay the other store.
+            let thread = std::thread::Builder::new().name("backup-last".into());
+            let _ = thread.spawn(move || orders.send(Order::Last(done)));
         }
-        let ended = wait(&is_done, end, &mut tick);
-        self.shared.is_given_up.store(true, Ordering::SeqCst);
-        let (_, _, last) = self.runs();
-        ended && last.error.is_none()
+        is_done
     }
 }
 

@@ -403,6 +403,7 @@ impl Node<'_> {
             });
         }
         self.log.set_level(level(config.log.level));
+        self.backups.reload(&config);
         self.config = config;
         match diff.live.is_empty() {
             true => tracing::info!("reload: no changes to apply"),

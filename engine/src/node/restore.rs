@@ -78,6 +78,7 @@ fn restore_with_retries(
         let request = Request {
             actor: "ankusa serve",
             choice: Choice::NewestValid,
+            only: None,
             may_fall_back: waited >= config.backup_fallback_after(),
         };
         let mut progress = |step: &str, done, total| set_status(text::progress(step, done, total));

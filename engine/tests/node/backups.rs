@@ -1,7 +1,10 @@
 //! Backups of a live node, and a store restored from them elsewhere.
 
 mod empty_dir;
+mod minio;
+mod secondary;
 mod site;
+mod with_minio;
 
 use std::fs;
 use std::net::SocketAddr;

@@ -31,7 +31,7 @@ pub enum CatalogError {
         source: ManifestError,
     },
     /// It is another node's.
-    #[error("foreign_backup: backup {number} is of node {theirs}, and this is node {ours}")]
+    #[error("foreign_backup: backup {number} belongs to node {theirs}, and this is node {ours}")]
     Foreign {
         /// The backup.
         number: u64,
@@ -50,8 +50,8 @@ pub enum CatalogError {
     },
     /// The node removed it while it was read.
     #[error(
-        "backup_superseded: backup {number} went while it was read: the node keeps so many, and has made \
-         newer ones; begin again"
+        "backup_superseded: backup {number} was deleted by a running node while it was being read. Try \
+         again; for a large store, raise backup.keep"
     )]
     Superseded {
         /// The backup.
@@ -131,7 +131,7 @@ pub fn read(folder: &dyn Folder, key: &SigningKey, number: u64) -> Result<Manife
         return Err(CatalogError::Manifest {
             number,
             source: ManifestError::Malformed(format!(
-                "it says that it is backup {}",
+                "the file contains backup {}",
                 manifest.number
             )),
         });
@@ -215,7 +215,7 @@ pub fn stream(
         what,
     };
     let failed = |source: io::Error| match source.kind() {
-        io::ErrorKind::NotFound => damaged("it is absent".into()),
+        io::ErrorKind::NotFound => damaged("the object is missing".into()),
         _ => CatalogError::Io {
             path: part.object.clone(),
             source,
@@ -239,14 +239,14 @@ pub fn stream(
     }
     if pos != part.bytes {
         return Err(damaged(format!(
-            "it has not the {} bytes that were sent",
+            "the object does not have the expected size of {} bytes",
             part.bytes
         )));
     }
     let found = hex(hash.finish().as_ref());
     if found != part.sha256 {
         return Err(damaged(format!(
-            "its hash is {found}, and {} was sent",
+            "the SHA-256 hash is {found}, expected {}",
             part.sha256
         )));
     }

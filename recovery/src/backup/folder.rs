@@ -1,9 +1,8 @@
-//! The seam to where backups lie: a few operations on files below one prefix.
+//! File operations below the backup prefix of one node, in a directory or a bucket.
 //!
-//! Paths are relative to the prefix, with `/`. A name is durable only after [`Folder::sync_dir`]
-//! of its directory, content only after [`WriteFile::sync`]. Sides: [`LocalFolder`], and in tests
-//! one that loses what was not synced. Blocking; runs on a side thread or offline, never on a
-//! reactor core.
+//! Paths are relative to the prefix and use `/`. A name is durable only after [`Folder::sync_dir`]
+//! of its directory, and content only after [`WriteFile::sync`]. Blocking; runs on a side thread or
+//! offline, never on a reactor core.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -30,7 +29,7 @@ pub trait WriteFile {
 pub trait Folder {
     /// The files of a directory and their lengths, in no order; none when it is absent.
     fn list(&self, dir: &str) -> io::Result<Vec<(String, u64)>>;
-    /// Opens a file.
+    /// Opens a file. A missing file is reported here or by the first read.
     fn open(&self, path: &str) -> io::Result<Box<dyn ReadFile>>;
     /// Creates a file, empty, or empties it.
     fn create(&self, path: &str) -> io::Result<Box<dyn WriteFile>>;
@@ -44,6 +43,28 @@ pub trait Folder {
     fn sync_dir(&self, dir: &str) -> io::Result<()>;
     /// For people.
     fn describe(&self) -> String;
+    /// The object store behind this folder, if there is one. In an object store, a created file
+    /// appears atomically at its one [`WriteFile::sync`], so writers need no temporary name.
+    fn as_bucket(&self) -> Option<&dyn Bucket> {
+        None
+    }
+}
+
+/// The conditional writes of an object store.
+pub trait Bucket {
+    /// Atomically writes an object if `condition` holds. Returns whether it was written.
+    fn put_if(&self, path: &str, bytes: &[u8], condition: Condition<'_>) -> io::Result<bool>;
+    /// Fails if the store accepts a write whose condition does not hold.
+    fn check_conditional_writes(&self) -> io::Result<()>;
+}
+
+/// The condition of [`Bucket::put_if`].
+#[derive(Clone, Copy)]
+pub enum Condition<'a> {
+    /// The object does not exist.
+    Absent,
+    /// The object exists, and the function accepts its first 64 KiB.
+    Matches(&'a dyn Fn(&[u8]) -> bool),
 }
 
 /// Reads a small file whole; one larger than `bytes_max` is an error.

@@ -42,18 +42,22 @@ impl SigningKey {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ManifestError {
     /// The key does not fit, or something was changed.
-    #[error("the signature does not fit (another backup.signing_key, or the manifest was changed)")]
+    #[error(
+        "the signature does not match: backup.signing_key is wrong, or the manifest was modified"
+    )]
     Signature,
     /// It is of a newer release.
-    #[error("format {0} is newer than {MANIFEST_FORMAT}, the newest this release knows")]
+    #[error(
+        "format {0} is newer than {MANIFEST_FORMAT}, the newest that this release supports; upgrade ankusa"
+    )]
     Newer(u32),
     /// It is not a manifest.
     #[error("not a manifest: {0}")]
     Malformed(String),
     /// Nobody would read it.
     #[error(
-        "it would have {0} bytes, and at most {MANIFEST_BYTES_MAX} are read: the store has too many \
-         files for a backup; new ones are fewer with a larger wal.segment_bytes"
+        "the manifest would have {0} bytes, above the limit of {MANIFEST_BYTES_MAX}: the store has too \
+         many files. Raise wal.segment_bytes"
     )]
     TooLarge(usize),
 }

@@ -21,7 +21,11 @@ pub mod prefix;
 
 pub mod send;
 
+mod error;
+
 mod prune;
+
+mod rollback;
 
 pub mod catalog;
 

@@ -11,7 +11,7 @@ use ankusa_wal::data_dir::HexBytes;
 use serde::{Deserialize, Serialize};
 
 use super::SendError;
-use super::folder::{Folder, read_small};
+use super::folder::{Condition, Folder, read_small};
 use super::layout::{self, OWNER, OWNER_BYTES_MAX};
 
 /// The row.
@@ -42,7 +42,9 @@ pub fn read(folder: &dyn Folder) -> Result<Option<Owner>, SendError> {
         Ok(owner) => Ok(Some(owner)),
         Err(error) => Err(SendError::Foreign {
             prefix: folder.describe(),
-            what: format!("{OWNER} is not an owner row ({error})"),
+            what: format!(
+                "{OWNER} is invalid ({error}). Delete that file to let this node take the prefix"
+            ),
         }),
     }
 }
@@ -55,20 +57,21 @@ pub fn may_claim(prefix: &str, found: &Owner, me: &Owner) -> Result<(), SendErro
     };
     if found.format > super::MANIFEST_FORMAT {
         return Err(foreign(format!(
-            "it has format {}, of a newer release",
+            "the prefix has format {}, which needs a newer release",
             found.format
         )));
     }
     if found.node != me.node {
         return Err(foreign(format!(
-            "it belongs to node {}, and this is node {}",
+            "the prefix belongs to node {}, and this is node {}",
             found.node, me.node
         )));
     }
     if found.store != me.store {
         return Err(foreign(format!(
-            "it holds backups of another store of node {} (uuid {}, this one has {}). Restore that \
-             store, or move the prefix away",
+            "the prefix holds backups of another store of node {} (uuid {}; this store has {}). To keep \
+             both sets of hooks, let this node deliver its own, stop it, empty the data directory and \
+             start it again. To give up the other store, run `ankusa backup set-aside`",
             me.node,
             super::hex(&found.store.0),
             super::hex(&me.store.0)
@@ -105,6 +108,28 @@ pub fn claim(folder: &dyn Folder, me: &Owner) -> Result<(), SendError> {
     check(folder, me)
 }
 
+/// Takes the prefix from the owner `seen`. In a bucket this fails if the owner has changed since it
+/// was read, so only one of two competing processes succeeds.
+pub(super) fn replace(
+    folder: &dyn Folder,
+    seen: Option<&Owner>,
+    me: &Owner,
+) -> Result<(), SendError> {
+    let Some(bucket) = folder.as_bucket() else {
+        return claim(folder, me);
+    };
+    let checked = bucket.check_conditional_writes();
+    checked.map_err(|e| SendError::io("testing", "the bucket", e))?;
+    let writing = |error| SendError::io("writing", OWNER, error);
+    let text = serde_json::to_vec_pretty(me).map_err(|e| writing(e.into()))?;
+    let is_unchanged = |bytes: &[u8]| serde_json::from_slice::<Owner>(bytes).ok().as_ref() == seen;
+    let condition = seen.map_or(Condition::Absent, |_| Condition::Matches(&is_unchanged));
+    match bucket.put_if(OWNER, &text, condition).map_err(writing)? {
+        true => Ok(()),
+        false => Err(SendError::conflict(OWNER)),
+    }
+}
+
 /// Whether the prefix is still ours.
 pub fn check(folder: &dyn Folder, me: &Owner) -> Result<(), SendError> {
     let shared = |what: String| SendError::Shared {
@@ -117,7 +142,7 @@ pub fn check(folder: &dyn Folder, me: &Owner) -> Result<(), SendError> {
         Some(found) => {
             may_claim(&folder.describe(), &found, me)?;
             Err(shared(format!(
-                "another process took it (writer {}): two live copies of one store",
+                "another running copy of this store (writer {}) has taken over the prefix",
                 found.writer
             )))
         }

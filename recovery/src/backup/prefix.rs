@@ -12,8 +12,9 @@ use super::folder::{Folder, read_small, write_small};
 use super::layout::{self, MANIFESTS, NODE_NAME, PARTS_MAX, PIECE_BYTES, START_ANEW};
 use super::manifest::{FileEntry, Manifest, Part};
 use super::owner::{self, Owner};
+use super::rollback::RollbackGuard;
 use super::send::{Run, SendError, Sent};
-use super::{SigningKey, catalog, prune};
+use super::{CatalogError, SigningKey, catalog, prune};
 
 /// The prefix of a node, for the process that writes there.
 pub struct Prefix {
@@ -35,6 +36,7 @@ pub struct Prefix {
     pub(super) lost: bool,
     /// `node.name`, if it differs from the name of the prefix.
     node_name: Option<String>,
+    pub(super) rollback: RollbackGuard,
 }
 
 impl Prefix {
@@ -53,6 +55,7 @@ impl Prefix {
             is_tidy: false,
             lost: false,
             node_name: None,
+            rollback: RollbackGuard::default(),
         }
     }
 
@@ -61,12 +64,23 @@ impl Prefix {
         self.node_name = (name != self.me.node).then(|| name.into());
     }
 
-    /// What the store knows of itself now; a boot may raise its incarnation. The next backup takes the
-    /// prefix for that: an older copy of the store then finds itself shut out.
+    /// Updates the store's metadata. If the incarnation has risen, the next backup records it in the
+    /// prefix, which locks out older copies of the store. `backed_up_to` has one line per backup store.
     pub fn set_facts(&mut self, facts: &StoreFacts) {
         self.is_row_old |= self.me.incarnation != facts.incarnation;
         self.me.incarnation = facts.incarnation;
-        self.was_here = facts.backed_up_to.as_deref() == Some(&*self.describe());
+        let places = facts.backed_up_to.as_deref().unwrap_or_default();
+        self.was_here = places.lines().any(|place| place == self.describe());
+    }
+
+    /// Names a file in the data directory in which a `backup_ahead` error is kept across restarts.
+    pub fn set_rollback_file(&mut self, file: std::path::PathBuf) {
+        self.rollback = RollbackGuard::load(file);
+    }
+
+    /// Replaces the client of the same location, for example to use new credentials.
+    pub fn set_folder(&mut self, folder: Box<dyn Folder>) {
+        self.folder = folder;
     }
 
     /// Where it is, for people.
@@ -116,6 +130,9 @@ impl Prefix {
         let io = |doing, error| SendError::io(doing, &place, error);
         let found = owner::read(folder)?;
         let mut is_anew = false;
+        // A superseded copy of this store may have taken a prefix that was emptied.
+        let is_older = |o: &Owner| o.store == self.me.store && o.incarnation < self.me.incarnation;
+        self.claimed &= !found.as_ref().is_some_and(is_older);
         match &found {
             Some(_) if self.claimed => owner::check(folder, &self.me)?,
             Some(found) => {
@@ -135,7 +152,13 @@ impl Prefix {
                 // IMPORTANT: an unmounted directory looks like an unused one. Backups written there
                 // would be on the host's own disk, and would be reported as successful.
                 if (self.claimed || self.was_here) && !self.is_behind && !is_anew {
-                    return Err(SendError::Absent(place));
+                    if folder.as_bucket().is_none() {
+                        return Err(SendError::Absent(place));
+                    }
+                    tracing::warn!(
+                        place,
+                        "the owner file was deleted from the bucket; creating it again"
+                    );
                 }
                 self.claimed = false;
             }
@@ -143,7 +166,7 @@ impl Prefix {
         let known = Known::read(folder, &self.key, &self.me)?;
         if !self.claimed || self.is_row_old {
             folder.make_dir("").map_err(|e| io("creating", e))?;
-            owner::claim(folder, &self.me)?;
+            owner::replace(folder, found.as_ref(), &self.me)?;
             folder.make_dir(MANIFESTS).map_err(|e| io("creating", e))?;
             if let Some(name) = self.node_name.as_deref().map(str::as_bytes)
                 && read_small(folder, NODE_NAME, name.len()).ok().as_deref() != Some(name)
@@ -188,15 +211,22 @@ impl Known {
         for number in numbers {
             let manifest = match catalog::read(folder, key, number) {
                 Ok(manifest) => manifest,
+                // In a bucket, a read error is an outage and not a damaged file.
+                Err(CatalogError::Io { path, source })
+                    if folder.as_bucket().is_some()
+                        && source.kind() == std::io::ErrorKind::Other =>
+                {
+                    return Err(SendError::io("reading", &path, source));
+                }
                 Err(error) => {
-                    // One that the medium never gives back must not hold up every backup after it.
+                    // A permanently unreadable manifest must not block later backups.
                     if let Ok(bytes) = catalog::bytes(folder, number)
                         && let Ok(other) = Manifest::unverified(&bytes)
                     {
                         ours(folder, &other, me)?;
                     }
                     let path = layout::manifest_path(number);
-                    tracing::warn!(path, %error, "a manifest is passed over");
+                    tracing::warn!(path, %error, "ignoring an invalid backup manifest");
                     continue;
                 }
             };
@@ -253,7 +283,7 @@ fn ours(folder: &dyn Folder, manifest: &Manifest, me: &Owner) -> Result<(), Send
     Err(SendError::Foreign {
         prefix: folder.describe(),
         what: format!(
-            "backup {} is of node {} or of another store of it",
+            "backup {} belongs to another store (node {}). Restore it, or run `ankusa backup set-aside`",
             manifest.number, manifest.node
         ),
     })

@@ -50,7 +50,7 @@ pub(super) fn prune(
         Err(path) => {
             tracing::warn!(
                 path,
-                "a manifest cannot be read: no old object is removed while it is there"
+                "cannot read a backup manifest; unused objects are kept until it expires or is deleted"
             );
             return Ok(0);
         }

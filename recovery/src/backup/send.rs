@@ -15,115 +15,16 @@ use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::format::segment::{SEGMENT_DATA_OFFSET, store_tag};
 use ankusa_wal::{BackupSource, FileSource, SegmentSource, ShardId, mutations};
 use aws_lc_rs::digest;
-use thiserror::Error;
 
-use super::folder::ReadFile;
+use super::folder::{Condition, ReadFile};
 use super::frames::FrameCheck;
 use super::layout::{self, MANIFESTS, PIECE_BYTES};
-use super::manifest::{FileEntry, MANIFEST_FORMAT, Manifest, ManifestError, Part, ShardEntry, hex};
+use super::manifest::{FileEntry, MANIFEST_FORMAT, Manifest, Part, ShardEntry, hex};
 use super::prefix::{Known, Prefix};
 use super::source::ShardFiles;
 use super::{owner, prune};
 
-/// Why a backup was not taken. The ones before it stand.
-#[derive(Debug, Error)]
-pub enum SendError {
-    /// The prefix holds another node's or another store's backups.
-    #[error("foreign_backup: {prefix}: {what}")]
-    Foreign {
-        /// The prefix.
-        prefix: String,
-        /// Whose it is.
-        what: String,
-    },
-    /// Another live copy of this store writes there.
-    #[error(
-        "prefix_shared: {prefix}: {what}. Nothing more is written there until this node is restarted; stop the other one first"
-    )]
-    Shared {
-        /// The prefix.
-        prefix: String,
-        /// Which.
-        what: String,
-    },
-    /// The owner row that this process wrote is not there.
-    #[error("prefix_gone: {0}: the owner row is gone; is the folder mounted?")]
-    Gone(String),
-    /// Backups of this store were there, and nobody said that they may be begun anew.
-    #[error(
-        "prefix_gone: {0}: this store's backups were there, and are not; is the folder mounted? To begin \
-         anew there, put an empty file `start-anew` into it"
-    )]
-    Absent(String),
-    /// The newest backup holds more than this store.
-    #[error(
-        "backup_ahead: shard {shard}: backup {number} goes up to LSN {theirs}, and this store ends at \
-         LSN {ours}: it is an older copy of itself, or was repaired. Restore the backup, or move the \
-         prefix away"
-    )]
-    Ahead {
-        /// The shard.
-        shard: u16,
-        /// The backup.
-        number: u64,
-        /// How far it goes.
-        theirs: u64,
-        /// How far the store goes.
-        ours: u64,
-    },
-    /// A file of the store is not what was written.
-    #[error("source_damaged: shard {shard}: {file} from offset {from}: {what}")]
-    Damaged {
-        /// The shard.
-        shard: u16,
-        /// The file.
-        file: String,
-        /// Where what was read began.
-        from: u64,
-        /// What is wrong.
-        what: &'static str,
-    },
-    /// The manifest could not be put together.
-    #[error("the manifest: {0}")]
-    Manifest(#[from] ManifestError),
-    /// It was told to stop.
-    #[error("stopped: the node is on its way down")]
-    Stopped,
-    /// An operation failed.
-    #[error("{doing} {path}: {source}")]
-    Io {
-        /// What was being done.
-        doing: &'static str,
-        /// To what.
-        path: String,
-        /// The error.
-        source: io::Error,
-    },
-}
-
-impl SendError {
-    pub(super) fn io(doing: &'static str, path: &str, source: io::Error) -> SendError {
-        SendError::Io {
-            doing,
-            path: path.into(),
-            source,
-        }
-    }
-
-    /// The word for it.
-    pub fn word(&self) -> &'static str {
-        match self {
-            SendError::Foreign { .. } => "foreign_backup",
-            SendError::Shared { .. } => "prefix_shared",
-            SendError::Gone(_) | SendError::Absent(_) => "prefix_gone",
-            SendError::Ahead { .. } => "backup_ahead",
-            SendError::Damaged { .. } => "source_damaged",
-            SendError::Manifest(error) => error.word(),
-            SendError::Stopped => "stopped",
-            SendError::Io { .. } => "io",
-        }
-    }
-}
+pub use super::error::SendError;
 
 /// How fast, and whether at all.
 pub trait Meter {
@@ -242,24 +143,14 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// A store whose own backup goes further is an older copy of itself: it must not push the
-    /// newer one out.
-    fn check_not_behind(&self, source: &BackupSource) -> Result<(), SendError> {
-        let me = &self.prefix.me;
-        let base = self.known.base.as_ref();
-        let base = base.filter(|base| base.store.incarnation >= me.incarnation);
-        let shard = base.and_then(|base| {
-            let mut shards = base.shards.iter();
-            let entry = shards.find(|entry| entry.shard == source.shard.0)?;
-            Some((base.number, entry.durable_lsn))
-        });
-        match shard {
-            Some((number, theirs)) if theirs > source.durable_lsn.0 => Err(SendError::Ahead {
-                shard: source.shard.0,
-                number,
-                theirs,
-                ours: source.durable_lsn.0,
-            }),
+    /// Fails if the store was rolled back. A higher incarnation means a deliberate restore, or a
+    /// rollback that the intake log has repaired.
+    fn check_not_behind(&mut self, source: &BackupSource) -> Result<(), SendError> {
+        let Prefix { me, rollback, .. } = &mut *self.prefix;
+        match &self.known.base {
+            Some(newest) if newest.store.incarnation >= me.incarnation => {
+                rollback.check(newest, source.shard.0, source.durable_lsn.0)
+            }
             _ => Ok(()),
         }
     }
@@ -362,7 +253,7 @@ impl Run<'_> {
         })
     }
 
-    /// Sends a range of a file under a name of its own. Durable once its directory is synced.
+    /// Copies a range of a file into one object. The object is durable once its directory is synced.
     fn send(
         &mut self,
         files: &dyn ShardFiles,
@@ -376,7 +267,10 @@ impl Run<'_> {
         let mut file = files.open(piece.file).map_err(reading)?;
         owner::check(folder, &prefix.me)?;
         let dir = layout::shard_dir(piece.shard);
-        let unnamed = layout::unnamed_path(&dir, &prefix.me.writer);
+        let unnamed = match folder.as_bucket() {
+            Some(_) => object.clone(),
+            None => layout::unnamed_path(&dir, &prefix.me.writer),
+        };
         let writing = |e| SendError::io("writing", &unnamed, e);
         let bytes = piece.to - piece.from;
         // Sent by a run that did not come to its end: its name says what it holds, and it got
@@ -405,9 +299,11 @@ impl Run<'_> {
             out.sync().map_err(writing)?;
             drop(out);
             mutations::point("backup.object_written");
-            owner::check(folder, &prefix.me)?;
-            let renamed = folder.rename(&unnamed, &object);
-            renamed.map_err(|e| SendError::io("naming", &object, e))?;
+            if unnamed != object {
+                owner::check(folder, &prefix.me)?;
+                let renamed = folder.rename(&unnamed, &object);
+                renamed.map_err(|e| SendError::io("renaming to", &object, e))?;
+            }
             mutations::point("backup.object_named");
             self.sent.objects += 1;
             self.sent.bytes += bytes;
@@ -455,22 +351,7 @@ impl Run<'_> {
             synced.map_err(|e| SendError::io("syncing", dir, e))?;
         }
         let bytes = manifest.sign(&prefix.key)?;
-        let path = layout::manifest_path(manifest.number);
-        let unnamed = layout::unnamed_path(MANIFESTS, &prefix.me.writer);
-        owner::check(folder, &prefix.me)?;
-        let mut out = folder
-            .create(&unnamed)
-            .map_err(|e| SendError::io("creating", &unnamed, e))?;
-        out.write(&bytes)
-            .and_then(|()| out.sync())
-            .map_err(|e| SendError::io("writing", &unnamed, e))?;
-        drop(out);
-        mutations::point("backup.manifest_written");
-        owner::check(folder, &prefix.me)?;
-        folder
-            .rename(&unnamed, &path)
-            .and_then(|()| folder.sync_dir(MANIFESTS))
-            .map_err(|e| SendError::io("naming", &path, e))?;
+        publish(prefix, &layout::manifest_path(manifest.number), &bytes)?;
         mutations::point("backup.manifest_named");
         self.sent.number = manifest.number;
         self.sent.bytes_whole = manifest.bytes();
@@ -481,10 +362,39 @@ impl Run<'_> {
         match prune::prune(folder, &prefix.key, &prefix.me, prefix.keep, facts.shards) {
             Ok(removed) => self.sent.removed = removed,
             Err(error @ SendError::Shared { .. }) => return Err(error),
-            Err(error) => tracing::warn!(%error, "old backups stay"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot delete old backups; the next backup tries again")
+            }
         }
         Ok(self.sent)
     }
+}
+
+/// Stores a manifest atomically and durably, if this process still owns the prefix.
+fn publish(prefix: &Prefix, path: &str, bytes: &[u8]) -> Result<(), SendError> {
+    let folder = &*prefix.folder;
+    let writing = |error| SendError::io("writing", path, error);
+    owner::check(folder, &prefix.me)?;
+    if let Some(bucket) = folder.as_bucket() {
+        if bucket
+            .put_if(path, bytes, Condition::Absent)
+            .map_err(writing)?
+        {
+            return Ok(());
+        }
+        owner::check(folder, &prefix.me)?;
+        return Err(SendError::conflict(path));
+    }
+    let temporary = layout::unnamed_path(MANIFESTS, &prefix.me.writer);
+    let mut out = folder.create(&temporary).map_err(writing)?;
+    out.write(bytes)
+        .and_then(|()| out.sync())
+        .map_err(writing)?;
+    drop(out);
+    mutations::point("backup.manifest_written");
+    owner::check(folder, &prefix.me)?;
+    folder.rename(&temporary, path).map_err(writing)?;
+    folder.sync_dir(MANIFESTS).map_err(writing)
 }
 
 /// A range of a file of a shard.
@@ -508,7 +418,7 @@ impl Piece<'_> {
             .read_at(pos, out)
             .map_err(|e| SendError::io("reading", self.file, e))?;
         if got < out.len() {
-            return Err(self.damaged("it is shorter than it was"));
+            return Err(self.damaged("the file is truncated"));
         }
         if let Some(check) = &mut self.check {
             let head = SEGMENT_DATA_OFFSET

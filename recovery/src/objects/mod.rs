@@ -3,10 +3,12 @@
 //! Every call blocks. Runs on a side thread or offline.
 
 mod local;
+mod s3;
 
 use std::io;
 
 pub use local::LocalStore;
+pub use s3::{S3Settings, S3Store};
 
 use crate::backup::Folder;
 

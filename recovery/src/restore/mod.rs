@@ -39,7 +39,7 @@ pub enum RestoreError {
     Home(#[from] HomeError),
     /// What is in it is of a newer release.
     #[error(
-        "newer_format: backup {number} holds format {got}; {known} is the newest this release knows"
+        "newer_format: backup {number} holds format {got}; {known} is the newest that this release supports. Upgrade ankusa"
     )]
     Newer {
         /// The backup.
@@ -50,7 +50,7 @@ pub enum RestoreError {
         known: u32,
     },
     /// A shard does not open.
-    #[error("shard {shard} of the backup does not open: {source}")]
+    #[error("cannot open shard {shard} of the backup: {source}")]
     Open {
         /// The shard.
         shard: ShardId,
@@ -58,7 +58,7 @@ pub enum RestoreError {
         source: OpenError,
     },
     /// A shard does not take its stamp.
-    #[error("shard {shard} does not take its incarnation: {why}")]
+    #[error("cannot record the new incarnation in shard {shard}: {why}")]
     Stamp {
         /// The shard.
         shard: ShardId,
@@ -278,7 +278,7 @@ pub async fn stamp_with<D: Disk>(
     let failed = |why: String| RestoreError::Stamp { shard, why };
     for record in [Some(stamp), row, audit].into_iter().flatten() {
         if !store.enqueue(record) {
-            return Err(failed("its queue is full".into()));
+            return Err(failed("the write queue is full".into()));
         }
     }
     let closed: Result<(), CloseError> = store.close().await;
@@ -292,7 +292,7 @@ pub async fn stamp_with<D: Disk>(
     };
     mutations::point("restore.shard_stamped");
     if !is_there || store.durable_lsn() < store.applied_lsn() {
-        return Err(failed("it was not written".into()));
+        return Err(failed("the record was not written".into()));
     }
     Ok(())
 }

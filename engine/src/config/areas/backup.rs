@@ -1,12 +1,97 @@
-//! Backup settings that are not fields of `BackupConfig`, read from the effective configuration.
+//! Rules for the backup stores, and the backup settings that are not fields of `BackupConfig`.
 //!
 //! Pure; runs at boot and offline.
 
 use std::time::Duration;
 
-use crate::config::Config;
+use crate::config::text::{Rule, Show};
+use crate::config::values::Reader;
+use crate::config::{BackupConfig, Config, Fault, ObjectStoreConfig};
+
+pub(super) static KEY_PREFIX: Rule = Rule {
+    want: "a key prefix such as backups/prod, of up to 512 letters, digits, ., -, _, = and /",
+    pattern: "^[A-Za-z0-9._=/-]{1,512}$",
+    check: |text| {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-=".contains(&byte);
+        let is_name = |part: &str| !matches!(part, "" | "." | "..") && part.bytes().all(is_plain);
+        let is_valid = text.len() <= 512 && text.trim_matches('/').split('/').all(is_name);
+        is_valid.then_some(()).ok_or("")
+    },
+    show: Show::Whole,
+};
+
+/// Rejects half a key pair, and a secondary store at the location of the primary.
+pub(super) fn check_stores(backup: &Reader<'_>) {
+    let [primary, secondary] = ["store", "secondary"].map(|name| {
+        let store = backup.at(name);
+        let s3 = store.at("s3");
+        let (id, secret) = ("access_key_id", "secret_access_key");
+        for (set, missing) in [(id, secret), (secret, id)] {
+            if s3.has(set) && !s3.has(missing) {
+                s3.fault(missing, Fault::Missing(format!(": {set} is set")));
+            }
+        }
+        let part = |key| {
+            s3.text_opt(key)
+                .map(|text| text.trim_matches('/').to_owned())
+        };
+        let root = store.text_opt("root").map(std::path::PathBuf::from);
+        (root, ["bucket", "endpoint", "prefix"].map(part))
+    });
+    if primary == secondary && primary != Default::default() {
+        let why = "is the same location as backup.store; use another directory or bucket";
+        backup.fault("secondary", Fault::Rule(why.into()));
+    }
+}
+
+impl BackupConfig {
+    /// These settings with the S3 keys of `new`, which are the only ones that a reload applies.
+    pub(crate) fn with_keys_of(&self, new: &BackupConfig) -> BackupConfig {
+        use ObjectStoreConfig::S3;
+        let mut merged = self.clone();
+        for (store, new) in [
+            (&mut merged.store, &new.store),
+            (&mut merged.secondary, &new.secondary),
+        ] {
+            // Keys for another bucket or service wait for the restart that moves the store.
+            if let Some(S3 {
+                bucket,
+                endpoint,
+                access_key_id,
+                secret_access_key,
+                ..
+            }) = store
+                && let Some(S3 {
+                    bucket: new_bucket,
+                    endpoint: new_endpoint,
+                    access_key_id: id,
+                    secret_access_key: secret,
+                    ..
+                }) = new
+                && (&*bucket, &*endpoint) == (new_bucket, new_endpoint)
+            {
+                access_key_id.clone_from(id);
+                secret_access_key.clone_from(secret);
+            }
+        }
+        merged
+    }
+}
 
 impl Config {
+    /// `backup.bytes_per_s`.
+    pub(crate) fn backup_bytes_per_s(&self) -> u64 {
+        self.effective_value("backup.bytes_per_s")
+            .as_u64()
+            .unwrap_or(u64::MAX)
+    }
+
+    /// `s3.prefix` of `backup.store` or `backup.secondary`.
+    pub(crate) fn backup_s3_prefix(&self, store: &str) -> &str {
+        let prefix = self.effective_value(&format!("{store}.s3.prefix"));
+        prefix.as_str().unwrap_or_default().trim_matches('/')
+    }
+
     /// `backup.fallback_after_ms`.
     pub(crate) fn backup_fallback_after(&self) -> Duration {
         let ms = self.effective_value("backup.fallback_after_ms").as_u64();

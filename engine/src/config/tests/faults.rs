@@ -247,8 +247,6 @@ fn what_is_not_built_is_refused_in_plain_words() {
         "wal: { type: none }\ndedupe: { scope: fleet }\nfleet: { redis_url: 'redis://x' }\nintake: { type: jetstream }\nbackup:\n  store: { type: s3, s3: { bucket: b, region: r } }\n  secondary: { type: local, root: /b }\nstorage: { type: s3 }\nquarantine: { burst: 1 }\nrate_limits: {}\n",
         &[
             "f:1:14: wal.type: none is not in this version yet; disk and dual are",
-            "f:6:18: backup.store.type: s3 is not in this version yet; local is",
-            "f:7:14: backup.secondary: a second place for backups is not in this version yet",
             "f:8:10: storage: the archive is not in this version yet",
             "f:9:13: quarantine: the quarantine pen is not in this version yet",
             "f:10:14: rate_limits: rate limits are not in this version yet",

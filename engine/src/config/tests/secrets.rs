@@ -27,7 +27,7 @@ backup:
   max_age_ms: 1h
   signing_key: {secret}
   store: {{ type: s3, s3: {{ bucket: b, region: r, access_key_id: {secret}, secret_access_key: {secret} }} }}
-  secondary: {{ type: s3, s3: {{ bucket: b, region: r, access_key_id: {secret}, secret_access_key: {secret} }} }}
+  secondary: {{ type: s3, s3: {{ bucket: c, region: r, access_key_id: {secret}, secret_access_key: {secret} }} }}
 storage: {{ s3: {{ secret_access_key: {secret} }} }}
 archive: {{ key: {secret} }}
 quarantine: {{ key: {secret} }}

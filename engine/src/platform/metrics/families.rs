@@ -343,7 +343,11 @@ families! {
     BackupRuns "ankusa_backup_runs_total" Counter, [Words("result", BackupResult::WORDS)], false,
         "Backups, by how they ended.";
     BackupAge "ankusa_backup_age_seconds" GaugeMax(Milli), [], false,
-        "Age of the newest backup.";
+        "Age of the newest backup in any store.";
+    BackupStoreAge "ankusa_backup_store_age_seconds" GaugeMax(Milli), [Words("store", &["primary", "secondary"])], false,
+        "Age of the newest backup in each store; 0 for a store that is not configured.";
+    BackupStoreFailures "ankusa_backup_store_failures_total" Counter, [Words("store", &["primary", "secondary"])], false,
+        "Failed backups in each store.";
     LogLinesDropped "ankusa_log_lines_dropped_total" Counter, [], false,
         "Log lines dropped because nobody took them.";
     ProcessResidentMemory "ankusa_process_resident_memory_bytes" GaugeMax(Whole), [], false,

@@ -170,7 +170,12 @@ impl Registry {
 
     /// Sets a gauge of the node.
     pub fn node_set(&self, metric: Metric, value: u64) {
-        if let Some(at) = self.at(metric, 0) {
+        self.node_set_series(metric, 0, value);
+    }
+
+    /// Sets one series of a labelled gauge of the node.
+    pub(crate) fn node_set_series(&self, metric: Metric, label: usize, value: u64) {
+        if let Some(at) = self.at(metric, label) {
             self.node.cell(at).store(value, Ordering::Relaxed);
         }
     }

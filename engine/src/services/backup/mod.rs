@@ -1,12 +1,11 @@
-//! Backups of a running node: when one is due, and how it stands.
+//! Takes backups of a running node, and restores an empty data directory.
 //!
-//! One side thread takes them ([`worker`]); a core only takes a checkpoint and pins what it needs
-//! ([`pins`]). Everybody else reads [`Backups`]: atomics, and one lock off the request path.
-//! Invariants: one backup at a time; a clean stop ends with one; a backup's age counts from the
-//! moment it began, since what was acked later may not be in it.
-//!
-//! What lies in the folder is the crate `ankusa-recovery`'s. Runs anywhere; never blocks.
+//! Each backup store has its own worker thread, schedule and state, so one store never waits for the
+//! other. A core only takes a checkpoint and pins its segments ([`pins`]). Other threads read the
+//! state through [`Backups`]. The age of a backup counts from its start, because hooks acknowledged
+//! later may not be in it. The backup format is defined in `ankusa-recovery`.
 
+mod copy;
 pub(crate) mod restore;
 mod stamp;
 pub(crate) mod stores;
@@ -19,23 +18,25 @@ pub mod pins;
 mod tests;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ankusa_recovery::backup::{LocalFolder, SigningKey};
 
+use self::stores::Role;
 use crate::config::{Config, ObjectStoreConfig};
 use crate::cores::backups::{Backups, LastRun, Order, Shared};
 use crate::cores::message::Message;
 use crate::platform::mesh::Mesh;
-use crate::platform::metrics::Registry;
+use crate::platform::metrics::{Metric, Registry};
 use crate::shard::home::HomeKeeper;
 
 /// Orders that wait; more are refused.
 const ORDERS_MAX: usize = 16;
 
-/// Where a node's backups lie, and the key they are signed with.
+/// A primary store of type `local`, and the signing key.
 #[derive(Debug)]
 pub struct Place {
     /// The root of all nodes' prefixes.
@@ -55,9 +56,9 @@ impl Place {
         let root = match &config.backup.store {
             Some(ObjectStoreConfig::Local { root }) => root.clone(),
             Some(ObjectStoreConfig::S3 { .. }) => {
-                return Err("backup.store: s3 is not in this version yet; local is");
+                return Err("backup.store is a bucket, not a directory");
             }
-            None => return Err("backup.store is not set: it says where backups lie"),
+            None => return Err("backup.store is not set"),
         };
         let key = config.backup.signing_key.as_ref();
         let key = key.ok_or("backup.signing_key is not set: backups are signed with it")?;
@@ -75,11 +76,10 @@ impl Place {
 }
 
 impl Backups {
-    /// Starts the thread, where the configuration wants backups. The first is taken once
-    /// [`Backups::begin`] says that the node serves.
+    /// Starts one worker per store if backups are enabled. The first backup follows [`Backups::begin`].
     ///
     /// # Errors
-    /// A text for the operator.
+    /// A store is misconfigured, or a thread cannot be started.
     pub fn start(
         config: &Config,
         home: &HomeKeeper,
@@ -89,31 +89,61 @@ impl Backups {
         if !config.backup.enabled {
             return Ok(Backups::off());
         }
-        let place = Place::of(config)?;
-        let shared = Arc::new(Shared {
-            max_age_ms: config.backup.max_age_ms,
-            require_fresh: config.backup.require_fresh,
-            place: place.root.join(&place.node).display().to_string(),
-            ..Shared::default()
-        });
-        let (orders, inbox) = sync_channel(ORDERS_MAX);
-        worker::start(worker::Parts {
-            place,
-            node_name: config.node.name.clone(),
-            data_dir: config.node.data_dir.clone(),
-            home: home.clone(),
-            interval: Duration::from_millis(config.backup.interval_ms),
-            keep: config.backup.keep as usize,
-            mesh: mesh.clone(),
-            registry: Arc::clone(registry),
-            shared: Arc::clone(&shared),
-            inbox,
-        })
-        .map_err(|e| format!("cannot start the thread of the backups: {e}"))?;
-        Ok(Backups {
-            shared,
-            orders: Some(orders),
-        })
+        let key = config.backup.signing_key.as_ref();
+        let key = key.ok_or("backup.signing_key is not set")?;
+        let config = Arc::new(config.clone());
+        let no_thread = |error| format!("cannot start a backup thread: {error}");
+        let start = |role, secondary| -> Result<Backups, String> {
+            let store = worker::open_store(&config, role).map_err(|error| error.to_string())?;
+            let shared = Arc::new(Shared {
+                max_age_ms: config.backup.max_age_ms,
+                require_fresh: config.backup.require_fresh,
+                place: store.objects.folder(&stores::prefix_of(&config)).describe(),
+                secondary,
+                ..Shared::default()
+            });
+            let (orders, inbox) = sync_channel(ORDERS_MAX);
+            worker::start(worker::Parts {
+                config: Arc::clone(&config),
+                store,
+                key: SigningKey::new(key.expose()),
+                home: home.clone(),
+                mesh: mesh.clone(),
+                registry: Arc::clone(registry),
+                shared: Arc::clone(&shared),
+                inbox,
+            })
+            .map_err(no_thread)?;
+            let orders = Some(orders);
+            Ok(Backups { shared, orders })
+        };
+        let secondary = config.backup.secondary.as_ref();
+        let secondary = secondary.map(|_| start(Role::Secondary, None));
+        let backups = start(Role::Primary, secondary.transpose()?)?;
+        let (shared, registry) = (Arc::downgrade(&backups.shared), Arc::clone(registry));
+        let thread = std::thread::Builder::new().name("backup-age".into());
+        thread
+            .spawn(move || report_ages(&shared, &registry))
+            .map_err(no_thread)?;
+        Ok(backups)
+    }
+}
+
+/// Updates the age gauges every second. The workers cannot do this, because they block when a store
+/// hangs. Without a backup, the age is that of the process.
+fn report_ages(primary: &Weak<Shared>, registry: &Registry) {
+    let started_ms = wall_ms();
+    let age = |at_ms| wall_ms().saturating_sub(if at_ms == 0 { started_ms } else { at_ms });
+    while let Some(primary) = primary.upgrade() {
+        let secondary = primary.secondary.as_ref().map(|store| &store.shared);
+        let mut newest_ms = 0;
+        for (label, store) in std::iter::once(&primary).chain(secondary).enumerate() {
+            let at_ms = store.newest_ms.load(Ordering::SeqCst);
+            registry.node_set_series(Metric::BackupStoreAge, label, age(at_ms));
+            newest_ms = newest_ms.max(at_ms);
+        }
+        registry.node_set(Metric::BackupAge, age(newest_ms));
+        std::thread::sleep(Duration::from_secs(1));
     }
 }
 

@@ -36,6 +36,8 @@ pub(crate) struct Request {
     /// The command, for the audit record.
     pub(crate) actor: &'static str,
     pub(crate) choice: Choice,
+    /// Restricts the restore to one store. The other is still read for its incarnation.
+    pub(crate) only: Option<Role>,
     /// Whether to restore from one store although the other is unavailable.
     pub(crate) may_fall_back: bool,
 }
@@ -137,13 +139,17 @@ pub(crate) fn run(
     progress: Progress<'_>,
 ) -> Result<Option<Restored>, Error> {
     let (found, mut unavailable) = stores.scan();
-    let found = search::select(found, &stores.names)?;
+    let mut found = search::select(found, &stores.names)?;
     let job = Job {
         config,
         stores,
         request,
         incarnation_min: search::incarnation_max(&found).saturating_add(1),
     };
+    if let Some(role) = request.only {
+        found.retain(|found| stores.list[found.store].role == role);
+        unavailable.retain(|store| store.role == role);
+    }
     let mut rejected = Vec::new();
     for candidate in request.choice.filter(search::order(found, &stores.names)) {
         let store = &stores.list[candidate.store];

@@ -5,12 +5,12 @@
 use std::io;
 
 use ankusa_recovery::backup::SigningKey;
-use ankusa_recovery::objects::{BackupStore, LocalStore};
+use ankusa_recovery::objects::{BackupStore, LocalStore, S3Settings, S3Store};
 use ankusa_recovery::restore::search::{self, Found, NodeNames};
 
 use crate::config::{Config, ObjectStoreConfig};
 
-/// One of the two backup stores.
+/// One of the two backup stores, in the order of the `store` metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Primary,
@@ -77,9 +77,22 @@ impl Store {
         let objects: Box<dyn BackupStore> = match role.config(config) {
             None => return Err(SetupError::Missing(role.key())),
             Some(ObjectStoreConfig::Local { root }) => Box::new(LocalStore(root.clone())),
-            Some(ObjectStoreConfig::S3 { .. }) => {
-                let error = io::ErrorKind::Unsupported.into();
-                return Err(SetupError::Client(role.key(), error));
+            Some(ObjectStoreConfig::S3 {
+                bucket,
+                region,
+                endpoint,
+                access_key_id,
+                secret_access_key,
+            }) => {
+                let keys = access_key_id.as_ref().zip(secret_access_key.as_ref());
+                let store = S3Store::open(&S3Settings {
+                    bucket,
+                    prefix: config.backup_s3_prefix(role.key()),
+                    region,
+                    endpoint: endpoint.as_deref(),
+                    keys: keys.map(|(id, secret)| (id.expose_str(), secret.expose_str())),
+                });
+                Box::new(store.map_err(|error| SetupError::Client(role.key(), error))?)
             }
         };
         Ok(Store { role, objects })

@@ -2,7 +2,6 @@
 
 use std::sync::mpsc::sync_channel;
 
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 
 use super::*;

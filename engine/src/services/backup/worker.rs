@@ -1,47 +1,32 @@
-//! The thread that takes the backups: waits until one is due, asks each shard in turn for a
-//! checkpoint, copies what is not there, writes the manifest.
-//!
-//! Blocking; a thread of its own, below the cores in priority, so that a busy core loses next to
-//! nothing to it. It copies at a bounded rate, so that it takes little of the disk; a clean stop
-//! lifts the bound.
+//! The thread that takes the backups of one store: waits until one is due, copies each shard in turn
+//! and writes the manifest. Blocking; runs at a lower priority than the cores.
 
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use ankusa_recovery::backup::{
-    MANIFEST_FORMAT, Meter, Owner, Prefix, Run, SendError, Sent, ShardDir, hex,
-};
-use ankusa_wal::data_dir::shard_dir;
-use ankusa_wal::relocate::Pace;
-use ankusa_wal::{BackupSource, Lsn, ShardId, mutations};
+use ankusa_recovery::backup::{MANIFEST_FORMAT, Owner, Prefix, SendError, Sent, SigningKey, hex};
+use ankusa_wal::{Lsn, ShardId};
 
-use super::pins::{self, Answer};
-use super::{LastRun, Order, Place, Shared, wall_ms};
+use super::copy::{PIN_TIMEOUT, Throttle, copy_shard};
+use super::stores::{Role, SetupError, Store, prefix_of};
+use super::{LastRun, Order, Shared, wall_ms};
+use crate::config::Config;
 use crate::cores::message::Message;
 use crate::platform::mesh::Mesh;
 use crate::platform::metrics::{BackupResult, Metric, Registry};
 use crate::shard::home::HomeKeeper;
 
-/// Bytes copied in a second, while the node serves.
-const BYTES_PER_S: u64 = 64 << 20;
-/// How long a shard may take for its checkpoint: everything in flight must become durable.
-const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(120);
-/// How often the age is told.
-const AGE_EVERY: Duration = Duration::from_secs(1);
-/// Below the cores, which have 0.
+/// The nice value of backup threads. The cores have 0.
 const NICE: i32 = 10;
 
-/// What the thread is started with.
+/// The inputs of a worker.
 pub(super) struct Parts {
-    pub(super) place: Place,
-    pub(super) node_name: String,
-    pub(super) data_dir: PathBuf,
+    pub(super) config: Arc<Config>,
+    pub(super) store: Store,
+    pub(super) key: SigningKey,
     pub(super) home: HomeKeeper,
-    pub(super) interval: Duration,
-    pub(super) keep: usize,
     pub(super) mesh: Mesh<Message>,
     pub(super) registry: Arc<Registry>,
     pub(super) shared: Arc<Shared>,
@@ -50,11 +35,18 @@ pub(super) struct Parts {
 
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
-enum RunError {
+pub(super) enum RunError {
     #[error("{0}")]
     Send(#[from] SendError),
-    #[error("shard {0}: no checkpoint: {1}")]
+    #[error("shard {0}: cannot take a checkpoint: {1}")]
     Checkpoint(u16, String),
+    #[error(
+        "backup_too_slow: shard {shard} was not copied within {minutes} minutes. The next backup reuses the \
+         objects already copied. Check the throughput of the store",
+        shard = .0,
+        minutes = PIN_TIMEOUT.as_secs() / 60
+    )]
+    TooSlow(u16),
 }
 
 impl RunError {
@@ -62,8 +54,23 @@ impl RunError {
         match self {
             RunError::Send(error) => error.word(),
             RunError::Checkpoint(..) => "checkpoint",
+            RunError::TooSlow(_) => "backup_too_slow",
         }
     }
+}
+
+/// Opens a store from a low-priority thread, so that the store's I/O thread inherits that priority.
+pub(super) fn open_store(config: &Config, role: Role) -> Result<Store, SetupError> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || {
+            be_nice();
+            Store::open(config, role)
+        });
+        let thread = thread.map_err(|error| SetupError::Client(role.key(), error))?;
+        thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 pub(super) fn start(parts: Parts) -> std::io::Result<()> {
@@ -81,14 +88,13 @@ fn be_nice() {
     // SAFETY: a plain system call on numbers; 0 is the calling thread.
     let done = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
     if done != 0 {
-        tracing::warn!("the thread of the backups keeps the priority of the cores");
+        tracing::warn!("cannot lower the priority of the backup thread");
     }
 }
 
 struct Worker {
     parts: Parts,
     prefix: Prefix,
-    started_ms: u64,
     /// Where each shard ended in the last backup of this process.
     last_lsns: Vec<Option<Lsn>>,
 }
@@ -100,19 +106,25 @@ impl Worker {
         let _ = aws_lc_rs::rand::fill(&mut writer);
         let me = Owner {
             format: MANIFEST_FORMAT,
-            node: parts.place.node.clone(),
+            node: prefix_of(&parts.config),
             store: facts.uuid,
             incarnation: facts.incarnation,
             writer: hex(&writer),
             since_ms: wall_ms(),
         };
-        let folder = Box::new(parts.place.folder());
-        let mut prefix = Prefix::new(folder, parts.place.key.clone(), me, parts.keep);
-        prefix.set_node_name(&parts.node_name);
+        let folder = parts.store.objects.folder(&me.node);
+        let mut prefix = Prefix::new(
+            folder,
+            parts.key.clone(),
+            me,
+            parts.config.backup.keep as usize,
+        );
+        let file = format!("backup-ahead-{}.json", parts.store.role.name());
+        prefix.set_rollback_file(parts.config.node.data_dir.join(file));
+        prefix.set_node_name(&parts.config.node.name);
         Worker {
             last_lsns: Vec::new(),
             prefix,
-            started_ms: wall_ms(),
             parts,
         }
     }
@@ -121,29 +133,31 @@ impl Worker {
         match self.prefix.newest() {
             Ok(Some(newest)) => self.stands(newest.number, newest.began_at_ms),
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "the backups there are cannot be read"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the backups in {}", self.prefix.describe())
+            }
         }
         let mut due: Option<Instant> = None;
+        let interval = Duration::from_millis(self.parts.config.backup.interval_ms);
         loop {
-            self.tell_age();
-            let now = Instant::now();
-            let left = due.map_or(AGE_EVERY, |due| due.saturating_duration_since(now));
-            match self.parts.inbox.recv_timeout(left.min(AGE_EVERY)) {
+            let left = due.map_or(interval, |due| {
+                due.saturating_duration_since(Instant::now())
+            });
+            match self.parts.inbox.recv_timeout(left) {
                 Ok(Order::Begin) => due = Some(Instant::now()),
                 Ok(Order::Now) => {
-                    let next = Instant::now() + self.parts.interval;
+                    let next = Instant::now() + interval;
                     self.back_up();
                     due = due.map(|_| next);
                 }
                 Ok(Order::Last(done)) => {
                     self.back_up();
-                    self.tell_age();
                     let _ = done.try_send(());
                     return;
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     if due.is_some_and(|due| due <= Instant::now()) {
-                        due = Some(Instant::now() + self.parts.interval);
+                        due = Some(Instant::now() + interval);
                         self.back_up();
                     }
                 }
@@ -158,12 +172,26 @@ impl Worker {
         shared.newest_ms.store(began_at_ms.max(1), Ordering::SeqCst);
     }
 
-    /// The age of the newest backup; of this process where there is none.
-    fn tell_age(&self) {
-        tell_age(&self.parts.shared, &self.parts.registry, self.started_ms);
+    /// Reopens the store if a reload has changed the credentials.
+    fn apply_reload(&mut self) {
+        let parts = &mut self.parts;
+        let reloaded = parts.shared.reloaded.lock();
+        let reloaded = reloaded.unwrap_or_else(PoisonError::into_inner).take();
+        let Some(config) = reloaded.filter(|config| config.backup != parts.config.backup) else {
+            return;
+        };
+        match Store::open(&config, parts.store.role) {
+            Ok(store) => {
+                self.prefix
+                    .set_folder(store.objects.folder(&prefix_of(&config)));
+                (parts.store, parts.config) = (store, config);
+            }
+            Err(error) => tracing::error!("{error}. The previous credentials stay in use"),
+        }
     }
 
     fn back_up(&mut self) {
+        self.apply_reload();
         let shared = Arc::clone(&self.parts.shared);
         let run = shared.begun.fetch_add(1, Ordering::SeqCst) + 1;
         let began_at_ms = wall_ms();
@@ -191,17 +219,20 @@ impl Worker {
             }
             Err(error) => {
                 self.last_lsns.clear();
-                tracing::error!(place = self.prefix.describe(), "no backup: {error}");
-                last.error = Some((error.word(), error.to_string()));
+                let (role, place) = (self.parts.store.role, &shared.place);
+                let text = format!("backup to {place} failed: {error}");
+                let text = self.parts.config.in_commands(&text);
+                tracing::error!(store = role.name(), place, "{text}");
+                last.error = Some((error.word(), text));
+                self.parts
+                    .registry
+                    .node_add(Metric::BackupStoreFailures, role as usize, 1);
                 BackupResult::Failed
             }
         };
         let registry = &self.parts.registry;
         registry.node_add(Metric::BackupRuns, counted as usize, 1);
-        *shared
-            .last
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner) = last;
+        *shared.last.lock().unwrap_or_else(PoisonError::into_inner) = last;
         shared.ended.fetch_add(1, Ordering::SeqCst);
     }
 
@@ -210,113 +241,35 @@ impl Worker {
             parts,
             prefix,
             last_lsns,
-            started_ms,
         } = self;
         // The stamps of the intake log may have come since the boot, and an incarnation with them.
         let facts = parts.home.facts();
         prefix.set_facts(&facts);
         last_lsns.resize(usize::from(facts.shards), None);
         let mut run = prefix.begin(began_at_ms)?;
-        let mut meter = Rated {
-            pace: Pace::new(BYTES_PER_S),
-            began: Instant::now(),
-            shared: &parts.shared,
-            registry: &parts.registry,
-            started_ms: *started_ms,
-        };
-        for shard in 0..facts.shards {
-            let last = &mut last_lsns[usize::from(shard)];
-            *last = Some(one_shard(parts, &mut run, shard, *last, &mut meter)?);
+        let mut throttle = Throttle::new(parts.config.backup_bytes_per_s(), &parts.shared);
+        for (shard, last) in (0..facts.shards).map(ShardId).zip(last_lsns) {
+            *last = Some(copy_shard(parts, &mut run, shard, *last, &mut throttle)?);
         }
         let sent = run.finish(&facts, wall_ms())?;
-        if let Err(error) = parts.home.note_backed_up(&prefix.describe()) {
-            tracing::warn!("where backups go is not written down: {error}");
-        }
+        record_location(parts);
         Ok(sent)
     }
 }
 
-fn tell_age(shared: &Shared, registry: &Registry, started_ms: u64) {
-    let newest_ms = shared.newest_ms.load(Ordering::SeqCst);
-    let since = if newest_ms == 0 {
-        started_ms
-    } else {
-        newest_ms
-    };
-    registry.node_set(Metric::BackupAge, wall_ms().saturating_sub(since));
-}
-
-/// Backs a shard up and answers where it ends.
-fn one_shard(
-    parts: &Parts,
-    run: &mut Run<'_>,
-    shard: u16,
-    last: Option<Lsn>,
-    meter: &mut Rated<'_>,
-) -> Result<Lsn, RunError> {
-    let id = ShardId(shard);
-    let mut answer = ask(parts, id, last)?;
-    if let (Answer::Same, Some(lsn)) = (&answer, last) {
-        if run.same_as_last(id, lsn.0) {
-            return Ok(lsn);
-        }
-        answer = ask(parts, id, None)?;
-    }
-    let (source, pin): (Box<BackupSource>, u64) = match answer {
-        Answer::Source(source, pin) => (source, pin),
-        Answer::Failed(why) => return Err(RunError::Checkpoint(shard, why)),
-        Answer::Same => return Err(RunError::Checkpoint(shard, "it gave none".into())),
-    };
-    mutations::point("backup.pinned");
-    let files = ShardDir::new(&shard_dir(&parts.data_dir, id));
-    let sent = run.shard(&files, &source, meter);
-    call(parts, id, move |core| core.pins.release(pin));
-    sent?;
-    Ok(source.durable_lsn)
-}
-
-fn ask(parts: &Parts, shard: ShardId, last: Option<Lsn>) -> Result<Answer, RunError> {
-    let (tell, told): (SyncSender<Answer>, _) = sync_channel(1);
-    call(parts, shard, move |core| pins::ask(core, shard, last, tell));
-    told.recv_timeout(CHECKPOINT_PATIENCE)
-        .map_err(|_| RunError::Checkpoint(shard.0, "its core does not answer".into()))
-}
-
-/// Runs something on the core that owns a shard.
-fn call(
-    parts: &Parts,
-    shard: ShardId,
-    call: impl FnOnce(&std::rc::Rc<crate::cores::Core>) + Send + 'static,
-) {
-    let core = usize::from(shard.0) % parts.mesh.cores().max(1);
-    let mut message = Message::Call(Box::new(call));
-    while let Err(back) = parts.mesh.inbox(core).push(message) {
-        message = back;
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
-/// A rate, until the node is on its way down.
-struct Rated<'a> {
-    pace: Pace,
-    began: Instant,
-    shared: &'a Shared,
-    registry: &'a Registry,
-    started_ms: u64,
-}
-
-impl Meter for Rated<'_> {
-    fn spend(&mut self, bytes: u64) -> bool {
-        tell_age(self.shared, self.registry, self.started_ms);
-        let wait_us = self
-            .pace
-            .spend(self.began.elapsed().as_micros() as u64, bytes);
-        let mut left = Duration::from_micros(wait_us);
-        while !left.is_zero() && !self.shared.is_hurried.load(Ordering::SeqCst) {
-            let nap = left.min(Duration::from_millis(50));
-            std::thread::sleep(nap);
-            left -= nap;
-        }
-        !self.shared.is_given_up.load(Ordering::SeqCst)
+/// Records the store's location in `store.json`, so that an unmounted directory is detected after a
+/// restart. The primary is on the first line of the value and the secondary on the second.
+fn record_location(parts: &Parts) {
+    static ONE_WORKER_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _guard = ONE_WORKER_AT_A_TIME.lock();
+    let recorded = parts.home.facts().backed_up_to.unwrap_or_default();
+    let mut places: Vec<&str> = recorded.lines().collect();
+    places.resize(2, "");
+    places[parts.store.role as usize] = &parts.shared.place;
+    if let Err(error) = parts
+        .home
+        .note_backed_up(places.join("\n").trim_end_matches('\n'))
+    {
+        tracing::warn!("cannot record the backup location in store.json: {error}");
     }
 }

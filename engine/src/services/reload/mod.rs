@@ -108,7 +108,7 @@ fn merge(old: &Config, mut new: Config, diff: &Diff) -> Config {
     new.queue.clone_from(&old.queue);
     new.dedupe.clone_from(&old.dedupe);
     new.intake.clone_from(&old.intake);
-    new.backup.clone_from(&old.backup);
+    new.backup = old.backup.with_keys_of(&new.backup);
     let keeps = |path: &String| diff.restart.contains(path);
     new.effective.retain(|entry| !keeps(&entry.path));
     let kept = old.effective.iter().filter(|entry| keeps(&entry.path));

@@ -113,7 +113,16 @@ fn serve_waits_for_an_unreadable_store_and_repeats_an_interrupted_restore() {
     fs::write(&shard, "not a directory").unwrap();
     site.serve();
     site.until_logged("backup_store_unavailable");
-    assert_ne!(site.node.get("/ready").0, 200);
+    for (method, path, status) in [
+        ("GET", "/health", 200),
+        ("GET", "/ready", 503),
+        ("POST", "/webhooks/app", 503),
+    ] {
+        assert_eq!(
+            site.node.call(site.node.ingest, method, path, None).0,
+            status
+        );
+    }
     assert!(!site.path("data/store.json").exists());
     // One atomic step: a restore that finds the directory absent reports damage.
     std::os::unix::fs::symlink(&saved, site.path("link")).unwrap();
@@ -139,5 +148,38 @@ fn host_lost_during_its_first_backup_is_replaced_by_a_node_that_takes_backups() 
     );
     site.serve();
     site.until_ready();
+    assert!(site.has(&id));
+}
+
+#[test]
+fn rolled_back_store_never_replaces_its_newer_backup_and_an_emptied_one_restores_it() {
+    let mut site = Backed::with(DISK, FOLDER);
+    site.node.stop();
+    let (data, snapshot) = (site.path("data"), site.path("snapshot"));
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .args([&data, &snapshot])
+            .status()
+            .unwrap()
+            .success()
+    );
+    site.serve();
+    site.until_ready();
+    (0..10).for_each(|_| drop(site.node.post("app", &json!({}))));
+    let id = site.post_and_back_up();
+    site.lose_host();
+    fs::rename(snapshot, data).unwrap();
+    site.serve();
+    site.until_logged("backup_ahead");
+    // Raises the LSN of both shards past the backup.
+    (0..120).for_each(|_| drop(site.node.post("app", &json!({}))));
+    site.node.stop();
+    site.serve();
+    site.until_ready();
+    site.refused(&["backup", "now"]);
+    site.lose_host();
+    site.serve();
+    site.until_backed_up();
     assert!(site.has(&id));
 }

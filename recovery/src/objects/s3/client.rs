@@ -1,0 +1,125 @@
+//! The S3 client of one backup store: credentials, timeouts, and the thread that runs its I/O.
+
+use std::io;
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::{BackoffConfig, ClientOptions, RetryConfig};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+
+use super::error::S3Error;
+
+/// The timeout of a request without a large body.
+pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a request that transfers more than [`CONTROL_BYTES_MAX`].
+const DATA_TIMEOUT: Duration = Duration::from_secs(120);
+const CONTROL_BYTES_MAX: u64 = 64 << 10;
+const RETRIES_MAX: usize = 5;
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// The location of a bucket and the credentials for it.
+pub struct S3Settings<'a> {
+    /// The name of the bucket.
+    pub bucket: &'a str,
+    /// The key prefix of the store. May be empty.
+    pub prefix: &'a str,
+    /// The region of the bucket.
+    pub region: &'a str,
+    /// The URL of the service. `None`: Amazon S3.
+    pub endpoint: Option<&'a str>,
+    /// The access key id and the secret key. `None`: the standard AWS credential sources.
+    pub keys: Option<(&'a str, &'a str)>,
+}
+
+pub(super) struct Client {
+    /// Has a short timeout, so that a store that does not answer is detected early.
+    pub(super) control: AmazonS3,
+    pub(super) data: AmazonS3,
+    pub(super) runtime: Handle,
+    /// The bucket, for messages.
+    pub(super) url: String,
+    /// Dropping the sender ends the I/O thread.
+    _stop: oneshot::Sender<()>,
+}
+
+impl Client {
+    pub(super) fn start(settings: &S3Settings<'_>) -> io::Result<Client> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (stop, stopped) = oneshot::channel();
+        let client = Client {
+            control: build(settings, CONTROL_TIMEOUT)?,
+            data: build(settings, DATA_TIMEOUT)?,
+            runtime: runtime.handle().clone(),
+            url: match settings.endpoint {
+                Some(endpoint) => format!("{}/{}", endpoint.trim_end_matches('/'), settings.bucket),
+                None => format!("s3://{}", settings.bucket),
+            },
+            _stop: stop,
+        };
+        let thread = std::thread::Builder::new().name("backup-s3".into());
+        thread.spawn(move || runtime.block_on(stopped))?;
+        Ok(client)
+    }
+
+    /// The client whose timeout suits a transfer of this size.
+    pub(super) fn for_size(&self, bytes: u64) -> &AmazonS3 {
+        if bytes > CONTROL_BYTES_MAX {
+            &self.data
+        } else {
+            &self.control
+        }
+    }
+
+    /// Blocks until the request completes.
+    pub(super) fn run<T>(
+        &self,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> io::Result<T> {
+        let result = self.runtime.block_on(request);
+        result.map_err(|error| S3Error::of(&error).into())
+    }
+}
+
+fn build(settings: &S3Settings<'_>, timeout: Duration) -> io::Result<AmazonS3> {
+    let mut builder = match settings.keys {
+        Some((id, secret)) => AmazonS3Builder::new()
+            .with_access_key_id(id)
+            .with_secret_access_key(secret),
+        None => AmazonS3Builder::from_env(),
+    };
+    // These values are sent in headers, and the library panics if a header value is invalid.
+    for key in [AmazonS3ConfigKey::AccessKeyId, AmazonS3ConfigKey::Token] {
+        let value = builder.get_config_value(&key).unwrap_or_default();
+        if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(S3Error::MalformedKey.into());
+        }
+    }
+    if let Some(endpoint) = settings.endpoint {
+        // Unlike `with_endpoint`, this key also overrides AWS_ENDPOINT_URL_S3.
+        builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
+    }
+    let is_http = settings
+        .endpoint
+        .is_some_and(|url| url.to_ascii_lowercase().starts_with("http:"));
+    let options = ClientOptions::new()
+        .with_timeout(timeout)
+        .with_allow_http(is_http)
+        .with_no_system_certificates(is_http && settings.keys.is_some());
+    let retry = RetryConfig {
+        backoff: BackoffConfig {
+            max_backoff: BACKOFF_MAX,
+            ..BackoffConfig::default()
+        },
+        max_retries: RETRIES_MAX,
+        retry_timeout: timeout,
+    };
+    builder
+        .with_bucket_name(settings.bucket)
+        .with_region(settings.region)
+        .with_client_options(options)
+        .with_retry(retry)
+        .with_disable_bulk_delete(true)
+        .build()
+        .map_err(|error| S3Error::of(&error).into())
+}

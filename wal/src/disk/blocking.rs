@@ -3,6 +3,8 @@
 //! Every future is ready when it is first polled, so [`block_on`] needs no runtime. Success of a
 //! write or sync means what it means for any buffered file; errors keep their errno.
 //!
+//! A directory opened read-only serves large reads from a memory map; see [`map_locked`].
+//!
 //! Runs in offline tools only, never on a shard core.
 
 use std::fs::{File, OpenOptions};
@@ -14,6 +16,8 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
+
+use memmap2::{Mmap, MmapOptions};
 
 use super::sys::{self, check_name};
 use super::{BLOCK_BYTES, DirEntry, Disk, DiskBuf, Space};
@@ -48,30 +52,49 @@ struct Dir {
 #[derive(Clone)]
 pub struct BlockingFile(Rc<File>);
 
-/// Bytes on the heap.
-pub struct BlockingBuf(Vec<u8>);
+/// A buffer of whole blocks.
+pub struct BlockingBuf(Content);
+
+enum Content {
+    Heap(Vec<u8>),
+    Mapped(Mmap),
+}
 
 impl BlockingBuf {
     /// Zeros, at least so many, whole blocks.
     pub fn zeroed(bytes: usize) -> BlockingBuf {
-        BlockingBuf(vec![0; bytes.next_multiple_of(BLOCK_BYTES)])
+        BlockingBuf(Content::Heap(vec![0; bytes.next_multiple_of(BLOCK_BYTES)]))
+    }
+
+    /// The bytes for modification. Mapped bytes are copied to the heap first.
+    fn heap(&mut self) -> &mut Vec<u8> {
+        if let Content::Mapped(map) = &self.0 {
+            self.0 = Content::Heap(map.to_vec());
+        }
+        match &mut self.0 {
+            Content::Heap(bytes) => bytes,
+            Content::Mapped(_) => unreachable!("replaced above"),
+        }
     }
 }
 
 impl AsRef<[u8]> for BlockingBuf {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        match &self.0 {
+            Content::Heap(bytes) => bytes,
+            Content::Mapped(map) => map,
+        }
     }
 }
 impl AsMut<[u8]> for BlockingBuf {
     fn as_mut(&mut self) -> &mut [u8] {
-        &mut self.0
+        self.heap()
     }
 }
 impl DiskBuf for BlockingBuf {
     fn truncate(&mut self, bytes: usize) {
-        assert!(bytes.is_multiple_of(BLOCK_BYTES) && bytes <= self.0.len());
-        self.0.truncate(bytes);
+        assert!(bytes.is_multiple_of(BLOCK_BYTES) && bytes <= self.as_ref().len());
+        self.heap().truncate(bytes);
     }
 }
 
@@ -125,6 +148,29 @@ impl BlockingDisk {
     }
 }
 
+/// Reads below this size are not mapped: a mapping takes four system calls.
+const MAP_BYTES_MIN: usize = 256 << 10;
+
+/// Maps a range of a file and locks it in memory.
+///
+/// Locking reads every page, so an unreadable block fails here instead of raising SIGBUS later. On
+/// `None` the caller uses `pread`, which reports the error with its cause. That fallback also covers
+/// a low limit on locked memory.
+#[allow(unsafe_code)]
+fn map_locked(file: &File, pos: u64, bytes: usize) -> Option<Mmap> {
+    if bytes < MAP_BYTES_MIN
+        || !bytes.is_multiple_of(BLOCK_BYTES)
+        || pos.checked_add(bytes as u64)? > file.metadata().ok()?.len()
+    {
+        return None;
+    }
+    // SAFETY: offline tools hold the lock of the data directory, so no node changes or truncates the
+    // file while it is mapped.
+    let map = unsafe { MmapOptions::new().offset(pos).len(bytes).map(file) }.ok()?;
+    map.lock().ok()?;
+    Some(map)
+}
+
 /// Reads until the buffer is full or the file ends.
 fn read_full(file: &File, out: &mut [u8], pos: u64) -> io::Result<usize> {
     let mut filled = 0;
@@ -172,7 +218,7 @@ impl Disk for BlockingDisk {
         pos: u64,
     ) -> io::Result<usize> {
         self.may_change()?;
-        file.0.write_at(&buf.0, pos)
+        file.0.write_at((*buf).as_ref(), pos)
     }
 
     async fn read_at(
@@ -181,8 +227,13 @@ impl Disk for BlockingDisk {
         pos: u64,
         bytes: usize,
     ) -> io::Result<(BlockingBuf, usize)> {
+        if self.0.read_only
+            && let Some(map) = map_locked(&file.0, pos, bytes)
+        {
+            return Ok((BlockingBuf(Content::Mapped(map)), bytes));
+        }
         let mut buf = self.alloc(bytes);
-        let filled = read_full(&file.0, &mut buf.0[..bytes], pos)?;
+        let filled = read_full(&file.0, &mut buf.heap()[..bytes], pos)?;
         Ok((buf, filled))
     }
 
@@ -227,5 +278,30 @@ impl Disk for BlockingDisk {
 
     async fn close(&self, file: BlockingFile) {
         drop(file);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn large_reads_are_mapped_up_to_the_end_of_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let content: Vec<u8> = (0..MAP_BYTES_MIN + BLOCK_BYTES)
+            .map(|n| (n % 251) as u8)
+            .collect();
+        std::fs::write(dir.path().join("f"), &content).unwrap();
+        let disk = BlockingDisk::open_read_only(dir.path()).unwrap();
+        let file = block_on(disk.open("f")).unwrap();
+        for (pos, is_mapped) in [(BLOCK_BYTES, true), (2 * BLOCK_BYTES, false)] {
+            let (mut buf, filled) =
+                block_on(disk.read_at(&file, pos as u64, MAP_BYTES_MIN)).unwrap();
+            assert_eq!(matches!(buf.0, Content::Mapped(_)), is_mapped);
+            assert_eq!(buf.as_ref()[..filled], content[pos..]);
+            buf.as_mut().fill(0);
+        }
+        assert_eq!(std::fs::read(dir.path().join("f")).unwrap(), content);
     }
 }

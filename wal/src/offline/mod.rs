@@ -3,7 +3,7 @@
 //!
 //! They never run beside a live shard: the caller holds the data directory's lock. Each returns
 //! data with a [`std::fmt::Display`] for people and a `to_json` for programs; the command line
-//! only parses arguments and calls them. They read with ordinary reads, so a block that cannot
+//! only parses arguments and calls them. A block that cannot
 //! be read is an error with a place and not a signal; a whole segment is in memory at a time.
 //!
 //! The judgement here shares the byte formats with the opening, and not its code: it is a second

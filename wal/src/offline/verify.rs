@@ -60,7 +60,7 @@ pub async fn verify<D: Disk>(
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
+    hex::encode(bytes)
 }
 
 pub(crate) fn damage_json(damage: &Damage) -> Value {

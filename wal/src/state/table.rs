@@ -287,6 +287,7 @@ impl State {
 
     /// Takes a hook out as if it had never been applied; its seq is not finished. False, and
     /// nothing happens, when it is not live or its group is durable.
+    #[deprecated(note = "the store rolls back failed groups itself")]
     pub fn undo_hook(&mut self, seq: Seq) -> bool {
         match self.slot_of_seq(seq) {
             Some(slot) if self.hooks.at(slot).in_flight => {

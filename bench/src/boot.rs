@@ -13,8 +13,8 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use serde_json::json;
 
+use crate::args::{BenchArgs, NodeArgs};
 use crate::child::NodePlan;
-use crate::cli::{BenchArgs, NodeArgs};
 use crate::hostfacts;
 use crate::ingest::{READY_PATIENCE, fill_count};
 use crate::report::{Figure, Report, number, text};
@@ -34,7 +34,7 @@ pub struct BootArgs {
     #[arg(long, default_value_t = 1_000_000, value_name = "HOOKS")]
     pub hooks: u64,
     /// Body bytes
-    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::cli::parse_size)]
+    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::args::parse_size)]
     pub body: usize,
 }
 

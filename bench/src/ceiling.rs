@@ -6,8 +6,8 @@
 use clap::Args;
 use serde_json::json;
 
+use crate::args::BenchArgs;
 use crate::child::{self, Child};
-use crate::cli::BenchArgs;
 use crate::hostfacts;
 use crate::load::{self, LoadPlan, NoProbe, Stop};
 use crate::report::{self, Figure, Report, number};
@@ -27,7 +27,7 @@ pub struct CeilingArgs {
     )]
     connections: Vec<usize>,
     /// Body bytes
-    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::cli::parse_size)]
+    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::args::parse_size)]
     body: usize,
 }
 

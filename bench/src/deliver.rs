@@ -10,8 +10,8 @@ use anyhow::bail;
 use clap::Args;
 use serde_json::json;
 
+use crate::args::{BenchArgs, NodeArgs};
 use crate::child::SinkPlan;
-use crate::cli::{BenchArgs, NodeArgs};
 use crate::hostfacts;
 use crate::ingest::{READY_PATIENCE, await_distinct, fill_count, node_subject};
 use crate::load::{self, Pace, Probe};
@@ -34,7 +34,7 @@ pub struct DeliverArgs {
     #[arg(long, default_value_t = 10_000.0, value_name = "PER_S")]
     pub rate: f64,
     /// Body bytes
-    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::cli::parse_size)]
+    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::args::parse_size)]
     pub body: usize,
 }
 

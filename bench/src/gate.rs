@@ -6,7 +6,7 @@
 use anyhow::bail;
 use clap::Args;
 
-use crate::cli::{BenchArgs, NodeArgs};
+use crate::args::{BenchArgs, NodeArgs};
 use crate::device::Sync;
 use crate::ingest::{self, IngestArgs};
 use crate::intake::{self, IntakeArgs, Part};

@@ -5,8 +5,8 @@
 use clap::Args;
 use serde_json::json;
 
+use crate::args::BenchArgs;
 use crate::child::Child;
-use crate::cli::BenchArgs;
 use crate::hostfacts;
 use crate::measure::{Subject, measure};
 use crate::report::{Figure, Report};
@@ -26,7 +26,7 @@ pub struct HttpArgs {
     )]
     connections: Vec<usize>,
     /// Body bytes
-    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::cli::parse_size)]
+    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::args::parse_size)]
     body: usize,
 }
 

@@ -11,6 +11,7 @@
 //!
 //! Runs offline, as processes of its own; never inside the node.
 
+mod args;
 pub mod bare;
 pub mod boot;
 pub mod ceiling;

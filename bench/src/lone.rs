@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::{BenchArgs, NodeArgs};
+use crate::args::{BenchArgs, NodeArgs};
 use crate::device::{self, DevicePlan, Sync};
 use crate::hostfacts;
 use crate::ingest::{READY_PATIENCE, node_subject};
@@ -27,7 +27,7 @@ pub struct LoneArgs {
     #[command(flatten)]
     pub node: NodeArgs,
     /// Body bytes
-    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::cli::parse_size)]
+    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::args::parse_size)]
     pub body: usize,
 }
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 
+use crate::args::{BenchArgs, NodeArgs};
 use crate::child::{Node, NodePlan};
-use crate::cli::{BenchArgs, NodeArgs};
 use crate::hostfacts;
 use crate::ingest::READY_PATIENCE;
 use crate::load::{self, LoadPlan, NoProbe, Stop};
@@ -36,7 +36,7 @@ pub struct MemoryArgs {
     #[arg(long, default_value_t = 1_000_000, value_name = "HOOKS")]
     pub then: u64,
     /// Body bytes
-    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::cli::parse_size)]
+    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::args::parse_size)]
     pub body: usize,
 }
 

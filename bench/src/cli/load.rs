@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use serde_json::json;
 
-use super::units::{parse_duration, parse_size};
+use crate::args::{parse_duration, parse_size};
 use crate::hostfacts;
 use crate::load::{self, LoadPlan, LoadResult, NoProbe, Pace, Scheme, Stop};
 use crate::report::{self, Figure, Report};

@@ -16,8 +16,8 @@ use anyhow::bail;
 use clap::Args;
 use serde_json::json;
 
+use crate::args::{BenchArgs, NodeArgs};
 use crate::child::{Node, SinkPlan};
-use crate::cli::{BenchArgs, NodeArgs};
 use crate::hostfacts;
 use crate::http::start_bare;
 use crate::measure::{Measured, Subject, device_of, measure};
@@ -48,7 +48,7 @@ pub struct IngestArgs {
     )]
     pub connections: Vec<usize>,
     /// Body bytes
-    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::cli::parse_size)]
+    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::args::parse_size)]
     pub body: usize,
     /// Deliver meanwhile to an HTTP sink on the load's core, instead of a paused sink
     #[arg(long)]

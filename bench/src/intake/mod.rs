@@ -26,7 +26,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 
-use crate::cli::{BenchArgs, NodeArgs, parse_duration, parse_size};
+use crate::args::{BenchArgs, NodeArgs, parse_duration, parse_size};
 use crate::hostfacts;
 use crate::report::{Figure, Report, number};
 

@@ -9,8 +9,8 @@ use anyhow::{Context as _, bail};
 
 use super::IntakeArgs;
 use super::confirm::ConfirmMark;
+use crate::args::fresh_dir;
 use crate::child::{IntakePlan, Node, NodePlan, get};
-use crate::cli::fresh_dir;
 use crate::ingest::{READY_PATIENCE, grow, node_subject};
 use crate::load::LoadPlan;
 use crate::measure::{Measured, Round, Subject, measure};

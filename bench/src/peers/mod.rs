@@ -22,7 +22,7 @@ use anyhow::bail;
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::{BenchArgs, NodeArgs};
+use crate::args::{BenchArgs, NodeArgs};
 use crate::hostfacts::{self, busy_mark};
 use crate::ingest::{READY_PATIENCE, grow};
 use crate::load::LoadResult;
@@ -51,7 +51,7 @@ pub struct PeersArgs {
     )]
     pub connections: Vec<usize>,
     /// Body bytes
-    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::cli::parse_size)]
+    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::args::parse_size)]
     pub body: usize,
     /// The `redis-server` program
     #[arg(long, default_value = "redis-server", value_name = "FILE")]

@@ -16,7 +16,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::{BenchArgs, fresh_dir};
+use crate::args::{BenchArgs, fresh_dir};
 use crate::device::{self, DevicePlan, DeviceResult, Sync};
 use crate::hostfacts;
 use crate::report::{Figure, Report, number, text};
@@ -34,10 +34,10 @@ pub struct WalArgs {
     #[arg(long, default_value = "bench-data", value_name = "DIR")]
     pub data: PathBuf,
     /// Bytes of a group; several, separated by commas, are measured in turn
-    #[arg(long, default_value = "4k,16k,64k,256k,1M", value_delimiter = ',', value_name = "BYTES", value_parser = crate::cli::parse_size)]
+    #[arg(long, default_value = "4k,16k,64k,256k,1M", value_delimiter = ',', value_name = "BYTES", value_parser = crate::args::parse_size)]
     pub groups: Vec<usize>,
     /// Body bytes of a hook
-    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::cli::parse_size)]
+    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::args::parse_size)]
     pub body: usize,
     /// Groups in flight
     #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4))]

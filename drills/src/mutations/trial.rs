@@ -56,19 +56,14 @@ fn simulate(name: &str, from: u64, seeds: u64, dual: bool) -> Result<Noticed> {
     })
 }
 
-/// All packages with such tests, so that they are built once.
-const CARGO_TEST: [&str; 11] = [
+/// The packages and features of `drills/check`, so that nothing is rebuilt.
+const CARGO_TEST: [&str; 6] = [
     "test",
     "--locked",
     "--lib",
-    "-p",
-    "ankusa-wal",
-    "-p",
-    "ankusa-recovery",
-    "-p",
-    "ankusa-engine",
+    "--workspace",
     "--features",
-    "ankusa-wal/mutations,ankusa-recovery/mutations,ankusa-engine/mutations",
+    "ankusa-drills/mutations,ankusa-recovery/mutations",
 ];
 
 /// Whether the test passes, and fails with the mutation.

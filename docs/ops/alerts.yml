@@ -141,6 +141,11 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations: { summary: "the newest backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old" }
+      - alert: AnkusaReloadFailed
+        expr: ankusa_config_reload_failed == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} refused a reload and runs its old configuration; run ankusa check-config" }
       - alert: AnkusaLogLinesDropped
         expr: increase(ankusa_log_lines_dropped_total[15m]) > 0
         labels: { severity: ticket }

@@ -144,7 +144,7 @@ pub fn home(core: &Core) -> Result<Rc<Shard<ankusa_wal::disk::glommio::GlommioDi
 fn hash(value: &Value) -> String {
     let text = value.to_string();
     let digest = digest(&SHA256, text.as_bytes());
-    digest.as_ref().iter().map(|b| format!("{b:02x}")).collect()
+    hex::encode(digest)
 }
 
 /// `GET /v1/audit`: newest first.

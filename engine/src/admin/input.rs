@@ -3,6 +3,7 @@
 //!
 //! Pure.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use ankusa_net::types::StatusCode;
@@ -21,21 +22,19 @@ const LIMIT_MAX: usize = 1000;
 /// The query of a request.
 #[derive(Debug, Default)]
 pub struct Query<'a> {
-    pairs: Vec<(&'a str, &'a str)>,
+    pairs: Vec<(Cow<'a, str>, Cow<'a, str>)>,
 }
 
 impl<'a> Query<'a> {
-    /// Reads a query whose keys are among `known`. No value that is taken here needs an escape,
-    /// so one with an escape is refused.
+    /// Decodes a query whose keys are among `known`.
     pub fn parse(query: &'a str, known: &[&str]) -> Result<Query<'a>, Refused> {
-        let mut pairs: Vec<(&str, &str)> = Vec::new();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            if !known.contains(&key) {
-                return Err(Refused::bad("unknown_key").with("key", key));
+        let mut pairs = Vec::new();
+        for (key, value) in form_urlencoded::parse(query.as_bytes()) {
+            if !known.contains(&&*key) {
+                return Err(Refused::bad("unknown_key").with("key", &*key));
             }
             if pairs.iter().any(|(name, _)| *name == key) {
-                return Err(Refused::bad("repeated_key").with("key", key));
+                return Err(Refused::bad("repeated_key").with("key", &*key));
             }
             pairs.push((key, value));
         }
@@ -43,9 +42,9 @@ impl<'a> Query<'a> {
     }
 
     /// The value of a key.
-    pub fn get(&self, key: &str) -> Option<&'a str> {
+    pub fn get(&self, key: &str) -> Option<&str> {
         let mut pairs = self.pairs.iter();
-        pairs.find(|(name, _)| *name == key).map(|(_, v)| *v)
+        pairs.find(|(name, _)| *name == key).map(|(_, v)| &**v)
     }
 
     /// The value of a key that must be a name.

@@ -90,13 +90,14 @@ fn query_knows_its_keys_and_their_values() {
         );
     }
     assert_eq!(
-        parse("tenant=a%62")
+        parse("tenant=a%2F")
             .unwrap()
             .name("tenant")
             .unwrap_err()
             .word,
         "invalid_value"
     );
+    assert_eq!(parse("t%65nant=a%62").unwrap().get("tenant"), Some("ab"));
     assert!(parse("body=true").unwrap().flag("body").unwrap());
     assert!(parse("body=1").unwrap().flag("body").is_err());
     assert_eq!(parse("x=1").unwrap_err().word, "unknown_key");

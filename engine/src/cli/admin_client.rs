@@ -1,11 +1,11 @@
 //! A call to the admin API of the running node, for commands that ask it something.
 //!
 //! One request, one connection, blocking, with a bound on time and size. It finds the node by the
-//! configuration: `admin.ip`, `admin.port`, `admin.token`. HTTP/1.0, so that the answer is never
-//! chunked. Runs offline.
+//! configuration: `admin.ip`, `admin.port`, `admin.token`. Proxy variables and redirects are
+//! ignored, so the token goes only to that address.
 
-use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -29,13 +29,26 @@ pub(super) enum CallError {
     #[error("the answer of {0} is not understood: {1}")]
     Odd(SocketAddr, &'static str),
     /// The node refused.
-    #[error("the node answered {status}{}", word.as_deref().map(|w| format!(": {w}")).unwrap_or_default())]
+    #[error("the node answered {status}{}", word.as_deref().map(explain).unwrap_or_default())]
     Refused {
         /// The status.
         status: u16,
         /// The error's word.
         word: Option<String>,
     },
+}
+
+/// An error code of the admin API, with the next step where there is a usual one.
+fn explain(code: &str) -> String {
+    let next = match code {
+        "unauthorized" => {
+            "; pass the node's configuration with --config, or set ANKUSA_ADMIN_TOKEN"
+        }
+        "backup_disabled" => "; set backup.enabled and backup.store, and restart the node",
+        "unknown_source" | "unknown_sink" => "; `ankusa check-config` lists the configured names",
+        _ => "",
+    };
+    format!(": {}{next}", code.escape_default())
 }
 
 /// Where to call a listener: a wildcard address is reached over loopback.
@@ -56,64 +69,52 @@ pub(super) fn call(
     body: Option<&Value>,
 ) -> Result<Value, CallError> {
     let to = address(admin);
-    let broken = |error| CallError::Broken(to, error);
-    let mut stream = TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)
-        .map_err(|e| CallError::Unreachable(to, e))?;
-    stream
-        .set_read_timeout(Some(ANSWER_TIMEOUT))
-        .map_err(broken)?;
-    stream
-        .set_write_timeout(Some(ANSWER_TIMEOUT))
-        .map_err(broken)?;
-    stream
-        .write_all(&request(admin, to, method, path, body))
-        .map_err(broken)?;
-    let mut answer = Vec::new();
-    stream
-        .take(ANSWER_BYTES_MAX)
-        .read_to_end(&mut answer)
-        .map_err(broken)?;
-    read(to, &answer)
-}
-
-fn request(
-    admin: &AdminConfig,
-    to: SocketAddr,
-    method: &str,
-    path: &str,
-    body: Option<&Value>,
-) -> Vec<u8> {
-    let body = body.map(Value::to_string).unwrap_or_default();
-    let mut head =
-        format!("{method} {path} HTTP/1.0\r\nhost: {to}\r\naccept: application/json\r\n");
-    if let Some(token) = &admin.token {
-        head += &format!("authorization: Bearer {}\r\n", token.expose_str());
-    }
-    if !body.is_empty() {
-        head += &format!(
-            "content-type: application/json\r\ncontent-length: {}\r\n",
-            body.len()
-        );
-    }
-    head += "\r\n";
-    let mut bytes = head.into_bytes();
-    bytes.extend_from_slice(body.as_bytes());
-    bytes
-}
-
-fn read(from: SocketAddr, answer: &[u8]) -> Result<Value, CallError> {
-    let mut headers = [httparse::EMPTY_HEADER; 64];
-    let mut response = httparse::Response::new(&mut headers);
-    let head = match response.parse(answer) {
-        Ok(httparse::Status::Complete(n)) => n,
-        _ => return Err(CallError::Odd(from, "it is not HTTP")),
+    let failed = |error: ureq::Error| match error {
+        ureq::Error::Protocol(_) => CallError::Odd(to, "it is not HTTP"),
+        ureq::Error::Io(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
+            CallError::Unreachable(to, e)
+        }
+        ureq::Error::ConnectionFailed | ureq::Error::Timeout(ureq::Timeout::Connect) => {
+            CallError::Unreachable(to, error.into_io())
+        }
+        _ => CallError::Broken(to, error.into_io()),
     };
-    let status = response.code.unwrap_or(0);
-    let body = serde_json::from_slice::<Value>(&answer[head..]);
-    match (status, body) {
+    let agent = ureq::Agent::config_builder()
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false)
+        .timeout_connect(Some(CONNECT_TIMEOUT))
+        .timeout_global(Some(ANSWER_TIMEOUT))
+        .build()
+        .new_agent();
+    let mut request = http::Request::builder()
+        .method(method)
+        .uri(format!("http://{to}{path}"))
+        .header("accept", "application/json");
+    if let Some(token) = &admin.token {
+        request = request.header("authorization", format!("Bearer {}", token.expose_str()));
+    }
+    let sent = match body {
+        Some(body) => request
+            .header("content-type", "application/json")
+            .body(body.to_string())
+            .map(|request| agent.run(request)),
+        None => request.body(()).map(|request| agent.run(request)),
+    };
+    let mut response = sent.map_err(|e| failed(e.into()))?.map_err(failed)?;
+    let bytes = response
+        .body_mut()
+        .with_config()
+        .limit(ANSWER_BYTES_MAX)
+        .read_to_vec()
+        .map_err(failed)?;
+    match (
+        response.status().as_u16(),
+        serde_json::from_slice::<Value>(&bytes),
+    ) {
         (200..=299, Ok(value)) => Ok(value),
-        (200..=299, Err(_)) if answer.len() == head => Ok(Value::Null),
-        (200..=299, Err(_)) => Err(CallError::Odd(from, "it is not JSON, or it was cut")),
+        (200..=299, Err(_)) if bytes.is_empty() => Ok(Value::Null),
+        (200..=299, Err(_)) => Err(CallError::Odd(to, "it is not JSON, or it was cut")),
         (status, body) => {
             let word = body
                 .ok()

@@ -4,22 +4,46 @@
 //! its result; `print-config` sends them to standard error. Runs offline.
 
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use clap::{Arg, arg, value_parser};
 
 use crate::config::descriptors;
 use crate::config::{self, Env, Place, Warning};
 use crate::platform::exit::Exit;
 
-/// Checks a file, or the try-out where there is none.
+/// The arguments of `check-config` besides `--json`. They are not fields of the public
+/// `Command::CheckConfig`, so that code which builds or matches that variant keeps compiling.
+pub(super) fn check_args() -> [Arg; 2] {
+    [
+        arg!([FILE] "The file to check, in place of --config").value_parser(value_parser!(PathBuf)),
+        arg!(--strict "Exit with 78 if there is a warning"),
+    ]
+}
+
+/// A warning if the working directory has a configuration file that the try-out does not read.
+pub(super) fn ignored_file(file: Option<&Path>) -> Option<Warning> {
+    let mut names = ["ankusa.yml", "ankusa.yaml"].into_iter();
+    let name = names.find(|name| file.is_none() && Path::new(name).exists())?;
+    Some(Warning {
+        path: String::new(),
+        place: Place::Default,
+        text: format!("./{name} is ignored; pass `--config {name}` to use it"),
+    })
+}
+
+/// Checks a file, or the try-out configuration without one. With `strict`, a warning fails the check.
 pub(super) fn check(
     file: Option<&Path>,
     env: &Env,
     json: bool,
+    strict: bool,
     out: &mut impl Write,
 ) -> io::Result<Exit> {
     let loaded = config::load(file, env).map(|mut loaded| {
         let missing = config::files::missing(&loaded.config);
         loaded.warnings.extend(missing);
+        loaded.warnings.extend(ignored_file(file));
         let shortage = descriptors::shortage_here(&loaded.config);
         loaded.warnings.extend(shortage.map(|text| Warning {
             path: "http.limits.connections".into(),
@@ -28,10 +52,14 @@ pub(super) fn check(
         }));
         loaded
     });
+    let passes = loaded
+        .as_ref()
+        .is_ok_and(|loaded| !strict || loaded.warnings.is_empty());
     match loaded {
         Ok(loaded) if json => {
-            writeln!(out, "{:#}", loaded.summary_json())?;
-            Ok(Exit::Ok)
+            let mut summary = loaded.summary_json();
+            summary["ok"] = passes.into();
+            writeln!(out, "{summary:#}")?;
         }
         Ok(loaded) => {
             for line in loaded.warning_lines() {
@@ -40,18 +68,17 @@ pub(super) fn check(
             for line in loaded.summary() {
                 writeln!(out, "{line}")?;
             }
-            writeln!(out, "ok")?;
-            Ok(Exit::Ok)
-        }
-        Err(error) => {
-            if json {
-                writeln!(out, "{:#}", error.to_json())
+            let verdict = if passes {
+                "ok"
             } else {
-                writeln!(out, "{error}")
-            }?;
-            Ok(Exit::Config)
+                "failed: --strict allows no warnings"
+            };
+            writeln!(out, "{verdict}")?;
         }
+        Err(error) if json => writeln!(out, "{:#}", error.to_json())?,
+        Err(error) => writeln!(out, "{error}")?,
     }
+    Ok(if passes { Exit::Ok } else { Exit::Config })
 }
 
 /// Prints every key in effect.

@@ -17,17 +17,20 @@ pub use args::{Cli, Command};
 
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use clap::{CommandFactory, Parser};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use crate::config::{self, Env, Loaded};
 use crate::platform::exit::Exit;
 
 /// Parses the arguments and runs the command. The only caller is `main`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
-    let cli = match Cli::try_parse_from(args) {
-        Ok(cli) => cli,
+    let parsed = parser()
+        .try_get_matches_from(args)
+        .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
+    let (cli, matches) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => {
             let _ = error.print();
             // Help and version are asked for; everything else is a mistake.
@@ -40,7 +43,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
     };
     // Not locked: a node writes there from many threads.
     let mut out = io::stdout();
-    let done = command(cli, &mut out).and_then(|exit| out.flush().map(|()| exit));
+    let done = command(cli, &matches, &mut out).and_then(|exit| out.flush().map(|()| exit));
     match done {
         Ok(exit) => exit,
         // The reader of a pipe had enough.
@@ -52,14 +55,23 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
     }
 }
 
-fn command(cli: Cli, out: &mut impl Write) -> io::Result<Exit> {
+fn parser() -> clap::Command {
+    Cli::command().mut_subcommand("check-config", |check| {
+        check.args(config_commands::check_args())
+    })
+}
+
+fn command(cli: Cli, matches: &ArgMatches, out: &mut impl Write) -> io::Result<Exit> {
     let env = Env::process();
     let file = config::file_of(cli.config.as_deref(), &env);
     let loaded = || load_or_exit(file.as_deref(), &env);
     let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
     match cli.command {
         Command::Serve => Ok(match loaded() {
-            Ok(loaded) => {
+            Ok(mut loaded) => {
+                loaded
+                    .warnings
+                    .extend(config_commands::ignored_file(file.as_deref()));
                 for line in loaded.warning_lines() {
                     eprintln!("warning: {line}");
                 }
@@ -105,7 +117,12 @@ fn command(cli: Cli, out: &mut impl Write) -> io::Result<Exit> {
             Ok(loaded) => recover_command::recover(loaded.config, args, out),
             Err(exit) => Ok(exit),
         },
-        Command::CheckConfig { json } => config_commands::check(file.as_deref(), &env, json, out),
+        Command::CheckConfig { json } => {
+            let args = matches.subcommand_matches("check-config");
+            let named = args.and_then(|args| args.get_one::<PathBuf>("FILE").cloned());
+            let strict = args.is_some_and(|args| args.get_flag("strict"));
+            config_commands::check(named.or(file).as_deref(), &env, json, strict, out)
+        }
         Command::PrintConfig { json, redacted: _ } => {
             config_commands::print(file.as_deref(), &env, json, out)
         }
@@ -117,7 +134,7 @@ fn command(cli: Cli, out: &mut impl Write) -> io::Result<Exit> {
         Command::Completions { shell } => {
             // Into memory first: the generator panics when it cannot write.
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "ankusa", &mut script);
+            clap_complete::generate(shell, &mut parser(), "ankusa", &mut script);
             out.write_all(&script).map(|()| Exit::Ok)
         }
     }

@@ -48,9 +48,7 @@ pub(super) fn hook(
 
 /// What a 404 means here: most hooks that are looked for were delivered.
 pub(super) fn no_such_hook(id: &str) -> String {
-    format!(
-        "the node has no hook {id}: every delivery of it has ended (its sinks have it), or it never came here"
-    )
+    format!("the node has no hook {id}: it was delivered, purged, or never received by this node")
 }
 
 /// Runs `replay …`.

@@ -7,7 +7,6 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
-use clap::CommandFactory;
 use serde_json::{Value, json};
 
 use super::admin_client::{CallError, call, for_people};
@@ -23,7 +22,7 @@ fn exit(args: &[&str]) -> Exit {
 
 #[test]
 fn the_declared_commands_are_consistent() {
-    Cli::command().debug_assert();
+    parser().debug_assert();
 }
 
 #[test]
@@ -34,7 +33,7 @@ fn a_wrong_command_line_ends_with_64() {
         vec!["check-config", "--jsn"],
         vec!["check-config", "--json", "--json"],
         vec!["check-config", "-c", "a", "--config", "b"],
-        vec!["check-config", "more"],
+        vec!["check-config", "a", "b"],
         vec!["wal"],
         vec!["wal", "repair"],
         vec!["wal", "repair", "--shard", "0", "--yes"],
@@ -119,7 +118,7 @@ fn every_flag_and_command_has_a_text() {
         }
         command.get_subcommands().for_each(look);
     }
-    look(&Cli::command());
+    look(&parser());
 }
 
 fn file(dir: &Path, text: &str) -> PathBuf {
@@ -141,7 +140,7 @@ fn check_config_prints_a_summary_or_every_problem() {
     let dir = tempfile::tempdir().unwrap();
     let env = Env::of(&[("ANKUSA_NODE_NAME", "n")]);
     let good = file(dir.path(), GOOD);
-    let (exit, text) = printed(|out| config_commands::check(Some(&good), &env, false, out));
+    let (exit, text) = printed(|out| config_commands::check(Some(&good), &env, false, false, out));
     assert_eq!(exit, Exit::Ok);
     let expected = format!(
         "configuration: {}\nnode: n, data in ./data\ningest: POST http://127.0.0.1:4000/webhooks/{{source}}\nadmin: http://127.0.0.1:4002\nsources: 1, with 1 sink\nok\n",
@@ -149,7 +148,7 @@ fn check_config_prints_a_summary_or_every_problem() {
     );
     assert_eq!(text, expected);
     let bad = file(dir.path(), "http: { prot: 1 }\nwal: { type: none }\n");
-    let (exit, text) = printed(|out| config_commands::check(Some(&bad), &env, false, out));
+    let (exit, text) = printed(|out| config_commands::check(Some(&bad), &env, false, false, out));
     assert_eq!(exit, Exit::Config);
     let f = bad.display();
     assert_eq!(
@@ -158,7 +157,7 @@ fn check_config_prints_a_summary_or_every_problem() {
             "{f}:1:9: http.prot: unknown key; did you mean port?\n{f}:2:14: wal.type: none is not in this version yet; disk and dual are\n2 problems in the configuration\n"
         )
     );
-    let (_, text) = printed(|out| config_commands::check(Some(&bad), &env, true, out));
+    let (_, text) = printed(|out| config_commands::check(Some(&bad), &env, true, false, out));
     let value: Value = serde_json::from_str(&text).unwrap();
     assert_eq!(
         value["problems"][1],
@@ -170,7 +169,8 @@ fn check_config_prints_a_summary_or_every_problem() {
 fn check_config_prints_warnings_and_goes_on() {
     let dir = tempfile::tempdir().unwrap();
     let odd = file(dir.path(), "http: {}\n");
-    let (exit, text) = printed(|out| config_commands::check(Some(&odd), &Env::of(&[]), false, out));
+    let (exit, text) =
+        printed(|out| config_commands::check(Some(&odd), &Env::of(&[]), false, false, out));
     assert_eq!(exit, Exit::Ok);
     assert!(
         text.starts_with(&format!(
@@ -179,13 +179,35 @@ fn check_config_prints_warnings_and_goes_on() {
         )),
         "{text}"
     );
-    let (_, text) = printed(|out| config_commands::check(Some(&odd), &Env::of(&[]), true, out));
+    let (_, text) =
+        printed(|out| config_commands::check(Some(&odd), &Env::of(&[]), true, false, out));
     assert_eq!(
         serde_json::from_str::<Value>(&text).unwrap()["warnings"]
             .as_array()
             .unwrap()
             .len(),
         1
+    );
+}
+
+#[test]
+fn strict_check_fails_on_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let odd = file(dir.path(), "http: {}\n");
+    let args = [
+        "ankusa",
+        "check-config",
+        odd.to_str().unwrap(),
+        "--strict",
+        "--json",
+    ];
+    let matches = parser().get_matches_from(args);
+    let cli = Cli::from_arg_matches(&matches).unwrap();
+    let (exit, text) = printed(|out| command(cli, &matches, out));
+    assert_eq!(exit, Exit::Config);
+    assert!(
+        text.contains("\"ok\": false") && text.contains("no source"),
+        "{text}"
     );
 }
 
@@ -248,7 +270,7 @@ fn an_order_reaches_the_node_with_its_token() {
     );
     let asked = asked.join().unwrap();
     assert!(
-        asked.starts_with("POST /v1/replays HTTP/1.0\r\n"),
+        asked.starts_with("POST /v1/replays HTTP/1.1\r\n"),
         "{asked}"
     );
     assert!(

@@ -44,7 +44,7 @@ impl Env {
         Some(
             value
                 .to_str()
-                .map(without_line_end)
+                .map(trimmed)
                 .ok_or_else(|| format!("the environment variable {name} is not UTF-8")),
         )
     }
@@ -69,7 +69,7 @@ pub(super) struct Given {
 /// The defaults that an expansion took.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Defaults {
-    /// An empty one: the file says that there may be nothing.
+    /// An empty default or an empty file: the value may be absent.
     pub empty: bool,
     /// One with a text: whoever reads the file knows it.
     pub written: bool,
@@ -137,7 +137,9 @@ pub(super) fn expand(text: &str, env: &Env) -> Result<Given, String> {
 
 fn value(inner: &str, env: &Env, defaults: &mut Defaults) -> Result<String, String> {
     if let Some(path) = inner.strip_prefix("file:") {
-        return file(path);
+        let text = file(path)?;
+        defaults.empty |= text.trim().is_empty();
+        return Ok(text);
     }
     let (name, default) = match inner.split_once(":-") {
         Some((name, default)) => (name, Some(default)),
@@ -177,10 +179,14 @@ fn file(path: &str) -> Result<String, String> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(fault("it has more than 65536 bytes".into()));
     }
-    let text = String::from_utf8(bytes).map_err(|_| fault("it is not UTF-8".into()))?;
-    Ok(without_line_end(&text).to_string())
+    let text = String::from_utf8(bytes).map_err(|_| {
+        fault("it is not UTF-8; save it as UTF-8 text, and a binary key as hex or base64".into())
+    })?;
+    Ok(trimmed(&text).to_string())
 }
 
-fn without_line_end(text: &str) -> &str {
-    text.trim_end_matches(['\n', '\r'])
+/// Drops what editors add around a value: a byte order mark and trailing line breaks.
+fn trimmed(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}')
+        .trim_end_matches(['\n', '\r'])
 }

@@ -12,7 +12,7 @@ use super::certificate::PemFiles;
 use super::problem::Place;
 use super::{Config, KafkaConfig, SinkKind, Warning};
 
-/// What is not there, or cannot be read.
+/// Warnings about files and directories that are missing, unreadable or not writable.
 pub fn missing(c: &Config) -> Vec<Warning> {
     let mut out = Vec::new();
     let mut warn = |path: String, text: String| {
@@ -36,13 +36,29 @@ pub fn missing(c: &Config) -> Vec<Warning> {
             }
         }
     }
+    if let Some(text) = unwritable(&c.node.data_dir) {
+        warn("node.data_dir".into(), text);
+    }
+    for (key, store) in [
+        ("backup.store.root", &c.backup.store),
+        ("backup.secondary.root", &c.backup.secondary),
+    ] {
+        if let Some(super::ObjectStoreConfig::Local { root }) = store
+            && c.backup.enabled
+            && let Some(text) = unwritable(root)
+        {
+            warn(key.into(), text);
+        }
+    }
     for source in &c.sources {
         for (i, sink) in source.sinks.iter().enumerate() {
             let SinkKind::File { path } = &sink.kind else {
                 continue;
             };
-            if let Some(folder) = absent_folder(path, &c.node.data_dir) {
-                let text = format!("there is no folder {folder} here: hooks wait until there is");
+            let absent = absent_folder(path, &c.node.data_dir).map(|folder| {
+                format!("there is no folder {folder} here: hooks wait until there is")
+            });
+            if let Some(text) = absent.or_else(|| unwritable(path)) {
                 warn(format!("sources.{}.sinks[{i}].path", source.name), text);
             }
         }
@@ -88,4 +104,18 @@ fn absent_folder(file: &Path, data_dir: &Path) -> Option<String> {
         .parent()
         .filter(|folder| !folder.as_os_str().is_empty())?;
     (!folder.is_dir() && !data_dir.starts_with(folder)).then(|| folder.display().to_string())
+}
+
+/// Why this user can neither write to `path` nor create it.
+fn unwritable(path: &Path) -> Option<String> {
+    let path = std::path::absolute(path).ok()?;
+    let existing = path.ancestors().find(|path| path.exists())?;
+    if existing != path && !existing.is_dir() {
+        return Some(format!("{} is not a directory", existing.display()));
+    }
+    let error = rustix::fs::access(existing, rustix::fs::Access::WRITE_OK).err()?;
+    Some(format!(
+        "this user cannot write to {}: {error}",
+        existing.display()
+    ))
 }

@@ -7,6 +7,7 @@
 use super::areas::Cores;
 use super::expand::Given;
 use super::problem::Fault;
+use super::quantity::Parsed;
 use super::secret::Secret;
 use super::suggest;
 use super::text::Rule;
@@ -204,6 +205,15 @@ impl Key {
         }
     }
 
+    /// The enumeration value that `text` names, ignoring letter case, `-` and `_`.
+    pub fn canonical(&self, text: &str) -> Option<&'static str> {
+        let Kind::Word(words) = self.kind else {
+            return None;
+        };
+        let fold = |text: &str| text.trim().replace(['-', '_'], "").to_ascii_lowercase();
+        words.iter().copied().find(|word| fold(word) == fold(text))
+    }
+
     /// Reads one scalar. Of a list this is one item.
     pub fn read(&self, given: &Given) -> Result<Data, Fault> {
         let not_valid = || Fault::NotValid {
@@ -219,14 +229,15 @@ impl Key {
                     allowed: unit.range(min, max),
                 }),
                 Parsed::NotANumber => Err(not_valid()),
+                Parsed::Refused(why) => Err(Fault::Rule(format!("{} {why}", given.show()))),
             },
-            Kind::Bool => match text {
-                "true" | "True" | "TRUE" => Ok(Data::Bool(true)),
-                "false" | "False" | "FALSE" => Ok(Data::Bool(false)),
+            Kind::Bool => match text.to_ascii_lowercase().as_str() {
+                "true" | "yes" | "on" => Ok(Data::Bool(true)),
+                "false" | "no" | "off" => Ok(Data::Bool(false)),
                 _ => Err(not_valid()),
             },
-            Kind::Word(words) => match words.iter().find(|&&word| word == text) {
-                Some(_) => Ok(Data::Text(text.to_string())),
+            Kind::Word(words) => match self.canonical(text) {
+                Some(word) => Ok(Data::Text(word.to_string())),
                 None => {
                     let hint = match suggest::foreign_word(self.path, text) {
                         Some(says) => format!("; {says}"),
@@ -261,7 +272,7 @@ impl Key {
             Kind::Secret | Kind::Secrets | Kind::Pairs(_) => {
                 Ok(Data::Secrets(vec![Secret::from(text)]))
             }
-            Kind::Cores => match text {
+            Kind::Cores => match text.to_ascii_lowercase().as_str() {
                 "all" => Ok(Data::Cores(Cores::All)),
                 _ => match Unit::Of("CPUs").parse(text) {
                     Parsed::Number(n @ 1..=1024) => Ok(Data::Cores(Cores::Count(n as u16))),
@@ -269,13 +280,9 @@ impl Key {
                         got: given.show(),
                         allowed: "1 to 1024 CPUs".into(),
                     }),
-                    Parsed::NotANumber => Err(not_valid()),
+                    Parsed::NotANumber | Parsed::Refused(_) => Err(not_valid()),
                 },
             },
-            Kind::Map(_) if given.raw.is_none() => Err(Fault::NotValid {
-                got: given.show(),
-                want: self.want() + &suggest::type_map(self.path, text).unwrap_or_default(),
-            }),
             Kind::Map(_) | Kind::List(..) | Kind::Opaque => Err(not_valid()),
         }
     }
@@ -297,15 +304,8 @@ pub(super) enum Data {
     List(usize),
 }
 
-pub(super) enum Parsed {
-    Number(u64),
-    /// A number, and too large or too small for 64 bits.
-    Beyond,
-    NotANumber,
-}
-
 impl Unit {
-    fn suffixes(self) -> &'static [(&'static str, u64)] {
+    pub(super) fn suffixes(self) -> &'static [(&'static str, u64)] {
         match self {
             Unit::Of(_) => &[],
             Unit::Bytes => &[
@@ -387,36 +387,5 @@ impl Unit {
         });
         best.max_by_key(|(_, scale)| *scale)
             .map(|(suffix, scale)| format!("{} {suffix}", n / scale))
-    }
-
-    /// Reads a number, with a unit or without.
-    pub fn parse(self, text: &str) -> Parsed {
-        let text = text.trim();
-        let split = text
-            .find(|c: char| !(c.is_ascii_digit() || c == '_' || c == '-'))
-            .unwrap_or(text.len());
-        let (digits, suffix) = (&text[..split], text[split..].trim());
-        let scale = match suffix {
-            "" => 1,
-            _ => match self.suffixes().iter().find(|(s, _)| *s == suffix) {
-                Some((_, scale)) => *scale,
-                None => return Parsed::NotANumber,
-            },
-        };
-        let (negative, digits) = match digits.strip_prefix('-') {
-            Some(rest) => (true, rest),
-            None => (false, digits),
-        };
-        let plain = digits.replace('_', "");
-        let odd = digits.starts_with('_')
-            || digits.ends_with('_')
-            || (plain.len() > 1 && plain.starts_with('0'));
-        if plain.is_empty() || odd || !plain.bytes().all(|b| b.is_ascii_digit()) {
-            return Parsed::NotANumber;
-        }
-        match plain.parse::<u64>().ok().and_then(|n| n.checked_mul(scale)) {
-            Some(n) if !negative || n == 0 => Parsed::Number(n),
-            _ => Parsed::Beyond,
-        }
     }
 }

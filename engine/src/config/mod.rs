@@ -20,6 +20,7 @@ mod load;
 mod not_built;
 mod print;
 mod problem;
+mod quantity;
 mod rules;
 mod scalars;
 mod schema;

@@ -141,7 +141,10 @@ fn overlap(a: IpAddr, b: IpAddr) -> bool {
 fn sizes(c: &Config, r: &Rules<'_>) {
     let segment = c.wal.segment_bytes;
     r.check(&["wal.segment_bytes"], segment.is_multiple_of(4096), || {
-        format!("{segment} is not a multiple of 4096")
+        format!(
+            "{segment} is not a multiple of 4096; use a binary unit, such as {}MiB",
+            segment.div_ceil(1 << 20)
+        )
     });
     let largest = c.http.max_body_bytes + c.http.limits.head_bytes + ENVELOPE_BYTES;
     r.check(&["wal.segment_bytes", "http.max_body_bytes", "http.limits.head_bytes"], segment > largest, || {

@@ -7,13 +7,14 @@ use super::expand::Given;
 use super::key::{Data, Key, Kind};
 use super::problem::Fault;
 use super::secret::{REDACTED, Secret};
+use super::text;
 
 /// Said of a printed configuration that is used as a file.
 pub(super) const NOT_A_SECRET: &str =
     "is what print-config shows in place of a secret; put the secret back";
 
-/// Drops the entries of a list of secrets that say that they may be nothing, and are; unless there
-/// is nothing else.
+/// Drops the empty entries of a list of secrets that come from `${NAME:-}` or from an empty file,
+/// unless no other entry is left.
 pub(super) fn leave_out_optional(key: &Key, given: &mut Vec<Given>) {
     let nothing = |g: &Given| g.defaults.empty && g.text.trim().is_empty();
     if matches!(key.kind, Kind::Secrets) && !given.iter().all(nothing) {
@@ -28,11 +29,35 @@ fn is_bare_variable(given: &Given) -> bool {
     given.raw.is_none() && !name.is_empty() && name.bytes().all(of_name)
 }
 
+/// A warning about a value that is valid but probably a mistake. Never contains the value.
+pub(super) fn doubt(key: &Key, value: &str) -> Option<&'static str> {
+    match key.kind {
+        // PEM blocks and credential files have several lines.
+        Kind::Secret | Kind::Secrets if value.starts_with("-----") => None,
+        Kind::Secret | Kind::Secrets if value.contains(['\n', '\r']) => Some(
+            "has several lines, which are used together as one secret; give each secret its own list entry",
+        ),
+        Kind::Secret | Kind::Secrets if value.trim() != value => {
+            Some("starts or ends with white space, which is used as part of the secret")
+        }
+        Kind::Text(rule) if std::ptr::eq(rule, &text::PATH) && value.starts_with('~') => {
+            Some("starts with ~, which is not expanded; write ${HOME} or an absolute path")
+        }
+        _ => None,
+    }
+}
+
 /// The value of a key from its scalars.
 pub(super) fn read(key: &'static Key, given: &[Given], listed: bool) -> Result<Data, Fault> {
     match key.kind {
         Kind::Secret | Kind::Secrets => {
-            if given.is_empty() || given.iter().any(|g| g.text.trim().is_empty()) {
+            let is_empty = |g: &Given| g.text.trim().is_empty();
+            if let Some(at) = given.iter().position(is_empty)
+                && !given.iter().all(is_empty)
+            {
+                return Err(Fault::Rule(format!("entry {} is empty", at + 1)));
+            }
+            if given.is_empty() || given.iter().any(is_empty) {
                 return Err(Fault::Secret("is empty"));
             }
             if given.iter().any(|g| g.text == REDACTED) {
@@ -55,6 +80,24 @@ pub(super) fn read(key: &'static Key, given: &[Given], listed: bool) -> Result<D
                     .map(|g| Secret::from(g.text.as_str()))
                     .collect(),
             ))
+        }
+        Kind::Texts(rule) if std::ptr::eq(rule, &text::BROKER) => {
+            // Kafka's own tools print `PLAINTEXT://a:9092,PLAINTEXT://b:9092`.
+            let mut brokers = Vec::new();
+            for one in given {
+                for broker in one.text.split(',').map(str::trim) {
+                    let text = match broker.split_once("://") {
+                        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("plaintext") => rest,
+                        _ => broker,
+                    };
+                    key.read(&Given {
+                        text: text.into(),
+                        ..one.clone()
+                    })?;
+                    brokers.push(text.into());
+                }
+            }
+            Ok(Data::Texts(brokers))
         }
         Kind::Texts(_) => {
             let mut texts: Vec<String> = Vec::new();

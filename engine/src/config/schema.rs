@@ -16,6 +16,7 @@ use super::table::{children, join, row, rows, spoken};
 pub fn json_schema() -> Value {
     let mut schema = object("");
     schema["$schema"] = json!("https://json-schema.org/draft/2020-12/schema");
+    schema["patternProperties"] = json!({ "^x-": {} });
     schema["title"] = json!("ankusa.yml");
     schema
 }
@@ -69,12 +70,12 @@ fn built(pattern: &str) -> Value {
             let number = json!({ "type": "integer", "minimum": min, "maximum": max });
             let text = match unit {
                 Unit::Of(_) => "^[0-9_]+$|\\$\\{".to_string(),
-                _ => "^[0-9_]+ *[A-Za-z%]*$|\\$\\{".to_string(),
+                _ => "^[0-9][0-9_. A-Za-z%]*$|\\$\\{".to_string(),
             };
             json!({ "anyOf": [number, { "type": "string", "pattern": text }] })
         }
         Kind::Bool => {
-            let text = "^(true|True|TRUE|false|False|FALSE)$|\\$\\{";
+            let text = any_case(&["true", "false", "yes", "no", "on", "off"]);
             json!({ "anyOf": [{ "type": "boolean" }, { "type": "string", "pattern": text }] })
         }
         Kind::Word(words) => {
@@ -82,8 +83,8 @@ fn built(pattern: &str) -> Value {
                 let mut rows = NOT_BUILT.iter();
                 rows.any(|row| row.path == pattern && row.word == Some(word))
             };
-            let words: Vec<_> = words.iter().filter(|word| !absent(word)).collect();
-            json!({ "anyOf": [{ "enum": words }, reference] })
+            let words: Vec<_> = words.iter().copied().filter(|word| !absent(word)).collect();
+            json!({ "anyOf": [{ "enum": words }, { "type": "string", "pattern": any_case(&words) }] })
         }
         Kind::Text(rule) if rule.pattern.is_empty() => json!({ "type": scalar }),
         Kind::Text(rule) => {
@@ -104,7 +105,15 @@ fn built(pattern: &str) -> Value {
             { "type": "string", "pattern": "^[1-9][0-9_]*$" },
             { "type": "array", "items": { "type": "integer", "minimum": 0, "maximum": 1023 }, "minItems": 1, "uniqueItems": true }, reference,
         ] }),
-        Kind::Map(None) => object(pattern),
+        Kind::Map(None) => {
+            let mut schema = object(pattern);
+            // The value of `type` may stand for the whole map.
+            if let Some(Kind::Word(words)) = row(&join(pattern, "type")).map(|key| key.kind) {
+                schema["type"] = json!(["object", "string"]);
+                schema["pattern"] = json!(any_case(words));
+            }
+            schema
+        }
         Kind::Map(Some(name)) => {
             json!({ "anyOf": [property(&join(pattern, name)), object(pattern)] })
         }
@@ -124,6 +133,19 @@ fn built(pattern: &str) -> Value {
     schema
 }
 
+/// A pattern that matches these words in any letter case, or a `${…}`.
+fn any_case(words: &[&str]) -> String {
+    let letter = |c: char| match c {
+        '-' | '_' => "[-_]?".to_string(),
+        _ => format!("[{}{}]", c.to_ascii_lowercase(), c.to_ascii_uppercase()),
+    };
+    let words: Vec<String> = words
+        .iter()
+        .map(|word| word.chars().map(letter).collect())
+        .collect();
+    format!("^({})$|\\$\\{{", words.join("|"))
+}
+
 /// The reference page, `docs/configuration.md`.
 pub fn reference() -> String {
     let mut out = String::from(HEAD);
@@ -134,7 +156,7 @@ pub fn reference() -> String {
             area = here;
             let _ = write!(
                 out,
-                "\n## `{}`\n\n| Key | Default | Allowed | What for |\n|---|---|---|---|\n",
+                "\n## `{}`\n\n| Key | Default | Allowed | Description |\n|---|---|---|---|\n",
                 spoken(area)
             );
         }
@@ -160,20 +182,7 @@ pub fn reference() -> String {
     out
 }
 
-const HEAD: &str = "\
-# Configuration
-
-Written by `ankusa config-reference` from the same table that checks a file: do not edit it here.
-
-One YAML file: `--config FILE`, else the variable `ANKUSA_CONFIG`, else `/etc/ankusa/ankusa.yml`. Where there is none, the try-out holds: loopback only, a source `demo` without verification that delivers into `./delivered.ndjson`, data in `./data`. A whole example is in [`examples/ankusa.yml`](examples/ankusa.yml).
-
-- `ankusa check-config` prints every problem at once, each with its line, key path and what is allowed, and ends with code 78. `ankusa print-config` prints every key in effect and where it came from; secrets print as `[REDACTED]`. `ankusa config-schema` prints a JSON Schema for editors.
-- In any value: `${VAR}`, `${VAR:-default}` (also where `VAR` is empty), `${file:/absolute/path}`; line ends at the end of what they hold are dropped. `$${` is a plain `${`. What was expanded is not expanded again. In a list of secrets an entry such as `${OLD_SECRET:-}` that comes to nothing is left out; never write a secret behind the `:-`, because who has read the file could sign with it (a warning says so).
-- Every key without `<name>` or `[]` that is no map can be set by a variable, which wins over the file: `ANKUSA_` and the path in capitals with `_` for `.`, so `http.limits.head_bytes` is `ANKUSA_HTTP_LIMITS_HEAD_BYTES`, and TLS to Kafka `ANKUSA_INTAKE_KAFKA_SSL_ENABLED=true`. Lists take commas.
-- Numbers are whole. Bytes may carry `B`, `KiB`, `MiB`, `GiB`, `TiB`, `kB`, `MB`, `GB`, `TB`; times `ms`, `s`, `m`, `h`, `d`.
-- A file has at most 1 MiB, in UTF-8, one document, no key twice. Relative paths count from the working directory.
-- SIGHUP reads the file again. Keys marked *live* change at once; a change of another key is reported and waits for a restart.
-";
+const HEAD: &str = include_str!("reference_intro.md");
 
 /// The heading a key stands under.
 fn section(path: &'static str) -> &'static str {
@@ -225,6 +234,9 @@ fn about(key: &Key) -> String {
     if !key.types.is_empty() {
         let types: Vec<_> = key.types.iter().map(|t| format!("`{t}`")).collect();
         let _ = write!(text, " For {}.", types.join(", "));
+    }
+    if NOT_BUILT.iter().any(|row| covers(row, key.path)) {
+        text.push_str(" **Not implemented.**");
     }
     if key.live {
         text.push_str(" *live*");

@@ -2,7 +2,6 @@
 //!
 //! Pure; runs anywhere.
 
-use super::key::Kind;
 use super::table::{join, row};
 
 /// The nearest of the candidates, where one is near enough to be a slip of the keyboard.
@@ -16,33 +15,10 @@ pub(super) fn nearest<'a>(
     let lower = word.to_ascii_lowercase().replace('-', "_");
     let bound = 1 + lower.len() / 4;
     candidates
-        .map(|c| (distance(&lower, &c.to_ascii_lowercase()), c))
+        .map(|c| (strsim::osa_distance(&lower, &c.to_ascii_lowercase()), c))
         .filter(|(d, _)| *d <= bound)
         .min()
         .map(|(_, c)| c)
-}
-
-/// Insertions, deletions, replacements and swaps of neighbours from one word to the other.
-fn distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
-    let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];
-    for i in 0..=a.len() {
-        for j in 0..=b.len() {
-            rows[i][j] = if i == 0 || j == 0 {
-                i + j
-            } else {
-                let cost = usize::from(a[i - 1] != b[j - 1]);
-                let mut best = (rows[i - 1][j] + 1)
-                    .min(rows[i][j - 1] + 1)
-                    .min(rows[i - 1][j - 1] + cost);
-                if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                    best = best.min(rows[i - 2][j - 2] + 1);
-                }
-                best
-            };
-        }
-    }
-    rows[a.len()][b.len()]
 }
 
 /// Keys that other Ankusa receivers have under another name, or that have no meaning here. Each
@@ -190,16 +166,12 @@ const FOREIGN_WORDS: &[(&str, &str, &str)] = &[
 pub(super) fn foreign_word(pattern: &str, word: &str) -> Option<&'static str> {
     FOREIGN_WORDS
         .iter()
-        .find(|(key, w, _)| *key == pattern && *w == word)
+        .find(|(key, w, _)| *key == pattern && w.eq_ignore_ascii_case(word))
         .map(|(_, _, says)| *says)
 }
 
 /// How to write a map that its `type` alone was given for.
 pub(super) fn type_map(pattern: &str, word: &str) -> Option<String> {
-    match row(&join(pattern, "type"))?.kind {
-        Kind::Word(words) if words.contains(&word) => {
-            Some(format!("; did you mean {{ type: {word} }}?"))
-        }
-        _ => None,
-    }
+    let word = row(&join(pattern, "type"))?.canonical(word)?;
+    Some(format!("; did you mean {{ type: {word} }}?"))
 }

@@ -7,6 +7,7 @@ mod parts;
 mod rules;
 mod secrets;
 mod table;
+mod typed;
 
 use super::load::{build, is_there};
 use super::not_built::NOT_BUILT;

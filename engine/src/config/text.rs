@@ -187,7 +187,14 @@ pub(super) static SASL_EXTENSION: Rule = rule(
     |t| when(all(t, 64, "") && !t.contains(char::is_numeric) && t != "auth"),
 );
 /// Kafka brokers.
-pub(super) static BROKER: Rule = rule("host:port", "^.+:[0-9]{1,5}$", |t| when(host_port(t)));
+pub(super) static BROKER: Rule = rule("host:port", "^.+:[0-9]{1,5}$", |t| {
+    if t.contains("://") {
+        return Err(
+            "remove the prefix, and configure TLS and SASL with intake.kafka.ssl and intake.kafka.sasl",
+        );
+    }
+    when(host_port(t))
+});
 /// What a sink may reach.
 pub(super) static EGRESS: Rule = rule(
     "an address block such as 10.1.0.0/16, or a host name",
@@ -278,28 +285,28 @@ pub fn parse_url(text: &str) -> Result<SinkUrl, &'static str> {
     if rest.contains(REDACTED) {
         return Err("print-config shows no more of it; put the path back");
     }
-    let split = rest.find(['/', '?']).unwrap_or(rest.len());
-    let (authority, path) = rest.split_at(split);
-    if authority.contains('@') {
+    const BAD_HOST: &str = "the host is not a name, an IPv4 address or an IPv6 address in brackets";
+    let uri: http::Uri = text.parse().map_err(|_| BAD_HOST)?;
+    let authority = uri.authority().ok_or(BAD_HOST)?;
+    if authority.as_str().contains('@') {
         return Err("it holds a user or password; use headers for what the sink asks for");
     }
-    let (host, port) = match authority.rfind(':') {
-        Some(i) if !authority[i..].contains(']') => {
-            let digits = &authority[i + 1..];
-            let port: u16 = digits.parse().map_err(|_| "the port must be 1 to 65535")?;
-            if port == 0 || !digits.bytes().all(|b| b.is_ascii_digit()) {
-                return Err("the port must be 1 to 65535");
+    let host = parse_host(authority.host()).ok_or(BAD_HOST)?;
+    // `Uri` reports an invalid port as an absent one.
+    let port = match authority.port_u16() {
+        None if authority.as_str() == authority.host() => {
+            if https {
+                443
+            } else {
+                80
             }
-            (&authority[..i], port)
         }
-        _ => (authority, if https { 443 } else { 80 }),
+        Some(port) if host_port(authority.as_str()) => port,
+        _ => return Err("the port must be 1 to 65535"),
     };
-    let host = parse_host(host)
-        .ok_or("the host is not a name, an IPv4 address or an IPv6 address in brackets")?;
-    let path_and_query = match path.as_bytes().first() {
-        None => "/".to_string(),
-        Some(b'?') => format!("/{path}"),
-        Some(_) => path.to_string(),
+    let path_and_query = match uri.query() {
+        Some(query) => format!("{}?{query}", uri.path()),
+        None => uri.path().to_string(),
     };
     Ok(SinkUrl {
         https,
@@ -317,19 +324,15 @@ pub fn parse_egress(text: &str) -> Result<EgressRule, &'static str> {
     if let Some((ip, len)) = text.split_once('/') {
         let network: IpAddr = ip.parse().map_err(|_| "")?;
         let prefix_len: u8 = len.parse().map_err(|_| "")?;
-        let bits = if network.is_ipv4() { 32 } else { 128 };
-        if prefix_len > bits {
-            return Err("the length after the slash is longer than the address");
+        let block = ipnet::IpNet::new(network, prefix_len)
+            .map_err(|_| "the length after the slash is longer than the address")?;
+        if block != block.trunc() {
+            return Err("bits after the slash's length are set");
         }
-        let cidr = Cidr {
+        return Ok(EgressRule::Cidr(Cidr {
             network,
             prefix_len,
-        };
-        return if cidr.host_bits_are_zero() {
-            Ok(EgressRule::Cidr(cidr))
-        } else {
-            Err("bits after the slash's length are set")
-        };
+        }));
     }
     if let Ok(network) = text
         .trim_start_matches('[')

@@ -2,10 +2,10 @@
 //!
 //! Bounded in bytes, depth and nodes (aliases are copied, and the copies count). Scalars stay
 //! texts: what a text means is the table's to say, so `port: 4000` and `port: "4000"` are the
-//! same. Duplicate keys are faults, and so are merge keys, tags of one's own, and a second
-//! document. Pure; runs at boot, at a reload and offline.
+//! same. Merge keys (`<<`) are applied here. Duplicate keys, custom tags and a second document are
+//! errors. Pure; runs at boot, at a reload and offline.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, ScanError, Span};
 
@@ -93,7 +93,7 @@ pub(super) fn parse(bytes: &[u8]) -> (Node, Vec<Problem>) {
         }
     };
     let mut builder = Builder {
-        parser: Parser::new_from_str(text),
+        parser: Parser::new_from_str(text.trim_start_matches('\u{feff}')),
         anchors: HashMap::new(),
         nodes: 0,
         problems: Vec::new(),
@@ -149,7 +149,8 @@ impl Stop {
                         At { line, column: 1 },
                         "a tab cannot indent YAML; use spaces".into(),
                     ),
-                    None => (at, format!("not YAML: {}", error.info())),
+                    None => likely_cause(text, at)
+                        .unwrap_or_else(|| (at, format!("not YAML: {}", error.info()))),
                 }
             }
         }
@@ -286,17 +287,11 @@ impl<'a> Builder<'a> {
             let (event, span) = self.next()?;
             let here = at(&span);
             let name = match event {
-                Event::MappingEnd => return Ok(entries),
+                Event::MappingEnd => return merge(entries),
                 Event::Scalar(text, ..) => text.into_owned(),
                 _ => return Err(Stop::At(here, "a key must be a plain text".into())),
             };
             self.count(1, here)?;
-            if name == "<<" {
-                return Err(Stop::At(
-                    here,
-                    "merge keys (<<) are not supported; repeat the keys".into(),
-                ));
-            }
             self.path.push(format!(".{name}"));
             let (event, span) = self.next()?;
             let value = self.node(event, &span, depth + 1);
@@ -316,6 +311,68 @@ impl<'a> Builder<'a> {
             }
         }
     }
+}
+
+/// Replaces a `<<` entry with the entries of the maps it names. A map's own keys take precedence,
+/// then the merged maps in their order.
+fn merge(mut entries: Vec<(String, At, Node)>) -> Result<Vec<(String, At, Node)>, Stop> {
+    let Some(index) = entries.iter().position(|(name, ..)| name == "<<") else {
+        return Ok(entries);
+    };
+    let (_, _, value) = entries.remove(index);
+    let maps = match value.data {
+        NodeData::List(items) => items,
+        _ => vec![value],
+    };
+    let mut names: HashSet<String> = entries.iter().map(|(name, ..)| name.clone()).collect();
+    for map in maps {
+        let NodeData::Map(more) = map.data else {
+            return Err(Stop::At(
+                map.at,
+                "a merge key (<<) takes a map or a list of maps".into(),
+            ));
+        };
+        entries.extend(
+            more.into_iter()
+                .filter(|(name, ..)| names.insert(name.clone())),
+        );
+    }
+    Ok(entries)
+}
+
+/// Characters that look like a space or like nothing, and that YAML does not treat as white space.
+pub(super) fn is_invisible(c: char) -> bool {
+    (c.is_whitespace() && !c.is_ascii()) || c == '\u{200b}'
+}
+
+/// The usual typing mistake behind a syntax error at `at`, if there is one.
+fn likely_cause(text: &str, at: At) -> Option<(At, String)> {
+    let line_at = |line: usize| text.lines().nth(line.checked_sub(1)?);
+    let before: String = line_at(at.line)
+        .unwrap_or_default()
+        .chars()
+        .take(at.column)
+        .collect();
+    if before.ends_with("${") {
+        return Some((
+            at,
+            "a ${…} inside { } or [ ] must be quoted: \"${NAME}\"".into(),
+        ));
+    }
+    // The parser may notice the character only on the next line.
+    [at.line, at.line.saturating_sub(1)]
+        .into_iter()
+        .find_map(|line| {
+            let (c, column) = line_at(line)?
+                .chars()
+                .zip(1..)
+                .find(|(c, _)| is_invisible(*c))?;
+            let cause = format!(
+                "a no-break or zero-width space (U+{:04X}); replace it with a plain space",
+                u32::from(c)
+            );
+            Some((At { line, column }, cause))
+        })
 }
 
 fn check_tag(tag: Option<&serde_saphyr::granit_parser::Tag>, here: At) -> Result<(), Stop> {

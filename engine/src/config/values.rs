@@ -31,6 +31,8 @@ pub(super) struct Values {
     /// Secrets whose text is a default that stands in the file: path, place, and the text with the
     /// `${…}`.
     pub published: Vec<(String, Place, String)>,
+    /// Warnings about single values.
+    pub warnings: Vec<super::Warning>,
     /// The faults so far.
     pub problems: RefCell<Vec<Problem>>,
 }

@@ -3,16 +3,17 @@
 //! Goes on after every fault, so that one run reports them all. A variable wins over the file. What
 //! is not built is refused here, from the list it is given. Runs at boot, at a reload and offline.
 
+use super::Warning;
 use super::expand::{Env, Given, expand};
 use super::key::{Data, Fallback, Key, Kind};
 use super::not_built::{NotBuilt, covers};
 use super::problem::{At, Fault, Place};
-use super::scalars::{NOT_A_SECRET, leave_out_optional, read};
+use super::scalars::{NOT_A_SECRET, doubt, leave_out_optional, read};
 use super::secret::{REDACTED, Secret};
 use super::suggest;
 use super::table::{self, children, fits, join, row};
 use super::text;
-use super::tree::{Node, NodeData};
+use super::tree::{Node, NodeData, is_invisible};
 use super::values::{Found, Values};
 
 /// The most sources of a node.
@@ -86,6 +87,9 @@ impl Walker<'_> {
 
     /// Whether it is not built; says so.
     fn refused(&mut self, pattern: &str, path: &str, value: Option<&str>, place: &Place) -> bool {
+        let value = value
+            .and_then(|text| row(pattern)?.canonical(text))
+            .or(value);
         let hit = self.not_built.iter().find(|n| match n.word {
             Some(word) => pattern == n.path && value == Some(word),
             None => covers(n, pattern),
@@ -147,7 +151,7 @@ impl Walker<'_> {
                     }
                 }
                 self.child(&join(pattern, "*"), &inside, *at, node, None);
-            } else {
+            } else if !name.starts_with("x-") || !pattern.is_empty() {
                 let fault = Fault::UnknownKey(hint(pattern, name, &known, kind.as_deref()));
                 self.values.fault(below, Place::File(*at), fault);
             }
@@ -196,10 +200,7 @@ impl Walker<'_> {
             return None;
         };
         let text = expand(text, self.env).ok()?.text;
-        match key.kind {
-            Kind::Word(words) if words.contains(&text.as_str()) => Some(text),
-            _ => None,
-        }
+        key.canonical(&text).map(String::from)
     }
 
     fn child(&mut self, pattern: &str, path: &str, key_at: At, node: &Node, kind: Option<&str>) {
@@ -224,6 +225,16 @@ impl Walker<'_> {
             return;
         }
         let key = row(pattern);
+        // With such a character after its colon, a `key: value` line is read as a single value.
+        if matches!(key.map(|k| k.kind), None | Some(Kind::Map(_)))
+            && value.is_some_and(|text| text.contains(is_invisible))
+        {
+            let fault =
+                Fault::Rule("contains a no-break or zero-width space; retype the line".into());
+            return self
+                .values
+                .fault(path.to_string(), Place::File(node.at), fault);
+        }
         match (&node.data, key.map(|k| k.kind)) {
             // An area, or a name of the user's.
             (NodeData::Map(entries), None | Some(Kind::Map(_))) => {
@@ -236,6 +247,17 @@ impl Walker<'_> {
                     path,
                     node.at,
                     &[(name.to_string(), node.at, node.clone())],
+                );
+            }
+            // `verify: none` is short for `verify: { type: none }`.
+            (NodeData::Scalar(text), Some(Kind::Map(None)))
+                if suggest::type_map(pattern, text).is_some() =>
+            {
+                self.map(
+                    pattern,
+                    path,
+                    node.at,
+                    &[("type".to_string(), node.at, node.clone())],
                 );
             }
             (NodeData::List(items), Some(Kind::List(min, max))) => {
@@ -381,6 +403,13 @@ impl Walker<'_> {
             let published = (path.to_string(), place.clone(), given.show());
             self.values.published.push(published);
         }
+        for text in given.iter().filter_map(|given| doubt(key, &given.text)) {
+            self.values.warnings.push(Warning {
+                path: path.to_string(),
+                place: place.clone(),
+                text: text.into(),
+            });
+        }
         let data = match read(key, &given, listed) {
             Ok(data) => data,
             Err(fault) => return self.values.fault(path.to_string(), place, fault),
@@ -458,8 +487,14 @@ impl Walker<'_> {
 
 /// What to say of an unknown key: what it is called here, or what it looks like.
 fn hint(pattern: &str, name: &str, known: &[&'static str], kind: Option<&str>) -> String {
+    if name.contains(is_invisible) {
+        return "; the name contains a no-break or zero-width space; retype the line".into();
+    }
     if name.contains(':') {
         return "; a colon needs a space behind it".into();
+    }
+    if name.starts_with("x-") {
+        return "; keys that start with x- are allowed only at the top level".into();
     }
     let full = join(pattern, name);
     if let Some(says) = suggest::foreign(&full) {

@@ -34,7 +34,7 @@ const PROCESS_VARIABLES: &[&str] = &[
 
 /// What is allowed and most likely not meant.
 pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
-    let mut out = Vec::new();
+    let mut out = values.warnings.clone();
     let mut warn = |path: String, text: String| {
         let place = values.place(&path);
         out.push(Warning { path, place, text });

@@ -304,7 +304,12 @@ impl Node<'_> {
                 }
                 Event::Signal(_) => {
                     systemd::reloading();
-                    self.reload();
+                    let failed = u64::from(!self.reload());
+                    self.call(0, move |core| {
+                        let registry = core.observer.metrics.registry();
+                        registry
+                            .node_set(crate::platform::metrics::Metric::ConfigReloadFailed, failed);
+                    });
                     systemd::ready(&self.status);
                 }
                 // Of a reload that was given up.
@@ -353,14 +358,15 @@ impl Node<'_> {
     }
 
     /// Reads the configuration again and puts it in place on every core, or on none.
-    fn reload(&mut self) {
+    /// Returns whether the new configuration was applied.
+    fn reload(&mut self) -> bool {
         self.reload = self.reload.next();
         let reload = self.reload;
         let next = match reload::read(&self.config, self.body_bytes_held_max) {
             Ok(next) => next,
             Err(error) => {
-                tracing::error!("reload refused, keeping the current configuration:\n{error}");
-                return;
+                tracing::error!("reload refused; the old configuration stays in effect:\n{error}");
+                return false;
             }
         };
         for line in &next.warnings {
@@ -392,8 +398,8 @@ impl Node<'_> {
             for core in 0..self.cores {
                 self.call(core, move |core| core.prepared.abandon(reload));
             }
-            tracing::error!("reload refused, keeping the current configuration: {why}");
-            return;
+            tracing::error!("reload refused; the old configuration stays in effect: {why}");
+            return false;
         }
         for core in 0..self.cores {
             self.call(core, move |core| {
@@ -406,9 +412,10 @@ impl Node<'_> {
         self.backups.reload(&config);
         self.config = config;
         match diff.live.is_empty() {
-            true => tracing::info!("reload: no changes to apply"),
-            false => tracing::info!("reload: taken over: {}", diff.live.join(", ")),
+            true => tracing::info!("configuration reloaded; no changes"),
+            false => tracing::info!("configuration reloaded; changed: {}", diff.live.join(", ")),
         }
+        true
     }
 
     fn all_prepared(&mut self, reload: ReloadNo) -> Result<(), String> {

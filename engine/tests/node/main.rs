@@ -320,10 +320,17 @@ fn reload_takes_sources_over_refuses_a_broken_file_whole_and_buries_what_has_no_
     .unwrap();
     node.signal("-HUP");
     node.until("refused", || node.log().contains("reload refused"));
+    let reload_failed = |value: u8| {
+        node.until("the reload gauge", || {
+            node.metric("ankusa_config_reload_failed") == f64::from(value)
+        });
+    };
+    reload_failed(1);
     node.post("more", &json!({}));
 
     node.config("");
     node.signal("-HUP");
+    reload_failed(0);
     node.until("the source is gone", || {
         node.call(node.ingest, "POST", "/webhooks/more", Some(&json!({})))
             .0

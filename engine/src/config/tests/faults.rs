@@ -26,9 +26,9 @@ fn ranges_are_told_with_their_units() {
         ],
     );
     check(
-        "http: { max_body_bytes: 8 mb }",
+        "http: { max_body_bytes: 8 mx }",
         &[
-            "f:1:25: http.max_body_bytes: \"8 mb\" is not a whole number of bytes (units: B, KiB, MiB, GiB, TiB, kB, MB, GB, TB)",
+            "f:1:25: http.max_body_bytes: \"8 mx\" is not a whole number of bytes (units: B, KiB, MiB, GiB, TiB, kB, MB, GB, TB)",
         ],
     );
     check(
@@ -153,7 +153,6 @@ fn a_word_where_a_map_with_that_type_is_wanted_gets_the_map() {
     check(
         "sources: { a: { verify: none, sinks: [ log, x ] }, b: { verify: x, sinks: [ { type: log } ] } }",
         &[
-            "f:1:25: sources.a.verify: \"none\" is not a map; did you mean { type: none }?",
             "f:1:40: sources.a.sinks[0]: \"log\" is not a map; did you mean { type: log }?",
             "f:1:45: sources.a.sinks[1]: must be a map of keys, not a single value",
             "f:1:65: sources.b.verify: \"x\" is not a map",
@@ -181,13 +180,17 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
         one("type: stripe"),
         "is required: a text, or a list of at most 8"
     );
+    for list in ["[a, '']", "[a, '${EMPTY}']"] {
+        assert_eq!(
+            one(&format!("type: stripe, secret: {list}")),
+            "entry 2 is empty"
+        );
+    }
     for empty in [
         "''",
         "' '",
         "~",
         "[]",
-        "[a, '']",
-        "[a, '${EMPTY}']",
         "['${UNSET:-}', '${EMPTY:-}']",
         "'${EMPTY}'",
         "'${UNSET:-}'",
@@ -293,10 +296,6 @@ fn a_text_that_is_not_yaml_is_refused_with_its_place() {
     check(
         "http: !mine { port: 1 }\n",
         &["f:1:13: the tag !mine has no meaning here"],
-    );
-    check(
-        "a: &x { port: 1 }\nhttp: { <<: *x }\n",
-        &["f:2:9: merge keys (<<) are not supported; repeat the keys"],
     );
     let bytes = b"http: { port: 1 }\nlog: \xff\n";
     let error = build(bytes, Origin::File("f".into()), &Env::default(), NOT_BUILT).unwrap_err();

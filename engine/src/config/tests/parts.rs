@@ -5,7 +5,8 @@ use std::io::Write;
 use proptest::prelude::*;
 
 use super::super::expand::expand;
-use super::super::key::{Parsed, Unit};
+use super::super::key::Unit;
+use super::super::quantity::Parsed;
 use super::super::text::{
     JSON_PATH, SINK_HEADER, parse_egress, parse_public_key, parse_url, parse_whsec,
 };
@@ -110,13 +111,13 @@ fn numbers_take_units_and_nothing_odd() {
         (Unit::Bytes, "8MB", Some(8_000_000)),
         (Unit::Bytes, "7", Some(7)),
         (Unit::Bytes, "7B", Some(7)),
-        (Unit::Bytes, "1.5GiB", None),
-        (Unit::Bytes, "8Mb", None),
+        (Unit::Bytes, "1.5GiB", Some(3 << 29)),
+        (Unit::Bytes, "8Mbit", None),
         (Unit::Bytes, "MiB", None),
         (Unit::Bytes, "99999999 TiB", None),
         (Unit::Millis, "5s", Some(5000)),
         (Unit::Millis, "5 ms", Some(5)),
-        (Unit::Millis, "5sec", None),
+        (Unit::Millis, "5sec", Some(5000)),
         (Unit::Seconds, "3d", Some(259_200)),
         (Unit::Seconds, "3ms", None),
         (Unit::Percent, "25 %", Some(25)),

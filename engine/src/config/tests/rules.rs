@@ -230,7 +230,9 @@ fn a_hook_fits_wherever_it_must_lie() {
     );
     check(
         "http: { max_body_bytes: 1000 }\nwal: { segment_bytes: 1052673 }",
-        &["f:2:23: wal.segment_bytes: 1052673 is not a multiple of 4096"],
+        &[
+            "f:2:23: wal.segment_bytes: 1052673 is not a multiple of 4096; use a binary unit, such as 2MiB",
+        ],
     );
     check(
         "http: { max_body_bytes: 1000 }\nwal: { segment_bytes: 1MiB, group_max_bytes: 1MiB }",

@@ -189,7 +189,7 @@ fn every_number_is_refused_below_and_above_its_range_and_accepted_at_its_ends() 
 fn every_switch_and_word_is_refused_when_it_is_another() {
     for key in rows().filter(|k| matches!(k.kind, Kind::Bool | Kind::Word(_))) {
         let path = concrete(key.path);
-        for bad in ["perhaps", "yes", "TRUE ", ""] {
+        for bad in ["perhaps", "y", "TRUE ", ""] {
             let result = load_all_built(&document(key, json!(bad)), &[]);
             assert!(
                 out_of_range(result, &path).is_some(),

@@ -95,10 +95,12 @@ fn bytes_are_bounded_too() {
 
 #[test]
 fn close_of_a_stuck_output_is_bounded() {
-    let (out, _allow, _seen) = gate();
+    let (out, _allow, seen) = gate();
     let (lines, thread) = writer::start(out, note).unwrap();
     lines.put(b"x\n");
     thread.close(Duration::from_millis(1));
+    // `close` returned although the line is still not written.
+    assert_eq!(seen.try_recv(), Err(std::sync::mpsc::TryRecvError::Empty));
 }
 
 #[test]
@@ -114,10 +116,8 @@ fn broken_output_is_counted() {
     }
     let (lines, thread) = writer::start(Broken, note).unwrap();
     lines.put(b"x\n");
-    while lines.dropped_count() < 1 {
-        std::thread::yield_now();
-    }
     thread.close(PATIENCE);
+    assert_eq!(lines.dropped_count(), 1);
 }
 
 #[test]
@@ -131,12 +131,4 @@ fn place_speaks_once_per_interval_and_says_how_often_it_was_silent() {
     assert_eq!(site.admit_at(10_001, interval), None);
     assert_eq!(site.admit_at(30_000, interval), Some(Some(1)));
     assert_eq!(site.admit_at(60_000, interval), Some(None));
-}
-
-#[test]
-fn limited_log_compiles_with_fields_and_message() {
-    for n in 0..3u64 {
-        crate::log_limited!(warn, Duration::from_secs(60), n, "said once");
-        crate::log_limited!(error, Duration::from_secs(60), seq = %n, "said {}", "once");
-    }
 }

@@ -350,6 +350,8 @@ families! {
         "Failed backups in each store.";
     LogLinesDropped "ankusa_log_lines_dropped_total" Counter, [], false,
         "Log lines dropped because nobody took them.";
+    ConfigReloadFailed "ankusa_config_reload_failed" GaugeMax(Whole), [], false,
+        "1 if the last configuration reload was refused and the old configuration is still in effect.";
     ProcessResidentMemory "ankusa_process_resident_memory_bytes" GaugeMax(Whole), [], false,
         "Resident memory of the process.";
     ProcessOpenFds "ankusa_process_open_fds" GaugeMax(Whole), [], false,

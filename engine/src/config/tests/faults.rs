@@ -32,9 +32,9 @@ fn ranges_are_told_with_their_units() {
         ],
     );
     check(
-        "http: { limits: { idle_timeout_ms: 5 minutes } }",
+        "http: { limits: { idle_timeout_ms: 5 moments } }",
         &[
-            "f:1:36: http.limits.idle_timeout_ms: \"5 minutes\" is not a whole number of milliseconds (units: ms, s, m, h, d)",
+            "f:1:36: http.limits.idle_timeout_ms: \"5 moments\" is not a whole number of milliseconds (units: ms, s, m, h, d)",
         ],
     );
     check(
@@ -180,7 +180,7 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
         one("type: stripe"),
         "is required: a text, or a list of at most 8"
     );
-    for list in ["[a, '']", "[a, '${EMPTY}']"] {
+    for list in ["[a, ~]", "[a, '']", "[a, '${EMPTY}']"] {
         assert_eq!(
             one(&format!("type: stripe, secret: {list}")),
             "entry 2 is empty"
@@ -194,7 +194,6 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
         "['${UNSET:-}', '${EMPTY:-}']",
         "'${EMPTY}'",
         "'${UNSET:-}'",
-        "[a, ~]",
     ] {
         assert_eq!(
             one(&format!("type: stripe, secret: {empty}")),

@@ -87,7 +87,7 @@ fn read_mode(r: &Reader<'_>) -> RedisMode {
     }
     match mode.as_str() {
         "sentinel" => RedisMode::Sentinel {
-            master: sentinel.text_or("master", || "mymaster".into()),
+            master: sentinel.text("master"),
             username: sentinel.text_opt("username"),
             password: sentinel.secret("password"),
         },

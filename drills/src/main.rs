@@ -13,8 +13,10 @@ use ankusa_drills::cores::{self, CoresPlan};
 use ankusa_drills::disk::{self, DiskPlan};
 use ankusa_drills::dm::{self, DmPlan};
 use ankusa_drills::dual::broker::{self, BrokerPlan};
+use ankusa_drills::fleet::acceptance::{self, FleetOptions};
 use ankusa_drills::fleet::host_loss::{self, HostLossOptions};
 use ankusa_drills::fleet::operator::{self, OperatorOptions};
+use ankusa_drills::fleet::sandbox::{self, SandboxOptions};
 use ankusa_drills::power::host::{HOST_LACKS, HostLacks};
 use ankusa_drills::power::{self, PowerPlan};
 use ankusa_drills::shutdown::{self, ShutdownPlan};
@@ -64,6 +66,11 @@ enum Drill {
     HostLoss(HostLossOptions),
     /// Lose, restore, copy and reconfigure a node's store in seeded random order
     Operator(OperatorOptions),
+    /// Two nodes behind HAProxy: rolling restart, host loss, bucket loss, Redis failover, broker outage
+    Fleet(FleetOptions),
+    /// Run a fleet until SIGTERM, for `drills/fleet up`
+    #[command(hide = true)]
+    FleetUp(SandboxOptions),
 }
 
 fn main() -> ExitCode {
@@ -99,6 +106,8 @@ fn run(drill: Drill) -> Result<bool> {
         }
         Drill::HostLoss(options) => host_loss::run(&options),
         Drill::Operator(options) => operator::run(&options),
+        Drill::Fleet(options) => acceptance::run(&options),
+        Drill::FleetUp(options) => sandbox::run(&options),
         Drill::PowerFuse(plan) => power::run(&plan),
         Drill::All(plan) => all::run(&plan),
         Drill::Disk(plan) => disk::run(&plan),

@@ -112,6 +112,8 @@ fn deeds(lines: &[String]) -> String {
             "machines lost",
         ),
         (sum("cuts") + count(", cut "), "power cuts"),
+        (count(" undelivered hooks in its backup "), "hosts replaced"),
+        (sum("sequences"), "sequences of operator actions"),
         (sum("shutdowns"), "file systems shut down"),
         (
             count(" writes_failed=") + count(", period ") + count(" probe="),

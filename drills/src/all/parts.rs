@@ -58,6 +58,10 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
     let (history, seeds) = (scaled(60), scaled(2000));
     let (dual_kills, dual_seeds) = (scaled(12), scaled(1000));
     let seeded = ["--seed", seed.as_str()];
+    let fleet = |name, what, words: &[&str]| {
+        let short: &[&str] = if plan.quick { &["--short"] } else { &[] };
+        live(name, what, &[&["fleet"], words, short].concat())
+    };
     let mut all = vec![
         live(
             "cores",
@@ -96,6 +100,39 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
             "The same brokers over TLS, with a certificate, a password and few rights: each of them is taken \
              away under load, or has ended. And the topic loses what it held.",
             &["broker", "--secure"],
+        ),
+        live(
+            "operator",
+            "An operator loses the disk, starts empty, restores old backups, rolls back to snapshots, \
+             changes cores and modes, and trims the log, in random order.",
+            &["operator", "--seeds", &scaled(20), "--seed", &seed],
+        ),
+        live(
+            "host-loss",
+            "A host with a backlog is lost under load, and the Kafka topic is trimmed up to its last \
+             backup. A replacement with another core count starts on an empty disk.",
+            &["host-loss", "--hooks", &scaled(2000)],
+        ),
+        live(
+            "host-loss-disk",
+            "The same in `disk` mode, which must lose only the hooks since the last backup.",
+            &["host-loss", "--wal", "disk", "--hooks", &scaled(2000)],
+        ),
+        fleet(
+            "fleet",
+            "Two nodes behind a load balancer go through a rolling restart, a host loss, the loss of \
+             the primary bucket, a Redis failover and a Kafka outage.",
+            &[],
+        ),
+        fleet(
+            "fleet-jetstream",
+            "The same on NATS JetStream.",
+            &["--intake", "jetstream"],
+        ),
+        fleet(
+            "fleet-disk",
+            "The same in `disk` mode, which must lose only the hooks since the last backup.",
+            &["--wal", "disk"],
         ),
         on_disks(
             "power-fuse",
@@ -165,7 +202,7 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
     ];
     for part in &mut all {
         match part.name {
-            "broker" | "broker-secure" if !are_brokers_up() => {
+            "broker" | "broker-secure" | "host-loss" | "fleet" if !are_brokers_up() => {
                 part.lacks = Some("no Kafka brokers here (`drills/kafka up separate`)".to_owned());
             }
             // Some are noticed by tests, which need the sources.

@@ -375,6 +375,8 @@ pub fn control(plan: &DualPlan, control: Control) -> Result<Verdict> {
     load.stop();
     run.log_does("")?;
     remove(&node_plan.data_dir())?;
+    // `serve` would restore the backup taken at startup, which may contain the hooks.
+    remove(&node_plan.dir.join("backup"))?;
     let after = NodePlan {
         keyed_paused: false,
         ..node_plan

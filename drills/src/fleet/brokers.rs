@@ -1,12 +1,13 @@
 //! The three brokers behind the intake log.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
 use super::Wal;
 use super::host::Host;
-use super::kafka::Kafka;
+use super::servers::kafka::Kafka;
+use super::servers::nats::Nats;
 
 /// What the drills do to an intake log.
 pub(super) trait Brokers {
@@ -14,7 +15,19 @@ pub(super) trait Brokers {
     fn configure(&self, host: &mut Host);
 
     /// Deletes the records up to and including `offset`, as retention does.
-    fn trim(&self, partition: u64, offset: u64) -> Result<()>;
+    fn trim(&mut self, partition: u64, offset: u64) -> Result<()>;
+
+    /// Pauses two of the three brokers with SIGSTOP, or resumes them.
+    fn set_paused(&mut self, is_paused: bool) -> Result<()>;
+
+    /// The name, process id and address of each broker.
+    fn processes(&self) -> Vec<String>;
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Intake {
+    Kafka,
+    Jetstream,
 }
 
 /// Options that select the durability mode and the intake log.
@@ -23,6 +36,9 @@ pub(super) struct LogOptions {
     /// The node's wal.type. With `disk`, a drill passes only if it shows the loss of that mode
     #[arg(long, value_enum, default_value = "dual")]
     pub(super) wal: Wal,
+    /// The node's intake.type
+    #[arg(long, value_enum, default_value = "kafka")]
+    intake: Intake,
     /// The script that manages the Kafka brokers. Brokers that are already up are reused
     #[arg(long, default_value = "drills/kafka", value_name = "SCRIPT")]
     kafka: PathBuf,
@@ -30,10 +46,11 @@ pub(super) struct LogOptions {
 
 impl LogOptions {
     /// Starts the log. `disk` mode has none.
-    pub(super) fn start(&self) -> Result<Option<Box<dyn Brokers>>> {
-        Ok(match self.wal {
-            Wal::Disk => None,
-            Wal::Dual => Some(Box::new(Kafka::start(&self.kafka)?)),
+    pub(super) fn start(&self, dir: &Path) -> Result<Option<Box<dyn Brokers>>> {
+        Ok(match (self.wal, self.intake) {
+            (Wal::Disk, _) => None,
+            (Wal::Dual, Intake::Kafka) => Some(Box::new(Kafka::start(&self.kafka)?)),
+            (Wal::Dual, Intake::Jetstream) => Some(Box::new(Nats::start(dir)?)),
         })
     }
 }

@@ -22,7 +22,7 @@ const REFUSALS: [&str; 4] = [
 ];
 
 /// A host keeps its addresses when its node restarts. Dropping it kills the node.
-pub(super) struct Host {
+pub(crate) struct Host {
     pub(super) id: String,
     pub(super) ingest: SocketAddr,
     pub(super) admin: SocketAddr,
@@ -31,6 +31,13 @@ pub(super) struct Host {
     binary: PathBuf,
     dir: PathBuf,
     child: Option<Child>,
+}
+
+/// One of a node's two backup stores.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Store {
+    Primary,
+    Secondary,
 }
 
 /// One entry of `ankusa backup list`.
@@ -102,6 +109,15 @@ impl Host {
         self.dir.join("data")
     }
 
+    /// The name, process id and addresses of the running node.
+    pub(super) fn process(&self) -> Option<String> {
+        let (id, pid) = (&self.id, self.child.as_ref()?.id());
+        Some(format!(
+            "node-{id} {pid} {} admin={}",
+            self.ingest, self.admin
+        ))
+    }
+
     /// Runs `ankusa serve` and waits for readiness. Returns the reason if the node refuses to serve.
     pub(super) fn try_serve(&mut self) -> Result<Option<String>> {
         self.kill()?;
@@ -170,8 +186,14 @@ impl Host {
     }
 
     /// Lists the backups, newest first.
-    pub(super) fn backups(&self) -> Result<Vec<Backup>> {
-        let list: Value = serde_json::from_str(&self.command("backup list --json")?)?;
+    pub(super) fn backups(&self, store: Store) -> Result<Vec<Backup>> {
+        let command = match store {
+            // Release 0.1.0 has neither a secondary store nor `--from`.
+            _ if self.config["backup"]["secondary"].is_null() => "backup list --json",
+            Store::Primary => "backup list --json --from primary",
+            Store::Secondary => "backup list --json --from secondary",
+        };
+        let list: Value = serde_json::from_str(&self.command(command)?)?;
         let parse = |item: &Value| {
             let hooks = item["shards"]
                 .as_array()?
@@ -191,10 +213,10 @@ impl Host {
         backups.with_context(|| format!("unexpected output of `backup list`: {list}"))
     }
 
-    /// Takes a backup and returns it.
-    pub(super) fn backup_now(&self) -> Result<Backup> {
+    /// Takes a backup and returns its entry in `store`.
+    pub(super) fn backup_now(&self, store: Store) -> Result<Backup> {
         self.command("backup now")?;
-        let newest = self.backups()?.into_iter().next();
+        let newest = self.backups(store)?.into_iter().next();
         newest.context("`backup now` succeeded, but no backup is listed")
     }
 

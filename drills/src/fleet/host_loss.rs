@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 
 use super::brokers::LogOptions;
-use super::host::Host;
+use super::host::{Host, Store};
 use super::provider::Provider;
 use super::replace::lose_host;
 use super::verdict::Outcome;
@@ -39,7 +39,7 @@ pub fn run(options: &HostLossOptions) -> Result<bool> {
 fn run_in(options: &HostLossOptions, dir: &Path) -> Result<bool> {
     let (wal, hooks, sink) = (options.log.wal, options.hooks as usize, Sink::start()?);
     let mut host = Host::new(&options.binary, dir, "a", sink.address())?;
-    let brokers = options.log.start()?;
+    let mut brokers = options.log.start(dir)?;
     host.set_wal(wal);
     if let Some(brokers) = &brokers {
         brokers.configure(&mut host);
@@ -55,7 +55,14 @@ fn run_in(options: &HostLossOptions, dir: &Path) -> Result<bool> {
     // The second loss restores a backup that the first replacement took.
     let mut losses = Vec::new();
     for cores in [2, 1] {
-        let loss = lose_host(&mut host, &provider, &sink, brokers.as_deref(), hooks)?;
+        let loss = lose_host(
+            &mut host,
+            Store::Primary,
+            &provider,
+            &sink,
+            &mut brokers,
+            hooks,
+        )?;
         println!("host-loss: {}", loss.summary);
         losses.push(loss);
         let started = Instant::now();
@@ -63,7 +70,7 @@ fn run_in(options: &HostLossOptions, dir: &Path) -> Result<bool> {
         host.serve()?;
         let took = started.elapsed();
         let backup = host
-            .backup_now()
+            .backup_now(Store::Primary)
             .context("the replacement cannot take a backup")?;
         println!(
             "host-loss: the replacement (cores={cores}) was ready in {took:.1?} and took backup {}",

@@ -1,15 +1,18 @@
-//! Drills in which whole hosts are lost and replaced: [`host_loss`] and [`operator`].
+//! Drills in which whole hosts are lost and replaced: [`host_loss`], [`operator`] and [`acceptance`].
 //!
 //! They use the node as an operator does, through its configuration file, command line and HTTP
 //! ports, so they run against any build. Each step waits for a condition, not for a fixed time.
 
+pub mod acceptance;
 mod brokers;
+mod cluster;
 mod host;
 pub mod host_loss;
-mod kafka;
 pub mod operator;
 mod provider;
 mod replace;
+pub mod sandbox;
+mod servers;
 mod verdict;
 
 use std::fmt;

@@ -45,6 +45,11 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
+    /// The error code in the response.
+    pub(super) fn error(&self) -> Option<&str> {
+        self.answer.as_ref()?.error.as_deref()
+    }
+
     pub(super) fn is_ack(&self) -> bool {
         self.answer.as_ref().is_some_and(Answer::is_ack)
     }
@@ -122,6 +127,17 @@ impl Provider {
     /// All finished requests.
     pub(super) fn attempts(&self) -> Vec<Attempt> {
         self.shared.lock().attempts.clone()
+    }
+
+    /// The finished requests that were sent at or after `start`.
+    pub(super) fn attempts_since(&self, start: Instant) -> Vec<Attempt> {
+        let state = self.shared.lock();
+        state
+            .attempts
+            .iter()
+            .filter(|attempt| attempt.sent >= start)
+            .cloned()
+            .collect()
     }
 
     /// The number that the next new event gets.

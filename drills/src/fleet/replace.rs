@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::Result;
 
 use super::brokers::Brokers;
-use super::host::Host;
+use super::host::{Host, Store};
 use super::provider::Provider;
 use super::until;
 use crate::sink::Sink;
@@ -22,12 +22,13 @@ pub(super) struct Loss {
 }
 
 /// Builds a backlog of `hooks` before a backup and as many after it, kills the node, removes its
-/// data directory and trims the log up to the backup. The sink is left stalled.
+/// data directory and trims the log up to the backup in `store`. The sink is left stalled.
 pub(super) fn lose_host(
     host: &mut Host,
+    store: Store,
     provider: &Provider,
     sink: &Sink,
-    brokers: Option<&dyn Brokers>,
+    brokers: &mut Option<Box<dyn Brokers>>,
     hooks: usize,
 ) -> Result<Loss> {
     sink.stall_after(0);
@@ -42,7 +43,7 @@ pub(super) fn lose_host(
         })?;
     }
     let (requested, acked) = (Instant::now(), provider.ledger().acked_count());
-    let backup = host.backup_now()?;
+    let backup = host.backup_now(store)?;
     // The backup does not know of these deliveries, so the replacement repeats them.
     sink.stall_after(hooks / 10);
     provider.until_acked(hooks)?;

@@ -112,7 +112,7 @@ pub const HOST_LACKS: u8 = 3;
 
 /// This host cannot run the drill, whatever the node does.
 #[derive(Debug)]
-pub struct HostLacks(String);
+pub struct HostLacks(pub(crate) String);
 
 impl fmt::Display for HostLacks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

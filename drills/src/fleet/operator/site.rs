@@ -14,13 +14,14 @@ use super::OperatorOptions;
 use super::actions::{Action, Consumer, End};
 use crate::dual::{acked_ids, delivered_ids, records};
 use crate::fleet::Wal;
-use crate::fleet::host::{Host, output};
+use crate::fleet::host::{Host, Store, output};
 use crate::fleet::provider::{Provider, Traffic};
 use crate::ledger::Ledger;
 use crate::oracle::{Verdict, judge};
 use crate::sink::Sink;
 
 const HOOKS_PER_RUN: u64 = 12;
+const STALE_BACKUP_ATTEMPTS: u32 = 10;
 
 /// What a data directory, a snapshot or a backup is known to contain.
 #[derive(Clone, Debug, Default)]
@@ -207,6 +208,9 @@ impl Site {
                 .into_iter()
                 .any(names);
             if disk.may_be_stale && (is_superseded || has_gap) {
+                if refusal.is_none() {
+                    self.check_backups_stay_refused()?;
+                }
                 self.lose_disk()?;
                 disk = self.newest_backup();
             } else if has_gap {
@@ -225,6 +229,18 @@ impl Site {
             }
             self.refusals += 1;
         }
+    }
+
+    /// A stale copy must not replace newer backups later, when its own WAL has grown past theirs.
+    /// Each attempt writes to the WAL.
+    fn check_backups_stay_refused(&self) -> Result<()> {
+        for _ in 0..STALE_BACKUP_ATTEMPTS {
+            ensure!(
+                self.host.command("backup now").is_err(),
+                "a stale copy was refused at first, then wrote a backup that hides the newer ones"
+            );
+        }
+        Ok(())
     }
 
     /// Sends one run's hooks and returns their ids.
@@ -254,7 +270,7 @@ impl Site {
 
     /// Records that the backups taken since the last call hold the hooks of `disk`.
     fn record_backups(&mut self, disk: &mut Contents) -> Result<()> {
-        for backup in self.host.backups()?.iter().rev() {
+        for backup in self.host.backups(Store::Primary)?.iter().rev() {
             self.folders[self.folder]
                 .entry(backup.made_at_ms)
                 .or_insert_with(|| {
@@ -275,7 +291,7 @@ impl Site {
             return Ok(());
         }
         self.lose_disk()?;
-        let backups = self.host.backups()?;
+        let backups = self.host.backups(Store::Primary)?;
         let index = index
             .checked_rem(backups.len())
             .context("backups exist, but none is listed")?;

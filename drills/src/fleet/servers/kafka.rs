@@ -11,26 +11,29 @@ use rdkafka::client::DefaultClientContext;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::json;
 
-use super::TIMEOUT;
-use super::brokers::Brokers;
-use super::host::{Host, output};
 use crate::dual::topic::BROKERS;
+use crate::fleet::TIMEOUT;
+use crate::fleet::brokers::Brokers;
+use crate::fleet::host::{Host, output};
 use crate::power::host::Needs;
 
 /// Dropping it stops the brokers if the drill started them. Otherwise it deletes the topic.
-pub(super) struct Kafka {
+pub(crate) struct Kafka {
     script: PathBuf,
     topic: String,
+    /// The directory with the brokers' process ids.
+    state: PathBuf,
     owns_brokers: bool,
+    is_paused: bool,
 }
 
 impl Kafka {
     /// Starts the brokers unless they are up, and creates the topic.
-    pub(super) fn start(script: &Path) -> Result<Kafka> {
+    pub(crate) fn start(script: &Path) -> Result<Kafka> {
         let state = output(Command::new(script).arg("where"))
             .context("run the drill from the repository root, or set --kafka")?;
-        let pid = std::fs::read_to_string(Path::new(state.trim()).join("1.pid"));
-        let is_up = pid.is_ok_and(|pid| Path::new("/proc").join(pid.trim()).exists());
+        let state = PathBuf::from(state.trim());
+        let is_up = pid(&state, 1).is_some();
         if !is_up {
             let commands = vec![("java", "default-jre-headless"), ("mvn", "maven")];
             Needs {
@@ -47,7 +50,9 @@ impl Kafka {
                 "ankusa.drill.{}",
                 SystemTime::UNIX_EPOCH.elapsed()?.as_micros()
             ),
+            state,
             owns_brokers: !is_up,
+            is_paused: false,
         };
         let topic = NewTopic::new(&kafka.topic, 2, TopicReplication::Fixed(3))
             .set("min.insync.replicas", "2")
@@ -73,7 +78,7 @@ impl Brokers for Kafka {
         intake["kafka"] = json!({ "brokers": BROKERS.split(',').collect::<Vec<_>>() });
     }
 
-    fn trim(&self, partition: u64, offset: u64) -> Result<()> {
+    fn trim(&mut self, partition: u64, offset: u64) -> Result<()> {
         let first_kept = Offset::Offset(i64::try_from(offset)? + 1);
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(&self.topic, partition.try_into()?, first_kept)?;
@@ -88,10 +93,24 @@ impl Brokers for Kafka {
         }
         Ok(())
     }
+
+    fn set_paused(&mut self, is_paused: bool) -> Result<()> {
+        self.is_paused = is_paused;
+        let verb = if is_paused { "pause" } else { "resume" };
+        self.script(&[verb, "2"]).and(self.script(&[verb, "3"]))
+    }
+
+    fn processes(&self) -> Vec<String> {
+        let line = |(n, address)| Some(format!("kafka-{n} {} {address}", pid(&self.state, n)?));
+        (1..).zip(BROKERS.split(',')).filter_map(line).collect()
+    }
 }
 
 impl Drop for Kafka {
     fn drop(&mut self) {
+        if self.is_paused {
+            let _ = self.set_paused(false);
+        }
         if self.owns_brokers {
             let _ = self.script(&["down"]);
         } else if let Ok(admin) = admin() {
@@ -99,6 +118,14 @@ impl Drop for Kafka {
                 block_on(admin.delete_topics(&[&self.topic], &options(Duration::from_secs(10))));
         }
     }
+}
+
+/// The process id of a broker, if it is running.
+fn pid(state: &Path, broker: u32) -> Option<u32> {
+    let pid = std::fs::read_to_string(state.join(format!("{broker}.pid"))).ok()?;
+    let pid = pid.trim().parse().ok()?;
+    let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    command.contains(state.to_str()?).then_some(pid)
 }
 
 fn admin() -> Result<AdminClient<DefaultClientContext>> {

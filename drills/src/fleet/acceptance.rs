@@ -1,0 +1,268 @@
+//! The `fleet` drill: five faults in turn, on two nodes under continuous load.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use super::cluster::{Cluster, ClusterOptions, RECONCILE_DEADLINE};
+use super::host::Store;
+use super::provider::{Attempt, Provider};
+use super::replace::{Loss, lose_host};
+use super::verdict::{Outcome, in_flight};
+use super::{Wal, in_directory, until};
+use crate::again::ask_again;
+use crate::sink::Sink;
+
+/// A node marks a key as committed in Redis after the ack. This is the time allowed for that.
+const PROMOTION_LAG: Duration = Duration::from_secs(1);
+
+/// Options of the `fleet` drill.
+#[derive(Clone, Debug, clap::Args)]
+pub struct FleetOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// New hooks per second, over both nodes [default: 1000, or 200 with --short]
+    #[arg(long)]
+    rate: Option<NonZeroU32>,
+    /// Run the same faults with 200 hooks in each phase instead of 5000
+    #[arg(long)]
+    short: bool,
+}
+
+/// Runs the drill and returns whether it passed.
+pub fn run(options: &FleetOptions) -> Result<bool> {
+    in_directory("fleet", |dir| run_in(options, dir))
+}
+
+struct Drill {
+    /// Dropped first, so that the provider's open requests end.
+    cluster: Cluster,
+    provider: Provider,
+    sink: Sink,
+    wal: Wal,
+    hooks: usize,
+    losses: Vec<Loss>,
+    redis_killed: Option<std::ops::Range<Instant>>,
+}
+
+/// Causes a fault, repairs it and describes what happened.
+type Fault = fn(&mut Drill) -> Result<String>;
+
+fn run_in(options: &FleetOptions, dir: &Path) -> Result<bool> {
+    let (hooks, rate) = if options.short {
+        (200, 200)
+    } else {
+        (5000, 1000)
+    };
+    let (rate, sink) = (
+        options.rate.unwrap_or(NonZeroU32::try_from(rate)?),
+        Sink::start()?,
+    );
+    let cluster = Cluster::start(&options.cluster, dir, sink.address(), |_| {})?;
+    let provider = Provider::endless(cluster.haproxy.server.address, rate);
+    let wal = options.cluster.log.wal;
+    let mut drill = Drill {
+        cluster,
+        provider,
+        sink,
+        wal,
+        hooks,
+        losses: Vec::new(),
+        redis_killed: None,
+    };
+    let achieved = drill.provider.until_acked(hooks)?;
+    println!("fleet: {achieved:.0} hooks/s achieved, {rate} requested");
+    // The rolling restart is first, because it tolerates no error left over from another fault.
+    let faults: [(&str, Fault); 5] = [
+        ("rolling restart", Drill::rolling_restart),
+        ("host loss", Drill::host_loss),
+        ("primary bucket deleted", Drill::bucket_loss),
+        ("Redis failover", Drill::redis_failover),
+        ("broker outage", Drill::broker_outage),
+    ];
+    for (name, fault) in faults {
+        let started = Instant::now();
+        let summary = fault(&mut drill).context(name)?;
+        drill.cluster.haproxy.until_both_up().context(name)?;
+        let achieved = drill.provider.until_acked(hooks).context(name)?;
+        println!(
+            "fleet: {name} ({:.0?}): {summary}; then {achieved:.0} hooks/s",
+            started.elapsed()
+        );
+    }
+    drill.finish()
+}
+
+impl Drill {
+    fn rolling_restart(&mut self) -> Result<String> {
+        let started = Instant::now();
+        for host in &mut self.cluster.hosts {
+            host.stop()?;
+            host.serve()?;
+            self.cluster.haproxy.until_both_up()?;
+        }
+        self.provider.until_settled(self.provider.next_event())?;
+        let attempts = self.provider.attempts_since(started);
+        // A repeat may reach the other node before the first has marked the key as committed.
+        let failed = attempts
+            .iter()
+            .filter(|a| !a.is_ack() && a.error() != Some("dedupe_pending"));
+        let failed: Vec<_> = failed.map(|attempt| &attempt.answer).collect();
+        ensure!(
+            failed.is_empty(),
+            "{} requests failed; the first response was {:?}",
+            failed.len(),
+            failed[0]
+        );
+        Ok(format!("requests={} failed=0", attempts.len()))
+    }
+
+    fn host_loss(&mut self) -> Result<String> {
+        let lost = self.lose(0, Store::Primary)?;
+        let host = &mut self.cluster.hosts[0];
+        host.set_cores(2);
+        host.serve()?;
+        host.backup_now(Store::Primary)?;
+        self.sink.resume();
+        Ok(format!("{lost}; replaced with `serve` alone"))
+    }
+
+    fn bucket_loss(&mut self) -> Result<String> {
+        let lost = self.lose(1, Store::Secondary)?;
+        self.cluster.minio.delete_bucket("primary")?;
+        let command = match self.wal {
+            Wal::Dual => "recover",
+            Wal::Disk => "restore --from secondary",
+        };
+        let host = &mut self.cluster.hosts[1];
+        let printed = host.command(command)?;
+        host.serve()?;
+        self.sink.resume();
+        self.cluster.minio.create_bucket("primary")?;
+        for host in &self.cluster.hosts {
+            host.command("backup now")?;
+            host.command("backup verify --from primary")?;
+        }
+        let counts = printed.lines().find(|line| line.contains("applied="));
+        Ok(format!("{lost}; `{command}`: {}", counts.unwrap_or("done")))
+    }
+
+    fn lose(&mut self, index: usize, store: Store) -> Result<String> {
+        let Cluster { hosts, brokers, .. } = &mut self.cluster;
+        let loss = lose_host(
+            &mut hosts[index],
+            store,
+            &self.provider,
+            &self.sink,
+            brokers,
+            self.hooks,
+        )?;
+        let summary = loss.summary.clone();
+        self.losses.push(loss);
+        Ok(summary)
+    }
+
+    fn redis_failover(&mut self) -> Result<String> {
+        let started = Instant::now();
+        self.cluster.valkey.kill_primary()?;
+        self.redis_killed = Some(started - PROMOTION_LAG..Instant::now());
+        self.cluster.valkey.until_promoted()?;
+        let promoted = started.elapsed();
+        self.provider.until_settled(self.provider.next_event())?;
+        Ok(format!("the replica was promoted after {promoted:.1?}"))
+    }
+
+    fn broker_outage(&mut self) -> Result<String> {
+        let Some(brokers) = &mut self.cluster.brokers else {
+            return Ok("skipped, because disk mode has no brokers".to_owned());
+        };
+        brokers.set_paused(true)?;
+        let (started, first) = (Instant::now(), self.provider.next_event());
+        // Earlier events may have been confirmed before the outage, so their retries may be acked.
+        let mut attempts = Vec::new();
+        until("responses during the outage", || {
+            attempts = self.provider.attempts_since(started);
+            attempts.retain(|attempt| attempt.event >= first);
+            Ok(attempts.len() >= self.hooks)
+        })?;
+        brokers.set_paused(false)?;
+        let acks = attempts.iter().filter(|attempt| attempt.is_ack()).count();
+        ensure!(
+            acks == 0,
+            "{acks} hooks were acked while two brokers were paused"
+        );
+        for Attempt { answer, .. } in &attempts {
+            let is_refusal = answer
+                .as_ref()
+                .is_some_and(|a| a.status == 409 || a.status == 503 && a.retry_after.is_some());
+            ensure!(
+                is_refusal,
+                "expected 409, or 503 with Retry-After, but got {answer:?}"
+            );
+        }
+        Ok(format!(
+            "two brokers paused for {:.1?}, refused={} accepted=0",
+            started.elapsed(),
+            attempts.len()
+        ))
+    }
+
+    fn finish(self) -> Result<bool> {
+        self.provider.finish()?;
+        for host in &self.cluster.hosts {
+            host.until_drained()?;
+        }
+        let attempts = self.provider.attempts();
+        let kills = self.losses.iter().map(|loss| loss.since_backup.end);
+        let at_kill = kills.flat_map(|kill| in_flight(&attempts, &(kill - PROMOTION_LAG..kill)));
+        let at_failover = self
+            .redis_killed
+            .iter()
+            .flat_map(|period| in_flight(&attempts, period));
+        let exceptions = [
+            ("node killed before it settled the claim", at_kill.collect()),
+            (
+                "Redis killed before it replicated the key",
+                at_failover.collect(),
+            ),
+            ("commit stuck past its deadline", stuck(&attempts)),
+        ];
+        println!("fleet: responses: {:?}", self.provider.ledger().answers());
+        let outcome = Outcome::new(&self.provider, &self.sink, &self.losses);
+        let mut passed = outcome.report("fleet", self.wal, &exceptions);
+
+        // Each node must know old and new keys, whichever node stored them.
+        let mut rows = self.provider.ledger().rows();
+        rows.retain(|event, _| !exceptions.iter().any(|(_, events)| events.contains(event)));
+        for host in &self.cluster.hosts {
+            let asked = ask_again(host.ingest, &rows);
+            println!(
+                "fleet: node {}: keys_forgotten={} of {}",
+                host.id,
+                asked.forgotten.len(),
+                asked.keys
+            );
+            passed &= asked.forgotten.is_empty();
+        }
+        Ok(passed)
+    }
+}
+
+/// Events that the intake log did not confirm, and that stayed unacked past the reconcile deadline.
+fn stuck(attempts: &[Attempt]) -> BTreeSet<u64> {
+    let (mut refused, mut stuck) = (BTreeMap::new(), BTreeSet::new());
+    for attempt in attempts {
+        if attempt.error() == Some("intake_unavailable") {
+            refused.entry(attempt.event).or_insert(attempt.sent);
+        } else if attempt.is_ack()
+            && let Some(since) = refused.remove(&attempt.event)
+            && attempt.ended - since >= RECONCILE_DEADLINE
+        {
+            stuck.insert(attempt.event);
+        }
+    }
+    stuck
+}

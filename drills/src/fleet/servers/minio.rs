@@ -1,0 +1,77 @@
+//! MinIO with a primary and a secondary bucket for backups.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+
+use ankusa_harness::{free_address, http};
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::{Server, program};
+use crate::fleet::host::{Host, output};
+
+const USER: &str = "drill";
+const PASSWORD: &str = "only-for-a-drill";
+/// SHA-256 of an empty body. Older versions of curl do not add this header themselves.
+const EMPTY_BODY: &str =
+    "x-amz-content-sha256: e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+
+pub(crate) struct Minio {
+    pub(crate) server: Server,
+}
+
+impl Minio {
+    pub(crate) fn start(root: &Path) -> Result<Minio> {
+        let address = free_address()?;
+        let mut command = Command::new(program("minio")?);
+        command
+            .args(["server", "data", "--quiet", "--certs-dir", "certs"])
+            .arg(format!("--address={address}"))
+            .envs([("MINIO_ROOT_USER", USER), ("MINIO_ROOT_PASSWORD", PASSWORD)])
+            .envs(
+                ["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"]
+                    .map(|name| (name, "off")),
+            );
+        let mut minio = Minio {
+            server: Server::start(root, "minio", address, &mut command, None)?,
+        };
+        minio.create_bucket("primary")?;
+        minio.create_bucket("secondary")?;
+        Ok(minio)
+    }
+
+    pub(crate) fn configure(&self, host: &mut Host) {
+        for (key, bucket) in [("store", "primary"), ("secondary", "secondary")] {
+            let s3 = json!({
+                "bucket": bucket, "region": "us-east-1",
+                "endpoint": format!("http://{}", self.server.address),
+                "access_key_id": USER, "secret_access_key": PASSWORD,
+            });
+            host.config["backup"][key] = json!({ "type": "s3", "s3": s3 });
+        }
+    }
+
+    pub(crate) fn create_bucket(&mut self, bucket: &str) -> Result<()> {
+        self.server.until("to create a bucket", |address| {
+            let (status, _) = http::get(address, "/minio/health/cluster")?;
+            ensure!(status == 200, "its health check answers {status}");
+            output(&mut request(address, "PUT", bucket)).map(drop)
+        })
+    }
+
+    /// Deletes a bucket with all its objects.
+    pub(crate) fn delete_bucket(&self, bucket: &str) -> Result<()> {
+        let mut request = request(self.server.address, "DELETE", bucket);
+        output(request.args(["-H", "x-minio-force-delete: true"])).map(drop)
+    }
+}
+
+fn request(address: SocketAddr, method: &str, bucket: &str) -> Command {
+    let mut curl = Command::new("curl");
+    curl.args(["-sS", "--fail-with-body", "--noproxy", "*", "-m", "60"])
+        .args(["--aws-sigv4", "aws:amz:us-east-1:s3", "-H", EMPTY_BODY])
+        .args(["-u", &format!("{USER}:{PASSWORD}"), "-X", method])
+        .arg(format!("http://{address}/{bucket}"));
+    curl
+}

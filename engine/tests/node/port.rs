@@ -136,6 +136,15 @@ fn tls_serves_both_protocols_and_reloads_only_a_valid_certificate() {
         assert_eq!(stored_client(&node, response), "192.0.2.1:0");
     }
 
+    // The client must see a refusal that is decided before its upload has ended.
+    fs::write(dir.join("large"), vec![0; 8_000_001]).unwrap();
+    let upload = "curl -s --noproxy * --http2 --cacert old.pem --data-binary @large";
+    let refused = run(
+        dir,
+        &format!("{upload} https://{}/webhooks/app", node.ingest),
+    );
+    assert!(refused.unwrap().contains("payload_too_large"));
+
     fs::copy(dir.join("new.pem"), &cert).unwrap();
     node.until("the mismatch is logged", || {
         node.log().contains("keeping the previous certificate")

@@ -19,7 +19,7 @@ use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy,
 use glommio::timer::Timer;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
-use hyper::header::HOST;
+use hyper::header::{EXPECT, HOST};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{http, rt};
@@ -126,13 +126,13 @@ struct Streams<H> {
 impl<H> Streams<H> {
     /// Completes when a body that starts now has timed out. The minimum rate applies to the whole
     /// connection, because a client may send its bodies one after another.
-    async fn body_timeout(&self) {
+    async fn body_timeout(&self, timeout_ms: u64) {
         let core = self.entry.core();
         let (start_ms, start_bytes) = (core.clock.now_ms(), self.body_bytes.get());
         loop {
             Timer::new(BODY_CHECK).await;
             let now_ms = core.clock.now_ms();
-            let end_ms = (start_ms + core.limits.body_ms).min(core.received_until_ms.get());
+            let end_ms = (start_ms + timeout_ms).min(core.received_until_ms.get());
             let bytes = self.body_bytes.get() - start_bytes;
             if now_ms >= end_ms || core.limits.is_too_slow(bytes, now_ms - start_ms) {
                 return;
@@ -173,7 +173,18 @@ async fn answer<H: Handler>(
 ) -> http::Response<Full<Bytes>> {
     let without_body = request.method() == http::Method::HEAD;
     let _open = OpenStream::new(Rc::clone(&streams));
-    let response = match exchange(&streams, request).await {
+    let (parts, mut body) = request.into_parts();
+    let outcome = exchange(&streams, &parts, &mut body).await;
+    // NOTE: responding before the body has ended resets the stream, and some clients (curl 7.88) then
+    // report an error in place of the status. A client that sent `Expect` waits for an early response.
+    if !body.is_end_stream()
+        && !parts.headers.contains_key(EXPECT)
+        && !matches!(outcome, Err(Refusal::Timeout | Refusal::BodyCut))
+    {
+        let timeout = streams.body_timeout(streams.entry.core().limits.drain_ms);
+        discard(&streams, &mut body).or(timeout).await;
+    }
+    let response = match outcome {
         Ok(response) => response,
         Err(refusal) => {
             streams.entry.core().count_refusal(refusal);
@@ -185,11 +196,11 @@ async fn answer<H: Handler>(
 
 async fn exchange<H: Handler>(
     streams: &Rc<Streams<H>>,
-    request: http::Request<Incoming>,
+    parts: &http::request::Parts,
+    body: &mut Incoming,
 ) -> Result<Response, Refusal> {
     let core = streams.entry.core();
-    let (parts, body) = request.into_parts();
-    let head = head_bytes(&parts).ok_or(Refusal::Malformed(Doubt::Header))?;
+    let head = head_bytes(parts).ok_or(Refusal::Malformed(Doubt::Header))?;
     if head.len() > core.limits.head_bytes_max {
         return Err(Refusal::HeadTooLarge);
     }
@@ -215,7 +226,7 @@ async fn exchange<H: Handler>(
     core.gauges.bytes_in.add(head.len() as u64);
     let mut held = Held::new(core);
     let late = async {
-        streams.body_timeout().await;
+        streams.body_timeout(core.limits.body_ms).await;
         Err(Refusal::Timeout)
     };
     let body = if body.is_end_stream() {
@@ -258,7 +269,7 @@ async fn handle<H: Handler>(
 
 async fn collect<H>(
     streams: &Streams<H>,
-    mut body: Incoming,
+    body: &mut Incoming,
     parsed: &ParsedHead,
     bytes_max: u64,
     held: &mut Held,
@@ -289,6 +300,18 @@ async fn collect<H>(
         return Err(Refusal::BodyCut);
     }
     Ok(whole.freeze())
+}
+
+/// Reads and drops the rest of a refused body, up to `drain_bytes_max`.
+async fn discard<H>(streams: &Streams<H>, body: &mut Incoming) {
+    let mut left = streams.entry.core().limits.drain_bytes_max;
+    while left > 0
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        let len = frame.data_ref().map_or(0, |data| data.len() as u64);
+        streams.body_bytes.update(|n| n + len);
+        left = left.saturating_sub(len);
+    }
 }
 
 /// The HTTP/1.1 head that a request stands for.

@@ -78,7 +78,11 @@ impl Log {
         };
         let (writer, thread) = writer::start(io::stderr(), note)?;
         let (filter, level) = reload::Layer::new(level);
-        let registry = tracing_subscriber::registry().with(filter);
+        // The HTTP/2 library warns about each unexpected frame, so any client could flood the log.
+        let libraries = tracing_subscriber::filter::Targets::new()
+            .with_default(LevelFilter::TRACE)
+            .with_target("h2", LevelFilter::ERROR);
+        let registry = tracing_subscriber::registry().with(filter).with(libraries);
         let set = match format {
             LineFormat::Text { with_colours } => registry
                 .with(

@@ -368,7 +368,7 @@ fn secret_is_rotated_under_traffic_without_a_refusal_and_guesses_elsewhere_do_no
             node.config(&sources(secrets));
             node.signal("-HUP");
             node.until("taken over", || {
-                node.log().matches("reload: taken over").count() == reloads
+                node.log().matches("reloaded; changed").count() == reloads
             });
             let from = sent.load(Ordering::SeqCst);
             node.until("hooks go on", || sent.load(Ordering::SeqCst) > from + 50);

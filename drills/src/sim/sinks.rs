@@ -2,9 +2,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ankusa_engine::delivery::dispatch::{
-    Attempt, Cause, Outcome, Plan, RetryPolicy, SinkTable, Target,
+    Attempt, Cause, Outcome, Plan, RetryPolicy, SinkHealth, SinkTable, Target,
 };
 use ankusa_wal::SinkName;
 use ankusa_wal::sim::{SimRng, SimWorld};
@@ -44,6 +45,8 @@ pub struct Sinks {
     book: Rc<Book>,
     trace: Rc<Trace>,
     moods: [Cell<Mood>; 2],
+    /// The breaker state that the shards share, with the life of the node that it belongs to.
+    health: RefCell<(u32, [Arc<SinkHealth>; 2])>,
     /// Whether some hooks are refused for good.
     pub refuses: Cell<bool>,
     /// Set where deliveries are compared with the medium.
@@ -59,6 +62,7 @@ impl Sinks {
             book: Rc::clone(book),
             trace: Rc::clone(trace),
             moods: [Cell::new(Mood::Sound), Cell::new(Mood::Sound)],
+            health: RefCell::default(),
             refuses: Cell::new(true),
             probe: RefCell::new(None),
         })
@@ -73,9 +77,15 @@ impl Sinks {
 
     /// The sinks as one shard sees them.
     pub fn of_shard(self: &Rc<Self>, shard: u16) -> Rc<dyn SinkTable> {
-        let one = |sink| {
+        let life = self.book.life.get();
+        let mut health = self.health.borrow_mut();
+        if health.0 != life {
+            *health = (life, Default::default());
+        }
+        let one = |sink: usize| {
             Rc::new(ShardSink {
                 sinks: Rc::clone(self),
+                health: Arc::clone(&health.1[sink]),
                 shard,
                 sink,
             })
@@ -176,6 +186,7 @@ impl Sinks {
 
 struct ShardSink {
     sinks: Rc<Sinks>,
+    health: Arc<SinkHealth>,
     shard: u16,
     sink: usize,
 }
@@ -187,6 +198,10 @@ impl Target for ShardSink {
         _replay: Option<ankusa_engine::delivery::ReplayId>,
     ) -> Attempt<'a> {
         Box::pin(self.sinks.attempt(self.shard, self.sink, envelope))
+    }
+
+    fn health(&self) -> Option<Arc<SinkHealth>> {
+        Some(Arc::clone(&self.health))
     }
 }
 

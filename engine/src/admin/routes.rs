@@ -118,7 +118,7 @@ pub const ROUTES: &[Route] = &[
         Action::SourceShow,
     ),
     route("GET", SINK, &[], Action::SinkShow),
-    order("PATCH", SINK, &["paused"], Action::SinkChange),
+    order("PATCH", SINK, &["paused", "retry_now"], Action::SinkChange),
     route("GET", "/v1/audit", PAGE, Action::Audit),
     route("GET", "/v1/backups", &[], Action::BackupShow),
     order("POST", "/v1/backups", &["note"], Action::BackupStart),

@@ -1,5 +1,5 @@
 //! `/v1/tenants/{t}/sources…`: the sources of the configuration and their sinks, with what waits
-//! for each; pausing and resuming a sink.
+//! for each; pausing, resuming and retrying a sink.
 //!
 //! A pause given here is not written down: it lasts until the next restart, or a reload whose file
 //! says another `paused` than it did. Runs on the admin core; every core is asked.
@@ -15,21 +15,37 @@ use super::reply::{self, Refused, Reply};
 use crate::config::{SinkKind, SourceConfig};
 use crate::cores::Core;
 use crate::cores::ask;
-use crate::delivery::dispatch::{BreakerState, Cause, LaneState};
+use crate::delivery::dispatch::driver::Failure;
+use crate::delivery::dispatch::{BreakerState, LaneState};
 
 /// From best to worst.
 const BREAKER_WORDS: [&str; 3] = ["closed", "half_open", "open"];
 
-/// What one core knows of a sink.
-#[derive(Clone, Copy, Default)]
+/// The state of a sink on one or more shards.
+#[derive(Default)]
 struct SinkLoad {
     waiting: u64,
     in_flight: u64,
     is_paused: bool,
     /// Its place in [`BREAKER_WORDS`].
     breaker: u8,
-    /// When the last failed attempt ended, and why.
-    last_failure: Option<(u64, Cause)>,
+    next_probe_at_ms: Option<u64>,
+    retry_after_until_ms: Option<u64>,
+    last_failure: Option<Failure>,
+}
+
+impl SinkLoad {
+    fn add(&mut self, other: SinkLoad) {
+        self.waiting += other.waiting;
+        self.in_flight += other.in_flight;
+        self.is_paused |= other.is_paused;
+        self.breaker = self.breaker.max(other.breaker);
+        let probes = [self.next_probe_at_ms, other.next_probe_at_ms];
+        self.next_probe_at_ms = probes.into_iter().flatten().min();
+        self.retry_after_until_ms = self.retry_after_until_ms.max(other.retry_after_until_ms);
+        let failures = [self.last_failure.take(), other.last_failure];
+        self.last_failure = failures.into_iter().flatten().max_by_key(|last| last.at_ms);
+    }
 }
 
 /// `GET /v1/tenants/{t}/sources`.
@@ -63,7 +79,7 @@ pub async fn show_sink(core: &Rc<Core>, names: &[&str]) -> Result<Reply, Refused
     Ok(reply::ok(&sink_view(core, &source, &sink).await?))
 }
 
-/// `PATCH …/sinks/{name}` with `{"paused": bool}`.
+/// `PATCH …/sinks/{name}` with `{"paused": bool}`, `{"retry_now": true}` or both.
 pub async fn change_sink(
     core: &Rc<Core>,
     trail: &Trail,
@@ -72,15 +88,27 @@ pub async fn change_sink(
     body: &Map<String, Value>,
 ) -> Result<Reply, Refused> {
     let (source, sink) = find_sink(core, names)?;
-    let paused = body.get("paused").and_then(Value::as_bool);
-    let paused = paused.ok_or_else(|| invalid("paused"))?;
+    let flag = |name: &'static str| {
+        let value = body
+            .get(name)
+            .map(|value| value.as_bool().ok_or_else(|| invalid(name)));
+        value.transpose()
+    };
+    let (paused, retry_now) = (flag("paused")?, flag("retry_now")?);
+    let action = match (paused, retry_now) {
+        (Some(true), _) => "sink.pause",
+        (Some(false), _) => "sink.resume",
+        (None, Some(true)) => "sink.retry",
+        (None, Some(false)) => return Err(invalid("retry_now")),
+        (None, None) => return Err(invalid("paused")),
+    };
     let before = sink_view(core, &source, &sink).await?;
     let order = Order {
-        action: if paused { "sink.pause" } else { "sink.resume" },
+        action,
         tenant: Some(source.tenant.clone()),
         resource: format!("sources/{}/sinks/{sink}", source.name),
         before: Some(json!({ "paused": before["paused"] })),
-        after: json!({ "paused": paused }),
+        after: Value::Object(body.clone()),
     };
     let key = [source.tenant.clone(), source.name.clone(), sink.clone()];
     let question = move |core: Rc<Core>| -> LocalFuture<()> {
@@ -89,7 +117,12 @@ pub async fn change_sink(
             for shard in core.shards.borrow().iter() {
                 if let Some(no) = number(shard, &key) {
                     shard.dispatch.sink_state(no);
-                    shard.dispatch.set_paused(no, paused);
+                    if let Some(paused) = paused {
+                        shard.dispatch.set_paused(no, paused);
+                    }
+                    if retry_now == Some(true) {
+                        shard.dispatch.retry_now(no);
+                    }
                 }
             }
         })
@@ -153,13 +186,9 @@ async fn sink_view(core: &Rc<Core>, source: &SourceConfig, sink: &str) -> Result
     };
     let mut all = SinkLoad::default();
     for answer in ask::every_core(core, ask::PATIENCE, question).await {
-        let one = answer.map_err(unanswered)?;
-        all.waiting += one.waiting;
-        all.in_flight += one.in_flight;
-        all.is_paused |= one.is_paused;
-        all.breaker = all.breaker.max(one.breaker);
-        all.last_failure = later(all.last_failure, one.last_failure);
+        all.add(answer.map_err(unanswered)?);
     }
+    let last = all.last_failure.as_ref();
     let kind = source
         .sinks
         .iter()
@@ -178,13 +207,12 @@ async fn sink_view(core: &Rc<Core>, source: &SourceConfig, sink: &str) -> Result
         "waiting": all.waiting,
         "in_flight": all.in_flight,
         "breaker": BREAKER_WORDS[usize::from(all.breaker)],
-        "last_failure": all.last_failure.map(|(_, cause)| cause.to_string()),
-        "last_failure_at": all.last_failure.map(|(at_ms, _)| at_ms),
+        "next_probe_at": all.next_probe_at_ms,
+        "retry_after_until": all.retry_after_until_ms,
+        "last_failure": last.map(|last| last.cause.to_string()),
+        "last_error": last.and_then(|last| last.error.as_ref()),
+        "last_failure_at": last.map(|last| last.at_ms),
     }))
-}
-
-fn later(a: Option<(u64, Cause)>, b: Option<(u64, Cause)>) -> Option<(u64, Cause)> {
-    [a, b].into_iter().flatten().max_by_key(|(at_ms, _)| *at_ms)
 }
 
 fn load(core: &Rc<Core>, key: &[String; 3]) -> SinkLoad {
@@ -194,16 +222,21 @@ fn load(core: &Rc<Core>, key: &[String; 3]) -> SinkLoad {
             continue;
         };
         let (waiting, in_flight) = shard.dispatch.sink_load(no);
-        all.waiting += u64::from(waiting);
-        all.in_flight += u64::from(in_flight);
         let state = shard.dispatch.sink_state(no);
-        all.is_paused |= matches!(state, LaneState::Live(lane) if lane.paused);
-        all.breaker = all.breaker.max(match shard.dispatch.breaker(no) {
-            BreakerState::Closed => 0,
-            BreakerState::HalfOpen | BreakerState::Probing => 1,
-            BreakerState::Open { .. } => 2,
+        let status = shard.dispatch.sink_status(no);
+        all.add(SinkLoad {
+            waiting: waiting.into(),
+            in_flight: in_flight.into(),
+            is_paused: matches!(state, LaneState::Live(lane) if lane.paused),
+            breaker: match status.breaker {
+                BreakerState::Closed => 0,
+                BreakerState::HalfOpen | BreakerState::Probing => 1,
+                BreakerState::Open { .. } => 2,
+            },
+            next_probe_at_ms: status.next_probe_at_ms,
+            retry_after_until_ms: status.retry_after_until_ms,
+            last_failure: status.last_failure,
         });
-        all.last_failure = later(all.last_failure, shard.dispatch.last_failure(no));
     }
     all
 }

@@ -188,6 +188,7 @@ fn read_all(origin: Origin, r: &Reader<'_>) -> Config {
         dedupe: DedupeConfig::read(r),
         intake: (wal.kind == WalType::Dual).then(|| IntakeConfig::read(&r.at("intake"))),
         backup: BackupConfig::read(&r.at("backup")),
+        delivery: super::delivery::DeliveryOptions::read(r),
         egress: EgressConfig::read(&r.at("egress")),
         sources: sources
             .names()

@@ -80,6 +80,8 @@ pub struct Config {
     pub backup: BackupConfig,
     /// `egress.*`.
     pub egress: EgressConfig,
+    /// The egress proxy, and the TLS and status settings of the sinks.
+    pub delivery: delivery::DeliveryOptions,
     /// `sources.*`, in the order of the file; names are unique.
     pub sources: Vec<SourceConfig>,
     /// Every key in effect, hidden values hidden.

@@ -10,6 +10,7 @@ mod backups;
 
 mod dual;
 
+mod consumers;
 mod dedupe;
 
 mod described;

@@ -1,6 +1,7 @@
 //! One call: an idle connection or a new one, the request, as much of the answer as is wanted.
 
 use std::cell::RefCell;
+use std::error::Error;
 use std::future::Future;
 use std::io;
 use std::rc::Rc;
@@ -60,10 +61,10 @@ pub struct Answer {
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// Not sent: no connection could be made.
-    #[error("connecting: {0}")]
+    #[error("cannot connect: {0}")]
     Connect(io::Error),
     /// Not sent: no connection in the time allowed.
-    #[error("no connection after {0} ms")]
+    #[error("connecting timed out after {0} ms")]
     ConnectTimeout(u64),
     /// Not sent: TLS could not be agreed on, or the certificate is not trusted.
     #[error("TLS: {0}")]
@@ -72,16 +73,16 @@ pub enum CallError {
     #[error("TLS is not configured")]
     NoTls,
     /// Not sent: the host is neither a name nor an address.
-    #[error("not a host name")]
+    #[error("the host is not a valid TLS server name")]
     HostName,
     /// Not sent: as many connections as allowed are busy.
     #[error("too many connections")]
     TooManyConnections,
     /// Perhaps carried out: no head of an answer in the time allowed.
-    #[error("no answer after {0} ms")]
+    #[error("no response after {0} ms")]
     Timeout(u64),
     /// Perhaps carried out: the connection broke or the answer is not HTTP.
-    #[error("HTTP: {0}")]
+    #[error("HTTP: {}", root_cause(.0))]
     Http(hyper::Error),
 }
 
@@ -143,7 +144,7 @@ impl Client {
             connected.unwrap_or(Err(CallError::ConnectTimeout(call.connect_ms)))?;
         let response = send(&mut connection, destination, &call)
             .await
-            .map_err(CallError::Http)?;
+            .map_err(|error| classify(connection.error.take().unwrap_or(error)))?;
         self.receive(connection, response, bytes_max, answer).await;
         Ok(())
     }
@@ -187,6 +188,23 @@ impl Client {
             answer.is_cut = is_cut;
         }
     }
+}
+
+/// Classifies an error on a new connection. In TLS 1.3 a server rejects a client certificate after
+/// the client's handshake has completed, so the alert arrives as an error of the first request.
+fn classify(error: hyper::Error) -> CallError {
+    let io = error
+        .source()
+        .and_then(|source| source.downcast_ref::<io::Error>());
+    match io.and_then(|io| io.get_ref()?.downcast_ref::<rustls::Error>()) {
+        Some(tls) => CallError::Tls(io::Error::other(tls.clone())),
+        None => CallError::Http(error),
+    }
+}
+
+/// The innermost error: hyper's own text often says only "connection error".
+fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    error.source().map_or(error, root_cause)
 }
 
 async fn send(

@@ -8,10 +8,12 @@
 mod body;
 mod call;
 mod pool;
+mod route;
 mod stream;
 mod tls;
 
 pub use body::Chunks;
 pub use call::{Answer, Call, CallError};
 pub use pool::{Client, ClientConfig, ClientGauges, Destination, Scheme};
-pub use tls::{TlsClient, TlsError};
+pub use route::{Proxy, Route};
+pub use tls::{PemError, TlsClient, TlsError};

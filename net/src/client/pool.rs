@@ -7,6 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::future::poll_fn;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::{Rc, Weak};
 use std::task::Poll;
@@ -22,6 +23,7 @@ use rustls::pki_types::ServerName;
 
 use super::body::Chunks;
 use super::call::CallError;
+use super::route::Route;
 use super::stream::Stream;
 use super::tls::TlsClient;
 use crate::hyper_io::HyperIo;
@@ -116,6 +118,9 @@ pub(super) struct Connection {
     pub(super) sender: SendRequest<Chunks>,
     /// Bytes received on it so far.
     pub(super) received: Rc<Cell<u64>>,
+    /// The error that ended the connection while no request was waiting for a response.
+    pub(super) error: Rc<Cell<Option<hyper::Error>>>,
+    route: Route,
     place: Rc<Place>,
     _owner: Owner,
 }
@@ -169,6 +174,7 @@ pub(super) struct Inner {
 #[derive(Clone)]
 pub struct Client {
     pub(super) inner: Rc<Inner>,
+    route: Route,
 }
 
 impl Client {
@@ -180,7 +186,18 @@ impl Client {
             gauges: ClientGauges::default(),
         });
         glommio::spawn_local(sweep(Rc::downgrade(&inner))).detach();
-        Client { inner }
+        Client {
+            inner,
+            route: Route::default(),
+        }
+    }
+
+    /// A client that connects by `route`. It shares this client's pool, limits and gauges.
+    pub fn via(&self, route: Route) -> Client {
+        Client {
+            inner: Rc::clone(&self.inner),
+            route,
+        }
     }
 
     /// Its gauges and counters.
@@ -193,15 +210,18 @@ impl Client {
         self.inner.keep_idle(|_| false);
     }
 
-    /// An idle connection to `destination`, if there is one.
+    /// An idle connection to `destination` that was made by this client's route.
     pub(super) fn take_idle(&self, destination: &Destination) -> Option<Connection> {
         let mut dead = Vec::new();
         let mut hosts = self.inner.hosts.borrow_mut();
         let host = hosts.get_mut(destination)?;
         let found = loop {
-            let Some(idle) = host.idle.pop() else {
+            // IMPORTANT: a connection carries the client certificate that it was made with.
+            let same_route = |idle: &Idle| idle.connection.route == self.route;
+            let Some(at) = host.idle.iter().rposition(same_route) else {
                 break None;
             };
+            let idle = host.idle.remove(at);
             let gauge = &self.inner.gauges.connections_idle;
             gauge.set(gauge.get() - 1);
             if !idle.connection.sender.is_closed() {
@@ -254,17 +274,12 @@ impl Client {
             .inner
             .enter(destination)
             .ok_or(CallError::TooManyConnections)?;
-        let address = SocketAddr::new(destination.ip, destination.port);
-        let tcp = TcpStream::connect(address)
-            .await
-            .map_err(|e| CallError::Connect(e.into()))?;
-        tcp.set_nodelay(true)
-            .map_err(|e| CallError::Connect(e.into()))?;
-        let tcp = Paced::new(tcp);
+        let tcp = self.dial(destination).await.map_err(CallError::Connect)?;
         let stream = match destination.scheme {
             Scheme::Http => Stream::Plain(tcp),
             Scheme::Https => {
-                let tls = self.inner.config.tls.as_ref().ok_or(CallError::NoTls)?;
+                let tls = self.route.tls.as_ref().or(self.inner.config.tls.as_ref());
+                let tls = tls.ok_or(CallError::NoTls)?;
                 let name = ServerName::try_from(destination.host.clone())
                     .map_err(|_| CallError::HostName)?;
                 let connector = TlsConnector::from(std::sync::Arc::clone(&tls.config));
@@ -289,9 +304,12 @@ impl Client {
             Timer::new(GOODBYE).await;
             Ok(())
         };
+        let error = Rc::new(Cell::new(None));
+        let last_error = Rc::clone(&error);
         glommio::spawn_local(async move {
             if let Err(error) = connection.or(given_up).await {
-                tracing::debug!(%error, host = held.destination.host, "connection to a destination");
+                tracing::debug!(%error, host = held.destination.host, "outgoing connection failed");
+                last_error.set(Some(error));
             }
         })
         .detach();
@@ -300,7 +318,29 @@ impl Client {
             sender,
             received,
             place,
+            error,
+            route: self.route.clone(),
             _owner: owner,
+        })
+    }
+
+    /// Opens a TCP connection to the destination, or a tunnel to it through the route's proxy.
+    async fn dial(&self, destination: &Destination) -> io::Result<Paced<TcpStream>> {
+        let connect = async |address: SocketAddr| -> io::Result<_> {
+            let tcp = TcpStream::connect(address).await?;
+            tcp.set_nodelay(true)?;
+            Ok(Paced::new(tcp))
+        };
+        let Some(proxy) = &self.route.proxy else {
+            return connect(SocketAddr::new(destination.ip, destination.port)).await;
+        };
+        let tunnel = async {
+            let mut tcp = connect(proxy.address).await?;
+            proxy.open_tunnel(&mut tcp, destination).await?;
+            Ok(tcp)
+        };
+        tunnel.await.map_err(|error: io::Error| {
+            io::Error::new(error.kind(), format!("proxy {}: {error}", proxy.address))
         })
     }
 }

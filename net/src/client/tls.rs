@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
 /// Trust for TLS calls, loaded once and shared by all cores.
@@ -29,7 +30,57 @@ pub enum TlsError {
     Versions(#[from] rustls::Error),
 }
 
+/// A CA bundle, client certificate or private key cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum PemError {
+    /// The named input has no usable certificate.
+    #[error("{0} does not contain valid PEM certificates")]
+    Certificate(&'static str),
+    /// The key is missing, encrypted or malformed.
+    #[error("key does not contain an unencrypted PEM private key")]
+    Key,
+    /// The key belongs to another certificate, or one of them has an unsupported format.
+    #[error("cert must be an X.509 v3 certificate that matches key: {0}")]
+    Identity(rustls::Error),
+    /// The system's trust store cannot be used.
+    #[error(transparent)]
+    System(#[from] TlsError),
+}
+
+/// Clones are equal; separately loaded settings are not.
+impl PartialEq for TlsClient {
+    fn eq(&self, other: &TlsClient) -> bool {
+        Arc::ptr_eq(&self.config, &other.config)
+    }
+}
+
 impl TlsClient {
+    /// Trusts only the authorities in `ca`, or the system's if it is `None` (which blocks).
+    /// `identity` is the client certificate chain and its private key.
+    pub fn from_pem(
+        ca: Option<&[u8]>,
+        identity: Option<(&[u8], &[u8])>,
+    ) -> Result<TlsClient, PemError> {
+        let mut client = match ca {
+            Some(ca) => TlsClient::only(ca)
+                .ok()
+                .filter(|client| client.roots_count > 0)
+                .ok_or(PemError::Certificate("ca"))?,
+            None => TlsClient::load(None)?,
+        };
+        if let Some((cert, key)) = identity {
+            let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert).collect();
+            let chain = chain.ok().filter(|chain| !chain.is_empty());
+            let chain = chain.ok_or(PemError::Certificate("cert"))?;
+            let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| PemError::Key)?;
+            let config = Arc::make_mut(&mut client.config);
+            let pair = CertifiedKey::from_der(chain, key, config.crypto_provider())
+                .map_err(PemError::Identity)?;
+            config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair));
+        }
+        Ok(client)
+    }
+
     /// Trusts the system's certificate authorities and those in `extra_pem`.
     ///
     /// Blocks. A system without any authority is no error (see [`TlsClient::roots_count`]): calls
@@ -38,13 +89,13 @@ impl TlsClient {
         let mut roots = RootCertStore::empty();
         let native = rustls_native_certs::load_native_certs();
         for error in &native.errors {
-            tracing::warn!(%error, "loading the system's certificate authorities");
+            tracing::warn!(%error, "cannot load the system's CA certificates");
         }
         let (_, unusable) = roots.add_parsable_certificates(native.certs);
         if unusable > 0 {
             tracing::warn!(
                 unusable,
-                "certificate authorities of the system that cannot be used"
+                "ignoring system CA certificates that cannot be parsed"
             );
         }
         TlsClient::with_roots(roots, extra_pem)

@@ -120,7 +120,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         1,
         100_000,
         Unit::Of("attempts"),
-        "Attempts of the node in flight to one sink; each shard has its share, at least one.",
+        "Maximum concurrent attempts per sink, divided among the shards. Each shard gets at least one.",
     )
     .or("32")
     .live(),
@@ -129,7 +129,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         1,
         10_000_000,
         Unit::Of("deliveries"),
-        "Deliveries of the node claimed and not finished.",
+        "Maximum concurrent attempts of the node, over all sinks.",
     )
     .or("4096")
     .live(),
@@ -138,7 +138,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         1 << 20,
         1 << 40,
         Unit::Bytes,
-        "Bytes of the hooks of those deliveries.",
+        "Maximum total size of the hooks being delivered.",
     )
     .or("128 MiB")
     .live(),
@@ -147,7 +147,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         100,
         600_000,
         Unit::Millis,
-        "The longest that an attempt may take.",
+        "Timeout of one attempt.",
     )
     .or("30000")
     .live(),
@@ -156,7 +156,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         1,
         1_000,
         Unit::Of("failures"),
-        "Failures in a row that open a sink's breaker.",
+        "Consecutive failures, counted over all cores, that open a sink's breaker. Error statuses and timeouts count once per hook.",
     )
     .or("5")
     .live(),
@@ -165,7 +165,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         100,
         3_600_000,
         Unit::Millis,
-        "How long a breaker stays open at first; it doubles.",
+        "Time until an open breaker first probes the sink. Doubles after each failed probe.",
     )
     .or("30000")
     .live(),
@@ -174,7 +174,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         100,
         86_400_000,
         Unit::Millis,
-        "How long a breaker stays open at most.",
+        "Maximum time between two probes.",
     )
     .or("300000")
     .live(),
@@ -183,7 +183,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         1,
         3_600_000,
         Unit::Millis,
-        "The wait after the first failure; it doubles.",
+        "Delay before the first retry. Doubles with each attempt.",
     )
     .or("100")
     .live(),
@@ -192,7 +192,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         1,
         86_400_000,
         Unit::Millis,
-        "The longest wait.",
+        "Maximum delay between two attempts.",
     )
     .or("300000")
     .live(),
@@ -207,7 +207,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     .live(),
     Key::boolean(
         "dispatch.retry.jitter",
-        "Spreads a wait over its upper half.",
+        "Multiplies each delay by a random factor from 0.5 to 1.",
     )
     .or("true")
     .live(),
@@ -219,15 +219,33 @@ pub(in crate::config) const EGRESS_KEYS: &[Key] = &[
         .live(),
     Key::boolean(
         "egress.allow_private",
-        "Allows sinks at private and loopback addresses. Link-local ones, where the metadata services of clouds are, need a block in `egress.allow`.",
+        "Allows sinks at private and loopback addresses. Link-local and cloud metadata addresses require an address block in `egress.allow`.",
     )
     .or("false")
     .live(),
     Key::texts(
         "egress.allow",
         &text::EGRESS,
-        "Address blocks and host names that sinks may reach whatever the two keys above say.",
+        "Address blocks and host names that sinks may reach regardless of `allow_http` and `allow_private`.",
     )
+    .live(),
+    Key::text(
+        "egress.proxy",
+        &super::delivery::PROXY_URL,
+        "HTTP proxy for deliveries, as `http://[user:password@]host:port`. The egress rules still apply to each sink. `HTTPS_PROXY` and similar variables are not read.",
+    )
+    .live(),
+    Key::texts(
+        "egress.no_proxy",
+        &text::EGRESS,
+        "Address blocks and exact host names to connect to without the proxy.",
+    )
+    .live(),
+    Key::boolean(
+        "egress.proxy_dns",
+        "Lets the proxy resolve the host names listed in `egress.allow`. The node then cannot check their addresses.",
+    )
+    .or("false")
     .live(),
 ];
 

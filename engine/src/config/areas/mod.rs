@@ -6,6 +6,7 @@
 mod backup;
 pub mod dedupe;
 pub(super) mod dedupe_key;
+pub mod delivery;
 pub mod dispatch;
 pub mod fleet;
 pub mod http;

@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use super::delivery::STATUS;
 use super::dispatch::DispatchConfig;
 use super::verify::decode_whsec;
 use crate::config::Secret;
@@ -131,17 +132,23 @@ const KAFKA: &[&str] = &["kafka"];
 const BROKERS: &[&str] = &["kafka", "jetstream"];
 
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::word("sources.*.sinks.#.type", &["http", "file", "log", "kafka", "jetstream"], "What the sink is.").required().live(),
-    Key::text("sources.*.sinks.#.name", &text::NAME, "With tenant and source, the identity of the sink: of its deliveries, its breaker and its metrics.").or_computed("the type").live(),
-    Key::boolean("sources.*.sinks.#.paused", "Lets its hooks wait.").or("false").live(),
-    Key::text("sources.*.sinks.#.url", &text::SINK_URL, "Where to deliver.").required().types(HTTP).live(),
-    Key::word("sources.*.sinks.#.method", &["post", "put", "patch"], "The method.").or("post").types(HTTP).live(),
-    Key::int("sources.*.sinks.#.timeout_ms", 100, 600_000, Unit::Millis, "The longest that an attempt may take; at most `dispatch.attempt_timeout_ms`.").or_computed("dispatch.attempt_timeout_ms").types(HTTP).live(),
+    Key::word("sources.*.sinks.#.type", &["http", "file", "log", "kafka", "jetstream"], "The sink type.").required().live(),
+    Key::text("sources.*.sinks.#.name", &text::NAME, "The sink name, unique within the source. Renaming a sink turns its undelivered hooks into dead letters.").or_computed("the type").live(),
+    Key::boolean("sources.*.sinks.#.paused", "Stops deliveries to the sink. Hooks are stored until it is resumed.").or("false").live(),
+    Key::text("sources.*.sinks.#.url", &text::SINK_URL, "The URL to deliver to.").required().types(HTTP).live(),
+    Key::word("sources.*.sinks.#.method", &["post", "put", "patch"], "The HTTP method.").or("post").types(HTTP).live(),
+    Key::int("sources.*.sinks.#.timeout_ms", 100, 600_000, Unit::Millis, "Timeout of one attempt; at most `dispatch.attempt_timeout_ms`.").or_computed("dispatch.attempt_timeout_ms").types(HTTP).live(),
     Key::pairs("sources.*.sinks.#.headers", &text::SINK_HEADER, "Headers to add. Their values are never shown.").types(HTTP).live(),
-    Key::secrets("sources.*.sinks.#.secret", "The Standard Webhooks secret that deliveries are signed with, or up to 8 of them while they are rotated: base64, with `whsec_` before it or without. Required unless `allow_unsigned`.").types(HTTP).live(),
-    Key::boolean("sources.*.sinks.#.allow_unsigned", "Delivers without a signature where there is no secret.").or("false").types(HTTP).live(),
-    Key::int("sources.*.sinks.#.max_response_bytes", 0, 16 << 20, Unit::Bytes, "The most that is read of a response.").or("65536").types(HTTP).live(),
-    Key::text("sources.*.sinks.#.path", &text::PATH, "The file; made when absent. Relative to the working directory.").required().types(&["file"]).live(),
+    Key::secrets("sources.*.sinks.#.secret", "The Standard Webhooks secret that deliveries are signed with, or up to 8 of them while they are rotated: base64, optionally prefixed with `whsec_`. Required unless `allow_unsigned`.").types(HTTP).live(),
+    Key::boolean("sources.*.sinks.#.allow_unsigned", "Delivers without a signature if no secret is set.").or("false").types(HTTP).live(),
+    Key::int("sources.*.sinks.#.max_response_bytes", 0, 16 << 20, Unit::Bytes, "Maximum number of response body bytes to read.").or("65536").types(HTTP).live(),
+    Key::texts("sources.*.sinks.#.retry_statuses", &STATUS, "Statuses to retry in addition to the defaults, such as `[403, 404]` or `[4xx]`. By default, all failures except 400, 401, 403, 404, 410, 413 and 422 are retried.").types(HTTP).live(),
+    Key::texts("sources.*.sinks.#.permanent_statuses", &STATUS, "Statuses that make the hook a dead letter, in addition to the defaults. In both lists, a single status takes precedence over a class.").types(HTTP).live(),
+    Key::map("sources.*.sinks.#.tls", "TLS settings for an https URL. The files are read at startup and at every reload.").types(HTTP).live(),
+    Key::text("sources.*.sinks.#.tls.ca", &text::PATH, "PEM file with the CA certificates to trust instead of the system's.").live(),
+    Key::text("sources.*.sinks.#.tls.cert", &text::PATH, "PEM file with the client certificate, followed by its intermediates. Requires `key`.").live(),
+    Key::text("sources.*.sinks.#.tls.key", &text::PATH, "PEM file with the unencrypted private key of `cert`.").live(),
+    Key::text("sources.*.sinks.#.path", &text::PATH, "The output file, created if missing. Relative to the working directory.").required().types(&["file"]).live(),
     Key::texts("sources.*.sinks.#.brokers", &text::BROKER, "The brokers.").required().types(KAFKA).live(),
     Key::text("sources.*.sinks.#.topic", &text::TOPIC, "The topic; it must exist.").required().types(KAFKA).live(),
     Key::text("sources.*.sinks.#.key", &text::ANY, "The key of the records.").or_computed("<tenant>/<source>").types(KAFKA).live(),

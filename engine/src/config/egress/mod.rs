@@ -20,11 +20,12 @@
 //! How a host is written makes no difference: `127.1`, `0x7f.1` and `2130706433` resolve to what they
 //! mean, and that is what is judged. (The configuration refuses such hosts as well, and zones.)
 //!
-//! Does not: resolve names, open connections, see redirects (deliveries follow none).
+//! `route` resolves names and chooses the proxy. Deliveries follow no redirects.
 //!
-//! Pure; runs on a shard core for every new connection, and at the configuration check.
+//! The decision is pure. It runs on a shard core for every new connection, and at the configuration check.
 
 mod class;
+mod route;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +34,7 @@ use std::net::IpAddr;
 use thiserror::Error;
 
 pub use class::{AddressClass, classify};
+pub(crate) use route::{RouteError, Router};
 
 use crate::config::{EgressConfig, EgressRule, UrlHost};
 
@@ -62,14 +64,8 @@ pub fn decide(
 ) -> Result<(), EgressRefusal> {
     let address = address.to_canonical();
     let class = classify(address);
-    let by_block = rules.allow.iter().any(|rule| match rule {
-        EgressRule::Cidr(block) => block.contains(address),
-        EgressRule::Host(_) => false,
-    });
-    let by_name = rules.allow.iter().any(|rule| match (rule, host) {
-        (EgressRule::Host(allowed), UrlHost::Name(name)) => same_name(allowed, name),
-        _ => false,
-    });
+    let by_block = lists_address(&rules.allow, address);
+    let by_name = lists_host(&rules.allow, host);
     if !https && !rules.allow_http && !by_block && !by_name {
         return Err(EgressRefusal::PlainHttp);
     }
@@ -89,6 +85,19 @@ pub fn decide(
     } else {
         Err(EgressRefusal::Address { address, class })
     }
+}
+
+fn lists_address(rules: &[EgressRule], address: IpAddr) -> bool {
+    rules
+        .iter()
+        .any(|rule| matches!(rule, EgressRule::Cidr(block) if block.contains(address)))
+}
+
+fn lists_host(rules: &[EgressRule], host: &UrlHost) -> bool {
+    rules.iter().any(|rule| match (rule, host) {
+        (EgressRule::Host(listed), UrlHost::Name(name)) => same_name(listed, name),
+        _ => false,
+    })
 }
 
 /// Names compare without regard to case and to the dot at the end.

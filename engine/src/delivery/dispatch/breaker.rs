@@ -1,4 +1,5 @@
-//! The breaker of one sink on one core: stops trying a sink that does not answer.
+//! The circuit breaker state machine. Each shard runs one per sink to time its probes; `gate`
+//! opens and closes it according to the node-wide failure count.
 //!
 //! | state | event | next |
 //! |---|---|---|

@@ -39,8 +39,11 @@ use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric};
 
 mod attempt;
 mod scan;
+mod status;
 
-/// How often deadlines of attempts are looked at while some are in flight.
+pub(crate) use status::Failure;
+
+/// How often attempt deadlines and open breakers are checked, while there are any.
 const SWEEP_MS: u64 = 200;
 /// Rows taken up or brought forward before others get the core.
 const SLICE_ROWS: u32 = 256;
@@ -71,8 +74,8 @@ struct Inner<B: Backlog> {
     /// By sink number; `None`: gone or not known.
     plans: RefCell<Vec<Option<Plan>>>,
     tenants: RefCell<HashMap<Box<[u8]>, TenantNo>>,
-    /// The last failed attempt of each sink: when, by the wall clock, and why.
-    failures: RefCell<HashMap<SinkNo, (u64, Cause)>>,
+    /// The last failed attempt of each sink.
+    failures: RefCell<HashMap<SinkNo, Failure>>,
     oldest: Oldest,
     /// Ranges of seqs whose rows are to be taken up. Neighbours are joined, so that it stays short
     /// however long nobody comes to it.
@@ -168,7 +171,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
         self.inner.wake();
     }
 
-    /// Other sinks from now on (reload). Rows, breakers and attempts in flight stay.
+    /// Replaces the sinks on a reload. Rows and attempts in flight are kept. A sink whose address
+    /// or credentials changed is retried at once; other breakers keep their state.
     pub fn set_table(&self, table: Rc<dyn SinkTable>) {
         *self.inner.table.borrow_mut() = table;
         for sink in self.inner.backlog.sinks() {
@@ -199,7 +203,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
     /// When a sink's last failed attempt ended, wall milliseconds, and why; `None` when none has
     /// failed on this core since the start.
     pub fn last_failure(&self, sink: SinkNo) -> Option<(u64, Cause)> {
-        self.inner.failures.borrow().get(&sink).copied()
+        let failures = self.inner.failures.borrow();
+        failures.get(&sink).map(|last| (last.at_ms, last.cause))
     }
 
     /// What a sink is today.
@@ -286,6 +291,7 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
         has_more |= inner.advance(now_ms);
         if now_ms >= sweep_at {
             inner.deadlines.sweep(now_ms);
+            inner.scheduler.borrow_mut().sync_open_breakers(now_ms);
             sweep_at = now_ms + SWEEP_MS;
         }
         has_more |= inner.start_workers();
@@ -295,8 +301,11 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
             continue;
         }
         let mut wake_at = inner.scheduler.borrow().next_wake_ms();
-        // Nothing tells when the store has room again.
-        if inner.scheduler.borrow().inflight().rows > 0 || !inner.backlog.has_room() {
+        // Free space in the store and breakers closed by other shards are found by polling.
+        if inner.scheduler.borrow().inflight().rows > 0
+            || inner.scheduler.borrow().has_open_breakers()
+            || !inner.backlog.has_room()
+        {
             wake_at = Some(wake_at.map_or(sweep_at, |at_ms| at_ms.min(sweep_at)));
         }
         inner.wait(&mut timer, wake_at).await;
@@ -378,46 +387,23 @@ impl<B: Backlog + 'static> Inner<B> {
         }
     }
 
-    /// Says what a breaker did: at most once per open period and sink.
-    fn tell_breaker(&self, sink: SinkNo, state: BreakerState, now_ms: u64) {
-        let failure = self.failures.borrow().get(&sink).copied();
-        let Some(name) = self.backlog.sink_name(sink) else {
-            return;
-        };
-        let [source, sink] = [&name.source, &name.name].map(|part| String::from_utf8_lossy(part));
-        let (source, sink) = (&*source, &*sink);
-        match state {
-            BreakerState::Open { until_ms } => {
-                let for_ms = until_ms.saturating_sub(now_ms);
-                let cause = failure.map(|(_, cause)| cause.to_string());
-                tracing::warn!(
-                    source,
-                    sink,
-                    cause,
-                    for_ms,
-                    "the sink fails; its deliveries wait"
-                );
-            }
-            BreakerState::Closed => tracing::info!(source, sink, "the sink works again"),
-            BreakerState::HalfOpen | BreakerState::Probing => {}
-        }
-    }
-
-    /// Looks a sink up in today's table.
+    /// Applies the current configuration of a sink to its lane.
     fn learn(&self, sink: SinkNo) {
         let Some(name) = self.backlog.sink_name(sink) else {
             return;
         };
         let plan = self.table.borrow().plan(&name);
         let before = self.plans.borrow().get(usize::from(sink.0)).cloned();
+        let before = before.flatten();
+        self.follow_target(sink, before.as_ref(), plan.as_ref());
         let state = match &plan {
             None => LaneState::Gone,
             Some(plan) => LaneState::Live(LaneConfig {
                 tenant: self.tenant_no(&name.tenant),
                 concurrency: plan.concurrency,
                 retry: plan.retry,
-                paused: match (before.flatten(), self.scheduler.borrow().sink(sink)) {
-                    // What was ordered meanwhile holds until the file says something new.
+                paused: match (before, self.scheduler.borrow().sink(sink)) {
+                    // A pause set through the API stays until `paused` changes in the file.
                     (Some(before), LaneState::Live(lane)) if before.paused == plan.paused => {
                         lane.paused
                     }
@@ -431,6 +417,21 @@ impl<B: Backlog + 'static> Inner<B> {
         }
         plans[usize::from(sink.0)] = plan;
         self.scheduler.borrow_mut().set_sink(sink, state);
+    }
+
+    /// Connects the lane to the sink's node-wide state, and resets that state if the sink changed.
+    fn follow_target(&self, sink: SinkNo, before: Option<&Plan>, after: Option<&Plan>) {
+        let mut scheduler = self.scheduler.borrow_mut();
+        if let Some(health) = after.and_then(|plan| plan.target.health()) {
+            scheduler.share_health(sink, health);
+        }
+        match (before, after) {
+            (Some(old), Some(new)) if old.target.fingerprint() != new.target.fingerprint() => {
+                scheduler.retry_now(sink, self.now_ms());
+            }
+            (Some(_), None) => scheduler.share_health(sink, Default::default()),
+            _ => {}
+        }
     }
 
     fn tenant_no(&self, tenant: &[u8]) -> TenantNo {

@@ -13,8 +13,10 @@
 use ankusa_wal::SinkNo;
 
 use super::backoff::RetryPolicy;
-use super::breaker::Breaker;
+use super::breaker::BreakerState;
+use super::gate::Gate;
 use super::links::{Fifo, Links};
+use super::ready::ReadyRows;
 
 /// What a turn is worth, in bytes.
 pub(super) const QUANTUM: i64 = 256 * 1024;
@@ -84,8 +86,10 @@ pub(super) struct Lane {
     pub(super) state: LaneState,
     /// Whose it is, also when the sink is gone.
     tenant: TenantNo,
-    pub(super) breaker: Breaker,
-    pub(super) ready: Fifo,
+    pub(super) gate: Gate,
+    pub(super) ready: ReadyRows,
+    /// Rows in flight that have failed before.
+    pub(super) retries_inflight: u32,
     pub(super) inflight: Load,
     pub(super) deficit: i64,
     /// Its head did not fit its share of the bytes: waits for one of its own to end.
@@ -97,8 +101,9 @@ impl Lane {
         Lane {
             state: LaneState::Unknown,
             tenant: TenantNo::default(),
-            breaker: Breaker::new(),
-            ready: Fifo::default(),
+            gate: Gate::default(),
+            ready: ReadyRows::default(),
+            retries_inflight: 0,
             inflight: Load::default(),
             deficit: 0,
             full: false,
@@ -126,18 +131,30 @@ impl Lane {
     }
 
     fn may_start(&self) -> bool {
-        if self.ready.is_empty() {
-            return false;
+        self.next_queue().is_some()
+    }
+
+    /// The queue whose first row may start now.
+    pub(super) fn next_queue(&self) -> Option<usize> {
+        let config = match self.state {
+            LaneState::Unknown => return None,
+            LaneState::Gone => return self.ready.least_tried(),
+            LaneState::Live(config) => config,
+        };
+        if config.paused || self.full || self.gate.paused_until_ms().is_some() {
+            return None;
         }
-        match self.state {
-            LaneState::Unknown => false,
-            LaneState::Live(config) => {
-                !config.paused
-                    && !self.full
-                    && self.breaker.admits(self.inflight.rows, config.concurrency)
-            }
-            LaneState::Gone => true,
+        // The probe may start even if hanging attempts fill the window.
+        if self.gate.state() == BreakerState::HalfOpen {
+            return self.ready.least_tried();
         }
+        if self.inflight.rows >= config.concurrency {
+            return None;
+        }
+        // Retries that hang must leave part of the window to new hooks.
+        let retries_max = (config.concurrency - config.concurrency.div_ceil(4)).max(1);
+        self.ready
+            .next_in_turn(self.gate.hold(), self.retries_inflight < retries_max)
     }
 }
 

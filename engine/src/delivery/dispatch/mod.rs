@@ -1,8 +1,9 @@
 //! Dispatch: at least once, unordered delivery of what is durable.
 //!
 //! [`scheduler`] decides (no I/O, no clock); its parts are the lists of 4 bytes per row
-//! (`links`), the timer wheel (`wheel`), turns and windows (`lanes`), the breaker and the
-//! back-off. [`driver`] obeys it, over what [`backlog`] asks of the store. Everything runs on
+//! (`links`), the timer wheel (`wheel`), turns and windows (`lanes`), the back-off and the
+//! breaker (`gate` per shard, `health` per node).
+//! [`driver`] obeys it, over what [`backlog`] asks of the store. Everything runs on
 //! the shard's core.
 
 pub mod backlog;
@@ -17,8 +18,11 @@ pub mod scheduler;
 pub mod verdict;
 
 mod deadlines;
+mod gate;
+mod health;
 mod links;
 mod oldest;
+mod ready;
 mod replayed;
 mod wheel;
 
@@ -31,6 +35,7 @@ pub use backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
 pub use breaker::{Breaker, BreakerPolicy, BreakerState};
 pub use driver::Dispatch;
 pub use gauges::Gauges;
+pub use health::SinkHealth;
 pub use lanes::{LaneConfig, LaneState, Load, TenantNo};
 pub use outcome::{Cause, Outcome};
 pub use plan::{Attempt, Plan, SinkTable, Target, limits};

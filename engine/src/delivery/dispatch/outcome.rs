@@ -31,6 +31,17 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// The `Retry-After` of a response that is retried. It applies to the whole sink.
+    pub(super) fn requested_pause_ms(self) -> Option<u64> {
+        match self {
+            Outcome::Retry {
+                cause: Cause::Status(_),
+                retry_after_ms,
+            } => retry_after_ms,
+            _ => None,
+        }
+    }
+
     /// It failed so, and the sink did not say when it may work.
     pub fn retry(cause: Cause) -> Outcome {
         Outcome::Retry {
@@ -74,6 +85,19 @@ impl Cause {
     /// more. (403 and 404 are also said of what one hook is about.)
     pub fn is_of_every_hook(self) -> bool {
         matches!(self, Cause::Status(401 | 410))
+    }
+
+    /// Whether a rejection may be about the credentials or the route rather than the hook.
+    pub(super) fn may_reject_every_hook(self) -> bool {
+        self.is_of_every_hook() || matches!(self, Cause::Status(403 | 404))
+    }
+
+    /// Whether the sink may have seen the hook before failing, so that another hook could succeed.
+    pub(super) fn may_depend_on_hook(self) -> bool {
+        matches!(
+            self,
+            Cause::Status(_) | Cause::Redirect(_) | Cause::Timeout | Cause::Protocol
+        )
     }
 
     /// One word of a fixed set, for metrics and lists.

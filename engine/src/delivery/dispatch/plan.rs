@@ -4,11 +4,13 @@
 
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ankusa_wal::SinkName;
 
 use super::backoff::RetryPolicy;
 use super::breaker::BreakerPolicy;
+use super::health::SinkHealth;
 use super::outcome::Outcome;
 use super::scheduler::Limits;
 use crate::config::DispatchConfig;
@@ -25,6 +27,21 @@ pub trait Target {
     /// # Cancel safety
     /// Dropping it gives the attempt up; the sink may have the hook all the same.
     fn deliver<'a>(&'a self, envelope: &'a [u8], replay: Option<ReplayId>) -> Attempt<'a>;
+
+    /// The state that all shards share for this sink. With `None`, each shard has its own breaker.
+    fn health(&self) -> Option<Arc<SinkHealth>> {
+        None
+    }
+
+    /// A hash of the address and credentials. A reload that changes it closes the breaker.
+    fn fingerprint(&self) -> u64 {
+        0
+    }
+
+    /// The error text of the attempt that just completed. Call it before the next `await`.
+    fn take_error(&self) -> Option<String> {
+        None
+    }
 }
 
 /// A sink as it is configured today.

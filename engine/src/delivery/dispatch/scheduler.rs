@@ -8,7 +8,8 @@
 //!
 //! Invariants: a row is in one place at a time and never in flight twice; none is dropped while
 //! the store says it is due; a row starts only after the caller said it is durable, never before
-//! its due time, never while its sink is paused or its breaker open.
+//! its due time (except after "retry now"), and never while its sink is paused or its breaker
+//! holds it back.
 //!
 //! It does not persist anything: the caller writes each [`Verdict`]. Runs on the shard's core.
 
@@ -16,15 +17,18 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use ankusa_wal::SinkNo;
-use ankusa_wal::state::ATTEMPTS_MAX;
 
 use super::RowId;
 use super::breaker::{BreakerPolicy, BreakerState};
+use super::gate::Ticket;
 use super::lanes::{LaneConfig, LaneState, Lanes, Load};
 use super::links::Links;
 use super::outcome::Outcome;
-use super::verdict::{DeadReason, Verdict};
+use super::ready::UNTRIED;
+use super::verdict::Verdict;
 use super::wheel::Wheel;
+
+mod gates;
 
 /// What the store knows of a row, as far as a decision needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +94,7 @@ pub struct Start {
     pub attempt: u32,
     /// Bytes of the hook.
     pub bytes: u32,
-    probe: bool,
+    ticket: Ticket,
 }
 
 /// What [`Scheduler::next`] wants done.
@@ -127,9 +131,14 @@ pub struct Scheduler {
     lanes: Lanes,
     inflight: Load,
     ready_count: u32,
-    /// When open breakers become half open; an entry is good while its lane still says so.
+    /// When open periods and `Retry-After` pauses end. Outdated entries have no effect.
     reopenings: BinaryHeap<Reverse<(u64, u16)>>,
     breaker_transitions: u64,
+    /// Sinks whose breaker is not closed.
+    open_breakers: Vec<SinkNo>,
+    expedited: gates::Expedited,
+    /// The last time that the caller supplied.
+    now_ms: u64,
 }
 
 impl Scheduler {
@@ -144,6 +153,9 @@ impl Scheduler {
             ready_count: 0,
             reopenings: BinaryHeap::new(),
             breaker_transitions: 0,
+            open_breakers: Vec::new(),
+            expedited: gates::Expedited::default(),
+            now_ms,
         }
     }
 
@@ -175,7 +187,7 @@ impl Scheduler {
     pub fn breaker(&self, sink: SinkNo) -> BreakerState {
         self.lanes
             .get(sink)
-            .map_or(BreakerState::Closed, |lane| lane.breaker.state())
+            .map_or(BreakerState::Closed, |lane| lane.gate.state())
     }
 
     /// Pauses or resumes a sink; false when it is not configured.
@@ -207,7 +219,7 @@ impl Scheduler {
             .wheel
             .insert(&mut self.links, row.0, now_ms + wait_ms, now_ms)
         {
-            self.make_ready(row, facts.sink);
+            self.make_ready(row, facts.sink, facts.attempts);
         }
         true
     }
@@ -215,22 +227,21 @@ impl Scheduler {
     /// Brings time forward: rows whose due time has come become ready, breakers half open.
     /// At most `budget` rows; true when there is more to do.
     pub fn advance(&mut self, now_ms: u64, rows: &impl Rows, budget: u32) -> bool {
+        self.now_ms = now_ms;
         while let Some(&Reverse((until_ms, no))) = self.reopenings.peek() {
             if until_ms > now_ms {
                 break;
             }
             self.reopenings.pop();
-            if self.lanes.get_mut(SinkNo(no)).breaker.tick(now_ms) {
-                self.breaker_transitions += 1;
-                self.lanes.refresh(SinkNo(no));
-            }
+            self.change_gate(SinkNo(no), now_ms, |_, _| {});
         }
+        let has_more = self.expedite(now_ms, rows, budget);
         for _ in 0..budget {
             let Some(row) = self.wheel.pop_due(&mut self.links, now_ms) else {
-                return false;
+                return has_more;
             };
             if let Some(facts) = rows.facts(RowId(row)) {
-                self.make_ready(RowId(row), facts.sink);
+                self.make_ready(RowId(row), facts.sink, facts.attempts);
             }
         }
         true
@@ -252,24 +263,28 @@ impl Scheduler {
     pub fn next(&mut self, rows: &impl Rows) -> Option<Decision> {
         loop {
             let no = self.lanes.turn()?;
+            self.sync(no, self.now_ms);
             let lane = self.lanes.get_mut(no);
-            let row = RowId(lane.ready.head()?);
+            let Some(queue) = lane.next_queue() else {
+                continue;
+            };
+            let row = RowId(lane.ready.head(queue)?);
             let facts = rows.facts(row);
             let Some(facts) = facts.filter(|facts| facts.sink == no) else {
                 // The store has finished the row meanwhile, or its number names another row now.
-                self.take_ready(no);
+                self.take_ready(no, queue);
                 if let Some(facts) = facts {
-                    self.make_ready(row, facts.sink);
+                    self.make_ready(row, facts.sink, facts.attempts);
                 }
                 continue;
             };
             if lane.state == LaneState::Gone {
-                self.take_ready(no);
+                self.take_ready(no, queue);
                 self.lanes.charge(no, 0);
                 return Some(Decision::SinkGone(row, no));
             }
             match self.room(no, facts.bytes) {
-                Room::Yes => return Some(Decision::Start(self.start(row, no, facts))),
+                Room::Yes => return Some(Decision::Start(self.start(row, queue, facts))),
                 Room::NotForLane => self.lanes.get_mut(no).full = true,
                 Room::NotForTenant => {
                     let tenant = self.lanes.get_mut(no).tenant();
@@ -286,24 +301,29 @@ impl Scheduler {
     /// nothing about the row.
     pub fn let_go(&mut self, start: Start, outcome: Outcome, now_ms: u64) {
         let sink = start.sink;
+        self.sync(sink, now_ms);
         self.release(start, outcome, now_ms);
         self.lanes.refresh(sink);
     }
 
+    /// Frees the attempt's place in the windows and reports its outcome to the sink's gate.
     fn release(&mut self, start: Start, outcome: Outcome, now_ms: u64) {
         let Start {
             row,
             sink,
             bytes,
-            probe,
+            ticket,
             ..
         } = start;
         self.links.release(row.0);
         self.inflight.remove(bytes);
         let tenant = self.lanes.get_mut(sink).tenant();
-        self.judge_breaker(sink, outcome, probe, now_ms);
+        self.change_gate(sink, now_ms, |gate, policy| {
+            gate.finish(ticket, row, outcome, policy, now_ms);
+        });
         let lane = self.lanes.get_mut(sink);
         lane.inflight.remove(bytes);
+        lane.retries_inflight -= u32::from(ticket.is_retry);
         lane.full = false;
         let tenant = self.lanes.tenant_mut(tenant);
         tenant.inflight.remove(bytes);
@@ -315,41 +335,22 @@ impl Scheduler {
         let Start {
             row, sink, attempt, ..
         } = start;
+        self.sync(sink, now_ms);
+        let lane = self.lanes.get_mut(sink);
+        let was_failing = lane.gate.was_failing(start.ticket);
+        let verdict = Verdict::decide(outcome, attempt, was_failing, &lane.retry(), random);
         self.release(start, outcome, now_ms);
-        let retry = self.lanes.get_mut(sink).retry();
-        let verdict = match outcome {
-            Outcome::Delivered => Verdict::Delivered,
-            Outcome::Permanent { .. } => Verdict::Dead {
-                attempts: attempt,
-                reason: DeadReason::Permanent,
-            },
-            Outcome::Retry { .. } if attempt >= retry.attempts_max.min(ATTEMPTS_MAX.into()) => {
-                Verdict::Dead {
-                    attempts: attempt,
-                    reason: DeadReason::AttemptsExhausted,
-                }
-            }
-            Outcome::Retry { retry_after_ms, .. } => Verdict::RetryIn {
-                attempts: attempt,
-                delay_ms: retry.delay_with_retry_after_ms(
-                    attempt,
-                    random,
-                    retry_after_ms.unwrap_or(0),
-                ),
-            },
-            Outcome::NotMade { .. } => Verdict::Unchanged,
-        };
-        let again_ms = match (verdict, outcome) {
-            (Verdict::RetryIn { delay_ms, .. }, _) => Some(delay_ms),
-            (_, Outcome::NotMade { again_ms, .. }) => Some(again_ms),
+        let again = match (verdict, outcome) {
+            (Verdict::RetryIn { delay_ms, attempts }, _) => Some((delay_ms, attempts)),
+            (_, Outcome::NotMade { again_ms, .. }) => Some((again_ms, attempt - 1)),
             _ => None,
         };
-        if let Some(again_ms) = again_ms
+        if let Some((again_ms, attempts)) = again
             && !self
                 .wheel
                 .insert(&mut self.links, row.0, now_ms + again_ms, now_ms)
         {
-            self.make_ready(row, sink);
+            self.make_ready(row, sink, attempts);
         }
         self.lanes.refresh(sink);
         verdict
@@ -357,9 +358,10 @@ impl Scheduler {
 
     /// Gauges. Walks the lanes: not for every event.
     pub fn counts(&self) -> Counts {
+        let expedited: u32 = self.expedited.wheels.iter().map(Wheel::count).sum();
         let mut counts = Counts {
             ready_count: self.ready_count,
-            scheduled_count: self.wheel.count(),
+            scheduled_count: self.wheel.count() + expedited,
             inflight: self.inflight,
             ..Counts::default()
         };
@@ -369,7 +371,7 @@ impl Scheduler {
             }
             if let LaneState::Live(config) = lane.state {
                 // Nothing is sent to a paused one, so that its breaker could never close.
-                let is_open = !config.paused && lane.breaker.state() != BreakerState::Closed;
+                let is_open = !config.paused && lane.gate.state() != BreakerState::Closed;
                 counts.paused_sinks_count += u32::from(config.paused);
                 counts.open_breakers_count += u32::from(is_open);
             }
@@ -377,11 +379,11 @@ impl Scheduler {
         counts
     }
 
-    /// The row at the head of every lane that has one: the one that waits longest there.
+    /// The first row of each queue of each lane. A lane's longest-waiting row is among them.
     pub fn heads(&self) -> impl Iterator<Item = (SinkNo, RowId)> {
         self.lanes
             .iter()
-            .filter_map(|(no, lane)| lane.ready.head().map(|row| (no, RowId(row))))
+            .flat_map(|(no, lane)| lane.ready.heads().map(move |row| (no, RowId(row))))
     }
 
     /// How often a breaker changed its state so far.
@@ -399,30 +401,36 @@ impl Scheduler {
         self.links.bytes() + self.lanes.bytes() + self.wheel.bytes() + size_of::<Scheduler>()
     }
 
-    fn make_ready(&mut self, row: RowId, sink: SinkNo) {
-        self.lanes.get_mut(sink).ready.push(&mut self.links, row.0);
+    fn make_ready(&mut self, row: RowId, sink: SinkNo, attempts: u32) {
+        self.lanes
+            .get_mut(sink)
+            .ready
+            .push(&mut self.links, row.0, attempts);
         self.ready_count += 1;
         self.lanes.refresh(sink);
     }
 
-    fn take_ready(&mut self, sink: SinkNo) {
+    fn take_ready(&mut self, sink: SinkNo, queue: usize) {
         if self
             .lanes
             .get_mut(sink)
             .ready
-            .pop(&mut self.links)
+            .pop(&mut self.links, queue)
             .is_some()
         {
             self.ready_count -= 1;
         }
     }
 
-    fn start(&mut self, row: RowId, sink: SinkNo, facts: RowFacts) -> Start {
-        self.take_ready(sink);
+    fn start(&mut self, row: RowId, queue: usize, facts: RowFacts) -> Start {
+        let sink = facts.sink;
+        self.take_ready(sink, queue);
         self.links.hold(row.0);
         self.lanes.charge(sink, facts.bytes);
         let lane = self.lanes.get_mut(sink);
-        let probe = lane.breaker.start();
+        let probe = lane.gate.state() == BreakerState::HalfOpen;
+        let ticket = lane.gate.start(queue != UNTRIED);
+        lane.retries_inflight += u32::from(ticket.is_retry);
         lane.inflight.add(facts.bytes);
         let tenant = lane.tenant();
         self.lanes.tenant_mut(tenant).inflight.add(facts.bytes);
@@ -433,7 +441,7 @@ impl Scheduler {
             sink,
             attempt: facts.attempts + 1,
             bytes: facts.bytes,
-            probe,
+            ticket,
         }
     }
 
@@ -470,24 +478,6 @@ impl Scheduler {
             Room::Yes
         } else {
             Room::NotForCore
-        }
-    }
-
-    fn judge_breaker(&mut self, sink: SinkNo, outcome: Outcome, probe: bool, now_ms: u64) {
-        let breaker = &mut self.lanes.get_mut(sink).breaker;
-        let works = match outcome {
-            Outcome::Delivered => true,
-            // A refusal of this hook is an answer. One of whoever asks is not: all the others would be
-            // refused, and be dead letters, too.
-            Outcome::Permanent { cause } => !cause.is_of_every_hook(),
-            Outcome::Retry { .. } => false,
-            Outcome::NotMade { .. } => return breaker.forget(probe),
-        };
-        if works {
-            self.breaker_transitions += u64::from(breaker.success(probe));
-        } else if let Some(until_ms) = breaker.failure(&self.limits.breaker, probe, now_ms) {
-            self.breaker_transitions += 1;
-            self.reopenings.push(Reverse((until_ms, sink.0)));
         }
     }
 }

@@ -1,6 +1,11 @@
 //! What becomes of a row after an attempt.
 //!
-//! Plain data; runs anywhere.
+//! Pure; runs anywhere.
+
+use ankusa_wal::state::ATTEMPTS_MAX;
+
+use super::backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
+use super::outcome::Outcome;
 
 /// What to write about the row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,10 +30,52 @@ pub enum Verdict {
     Unchanged,
 }
 
+impl Verdict {
+    /// Decides what follows the `attempt`th attempt. `sink_was_failing` says that the breaker was
+    /// open during the attempt, so the hook may not be at fault. `random` is 64 random bits.
+    pub(super) fn decide(
+        outcome: Outcome,
+        attempt: u32,
+        sink_was_failing: bool,
+        retry: &RetryPolicy,
+        random: u64,
+    ) -> Verdict {
+        let dead = |reason| Verdict::Dead {
+            attempts: attempt,
+            reason,
+        };
+        let asked_ms = match outcome {
+            Outcome::Delivered => return Verdict::Delivered,
+            Outcome::NotMade { .. } => return Verdict::Unchanged,
+            Outcome::Permanent { cause } if sink_was_failing && cause.may_reject_every_hook() => 0,
+            Outcome::Permanent { .. } => return dead(DeadReason::Permanent),
+            Outcome::Retry { retry_after_ms, .. } => retry_after_ms.unwrap_or(0),
+        };
+        // An open breaker lets first attempts through. With a limit of one attempt, they would
+        // turn the whole backlog into dead letters.
+        let is_exempt = sink_was_failing && attempt == 1;
+        if attempt >= retry.attempts_max.min(ATTEMPTS_MAX.into()) && !is_exempt {
+            return dead(DeadReason::AttemptsExhausted);
+        }
+        let backoff_ms = retry.delay_with_retry_after_ms(attempt, random, asked_ms);
+        let delay_ms = match outcome.requested_pause_ms() {
+            Some(pause_ms @ 1..) => pause_ms.min(RETRY_AFTER_MS_MAX),
+            _ => backoff_ms,
+        };
+        // A short Retry-After must not use up the attempts sooner than the backoff would. The
+        // attempt counts with probability delay / backoff, which needs no state per row.
+        let counts = attempt == 1 || random % backoff_ms < delay_ms;
+        Verdict::RetryIn {
+            attempts: attempt - u32::from(!counts),
+            delay_ms,
+        }
+    }
+}
+
 /// Why a row became a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeadReason {
-    /// The sink refused it for good.
+    /// The sink rejected the hook permanently.
     Permanent,
     /// The last allowed attempt failed.
     AttemptsExhausted,

@@ -3,15 +3,16 @@
 //! | status | outcome |
 //! |---|---|
 //! | 2xx | delivered |
-//! | 400 401 403 404 410 413 422 | dead letter at once: asking again does not change the answer |
+//! | 400 401 403 404 410 413 422 | rejected permanently |
 //! | 3xx | retried; not followed, since following would resend the hook elsewhere or as a GET. An operator puts the URL right, and what waited is delivered without a replay |
 //! | 408 429 5xx | retried, after `Retry-After` where it says so |
 //! | anything else | retried |
 //!
-//! Pure.
+//! A sink's `retry_statuses` and `permanent_statuses` override this table. Pure.
 
 use std::time::{Duration, SystemTime};
 
+use crate::config::delivery::StatusRules;
 use crate::delivery::dispatch::RETRY_AFTER_MS_MAX;
 use crate::delivery::dispatch::{Cause, Outcome};
 
@@ -29,6 +30,24 @@ pub fn judge(status: u16, retry_after: Option<&[u8]>, now_ms: u64) -> Outcome {
                 408 | 429 | 500..=599 => retry_after.and_then(|v| parse_retry_after(v, now_ms)),
                 _ => None,
             },
+        },
+    }
+}
+
+/// As [`judge`], with the sink's own status rules applied first.
+pub(super) fn judge_with(
+    rules: &StatusRules,
+    status: u16,
+    retry_after: Option<&[u8]>,
+    now_ms: u64,
+) -> Outcome {
+    let cause = Cause::Status(status);
+    match rules.is_retried(status) {
+        None => judge(status, retry_after, now_ms),
+        Some(false) => Outcome::Permanent { cause },
+        Some(true) => Outcome::Retry {
+            cause,
+            retry_after_ms: retry_after.and_then(|value| parse_retry_after(value, now_ms)),
         },
     }
 }

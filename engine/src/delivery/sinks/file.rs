@@ -257,7 +257,7 @@ fn run(path: &Path, queue: &Queue) {
         }
         let written = append_batch(path, &mut open, &batch);
         if let Err(error) = &written {
-            tracing::warn!(%error, path = %path.display(), lines = batch.len(), "file sink");
+            tracing::warn!(%error, path = %path.display(), lines = batch.len(), "cannot write to the file sink; the deliveries will be retried");
             open = None;
         }
         for line in batch.drain(..) {

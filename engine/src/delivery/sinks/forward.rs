@@ -22,6 +22,8 @@ pub struct ForwardRule {
     only: Option<Vec<String>>,
     /// The header in which the provider sends its token: it opens this source's door.
     credential: Option<String>,
+    /// `http.prefix`, needed to find the sub-path in a stored path.
+    pub(super) prefix: String,
 }
 
 impl ForwardRule {
@@ -33,6 +35,7 @@ impl ForwardRule {
     /// The rule of a source.
     pub fn new(source: &SourceConfig) -> ForwardRule {
         ForwardRule {
+            prefix: String::new(),
             only: source.forward_headers.clone(),
             credential: match &source.verify {
                 VerifyConfig::Bearer { header, .. } => Some(header.clone()),
@@ -78,10 +81,10 @@ mod tests {
 
     #[test]
     fn the_page_names_every_header_that_never_goes_on() {
-        let page = include_str!("../../../../docs/delivery.md");
+        let page = include_str!("../../../../docs/sinks.md");
         let row = page
             .lines()
-            .find(|l| l.starts_with("| whatever it says"))
+            .find(|l| l.starts_with("| Never forwarded"))
             .unwrap();
         let named: Vec<&str> = row.split('`').skip(1).step_by(2).collect();
         for never in NEVER {
@@ -108,7 +111,7 @@ mod tests {
         }
         let none = ForwardRule {
             only: Some(Vec::new()),
-            credential: None,
+            ..ForwardRule::all()
         };
         assert!(none.forwards(ALWAYS) && !none.forwards(b"user-agent"));
     }

@@ -12,22 +12,32 @@ use std::cell::RefCell;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use ankusa_net::client::{Answer, Call, CallError, Chunks, Destination, Scheme};
+use ankusa_net::client::{Answer, Call, CallError, Chunks, Destination, Proxy, Route, Scheme};
 use hyper::header::{HeaderMap, RETRY_AFTER};
 use hyper::{Method, Uri};
 
 use super::addresses::Addresses;
-use super::answer::judge;
+use super::answer::judge_with;
 use super::forward::ForwardRule;
 use super::request::{OwnHeaders, request_headers};
 use super::stamp::{Signer, stamp};
 use super::{Delivery, SinkContext, SinkError};
-use crate::config::egress;
+use crate::config::delivery::{ProxyConfig, SinkOptions};
+use crate::config::egress::{RouteError, Router};
 use crate::config::{HttpSinkConfig, SinkMethod, SinkUrl, UrlHost};
 use crate::delivery::dispatch::{Cause, Outcome};
 
 /// How soon a delivery that found no free connection is tried again.
 const BUSY_AGAIN_MS: u64 = 1_000;
+
+/// Why an attempt got no response.
+#[derive(Debug, thiserror::Error)]
+enum SendError {
+    #[error(transparent)]
+    Route(#[from] RouteError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
 
 /// An HTTP endpoint.
 pub struct HttpSink {
@@ -40,6 +50,8 @@ pub struct HttpSink {
     timeout_ms: u64,
     response_bytes_max: usize,
     context: SinkContext,
+    options: SinkOptions,
+    router: Router,
     addresses: Addresses,
     destination: RefCell<Option<Rc<Destination>>>,
 }
@@ -70,9 +82,17 @@ impl HttpSink {
             timeout_ms: config.timeout_ms,
             response_bytes_max: usize::try_from(config.max_response_bytes).unwrap_or(usize::MAX),
             context: context.clone(),
+            options: SinkOptions::default(),
+            router: router(context, None),
             addresses: Addresses::default(),
             destination: RefCell::new(None),
         })
+    }
+
+    /// Applies the sink's TLS and status settings and the egress proxy.
+    pub(super) fn configure(&mut self, options: SinkOptions, proxy: Option<ProxyConfig>) {
+        self.options = options;
+        self.router = router(&self.context, proxy);
     }
 
     /// Makes one attempt.
@@ -80,10 +100,34 @@ impl HttpSink {
     /// # Cancel safety
     /// Dropping it closes the connection; the endpoint may have received the hook.
     pub async fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
-        let dial = match self.resolve().await {
-            Ok(allowed) => self.addresses.dial(&allowed, self.timeout_ms),
-            Err(outcome) => return outcome,
-        };
+        self.deliver_with_error(delivery).await.0
+    }
+
+    /// As [`HttpSink::deliver`], with the error text if there was no response.
+    pub(super) async fn deliver_with_error(
+        &self,
+        delivery: &Delivery<'_>,
+    ) -> (Outcome, Option<String>) {
+        match self.send(delivery).await {
+            Ok(answer) => {
+                let retry_after = answer.headers.get(RETRY_AFTER).map(|v| v.as_bytes());
+                let (status, now_ms) = (answer.status.as_u16(), self.context.host.wall_ms());
+                (
+                    judge_with(&self.options.statuses, status, retry_after, now_ms),
+                    None,
+                )
+            }
+            Err(error) => (
+                outcome_of(&error),
+                Some(format!("{}: {error}", self.url.origin())),
+            ),
+        }
+    }
+
+    /// Sends the hook to the first permitted address that accepts a connection.
+    async fn send(&self, delivery: &Delivery<'_>) -> Result<Answer, SendError> {
+        let allowed = self.router.addresses(&self.url).await?;
+        let dial = self.addresses.dial(&allowed, self.timeout_ms);
         let host = &*self.context.host;
         let id = delivery.hook.id.to_string();
         let timestamp_s = host.wall_ms() / 1000;
@@ -91,7 +135,7 @@ impl HttpSink {
         let stamp = stamp(host, &self.signer, &id, timestamp_s, body, true).await;
         let headers = request_headers(delivery, &self.forward, &self.own, &stamp, timestamp_s);
         let mut request = Some((headers, Chunks::new(stamp.chunks)));
-        let mut last = Outcome::retry(Cause::Connect);
+        let mut last = CallError::Connect(std::io::ErrorKind::AddrNotAvailable.into());
         for (n, (ip, connect_ms)) in dial.each().enumerate() {
             // Copied only for another address.
             let one = if n + 1 < dial.count() {
@@ -100,55 +144,28 @@ impl HttpSink {
                 request.take()
             };
             let Some((headers, body)) = one else { break };
-            match self.call(ip, connect_ms, headers, body).await {
-                Ok(answer) => {
-                    let retry_after = answer.headers.get(RETRY_AFTER).map(|v| v.as_bytes());
-                    return judge(answer.status.as_u16(), retry_after, host.wall_ms());
-                }
-                Err(error) => {
-                    tracing::debug!(%error, %ip, hook = %id, to = self.url.origin(), "delivery");
-                    last = outcome_of(&error);
-                    match error {
-                        // Nothing was said of the address.
-                        CallError::TooManyConnections => return last,
-                        _ if never_sent(&error) => self.addresses.not_connected(&dial, n),
-                        _ => {
-                            self.addresses.failed();
-                            return last;
-                        }
-                    }
+            let proxy = self.router.proxy(&self.url.host, ip).await?;
+            last = match self
+                .call(ip, proxy.clone(), connect_ms, headers, body)
+                .await
+            {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            match last {
+                // A local limit says nothing about the address.
+                CallError::TooManyConnections => break,
+                _ if never_sent(&last) => self.addresses.not_connected(&dial, n),
+                _ => {
+                    self.addresses.failed();
+                    break;
                 }
             }
-        }
-        last
-    }
-
-    /// The addresses that may be dialled, in the resolver's order.
-    async fn resolve(&self) -> Result<Vec<IpAddr>, Outcome> {
-        let all = match &self.url.host {
-            UrlHost::Ip(ip) => Rc::from([*ip]),
-            UrlHost::Name(name) => match self.context.resolver.resolve(name).await {
-                Ok(addresses) => addresses,
-                Err(error) => {
-                    tracing::debug!(%error, to = self.url.origin(), "delivery");
-                    return Err(Outcome::retry(Cause::Resolve));
-                }
-            },
-        };
-        let mut allowed = Vec::new();
-        for ip in all.iter() {
-            match egress::decide(&self.context.egress, self.url.https, &self.url.host, *ip) {
-                Ok(()) => allowed.push(ip.to_canonical()),
-                Err(refusal) => {
-                    tracing::debug!(%refusal, to = self.url.origin(), "delivery refused");
-                }
+            if let Some(proxy) = &proxy {
+                self.router.proxy_failed(proxy);
             }
         }
-        if allowed.is_empty() {
-            // The rules or the name may be put right; until then nothing is lost.
-            return Err(Outcome::retry(Cause::Egress));
-        }
-        Ok(allowed)
+        Err(last.into())
     }
 
     /// The endpoint at this address; the last one asked for is kept.
@@ -177,6 +194,7 @@ impl HttpSink {
     async fn call(
         &self,
         ip: IpAddr,
+        proxy: Option<Proxy>,
         connect_ms: u64,
         headers: HeaderMap,
         body: Chunks,
@@ -191,8 +209,14 @@ impl HttpSink {
             total_ms: self.timeout_ms,
             response_bytes_max: self.response_bytes_max,
         };
-        self.context.client.call(&destination, call).await
+        let tls = self.options.tls.as_ref().map(|tls| tls.client.clone());
+        let client = self.context.client.via(Route { tls, proxy });
+        client.call(&destination, call).await
     }
+}
+
+fn router(context: &SinkContext, proxy: Option<ProxyConfig>) -> Router {
+    Router::new(Rc::clone(&context.egress), proxy, context.resolver.clone())
 }
 
 /// Whether the next address may be tried without sending the hook twice.
@@ -200,7 +224,13 @@ fn never_sent(error: &CallError) -> bool {
     matches!(error, CallError::Connect(_) | CallError::ConnectTimeout(_))
 }
 
-fn outcome_of(error: &CallError) -> Outcome {
+fn outcome_of(error: &SendError) -> Outcome {
+    let error = match error {
+        SendError::Route(RouteError::Resolve(..)) => return Outcome::retry(Cause::Resolve),
+        // Retried, because the rules or the DNS record may be corrected.
+        SendError::Route(RouteError::Refused(_)) => return Outcome::retry(Cause::Egress),
+        SendError::Call(error) => error,
+    };
     Outcome::retry(match error {
         CallError::Connect(_) | CallError::ConnectTimeout(_) => Cause::Connect,
         CallError::Tls(_) | CallError::NoTls => Cause::Tls,

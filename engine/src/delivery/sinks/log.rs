@@ -6,6 +6,7 @@
 //! Runs on a shard core.
 
 use super::Delivery;
+use super::origin::Origin;
 use crate::delivery::dispatch::Outcome;
 
 /// Bytes of a body that are printed.
@@ -14,23 +15,40 @@ const SHOWN_BYTES: usize = 512;
 /// Prints hooks.
 pub struct LogSink {
     name: Box<str>,
+    /// `http.prefix`.
+    prefix: String,
 }
 
 impl LogSink {
     /// A log sink of this name.
     pub fn new(name: &str) -> LogSink {
-        LogSink { name: name.into() }
+        LogSink::with_prefix(name, String::new())
+    }
+
+    pub(super) fn with_prefix(name: &str, prefix: String) -> LogSink {
+        LogSink {
+            name: name.into(),
+            prefix,
+        }
     }
 
     /// Prints one hook.
     pub fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
         let hook = &delivery.hook;
         let shown = &hook.body[..hook.body.len().min(SHOWN_BYTES)];
+        let origin = Origin::of(hook, &self.prefix);
+        let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
         tracing::info!(
             sink = %self.name,
             id = %hook.id,
             tenant = %String::from_utf8_lossy(hook.tenant),
             source = %String::from_utf8_lossy(hook.source),
+            path = text(origin.path),
+            sub_path = origin.sub_path.map(text),
+            query = origin.query.map(text),
+            client_ip = %origin.client_ip,
+            verification = origin.verification,
+            flagged = origin.is_flagged,
             content_type = %String::from_utf8_lossy(hook.content_type),
             size = hook.body.len(),
             body = %shown.escape_ascii(),

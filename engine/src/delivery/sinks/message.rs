@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::Delivery;
 use super::forward::ForwardRule;
-use super::stamp::hex;
+use super::origin::Origin;
 use crate::dedupe::idempotency_key;
 
 /// The value of `v`.
@@ -65,9 +65,14 @@ impl<'a> MessageWriter<'a> {
         head.extend_from_slice(b",\"idempotency_key\":");
         let key = idempotency_key(hook.tenant, hook.source, hook.dedupe_key, hook.id);
         write_text(&mut head, &key);
+        write_origin(&mut head, &Origin::of(hook, &forward.prefix));
         head.extend_from_slice(b",\"headers\":");
         write_headers(&mut head, delivery, forward);
-        let _ = write!(head, ",\"sha256\":\"{}\",\"body_base64\":\"", hex(sha256));
+        let _ = write!(
+            head,
+            ",\"sha256\":\"{}\",\"body_base64\":\"",
+            hex::encode(sha256)
+        );
         let body_bytes = hook.body.len().div_ceil(3) * 4;
         let mut out = Vec::with_capacity(head.len() + body_bytes + 2 + tail_bytes);
         out.append(&mut head);
@@ -98,6 +103,20 @@ impl<'a> MessageWriter<'a> {
         self.out.extend_from_slice(b"\"}");
         self.out
     }
+}
+
+fn write_origin(out: &mut Vec<u8>, origin: &Origin<'_>) {
+    out.extend_from_slice(b",\"path\":");
+    write_text(out, origin.path);
+    out.extend_from_slice(b",\"sub_path\":");
+    write_optional(out, origin.sub_path);
+    out.extend_from_slice(b",\"query\":");
+    write_optional(out, origin.query);
+    let _ = write!(
+        out,
+        r#","client_ip":"{}","verification":{{"status":"{}","flagged":{}}}"#,
+        origin.client_ip, origin.verification, origin.is_flagged
+    );
 }
 
 fn write_headers(out: &mut Vec<u8>, delivery: &Delivery<'_>, forward: &ForwardRule) {

@@ -17,6 +17,8 @@ mod forward;
 mod http;
 mod log;
 mod message;
+mod origin;
+mod registry;
 mod request;
 mod stamp;
 mod table;
@@ -72,13 +74,13 @@ pub struct SinkContext {
 #[derive(Debug, Error)]
 pub enum SinkError {
     /// A configured header.
-    #[error("a header of the sink cannot be sent")]
+    #[error("a configured header has an invalid name or value")]
     Header,
     /// The path and query of the URL.
-    #[error("the path of the sink's URL cannot be sent")]
+    #[error("the path or query of the URL is not valid")]
     Target,
     /// The thread that writes the file.
-    #[error("no thread for the file: {0}")]
+    #[error("cannot start the file writer thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 
@@ -93,13 +95,21 @@ pub enum Sink {
 }
 
 impl Sink {
-    /// Makes a sink from its validated configuration.
+    /// Makes a sink with default TLS and status settings and no proxy. [`CoreSinks::build`] applies
+    /// the configured ones.
     pub fn build(
         source: &SourceConfig,
         sink: &SinkConfig,
         context: &SinkContext,
     ) -> Result<Sink, SinkError> {
-        let forward = ForwardRule::new(source);
+        Sink::with_rule(ForwardRule::new(source), sink, context)
+    }
+
+    fn with_rule(
+        forward: ForwardRule,
+        sink: &SinkConfig,
+        context: &SinkContext,
+    ) -> Result<Sink, SinkError> {
         Ok(match &sink.kind {
             SinkKind::Http(config) => {
                 Sink::Http(Box::new(HttpSink::new(config, forward, context)?))
@@ -108,7 +118,7 @@ impl Sink {
                 let writer = context.files.writer(path)?;
                 Sink::File(FileSink::new(writer, forward, Rc::clone(&context.host)))
             }
-            SinkKind::Log => Sink::Log(LogSink::new(&sink.name)),
+            SinkKind::Log => Sink::Log(LogSink::with_prefix(&sink.name, forward.prefix)),
         })
     }
 

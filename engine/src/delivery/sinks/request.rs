@@ -13,7 +13,8 @@ use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT
 
 use super::Delivery;
 use super::forward::ForwardRule;
-use super::stamp::{Stamp, hex};
+use super::origin::Origin;
+use super::stamp::Stamp;
 use crate::config::Secret;
 use crate::dedupe::idempotency_key;
 use crate::syntax::{may_be_set, same_name};
@@ -78,6 +79,7 @@ pub fn request_headers(
         let _ = headers.try_insert(name.clone(), value.clone());
     }
     write_identity(&mut headers, delivery, &stamp.sha256);
+    write_origin(&mut headers, &Origin::of(hook, &forward.prefix));
     if is_signed {
         set(&mut headers, SIGNED[0], hook.id.to_string().as_bytes());
         set(&mut headers, SIGNED[1], timestamp_s.to_string().as_bytes());
@@ -86,7 +88,23 @@ pub fn request_headers(
     headers
 }
 
-/// `x-ankusa-*`.
+/// Writes the path, query and client address of the provider's request.
+fn write_origin(headers: &mut HeaderMap, origin: &Origin<'_>) {
+    set(headers, "x-ankusa-path", origin.path);
+    if let Some(sub_path) = origin.sub_path {
+        set(headers, "x-ankusa-sub-path", sub_path);
+    }
+    if let Some(query) = origin.query {
+        set(headers, "x-ankusa-query", query);
+    }
+    set(
+        headers,
+        "x-ankusa-client-ip",
+        origin.client_ip.to_string().as_bytes(),
+    );
+}
+
+/// Writes the headers that identify the hook, and its verification result.
 fn write_identity(headers: &mut HeaderMap, delivery: &Delivery<'_>, sha256: &[u8; 32]) {
     let hook = &delivery.hook;
     let key = idempotency_key(hook.tenant, hook.source, hook.dedupe_key, hook.id);
@@ -107,7 +125,11 @@ fn write_identity(headers: &mut HeaderMap, delivery: &Delivery<'_>, sha256: &[u8
         "x-ankusa-received-at",
         hook.received_at_ms.to_string().as_bytes(),
     );
-    set(headers, "x-ankusa-body-sha256", hex(sha256).as_bytes());
+    set(
+        headers,
+        "x-ankusa-body-sha256",
+        hex::encode(sha256).as_bytes(),
+    );
     let verification = match hook.verification {
         Verification::None => "none",
         Verification::Verified => "verified",

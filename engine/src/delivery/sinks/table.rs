@@ -5,17 +5,22 @@
 //!
 //! Runs on a shard core.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ankusa_wal::SinkName;
 use ankusa_wal::format::Envelope;
 use thiserror::Error;
 
-use super::{Delivery, Sink, SinkContext, SinkError};
+use super::registry::{self, SinkKey};
+use super::{Delivery, ForwardRule, Sink, SinkContext, SinkError};
 use crate::config::{Config, RetryConfig, SinkKind};
 use crate::delivery::ReplayId;
-use crate::delivery::dispatch::{Attempt, Cause, Outcome, Plan, RetryPolicy, SinkTable, Target};
+use crate::delivery::dispatch::{
+    Attempt, Cause, Outcome, Plan, RetryPolicy, SinkHealth, SinkTable, Target,
+};
 use crate::platform::metrics::SinkLabel;
 
 /// When an envelope that cannot be read is looked at again.
@@ -36,7 +41,7 @@ pub struct TableError {
 /// The sinks of a configuration, on one core.
 pub struct CoreSinks {
     /// By tenant, source and name.
-    plans: HashMap<[Box<[u8]>; 3], Plan>,
+    plans: HashMap<SinkKey, Plan>,
 }
 
 impl CoreSinks {
@@ -48,21 +53,35 @@ impl CoreSinks {
         concurrency: u32,
         label: impl Fn(&str) -> SinkLabel,
     ) -> Result<CoreSinks, TableError> {
+        registry::prune();
         let mut plans = HashMap::new();
         for source in &config.sources {
-            for sink in &source.sinks {
-                let built = Sink::build(source, sink, context).map_err(|error| TableError {
+            let mut forward = ForwardRule::new(source);
+            forward.prefix.clone_from(&config.http.prefix);
+            for (index, sink) in source.sinks.iter().enumerate() {
+                let built = Sink::with_rule(forward.clone(), sink, context);
+                let mut built = built.map_err(|error| TableError {
                     source_name: source.name.clone(),
                     sink_name: sink.name.clone(),
                     error,
                 })?;
+                let options = config.delivery.of_sink(&source.name, index);
+                let fingerprint = registry::fingerprint(&sink.kind, &options, config);
+                if let Sink::Http(http) = &mut built {
+                    http.configure(options, config.delivery.proxy.clone());
+                }
+                let key = key(&source.tenant, &source.name, &sink.name);
                 let own_ms = match &sink.kind {
                     SinkKind::Http(http) => http.timeout_ms.saturating_add(GRACE_MS),
                     _ => config.dispatch.attempt_timeout_ms,
                 };
                 let plan = Plan {
                     target: Rc::new(NamedSink {
-                        name: format!("{}/{}", source.name, sink.name).into(),
+                        source: source.name.clone(),
+                        name: sink.name.clone(),
+                        health: registry::health(&key),
+                        fingerprint,
+                        error: Cell::new(None),
                         sink: built,
                     }),
                     concurrency,
@@ -71,7 +90,7 @@ impl CoreSinks {
                     paused: sink.paused,
                     label: label(&sink.name),
                 };
-                plans.insert(key(&source.tenant, &source.name, &sink.name), plan);
+                plans.insert(key, plan);
             }
         }
         Ok(CoreSinks { plans })
@@ -85,7 +104,7 @@ impl SinkTable for CoreSinks {
     }
 }
 
-fn key(tenant: &str, source: &str, name: &str) -> [Box<[u8]>; 3] {
+fn key(tenant: &str, source: &str, name: &str) -> SinkKey {
     [tenant, source, name].map(|part| part.as_bytes().into())
 }
 
@@ -98,48 +117,67 @@ fn retry_policy(config: &RetryConfig) -> RetryPolicy {
     }
 }
 
-/// A sink that says in the log why it did not deliver.
+/// A sink with its identity. Logs failed attempts with the hook id.
 struct NamedSink {
-    name: Box<str>,
+    source: String,
+    name: String,
     sink: Sink,
+    health: Arc<SinkHealth>,
+    fingerprint: u64,
+    /// The error text of the attempt that completed last.
+    error: Cell<Option<String>>,
 }
 
 impl Target for NamedSink {
     fn deliver<'a>(&'a self, envelope: &'a [u8], replay: Option<ReplayId>) -> Attempt<'a> {
         Box::pin(async move {
+            let (source, sink) = (&self.source, &self.name);
             let replay_id = replay.map(|replay| replay.to_string());
             let hook = match Envelope::parse(envelope) {
                 Ok(hook) => hook,
                 Err(error) => {
-                    tracing::error!(%error, sink = %self.name, "a stored hook cannot be read");
+                    tracing::error!(%error, source, sink, "cannot parse a stored hook");
                     return Outcome::NotMade {
                         cause: Cause::Unreadable,
                         again_ms: UNREADABLE_AGAIN_MS,
                     };
                 }
             };
-            let outcome = self
-                .sink
-                .deliver(&Delivery {
-                    hook,
-                    replay_id: replay_id.as_deref(),
-                })
-                .await;
+            let delivery = Delivery {
+                hook,
+                replay_id: replay_id.as_deref(),
+            };
+            let (outcome, error) = match &self.sink {
+                Sink::Http(http) => http.deliver_with_error(&delivery).await,
+                other => (other.deliver(&delivery).await, None),
+            };
+            let hook = hook.id;
             match outcome {
                 Outcome::Delivered => {}
-                Outcome::NotMade {
-                    cause: Cause::Busy, ..
-                } => {
-                    tracing::debug!(sink = %self.name, hook = %hook.id, "delivery put off: busy");
-                }
                 Outcome::Permanent { cause } => {
-                    tracing::warn!(sink = %self.name, hook = %hook.id, %cause, "refused for good");
+                    tracing::warn!(source, sink, %hook, %cause, "sink rejected the hook");
                 }
-                Outcome::Retry { cause, .. } | Outcome::NotMade { cause, .. } => {
-                    tracing::debug!(sink = %self.name, hook = %hook.id, %cause, "not delivered");
+                Outcome::Retry { cause, .. } => {
+                    tracing::debug!(source, sink, %hook, %cause, error, "hook not delivered");
+                    self.error.set(error);
+                }
+                Outcome::NotMade { cause, .. } => {
+                    tracing::debug!(source, sink, %hook, %cause, "delivery postponed");
                 }
             }
             outcome
         })
+    }
+
+    fn health(&self) -> Option<Arc<SinkHealth>> {
+        Some(Arc::clone(&self.health))
+    }
+
+    fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+
+    fn take_error(&self) -> Option<String> {
+        self.error.take()
     }
 }

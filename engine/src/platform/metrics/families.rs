@@ -260,8 +260,8 @@ families! {
         "Changes of state of the sinks' breakers.";
     DispatchReadFailures "ankusa_dispatch_read_failures_total" Counter, [], false,
         "Hooks that could not be read for delivery; they stay due.";
-    DispatchBreakersOpen "ankusa_dispatch_breakers_open" GaugeSum(Whole), [], false,
-        "Sinks whose breaker is not closed, counted per core.";
+    DispatchBreakersOpen "ankusa_dispatch_breakers_open" GaugeMax(Whole), [], false,
+        "Sinks whose breaker is not closed.";
     DispatchPausedSinks "ankusa_dispatch_paused_sinks" GaugeMax(Whole), [], false,
         "Sinks that are paused.";
     DispatchPausedHooks "ankusa_dispatch_paused_hooks" GaugeSum(Whole), [], false,

@@ -48,7 +48,8 @@ impl CoreHost {
         };
         let seed = seed_from_os();
         Rc::new(CoreHost {
-            start: Instant::now(),
+            // One origin for all cores: they share the deadlines of sink breakers.
+            start: BEGAN.0,
             queues: [
                 queue(1000, urgent, "ingest"),
                 queue(1000, urgent, "commit"),

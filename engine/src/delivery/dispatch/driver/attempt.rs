@@ -43,6 +43,9 @@ impl<B: Backlog + 'static> Inner<B> {
             .bound(deadline_ms, plan.target.deliver(&bytes, replay))
             .await
             .unwrap_or(Outcome::retry(Cause::Timeout));
+        if let Outcome::Retry { cause, .. } | Outcome::Permanent { cause } = outcome {
+            self.note_failure(start.sink, cause, plan.target.take_error());
+        }
         let result = match outcome {
             Outcome::Delivered => Some(DeliveryResult::Delivered),
             Outcome::Retry { .. } => Some(DeliveryResult::Retry),
@@ -65,7 +68,7 @@ impl<B: Backlog + 'static> Inner<B> {
             SAME_LOG,
             %seq,
             %error,
-            "a hook cannot be read for delivery; it stays due"
+            "cannot read a hook from the store; its delivery will be retried"
         );
         Outcome::NotMade {
             cause: Cause::Unreadable,
@@ -76,11 +79,9 @@ impl<B: Backlog + 'static> Inner<B> {
     pub(super) fn finish(&self, start: Start, seq: Option<Seq>, outcome: Outcome) {
         let (row, sink, attempt) = (start.row, start.sink, start.attempt);
         let (now_ms, random) = (self.now_ms(), self.host.random());
-        if let Outcome::Retry { cause, .. } | Outcome::Permanent { cause } = outcome {
-            let failure = (self.host.wall_ms(), cause);
-            self.failures.borrow_mut().insert(sink, failure);
-        }
         let mut scheduler = self.scheduler.borrow_mut();
+        // Only the shard that opens or closes the breaker logs it.
+        scheduler.sync(sink, now_ms);
         let before = scheduler.breaker(sink);
         let seq_now = self.backlog.seq_of(row);
         let verdict = match seq_now == seq {
@@ -94,7 +95,8 @@ impl<B: Backlog + 'static> Inner<B> {
         self.count_transitions(&scheduler);
         drop(scheduler);
         if before != after {
-            self.tell_breaker(sink, after, now_ms);
+            self.log_breaker(sink, after, now_ms);
+            self.wake();
         }
         if seq_now != seq {
             if let Some(seq) = seq {

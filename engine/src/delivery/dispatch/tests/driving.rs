@@ -35,11 +35,11 @@ struct Shelf {
 const NAMELESS: SinkNo = SinkNo(99);
 
 #[derive(Clone, Default)]
-struct FakeBacklog(Rc<Shelf>);
+pub(super) struct FakeBacklog(Rc<Shelf>);
 
 impl FakeBacklog {
     /// A hook with one row, both numbered `no`.
-    fn put(&self, no: u32, sink: u16, due_ms: u64, attempts: u16) {
+    pub(super) fn put(&self, no: u32, sink: u16, due_ms: u64, attempts: u16) {
         let delivery = Delivery {
             seq: Seq(u64::from(no)),
             sink: SinkNo(sink),
@@ -52,7 +52,7 @@ impl FakeBacklog {
         self.0.sinks.set(self.0.sinks.get().max(sink + 1));
     }
 
-    fn row(&self, no: u32) -> Delivery {
+    pub(super) fn row(&self, no: u32) -> Delivery {
         self.0.rows.borrow()[&no]
     }
 

@@ -247,7 +247,8 @@ fn refusals_of_whoever_asks_open_the_breaker_and_those_of_one_hook_do_not() {
     for (status, state) in [
         (401, BreakerState::Open { until_ms: 30_000 }),
         (410, BreakerState::Open { until_ms: 30_000 }),
-        (404, BreakerState::Closed),
+        (403, BreakerState::Open { until_ms: 30_000 }),
+        (404, BreakerState::Open { until_ms: 30_000 }),
         (422, BreakerState::Closed),
     ] {
         let (mut scheduler, table) = (scheduler(), Table::default());

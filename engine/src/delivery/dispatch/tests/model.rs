@@ -168,7 +168,7 @@ impl Run {
             .filter(|start| start.sink == sink)
             .count();
         match self.scheduler.breaker(sink) {
-            BreakerState::Closed => assert!(mine <= 3),
+            BreakerState::Closed | BreakerState::Open { .. } => assert!(mine <= 3),
             BreakerState::Probing => assert!(mine <= 4),
             other => panic!("started while {other:?}"),
         }
@@ -232,6 +232,7 @@ impl Run {
                 cause: Cause::Timeout,
                 retry_after_ms: Some(random % 10_000_000),
             },
+            6 => Outcome::retry(Cause::Connect),
             _ => Outcome::retry(Cause::Timeout),
         };
         match self.scheduler.finish(start, outcome, self.now_ms, random) {

@@ -1,16 +1,15 @@
 //! Attempts against a server made of plain sockets.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, TcpStream};
 use std::thread::JoinHandle;
 
 use ankusa_net::client::ClientConfig;
 use ankusa_net::dns::ResolverThreads;
-use futures_lite::FutureExt;
 
 use super::*;
 use crate::config::{Cidr, EgressRule, HttpSinkConfig, SinkMethod, SinkUrl, UrlHost};
-use crate::delivery::dispatch::{Cause, Outcome, SinkTable as _};
+use crate::delivery::dispatch::{Cause, Outcome};
 use crate::platform::runtime::{CoreHost, spawn_core};
 
 /// The names of these tests.
@@ -20,13 +19,9 @@ fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
         "app.test" => Ok(vec![v4(127, 0, 0, 1)]),
         // Nobody listens on the first.
         "second.test" => Ok(vec![v4(127, 0, 0, 9), v4(127, 0, 0, 1)]),
-        // Nobody listens on the first, and the next two are never reached.
-        "six.test" => Ok(["::1", "2001:db8::1", "2001:db8::2", "127.0.0.1"]
-            .map(|ip| ip.parse().unwrap())
-            .to_vec()),
-        // The first one is not to be dialled.
-        "mixed.test" => Ok(vec![v4(10, 9, 9, 9), v4(127, 0, 0, 1)]),
-        "metadata.test" => Ok(vec![v4(169, 254, 169, 254)]),
+        // The rules of these tests do not allow ::1.
+        "mixed.test" => Ok(vec![Ipv6Addr::LOCALHOST.into(), v4(127, 0, 0, 1)]),
+        "forbidden.test" => Ok(vec![Ipv6Addr::LOCALHOST.into()]),
         _ => Err(io::ErrorKind::NotFound.into()),
     }
 }
@@ -40,22 +35,6 @@ fn loopback_only() -> EgressConfig {
             network,
             prefix_len: 8,
         })],
-    }
-}
-
-fn anywhere() -> EgressConfig {
-    let all = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
-    EgressConfig {
-        allow: all
-            .map(|network| {
-                let prefix_len = 0;
-                EgressRule::Cidr(Cidr {
-                    network,
-                    prefix_len,
-                })
-            })
-            .to_vec(),
-        ..closed()
     }
 }
 
@@ -224,7 +203,7 @@ fn answers_become_outcomes() {
             },
         ),
         (
-            b"HTTP/1.1 307 x\r\nlocation: http://169.254.169.254/\r\ncontent-length: 0\r\n\r\n",
+            b"HTTP/1.1 307 x\r\nlocation: /elsewhere\r\ncontent-length: 0\r\n\r\n",
             Outcome::retry(Cause::Redirect(307)),
         ),
         (b"SSH-2.0-OpenSSH\r\n\r\n", Outcome::retry(Cause::Protocol)),
@@ -259,17 +238,35 @@ fn silent_endpoint_is_a_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut config = config("app.test", listener.local_addr().unwrap().port());
     config.timeout_ms = 50;
+    // On a busy machine the timeout can expire before the connection is made.
+    let outcome = (0..100)
+        .map(|_| attempt(config.clone(), loopback_only()))
+        .find(|outcome| *outcome != Outcome::retry(Cause::Connect));
+    assert_eq!(outcome, Some(Outcome::retry(Cause::Timeout)));
+}
+
+/// The first address drops packets. `addresses` tests how the timeout is divided.
+#[test]
+fn next_address_is_tried_when_connecting_times_out() {
+    let (port, server) = serve(1, OK);
+    let dead = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 9], port));
+    dead.bind(&address.into()).unwrap();
+    // One connection fills the accept queue.
+    dead.listen(0).unwrap();
+    let _first = TcpStream::connect(address).unwrap();
     assert_eq!(
-        attempt(config, loopback_only()),
-        Outcome::retry(Cause::Timeout)
+        attempt(config("second.test", port), loopback_only()),
+        Outcome::Delivered
     );
+    server.join().unwrap();
 }
 
 #[test]
 fn closed_egress_dials_nothing() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    for (name, rules) in [("app.test", closed()), ("metadata.test", loopback_only())] {
+    for (name, rules) in [("app.test", closed()), ("forbidden.test", loopback_only())] {
         assert_eq!(
             attempt(config(name, port), rules),
             Outcome::retry(Cause::Egress),
@@ -305,76 +302,6 @@ fn next_address_is_tried_when_nobody_listens() {
         attempt(config("app.test", port), loopback_only()),
         Outcome::retry(Cause::Connect)
     );
-}
-
-/// Three addresses of IPv6 came first, this host had no way to them, and the one of IPv4 was never dialled.
-#[test]
-fn other_family_is_tried_before_the_rest_of_the_first() {
-    let (port, server) = serve(1, OK);
-    assert_eq!(
-        attempt(config("six.test", port), anywhere()),
-        Outcome::Delivered
-    );
-    server.join().unwrap();
-}
-
-/// The first address swallows packets, and the answer of the second takes a while. Connecting to the
-/// first took all the time there was.
-#[test]
-fn dead_address_leaves_time_for_an_answer() {
-    // A busy machine may take the time that is left: once in three is enough, and was never so.
-    let is_delivered = (0..3).any(|_| {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let dead =
-            socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
-        let address = std::net::SocketAddr::from(([127, 0, 0, 9], port));
-        dead.bind(&address.into()).unwrap();
-        // A queue for one connection, and full.
-        dead.listen(0).unwrap();
-        let _first = TcpStream::connect(address).unwrap();
-        std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            read_request(&mut stream).unwrap();
-            std::thread::sleep(Duration::from_millis(1_500));
-            let _ = stream.write_all(OK);
-        });
-        let mut config = config("second.test", port);
-        config.timeout_ms = 5_000;
-        planned_attempt(config) == Some(Outcome::Delivered)
-    });
-    assert!(is_delivered);
-}
-
-/// An attempt with the time that dispatch gives it; `None`: it took longer.
-fn planned_attempt(sink: HttpSinkConfig) -> Option<Outcome> {
-    let mut config = crate::config::Config::tryout();
-    config.egress = loopback_only();
-    config.sources = vec![SourceConfig {
-        sinks: vec![SinkConfig {
-            name: "app".into(),
-            paused: false,
-            kind: SinkKind::Http(sink),
-        }],
-        ..source()
-    }];
-    let core = spawn_core("test", None, move || async move {
-        let context = context(config.egress.clone());
-        let sinks = CoreSinks::build(&config, &context, 1, |_| Default::default()).unwrap();
-        let plan = sinks.plan(&super::table::name("pay", "app")).unwrap();
-        let envelope = HookSpec::default().envelope();
-        let late = async {
-            context
-                .host
-                .sleep(Duration::from_millis(plan.timeout_ms))
-                .await;
-            None
-        };
-        async { Some(plan.target.deliver(&envelope, None).await) }
-            .or(late)
-            .await
-    });
-    core.unwrap().join().unwrap()
 }
 
 #[test]

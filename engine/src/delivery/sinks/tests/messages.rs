@@ -31,7 +31,9 @@ fn message_has_every_field_in_its_order() {
         concat!(
             r#"{{"v":1,"id":"{}","source_id":"pay","tenant_id":"acme","received_at":1737500000000,"#,
             r#""content_type":"application/json","size":2,"dedupe_key":"evt_1","replay_id":"r1","#,
-            r#""idempotency_key":"acme:pay:evt_1","headers":{{"x-event":"push"}},"#,
+            r#""idempotency_key":"acme:pay:evt_1","path":"/webhooks/pay","sub_path":null,"query":null,"#,
+            r#""client_ip":"127.0.0.1","verification":{{"status":"ok","flagged":false}},"#,
+            r#""headers":{{"x-event":"push"}},"#,
             r#""sha256":"44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a","#,
             r#""body_base64":"e30="}}"#
         ),

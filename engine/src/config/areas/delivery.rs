@@ -1,0 +1,239 @@
+//! The egress proxy, and the TLS and status settings of HTTP sinks.
+//!
+//! Certificate files are read when the configuration is loaded, so that `check-config` validates
+//! them and a reload applies renewed ones. Blocking: runs at boot, at a reload and offline.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::{self, Read};
+use std::ops::RangeInclusive;
+
+use ankusa_net::client::TlsClient;
+
+use super::{EgressRule, SinkUrl};
+use crate::config::Secret;
+use crate::config::problem::Fault;
+use crate::config::text::{self, Rule, Show};
+use crate::config::values::Reader;
+
+/// Largest certificate or key file.
+const PEM_BYTES_MAX: u64 = 1 << 20;
+
+pub(super) static STATUS: Rule = Rule {
+    want: "an HTTP status from 300 to 599, or 3xx, 4xx or 5xx",
+    pattern: "",
+    check: |text| parse_status(text).map(drop).ok_or(""),
+    show: Show::Whole,
+};
+
+pub(super) static PROXY_URL: Rule = Rule {
+    want: "a proxy URL such as http://proxy.example.com:3128",
+    pattern: "",
+    check: |text| parse_proxy(text).map(drop),
+    show: Show::Origin,
+};
+
+/// The egress proxy, and the TLS and status settings of each HTTP sink.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct DeliveryOptions {
+    pub(crate) proxy: Option<ProxyConfig>,
+    /// By source name, in the order of the source's sinks.
+    sinks: HashMap<String, Vec<SinkOptions>>,
+}
+
+/// `egress.proxy`, `egress.no_proxy` and `egress.proxy_dns`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ProxyConfig {
+    pub(crate) url: SinkUrl,
+    /// `user:password`, percent-decoded.
+    pub(crate) credentials: Option<Secret>,
+    pub(crate) bypass: Vec<EgressRule>,
+    pub(crate) resolves_allowed_names: bool,
+}
+
+/// `tls`, `retry_statuses` and `permanent_statuses` of one sink.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct SinkOptions {
+    pub(crate) tls: Option<SinkTls>,
+    pub(crate) statuses: StatusRules,
+}
+
+/// The loaded TLS files of a sink. Two are equal when the files had the same contents.
+#[derive(Clone, Debug)]
+pub(crate) struct SinkTls {
+    pub(crate) client: TlsClient,
+    pub(crate) contents_hash: u64,
+}
+
+/// Statuses whose default handling is overridden, each with whether it is retried.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct StatusRules(Vec<(RangeInclusive<u16>, bool)>);
+
+/// TLS settings already loaded, by their three paths, so that sinks share them.
+type TlsCache = HashMap<[Option<String>; 3], SinkTls>;
+
+impl DeliveryOptions {
+    pub(in crate::config) fn read(root: &Reader<'_>) -> DeliveryOptions {
+        let (mut sinks, mut cache) = (HashMap::new(), TlsCache::new());
+        let sources = root.at("sources");
+        for name in sources.names() {
+            let list = sources.named(name).at("sinks");
+            let options = (0..list.len()).map(|i| SinkOptions {
+                tls: SinkTls::read(&list.item(i), &mut cache),
+                statuses: StatusRules::read(&list.item(i)),
+            });
+            sinks.insert(name.clone(), options.collect());
+        }
+        let proxy = ProxyConfig::read(&root.at("egress"));
+        DeliveryOptions { proxy, sinks }
+    }
+
+    /// The options of the source's sink at `index`.
+    pub(crate) fn of_sink(&self, source: &str, index: usize) -> SinkOptions {
+        let options = self.sinks.get(source).and_then(|sinks| sinks.get(index));
+        options.cloned().unwrap_or_default()
+    }
+}
+
+impl ProxyConfig {
+    fn read(r: &Reader<'_>) -> Option<ProxyConfig> {
+        let (url, credentials) = parse_proxy(&r.text_opt("proxy")?).ok()?;
+        let bypass = r.texts("no_proxy").unwrap_or_default();
+        Some(ProxyConfig {
+            url,
+            credentials,
+            bypass: bypass
+                .iter()
+                .filter_map(|rule| text::parse_egress(rule).ok())
+                .collect(),
+            resolves_allowed_names: r.boolean("proxy_dns"),
+        })
+    }
+}
+
+impl StatusRules {
+    fn read(r: &Reader<'_>) -> StatusRules {
+        let mut rules = Vec::new();
+        for (key, is_retried) in [("retry_statuses", true), ("permanent_statuses", false)] {
+            for text in r.texts(key).unwrap_or_default() {
+                let Some(range) = parse_status(&text) else {
+                    continue;
+                };
+                if rules.contains(&(range.clone(), !is_retried)) {
+                    let why = format!("{text} is also in retry_statuses; remove it from one list");
+                    r.fault(key, Fault::Rule(why));
+                }
+                rules.push((range, is_retried));
+            }
+        }
+        // A single status takes precedence over its class.
+        rules.sort_by_key(|(range, _)| range.len());
+        StatusRules(rules)
+    }
+
+    /// Whether `status` is retried; `None` if the default applies.
+    pub(crate) fn is_retried(&self, status: u16) -> Option<bool> {
+        let rule = self.0.iter().find(|(range, _)| range.contains(&status));
+        rule.map(|(_, is_retried)| *is_retried)
+    }
+}
+
+impl SinkTls {
+    fn read(sink: &Reader<'_>, cache: &mut TlsCache) -> Option<SinkTls> {
+        let r = sink.at("tls");
+        let paths = ["ca", "cert", "key"].map(|key| r.text_opt(key));
+        if paths.iter().all(Option::is_none) || r.values.faulty(&r.path) {
+            return None;
+        }
+        let fault = |why: &str| r.fault("", Fault::Rule(why.into()));
+        if text::parse_url(&sink.text("url")).is_ok_and(|url| !url.https) {
+            fault("requires an https URL");
+        }
+        if r.has("cert") != r.has("key") {
+            fault("a client certificate requires both cert and key");
+        }
+        if let Some(loaded) = cache.get(&paths) {
+            return Some(loaded.clone());
+        }
+        let files = ["ca", "cert", "key"].map(|key| {
+            let path = r.text_opt(key)?;
+            let report = |error| r.fault(key, Fault::Rule(format!("cannot read {path}: {error}")));
+            if path.contains("-----BEGIN") {
+                let why = "must be the path of a PEM file, not its contents";
+                r.fault(key, Fault::Rule(why.into()));
+                return None;
+            }
+            read_pem(&path).map_err(report).ok()
+        });
+        if r.values.faulty(&r.path) {
+            return None;
+        }
+        let [ca, cert, key] = files
+            .each_ref()
+            .map(|file| file.as_ref().map(Secret::expose));
+        let client = TlsClient::from_pem(ca, cert.zip(key));
+        let client = client.map_err(|error| fault(&error.to_string())).ok()?;
+        let mut hasher = DefaultHasher::new();
+        (ca, cert, key).hash(&mut hasher);
+        let loaded = SinkTls {
+            client,
+            contents_hash: hasher.finish(),
+        };
+        cache.insert(paths, loaded.clone());
+        Some(loaded)
+    }
+}
+
+impl PartialEq for SinkTls {
+    fn eq(&self, other: &SinkTls) -> bool {
+        self.contents_hash == other.contents_hash
+    }
+}
+
+/// Reads a PEM file, without its byte order mark.
+fn read_pem(path: &str) -> io::Result<Secret> {
+    let metadata = std::fs::metadata(path)?;
+    if !metadata.is_file() || metadata.len() > PEM_BYTES_MAX {
+        return Err(io::Error::other("not a regular file of at most 1 MiB"));
+    }
+    let mut bytes = Vec::with_capacity(metadata.len() as usize);
+    std::fs::File::open(path)?
+        .take(PEM_BYTES_MAX)
+        .read_to_end(&mut bytes)?;
+    if bytes.starts_with("\u{feff}".as_bytes()) {
+        bytes.drain(..3);
+    }
+    Ok(Secret::new(bytes))
+}
+
+fn parse_status(text: &str) -> Option<RangeInclusive<u16>> {
+    let range = match text.as_bytes() {
+        [class @ b'0'..=b'9', b'x' | b'X', b'x' | b'X'] => {
+            let first = u16::from(class - b'0') * 100;
+            first..=first + 99
+        }
+        _ => text.parse().map(|status| status..=status).ok()?,
+    };
+    (300..600).contains(range.start()).then_some(range)
+}
+
+/// Splits `[http://][user:password@]host[:port]` into the URL and the decoded credentials.
+fn parse_proxy(text: &str) -> Result<(SinkUrl, Option<Secret>), &'static str> {
+    let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
+    if !scheme.eq_ignore_ascii_case("http") {
+        return Err(
+            "the scheme must be http, also for https sinks; TLS to the proxy and SOCKS are not supported",
+        );
+    }
+    let (user_info, authority) = rest.rsplit_once('@').unwrap_or(("", rest));
+    let url = text::parse_url(&format!("http://{authority}"))?;
+    if url.path_and_query != "/" {
+        return Err("a proxy URL has no path");
+    }
+    let credentials = (!user_info.is_empty()).then(|| {
+        let empty_password = (!user_info.contains(':')).then_some(b':');
+        let decoded = percent_encoding::percent_decode_str(user_info);
+        Secret::new(decoded.chain(empty_password).collect())
+    });
+    Ok((url, credentials))
+}

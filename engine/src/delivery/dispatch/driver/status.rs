@@ -1,0 +1,104 @@
+//! Reports a sink's failures to the operator: log lines and the admin API's view.
+//!
+//! Runs on the shard's core.
+
+use super::*;
+use crate::delivery::dispatch::health::LogEvent;
+
+/// A failed attempt.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    /// When the attempt ended, wall clock milliseconds.
+    pub(crate) at_ms: u64,
+    pub(crate) cause: Cause,
+    /// The error text, where the cause has one.
+    pub(crate) error: Option<String>,
+}
+
+/// One shard's view of a sink. Times are wall clock milliseconds.
+pub(crate) struct SinkStatus {
+    pub(crate) breaker: BreakerState,
+    pub(crate) next_probe_at_ms: Option<u64>,
+    pub(crate) retry_after_until_ms: Option<u64>,
+    pub(crate) last_failure: Option<Failure>,
+}
+
+impl<B: Backlog + 'static> Dispatch<B> {
+    /// Closes the sink's breaker and makes its waiting deliveries due. Call it on every shard.
+    pub(crate) fn retry_now(&self, sink: SinkNo) {
+        let now_ms = self.inner.now_ms();
+        self.inner.scheduler.borrow_mut().retry_now(sink, now_ms);
+        self.inner.wake();
+    }
+
+    /// The sink's current status, including what other shards recorded.
+    pub(crate) fn sink_status(&self, sink: SinkNo) -> SinkStatus {
+        let inner = &self.inner;
+        let now_ms = inner.now_ms();
+        if inner.scheduler.borrow_mut().sync(sink, now_ms) {
+            inner.wake();
+        }
+        let scheduler = inner.scheduler.borrow();
+        let wall = |at_ms: u64| inner.host.wall_ms() + at_ms.saturating_sub(now_ms);
+        let breaker = scheduler.breaker(sink);
+        SinkStatus {
+            breaker,
+            next_probe_at_ms: match breaker {
+                BreakerState::Open { until_ms } => Some(wall(until_ms)),
+                _ => None,
+            },
+            retry_after_until_ms: scheduler.paused_until_ms(sink).map(wall),
+            last_failure: inner.failures.borrow().get(&sink).cloned(),
+        }
+    }
+}
+
+impl<B: Backlog + 'static> Inner<B> {
+    /// Records a failed attempt and logs it, rate-limited per sink.
+    pub(super) fn note_failure(&self, sink: SinkNo, cause: Cause, error: Option<String>) {
+        if let Some([source, sink]) = self.names_to_log(sink, LogEvent::AttemptFailed) {
+            tracing::warn!(source, sink, %cause, error, "delivery attempt failed");
+        }
+        let at_ms = self.host.wall_ms();
+        let failure = Failure {
+            at_ms,
+            cause,
+            error,
+        };
+        self.failures.borrow_mut().insert(sink, failure);
+    }
+
+    /// Logs that a breaker opened or closed, rate-limited per sink.
+    pub(super) fn log_breaker(&self, no: SinkNo, state: BreakerState, now_ms: u64) {
+        if let BreakerState::Open { until_ms } = state
+            && let Some([source, sink]) = self.names_to_log(no, LogEvent::BreakerOpened)
+        {
+            let failure = self.failures.borrow().get(&no).cloned();
+            let cause = failure.as_ref().map(|failure| failure.cause.to_string());
+            let error = failure.and_then(|failure| failure.error);
+            let for_ms = until_ms.saturating_sub(now_ms);
+            tracing::warn!(
+                source,
+                sink,
+                cause,
+                error,
+                for_ms,
+                "breaker opened: the sink fails; its deliveries wait"
+            );
+        } else if state == BreakerState::Closed
+            && let Some([source, sink]) = self.names_to_log(no, LogEvent::BreakerClosed)
+        {
+            tracing::info!(source, sink, "breaker closed: the sink works again");
+        }
+    }
+
+    /// The source and sink names; `None` if the event was logged recently on any core.
+    fn names_to_log(&self, sink: SinkNo, event: LogEvent) -> Option<[String; 2]> {
+        let mut scheduler = self.scheduler.borrow_mut();
+        if !scheduler.health(sink).may_log(event, self.now_ms()) {
+            return None;
+        }
+        let name = self.backlog.sink_name(sink)?;
+        Some([&name.source, &name.name].map(|part| String::from_utf8_lossy(part).into_owned()))
+    }
+}

@@ -1,0 +1,74 @@
+//! The due rows of one sink, queued by their number of failed attempts, so that a new hook never
+//! waits behind the retries of bad ones.
+//!
+//! Runs on the shard's core.
+
+use super::health::Hold;
+use super::links::{Fifo, Links};
+
+/// Queues for rows with 0, 1, 2 and more failed attempts.
+const QUEUES: usize = 4;
+/// The queue of rows that have not been tried.
+pub(super) const UNTRIED: usize = 0;
+
+/// The queues of one lane.
+#[derive(Default)]
+pub(super) struct ReadyRows {
+    queues: [Fifo; QUEUES],
+    /// Rows at the front of each queue that have already waited for an open breaker.
+    overdue: [u32; QUEUES],
+    /// The queue whose turn is next.
+    turn: usize,
+}
+
+impl ReadyRows {
+    pub(super) fn count(&self) -> u32 {
+        self.queues.iter().map(Fifo::count).sum()
+    }
+
+    pub(super) fn head(&self, queue: usize) -> Option<u32> {
+        self.queues[queue].head()
+    }
+
+    pub(super) fn heads(&self) -> impl Iterator<Item = u32> {
+        self.queues.iter().filter_map(Fifo::head)
+    }
+
+    pub(super) fn push(&mut self, links: &mut Links, row: u32, attempts: u32) {
+        self.queues[(attempts as usize).min(QUEUES - 1)].push(links, row);
+    }
+
+    pub(super) fn pop(&mut self, links: &mut Links, queue: usize) -> Option<u32> {
+        self.turn = (queue + 1) % QUEUES;
+        self.overdue[queue] = self.overdue[queue].saturating_sub(1);
+        self.queues[queue].pop(links)
+    }
+
+    /// Marks all queued rows as having waited for an open breaker.
+    pub(super) fn mark_overdue(&mut self) {
+        self.overdue = self.queues.each_ref().map(Fifo::count);
+    }
+
+    pub(super) fn clear_overdue(&mut self) {
+        self.overdue = [0; QUEUES];
+    }
+
+    /// The non-empty queue with the fewest attempts: its rows are the most likely to succeed.
+    pub(super) fn least_tried(&self) -> Option<usize> {
+        self.queues.iter().position(|queue| !queue.is_empty())
+    }
+
+    /// The next queue, in rotation, whose first row may start under `hold`.
+    pub(super) fn next_in_turn(&self, hold: Option<Hold>, may_retry: bool) -> Option<usize> {
+        let mut rotation = (0..QUEUES).map(|step| (self.turn + step) % QUEUES);
+        rotation.find(|&queue| {
+            let passes = match hold {
+                None => true,
+                Some(Hold::All) => false,
+                Some(Hold::Retries) if queue == UNTRIED => true,
+                Some(Hold::Recent | Hold::Retries) => self.overdue[queue] > 0,
+            };
+            passes && !self.queues[queue].is_empty() && (may_retry || queue == UNTRIED)
+        })
+    }
+}

@@ -1,0 +1,133 @@
+//! Keeps the scheduler's timers and turns consistent with the lanes' gates, and implements
+//! "retry now". Runs on the shard's core.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use ankusa_wal::SinkNo;
+
+use super::{BreakerPolicy, BreakerState, RowId, Rows, Scheduler, Wheel};
+use crate::delivery::dispatch::gate::Gate;
+use crate::delivery::dispatch::health::SinkHealth;
+
+/// A "retry now" in progress. A timer wheel cannot be searched by sink, so it is replaced, and the
+/// old one is emptied in slices.
+#[derive(Default)]
+pub(super) struct Expedited {
+    /// Replaced wheels that still have rows.
+    pub(super) wheels: Vec<Wheel>,
+    /// Sinks whose rows become ready. Other rows move to the current wheel.
+    sinks: Vec<SinkNo>,
+}
+
+impl Scheduler {
+    /// Makes the sink's lane follow `health`, which it shares with the other shards.
+    pub(crate) fn share_health(&mut self, sink: SinkNo, health: Arc<SinkHealth>) {
+        if !Arc::ptr_eq(self.health(sink), &health) {
+            self.attach(sink, health);
+        }
+    }
+
+    pub(crate) fn health(&mut self, sink: SinkNo) -> &Arc<SinkHealth> {
+        &self.lanes.get_mut(sink).gate.health
+    }
+
+    /// Closes the sink's breaker, ends its `Retry-After` pause, and makes the rows that wait for
+    /// their next attempt due. [`Scheduler::advance`] moves the rows.
+    pub(crate) fn retry_now(&mut self, sink: SinkNo, now_ms: u64) {
+        let health = Arc::clone(self.health(sink));
+        health.reset();
+        self.attach(sink, health);
+        if self.wheel.count() > 0 {
+            let old = std::mem::replace(&mut self.wheel, Wheel::new(now_ms));
+            self.expedited.wheels.push(old);
+        }
+        if !self.expedited.wheels.is_empty() && !self.expedited.sinks.contains(&sink) {
+            self.expedited.sinks.push(sink);
+        }
+    }
+
+    /// The end of the sink's `Retry-After` pause, if one is in force.
+    pub(crate) fn paused_until_ms(&self, sink: SinkNo) -> Option<u64> {
+        self.lanes.get(sink)?.gate.paused_until_ms()
+    }
+
+    /// Whether any breaker is not closed. Another shard may close it without notice, so the caller
+    /// must then call [`Scheduler::sync_open_breakers`] periodically.
+    pub(crate) fn has_open_breakers(&self) -> bool {
+        !self.open_breakers.is_empty()
+    }
+
+    pub(crate) fn sync_open_breakers(&mut self, now_ms: u64) {
+        for sink in self.open_breakers.clone() {
+            self.sync(sink, now_ms);
+        }
+    }
+
+    /// Applies what other shards recorded about the sink; true if there was anything.
+    pub(crate) fn sync(&mut self, sink: SinkNo, now_ms: u64) -> bool {
+        let is_outdated = self.lanes.get_mut(sink).gate.is_outdated();
+        if is_outdated {
+            self.change_gate(sink, now_ms, |_, _| {});
+        }
+        is_outdated
+    }
+
+    /// Applies `change` to the sink's gate, syncs the gate, and updates what depends on it.
+    pub(super) fn change_gate(
+        &mut self,
+        sink: SinkNo,
+        now_ms: u64,
+        change: impl FnOnce(&mut Gate, &BreakerPolicy),
+    ) {
+        self.now_ms = now_ms;
+        let lane = self.lanes.get_mut(sink);
+        let gate = &mut lane.gate;
+        let (state, wake_ms, closings) = (gate.state(), gate.wake_ms(), gate.closings());
+        change(gate, &self.limits.breaker);
+        gate.sync(&self.limits.breaker, now_ms);
+        if gate.closings() != closings {
+            lane.ready.mark_overdue();
+        }
+        if let Some(at_ms) = gate.wake_ms().filter(|at_ms| Some(*at_ms) != wake_ms) {
+            self.reopenings.push(Reverse((at_ms, sink.0)));
+        }
+        if gate.state() != state {
+            self.breaker_transitions += 1;
+            if state == BreakerState::Closed {
+                self.open_breakers.push(sink);
+            } else if gate.state() == BreakerState::Closed {
+                self.open_breakers.retain(|open| *open != sink);
+            }
+        }
+        self.lanes.refresh(sink);
+    }
+
+    /// Moves at most `budget` rows out of the replaced wheels; true when there may be more.
+    pub(super) fn expedite(&mut self, now_ms: u64, rows: &impl Rows, budget: u32) -> bool {
+        for _ in 0..budget {
+            let Some(old) = self.expedited.wheels.last_mut() else {
+                self.expedited.sinks.clear();
+                return false;
+            };
+            let due_ms = old.next_due_ms().unwrap_or(now_ms);
+            let Some(row) = old.pop_due(&mut self.links, due_ms) else {
+                self.expedited.wheels.pop();
+                continue;
+            };
+            if let Some(facts) = rows.facts(RowId(row))
+                && (self.expedited.sinks.contains(&facts.sink)
+                    || !self.wheel.insert(&mut self.links, row, due_ms, now_ms))
+            {
+                self.make_ready(RowId(row), facts.sink, facts.attempts);
+            }
+        }
+        true
+    }
+
+    fn attach(&mut self, sink: SinkNo, health: Arc<SinkHealth>) {
+        self.change_gate(sink, self.now_ms, |gate, _| gate.attach(health));
+        // No delivery has shown that the sink works, so the breaker may hold these rows again.
+        self.lanes.get_mut(sink).ready.clear_overdue();
+    }
+}

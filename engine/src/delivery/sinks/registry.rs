@@ -1,0 +1,52 @@
+//! Identifies a sink across cores and reloads.
+//!
+//! Runs when sinks are built, never during a delivery.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use crate::config::delivery::SinkOptions;
+use crate::config::{Config, Secret, SinkKind};
+use crate::delivery::dispatch::SinkHealth;
+
+/// Tenant, source and sink name.
+pub(super) type SinkKey = [Box<[u8]>; 3];
+
+/// A process runs one node, so process-wide state is node-wide.
+static HEALTH: Mutex<BTreeMap<SinkKey, Weak<SinkHealth>>> = Mutex::new(BTreeMap::new());
+
+/// The node-wide state of a sink. It exists as long as any core uses the sink.
+pub(super) fn health(key: &SinkKey) -> Arc<SinkHealth> {
+    let mut all = HEALTH.lock().unwrap_or_else(PoisonError::into_inner);
+    all.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
+        let health = Arc::default();
+        all.insert(key.clone(), Arc::downgrade(&health));
+        health
+    })
+}
+
+/// Removes the entries of sinks that no longer exist.
+pub(super) fn prune() {
+    let mut all = HEALTH.lock().unwrap_or_else(PoisonError::into_inner);
+    all.retain(|_, health| health.strong_count() > 0);
+}
+
+/// Hashes the settings that an operator would change to repair a failing sink.
+pub(super) fn fingerprint(kind: &SinkKind, options: &SinkOptions, config: &Config) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    format!("{kind:?}").hash(&mut hasher);
+    if let SinkKind::Http(http) = kind {
+        let proxy = config.delivery.proxy.as_ref();
+        format!("{:?} {proxy:?}", config.egress).hash(&mut hasher);
+        // `Debug` hides the URL path and all secrets.
+        let secrets: Vec<&[u8]> = (http.secrets.iter())
+            .chain(http.headers.iter().map(|(_, value)| value))
+            .chain(proxy.and_then(|proxy| proxy.credentials.as_ref()))
+            .map(Secret::expose)
+            .collect();
+        let tls = options.tls.as_ref().map(|tls| tls.contents_hash);
+        (&http.url, secrets, tls).hash(&mut hasher);
+    }
+    hasher.finish()
+}

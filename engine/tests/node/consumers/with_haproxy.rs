@@ -1,0 +1,48 @@
+//! Private CAs and client certificates.
+
+use super::servers::Server;
+use super::*;
+
+#[test]
+#[ignore = "needs haproxy and openssl"]
+fn each_sink_uses_its_own_certificates_and_a_reload_renews_them() {
+    let server = Server::mutual_tls();
+    let sources = [
+        ("good", server.tls(Some("client"))),
+        ("no_ca", String::new()),
+        ("no_cert", server.tls(None)),
+        ("stranger", server.tls(Some("stranger"))),
+    ]
+    .map(|(name, tls)| source(name, &server.url(), &tls));
+    let node = Node::start_as(server.address, &NO_PROBES, "", &sources.concat());
+    server.until_listening(&node);
+    // Leaves authenticated idle connections, which the other sinks must not use.
+    for _ in 0..8 {
+        until_delivered(&node, &node.post("good", &json!({})));
+    }
+    let failing = [
+        ("no_ca", "UnknownIssuer"),
+        ("no_cert", "CertificateRequired"),
+        ("stranger", "UnknownCA"),
+    ];
+    let ids = failing.map(|(name, error)| {
+        let id = node.post(name, &json!({}));
+        until_error(&node, name, "tls", error);
+        id
+    });
+    node.until("the error in the log", || {
+        node.log().contains("UnknownIssuer")
+    });
+
+    let renew = |extension: &str| {
+        let path = |name| server.dir.path().join(format!("{name}.{extension}"));
+        fs::copy(path("client"), path("stranger")).unwrap();
+        node.signal("-HUP");
+    };
+    renew("pem");
+    node.until("a refused reload", || {
+        node.log().contains("certificate that matches key")
+    });
+    renew("pem.key");
+    until_delivered(&node, &ids[2]);
+}

@@ -148,7 +148,8 @@ pub enum OpenError {
 /// are told to. A caller may have said so itself.
 fn advice(doing: &str) -> &'static str {
     if doing.starts_with("reading") && !doing.contains("wal repair") {
-        "; if it stays so, `ankusa wal verify` says where, and `ankusa wal repair` mends it"
+        "; if the error persists, locate it with `ankusa wal verify` and fix it with `ankusa wal \
+         repair`"
     } else {
         ""
     }
@@ -177,7 +178,7 @@ pub enum ReadError {
 #[derive(Debug, Error)]
 pub enum CheckpointError {
     /// The shard was fenced while it was taken.
-    #[error("the shard was fenced meanwhile")]
+    #[error("the shard was fenced during the operation")]
     Fenced,
     /// Another one is being taken.
     #[error("a checkpoint is already being taken")]
@@ -205,9 +206,9 @@ pub enum CloseError {
     #[error("a group is still being built")]
     GroupOpen,
     /// No slot for the last groups.
-    #[error("no slot for the last groups: {0}")]
+    #[error("no free slot for the last groups: {0}")]
     NoSlot(io::Error),
     /// No final checkpoint.
-    #[error("no final checkpoint: {0}")]
+    #[error("final checkpoint failed: {0}")]
     Checkpoint(#[from] CheckpointError),
 }

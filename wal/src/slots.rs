@@ -57,8 +57,7 @@ pub struct ListedSlot {
 }
 
 /// The damage of the newest segment's slot, or of one that nothing is known of.
-pub(crate) const SLOT_CUT_SHORT: &str =
-    "the end is cut off, and with it whatever was written there";
+pub(crate) const SLOT_CUT_SHORT: &str = "the file is truncated; any data at its end is lost";
 /// The damage of a slot in which nothing can be recognised. No power cut leaves that: a header is
 /// within one sector, and so is there or not.
 pub(crate) const SLOT_OVERWRITTEN: &str = "neither header nor groups can be recognised";

@@ -74,7 +74,7 @@ pub fn peek(bytes: &[u8]) -> Result<BlockHead, FormatError> {
     take.u32()?;
     let payload_bytes = take.u32()?;
     if payload_bytes as usize > PAYLOAD_BYTES_MAX {
-        return Err(bad("block length"));
+        return Err(bad("invalid block length"));
     }
     let (salt, number, kind) = (take.u64()?, take.u32()?, take.u8()?);
     take.array::<3>()?;
@@ -98,13 +98,13 @@ pub fn open(
     let head = peek(bytes)?;
     let end = BLOCK_HEAD_BYTES + head.payload_bytes as usize;
     if bytes.len() < end {
-        return Err(bad("block cut short"));
+        return Err(bad("truncated block"));
     }
     if crc32fast::hash(&bytes[4..end]).to_le_bytes() != bytes[..4] {
-        return Err(bad("block checksum"));
+        return Err(bad("block checksum mismatch"));
     }
     if salt.is_some_and(|salt| salt != head.salt) {
-        return Err(bad("block of another file"));
+        return Err(bad("block belongs to another file"));
     }
     if head.number != number {
         return Err(bad("block out of order"));

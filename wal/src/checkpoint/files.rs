@@ -267,7 +267,7 @@ pub async fn name<D: Disk>(
         // Else each attempt would take as much of the disk again.
         let _ = disk.remove(&from).await;
         let _ = disk.remove(&to).await;
-        return Err(io_error("naming the checkpoint")(error));
+        return Err(io_error("renaming the checkpoint")(error));
     }
     mutations::point("checkpoint.renamed");
     let synced = match mutations::is("checkpoint_name_without_sync") {

@@ -150,7 +150,7 @@ pub fn decode_start(payload: &[u8]) -> Result<Start, FormatError> {
         return Err(bad("not a checkpoint"));
     }
     if take.u32()? > FORMAT_VERSION {
-        return Err(bad("checkpoint of a newer release"));
+        return Err(bad("checkpoint was written by a newer release"));
     }
     let shard = ShardId(take.u16()?);
     take.u16()?;
@@ -224,7 +224,7 @@ pub(super) fn decode_hook(
     take.u8()?;
     let count = usize::from(take.u16()?);
     if head.len == 0 || count > SINKS_PER_HOOK_MAX || head.seq.0 == u64::MAX {
-        return Err(bad("hook entry"));
+        return Err(bad("invalid hook entry"));
     }
     rows.clear();
     for _ in 0..count {
@@ -236,7 +236,7 @@ pub(super) fn decode_hook(
                 reason: (value >> 32) as u8,
             },
             2 => RowState::Finished,
-            _ => return Err(bad("row state")),
+            _ => return Err(bad("invalid row state")),
         };
         rows.push((sink, packed & 0x0fff, state));
     }

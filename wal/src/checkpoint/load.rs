@@ -62,7 +62,7 @@ impl Loader {
         let (head, payload) = block::open(bytes, self.salt, self.number)?;
         self.number = self.number.checked_add(1).ok_or(bad("too many blocks"))?;
         if self.start.is_none() != (head.kind == kind::START) {
-            return Err(bad("first block"));
+            return Err(bad("invalid first block"));
         }
         if self.kind_last == kind::END && head.kind != kind::END {
             return Err(bad("block after the end"));
@@ -91,7 +91,7 @@ impl Loader {
                 self.end.extend_from_slice(payload);
                 Ok(())
             }
-            _ => Err(bad("block kind")),
+            _ => Err(bad("unknown block kind")),
         }
     }
 
@@ -103,7 +103,7 @@ impl Loader {
         }
         let end = layout::decode_end(&self.end)?;
         if !self.stream.is_empty() || self.seen != (end.hooks, end.ranges, end.gone) {
-            return Err(bad("checkpoint is not whole"));
+            return Err(bad("checkpoint is incomplete"));
         }
         self.state.sort_dead_letters();
         Ok(Loaded {
@@ -132,7 +132,7 @@ impl Loader {
                 &mut self.batch,
             );
             if !is_new {
-                return Err(bad("hook without anything to do"));
+                return Err(bad("hook has no pending work"));
             }
             self.seen.0 += 1;
         }
@@ -146,7 +146,7 @@ impl Loader {
         if self.state.load_index(&mut self.batch) {
             Ok(())
         } else {
-            Err(bad("hook twice"))
+            Err(bad("duplicate hook"))
         }
     }
 
@@ -155,7 +155,7 @@ impl Loader {
         while take.end().is_err() {
             let (first, last) = (Seq(take.u64()?), Seq(take.u64()?));
             if first > last || last.0 == u64::MAX {
-                return Err(bad("finished range"));
+                return Err(bad("invalid finished range"));
             }
             self.state.load_finished(first, last);
             self.seen.1 += 1;
@@ -187,7 +187,7 @@ impl Loader {
                     | record_kind::ARCHIVED
                     | record_kind::GIVEN_UP
             ) {
-                return Err(bad("record that a checkpoint does not hold"));
+                return Err(bad("record kind is not allowed in a checkpoint"));
             }
             self.state
                 .apply(&decode_record(raw.kind, raw.body)?, Lsn(0));

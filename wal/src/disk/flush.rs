@@ -95,7 +95,7 @@ impl Unsynced {
         let is_doubtful = self.is_any.get() && failed() != self.failed_before.get();
         if is_doubtful && !crate::mutations::is("retry_failed_sync") {
             return Err(io::Error::other(
-                "another sync failed meanwhile, and may have lost this write",
+                "a concurrent sync failed and may have lost this write",
             ));
         }
         if covered == Some(self.begun.get()) {

@@ -152,6 +152,6 @@ pub(crate) async fn create<D: Disk>(disk: &D, name: &str) -> io::Result<D::File>
 
 /// No file can be made, or none that others do not need, whatever space is free.
 pub(crate) fn no_inode() -> io::Error {
-    let why = "too few free inodes on the file system (df -i): files of other programs have to go";
+    let why = "too few free inodes on the file system (df -i): remove files of other programs";
     io::Error::new(io::ErrorKind::StorageFull, why)
 }

@@ -259,18 +259,21 @@ fn block_device_fault(sysfs: &Path, dev: u64) -> Option<String> {
             .and_then(|n| n.trim_matches('\n').parse::<i64>().ok())
             .is_none()
         {
-            return Some(format!("{} is absent or not a number", path.display()));
+            return Some(format!("{} is missing or not a number", path.display()));
         }
     }
     let path = queue.join("write_cache");
     let cache = std::fs::read_to_string(&path).unwrap_or_default();
     if !matches!(cache.trim_matches('\n'), "write back" | "write through") {
-        return Some(format!("{} is absent or unknown", path.display()));
+        return Some(format!(
+            "{} is missing or has an unknown value",
+            path.display()
+        ));
     }
     let path = device.join("slaves");
     std::fs::read_dir(&path)
         .is_err()
-        .then(|| format!("{} is absent", path.display()))
+        .then(|| format!("{} is missing", path.display()))
 }
 
 #[cfg(test)]

@@ -51,9 +51,7 @@ impl<T> Drop for Answer<T> {
     fn drop(&mut self) {
         // Reading the slot tells whether it was answered; a taken answer is never replaced
         // because the waiting side is gone by then.
-        self.give(Err(io::Error::other(
-            "the disk's side thread did not answer",
-        )));
+        self.give(Err(io::Error::other("the disk I/O thread did not respond")));
     }
 }
 

@@ -97,10 +97,10 @@ impl FrameHeader {
             slots: take.u32()?,
         };
         if take.u32()? != crc32fast::hash(&head[..CRC_AT]) {
-            return Err(bad("frame header checksum"));
+            return Err(bad("frame header checksum mismatch"));
         }
         if header.lsn.0 == 0 || header.durable_lsn >= header.lsn {
-            return Err(bad("frame header fields"));
+            return Err(bad("invalid frame header fields"));
         }
         Ok(header)
     }

@@ -113,7 +113,7 @@ pub fn decode_extra<'s>(
     let mut take = Take::new(bytes);
     let flags = take.u8()?;
     if flags & !(EXTRA_DEDUPE | EXTRA_ARCHIVE | EXTRA_LOG) != 0 {
-        return Err(bad("hook flags"));
+        return Err(bad("invalid hook flags"));
     }
     take.u8()?;
     let count = take.u16()?;
@@ -314,7 +314,7 @@ fn decode_body(record_kind: u8, take: &mut Take<'_>) -> Result<Record, FormatErr
             sink: SinkNo(take.u16()?),
             attempts: take.u16()?,
             due_ms: take.u64()?,
-            state: DeliveryState::from_u8(take.u8()?).ok_or(bad("delivery state"))?,
+            state: DeliveryState::from_u8(take.u8()?).ok_or(bad("invalid delivery state"))?,
             reason: take.u8()?,
         }),
         kind::FINISHED => Record::Finished {
@@ -429,11 +429,11 @@ pub fn read_record(bytes: &[u8], offset: usize) -> Result<(RawRecord<'_>, u32), 
     let body = take.bytes(body_bytes)?;
     let end = offset + RECORD_HEADER_BYTES + body_bytes;
     if crc32fast::hash(&bytes[offset + 4..end]) != crc && !crate::mutations::is("skip_frame_crc") {
-        return Err(bad("record checksum"));
+        return Err(bad("record checksum mismatch"));
     }
     let (extra, body) = body
         .split_at_checked(extra_bytes)
-        .ok_or(bad("record extra part"))?;
+        .ok_or(bad("invalid record extra part"))?;
     Ok((
         RawRecord {
             offset,
@@ -451,7 +451,7 @@ pub fn read_record(bytes: &[u8], offset: usize) -> Result<(RawRecord<'_>, u32), 
 pub fn check_payload(header: &FrameHeader, payload: &[u8]) -> Result<(), FormatError> {
     let payload = payload
         .get(..header.payload_bytes as usize)
-        .ok_or(bad("payload cut short"))?;
+        .ok_or(bad("truncated payload"))?;
     let mut sum = PayloadSum::default();
     let mut at = 0;
     for _ in 0..header.records {
@@ -460,10 +460,10 @@ pub fn check_payload(header: &FrameHeader, payload: &[u8]) -> Result<(), FormatE
         at += record.len;
     }
     if at != payload.len() {
-        return Err(bad("payload length"));
+        return Err(bad("invalid payload length"));
     }
     if sum.finish() != header.payload_sum && !crate::mutations::is("skip_frame_crc") {
-        return Err(bad("payload checksum"));
+        return Err(bad("payload checksum mismatch"));
     }
     Ok(())
 }

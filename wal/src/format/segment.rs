@@ -159,13 +159,13 @@ impl SegmentHeader {
             },
         };
         if take.u32()? != crc32fast::hash(&head[..CRC_AT]) {
-            return Err(bad("segment header checksum"));
+            return Err(bad("segment header checksum mismatch"));
         }
         if version > FORMAT_VERSION {
             return Err(bad(NEWER_VERSION));
         }
         if header.segment.0 == 0 || header.first_lsn <= header.cut.lsn {
-            return Err(bad("segment header fields"));
+            return Err(bad("invalid segment header fields"));
         }
         Ok(header)
     }

@@ -59,7 +59,7 @@ pub(super) fn decode_head(payload: &[u8]) -> Result<Head, FormatError> {
         return Err(bad("not a dedupe generation"));
     }
     if take.u32()? > FORMAT_VERSION {
-        return Err(bad("generation of a newer release"));
+        return Err(bad("dedupe generation was written by a newer release"));
     }
     let shard = ShardId(take.u16()?);
     take.u16()?;

@@ -137,7 +137,7 @@ impl<D: Disk> Rows<D> {
             return Ok(Vec::new());
         }
         if head.kind != kind::ROWS {
-            return Err(bad("block kind").into());
+            return Err(bad("unknown block kind").into());
         }
         let mut take = Take::new(payload);
         let mut rows = Vec::with_capacity(head.items as usize);

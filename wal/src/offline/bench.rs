@@ -341,13 +341,16 @@ impl BenchReport {
 impl fmt::Display for BenchReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if cfg!(debug_assertions) {
-            writeln!(f, "warning: a debug build; figures are too low")?;
+            writeln!(
+                f,
+                "warning: this is a debug build; a release build is faster"
+            )?;
         }
         if let Some(idle) = self.idle_percent.filter(|idle| *idle < 40) {
             writeln!(
                 f,
-                "warning: the machine was busy with other work ({idle} % idle); measure again when \
-                 it is not"
+                "warning: the machine was busy with other work ({idle} % idle); measure again \
+                 when it is idle"
             )?;
         }
         writeln!(

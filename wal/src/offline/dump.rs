@@ -294,7 +294,7 @@ impl fmt::Display for DumpItem<'_> {
                 h.cut.offset,
                 h.cut.lsn,
                 if h.has_gap() {
-                    ", after a gap that a repair gave up"
+                    ", after a gap left by a repair"
                 } else {
                     ""
                 }
@@ -323,7 +323,7 @@ impl fmt::Display for DumpItem<'_> {
                 match frame.fault {
                     Some(fault) => write!(f, ": DAMAGED: {fault}"),
                     None if *is_current => Ok(()),
-                    None => f.write_str(" (of an earlier use)"),
+                    None => f.write_str(" (left over from an earlier segment)"),
                 }
             }
             DumpItem::Record {

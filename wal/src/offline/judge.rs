@@ -117,20 +117,19 @@ pub struct Judgement {
     pub notes: Vec<String>,
 }
 
-const HEAL: &str = "in dual mode `ankusa recover` heals it from the intake log; else `ankusa wal \
-                    repair` gives it up and says exactly what is lost";
-const MISSING: &str = "put the file back if a whole one is somewhere; else as for any damage: `ankusa recover` \
-                       in dual mode, or `ankusa wal repair`";
+const HEAL: &str = "in dual mode, `ankusa recover` restores the hooks from the intake log; otherwise `ankusa \
+     wal repair` discards the damaged data and lists what is lost";
+const MISSING: &str = "put the file back if you have an intact copy; otherwise run `ankusa recover` in dual mode, \
+     or `ankusa wal repair`";
 const SALVAGE: &str = "`ankusa wal repair` copies the intact frames into a new segment; nothing is \
                        lost";
-const NEEDED: &str = "put the file back if it was moved; else in dual mode restore and recover the \
-                      node, or `ankusa wal repair` puts an empty segment in its place: the hooks \
-                      in it are lost";
+const NEEDED: &str = "put the file back if it was moved; otherwise restore and recover the node (dual mode), or \
+     run `ankusa wal repair`, which replaces it with an empty segment: the hooks in it are lost";
 /// The damage of a segment that a checkpoint lists and that is not there.
-pub(crate) const NEEDED_ABSENT: &str = "a segment that the newest checkpoint needs is absent";
+pub(crate) const NEEDED_ABSENT: &str = "a segment that the newest checkpoint needs is missing";
 /// The damage of a slot that a checkpoint lists and that is not there.
 pub(crate) const SLOT_ABSENT: &str =
-    "a slot is absent, and with it all that was written into it since the newest checkpoint";
+    "a slot file is missing, with all data written to it since the newest checkpoint";
 const FOREIGN: &str = "move the file away: it belongs to another store or shard";
 
 impl Judgement {
@@ -224,7 +223,7 @@ fn own_headers(
         } else if Some(header.shard) != out.shard {
             Some("segment of another shard")
         } else if headers.contains_key(&header.segment) {
-            Some("segment that is there twice")
+            Some("duplicate segment")
         } else {
             None
         };
@@ -399,8 +398,8 @@ fn note_orphans(scan: &ShardScan, is_backup: bool, out: &mut Judgement) {
         .collect();
     if !short.is_empty() {
         out.notes.push(format!(
-            "shorter than other slots ({full} bytes): {}. A restore leaves them so. Without one they were \
-             cut off, and nothing tells what was in the rest",
+            "shorter than other slots ({full} bytes): {}. This is normal after a restore. \
+             Otherwise the files were truncated and data may be lost",
             short.join(", ")
         ));
     }
@@ -433,7 +432,8 @@ fn note_orphans(scan: &ShardScan, is_backup: bool, out: &mut Judgement) {
     let is_torn = |p: &Placed| p.frame.header.lsn > out.claimed.next();
     if out.dropped.first().is_some_and(is_torn) {
         out.notes.push(format!(
-            "{} intact frames behind a torn one were never acked and are dropped at the next open",
+            "{} intact frames after a torn write were never acked and are dropped at the next \
+             start",
             out.dropped.len()
         ));
     }

@@ -56,13 +56,13 @@ pub enum OfflineError {
         source: io::Error,
     },
     /// A file was asked for that is not a slot of the shard.
-    #[error("no slot {0} here")]
+    #[error("slot {0} does not exist")]
     NoSlot(String),
     /// The plan was shown and not agreed to. Nothing was changed.
-    #[error("not agreed to, nothing was changed")]
+    #[error("not confirmed, nothing was changed")]
     Declined,
     /// There is nothing here that a repair can do.
-    #[error("no repair: {0}")]
+    #[error("cannot repair: {0}")]
     NoRepair(String),
 }
 

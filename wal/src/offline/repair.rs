@@ -86,19 +86,22 @@ impl fmt::Display for RepairPlan {
         }
         write!(
             f,
-            "LOST for good (unless `ankusa recover` finds it in the intake log):"
+            "LOST permanently (unless `ankusa recover` finds it in the intake log):"
         )?;
         for damage in &self.lost {
             write!(f, "\n- {damage}")?;
         }
         for (seq, id) in self.likely_hooks.iter().take(HOOKS_SHOWN) {
-            write!(f, "\n- by what is left of it, the hook {id} (seq {seq})")?;
+            write!(
+                f,
+                "\n- the hook {id} (seq {seq}), identified from a damaged record"
+            )?;
         }
         for hook in self.lost_hooks.iter().take(HOOKS_SHOWN) {
-            write!(f, "\n- the hook of {hook}")?;
+            write!(f, "\n- the hook with {hook}")?;
         }
         if let Some(more) = self.lost_hooks.len().checked_sub(HOOKS_SHOWN + 1) {
-            write!(f, "\n- and {} hooks more: --json names all", more + 1)?;
+            write!(f, "\n- and {} more hooks: --json lists all", more + 1)?;
         }
         Ok(())
     }
@@ -133,7 +136,7 @@ impl fmt::Display for RepairReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.plan)?;
         for copy in &self.copies {
-            writeln!(f, "as it was before: {copy}")?;
+            writeln!(f, "original saved as: {copy}")?;
         }
         write!(f, "{}", self.after)
     }

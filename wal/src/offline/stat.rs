@@ -185,7 +185,7 @@ impl fmt::Display for StatReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "{} slots ({} blank), {} MiB in all, {} MiB free on the disk",
+            "{} slots ({} blank), {} MiB in total, {} MiB free on the disk",
             self.slots,
             self.blank_slots,
             self.bytes >> 20,
@@ -221,7 +221,7 @@ impl fmt::Display for StatReport {
         }
         match self.damages {
             0 => f.write_str("no damage"),
-            n => write!(f, "{n} damages: see `ankusa wal verify`"),
+            n => write!(f, "damage in {n} places: run `ankusa wal verify`"),
         }
     }
 }

@@ -107,7 +107,7 @@ fn write_lost(lost: &[LostHook], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     }
     for ((segment, file), seqs) in places {
         let segment = segment.map_or_else(|| "?".to_owned(), |s| s.to_string());
-        let file = file.as_deref().unwrap_or("which is absent");
+        let file = file.as_deref().unwrap_or("file missing");
         let (count, seqs) = (seqs.len(), seqs_text(&seqs));
         writeln!(
             f,
@@ -117,8 +117,8 @@ fn write_lost(lost: &[LostHook], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     if !lost.is_empty() {
         writeln!(
             f,
-            "  they are lost to this store. In dual mode `ankusa recover` brings them back; else \
-             `ankusa wal repair` gives them up, names the id of each, and lets the rest go on"
+            "  in dual mode, `ankusa recover` restores them; otherwise `ankusa wal repair` \
+             discards them, lists their ids and keeps the other hooks"
         )?;
     }
     Ok(())
@@ -184,7 +184,7 @@ impl fmt::Display for VerifyReport {
         }
         for (first, last) in &j.given_up {
             let lsns = span("LSN", first.0, last.0);
-            writeln!(f, "note: an earlier repair gave up {lsns}")?;
+            writeln!(f, "note: an earlier repair discarded {lsns}")?;
         }
         for found in &j.found {
             writeln!(f, "DAMAGED: {}", found.damage)?;
@@ -200,15 +200,16 @@ impl fmt::Display for VerifyReport {
         write_lost(&self.lost_hooks, f)?;
         let passed_over = self.checkpoints.iter().filter(|c| c.claim.is_err()).count();
         match (self.is_sound(), passed_over) {
-            (false, _) if self.lost_hooks.is_empty() && j.found.iter().all(Found::is_harmless) => {
-                f.write_str("nothing acked is damaged, but an open fails on what cannot be read")
-            }
+            (false, _) if self.lost_hooks.is_empty() && j.found.iter().all(Found::is_harmless) => f
+                .write_str(
+                    "nothing acked is damaged, but read errors prevent the node from starting",
+                ),
             (false, _) => f.write_str("acked data is damaged"),
             (true, 0) => f.write_str("sound"),
             (true, n) => write!(
                 f,
-                "sound: nothing acked is lost. {n} of the checkpoints cannot be used; an open \
-                 passes over it, reads more of the log instead, and writes a new one"
+                "sound: nothing acked is lost. {n} of the checkpoints cannot be used; the next \
+                 start reads more of the WAL instead and writes a new one"
             ),
         }
     }

@@ -80,7 +80,7 @@ pub(crate) async fn newest<D: Disk>(
                 from.generations = loaded.end.generations;
             }
             Err(error) => {
-                tracing::error!(shard = %config.shard, number, %error, "checkpoint passed over");
+                tracing::error!(shard = %config.shard, number, %error, "skipped an unusable checkpoint");
                 from.bad.push(number);
                 if let LoadError::Io { source, .. } = error {
                     return Err(OpenError::Io {
@@ -114,7 +114,7 @@ fn check_listed(
         // The one being written when the checkpoint was taken may be left behind empty.
         if !is_there && (need.has_live || need.has_tail && need.end > 4096) {
             return Err(OpenError::Damaged(Damage {
-                what: "a segment that the checkpoint needs is absent or another's",
+                what: "a segment that the checkpoint needs is missing or was replaced",
                 file: Some(SlotNo(need.slot).file_name()),
                 segment: Some(need.segment),
                 offset: 0,

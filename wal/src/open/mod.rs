@@ -169,12 +169,13 @@ fn tell_tail(config: &StoreConfig, report: &OpenReport) {
     if dropped > 0 {
         tracing::warn!(
             %shard, %claimed,
-            "{kept} frames above the proven mark kept and written again, {dropped} dropped (never acked)"
+            "{kept} frames after the last known durable LSN rewritten, {dropped} dropped (never \
+             acked)"
         );
     } else if kept > 0 {
         tracing::info!(
             %shard, %claimed,
-            "{kept} frames above the proven mark kept and written again, none dropped"
+            "{kept} frames after the last known durable LSN rewritten, none dropped"
         );
     }
 }

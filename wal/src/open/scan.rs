@@ -238,7 +238,10 @@ fn chain_broken(piece: Piece, by: &SegmentHeader) -> OpenError {
     let (decision, label) = decide(piece, Place::Claimed, Before::Whole);
     debug_assert_eq!(decision, Decision::RefuseDamaged);
     let (segment, what) = match piece {
-        Piece::Missing => (by.cut.segment, "a segment that a later one names is absent"),
+        Piece::Missing => (
+            by.cut.segment,
+            "a segment that a later one refers to is missing",
+        ),
         _ => (by.segment, label),
     };
     OpenError::Damaged(Damage {
@@ -259,7 +262,7 @@ impl<D: Disk> Scan<'_, D> {
         };
         if first.cut.lsn > self.start_lsn {
             return Err(OpenError::Damaged(Damage {
-                what: "the log before this segment is absent",
+                what: "the WAL before this segment is missing",
                 file: Some(no.file_name()),
                 segment: Some(first.segment),
                 offset: 0,
@@ -336,7 +339,7 @@ impl<D: Disk> Scan<'_, D> {
         let last_lsn = self.ends.back().map_or(self.start_lsn, |end| end.lsn);
         if last_lsn < self.claimed && chain.is_empty() {
             return Err(OpenError::Damaged(Damage {
-                what: "no segment header is intact, and something claims durable frames",
+                what: "no segment header is intact, but frames are recorded as durable",
                 file: None,
                 segment: None,
                 offset: 0,

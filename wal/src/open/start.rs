@@ -63,7 +63,7 @@ pub(crate) async fn start<D: Disk>(
         is_listed = written.is_ok();
         if let Err(error) = written {
             // On a disk without room; it is tried again while the store runs.
-            tracing::warn!(shard = %config.shard, %error, "{} stays as it was", list::NAME);
+            tracing::warn!(shard = %config.shard, %error, "{} was not updated", list::NAME);
         }
     }
     let file = open_slot(&disk, no, config.sync)
@@ -285,7 +285,7 @@ async fn choose_slot<D: Disk>(
             .max_by_key(|slot| slot.bytes);
         return match short.filter(|slot| slot.bytes > SEGMENT_DATA_OFFSET + tail) {
             Some(slot) => Ok((slot.no, true)),
-            None => Err(io_error("making a new slot")(error)),
+            None => Err(io_error("creating a new slot")(error)),
         };
     }
     found.push(FoundSlot {
@@ -329,7 +329,7 @@ async fn rewrite<D: Disk>(
     else {
         return Ok(pos);
     };
-    let failed = io_error("writing unproven frames again");
+    let failed = io_error("rewriting the last frames");
     let old = disk.open(&from.file_name()).await.map_err(&failed)?;
     let bytes = scanned
         .unproven
@@ -379,12 +379,12 @@ async fn copy_frame<D: Disk>(
     gathered: &mut Vec<u8>,
     scanned: &mut Scanned,
 ) -> Result<(), OpenError> {
-    let failed = io_error("reading unproven frames");
+    let failed = io_error("reading the last frames");
     // IMPORTANT: checked like the first time. What this read gets wrong would be on the medium for
     // good, and its hooks may have been acked.
     let found = reader.frame_at(frame.pos, frame.header.store_tag).await;
     if !matches!(found.map_err(&failed)?, FrameAt::Frame(header) if header == frame.header) {
-        let what = "a frame that was whole a moment ago is not";
+        let what = "a frame was intact on the first read and damaged on the second";
         return Err(failed(io::Error::new(io::ErrorKind::InvalidData, what)));
     }
     let read = reader.payload(frame.pos, &frame.header).await;

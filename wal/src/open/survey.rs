@@ -10,7 +10,7 @@ use crate::ids::Seq;
 use crate::open::decide::{Before, Decision, Piece, Place, decide};
 use crate::slots::{ListedSlot, SLOT_CUT_SHORT, SlotNo, list};
 
-const SLOT_ABSENT: &str = "a slot is absent, and with it all that was written into it";
+const SLOT_ABSENT: &str = "a slot file is missing, with all data written to it";
 
 /// What a slot's first block is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(crate) async fn remove_half_made<D: Disk>(disk: &D) -> Result<bool, OpenErro
         is_marked |= entry.name == UNUSED_FILE;
         if entry.name.starts_with("slot-") && entry.name.ends_with(".tmp") {
             let removed = disk.remove(&entry.name).await;
-            removed.map_err(io_error("removing a half-made slot"))?;
+            removed.map_err(io_error("removing an incomplete slot"))?;
         }
     }
     Ok(is_marked)
@@ -68,7 +68,7 @@ pub(crate) async fn remove_half_made<D: Disk>(disk: &D) -> Result<bool, OpenErro
 
 /// Takes the mark away: from here on the shard has a log, and is missed without it.
 pub(crate) async fn unmark<D: Disk>(disk: &D) -> Result<(), OpenError> {
-    let failed = io_error("taking away the mark of an unused shard");
+    let failed = io_error("removing the shard's `unused` marker");
     disk.remove(UNUSED_FILE).await.map_err(&failed)?;
     disk.sync_dir().await.map_err(failed)
 }
@@ -131,11 +131,11 @@ pub(crate) async fn check_list<D: Disk>(
         Ok(None) => return Ok(Vec::new()),
         Ok(Some(Ok(listed))) => listed,
         Ok(Some(Err(error))) => {
-            tracing::error!(%error, "{} is damaged, and is made anew", list::NAME);
+            tracing::error!(%error, "{} is damaged and will be rebuilt", list::NAME);
             return Ok(Vec::new());
         }
         Err(error) => {
-            tracing::error!(%error, "{} cannot be read, and is made anew", list::NAME);
+            tracing::error!(%error, "{} cannot be read and will be rebuilt", list::NAME);
             return Ok(Vec::new());
         }
     };

@@ -101,7 +101,7 @@ fn decode(bytes: &[u8]) -> Result<Vec<ListedSlot>, FormatError> {
         return Err(bad("not a list of slots"));
     }
     if take.u32()? > FORMAT_VERSION {
-        return Err(bad("list of a newer release"));
+        return Err(bad("slot list was written by a newer release"));
     }
     take.bytes(2 + 2 + 16)?;
     let mut slots = Vec::new();

@@ -11,7 +11,7 @@ use crate::record::SinkName;
 
 /// Every sink number of this shard was given out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("all 65,536 sink numbers of the shard are given out")]
+#[error("all 65,536 sink numbers of the shard are in use")]
 pub struct NamesFull;
 
 type Key = (Box<[u8]>, Box<[u8]>, Box<[u8]>);

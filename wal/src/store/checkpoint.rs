@@ -153,7 +153,7 @@ impl<D: Disk> Inner<D> {
                 inner.flush_dedupe().await.map(|_| ())
             };
             if let Err(error) = result {
-                tracing::warn!(shard = %inner.config.shard, %error, "no checkpoint");
+                tracing::warn!(shard = %inner.config.shard, %error, "checkpoint failed");
             }
             inner.keeper.signal();
         };
@@ -245,7 +245,7 @@ impl<D: Disk> Inner<D> {
         }
         // Removing the oldest is not part of the promise; what is kept is known either way.
         if let Err(error) = checkpoint::prune(&self.disk).await {
-            tracing::warn!(shard = %self.config.shard, %error, "old checkpoints stay");
+            tracing::warn!(shard = %self.config.shard, %error, "cannot remove old checkpoints");
         }
         mutations::point("checkpoint.pruned");
         let slots_freed = {

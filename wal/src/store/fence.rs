@@ -24,11 +24,11 @@ pub(crate) async fn leave<D: Disk>(inner: Rc<Inner<D>>) {
         if let Some((slot, file, bytes)) = inner.spare_slot() {
             match start_segment(&inner, slot, file, bytes).await {
                 Ok(segment) => {
-                    tracing::warn!(shard = %inner.config.shard, %segment, "the fence is left");
+                    tracing::warn!(shard = %inner.config.shard, %segment, "shard accepts writes again after a fence");
                     break;
                 }
                 Err(error) => {
-                    tracing::error!(shard = %inner.config.shard, %slot, %error, "no new segment");
+                    tracing::error!(shard = %inner.config.shard, %slot, %error, "cannot start a new segment");
                     inner.writer.borrow_mut().stats.io_failures += 1;
                     inner.slots.borrow_mut().abandon(slot);
                 }

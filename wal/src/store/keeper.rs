@@ -49,7 +49,7 @@ async fn run<D: Disk>(weak: Weak<Inner<D>>) {
                     inner.wake_ready();
                 }
                 Err(error) => {
-                    tracing::warn!(shard = %inner.config.shard, %error, "no slot ready");
+                    tracing::warn!(shard = %inner.config.shard, %error, "cannot prepare a spare slot");
                     failed = true;
                 }
             }
@@ -58,7 +58,7 @@ async fn run<D: Disk>(weak: Weak<Inner<D>>) {
         if inner.is_list_due.get() {
             inner.use_room().await;
             if let Err(error) = inner.list_again().await {
-                tracing::warn!(shard = %inner.config.shard, %error, "a slot is not listed yet");
+                tracing::warn!(shard = %inner.config.shard, %error, "cannot add a slot to the slot list");
             }
         }
         inner.hold_room().await;
@@ -96,7 +96,7 @@ impl<D: Disk> Inner<D> {
                 self.is_short_of_space.set(is_short);
             }
             Err(error) => {
-                tracing::warn!(shard = %self.config.shard, %error, "free space unknown");
+                tracing::warn!(shard = %self.config.shard, %error, "cannot determine free disk space");
             }
         }
     }

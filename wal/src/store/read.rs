@@ -194,14 +194,14 @@ fn envelope_range(
     seq: Seq,
 ) -> Result<Range<usize>, &'static str> {
     let end = from + len as usize;
-    let within = bytes.get(..end).ok_or("record cut short")?;
+    let within = bytes.get(..end).ok_or("truncated record")?;
     let (record, _) = read_record(within, from).map_err(|error| error.what)?;
     if record.kind != kind::HOOK || from + record.len != end {
-        return Err("not the record that the index names");
+        return Err("record does not match the index");
     }
     let envelope = Envelope::parse(record.body).map_err(|error| error.what)?;
     if envelope.seq != seq {
-        return Err("another hook than the index names");
+        return Err("hook does not match the index");
     }
     let start = from + RECORD_HEADER_BYTES + record.extra.len();
     Ok(start..end)

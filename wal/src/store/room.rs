@@ -71,7 +71,7 @@ impl<D: Disk> Inner<D> {
             Ok(()) if self.upkeep.borrow().is_running => {}
             Ok(()) => self.room_held.set(bytes),
             Err(error) => {
-                tracing::debug!(shard = %self.config.shard, %error, "no room held for a checkpoint");
+                tracing::debug!(shard = %self.config.shard, %error, "cannot reserve disk space for the next checkpoint");
             }
         }
     }

@@ -83,7 +83,9 @@ impl<D: Disk> Inner<D> {
     /// Nothing more is issued to a segment once any operation on it failed.
     fn check_not_frozen(&self) -> io::Result<()> {
         if self.writer.borrow().pipeline.is_frozen() && !mutations::is("retry_failed_sync") {
-            return Err(io::Error::other("the shard was fenced meanwhile"));
+            return Err(io::Error::other(
+                "the shard was fenced during the operation",
+            ));
         }
         Ok(())
     }
@@ -100,7 +102,7 @@ impl<D: Disk> Inner<D> {
         writer.stats.last_group_us = took_us;
         if let Err(error) = &result {
             writer.stats.io_failures += 1;
-            tracing::error!(shard = %self.config.shard, %lsn, %error, "a group failed");
+            tracing::error!(shard = %self.config.shard, %lsn, %error, "group write or sync failed");
         }
         let step = writer.pipeline.complete(lsn, result.is_ok());
         if let Step::Durable(durable) = step {

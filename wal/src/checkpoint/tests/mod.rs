@@ -176,5 +176,5 @@ fn checkpoint_with_a_hook_twice_is_refused() {
     blocks[1].copy_within(first..first + 8, second);
     block::seal(&head, &mut blocks[1]);
     let refused = load_blocks(&blocks).err().unwrap();
-    assert_eq!(refused.what, "hook twice");
+    assert_eq!(refused.what, "duplicate hook");
 }

@@ -160,8 +160,8 @@ fn walk_piece(slot: &SlotScan, piece: &Piece, out: &mut Judgement, gaps: &mut Ve
 fn report_gap(scan: &ShardScan, replay_from: Lsn, gap: Gap, out: &mut Judgement) {
     if gap.last <= replay_from {
         out.notes.push(format!(
-            "{}: not whole, below the checkpoint's start. Nothing of it is needed but the live hooks \
-             in it; one that cannot be read is named",
+            "{}: damaged before the checkpoint's start. Only its live hooks are still needed; \
+             unreadable ones are listed separately",
             span("LSN", gap.first.0, gap.last.0)
         ));
         return;
@@ -192,10 +192,10 @@ fn report_gap(scan: &ShardScan, replay_from: Lsn, gap: Gap, out: &mut Judgement)
         {
             "acked frames cannot be read"
         }
-        Some(file) if offset >= file.bytes => "acked frames are absent: the file is short",
+        Some(file) if offset >= file.bytes => "acked frames are missing: the file is truncated",
         Some(_) => "acked frames are damaged",
-        None if segment.is_some() => "segment is absent",
-        None => "acked frames are absent",
+        None if segment.is_some() => "segment is missing",
+        None => "acked frames are missing",
     };
     let missing = gap.last.0 - first.0 + 1;
     let advice = if salvage.len() as u64 == missing {

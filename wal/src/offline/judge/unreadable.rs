@@ -10,17 +10,17 @@ use crate::offline::scan::{MOVED_OUT, ShardScan, SlotScan};
 
 /// The damage of dedupe rows that the disk does not give back.
 pub(crate) const GENERATION_UNREADABLE: &str = "dedupe rows that cannot be read";
-const GENERATION_GONE: &str = "no hook is in it. If it stays so, `ankusa wal repair` moves it aside: \
-                               retries of the hooks whose keys were in it are stored again";
+const GENERATION_GONE: &str = "the file contains no hooks. If the error persists, `ankusa wal repair` moves it aside: \
+     provider retries with the keys in it are then stored again";
 /// The damage of a checkpoint that the disk does not give back, with none behind it that holds.
 pub(crate) const CHECKPOINT_UNREADABLE: &str = "a checkpoint that cannot be read";
-const CHECKPOINT_GONE: &str = "an open fails on it. If it stays so, `ankusa wal repair` moves it aside: \
-                               the one before it and the log have all that was in it";
+const CHECKPOINT_GONE: &str = "the node cannot start. If the error persists, `ankusa wal repair` moves the checkpoint \
+     aside: the previous checkpoint and the WAL contain the same data";
 /// The damage of blocks that the disk does not give back and that hold nothing claimed.
 pub(crate) const BLOCKS_UNREADABLE: &str =
-    "blocks that cannot be read, with nothing claimed in them";
-const BLOCKS_GONE: &str = "an open fails on them. If it stays so, `ankusa wal repair` writes the file \
-                           again, with zeros in their place";
+    "blocks that cannot be read and are not known to contain acked data";
+const BLOCKS_GONE: &str = "the node cannot start. If the error persists, `ankusa wal repair` rewrites the file with \
+     zeros in those blocks";
 
 impl Found {
     /// True for what only keeps the store from opening.

@@ -50,7 +50,7 @@ impl<D: Disk> Work<'_, D> {
             header.encode(&mut content[..BLOCK_BYTES]);
             let name = &self.scan.slots[slot].name;
             self.plan.steps.push(format!(
-                "build the header of {name} again (segment {}), as the checkpoint has it",
+                "rebuild the header of {name} (segment {}) from the checkpoint",
                 need.segment
             ));
             self.put(slot, content);
@@ -70,9 +70,10 @@ impl<D: Disk> Work<'_, D> {
         } else {
             wanted
         };
-        self.plan
-            .steps
-            .push(format!("put an empty segment {} into {name}", need.segment));
+        self.plan.steps.push(format!(
+            "create an empty segment {} in {name}",
+            need.segment
+        ));
         self.put_new(name, &header);
         Ok(())
     }
@@ -83,9 +84,7 @@ impl<D: Disk> Work<'_, D> {
             return Err(OfflineError::NoRepair(damage.to_string()));
         };
         self.plan.lost.push(damage.clone());
-        self.plan
-            .steps
-            .push(format!("put an empty slot into {name}"));
+        self.plan.steps.push(format!("create an empty slot {name}"));
         self.put_file(name, |_| {});
         Ok(())
     }
@@ -103,7 +102,7 @@ impl<D: Disk> Work<'_, D> {
         let mut content = self.content(slot).await?;
         content.resize(bytes.max(content.len()), 0);
         let step = if damage.what == SLOT_CUT_SHORT {
-            format!("give {name} its length back")
+            format!("extend {name} to its original length")
         } else {
             content.fill(0);
             format!("empty {name}")

@@ -33,7 +33,7 @@ impl<D: Disk> Work<'_, D> {
             (j.store_uuid.zip(j.shard), j.chain.last().cloned())
         else {
             return Err(OfflineError::NoRepair(
-                "no segment tells which store this is".to_owned(),
+                "no intact segment identifies the store".to_owned(),
             ));
         };
         let is_proven = |p: &&Placed| p.frame.header.lsn <= j.claimed;
@@ -88,8 +88,8 @@ impl<D: Disk> Work<'_, D> {
         let slot = self.scan.slots.iter().map(|s| s.bytes).max().unwrap_or(0) as usize;
         content.resize(content.len().max(slot).next_multiple_of(BLOCK_BYTES), 0);
         self.plan.steps.push(format!(
-            "give up {} live hooks that cannot be read, and their dedupe keys, in a new segment \
-             {segment} in {name}",
+            "discard {} live hooks that cannot be read, and their dedupe keys; record this in a \
+             new segment {segment} in {name}",
             lost.len()
         ));
         Ok((name, content))

@@ -80,7 +80,9 @@ pub(crate) async fn make_plan<D: Disk>(
         };
         work.fix(&judgement, &found).await?;
     }
-    Err(OfflineError::NoRepair("the damage does not end".to_owned()))
+    Err(OfflineError::NoRepair(
+        "damage remains after the maximum number of repair steps".to_owned(),
+    ))
 }
 
 impl<D: Disk> Work<'_, D> {
@@ -125,13 +127,13 @@ impl<D: Disk> Work<'_, D> {
         };
         let file = &self.scan.slots[slot];
         self.plan.steps.push(format!(
-            "write {} again, with zeros in {} blocks that cannot be read",
+            "rewrite {} with zeros in {} blocks that cannot be read",
             file.name,
             file.unreadable.len()
         ));
         if damage.seqs.is_some() {
             self.plan.lost.push(Damage {
-                what: "blocks that cannot be read: groups acked in the last moment may be in them",
+                what: "blocks that cannot be read: they may contain the last acked groups",
                 ..damage.clone()
             });
         }
@@ -148,7 +150,7 @@ impl<D: Disk> Work<'_, D> {
         };
         self.plan
             .steps
-            .push(format!("move {file} out of the way: {}", damage.what));
+            .push(format!("move {file} aside: {}", damage.what));
         self.scan.slots.retain(|s| s.name != file);
         if damage.what == GENERATION_UNREADABLE {
             self.plan.lost.push(damage.clone());
@@ -264,8 +266,8 @@ impl<D: Disk> Work<'_, D> {
         header.encode(&mut content[..BLOCK_BYTES]);
         let name = self.scan.slots[place.slot].name.clone();
         self.plan.steps.push(format!(
-            "build the header of {name} again (segment {segment}, from LSN {first_lsn}): its \
-             frames are intact"
+            "rebuild the header of {name} (segment {segment}, from LSN {first_lsn}): its frames \
+             are intact"
         ));
         self.put(place.slot, content);
         Ok(true)
@@ -289,7 +291,7 @@ impl<D: Disk> Work<'_, D> {
             content[span.clone()].copy_from_slice(&from[span]);
         }
         self.plan.steps.push(format!(
-            "copy {} groups back into {} from {}, where the segment was too",
+            "copy {} groups back into {} from {}, which has a copy of the segment",
             missing.len(),
             self.scan.slots[slot].name,
             self.scan.slots[place.slot].name
@@ -384,7 +386,7 @@ impl<D: Disk> Work<'_, D> {
         if header.first_lsn > last.next() {
             let seqs = before.map(|p| (p.frame.header.next_seq, Seq(u64::MAX)));
             self.plan.lost.push(Damage {
-                what: "groups behind the damage that have no place in the log any more",
+                what: "groups after the damage that can no longer be linked into the WAL",
                 file: None,
                 segment: None,
                 offset: 0,
@@ -399,7 +401,7 @@ impl<D: Disk> Work<'_, D> {
         header.encode(&mut content[..BLOCK_BYTES]);
         let name = self.scan.slots[slot].name.clone();
         self.plan.steps.push(format!(
-            "give up {} in the header of {name} (segment {})",
+            "mark {} as discarded in the header of {name} (segment {})",
             span("LSN", first.0, last.0),
             header.segment
         ));
@@ -412,7 +414,7 @@ impl<D: Disk> Work<'_, D> {
         let before = j.kept_before(first);
         let Some((store_uuid, shard)) = j.store_uuid.zip(j.shard) else {
             return Err(OfflineError::NoRepair(
-                "no segment tells which store this is".to_owned(),
+                "no intact segment identifies the store".to_owned(),
             ));
         };
         let newest = self.newest_segment();
@@ -431,7 +433,7 @@ impl<D: Disk> Work<'_, D> {
         };
         let name = self.free_slot_name();
         self.plan.steps.push(format!(
-            "give up {} and start segment {} in {name}",
+            "discard {} and start segment {} in {name}",
             span("LSN", first.0, last.0),
             header.segment
         ));

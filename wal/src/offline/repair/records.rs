@@ -75,7 +75,7 @@ impl<D: Disk> Work<'_, D> {
             return Ok(false);
         };
         self.plan.steps.push(format!(
-            "keep what is whole of LSN {lsn} in {}, and give up the rest ({} places)",
+            "keep the intact records of LSN {lsn} in {}, and discard the rest ({} ranges)",
             self.scan.slots[slot].name,
             lost.len()
         ));

@@ -188,7 +188,9 @@ fn strangers_are_told_apart_from_damage() {
     twice.put("slot-0009.wal", &content);
     let report = verified(&twice);
     assert!(
-        report.to_string().contains("there twice in slot-0009.wal"),
+        report
+            .to_string()
+            .contains("duplicate segment in slot-0009.wal"),
         "{report}"
     );
     let other = Expect {

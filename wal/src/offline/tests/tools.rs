@@ -57,7 +57,7 @@ fn dump_shows_headers_frames_records_and_damage() {
     assert_eq!(count("no segment: no segment header"), 1);
     assert_eq!(count("DAMAGED: record checksum"), 1);
     assert_eq!(
-        count("(of an earlier use)"),
+        count("(left over from an earlier segment)"),
         PER_SEGMENT as usize,
         "its header is gone"
     );
@@ -80,7 +80,7 @@ fn dump_shows_headers_frames_records_and_damage() {
     };
     let dumped = on(&image, async |disk| dump(disk, &none, &mut |_| {}).await).0;
     let error = dumped.unwrap_err().to_string();
-    assert_eq!(error, "no slot slot-9.wal here");
+    assert_eq!(error, "slot slot-9.wal does not exist");
 }
 
 fn cell(sync: SyncMode, inflight: usize, per_second: f64) -> BenchCell {

@@ -75,7 +75,7 @@ impl<D: Disk> Scan<'_, D> {
         end: u64,
         reader: &mut SlotReader<D>,
     ) -> Result<Option<(u64, Lsn)>, OpenError> {
-        let failed = io_error("reading on after a bad frame");
+        let failed = io_error("reading past a damaged frame");
         let mut at = pos;
         while at < end {
             match reader.frame_at(at, self.tag).await.map_err(&failed)? {
@@ -104,7 +104,7 @@ impl<D: Disk> Scan<'_, D> {
         end: u64,
         reader: &mut SlotReader<D>,
     ) -> Result<u64, OpenError> {
-        let failed = io_error("reading on after a bad frame");
+        let failed = io_error("reading past a damaged frame");
         for at in (pos..end).step_by(BLOCK_BYTES) {
             let found = reader.frame_at(at, self.tag).await.map_err(&failed)?;
             if let FrameAt::Bad(_, Some(torn)) = found
@@ -138,7 +138,7 @@ impl<D: Disk> Scan<'_, D> {
                 let (first, last) = doubtful.lsns;
                 tracing::warn!(
                     file = doubtful.no.file_name(), offset = from, %first, %last,
-                    "{}; nothing in it is needed: the checkpoint has it", doubtful.what
+                    "{}; no data is lost: the checkpoint covers it", doubtful.what
                 );
                 continue;
             };

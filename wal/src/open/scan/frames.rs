@@ -62,7 +62,7 @@ impl<D: Disk> Scan<'_, D> {
                     what = error.what;
                 }
                 FrameAt::Frame(frame) if frame.salt != header.salt => {
-                    what = "frame of an older use of the slot";
+                    what = "frame left over from an earlier segment";
                 }
                 FrameAt::Frame(frame) if frame.lsn != self.expected => {
                     what = "frame out of order";
@@ -165,7 +165,7 @@ impl<D: Disk> Scan<'_, D> {
         bad_at: u64,
         reader: &mut SlotReader<D>,
     ) -> Result<(), OpenError> {
-        let failed = io_error("reading on after a bad frame");
+        let failed = io_error("reading past a damaged frame");
         let mut pos = bad_at + BLOCK_BYTES as u64;
         while pos < reader.len() {
             let found = reader.frame_at(pos, self.tag).await.map_err(&failed)?;

@@ -237,9 +237,9 @@ fn a_segment_that_is_absent_renamed_copied_or_of_another_store_is_named() {
     let image = as_seen(&rig);
     let mut missing = image.clone();
     missing.remove("slot-0001.wal");
-    let damage = damaged(reopen(&missing), "absent");
+    let damage = damaged(reopen(&missing), "missing");
     assert!(
-        damage.segment.is_some() && damage.what.contains("absent"),
+        damage.segment.is_some() && damage.what.contains("missing"),
         "{damage}"
     );
     let mut renamed = image.clone();

@@ -50,7 +50,7 @@ pub fn run(args: &BootArgs) -> anyhow::Result<()> {
     let node = plan.start(READY_PATIENCE)?;
     fill_count(&node, bench.load_core, args.body, args.hooks)?;
     if !node.stop(BOOT_PATIENCE) {
-        bail!("the node did not stop in an orderly way");
+        bail!("the node did not shut down cleanly");
     }
     let (mut with, mut without) = (Vec::new(), Vec::new());
     for round in 1..=bench.rounds as usize {
@@ -86,7 +86,7 @@ pub fn run(args: &BootArgs) -> anyhow::Result<()> {
             idle,
         ));
         if !node.stop(BOOT_PATIENCE) {
-            bail!("the node did not stop in an orderly way");
+            bail!("the node did not shut down cleanly");
         }
     }
     report.figure(Figure::new("boot with a checkpoint", "s", &with));
@@ -119,7 +119,7 @@ fn expect_hooks(node: &crate::child::Node, hooks: u64, report: &mut Report) {
         Some(found) => report.warn(format!(
             "the store held {found} hooks after a boot, not {hooks}"
         )),
-        None => report.warn("the node does not say how many hooks it holds: not checked"),
+        None => report.warn("the node does not report its hook count: not checked"),
     }
 }
 

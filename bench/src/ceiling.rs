@@ -17,7 +17,7 @@ use crate::report::{self, Figure, Report, number};
 pub struct CeilingArgs {
     #[command(flatten)]
     bench: BenchArgs,
-    /// Connections; several, separated by commas, are measured in turn
+    /// Connections; comma-separated values are measured in turn
     #[arg(
         short,
         long,

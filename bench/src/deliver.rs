@@ -30,7 +30,7 @@ pub struct DeliverArgs {
     /// Hooks waiting when a round begins
     #[arg(long, default_value_t = 200_000, value_name = "HOOKS")]
     pub backlog: u64,
-    /// Hooks offered per second meanwhile
+    /// Hooks sent per second while the backlog drains
     #[arg(long, default_value_t = 10_000.0, value_name = "PER_S")]
     pub rate: f64,
     /// Body bytes
@@ -93,7 +93,10 @@ pub fn bench(args: &DeliverArgs) -> anyhow::Result<Report> {
         let rate = (probe.closed.0 - probe.opened.0) as f64
             / (probe.closed.1 - probe.opened.1).as_secs_f64();
         if probe.closed.0 as f64 >= args.backlog as f64 + args.rate * bench.warmup.as_secs_f64() {
-            report.warn("the backlog was gone before the window closed: the rate is at least what is shown; raise --backlog");
+            report.warn(
+                "the backlog drained before the measurement ended: the rate is a lower bound; \
+                 raise --backlog",
+            );
         }
         let offered = ((bench.warmup + bench.duration).as_secs_f64() * args.rate) as u64;
         await_distinct(
@@ -125,7 +128,7 @@ pub fn bench(args: &DeliverArgs) -> anyhow::Result<Report> {
 
 fn stop(node: crate::child::Node) -> anyhow::Result<()> {
     if !node.stop(Duration::from_secs(60)) {
-        bail!("the node did not stop in an orderly way");
+        bail!("the node did not shut down cleanly");
     }
     Ok(())
 }

@@ -23,28 +23,29 @@ pub struct GateArgs {
     /// The node and its data.
     #[command(flatten)]
     pub node: NodeArgs,
-    /// Least ratio of acked hooks to the bare HTTP loop at 256 connections, 1 KB
+    /// Minimum ratio of acked hooks to the HTTP server alone at 256 connections, 1 KB
     #[arg(long, default_value_t = 0.40, value_name = "RATIO")]
     pub ingest_ratio: f64,
     /// The same with 10 KB bodies
     #[arg(long, default_value_t = 0.0, value_name = "RATIO")]
     pub ingest_ratio_10k: f64,
-    /// Most p99 over p50 of the ack in that bench
+    /// Maximum ratio of p99 to p50 ack latency in the ingest benchmark
     #[arg(long, default_value_t = 3.0, value_name = "RATIO")]
     pub tail: f64,
-    /// Least acked hooks per second in that bench
+    /// Minimum acked hooks per second in the ingest benchmark
     #[arg(long, default_value_t = 0.0, value_name = "PER_S")]
     pub acked: f64,
-    /// Least ratio of the store's groups to the device's writes, at every size
+    /// Minimum ratio of WAL groups to raw device writes, at every size
     #[arg(long, default_value_t = 0.9, value_name = "RATIO")]
     pub wal_ratio: f64,
-    /// Most microseconds that a lone ack takes over the device's sync
+    /// Maximum microseconds that a single ack adds to the device's sync time
     #[arg(long, default_value_t = 150.0, value_name = "MICROSECONDS")]
     pub lone: f64,
-    /// Most microseconds that p50 of the ack takes in dual mode over the longer half
+    /// Maximum microseconds that the p50 ack in dual mode adds to the slower of sync and publish
     #[arg(long, default_value_t = 300.0, value_name = "MICROSECONDS")]
     pub dual_over: f64,
-    /// Least ratio of acked hooks in dual mode to disk mode at 512 connections, 1 KB, 5 ms confirm
+    /// Minimum ratio of acked hooks in dual mode to disk mode at 512 connections, 1 KB, 5 ms
+    /// confirm
     #[arg(long, default_value_t = 0.90, value_name = "RATIO")]
     pub dual_ratio: f64,
 }
@@ -224,7 +225,7 @@ fn verdict(checks: &[Check]) -> anyhow::Result<()> {
         );
     }
     if checks.is_empty() {
-        bail!("every check was left out");
+        bail!("every check was skipped");
     }
     if failed > 0 {
         bail!("{failed} of {} checks failed", checks.len());

@@ -16,7 +16,7 @@ use crate::report::{Figure, Report};
 pub struct HttpArgs {
     #[command(flatten)]
     bench: BenchArgs,
-    /// Connections; several, separated by commas, are measured in turn
+    /// Connections; comma-separated values are measured in turn
     #[arg(
         short,
         long,
@@ -71,7 +71,7 @@ pub fn run(args: &HttpArgs) -> anyhow::Result<()> {
                 let measured = measure(subject, &subject.plan(&round))?;
                 if measured.load.generator_busy > 0.95 {
                     report.warn(
-                        "the generator was over 95 % busy in some rounds: it is the limit there",
+                        "the generator was over 95 % busy in some rounds and was the bottleneck",
                     );
                 }
                 report.row(measured.row(&subject.name, &round));

@@ -47,7 +47,9 @@ pub fn ask_again(address: SocketAddr, sent: &BTreeMap<u64, Sent>) -> Asked {
             answer.is_ack() && answer.duplicate && answer.id.as_deref() == Some(*id)
         };
         if !answer.as_ref().is_ok_and(is_known) {
-            forgotten.push(format!("forgotten: {key}, acked as {id}, now {answer:?}"));
+            forgotten.push(format!(
+                "dedupe key lost: {key}, acked as {id}, now {answer:?}"
+            ));
         }
     }
     Asked {

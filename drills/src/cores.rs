@@ -52,7 +52,7 @@ pub fn run(plan: &CoresPlan) -> Result<Verdict> {
         let mut node = node_plan.start(&[])?;
         if !node.wait_ready()? {
             bail!(
-                "{cores} cores: not up:\n{}",
+                "{cores} cores: the node did not start:\n{}",
                 log_tail(&node_plan.log_file())
             );
         }
@@ -75,7 +75,7 @@ pub fn run(plan: &CoresPlan) -> Result<Verdict> {
             node.kill()?;
         } else if !node.stop()? {
             bail!(
-                "{cores} cores: not a clean stop:\n{}",
+                "{cores} cores: unclean shutdown:\n{}",
                 log_tail(&node_plan.log_file())
             );
         }
@@ -91,7 +91,7 @@ pub fn run(plan: &CoresPlan) -> Result<Verdict> {
     };
     let mut node = last.start(&[])?;
     if !node.wait_ready()? {
-        bail!("not up:\n{}", log_tail(&last.log_file()));
+        bail!("the node did not start:\n{}", log_tail(&last.log_file()));
     }
     let end = Instant::now() + Duration::from_secs(20);
     let allowed = BOOTS.len() * known.len();
@@ -117,7 +117,7 @@ fn are_at_work(plan: &NodePlan) -> Result<()> {
     let busy: BTreeSet<_> = busy.filter_map(|shard| shard["core"].as_u64()).collect();
     if cores != plan.cores || busy.len() < plan.cores.min(2) {
         bail!(
-            "{} cores wanted, {cores} there, hooks on {busy:?}",
+            "expected {} cores, found {cores}, hooks on {busy:?}",
             plan.cores
         );
     }
@@ -156,7 +156,7 @@ fn at_once(node: &Node, ledger: &Ledger, number: u64) -> Result<String> {
     for thread in threads {
         let answer = match thread.join() {
             Ok(answer) => answer?,
-            Err(_) => bail!("a poster panicked"),
+            Err(_) => bail!("a client thread panicked"),
         };
         match answer.id {
             Some(id) if answer.status == 201 => ids.insert(id),
@@ -166,7 +166,7 @@ fn at_once(node: &Node, ledger: &Ledger, number: u64) -> Result<String> {
     }
     if ids.len() != 1 || originals != 1 {
         bail!(
-            "{} ids {ids:?}, {originals} of them not called a duplicate",
+            "{} ids {ids:?}, {originals} of them not reported as duplicates",
             ids.len()
         );
     }

@@ -16,7 +16,7 @@ pub fn kill(plan: &DualPlan) -> Result<bool> {
          {backup} hosts lost with a backup, {alone} without; {} keyed hooks sent again",
         report.again
     );
-    println!("kill --dual: {} deaths at named points", report.named);
+    println!("kill --dual: {} kills at named points", report.named);
     for missed in &report.missed {
         println!("kill --dual: MISSED {missed}");
     }
@@ -51,11 +51,12 @@ pub fn controls(plan: &DualPlan, dir: &Path) -> Result<bool> {
         holds &= is_kept != is_lost;
         match is_kept {
             true => println!(
-                "kill --dual: host lost under a silent log: {verdict} {}",
+                "kill --dual: host lost while the log was unresponsive: {verdict} {}",
                 if is_lost { "BROKEN" } else { "held" }
             ),
             false => println!(
-                "kill --dual: control {name}, host lost under a silent log: {}: {verdict}",
+                "kill --dual: control {name}, host lost while the log was unresponsive: {}: \
+                 {verdict}",
                 if is_lost { "caught" } else { "MISSED" }
             ),
         }

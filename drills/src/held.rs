@@ -85,7 +85,7 @@ pub fn late_or_gone(
         Ok(held) => {
             let gone = judge(sent, &[delivered, &held].concat(), usize::MAX).missing;
             let late = missing - gone;
-            format!("{late} of {missing} are in the store, not delivered yet; {gone} are gone")
+            format!("{late} of {missing} are in the store, not delivered yet; {gone} are lost")
         }
         Err(error) => format!("the store does not open: {error:#}"),
     }

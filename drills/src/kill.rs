@@ -203,7 +203,7 @@ impl Run<'_> {
             Ok(true) => self.kills.1 += 1,
             Ok(false) => self
                 .missed
-                .push(format!("{failpoint}: not come to in {POINT_TIMEOUT:?}")),
+                .push(format!("{failpoint}: not reached within {POINT_TIMEOUT:?}")),
             Err(error) => self.missed.push(format!("{failpoint}: {error}")),
         }
         node.kill()
@@ -272,7 +272,7 @@ fn wait_acked(
     let end = Instant::now() + Duration::from_secs(120);
     while ledger.acked_count() < target {
         if ended()? {
-            bail!("the node ended by itself");
+            bail!("the node exited unexpectedly");
         }
         if Instant::now() > end {
             bail!("only {} of {target} hooks were acked", ledger.acked_count());
@@ -309,7 +309,7 @@ fn settle(node_plan: &NodePlan, ledger: &Ledger, sink: &Sink, allowed: usize) ->
         }
     }
     if !node.stop()? {
-        bail!("not a clean stop:\n{}", log_tail(&node_plan.log_file()));
+        bail!("unclean shutdown:\n{}", log_tail(&node_plan.log_file()));
     }
     let (rows, delivered) = (ledger.rows(), sink.delivered());
     let mut verdict = judge(&rows, &delivered, allowed);

@@ -15,10 +15,10 @@ pub(crate) struct KillArgs {
     /// The ankusa binary; named points and controls need one built with the feature mutations
     #[arg(long)]
     binary: PathBuf,
-    /// Seed of every choice
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Kills
+    /// Number of kills
     #[arg(long, default_value_t = 20)]
     kills: u32,
     /// Hooks acked before each kill
@@ -27,13 +27,13 @@ pub(crate) struct KillArgs {
     /// Cores of the node
     #[arg(long, default_value_t = 2)]
     cores: usize,
-    /// Under the dual commit; every third kill takes the data directory with it
+    /// Use dual mode; every third kill also deletes the data directory
     #[arg(long)]
     dual: bool,
-    /// Leave out the negative controls
+    /// Skip the negative controls
     #[arg(long)]
     without_control: bool,
-    /// Nothing but the negative controls
+    /// Run only the negative controls
     #[arg(long, conflicts_with = "without_control")]
     only_controls: bool,
     /// Keep the working directory

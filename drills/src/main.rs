@@ -23,9 +23,8 @@ use ankusa_drills::shutdown::{self, ShutdownPlan};
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
-/// Drills that put the promises of ankusa to the test. Each prints what was acked, recovered,
-/// missing, altered and invented, and ends with code 0 only if every promise held; 3: this host
-/// cannot run it
+/// Fault-injection tests for ankusa. Each prints how many hooks were acked, recovered, missing,
+/// altered and invented. Exit code 0 means that it passed, and 3 that this host cannot run it
 #[derive(Parser)]
 #[command(name = "ankusa-drills", version)]
 struct Cli {
@@ -35,7 +34,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Drill {
-    /// One key at once on every core, and a store reopened with fewer and more cores
+    /// Send one dedupe key to all cores at once, and restart with fewer and more cores
     Cores {
         /// The ankusa binary
         #[arg(long)]
@@ -44,23 +43,24 @@ enum Drill {
         #[arg(long, default_value_t = 20)]
         keys: u64,
     },
-    /// SIGKILL under load, at random moments and named points, also during boot
+    /// SIGKILL under load, at random moments, at failpoints and during startup
+    #[command(after_help = "Example: ankusa-drills kill --binary target/debug/ankusa --kills 10")]
     Kill(kill_command::KillArgs),
-    /// The node on three real brokers, one trouble after another (`drills/kafka up separate` first)
+    /// Inject faults into three real Kafka brokers (`drills/kafka up separate` first)
     Broker(BrokerPlan),
-    /// The heart on a simulated disk: seeded histories of faults, power cuts and recoveries
+    /// Run a seeded simulation of disk faults, power cuts and recovery
     Sim(sim_command::SimArgs),
-    /// Break each promise on purpose; each must be caught (needs the feature mutations)
+    /// Enable deliberate bugs and check that each is detected (needs the feature mutations)
     Mutations(mutations_command::MutationsArgs),
-    /// Power cuts and faults of a disk that sees every write and every flush, on ext4 and xfs
+    /// Inject power cuts and faults with a FUSE-backed disk, on ext4 and xfs
     PowerFuse(PowerPlan),
-    /// Every drill in turn, and a page that a person reads
+    /// Run every drill and write a Markdown report
     All(AllPlan),
     /// Power cuts with the kernel's device-mapper, here or in a QEMU guest
     PowerDm(DmPlan),
-    /// A file system that is shut down under the node, on ext4 and xfs
+    /// Shut down the file system under the node, on ext4 and xfs
     PowerShutdown(ShutdownPlan),
-    /// A disk that fails, fills, slows down or stops answering, and is well again
+    /// Make the disk fail, fill up, slow down or hang, then recover
     Disk(DiskPlan),
     /// Lose a host under load and replace it with `ankusa serve` alone, on three real brokers
     HostLoss(HostLossOptions),

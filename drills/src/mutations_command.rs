@@ -8,28 +8,28 @@ use clap::Args;
 /// Arguments of `mutations`.
 #[derive(Args)]
 pub(crate) struct MutationsArgs {
-    /// Also the controls of the live drills, which need root (see their pages)
+    /// Also run the controls of the live drills, which need root
     #[arg(long, requires = "binary")]
     live: bool,
-    /// Only the control of drill `broker`, on three real brokers, which are up (`drills/kafka up separate`)
+    /// Run only the control of the `broker` drill (`drills/kafka up separate` first)
     #[arg(long, requires = "binary", conflicts_with = "live")]
     broker: bool,
     /// The ankusa binary, built with the feature mutations
     #[arg(long)]
     binary: Option<PathBuf>,
-    /// `drills/kafka`
+    /// Path of `drills/kafka`
     #[arg(long, default_value = "drills/kafka")]
     kafka: PathBuf,
-    /// Leave out those that a test must notice, which needs cargo and the source tree
+    /// Skip mutations that only a test detects; those need cargo and the source tree
     #[arg(long)]
     without_tests: bool,
-    /// Most seeds for each; what is known to be enough when left out
+    /// Maximum seeds per mutation [default: a number known to detect it]
     #[arg(long)]
     seeds: Option<u64>,
     /// The first seed
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Only this one
+    /// Run only this mutation
     #[arg(long)]
     only: Option<String>,
 }
@@ -131,5 +131,5 @@ fn in_process(args: &MutationsArgs) -> Result<bool> {
 pub(crate) fn run(args: &MutationsArgs, _: fn(&[&str]) -> Result<bool>) -> Result<bool> {
     let _ = (args.live, args.broker, &args.binary, &args.kafka);
     let _ = (args.without_tests, args.seeds, args.from, &args.only);
-    anyhow::bail!("build with --features mutations: nothing can be broken in this build")
+    anyhow::bail!("this build has no mutations; build with --features mutations")
 }

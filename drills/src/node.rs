@@ -178,7 +178,7 @@ impl Node {
         match self.child.try_wait()? {
             None => Ok(false),
             Some(status) if status.signal() == Some(libc::SIGKILL) => Ok(true),
-            Some(status) => bail!("the node ended by itself: {status}"),
+            Some(status) => bail!("the node exited unexpectedly: {status}"),
         }
     }
 

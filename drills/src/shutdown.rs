@@ -84,22 +84,22 @@ pub struct ShutdownPlan {
     /// Shutdowns on each file system, half of them with the journal flushed
     #[arg(long, default_value_t = 10)]
     pub cycles: u32,
-    /// Hooks acked before each; half of them are delivered, and 256 may come again
+    /// Hooks acked before each shutdown; half are delivered, and up to 256 may be redelivered
     #[arg(long, default_value_t = 1000)]
     pub acked: usize,
-    /// Seed of every choice
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Leave out the negative control
+    /// Skip the negative control
     #[arg(long)]
     pub without_control: bool,
-    /// Nothing but the negative control
+    /// Run only the negative control
     #[arg(long, conflicts_with = "without_control")]
     pub only_controls: bool,
-    /// Under the dual commit, on two cores; the intake log is on another disk, which goes on
+    /// Use dual mode on two cores, with the intake log on an unaffected disk
     #[arg(long)]
     pub dual: bool,
-    /// Install what is missing, through apt
+    /// Install missing packages with apt
     #[arg(long)]
     pub install: bool,
 }
@@ -328,7 +328,7 @@ impl Bench {
         if !node.stop()? {
             report
                 .faults
-                .push(format!("not a clean stop: {}", self.log()));
+                .push(format!("unclean shutdown: {}", self.log()));
         }
         report.verdict = judge(&self.ledger.rows(), &self.sink.delivered(), report.again);
         report.verdict.add(asked);
@@ -355,14 +355,16 @@ impl Bench {
         report: &mut Report,
     ) -> Result<usize> {
         let target = self.ledger.acked_count() + acked;
-        self.wait("enough is acked", Duration::from_secs(120), || {
+        self.wait("enough hooks are acked", Duration::from_secs(120), || {
             Ok(self.ledger.acked_count() >= target)
         })?;
         std::thread::sleep(Duration::from_micros(rng.range(0, 50_000)));
         let mounted = self.mounted.as_ref().context("not mounted")?;
         let delivered = self.sink.count();
         shut_down(mounted.dir(), how)?;
-        self.wait("the node tells it", PATIENCE, || Ok(node.tells_trouble()))?;
+        self.wait("the node reports the fault", PATIENCE, || {
+            Ok(node.tells_trouble())
+        })?;
         std::thread::sleep(SETTLING);
         let before = self.ledger.acked_count();
         std::thread::sleep(SETTLING);
@@ -370,15 +372,15 @@ impl Bench {
         if node.has_ended()? {
             report
                 .faults
-                .push(format!("the node ended: {}", self.log()));
+                .push(format!("the node exited: {}", self.log()));
         } else if after > before {
             report
                 .faults
-                .push(format!("{} acks after it", after - before));
+                .push(format!("{} acks after the shutdown", after - before));
         } else if node.is_ready() {
             report
                 .faults
-                .push("ready again, on a dead file system".into());
+                .push("ready again although the file system is shut down".into());
         } else {
             report.told += 1;
         }
@@ -390,7 +392,7 @@ impl Bench {
         while !is_so()? {
             self.interrupt.check()?;
             if Instant::now() > end {
-                bail!("waiting until {what}: not after {most:?}\n{}", self.log());
+                bail!("timed out waiting until {what} ({most:?})\n{}", self.log());
             }
             std::thread::sleep(Duration::from_millis(5));
         }

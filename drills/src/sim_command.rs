@@ -20,13 +20,13 @@ pub(crate) struct SimArgs {
     /// Operations of each seed
     #[arg(long, default_value_t = 200)]
     ops: u32,
-    /// Faults of the disk that each seed meets, at least
+    /// Minimum disk faults per seed
     #[arg(long, default_value_t = 5)]
     faults: u32,
     /// Threads; 0: one for each CPU
     #[arg(long, default_value_t = 0)]
     threads: usize,
-    /// With an intake log: the dual commit
+    /// Use dual mode
     #[arg(long)]
     dual: bool,
     /// Instead, fail every operation of a short history and cut the power at every flush
@@ -35,7 +35,7 @@ pub(crate) struct SimArgs {
     /// Run this one seed and print its trace
     #[arg(long, conflicts_with_all = ["seeds", "from", "threads"])]
     seed: Option<u64>,
-    /// Leave the trace out, print only its hash
+    /// Print only the hash of the trace
     #[arg(long, requires = "seed")]
     quiet: bool,
 }
@@ -68,7 +68,7 @@ pub(crate) fn sim(args: &SimArgs) -> Result<bool> {
     };
     let outcome = sweep(&plan);
     println!(
-        "sim: met {} (at least {} faults in a seed)",
+        "sim: injected {} (at least {} faults in a seed)",
         outcome.counters, outcome.faults_min
     );
     if args.dual {
@@ -88,7 +88,7 @@ pub(crate) fn sim(args: &SimArgs) -> Result<bool> {
     );
     let lacks = outcome.lacks(&plan);
     if let Some(what) = lacks {
-        println!("sim: NOTHING PROVEN: the seeds met not one {what}");
+        println!("sim: NOTHING PROVEN: no seed produced any {what}");
     }
     Ok(outcome.failed.is_empty() && lacks.is_none())
 }
@@ -102,14 +102,14 @@ fn one(seed: u64, args: &SimArgs) -> bool {
         dual: args.dual,
         ..Plan::of(seed)
     });
-    println!("sim: met {}", report.counters);
+    println!("sim: injected {}", report.counters);
     if args.dual {
         println!("sim: the log {}", report.log);
     }
     println!("sim: did {}", report.tally);
     println!("sim: trace hash {:016x}", report.hash);
     if report.violations.is_empty() {
-        println!("sim: every promise held");
+        println!("sim: all invariants held");
     } else {
         tell(&report, args);
         tell_kinds(&report.violations);
@@ -119,7 +119,7 @@ fn one(seed: u64, args: &SimArgs) -> bool {
 
 fn tell(report: &Report, args: &SimArgs) {
     println!(
-        "sim: seed {} is broken; replay: ankusa-drills sim --seed {} --ops {} --faults {}{}",
+        "sim: seed {} failed; replay: ankusa-drills sim --seed {} --ops {} --faults {}{}",
         report.seed,
         report.seed,
         args.ops,
@@ -150,7 +150,7 @@ fn enumerated(seed: u64, dual: bool) -> bool {
     let mut holds = true;
     let mut parts = vec![
         ("every operation", every_operation(seed, dual)),
-        ("a death at every step", every_step(seed, dual, 1)),
+        ("a crash at every step", every_step(seed, dual, 1)),
     ];
     if !dual {
         // What the disk holds of an acked hook then does not depend on a log.
@@ -158,7 +158,7 @@ fn enumerated(seed: u64, dual: bool) -> bool {
     }
     for (name, part) in parts {
         println!(
-            "sim: {name} (seed {seed}): {} cases, met {}",
+            "sim: {name} (seed {seed}): {} cases, injected {}",
             part.cases, part.counters
         );
         for (case, violation) in part.broken.iter().take(10) {

@@ -27,7 +27,7 @@ pub struct BenchArgs {
     /// Interleaved rounds
     #[arg(long, default_value_t = 5, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub rounds: u32,
-    /// Measured time of one round of one subject, such as 5s
+    /// Measurement time per subject and round, such as 5s
     #[arg(long, default_value = "5s", value_name = "TIME", value_parser = parse_duration)]
     pub duration: std::time::Duration,
     /// Time before each measurement, not recorded

@@ -22,7 +22,7 @@ pub struct NodeArgs {
     /// `wal.groups_inflight` of the node
     #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4))]
     pub groups_inflight: u32,
-    /// Leave the node's data behind
+    /// Keep the node's data afterwards
     #[arg(long)]
     pub keep: bool,
 }
@@ -54,12 +54,13 @@ impl NodeArgs {
         let program = match &self.ankusa {
             Some(path) => path.clone(),
             None => std::env::current_exe()
-                .context("finding this program")?
+                .context("locating this executable")?
                 .with_file_name("ankusa"),
         };
         if !program.is_file() {
             bail!(
-                "{} is not there: build it with `cargo build --release -p ankusa-engine`, or name it with --ankusa",
+                "{} does not exist: build it with `cargo build --release -p ankusa-engine`, or \
+                 pass --ankusa",
                 program.display()
             );
         }
@@ -76,7 +77,7 @@ pub fn fresh_dir(dir: &Path) -> anyhow::Result<PathBuf> {
     if used {
         if !mark.is_file() {
             bail!(
-                "{} holds something that no bench made: choose another directory with --data",
+                "{} contains files that no benchmark created: choose another directory with --data",
                 dir.display()
             );
         }

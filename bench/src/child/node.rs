@@ -175,7 +175,7 @@ impl NodePlan {
             let what = what.to_owned();
             move |source| ChildError::Io { what, source }
         };
-        fs::create_dir_all(&self.dir).map_err(io("making the node's directory"))?;
+        fs::create_dir_all(&self.dir).map_err(io("creating the node's directory"))?;
         let ingest = free_address().map_err(io("finding a free port"))?;
         let admin = free_address().map_err(io("finding a free port"))?;
         let config = self.configuration(ingest.port(), admin.port());

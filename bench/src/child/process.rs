@@ -28,7 +28,7 @@ pub enum ChildError {
         source: io::Error,
     },
     /// It ended before it was ready.
-    #[error("{what} ended before it was ready: {last_line}")]
+    #[error("{what} exited before it was ready: {last_line}")]
     Ended {
         /// Which child.
         what: String,
@@ -91,7 +91,7 @@ impl Child {
     /// Starts this program in another role, pinned, and waits for its `listening` line.
     pub fn start_self(args: &[&str], core: usize) -> Result<(Child, SocketAddr), ChildError> {
         let program = std::env::current_exe().map_err(|source| ChildError::Io {
-            what: "finding this program".to_owned(),
+            what: "locating this executable".to_owned(),
             source,
         })?;
         let mut command = Command::new(program);

@@ -16,7 +16,7 @@ use crate::report::{self, Figure, Report};
 /// Options of `load`.
 #[derive(Args, Clone, Debug)]
 pub struct LoadArgs {
-    /// Where to: http://HOST:PORT/PATH
+    /// Target URL: http://HOST:PORT/PATH
     #[arg(value_name = "URL")]
     pub url: String,
     /// Keep-alive connections, each with at most one request in flight
@@ -26,7 +26,7 @@ pub struct LoadArgs {
     /// request was meant to be sent [default: closed loop]
     #[arg(short, long, value_name = "PER_S")]
     pub rate: Option<f64>,
-    /// Open loop: the rate rises from nothing over this time, which is part of the warm-up
+    /// Open loop: ramp the rate up from zero over this time, as part of the warm-up
     #[arg(long, default_value = "0s", value_name = "TIME", value_parser = parse_duration, requires = "rate")]
     pub ramp: Duration,
     /// Time before the measurement, not recorded
@@ -38,7 +38,7 @@ pub struct LoadArgs {
     /// Stop after this many measured requests instead of after a time
     #[arg(short = 'n', long, value_name = "N", conflicts_with = "duration")]
     pub count: Option<u64>,
-    /// Body bytes; several, separated by commas, are used in turn
+    /// Body bytes; comma-separated values are used in turn
     #[arg(short, long, default_value = "1024", value_name = "BYTES", value_delimiter = ',', value_parser = parse_size)]
     pub body: Vec<usize>,
     /// Sign requests the way a provider does
@@ -50,13 +50,13 @@ pub struct LoadArgs {
     /// Send a key unique to the request in this header
     #[arg(long, value_name = "NAME")]
     pub key_header: Option<String>,
-    /// A further header, as NAME:VALUE; may be given more than once
+    /// An extra header, as NAME:VALUE; may be repeated
     #[arg(short = 'H', long = "header", value_name = "NAME:VALUE")]
     pub headers: Vec<String>,
-    /// Give a request up after this time
+    /// Request timeout
     #[arg(long, default_value = "30s", value_name = "TIME", value_parser = parse_duration)]
     pub timeout: Duration,
-    /// Keep opening lost connections, this long after a refused attempt (for drills)
+    /// Reopen lost connections, with this delay after a failed attempt
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub reconnect: Option<Duration>,
     /// Write seq,id,sha256,status,word,sent_unix_us,latency_us of every request to this file
@@ -167,7 +167,7 @@ pub(super) fn run(args: &LoadArgs) -> anyhow::Result<()> {
 fn fill(report: &mut Report, connections: usize, result: &LoadResult, idle: f64) {
     if result.generator_busy > 0.9 {
         report.warn(format!(
-            "the generator was {:.0} % busy: it may be the limit",
+            "the generator was {:.0} % busy: it may be the bottleneck",
             result.generator_busy * 100.0
         ));
     }
@@ -214,7 +214,7 @@ fn print_outcomes(result: &LoadResult) {
         println!("{:>12}  {} {}", count, outcome.status, outcome.word);
     }
     if result.reopened > 0 {
-        println!("{:>12}  connections opened again", result.reopened);
+        println!("{:>12}  reconnects", result.reopened);
     }
 }
 

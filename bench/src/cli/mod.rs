@@ -24,7 +24,7 @@ const EXIT_USAGE: u8 = 64;
 #[command(
     name = "ankusa-bench",
     version,
-    about = "Load generator and benches of ankusa",
+    about = "Load generator and benchmarks for ankusa",
     max_term_width = 100
 )]
 struct Cli {
@@ -34,34 +34,35 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Offer load to a running server: closed loop, or open loop at a constant rate
+    /// Send load to a running server: closed loop, or open loop at a constant rate
+    #[command(after_help = "Example: ankusa-bench load http://127.0.0.1:4000/webhooks/demo")]
     Load(LoadArgs),
-    /// What the load generator itself can do, against the smallest server that answers
+    /// Measure the load generator's maximum rate against a minimal server
     Ceiling(crate::ceiling::CeilingArgs),
-    /// The receiver's HTTP loop answering 201 with nothing behind it
+    /// Measure the HTTP server alone, responding 201 without storing
     Http(crate::http::HttpArgs),
-    /// Acked hooks of the whole node, against the same HTTP loop with nothing behind it
+    /// Measure acked hooks per second, compared with the HTTP server alone
     Ingest(crate::ingest::IngestArgs),
-    /// What the second home of a hook costs: dual against disk, and the brokers' own producer tool
+    /// Compare dual mode with disk mode and with Kafka's producer benchmark
     Intake(crate::intake::IntakeArgs),
-    /// What a single request pays over the device's own sync
+    /// Compare the latency of a single request with the device's sync time
     Lone(crate::lone::LoneArgs),
-    /// How fast a backlog drains to an HTTP sink while new hooks come in
+    /// Measure how fast a backlog drains to an HTTP sink during ingest
     Deliver(crate::deliver::DeliverArgs),
-    /// The store of one shard alone, against the device with nothing around it
+    /// Compare the WAL of one shard with raw device writes
     Wal(crate::wal::WalArgs),
-    /// Resident bytes for each undelivered hook and each dedupe key
+    /// Measure resident memory per undelivered hook and per dedupe key
     Memory(crate::memory::MemoryArgs),
-    /// Time from start to ready on a store full of undelivered hooks
+    /// Measure startup time with a backlog of undelivered hooks
     Boot(crate::boot::BootArgs),
-    /// The same durable write against Redis, PostgreSQL and NATS JetStream
+    /// Compare durable writes with Redis, PostgreSQL and NATS JetStream
     Peers(crate::peers::PeersArgs),
-    /// Run wal, ingest, lone and intake; exit 1 when a ratio is below its floor
+    /// Run wal, ingest, lone and intake; exit 1 when a result misses its threshold
     Gate(crate::gate::GateArgs),
-    /// (internal) The smallest server that answers
+    /// (internal) A minimal HTTP server
     #[command(hide = true)]
     Responder,
-    /// (internal) The receiver's HTTP loop with nothing behind it
+    /// (internal) The node's HTTP server without storage
     #[command(hide = true)]
     Bare {
         /// Core to run on

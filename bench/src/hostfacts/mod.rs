@@ -82,7 +82,9 @@ impl HostFacts {
     pub fn warnings(&self) -> Vec<String> {
         let mut out = Vec::new();
         if self.build == "debug" {
-            out.push("debug build: figures mean nothing; build with --release".to_owned());
+            out.push(
+                "debug build: results are not representative; build with --release".to_owned(),
+            );
         }
         if self.cores.len() < 2 {
             out.push("one core only: load and server share it".to_owned());
@@ -99,7 +101,7 @@ impl HostFacts {
                 "tmpfs" | "ramfs" | "overlay" | "fuse" | "nfs" | "nfs4" | "virtiofs"
             ) {
                 out.push(format!(
-                    "the data is on {}: syncs do not reach a disk as they would",
+                    "the data is on {}: sync times do not represent a real disk",
                     storage.file_system
                 ));
             }

@@ -112,7 +112,7 @@ pub fn await_distinct(sink: &Sink, hooks: u64) -> anyhow::Result<()> {
 
 fn stop(node: Node) -> anyhow::Result<()> {
     if !node.stop(STOP_PATIENCE) {
-        bail!("the node did not stop in an orderly way within {STOP_PATIENCE:?}");
+        bail!("the node did not shut down cleanly within {STOP_PATIENCE:?}");
     }
     Ok(())
 }

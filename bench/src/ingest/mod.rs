@@ -38,7 +38,7 @@ pub struct IngestArgs {
     /// The node and its data.
     #[command(flatten)]
     pub node: NodeArgs,
-    /// Connections; several, separated by commas, are measured in turn
+    /// Connections; comma-separated values are measured in turn
     #[arg(
         short,
         long,
@@ -50,10 +50,10 @@ pub struct IngestArgs {
     /// Body bytes
     #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = crate::args::parse_size)]
     pub body: usize,
-    /// Deliver meanwhile to an HTTP sink on the load's core, instead of a paused sink
+    /// Deliver to an HTTP sink on the load generator's core instead of pausing the sink
     #[arg(long)]
     pub deliver: bool,
-    /// Do not grow the slots first: the figures then include the writing of new files
+    /// Do not preallocate slots; results then include file creation
     #[arg(long)]
     pub no_grow: bool,
 }
@@ -119,7 +119,10 @@ pub fn bench(args: &IngestArgs) -> anyhow::Result<Report> {
             report.latencies(&format!("http {connections}"), &bare.load.acked);
             report.latencies(&format!("node {connections}"), &acked.load.acked);
             if bare.load.generator_busy > 0.95 {
-                report.warn("the generator was over 95 % busy in some http rounds: the ratio is flattered there");
+                report.warn(
+                    "the generator was over 95 % busy in some http rounds, which overstates the \
+                     ratio",
+                );
             }
             cell.bare.push(bare);
             cell.node.push(acked);
@@ -141,7 +144,7 @@ pub fn bench(args: &IngestArgs) -> anyhow::Result<Report> {
     }
     let stopped = node.stop(Duration::from_secs(60));
     if !stopped {
-        report.warn("the node did not stop in an orderly way");
+        report.warn("the node did not shut down cleanly");
     }
     summarise(&mut report, &args.connections, &cells);
     args.node.clean();
@@ -178,7 +181,8 @@ fn check(measured: &Measured, body_bytes: usize, has_device: bool) -> anyhow::Re
     }
     if measured.written_per_ack < body_bytes as f64 {
         bail!(
-            "the node acked {} hooks of {body_bytes} bytes and wrote {:.0} bytes for each: not on the disk",
+            "the node acked {} hooks of {body_bytes} bytes but wrote only {:.0} bytes to disk \
+             for each",
             measured.load.acked_in_window,
             measured.written_per_ack
         );

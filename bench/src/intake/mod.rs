@@ -38,11 +38,11 @@ use rig::Brokers;
 pub enum Part {
     /// p50 of the ack at a moderate rate.
     Latency,
-    /// Full load, and the processor time of a hook.
+    /// Maximum throughput and CPU time per hook.
     Throughput,
     /// The adapter alone against the brokers' own producer tool; needs --kafka.
     Producer,
-    /// A boot on an empty disk reads everything back.
+    /// Replay of the whole log into an empty store.
     Replay,
 }
 
@@ -58,22 +58,22 @@ pub struct IntakeArgs {
     /// Only these parts [default: all that can run]
     #[arg(long, value_delimiter = ',', value_name = "PART")]
     pub parts: Vec<Part>,
-    /// `drills/kafka`, whose brokers are up: rows over real brokers beside those over the log in files
+    /// Path of `drills/kafka`; adds measurements on its brokers, which must be running
     #[arg(long, value_name = "FILE")]
     pub kafka: Option<PathBuf>,
-    /// The node built with `--features ankusa-engine/mutations`: only it can be given slow syncs
+    /// A node built with `--features ankusa-engine/mutations`, needed to inject slow syncs
     #[arg(long, value_name = "FILE")]
     pub stalled_ankusa: Option<PathBuf>,
-    /// When the log in files confirms, after a record has come to it
+    /// Confirmation delay of the local test log
     #[arg(long, default_value = "5ms", value_name = "TIME", value_parser = parse_duration)]
     pub confirm: Duration,
-    /// What a slow sync takes longer, and a slow confirm takes
+    /// Extra delay of a slow sync, and total delay of a slow confirmation
     #[arg(long, default_value = "30ms", value_name = "TIME", value_parser = parse_duration)]
     pub slow: Duration,
     /// Hooks per second of the latency part
     #[arg(long, default_value_t = 5000.0, value_name = "PER_S")]
     pub rate: f64,
-    /// Connections of the throughput part; several, separated by commas, are measured in turn
+    /// Connections of the throughput part; comma-separated values are measured in turn
     #[arg(
         short,
         long,
@@ -88,16 +88,16 @@ pub struct IntakeArgs {
     /// Record bytes of the producer part
     #[arg(long, default_value = "1024,10240", value_delimiter = ',', value_name = "BYTES", value_parser = parse_size)]
     pub records: Vec<usize>,
-    /// Bytes of a round of the producer part, a quarter more before it not counted
+    /// Bytes per round of the producer part, after a warm-up of a quarter of this
     #[arg(long, default_value = "400MiB", value_name = "BYTES", value_parser = parse_size)]
     pub volume: usize,
     /// Hooks of the replay part
     #[arg(long, default_value_t = 500_000, value_name = "HOOKS")]
     pub replayed: u64,
-    /// Where the log in files is
+    /// Directory of the local test log
     #[arg(long, default_value = "/dev/shm", value_name = "DIR")]
     pub log_dir: PathBuf,
-    /// Do not grow the slots first: the figures then include the writing of new files
+    /// Do not preallocate slots; results then include file creation
     #[arg(long)]
     pub no_grow: bool,
 }
@@ -155,7 +155,7 @@ pub fn bench(args: &IntakeArgs) -> anyhow::Result<(Report, anyhow::Result<()>)> 
     args.node.clean();
     // What was measured until then is worth having: half an hour may lie behind it.
     if let Err(error) = &ended {
-        report.warn(format!("cut short: {error:#}"));
+        report.warn(format!("aborted: {error:#}"));
     }
     Ok((report, ended))
 }

@@ -104,7 +104,7 @@ fn tool_rate(
         "buffer.memory=67108864",
         "compression.type=none",
     ])?;
-    steady_rate(&said).with_context(|| format!("what the producer tool said:\n{said}"))
+    steady_rate(&said).with_context(|| format!("output of the producer tool:\n{said}"))
 }
 
 /// The rate of its last summary line.

@@ -77,7 +77,7 @@ fn rates_of(
         let found = node.live_hooks();
         node.kill();
         if found != Some(hooks) {
-            bail!("{subject}: {found:?} hooks came back, not {hooks}");
+            bail!("{subject}: recovered {found:?} hooks, expected {hooks}");
         }
         rates.push(hooks as f64 / took);
         idles.push(idle);

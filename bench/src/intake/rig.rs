@@ -32,7 +32,10 @@ impl Brokers {
             .with_context(|| script.display().to_string())?;
         let brokers = Brokers { script };
         if brokers.call(&["status"])?.trim() == "down" {
-            bail!("the brokers are down: {} up", brokers.script.display());
+            bail!(
+                "the brokers are down; run `{} up`",
+                brokers.script.display()
+            );
         }
         Ok(brokers)
     }
@@ -76,7 +79,7 @@ pub struct Topic<'a> {
 impl Drop for Topic<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.brokers.call(&["topic", "delete", &self.name]) {
-            eprintln!("the topic {} stays: {error:#}", self.name);
+            eprintln!("cannot delete the topic {}: {error:#}", self.name);
         }
     }
 }
@@ -249,7 +252,7 @@ fn judge(name: &str, measured: &Measured, report: &mut Report) -> anyhow::Result
     }
     if load.generator_busy > 0.95 {
         report.warn(format!(
-            "{name}: the generator was over 95 % busy in some rounds: it is the limit there"
+            "{name}: the generator was over 95 % busy in some rounds and was the bottleneck"
         ));
     }
     Ok(())

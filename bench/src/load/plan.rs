@@ -120,7 +120,7 @@ impl LoadPlan {
         }
         if !self.path.starts_with('/') || self.path.bytes().any(|b| b <= b' ' || b == 0x7f) {
             return Err(format!(
-                "the path must start with / and hold no blanks: {:?}",
+                "the path must start with / and contain no spaces: {:?}",
                 self.path
             ));
         }
@@ -135,7 +135,7 @@ impl LoadPlan {
             .iter()
             .find(|(name, value)| bad(name) || bad(value))
         {
-            return Err(format!("header {name:?} is empty or holds a line end"));
+            return Err(format!("header {name:?} is empty or contains a line break"));
         }
         Ok(())
     }

@@ -152,7 +152,7 @@ fn greet_all(
     while connections.iter().any(|c| !c.is_greeted) {
         let count = epoll.wait(Some(PATIENCE))?;
         if count == 0 {
-            bail!("no greeting within {PATIENCE:?}");
+            bail!("no handshake within {PATIENCE:?}");
         }
         for at in 0..count {
             let connection = &mut connections[epoll.ready(at).token as usize];
@@ -163,7 +163,7 @@ fn greet_all(
                     connection.input.clear();
                     connection.is_greeted = true;
                 }
-                Parsed::Wrong(why) => bail!("the greeting was refused: {why}"),
+                Parsed::Wrong(why) => bail!("the handshake was refused: {why}"),
             }
         }
     }

@@ -41,7 +41,7 @@ pub struct PeersArgs {
     /// The node and the data of all.
     #[command(flatten)]
     pub node: NodeArgs,
-    /// Connections; several, separated by commas, are measured in turn
+    /// Connections; comma-separated values are measured in turn
     #[arg(
         short,
         long,
@@ -92,7 +92,7 @@ pub fn bench(args: &PeersArgs) -> anyhow::Result<Report> {
     let mut peers = Vec::new();
     let mut add = |name: &str, peer: anyhow::Result<Peer>| match peer {
         Ok(peer) => peers.push(peer),
-        Err(why) => missing.push(format!("{name} is left out: {why:#}")),
+        Err(why) => missing.push(format!("{name} is skipped: {why:#}")),
     };
     let core = bench.server_core;
     add(

@@ -55,7 +55,7 @@ fn make_stream(address: SocketAddr) -> anyhow::Result<()> {
         said.extend_from_slice(&scratch[..n]);
         let text = String::from_utf8_lossy(&said);
         if text.contains("\"error\"") || text.contains("-ERR") || n == 0 {
-            bail!("the stream was not made: {text}");
+            bail!("cannot create the stream: {text}");
         }
         if text.contains("stream_create_response") {
             return Ok(());

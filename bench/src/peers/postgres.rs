@@ -115,7 +115,7 @@ fn owner() -> anyhow::Result<Option<(u32, u32)>> {
             return Ok(Some((uid, gid)));
         }
     }
-    bail!("it does not run as root, and there is no other user to run it as")
+    bail!("PostgreSQL cannot run as root, and no other user is available")
 }
 
 fn message(kind: u8, payload: &[u8], out: &mut Vec<u8>) {
@@ -145,7 +145,7 @@ fn make_table(address: SocketAddr) -> anyhow::Result<()> {
     loop {
         match readies(&said, 2) {
             Parsed::Whole(_) => return Ok(()),
-            Parsed::Wrong(why) => bail!("the table was not made: {why}"),
+            Parsed::Wrong(why) => bail!("cannot create the table: {why}"),
             Parsed::Partial | Parsed::Aside(_) => {}
         }
         let n = socket.read(&mut scratch)?;

@@ -45,7 +45,7 @@ impl Server {
         while TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_err() {
             if !child.is_running() || begun.elapsed() > START_PATIENCE {
                 let said = fs::read_to_string(&log_path).unwrap_or_default();
-                let last = said.lines().last().unwrap_or("it said nothing").to_owned();
+                let last = said.lines().last().unwrap_or("no output").to_owned();
                 bail!("it does not listen on {address}: {last}");
             }
             std::thread::sleep(Duration::from_millis(50));

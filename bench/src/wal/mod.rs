@@ -33,7 +33,7 @@ pub struct WalArgs {
     /// Directory for the store, on the disk to be measured; emptied first
     #[arg(long, default_value = "bench-data", value_name = "DIR")]
     pub data: PathBuf,
-    /// Bytes of a group; several, separated by commas, are measured in turn
+    /// Bytes of a group; comma-separated values are measured in turn
     #[arg(long, default_value = "4k,16k,64k,256k,1M", value_delimiter = ',', value_name = "BYTES", value_parser = crate::args::parse_size)]
     pub groups: Vec<usize>,
     /// Body bytes of a hook
@@ -45,7 +45,7 @@ pub struct WalArgs {
     /// How a group is made durable
     #[arg(long, default_value = "fdatasync", value_name = "MODE")]
     pub sync: Sync,
-    /// Leave the data behind
+    /// Keep the data afterwards
     #[arg(long)]
     pub keep: bool,
 }

@@ -27,25 +27,25 @@ pub struct AllPlan {
     /// The ankusa binary, built with the feature mutations
     #[arg(long)]
     pub binary: PathBuf,
-    /// Where the page goes (Markdown)
+    /// Output file for the Markdown report
     #[arg(long)]
     pub report: PathBuf,
-    /// Seed of every choice
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// How much of everything: 1 is what every change is tested with
+    /// Workload multiplier
     #[arg(long, default_value_t = 1)]
     pub scale: u32,
-    /// A tenth of it, on ext4 only: to see the page
+    /// Run a tenth of the workload, on ext4 only
     #[arg(long, conflicts_with = "scale")]
     pub quick: bool,
     /// Only these drills
     #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Leave out these drills
+    /// Skip these drills
     #[arg(long, value_delimiter = ',')]
     pub skip: Vec<String>,
-    /// Install what is missing, through apt
+    /// Install missing packages with apt
     #[arg(long)]
     pub install: bool,
 }
@@ -77,7 +77,7 @@ pub fn run(plan: &AllPlan) -> Result<bool> {
     while let Some(mut part) = to_come.pop_front() {
         let named = |list: &[String]| list.iter().any(|name| name == part.name);
         if named(&plan.skip) || !(plan.only.is_empty() || named(&plan.only)) {
-            part.lacks = Some("not asked for this time".to_owned());
+            part.lacks = Some("not selected".to_owned());
         }
         println!("== {}", part.command.join(" "));
         outcomes.push(run_part(&program, part)?);
@@ -85,7 +85,7 @@ pub fn run(plan: &AllPlan) -> Result<bool> {
         fs::write(&plan.report, page(plan, &outcomes, &to_come))
             .with_context(|| plan.report.display().to_string())?;
     }
-    println!("all: the page is {}", plan.report.display());
+    println!("all: report written to {}", plan.report.display());
     // What was left out is told on the page; that something ran is the least.
     let ended = |end: &End| outcomes.iter().filter(|o| o.end == *end).count();
     Ok(ended(&End::Passed) > 0 && ended(&End::Failed) == 0)
@@ -94,7 +94,7 @@ pub fn run(plan: &AllPlan) -> Result<bool> {
 fn run_part(program: &Path, part: Part) -> Result<Outcome> {
     let started = Instant::now();
     if let Some(lacks) = part.lacks.clone() {
-        println!("left out: {lacks}");
+        println!("skipped: {lacks}");
         return Ok(Outcome {
             part,
             lines: Vec::new(),

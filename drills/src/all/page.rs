@@ -104,12 +104,12 @@ fn deeds(lines: &[String]) -> String {
     let counted = [
         (before(" at random moments"), "kills under load"),
         (before(" kills under load"), "kills under load"),
-        (before(" at named points"), "kills at named places"),
-        (before(" during boot"), "kills during a start"),
+        (before(" at named points"), "kills at failpoints"),
+        (before(" during boot"), "kills during startup"),
         (before(" during restores"), "kills during a restore"),
         (
             before(" hosts lost with a backup") + before(" without;"),
-            "machines lost",
+            "hosts lost",
         ),
         (sum("cuts") + count(", cut "), "power cuts"),
         (count(" undelivered hooks in its backup "), "hosts replaced"),
@@ -117,27 +117,27 @@ fn deeds(lines: &[String]) -> String {
         (sum("shutdowns"), "file systems shut down"),
         (
             count(" writes_failed=") + count(", period ") + count(" probe="),
-            "troubles of the disk",
+            "disk faults",
         ),
         (
             sum("flushes") + sum("flush_points"),
             "power cuts at a recorded flush",
         ),
-        (sum("subsets"), "with a part of what was not flushed"),
+        (sum("subsets"), "with a subset of the unflushed writes"),
         (before(" seeds, "), "runs"),
         (sum("kills"), "kills"),
-        (before(" cases, met"), "cases"),
-        (sum("starts"), "starts with other cores"),
+        (before(" cases, injected"), "cases"),
+        (sum("starts"), "starts with a different core count"),
         (sum("events_at_once"), "events sent 32 times at once"),
         (
             lines().filter(|line| is_trouble_of_brokers(line)).count() as u64,
-            "troubles of the brokers",
+            "broker faults",
         ),
     ];
     let words = counted.iter().filter(|(number, _)| *number > 0);
     let words: Vec<String> = words.map(|(n, what)| format!("{n} {what}")).collect();
     match words.is_empty() {
-        true => "told below".to_owned(),
+        true => "see below".to_owned(),
         false => words.join(", "),
     }
 }
@@ -156,28 +156,26 @@ pub fn page(plan: &AllPlan, outcomes: &[Outcome], to_come: &VecDeque<Part>) -> S
     kept(&mut out, outcomes);
     controls(&mut out, outcomes);
     left_out(&mut out, outcomes, to_come);
-    out.push_str("\n## Where this ran\n\n");
+    out.push_str("\n## Environment\n\n");
     for (name, value) in host_facts(plan) {
         let _ = writeln!(out, "- {name}: {value}");
     }
-    out.push_str("\n## Each drill\n");
+    out.push_str("\n## Drill output\n");
     for outcome in outcomes {
         details(&mut out, outcome);
     }
     out
 }
 
-const INTRODUCTION: &str = "\
-# Can ankusa lose a webhook?
+const INTRODUCTION: &str = "# Durability report
 
-ankusa takes webhooks from their senders over HTTP, keeps them on disk, and delivers them to the
-application they are for. Once it has answered a sender `201`, the webhook is *acknowledged*: the sender
-forgets it. From then on ankusa promises that it reaches the application, unchanged, at least once,
-whatever happens to the process, the power or the disk.
+ankusa receives webhooks over HTTP, stores them on disk and delivers them to an application. A webhook is
+*acknowledged* when its sender gets `201`. ankusa guarantees that an acknowledged webhook is delivered
+unchanged, at least once.
 
-The drills on this page try to make it break that promise. In each, a client sends webhooks and writes
-down every answer; the running program is hurt; it is started again; a receiver writes down everything that
-is delivered. Then the two lists are compared.
+The drills in this report test that guarantee. In each, a client sends webhooks and records every response,
+the drill injects faults and restarts the node, and a receiver records every delivery. The two records are
+then compared.
 
 ";
 
@@ -197,7 +195,7 @@ fn verdict(out: &mut String, outcomes: &[Outcome], to_come: usize) {
     let left_out = outcomes.len() - ran(outcomes).count();
     let seconds: u64 = ran(outcomes).map(|outcome| outcome.took.as_secs()).sum();
     let _ = match failed.as_slice() {
-        [] => write!(out, "**The promise held in all {count} drills that ran**"),
+        [] => write!(out, "**All {count} drills that ran passed**"),
         some => write!(
             out,
             "**{} of the {count} drills that ran FAILED: {}**",
@@ -207,20 +205,18 @@ fn verdict(out: &mut String, outcomes: &[Outcome], to_come: usize) {
     };
     let _ = write!(out, ", in {} minutes", seconds.div_ceil(60));
     if left_out > 0 {
-        let _ = write!(out, "; left out: {left_out} ([why](#left-out))");
+        let _ = write!(out, "; skipped: {left_out} ([why](#skipped))");
     }
     if to_come > 0 {
-        let _ = write!(out, "; **not run: {to_come}** ([which](#left-out))");
+        let _ = write!(out, "; **not run: {to_come}** ([which](#skipped))");
     }
     out.push_str(".\n\n");
 }
 
 fn kept(out: &mut String, outcomes: &[Outcome]) {
     out.push_str(
-        "## What was done to it, and what it kept\n\n\
-         | drill | what was done | acknowledged | found again | missing | altered | invented | \
-         doubled | repeated | |\n\
-         |---|---|--:|--:|--:|--:|--:|--:|--:|---|\n",
+        "## Results\n\n| drill | faults injected | acknowledged | recovered | missing | altered \
+         | invented | doubled | repeated | |\n|---|---|--:|--:|--:|--:|--:|--:|--:|---|\n",
     );
     for outcome in ran(outcomes).filter(|outcome| outcome.part.name != "mutations") {
         let s = sums(&outcome.lines);
@@ -254,23 +250,20 @@ fn kept(out: &mut String, outcomes: &[Outcome]) {
         );
     }
     out.push_str(
-        "\n- *acknowledged*, *found again*: added up over all comparisons. A webhook that is looked for \
-         after each of ten power cuts counts ten times.\n\
-         - *missing*: acknowledged and never delivered. *altered*: delivered with other bytes. \
-         *invented*: delivered and never sent. *doubled*: one event became two webhooks. \
-         **These four must be 0.**\n\
-         - *repeated*: the same webhook delivered again. That is allowed after a crash, within a bound: \
-         the receiver can tell by its id.\n",
+        "\n- *acknowledged*, *recovered*: totals over all comparisons. A webhook that is checked \
+         after each of ten power cuts counts ten times.\n- *missing*: acknowledged and never \
+         delivered. *altered*: delivered with different bytes. *invented*: delivered and never \
+         sent. *doubled*: one event became two webhooks. **These four must be 0.**\n- \
+         *repeated*: the same webhook delivered again. A limited number is allowed after a \
+         crash: the receiver can detect repeats by id.\n",
     );
 }
 
 fn controls(out: &mut String, outcomes: &[Outcome]) {
     out.push_str(
-        "\n## Would they notice?\n\n\
-         A drill that always passes proves nothing. So the program is also built with ways to break its \
-         promise, each a change of the code that keeps it, and the drill must then find webhooks missing, \
-         or another promise broken.\n\n\
-         | drill | what the program does wrong | noticed |\n|---|---|---|\n",
+        "\n## Negative controls\n\nEach control enables a deliberate bug in the node. The drill \
+         must then detect missing webhooks or another violation.\n\n| drill | injected bug | \
+         detected |\n|---|---|---|\n",
     );
     for outcome in ran(outcomes) {
         let found: Vec<_> = outcome.lines.iter().filter_map(|l| control(l)).collect();
@@ -295,7 +288,7 @@ fn controls(out: &mut String, outcomes: &[Outcome]) {
 }
 
 fn left_out(out: &mut String, outcomes: &[Outcome], to_come: &VecDeque<Part>) {
-    out.push_str("\n## Left out\n\n");
+    out.push_str("\n## Skipped\n\n");
     let mut is_any = false;
     for outcome in outcomes {
         if let End::LeftOut(why) = &outcome.end {
@@ -313,7 +306,7 @@ fn left_out(out: &mut String, outcomes: &[Outcome], to_come: &VecDeque<Part>) {
     for part in to_come {
         let _ = writeln!(
             out,
-            "- `{}`: not run, this page was written before its turn. {}",
+            "- `{}`: had not run when this report was written. {}",
             part.name, part.what
         );
     }
@@ -328,8 +321,8 @@ fn details(out: &mut String, outcome: &Outcome) {
     }
     let _ = writeln!(
         out,
-        "\n### {}\n\n{}\n\n{} after {} s.\n\n<details><summary>What it printed</summary>\n\n```\n\
-         $ ankusa-drills {}",
+        "\n### {}\n\n{}\n\n{} after {} s.\n\n<details><summary>Output</summary>\n\n```\n$ \
+         ankusa-drills {}",
         outcome.part.name,
         outcome.part.what,
         word(&outcome.end),
@@ -347,7 +340,7 @@ fn word(end: &End) -> &'static str {
     match end {
         End::Passed => "held",
         End::Failed => "**FAILED**",
-        End::LeftOut(_) => "left out",
+        End::LeftOut(_) => "skipped",
     }
 }
 
@@ -373,7 +366,7 @@ fn host_facts(plan: &AllPlan) -> Vec<(&'static str, String)> {
             said(Command::new(&plan.binary).arg("--version")),
         ),
         (
-            "sources beside it",
+            "source revision",
             said(Command::new("git").args([
                 "--no-optional-locks",
                 "describe",
@@ -400,9 +393,10 @@ fn host_facts(plan: &AllPlan) -> Vec<(&'static str, String)> {
             said(Command::new("date").args(["-u", "+%F %T UTC"])),
         ),
         (
-            "the same again",
+            "to reproduce",
             format!(
-                "`ankusa-drills all --report FILE --binary ankusa{}`; another seed makes other choices",
+                "`ankusa-drills all --report FILE --binary ankusa{}`; the seed determines the \
+                 random choices",
                 choices(plan)
             ),
         ),
@@ -424,7 +418,7 @@ fn disk_of(dir: &Path) -> String {
         .split_whitespace()
         .collect();
     format!(
-        "{fs} on {source} ({}); drills that cut the power or hurt the disk make their own file systems",
+        "{fs} on {source} ({}); the power and disk drills create their own file systems",
         device.join(" ")
     )
 }
@@ -520,7 +514,7 @@ mod tests {
             "power-fuse: ext4: half cuts=3 acked=1 missing=0",
             "power-fuse: ext4: suffix cuts=2 acked=1 missing=0",
             "power-fuse: ext4: control skip_sync caught after 1 cuts: acked=4 missing=2",
-            "sim: every flush (seed 1): 1234 cases, met 5 EIO",
+            "sim: every flush (seed 1): 1234 cases, injected 5 EIO",
             "cores: starts=4 events_at_once=80",
             "broker: one-down             holds    12 s  accepting; 5 records",
             "broker: two-down             BROKEN    9 s  acked",
@@ -528,9 +522,9 @@ mod tests {
         ]);
         assert_eq!(
             deeds(&lines),
-            "20 kills under load, 34 kills at named places, 10 kills during a start, 5 power cuts, \
-             1234 cases, 4 starts with other cores, 80 events sent 32 times at once, \
-             2 troubles of the brokers"
+            "20 kills under load, 34 kills at failpoints, 10 kills during startup, 5 power cuts, \
+             1234 cases, 4 starts with a different core count, 80 events sent 32 times at once, \
+             2 broker faults"
         );
     }
 

@@ -65,23 +65,23 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
     let mut all = vec![
         live(
             "cores",
-            "The same event is sent at once over many connections, so that every core of the node \
-             gets it; it must become one webhook. Then the node is stopped or killed and started \
-             with fewer and with more cores, and must still know every event.",
+            "Sends the same event concurrently to every core; it must be stored once. The node \
+             is then stopped or killed, restarted with fewer and with more cores, and must still \
+             deduplicate every event.",
             &["cores"],
         ),
         live(
             "kill",
-            "The process is killed (SIGKILL) while webhooks pour in: at random moments, at named \
-             places in the middle of a write, and during its own start, twice in a row.",
+            "Kills the process (SIGKILL) under load: at random moments, at failpoints inside a \
+             write, and twice in a row during startup.",
             &[&["kill", "--kills", &kills], seeded.as_slice()].concat(),
         ),
         live(
             "kill-dual",
-            "In the mode `dual` every webhook also goes into a replicated log before it is \
-             acknowledged. The process is killed under load, during its start, in the middle of a \
-             backup, a restore and a recovery; and every few kills the whole machine is lost with \
-             its disk, and made whole again from a backup and the log, or from the log alone.",
+            "In `dual` mode, every webhook is also written to a replicated log before it is \
+             acknowledged. The process is killed under load and during startup, backup, restore \
+             and recovery. Every few kills the data directory is deleted and rebuilt from a \
+             backup and the log, or from the log alone.",
             &[
                 &["kill", "--dual", "--kills", &dual_kills, "--acked", "400"],
                 seeded.as_slice(),
@@ -90,15 +90,15 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
         ),
         live(
             "broker",
-            "The replicated log is on three real Kafka brokers, which are killed, paused and moved, \
-             and whose topic is changed, emptied and made again. Nothing may be acknowledged while \
-             they cannot confirm it.",
+            "Kills, pauses and moves three real Kafka brokers, and reconfigures, empties and \
+             recreates the topic. No webhook may be acknowledged while the brokers cannot \
+             confirm it.",
             &["broker"],
         ),
         live(
             "broker-secure",
-            "The same brokers over TLS, with a certificate, a password and few rights: each of them is taken \
-             away under load, or has ended. And the topic loses what it held.",
+            "Uses the same brokers with TLS, a client certificate, a password and minimal ACLs. \
+             Each credential is revoked or expires under load, and the topic loses its records.",
             &["broker", "--secure"],
         ),
         live(
@@ -136,74 +136,74 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
         ),
         on_disks(
             "power-fuse",
-            "The power is cut while webhooks pour in. The disk is made by the drill and sees every \
-             write and every flush: whatever the node had not flushed is lost, torn or reordered, \
-             sector by sector. Then the disk fails writes and flushes, or lies about one. Last, a \
-             stretch of writes is recorded, and the power is cut at every single flush of it.",
+            "Cuts the power under load on an emulated disk that loses, tears or reorders \
+             unflushed sectors. The disk then fails writes and flushes, or falsely reports \
+             success. Finally, a sequence of writes is recorded and the power is cut at each of \
+             its flushes.",
             &[&["--cuts", &cuts, "--history", &history], seeded.as_slice()].concat(),
         ),
         on_disks(
             "power-fuse-dual",
-            "The same in the mode `dual`, with the replicated log on another machine that keeps its power: \
-             what the disk lost must come back from there.",
+            "The same in `dual` mode. The replicated log keeps its power, and the node must \
+             recover from it what the disk lost.",
             &[&["--cuts", &cuts, "--history", "0"], seeded.as_slice()].concat(),
         ),
         on_disks(
             "disk",
-            "The disk fails, is full, is slow, stops answering, and is well again. The node must say \
-             so, refuse what it cannot keep, and go on by itself.",
+            "The disk fails, fills up, slows down, hangs and recovers. The node must report the \
+             fault, reject webhooks that it cannot store, and resume without intervention.",
             &seeded,
         ),
-        on_disks("disk-dual", "The same in the mode `dual`.", &seeded),
+        on_disks("disk-dual", "The same in `dual` mode.", &seeded),
         on_disks(
             "power-shutdown",
-            "The file system is shut down under the running node, as a power cut does, with and \
-             without its journal.",
+            "Shuts down the file system under the running node, with and without flushing its \
+             journal.",
             &[&["--cycles", &cycles], seeded.as_slice()].concat(),
         ),
         on_disks(
             "power-shutdown-dual",
-            "The same in the mode `dual`.",
+            "The same in `dual` mode.",
             &[&["--cycles", &cycles], seeded.as_slice()].concat(),
         ),
         on_disks(
             "power-dm",
-            "The power is cut with the Linux kernel's own tools for it (device-mapper): a disk that \
-             drops or fails every write from one moment on, and a record of every write, rebuilt at \
-             every flush. A kernel without these tools starts one that has them in an emulator.",
+            "Cuts the power with device-mapper: the disk drops or fails all writes from a given \
+             moment, and a write log is replayed to each flush. Runs in QEMU if the kernel lacks \
+             these targets.",
             &seeded,
         ),
-        on_disks("power-dm-dual", "The same in the mode `dual`.", &seeded),
+        on_disks("power-dm-dual", "The same in `dual` mode.", &seeded),
         part(
             "sim",
-            "The core of the node runs on a simulated disk, clock, sender and receiver, thousands of \
-             times, each time with other troubles: at least 5 faults of the disk in every run, power \
-             cuts and kills at any moment.",
+            "Runs the node's commit and delivery code with a simulated disk, clock, sender and \
+             receiver. Each seed injects at least 5 disk faults, plus power cuts and kills at \
+             random moments.",
             &["sim", "--seeds", &seeds, "--from", &seed],
         ),
         part(
             "sim-dual",
-            "The same in the mode `dual`, with a replicated log that confirms late, twice, out of \
-             order or never, loses its end or is made anew, and with machines that are lost.",
+            "The same in `dual` mode, with host loss and a replicated log that confirms late, \
+             twice, out of order or never, is truncated, or is recreated.",
             &["sim", "--dual", "--seeds", &dual_seeds, "--from", &seed],
         ),
         part(
             "sim-enumerated",
-            "The same, but nothing left to chance: in a short run every single operation of the disk \
-             fails in turn, in seven ways, and the power is cut before and after every flush.",
+            "An exhaustive simulation of a short run: each disk operation fails in turn, in \
+             seven ways, and the power is cut before and after every flush.",
             &["sim", "--enumerate"],
         ),
         part(
             "mutations",
-            "The other way round: the node's code is broken on purpose, each time in another way, and \
-             the simulation or a test must notice.",
+            "Enables deliberate bugs in the node, one at a time. The simulation or a test must \
+             detect each.",
             &["mutations"],
         ),
     ];
     for part in &mut all {
         match part.name {
             "broker" | "broker-secure" | "host-loss" | "fleet" if !are_brokers_up() => {
-                part.lacks = Some("no Kafka brokers here (`drills/kafka up separate`)".to_owned());
+                part.lacks = Some("Kafka is not running (`drills/kafka up separate`)".to_owned());
             }
             // Some are noticed by tests, which need the sources.
             "mutations" if !(has_cargo() && Path::new("drills/Cargo.toml").exists()) => {
@@ -223,7 +223,7 @@ fn noticed_by_tests() -> String {
         .filter(|m| matches!(m.noticed_by, NoticedBy::Test(_)));
     let breaks: Vec<&str> = tests.map(|mutation| mutation.breaks).collect();
     format!(
-        "{} that only a test notices, which needs cargo and the sources: the program {}",
+        "{} that only a test detects, which needs cargo and the sources: the program {}",
         breaks.len(),
         breaks.join("; ")
     )

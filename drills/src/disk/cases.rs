@@ -103,7 +103,7 @@ impl fmt::Display for CaseReport {
         write!(f, "{}: ", self.case.name)?;
         match &self.unready {
             Some((after, word)) => write!(f, "unready_after={after:.1?} ({word})")?,
-            None => write!(f, "ready all along")?,
+            None => write!(f, "stayed ready")?,
         }
         write!(
             f,
@@ -115,7 +115,7 @@ impl fmt::Display for CaseReport {
             write!(f, " {words} x {count},")?;
         }
         if self.hit_journal {
-            write!(f, " (met the journal: the file system gave up)")?;
+            write!(f, " (hit the journal: the file system aborted)")?;
         }
         write!(f, " {}", if self.holds() { "held" } else { "BROKEN" })
     }
@@ -180,10 +180,10 @@ pub fn run(rig: &mut Rig, checker: &Checker, case: Case, rng: &mut Rng) -> Resul
         _ => 0,
     };
     let verdict = checker.boot_again(rig, &during, killed)?;
-    report.verdicts.push(("image during it", verdict));
+    report.verdicts.push(("image during the fault", verdict));
     report
         .verdicts
-        .push(("image after it", checker.boot(rig, &after)?));
+        .push(("image after the fault", checker.boot(rig, &after)?));
     judge_answers(&mut report);
     Ok(report)
 }
@@ -193,7 +193,7 @@ pub fn late_error(rig: &mut Rig, checker: &Checker, rng: &mut Rng) -> Result<Ver
     rig.start_load()?;
     rig.wait_acked(ACKED)?;
     set_fault(rig, Fault::LateError, 2, u64::MAX);
-    rig.wait("the fault is met", PATIENCE, |rig| {
+    rig.wait("the fault is triggered", PATIENCE, |rig| {
         Ok(rig.device.lock().counts().groups_at_fault > 0)
     })?;
     std::thread::sleep(Duration::from_millis(50));
@@ -226,7 +226,7 @@ fn begin(rig: &mut Rig, case: Case) -> Result<()> {
     match case.trouble {
         Trouble::Fault { fault, once } => {
             set_fault(rig, fault, 2, if once { 1 } else { u64::MAX });
-            rig.wait("the fault is met", PATIENCE, |rig| {
+            rig.wait("the fault is triggered", PATIENCE, |rig| {
                 Ok(rig.device.lock().counts().groups_at_fault > 0)
             })
         }
@@ -265,7 +265,7 @@ fn end(rig: &mut Rig, case: Case) -> Result<()> {
 /// The node tells the trouble, and keeps to what it says.
 fn told(rig: &mut Rig, case: Case, began: Instant, report: &mut CaseReport) -> Result<()> {
     let mut word = String::new();
-    rig.wait("the node tells it", PATIENCE, |rig| {
+    rig.wait("the node reports the fault", PATIENCE, |rig| {
         Ok(match rig.node()?.ready_word() {
             Some((200, _)) => false,
             Some((_, said)) => {
@@ -279,7 +279,7 @@ fn told(rig: &mut Rig, case: Case, began: Instant, report: &mut CaseReport) -> R
     if matches!(case.trouble, Trouble::FsFull { .. }) {
         // Each core has room of its own, and takes hooks until that is used up.
         let (mut acked, mut since) = (0, Instant::now());
-        rig.wait("no core has room", PATIENCE, |rig| {
+        rig.wait("every core reports a full store", PATIENCE, |rig| {
             let now = rig.ledger.acked_count();
             if now != acked {
                 (acked, since) = (now, Instant::now());
@@ -326,7 +326,7 @@ fn told(rig: &mut Rig, case: Case, began: Instant, report: &mut CaseReport) -> R
         report.faults.push("no quick refusal while unready".into());
     }
     if rig.node()?.is_ready() {
-        report.faults.push("ready while it lasts".into());
+        report.faults.push("ready during the fault".into());
     }
     let expected = match case.trouble {
         Trouble::FsFull { .. } => Some("full"),
@@ -352,7 +352,9 @@ fn slow(rig: &mut Rig, case: Case, report: &mut CaseReport) -> Result<()> {
     while Instant::now() < end {
         if !rig.node()?.is_ready() {
             report.unready = Some((began.elapsed(), "slow".into()));
-            report.faults.push("unready, though only slow".into());
+            report
+                .faults
+                .push("not ready, although the disk is only slow".into());
             break;
         }
         began = Instant::now();
@@ -366,7 +368,9 @@ fn slow(rig: &mut Rig, case: Case, report: &mut CaseReport) -> Result<()> {
     );
     report.acked_while = rig.ledger.acked_count() - acked;
     if report.acked_while == 0 {
-        report.faults.push("nothing acked, though only slow".into());
+        report
+            .faults
+            .push("nothing acked, although the disk is only slow".into());
     }
     if matches!(case.trouble, Trouble::Slow(delay) if report.probe.1 < delay) {
         report.faults.push("the disk was not slow".into());

@@ -30,25 +30,25 @@ pub struct DiskPlan {
     /// File systems: ext4, xfs or both
     #[arg(long, default_value = "both", value_parser = ["ext4", "xfs", "both"])]
     pub fs: String,
-    /// Seed of every choice
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Only the cases whose name has this in it
+    /// Run only the cases whose name contains this text
     #[arg(long)]
     pub only: Option<String>,
-    /// How long the longer troubles last, in milliseconds
+    /// Duration of sustained faults, in milliseconds
     #[arg(long, default_value_t = 4000)]
     pub trouble_ms: u64,
-    /// Leave out the negative control
+    /// Skip the negative control
     #[arg(long)]
     pub without_control: bool,
-    /// Nothing but the negative control
+    /// Run only the negative control
     #[arg(long, conflicts_with = "without_control")]
     pub only_controls: bool,
-    /// Under the dual commit, on two cores; the intake log is on another disk, which is well
+    /// Use dual mode on two cores, with the intake log on an unaffected disk
     #[arg(long)]
     pub dual: bool,
-    /// Install what is missing, through apt
+    /// Install missing packages with apt
     #[arg(long)]
     pub install: bool,
 }
@@ -151,7 +151,7 @@ fn on_fs(plan: &DiskPlan, rig_plan: &RigPlan) -> Result<bool> {
             }
             if attempt + 1 == ATTEMPTS {
                 println!(
-                    "disk: {}: {} never met the log",
+                    "disk: {}: {} never hit the WAL",
                     rig_plan.fs.name(),
                     case.name
                 );

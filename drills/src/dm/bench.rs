@@ -174,7 +174,7 @@ impl Bench {
     /// Waits until `more` further hooks are acked; `each` is called again and again meanwhile.
     pub fn wait_acked(&self, more: usize, mut each: impl FnMut() -> Result<()>) -> Result<()> {
         let target = self.ledger.acked_count() + more;
-        self.wait("enough is acked", || {
+        self.wait("enough hooks are acked", || {
             each()?;
             Ok(self.ledger.acked_count() >= target)
         })
@@ -187,7 +187,7 @@ impl Bench {
             self.interrupt.check()?;
             if Instant::now() > end {
                 bail!(
-                    "waiting until {what}: not after {PATIENCE:?}\n{}",
+                    "timed out waiting until {what} ({PATIENCE:?})\n{}",
                     self.log()
                 );
             }
@@ -220,7 +220,7 @@ impl Bench {
         if let Some(mut node) = self.node.take()
             && !node.stop()?
         {
-            bail!("not a clean stop:\n{}", self.log());
+            bail!("unclean shutdown:\n{}", self.log());
         }
         let allowed = self.crashes * AGAIN;
         let mut verdict = judge(&rows, &self.sink.delivered(), allowed);

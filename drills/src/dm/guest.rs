@@ -66,12 +66,15 @@ pub fn run(plan: &DmPlan) -> Result<bool> {
         File::create(dir.path().join(name))?.set_len(bytes)?;
     }
     println!(
-        "power-dm: guest with Linux {}, made in {:.1?}",
+        "power-dm: guest with Linux {}, built in {:.1?}",
         kernel.version,
         started.elapsed()
     );
     let code = boot(plan, &kernel, dir.path(), &interrupt)?;
-    println!("power-dm: the guest took {:.1?} in all", started.elapsed());
+    println!(
+        "power-dm: the guest took {:.1?} in total",
+        started.elapsed()
+    );
     Ok(code == 0)
 }
 
@@ -374,14 +377,14 @@ fn boot(plan: &DmPlan, kernel: &Kernel, dir: &Path, interrupt: &Interrupt) -> Re
             Ok(line) => {
                 println!("guest: {line}");
                 if let Some(code) = line.trim().strip_prefix(END) {
-                    return code.parse().context("the guest's code");
+                    return code.parse().context("parsing the guest's exit code");
                 }
             }
             Err(RecvTimeoutError::Timeout) if Instant::now() > end => {
-                bail!("the guest did not end within {} s", plan.guest_timeout);
+                bail!("the guest did not exit within {} s", plan.guest_timeout);
             }
             Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => bail!("the guest ended without a word"),
+            Err(RecvTimeoutError::Disconnected) => bail!("the guest exited without a result"),
         }
     }
 }

@@ -54,49 +54,49 @@ pub struct DmPlan {
     /// Cuts by dropped writes, and periods of failed writes, on each file system [3; in a guest 1]
     #[arg(long)]
     pub cuts: Option<u32>,
-    /// Hooks acked before each [200; in a guest 60]
+    /// Hooks acked before each fault [200; in a guest 60]
     #[arg(long)]
     pub acked: Option<usize>,
-    /// Hooks acked while everything is logged [300; in a guest 60]
+    /// Hooks acked while writes are recorded [300; in a guest 60]
     #[arg(long)]
     pub logged: Option<usize>,
-    /// Parts of the writes between two flushes of the log that are rebuilt [3; in a guest 1]
+    /// Subsets of the writes between two flushes to test [3; in a guest 1]
     #[arg(long)]
     pub subsets: Option<usize>,
-    /// Seed of every choice
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// A block device to work on, which is erased; asks first. Else a loop device over a file
+    /// A block device to use; it is erased after confirmation [default: a loop device]
     #[arg(long)]
     pub device: Option<PathBuf>,
-    /// A block device for the log of dm-log-writes, which is erased; asks first
+    /// A block device for the dm-log-writes log; it is erased after confirmation
     #[arg(long)]
     pub log_device: Option<PathBuf>,
-    /// Does not ask before it erases the named devices
+    /// Erase the named devices without confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Run in a QEMU guest, also where this host has device-mapper
+    /// Run in a QEMU guest even if this host has device-mapper
     #[arg(long)]
     pub guest: bool,
-    /// In a guest: on loop devices over files, as on a host without --device, instead of on disks of its own
+    /// In a guest, use loop devices instead of virtual disks
     #[arg(long, conflicts_with_all = ["device", "log_device"])]
     pub loops: bool,
-    /// Under the dual commit, on two cores; the intake log is on another disk, which is well
+    /// Use dual mode on two cores, with the intake log on an unaffected disk
     #[arg(long)]
     pub dual: bool,
-    /// Leave out the negative control
+    /// Skip the negative control
     #[arg(long)]
     pub without_control: bool,
-    /// Nothing but the negative control
+    /// Run only the negative control
     #[arg(long, conflicts_with = "without_control")]
     pub only_controls: bool,
-    /// Install what is missing, through apt
+    /// Install missing packages with apt
     #[arg(long)]
     pub install: bool,
-    /// Where the kernel of the guest is kept
+    /// Cache directory for the guest kernel
     #[arg(long, default_value = "/var/tmp/ankusa-drills")]
     pub cache: PathBuf,
-    /// Seconds that the guest may take
+    /// Timeout of the guest, in seconds
     #[arg(long, default_value_t = 900)]
     pub guest_timeout: u64,
 }
@@ -136,9 +136,7 @@ pub fn run(plan: &DmPlan) -> Result<bool> {
     }
     if plan.guest || !(has_command("dmsetup") && target::has_targets()) {
         if named {
-            bail!(
-                "this host has no device-mapper targets flakey and log-writes, or this is not root"
-            );
+            bail!("needs root and the device-mapper targets flakey and log-writes");
         }
         println!("power-dm: in a guest");
         return guest::run(plan);
@@ -189,7 +187,7 @@ fn direct(plan: &DmPlan) -> Result<bool> {
 
 /// Asks before a device is erased.
 fn may_erase(device: &Path, yes: bool) -> Result<()> {
-    let text = device.to_str().context("a device's name")?;
+    let text = device.to_str().context("invalid device name")?;
     let sectors = target::sectors(device)?;
     let mounts = std::fs::read_to_string("/proc/mounts")?;
     let is_mounted = |line: &str| line.split(' ').next().is_some_and(|d| d.starts_with(text));
@@ -209,10 +207,10 @@ fn may_erase(device: &Path, yes: bool) -> Result<()> {
     }
     let what = run_command(&["lsblk", "-n", text], &[]).unwrap_or_default();
     println!(
-        "power-dm: everything on {text} ({} MB) is erased:\n{what}",
+        "power-dm: everything on {text} ({} MB) will be erased:\n{what}",
         sectors >> 11
     );
-    print!("power-dm: type its name to go on: ");
+    print!("power-dm: type the device name to continue: ");
     std::io::stdout().flush()?;
     let mut typed = String::new();
     std::io::stdin().lock().read_line(&mut typed)?;
@@ -260,20 +258,19 @@ struct Drill<'a> {
 /// else the file system gave up, and the node cannot help it.
 fn fail_for_a_while(flakey: &Flakey, bench: &mut Bench, rng: &mut Rng) -> Result<bool> {
     flakey.set(Writes::Failed)?;
-    bench.wait("the node tells it", || Ok(bench.node()?.tells_trouble()))?;
+    bench.wait("the node reports the fault", || {
+        Ok(bench.node()?.tells_trouble())
+    })?;
     std::thread::sleep(Duration::from_millis(rng.range(100, 1500)));
     flakey.set(Writes::Taken)?;
     let mut alone = false;
-    bench.wait(
-        "the node is ready again on a file system that takes writes",
-        || {
-            let has_given_up = !bench.takes_files()?;
-            alone = !has_given_up && bench.node()?.is_ready();
-            Ok(alone || has_given_up)
-        },
-    )?;
+    bench.wait("the node is ready again on a writable file system", || {
+        let has_given_up = !bench.takes_files()?;
+        alone = !has_given_up && bench.node()?.is_ready();
+        Ok(alone || has_given_up)
+    })?;
     if bench.has_ended()? {
-        bail!("the node ended:\n{}", bench.log());
+        bail!("the node exited:\n{}", bench.log());
     }
     Ok(alone)
 }
@@ -316,7 +313,7 @@ impl Drill<'_> {
             flakey.set(Writes::Dropped)?;
             // Long enough that some of what it lies about is nowhere else.
             let until = Instant::now() + Duration::from_secs(10);
-            bench.wait("the device has lied", || {
+            bench.wait("the device has dropped writes", || {
                 let lies = bench.ledger.acked_count() - acked;
                 Ok(lies >= LIES || Instant::now() > until)
             })?;
@@ -333,17 +330,17 @@ impl Drill<'_> {
         }
         let how = if self.plan.dual {
             lost = bench.came_back as usize;
-            "hooks came back from the intake log"
+            "hooks were recovered from the intake log"
         } else {
-            "of them are gone"
+            "of them are lost"
         };
         println!(
-            "power-dm: {}: the device lied about {lies} later acks, {lost} {how}{}",
+            "power-dm: {}: the device dropped the writes of {lies} later acks, {lost} {how}{}",
             fs.name(),
             if lost > 0 || self.amounts.cuts == 0 {
                 ""
             } else {
-                ": it drops nothing, NOTHING PROVEN"
+                ": no write was dropped, NOTHING PROVEN"
             },
         );
         holds &= lost > 0 || self.amounts.cuts == 0;
@@ -376,9 +373,9 @@ impl Drill<'_> {
         let verdict = bench.settle(acked)?;
         bench.unmount();
         let how = if alone {
-            "ready again alone"
+            "ready again without a restart"
         } else {
-            "the file system gave up, remounted"
+            "the file system aborted, remounted"
         };
         Ok(self.say(
             fs,

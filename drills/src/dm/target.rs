@@ -22,7 +22,7 @@ pub fn has_targets() -> bool {
 
 /// Sectors of a block device.
 pub fn sectors(device: &Path) -> Result<u64> {
-    let text = device.to_str().context("a device's name")?;
+    let text = device.to_str().context("invalid device name")?;
     Ok(run(&["blockdev", "--getsz", text], &[])?.parse()?)
 }
 

@@ -47,23 +47,23 @@ pub struct BrokerPlan {
     /// The ankusa binary
     #[arg(long)]
     pub binary: PathBuf,
-    /// `drills/kafka`; its brokers must be up, `separate`
+    /// Path of `drills/kafka`; run `drills/kafka up separate` first
     #[arg(long, default_value = "drills/kafka")]
     pub kafka: PathBuf,
-    /// Only these troubles, by name, separated by commas
+    /// Inject only these faults (comma-separated names)
     #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Only those that take little time: what every change is held to. How long things take is
-    /// printed, but no verdict: that needs a machine with nothing else to do
+    /// Inject only the quick faults. Timings are printed but not checked, because that needs an
+    /// idle machine
     #[arg(long, conflicts_with = "only")]
     pub short: bool,
-    /// The node comes in over TLS, with a certificate and a password; the troubles are those of access
+    /// Connect with TLS, a client certificate and a password, and inject access faults
     #[arg(long)]
     pub secure: bool,
-    /// Leave out the negative control, which needs a binary with the feature mutations
+    /// Skip the negative control, which needs a binary with the feature mutations
     #[arg(long)]
     pub without_control: bool,
-    /// A client written by others, which reads the topic in the end (`drills/read-topic.py`)
+    /// An independent client that reads the topic at the end (`drills/read-topic.py`)
     #[arg(long)]
     pub reader: Option<PathBuf>,
     /// How long all brokers are paused, in seconds
@@ -147,10 +147,7 @@ pub fn run(plan: &BrokerPlan) -> Result<bool> {
     let is_known = |only: &&String| troubles.iter().any(|(name, _)| name == only);
     if let Some(unknown) = plan.only.iter().find(|only| !is_known(only)) {
         let names: Vec<&str> = troubles.iter().map(|(name, _)| *name).collect();
-        bail!(
-            "there is no trouble {unknown}; there are {}",
-            names.join(", ")
-        );
+        bail!("unknown fault {unknown}; available: {}", names.join(", "));
     }
     let interrupt = Interrupt::install()?;
     let dir = tempfile::Builder::new().prefix("drill-broker-").tempdir()?;
@@ -183,7 +180,7 @@ pub fn run(plan: &BrokerPlan) -> Result<bool> {
     }
     if let Some(reader) = &plan.reader {
         let said = drill.read_by_others(reader)?;
-        println!("broker: a client written by others reads {said}");
+        println!("broker: an independent client reads {said}");
     }
     holds &= drill.end(&sink)?;
     if plan.secure && plan.only.is_empty() {
@@ -312,7 +309,7 @@ impl Drill {
         let samples = self.prober.since(from);
         if let Some(acked) = samples.iter().find(|s| s.status == 201) {
             let after = acked.sent.duration_since(from);
-            bail!("a 201 to a hook sent {after:?} after the log had gone");
+            bail!("a hook sent {after:?} after the log went down got 201");
         }
         if let Some(other) = samples.iter().find(|s| s.status != 503 || !s.retry_after) {
             bail!("not a 503 with Retry-After: {other:?}");
@@ -322,7 +319,7 @@ impl Drill {
         took.sort();
         let at = |share: usize| took.get(took.len() * share / 100).copied();
         let (Some(p50), Some(p99)) = (at(50), at(99)) else {
-            bail!("nothing was asked while the breaker was open");
+            bail!("no request was sent while the breaker was open");
         };
         // On a machine with too much to do every answer waits for a core now and then.
         let idle = busy.idle_since();
@@ -412,11 +409,11 @@ impl Drill {
             let sent: String = row.sha256.iter().map(|b| format!("{b:02x}")).collect();
             match read.get(id) {
                 Some(sha256) if **sha256 == *sent => same += 1,
-                found => bail!("{id} was acked with a body {sent}, the topic has {found:?}"),
+                found => bail!("{id} was acked with body {sent}, but the topic has {found:?}"),
             }
         }
         Ok(format!(
-            "{} records of {} hooks; {same} acked ones are what was sent",
+            "{} records of {} hooks; {same} acked hooks match what was sent",
             said.lines().count(),
             read.len()
         ))

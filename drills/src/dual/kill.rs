@@ -218,7 +218,7 @@ impl Run<'_> {
         let (target, end) = (self.ledger.acked_count() + more, Instant::now() + WAIT);
         while self.ledger.acked_count() < target {
             if node.has_ended()? {
-                bail!("the node ended:\n{}", log_tail(&self.node.log_file()));
+                bail!("the node exited:\n{}", log_tail(&self.node.log_file()));
             }
             if Instant::now() > end {
                 let acked = self.ledger.acked_count();
@@ -274,7 +274,7 @@ impl Run<'_> {
             let mut node = self.node.start(&[DUAL])?;
             std::thread::sleep(Duration::from_micros(self.rng.range(1_000, 600_000)));
             if node.has_ended()? {
-                bail!("the node ended:\n{}", log_tail(&self.node.log_file()));
+                bail!("the node exited:\n{}", log_tail(&self.node.log_file()));
             }
             node.kill()?;
             self.report.kills.1 += 1;
@@ -289,7 +289,7 @@ impl Run<'_> {
         let mut node = self.node.start(&[DUAL])?;
         until_ready(&mut node, &self.node)?;
         if !node.stop()? {
-            bail!("not a clean stop:\n{}", log_tail(&self.node.log_file()));
+            bail!("unclean shutdown:\n{}", log_tail(&self.node.log_file()));
         }
         Ok(())
     }
@@ -305,7 +305,7 @@ impl Run<'_> {
         self.report.again += send_again(&self.ledger, node.address(), BODY_BYTES)?;
         self.report.verdict = delivered(&self.ledger, sink, self.allowed as usize);
         if !node.stop()? {
-            bail!("not a clean stop:\n{}", log_tail(&plan.log_file()));
+            bail!("unclean shutdown:\n{}", log_tail(&plan.log_file()));
         }
         Ok(())
     }

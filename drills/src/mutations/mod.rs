@@ -53,12 +53,12 @@ pub const MUTATIONS: [Mutation; 27] = [
     of(
         "skip_sync_of_two",
         Sim(2_000),
-        "takes one flush for two groups in flight",
+        "counts one flush for two groups in flight",
     ),
     of(
         "retry_failed_sync",
         Sim(200),
-        "tries a failed flush again and believes it",
+        "retries a failed flush and trusts the result",
     ),
     of(
         "undo_at_mark",
@@ -68,22 +68,22 @@ pub const MUTATIONS: [Mutation; 27] = [
     of(
         "skip_frame_crc",
         Sim(2_000),
-        "does not compare the checksum of a frame",
+        "does not verify frame checksums",
     ),
     of(
         "trust_above_mark",
         Sim(2_000),
-        "trusts what an open found and nothing flushed",
+        "trusts unflushed frames found at startup",
     ),
     of(
         "recycle_early",
         Sim(500),
-        "uses a slot again that the older checkpoint needs",
+        "reuses a slot that the older checkpoint needs",
     ),
     of(
         "checkpoint_named_early",
         Sim(2_000),
-        "names a checkpoint that saw what is not durable",
+        "publishes a checkpoint of non-durable state",
     ),
     of(
         "checkpoint_rename_without_sync",
@@ -93,12 +93,12 @@ pub const MUTATIONS: [Mutation; 27] = [
     of(
         "checkpoint_name_without_sync",
         Sim(2_000),
-        "does not flush the new name of a checkpoint",
+        "does not flush the rename of a checkpoint",
     ),
     of(
         "move_before_durable",
         Sim(2_000),
-        "reads a moved hook where its copy is not durable",
+        "reads a relocated hook from a non-durable copy",
     ),
     of(
         "refuse_torn_tail",
@@ -108,18 +108,14 @@ pub const MUTATIONS: [Mutation; 27] = [
     of(
         "cut_damage",
         Sim(500),
-        "cuts damaged acked hooks off as if never acked",
+        "truncates damaged acked hooks as if never acked",
     ),
     of(
         "forget_keys",
         Sim(100),
-        "forgets the keys of acked hooks at a start",
+        "loses the dedupe keys of acked hooks at startup",
     ),
-    of(
-        "forget_delivered",
-        Sim(100),
-        "does not write down what it delivered",
-    ),
+    of("forget_delivered", Sim(100), "does not record deliveries"),
     of(
         "ack_before_confirm",
         DualSim(200),
@@ -128,46 +124,46 @@ pub const MUTATIONS: [Mutation; 27] = [
     of(
         "watermark_from_unconfirmed",
         DualSim(500),
-        "counts a record as confirmed that is not",
+        "counts an unconfirmed record as confirmed",
     ),
     of(
         "offset_from_unconfirmed",
         Test("commit::dual::tests::marks::the_offset_stays_below_a_record_that_is_only_in_the_log"),
-        "begins a replay behind what only the log has",
+        "starts replay after records that only the log has",
     ),
     of(
         "promote_on_one_half",
         DualSim(500),
-        "calls a retry a duplicate of a half-done hook",
+        "reports a duplicate of a partly committed hook",
     ),
     of(
         "release_on_half_failure",
         DualSim(200),
-        "forgets the key of a half-done hook",
+        "loses the dedupe key of a partly committed hook",
     ),
     of(
         "drop_permanent",
         DualSim(500),
-        "drops a hook that the log refuses for good",
+        "drops a hook that the log permanently rejects",
     ),
     of(
         "assume_failed_absent",
         Test(
             "commit::dual::tests::ack::both_halves_fail_although_the_record_landed_one_id_and_one_delivery",
         ),
-        "takes a failed publish for one that never landed",
+        "assumes that a failed publish was not stored",
     ),
     of(
         "forget_published_early",
         Test(
             "commit::dual::tests::ack::a_hook_published_before_its_groups_turn_is_carried_when_a_fence_overtakes_the_group",
         ),
-        "forgets what it published of a group that never got to the disk",
+        "forgets published hooks of an unwritten group",
     ),
     of(
         "replay_trusts_order",
         DualSim(200),
-        "skips what comes out of order in a replay",
+        "skips out-of-order records during replay",
     ),
     of(
         "replay_finished_as_new",

@@ -43,7 +43,7 @@ fn simulate(name: &str, from: u64, seeds: u64, dual: bool) -> Result<Noticed> {
             continue;
         };
         if let Some(violation) = run(seed, None) {
-            bail!("seed {seed} is broken without any mutation: {violation}");
+            bail!("seed {seed} fails without any mutation: {violation}");
         }
         return Ok(Noticed {
             is_caught: true,
@@ -52,7 +52,7 @@ fn simulate(name: &str, from: u64, seeds: u64, dual: bool) -> Result<Noticed> {
     }
     Ok(Noticed {
         is_caught: false,
-        how: format!("not noticed in {seeds} seeds"),
+        how: format!("not detected in {seeds} seeds"),
     })
 }
 

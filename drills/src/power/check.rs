@@ -184,7 +184,7 @@ impl Checker {
                     self.came_back.set(self.came_back.get() + came_back(&plan)?);
                 }
                 if !node.stop()? {
-                    trouble = Some("not a clean stop".to_owned());
+                    trouble = Some("unclean shutdown".to_owned());
                 }
             } else {
                 trouble = Some(format!("the node did not come up: {up:?}"));

@@ -84,13 +84,13 @@ pub fn run(
         failures_max: if once { 1 } else { u64::MAX },
     }));
     if fault == Fault::EveryError {
-        rig.wait("the fault is met", RECOVERY, |rig| {
+        rig.wait("the fault is triggered", RECOVERY, |rig| {
             Ok(rig.device.lock().counts().groups_at_fault > 0)
         })?;
         provoke(rig)?;
     }
     let mut was_unready = false;
-    rig.wait("the fault is met and told", RECOVERY, |rig| {
+    rig.wait("the fault is triggered and reported", RECOVERY, |rig| {
         let met = rig.device.lock().counts().groups_at_fault > 0;
         was_unready |= met && rig.node()?.tells_trouble();
         Ok(was_unready)

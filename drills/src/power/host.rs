@@ -172,7 +172,7 @@ impl Needs {
             apt_install(&packages)?;
         }
         for (command, package) in self.commands.iter().filter(lacking) {
-            missing.push(format!("{command} (package {package}; --install gets it)"));
+            missing.push(format!("{command} (package {package}; use --install)"));
         }
         if missing.is_empty() {
             return Ok(());

@@ -56,28 +56,28 @@ pub struct PowerPlan {
     /// Hooks acked before each cut
     #[arg(long, default_value_t = 500)]
     pub acked: usize,
-    /// Seed of every choice
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Flushes of the recorded history, on each file system; 0: none
     #[arg(long, default_value_t = 60)]
     pub history: usize,
-    /// Parts of the writes between two flushes of the history that are rebuilt
+    /// Subsets of the writes between two flushes to test
     #[arg(long, default_value_t = 20)]
     pub subsets: usize,
-    /// Leave out the faults
+    /// Skip the faults
     #[arg(long)]
     pub without_faults: bool,
-    /// Leave out the negative controls
+    /// Skip the negative controls
     #[arg(long)]
     pub without_controls: bool,
-    /// Nothing but the negative controls
+    /// Run only the negative controls
     #[arg(long, conflicts_with = "without_controls")]
     pub only_controls: bool,
-    /// Under the dual commit, on two cores; the intake log is on another disk, which is not cut
+    /// Use dual mode on two cores, with the intake log on an unaffected disk
     #[arg(long)]
     pub dual: bool,
-    /// Install what is missing, through apt
+    /// Install missing packages with apt
     #[arg(long)]
     pub install: bool,
 }
@@ -204,7 +204,7 @@ fn all_faults(rig_plan: &RigPlan, rng: &mut Rng) -> Result<bool> {
                 break;
             }
             if attempt == FAULT_ATTEMPTS {
-                println!("power-fuse: {} never met the log", fault.name());
+                println!("power-fuse: {} never hit the WAL", fault.name());
                 holds = false;
             }
             drop(rig);
@@ -293,7 +293,7 @@ fn cuts(plan: &PowerPlan, rig_plan: &RigPlan, rng: &mut Rng) -> Result<bool> {
     }
     if rig_plan.dual {
         let came_back = checker.came_back.get();
-        println!("power-fuse: {fs}: {came_back} hooks came back from the intake log");
+        println!("power-fuse: {fs}: {came_back} hooks were recovered from the intake log");
         holds &= came_back > 0;
     }
     // A device that keeps everything, or a node that has nothing under way, would pass as well.
@@ -322,7 +322,7 @@ fn print_fault(fs: &str, report: &faults::FaultReport) {
         report.remounted,
         report.groups,
         if report.hit_journal {
-            " (met the journal: the file system gave up)"
+            " (hit the journal: the file system aborted)"
         } else {
             ""
         },

@@ -316,13 +316,13 @@ impl Rig {
             let log = self.node_plan().log_file();
             if self.node()?.has_ended()? {
                 bail!(
-                    "waiting until {what}: the node ended by itself\n{}",
+                    "waiting until {what}: the node exited unexpectedly\n{}",
                     log_tail(&log)
                 );
             }
             if Instant::now() > end {
                 bail!(
-                    "waiting until {what}: not after {most:?}\n{}",
+                    "timed out waiting until {what} ({most:?})\n{}",
                     log_tail(&log)
                 );
             }
@@ -334,23 +334,25 @@ impl Rig {
     /// Waits until `more` further requests are acked.
     pub fn wait_acked(&mut self, more: usize) -> Result<()> {
         let target = self.ledger.acked_count() + more;
-        self.wait("enough is acked", Duration::from_secs(120), |rig| {
+        self.wait("enough hooks are acked", Duration::from_secs(120), |rig| {
             Ok(rig.ledger.acked_count() >= target)
         })
     }
 
     /// Waits until the sinks were given so many.
     pub fn wait_delivered(&mut self, count: usize) -> Result<()> {
-        self.wait("enough is delivered", Duration::from_secs(120), |rig| {
-            Ok(rig.sink.count() >= count)
-        })
+        self.wait(
+            "enough hooks are delivered",
+            Duration::from_secs(120),
+            |rig| Ok(rig.sink.count() >= count),
+        )
     }
 
     /// As [`Rig::wait_acked`]; false: the file system gave up before.
     pub fn wait_acked_again(&mut self, more: usize) -> Result<bool> {
         let target = self.ledger.acked_count() + more;
         let (mut gave_up, mut asked) = (false, Instant::now());
-        self.wait("enough is acked", Duration::from_secs(120), |rig| {
+        self.wait("enough hooks are acked", Duration::from_secs(120), |rig| {
             if asked.elapsed() > Duration::from_millis(500) {
                 gave_up = rig.file_system_gave_up()?;
                 asked = Instant::now();

@@ -114,7 +114,7 @@ impl Drill {
         until_ready(&mut self.node, &self.node_plan)?;
         self.drained()?;
         Ok(format!(
-            "{} refused, unready after {found:.0?}: {reason}; accepting {back:.1?} after it was mended",
+            "{} refused, unready after {found:.0?}: {reason}; accepting {back:.1?} after the fix",
             samples.len()
         ))
     }
@@ -130,7 +130,7 @@ impl Drill {
         self.certificate("good")?;
         while renewals(&self.said()?) == before {
             if began.elapsed() > PATIENCE {
-                bail!("the new certificate is not taken over");
+                bail!("the new certificate was not loaded");
             }
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -151,7 +151,7 @@ impl Drill {
         self.drained()?;
         let refused = samples.iter().filter(|s| s.status != 201).count();
         Ok(format!(
-            "taken over after {taken:.0?}, {refused} of {} refused, at most {gap:.1?} without a 201",
+            "loaded after {taken:.0?}, {refused} of {} refused, at most {gap:.1?} without a 201",
             samples.len()
         ))
     }
@@ -223,7 +223,7 @@ impl Drill {
         let again = self.serving_again()?;
         self.published_again(done);
         Ok(format!(
-            "{state}: {reason}; ready once it was there, {again} hooks sent again"
+            "{state}: {reason}; ready once it existed, {again} hooks sent again"
         ))
     }
 
@@ -248,14 +248,14 @@ impl Drill {
             .rfind(|line| line.contains("intake_node_mismatch"));
         if !line.is_some_and(|line| line.contains(NODE) && line.contains("somebody-else")) {
             bail!(
-                "it does not say whose store it is:\n{}",
+                "the error does not name the store's node id:\n{}",
                 log_tail(&foreign.log_file())
             );
         }
         self.node = self.node_plan.start(&[DUAL])?;
         let again = self.serving_again()?;
         Ok(format!(
-            "ended with both names; ready again under its own, {again} hooks sent again"
+            "exited and named both ids; ready again with its own id, {again} hooks sent again"
         ))
     }
 
@@ -267,7 +267,7 @@ impl Drill {
             self.unready_for(&[word, "ankusa recover --allow-gap"], &[])?;
             let state = self.intake()?["state"].clone();
             if state != "down" {
-                bail!("refused, and yet {state}");
+                bail!("startup was refused, but the state is {state}");
             }
             self.node.stop()?;
         }

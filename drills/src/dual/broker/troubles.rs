@@ -18,7 +18,9 @@ impl Drill {
         let gap = (first.sent + first.took).duration_since(killed);
         self.topic.kafka(&format!("start {one}"))?;
         self.drained()?;
-        Ok(format!("accepting with two ({gap:.1?} after the kill)"))
+        Ok(format!(
+            "accepting with two brokers ({gap:.1?} after the kill)"
+        ))
     }
 
     /// Both brokers that do not lead are killed; when.
@@ -71,7 +73,7 @@ impl Drill {
         }
         let again = self.serving_again()?;
         if is_ready || view["state"] != "recovering" {
-            bail!("ready on the word of a leader that is none: {view}");
+            bail!("the node trusted a stale leader and became ready: {view}");
         }
         Ok(format!(
             "an emptied host waited ({}), then ready; {again} hooks sent again",
@@ -96,7 +98,7 @@ impl Drill {
         let asked = Instant::now();
         while self.leader()? != one {
             if asked.elapsed() > PATIENCE {
-                bail!("broker {one} does not come to lead");
+                bail!("broker {one} did not become the leader");
             }
         }
         let first = self.accepted(Instant::now(), Duration::from_secs(5))?;
@@ -179,7 +181,7 @@ impl Drill {
         }
         let refused = samples.iter().filter(|s| s.status == 503).count();
         if refused == 0 {
-            bail!("nothing was refused: the quota did nothing");
+            bail!("nothing was refused: the quota had no effect");
         }
         self.topic.kafka("throttle off")?;
         let (acked, back) = (samples.len() - refused, self.back()?);
@@ -214,9 +216,9 @@ impl Drill {
         self.topic.topic("set", "max.message.bytes=12000000")?;
         self.drained()?;
         if harmed > 0 {
-            bail!("{harmed} neighbours were not acked");
+            bail!("{harmed} other hooks were not acked");
         }
-        Ok("503, stuck, neighbours unharmed, completed under the old limit".into())
+        Ok("503, stuck, other hooks unaffected, completed after the limit was restored".into())
     }
 
     /// Ends the node and starts it again while two brokers are away.
@@ -227,7 +229,7 @@ impl Drill {
         self.node = self.node_plan.start(&[DUAL])?;
         std::thread::sleep(Duration::from_secs(3));
         if self.node.has_ended()? {
-            bail!("the node ended:\n{}", log_tail(&self.node_plan.log_file()));
+            bail!("the node exited:\n{}", log_tail(&self.node_plan.log_file()));
         }
         self.topic.kafka(&format!("start {one} {other}"))?;
         let again = self.serving_again()?;
@@ -276,7 +278,7 @@ impl Drill {
         self.before.extend(told.map(str::to_owned));
         let log = std::fs::read_to_string(self.node_plan.log_file())?;
         let said = log.lines().rfind(|line| line.contains("reaches back"));
-        let said = said.map_or("", |_| ", said so");
+        let said = said.map_or("", |_| ", warning logged");
         Ok(format!(
             "ready with {head} records gone{said}; {again} hooks sent again"
         ))
@@ -290,7 +292,7 @@ impl Drill {
         self.topic.topic("create", "")?;
         self.accepted(deleted + Duration::from_secs(2), 2 * PATIENCE)?;
         self.published_again(done);
-        Ok("everything local is in the new topic".into())
+        Ok("all local hooks are in the new topic".into())
     }
 
     /// Those acked hooks that are delivered and no longer in the store; the others are of a paused sink.

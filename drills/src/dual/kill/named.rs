@@ -179,7 +179,7 @@ impl Run<'_> {
             .find_map(|word| word.strip_prefix("applied="));
         match applied {
             Some("0") => Ok(died),
-            _ => bail!("recovered already, and once more: {again}"),
+            _ => bail!("a second recovery was not a no-op: {again}"),
         }
     }
 

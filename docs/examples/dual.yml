@@ -1,5 +1,5 @@
-# Dual mode on the three brokers of `drills/kafka`: a 201 is on this host's disk and confirmed by two
-# brokers. A try-out: everything is on one host. For production, see docs/dual-mode.md.
+# Dual mode on the three brokers of `drills/kafka`: an acked hook is on this disk and on at least two
+# brokers. For testing only: everything runs on one host. For production, see docs/dual-mode.md.
 node: { data_dir: ./data-dual }
 http: { ip: 127.0.0.1 }
 wal: { type: dual }
@@ -9,7 +9,7 @@ intake:
   kafka: { brokers: ["127.0.0.1:19091", "127.0.0.1:19092", "127.0.0.1:19093"] }
 backup:
   enabled: true
-  max_age_ms: 1h         # the topic keeps at least twice this
+  max_age_ms: 1h         # topic retention must be at least twice this
   store: { type: local, root: ./data-dual.backup }
   signing_key: only-for-the-try-out
 sources:

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-/// Receives webhooks, keeps what it acknowledged, delivers it at least once.
+/// Receives webhooks, stores them durably before acknowledging, and delivers them at least once.
 #[derive(Debug, Parser)]
 #[command(
     name = "ankusa",
@@ -16,10 +16,11 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
     arg_required_else_help = true
 )]
 #[command(
-    after_help = "Exit codes: 0 done, 1 failed, 64 wrong command line, 78 wrong configuration."
+    after_help = "Exit codes: 0 success, 1 failure, 64 invalid command line, 78 invalid configuration."
 )]
 pub struct Cli {
-    /// The configuration file [default: $ANKUSA_CONFIG, else /etc/ankusa/ankusa.yml, else the built-in try-out]
+    /// The configuration file [default: $ANKUSA_CONFIG, then /etc/ankusa/ankusa.yml, then the
+    /// built-in try-out configuration]
     #[arg(long, short, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// What to do.
@@ -31,26 +32,31 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run the node until a signal stops it
+    #[command(after_help = "Example: ankusa serve --config ankusa.yml")]
     Serve,
-    /// Look into a store at rest, check it, repair it; measure its disk
+    /// Inspect, verify or repair the store of a stopped node, or benchmark a disk
+    #[command(after_help = "Example: ankusa wal verify --data-dir /var/lib/ankusa")]
     Wal {
         /// What to do.
         #[command(subcommand)]
         command: WalCommand,
     },
-    /// What waits to be delivered, and the state of one hook
+    /// List waiting deliveries or show one hook
+    #[command(after_help = "Example: ankusa hook waiting --source payments")]
     Hook {
         /// What to do with it.
         #[command(subcommand)]
         command: HookCommand,
     },
-    /// Deliver dead letters again
+    /// Resend dead letters
+    #[command(after_help = "Example: ankusa replay start --source payments --sink app")]
     Replay {
         /// What to do.
         #[command(subcommand)]
         command: ReplayCommand,
     },
     /// Take, list, verify or set aside backups
+    #[command(after_help = "Example: ankusa backup verify --manifest 12")]
     Backup {
         /// What to do.
         #[command(subcommand)]
@@ -69,30 +75,33 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Bring a stopped store up to what the intake log has, as a boot under `wal.type: dual` does
+    /// Recover missing hooks from the intake log while the node is stopped (dual mode)
+    #[command(after_help = "Example: ankusa recover --from earliest --dry-run")]
     Recover(RecoverArgs),
-    /// Check the configuration and print every problem at once (code 78), or a summary
+    /// Check the configuration and print all problems (exit code 78) or a summary
+    #[command(after_help = "Example: ankusa check-config --config ankusa.yml")]
     CheckConfig {
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Print every key in effect, its value and where it came from
+    /// Print the effective configuration and the origin of each value
     PrintConfig {
         /// Print JSON
         #[arg(long)]
         json: bool,
-        /// Hide secrets; always on, and there is no way to show them
+        /// No effect: secrets are always hidden
         #[arg(long)]
         redacted: bool,
     },
     /// Print the JSON Schema of the configuration file
     ConfigSchema,
-    /// Print the reference page of the configuration, in Markdown
+    /// Print the configuration reference as Markdown
     ConfigReference,
     /// Print the version
     Version,
-    /// Print a script for the completion of commands and flags in a shell
+    /// Print a shell completion script
+    #[command(after_help = "Example: source <(ankusa completions bash)")]
     Completions {
         /// The shell
         shell: clap_complete::Shell,
@@ -102,17 +111,17 @@ pub enum Command {
 /// `recover`; the store must not be in use.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// The node that is meant; must be `intake.node_id` [default: not asked]
+    /// Fail unless `intake.node_id` has this value
     #[arg(long)]
     pub node: Option<String>,
-    /// Where to start: a position of the log, `earliest`, or `backup` for what the store has
+    /// Where to start reading: a log position, `earliest`, or `backup` for the store's saved offset
     #[arg(long, default_value = "backup", value_parser = recover_from)]
     pub from: ankusa_recovery::Start,
-    /// Read and count; write nothing
+    /// Count the records without writing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Go on although records that were never in this store are gone from the log; written down in
-    /// the audit trail
+    /// Continue when the intake log is missing records that this store never had. Those hooks are
+    /// permanently lost. The gap is recorded in the audit trail
     #[arg(long)]
     pub allow_gap: bool,
 }
@@ -124,7 +133,7 @@ fn recover_from(text: &str) -> Result<ankusa_recovery::Start, String> {
         "earliest" => Ok(Start::Earliest),
         position => match position.parse() {
             Ok(position) => Ok(Start::Position(position)),
-            Err(_) => Err("a position of the log, `earliest` or `backup`".into()),
+            Err(_) => Err("expected a log position, `earliest` or `backup`".into()),
         },
     }
 }
@@ -132,18 +141,18 @@ fn recover_from(text: &str) -> Result<ankusa_recovery::Start, String> {
 /// `hook …`; asks the running node.
 #[derive(Debug, Subcommand)]
 pub enum HookCommand {
-    /// List the deliveries that wait, those of the oldest hooks first, and what each waits for
+    /// List waiting deliveries, oldest hook first, with the reason for each
     Waiting {
-        /// Only of this tenant
+        /// Filter by tenant
         #[arg(long, value_parser = name)]
         tenant: Option<String>,
-        /// Only of this source
+        /// Filter by source
         #[arg(long, value_parser = name)]
         source: Option<String>,
-        /// Only to this sink
+        /// Filter by sink
         #[arg(long, value_parser = name)]
         sink: Option<String>,
-        /// How many, 1 to 1000
+        /// Maximum number of entries, 1 to 1000
         #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
         limit: u16,
         /// Print JSON
@@ -152,10 +161,10 @@ pub enum HookCommand {
     },
     /// Show a hook by its id
     Show {
-        /// Its id, a UUID, as the 201 gave it
+        /// The hook id (a UUID) from the 201 response
         #[arg(value_parser = hook_id)]
         id: String,
-        /// Show its body too, in base64
+        /// Include the headers and the body (base64)
         #[arg(long)]
         body: bool,
         /// Print JSON
@@ -167,15 +176,15 @@ pub enum HookCommand {
 /// `replay …`; asks the running node. A replay is a job that survives a restart.
 #[derive(Debug, Subcommand)]
 pub enum ReplayCommand {
-    /// Start delivering dead letters again; all of them, or those that the flags name
+    /// Start resending all dead letters, or those that match the filters
     Start {
-        /// Only of this tenant
+        /// Filter by tenant
         #[arg(long, value_parser = name)]
         tenant: Option<String>,
-        /// Only of this source
+        /// Filter by source
         #[arg(long, value_parser = name)]
         source: Option<String>,
-        /// Only of this sink
+        /// Filter by sink
         #[arg(long, value_parser = name)]
         sink: Option<String>,
         /// Print JSON
@@ -190,34 +199,34 @@ pub enum ReplayCommand {
     },
     /// Show one replay
     Show {
-        /// Its id
+        /// The replay id
         #[arg(value_parser = name)]
         id: String,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Let a replay wait
+    /// Pause a replay
     Pause {
-        /// Its id
+        /// The replay id
         #[arg(value_parser = name)]
         id: String,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Let a waiting replay go on
+    /// Resume a paused replay
     Resume {
-        /// Its id
+        /// The replay id
         #[arg(value_parser = name)]
         id: String,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// End a replay; what it has moved stays moved
+    /// Cancel a replay; dead letters that it has already queued are still delivered
     Cancel {
-        /// Its id
+        /// The replay id
         #[arg(value_parser = name)]
         id: String,
         /// Print JSON
@@ -278,19 +287,19 @@ pub enum From {
 /// `wal …`; the node must not run, except for `bench`.
 #[derive(Debug, Subcommand)]
 pub enum WalCommand {
-    /// Read everything and say whether it is whole; ends with 1 where it is not
+    /// Check the whole store for damage; exits with code 1 if any is found
     Verify {
         /// Where.
         #[command(flatten)]
         at: WalWhere,
     },
-    /// Say what fills the store
+    /// Show disk usage by segment and record kind
     Stat {
         /// Where.
         #[command(flatten)]
         at: WalWhere,
     },
-    /// Print slots and frames, and their records where asked; with --json one object a line
+    /// Print slots and frames; with --json, one object per line
     Dump {
         /// Where.
         #[command(flatten)]
@@ -298,28 +307,30 @@ pub enum WalCommand {
         /// Only this file of the shard
         #[arg(long, value_name = "NAME")]
         file: Option<String>,
-        /// Only frames from this LSN on
+        /// Start at this LSN
         #[arg(long, value_name = "LSN")]
         from: Option<u64>,
-        /// Only frames up to this LSN
+        /// Stop after this LSN
         #[arg(long, value_name = "LSN")]
         to: Option<u64>,
         /// Print the records of each frame
         #[arg(long)]
         records: bool,
-        /// Print the bodies of hooks too, which are the senders' data
+        /// Also print hook bodies, which may contain sensitive data
         #[arg(long)]
         bodies: bool,
     },
-    /// Give up what is damaged so that the shard opens: shows the plan, asks, keeps copies
+    /// Discard damaged data so that the shard opens. Shows the plan, asks for confirmation and
+    /// keeps copies of the original files
+    #[command(after_help = "Example: ankusa wal repair --data-dir /var/lib/ankusa --shard 0")]
     Repair {
         /// The data directory [default: node.data_dir of the configuration]
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
-        /// The shard
+        /// The shard to repair
         #[arg(long, value_name = "N")]
         shard: u16,
-        /// Carry the plan out without asking: what it gives up is gone
+        /// Apply the plan without confirmation. Damaged hooks are discarded
         #[arg(long = "yes-give-up-what-is-damaged")]
         yes: bool,
         /// Print JSON
@@ -328,7 +339,7 @@ pub enum WalCommand {
     },
     /// Measure a disk and recommend wal.sync and wal.groups_inflight for it
     Bench {
-        /// The directory to write a file of 64 MiB in [default: node.data_dir of the configuration]
+        /// Directory for the 64 MiB test file [default: node.data_dir of the configuration]
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
         /// How long to measure, in seconds
@@ -372,7 +383,7 @@ fn name(text: &str) -> Result<String, String> {
     if crate::config::is_name(text) {
         Ok(text.to_string())
     } else {
-        Err("not a name of 1 to 64 letters, digits, - and _".to_string())
+        Err("expected a name of 1 to 64 letters, digits, - and _".to_string())
     }
 }
 
@@ -380,6 +391,6 @@ fn name(text: &str) -> Result<String, String> {
 fn hook_id(text: &str) -> Result<String, String> {
     match uuid::Uuid::try_parse(text) {
         Ok(id) => Ok(id.hyphenated().to_string()),
-        Err(_) => Err("not the id of a hook (a UUID)".to_string()),
+        Err(_) => Err("expected a hook id (a UUID)".to_string()),
     }
 }

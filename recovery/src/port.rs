@@ -23,7 +23,7 @@ pub type PortFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, PortError>> +
 pub enum PortError {
     /// A record is larger than a segment takes.
     #[error(
-        "shard {shard}: the record at position {position} has {bytes} bytes, a segment takes {max}: \
+        "shard {shard}: the record at position {position} has {bytes} bytes, but the segment limit is {max}: \
          raise wal.segment_bytes"
     )]
     TooLarge {
@@ -37,12 +37,12 @@ pub enum PortError {
         max: usize,
     },
     /// Every number for a sink is given out.
-    #[error("shard {0}: all numbers for sinks are given out")]
+    #[error("shard {0}: the limit on distinct sink names is reached")]
     NamesFull(ShardId),
     /// The log confirms nothing, and nobody waits for it.
     #[error(
-        "intake_unavailable: the intake log answers for none of the hooks that shard {0} published to it: \
-         nothing is lost, and the next run goes on. See whether enough brokers are up to confirm"
+        "intake_unavailable: the intake log confirmed none of the hooks that shard {0} republished. They \
+         remain in the store. Check that enough brokers are up, then run the command again"
     )]
     Unconfirmed(ShardId),
     /// A core did not answer, a file could not be written.
@@ -91,7 +91,7 @@ impl ShardMark {
             shard,
             offset: meta.offset,
             next_seq,
-            is_blank: state.next_seq() == Seq(1) && !has_served,
+            is_blank: !has_served,
         }
     }
 }

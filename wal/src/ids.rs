@@ -3,6 +3,7 @@
 //! Pure; runs anywhere.
 
 use std::fmt;
+use std::num::NonZeroU32;
 
 /// How far `next_seq` leaps at every open: more than can ever be pending, so that a seq that was
 /// handed out before a crash and never seen again is never handed out twice.
@@ -63,6 +64,26 @@ impl SegmentId {
 /// A position in the intake log's partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogOffset(pub u64);
+
+/// A random number drawn each time a shard is opened. Copies of a store can assign the same seq
+/// to different hooks, but a writer assigns each seq once, so writer and seq identify a hook.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct WriterId(NonZeroU32);
+
+impl WriterId {
+    pub(crate) fn from_random(random: u64) -> WriterId {
+        WriterId(NonZeroU32::new((random >> 32) as u32).unwrap_or(NonZeroU32::MIN))
+    }
+
+    /// Zero stands for an unknown writer.
+    pub(crate) fn decode(bytes: [u8; 4]) -> Option<WriterId> {
+        NonZeroU32::new(u32::from_le_bytes(bytes)).map(WriterId)
+    }
+
+    pub(crate) fn encode(writer: Option<WriterId>) -> [u8; 4] {
+        writer.map_or(0, |writer| writer.0.get()).to_le_bytes()
+    }
+}
 
 /// A hook's id: the 16 bytes of a UUIDv7, kept through retries, replays and recovery.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -54,7 +54,7 @@ pub use error::{CheckpointError, CloseError, Damage, OpenError, ReadError, Refus
 pub use format::Envelope;
 pub use hook::{Headers, HookDraft, HookExtra, HookFacts, Verification};
 pub use host::{Host, TaskClass};
-pub use ids::{HookId, LogOffset, Lsn, SegmentId, Seq, ShardId, SinkNo};
+pub use ids::{HookId, LogOffset, Lsn, SegmentId, Seq, ShardId, SinkNo, WriterId};
 pub use record::{
     Counter, DedupeRow, Delivery, DeliveryState, Incarnation, IntakeIdentity, IntakeOffset,
     Location, Record, Resequenced, SinkName, TrailRow, Watermark,

@@ -152,7 +152,9 @@ impl<D: Disk> Shard<D> {
             observer: Rc::clone(&parts.observer),
             dispatch: RefCell::new(None),
         });
-        let log = parts.log.map(|core| ShardLog::new(id, core));
+        let log = parts
+            .log
+            .map(|core| ShardLog::new(id, store.writer_id(), core));
         let commit = Commit::new(
             store.clone(),
             Rc::clone(&parts.host),

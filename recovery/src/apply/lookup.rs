@@ -3,10 +3,12 @@
 //! A record's bytes are outside data: nothing of them is trusted before it was read here. Also the
 //! counting of a dry run, which looks and writes nothing. Pure.
 
+use std::collections::HashSet;
+
 use ankusa_intake::Replayed;
-use ankusa_wal::format::envelope::ENVELOPE_VERSION;
+use ankusa_wal::format::envelope::{ENVELOPE_VERSION, writer_of};
 use ankusa_wal::state::SeqSet;
-use ankusa_wal::{Envelope, HookId, Seq, State, mutations};
+use ankusa_wal::{Envelope, HookId, Resequenced, Seq, State, WriterId, mutations};
 
 use super::{Applied, Batch, Place, Readable, Row, Today, decide};
 
@@ -14,11 +16,43 @@ use super::{Applied, Batch, Place, Readable, Row, Today, decide};
 /// overflow.
 const SEQ_END: u64 = 1 << 43;
 
+/// Limit on the hook ids that a dry run remembers per shard.
+const DRY_IDS_MAX: usize = 1 << 20;
+
 /// The record read in place.
 pub(super) struct Read<'a> {
     pub(super) seq: Seq,
     pub(super) id: HookId,
+    /// `None` in records of release 0.1.0.
+    pub(super) writer: Option<WriterId>,
     pub(super) envelope: Envelope<'a>,
+}
+
+impl Read<'_> {
+    /// The mark that records which hook the shard stored under this seq. It is written only for
+    /// hooks without a writer id. No hook has seq 0, so the key is free.
+    pub(super) fn id_mark(&self) -> Resequenced {
+        Resequenced {
+            old: Seq(0),
+            id: self.id,
+            new: self.seq,
+        }
+    }
+
+    /// Whether the hook that the shard stored under this seq is provably this one.
+    pub(super) fn is_proved(&self, state: &State) -> bool {
+        let (meta, mark) = (state.meta(), self.id_mark());
+        meta.writer_of(self.seq) == self.writer
+            && (self.writer.is_some() || meta.resequenced(mark.old, mark.id) == Some(mark.new))
+    }
+
+    /// The seq under which an earlier replay stored this hook, unless a repair dropped that copy.
+    pub(super) fn resequenced(&self, state: &State) -> Option<Seq> {
+        let new = state.meta().resequenced(self.seq, self.id)?;
+        let live = state.slot_of_seq(new).and_then(|slot| state.hook(slot));
+        (live.is_some_and(|hook| hook.id == self.id) || state.finished().contains(new))
+            .then_some(new)
+    }
 }
 
 /// Reads a record. `Err`: it is not to be applied, and what it is instead.
@@ -42,7 +76,12 @@ pub(super) fn read(record: &Replayed) -> Result<Read<'_>, (Readable, &'static st
     } else if seq.0 == 0 || seq.0 >= SEQ_END {
         "a seq that no store hands out"
     } else {
-        return Ok(Read { seq, id, envelope });
+        return Ok(Read {
+            seq,
+            id,
+            writer: writer_of(&record.value),
+            envelope,
+        });
     };
     Err((Readable::Broken, what))
 }
@@ -58,19 +97,13 @@ pub(super) fn is_here(state: &State, record: &Replayed, damaged: &[Seq]) -> bool
         return true;
     };
     let is_damaged = damaged.binary_search(&read.seq).is_ok();
-    let place = place(state, read.seq, read.id, record.incarnation, is_damaged);
-    matches!(place, Place::SameHook | Place::FinishedHere)
-        || state.meta().resequenced(read.seq, read.id).is_some()
+    let place = place(state, &read, is_damaged);
+    matches!(place, Place::SameHook | Place::FinishedHere) || read.resequenced(state).is_some()
 }
 
-/// What the state has at `seq` for the hook `id` of this incarnation.
-pub(super) fn place(
-    state: &State,
-    seq: Seq,
-    id: HookId,
-    incarnation: u32,
-    is_damaged: bool,
-) -> Place {
+/// What the shard has at the record's seq.
+pub(super) fn place(state: &State, read: &Read<'_>, is_damaged: bool) -> Place {
+    let (seq, id) = (read.seq, read.id);
     if mutations::is("replay_trusts_order") && seq < state.next_seq() {
         return Place::SameHook;
     }
@@ -84,8 +117,7 @@ pub(super) fn place(
     if !state.finished().contains(seq) {
         return Place::Nothing;
     }
-    let by = state.meta().incarnation_of(seq).unwrap_or(0);
-    if by == incarnation && !mutations::is("replay_finished_as_new") {
+    if read.is_proved(state) && !mutations::is("replay_finished_as_new") {
         Place::FinishedHere
     } else {
         Place::FinishedElsewhere
@@ -97,6 +129,8 @@ pub struct DryShard {
     state: State,
     /// Seqs that a real run would have written by now.
     written: SeqSet,
+    /// Hooks that a real run would have written, up to [`DRY_IDS_MAX`].
+    written_ids: HashSet<HookId>,
     /// Seqs that the log was seen to hold.
     seen: SeqSet,
 }
@@ -108,6 +142,7 @@ impl DryShard {
         DryShard {
             state,
             written: SeqSet::new(),
+            written_ids: HashSet::new(),
             seen: SeqSet::new(),
         }
     }
@@ -125,8 +160,8 @@ impl DryShard {
         &self.state
     }
 
-    /// Counts what a real run would do. Among records written by this very run, one of another
-    /// hook under the same seq counts as present.
+    /// Counts what a real run would do. A real run can count more collisions, because a
+    /// re-sequenced hook may take the seq of a later record.
     pub fn count(&mut self, batch: &Batch, today: &dyn Today) -> Applied {
         let mut counts = Applied::default();
         for record in &batch.records {
@@ -134,11 +169,14 @@ impl DryShard {
             counts.incarnation = counts.incarnation.max(record.incarnation);
             let row = match read(record) {
                 Err((readable, _)) => decide(readable, Place::Nothing, false, true).0,
-                Ok(read) if self.written.contains(read.seq) => Row::Present,
+                Ok(read) if self.written_ids.contains(&read.id) => Row::Present,
                 Ok(read) => {
                     let (tenant, source) = (read.envelope.tenant, read.envelope.source);
-                    let place = place(&self.state, read.seq, read.id, record.incarnation, false);
-                    let marked = self.state.meta().resequenced(read.seq, read.id).is_some();
+                    let place = match self.written.contains(read.seq) {
+                        true => Place::OtherHook,
+                        false => place(&self.state, &read, false),
+                    };
+                    let marked = read.resequenced(&self.state).is_some();
                     let known = today.source(tenant, source).is_some();
                     let row = decide(Readable::Whole, place, marked, known).0;
                     if place == Place::SameHook {
@@ -146,6 +184,9 @@ impl DryShard {
                     }
                     if matches!(row, Row::Apply | Row::Unroutable) {
                         self.written.insert(read.seq);
+                    }
+                    if row != Row::Present && self.written_ids.len() < DRY_IDS_MAX {
+                        self.written_ids.insert(read.id);
                     }
                     row
                 }

@@ -38,9 +38,9 @@ pub enum Place {
     SameDamaged,
     /// Another hook, live.
     OtherHook,
-    /// A finished seq that the record's incarnation handed out.
+    /// A finished hook that is proved to be the record's hook.
     FinishedHere,
-    /// A finished seq that another incarnation handed out.
+    /// A finished hook without that proof.
     FinishedElsewhere,
 }
 

@@ -129,6 +129,8 @@ struct Cells {
     /// Restored bytes of damaged hooks are written once.
     restored: SeqSet,
     named: u64,
+    /// See [`ShardApply::apply_while_serving`].
+    is_serving: bool,
 }
 
 /// What one group took of a batch.
@@ -167,6 +169,7 @@ impl<D: Disk> ShardApply<D> {
                 seq_end,
                 restored: SeqSet::new(),
                 named: 0,
+                is_serving: false,
             }),
         }))
     }
@@ -213,6 +216,22 @@ impl<D: Disk> ShardApply<D> {
                 return Ok(sum);
             }
         }
+    }
+
+    /// Applies records of other writers to a shard that is accepting hooks. Each missing hook gets
+    /// a new seq, so the records may come from any shard. The offset does not change.
+    ///
+    /// # Cancel safety
+    /// Dropping it leaves a prefix of the records applied.
+    pub async fn apply_while_serving(self, records: Vec<Replayed>) -> Result<Applied, PortError> {
+        self.0.cells.borrow_mut().is_serving = true;
+        let turn = self.0.cells.borrow().turn;
+        self.apply(Batch {
+            turn,
+            records,
+            ..Batch::default()
+        })
+        .await
     }
 
     /// The end of a replay: the offset, the leap of seqs, the incarnation's first seq, the

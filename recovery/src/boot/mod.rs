@@ -12,7 +12,7 @@ mod run;
 #[cfg(test)]
 mod tests;
 
-pub use run::run;
+pub use run::{run, run_with};
 
 use std::fmt;
 use std::time::Duration;
@@ -66,6 +66,17 @@ pub struct Options {
     pub inflight: usize,
 }
 
+/// What the operator and the backups say about the past of a node id.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct History {
+    /// The id was never used, so a store without a partition starts at the end of the log. A
+    /// restored store ignores this.
+    pub is_new_node: bool,
+    /// The log identity and the lowest shard offset in the newest backup of this store.
+    pub backup_offset: Option<(String, u64)>,
+}
+
 /// Records that the log no longer holds, or never was sure to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gap {
@@ -87,7 +98,7 @@ impl Gap {
     pub fn extent(&self) -> String {
         match self.lost {
             Some(lost) => lost.to_string(),
-            None => "unknown (all that came since the backup)".into(),
+            None => "unknown".into(),
         }
     }
 }
@@ -98,7 +109,7 @@ pub enum Refusal {
     /// The store is another node's.
     #[error(
         "intake_node_mismatch: this store belongs to intake node `{store}`, and intake.node_id is \
-         `{config}`: two nodes' seqs would mix. Set intake.node_id to `{store}`, or use an empty \
+         `{config}`. Set intake.node_id to `{store}`, or use an empty \
          data directory"
     )]
     NodeMismatch {
@@ -109,10 +120,10 @@ pub enum Refusal {
     },
     /// The log does not reach back to what the store has.
     #[error(
-        "intake_truncated: this store needs the intake log from position {wanted} on, and the log \
-         begins at {earliest}: up to {} records are gone, acked hooks among them. Where a newer \
-         backup is (`ankusa backup list`), `ankusa restore` takes it into an empty data directory; if \
-         they are lost for good, `ankusa recover --allow-gap` goes on without them and writes that down",
+        "intake_truncated: this store needs the intake log from position {wanted}, but the log starts \
+         at {earliest}. The {} deleted positions may have held hooks of this node. If `ankusa backup \
+         list` shows a newer backup, move the data directory away and run `ankusa restore`. Otherwise \
+         stop the node and run `ankusa recover --allow-gap` to continue without them",
         earliest.saturating_sub(*wanted)
     )]
     Truncated {
@@ -123,10 +134,10 @@ pub enum Refusal {
     },
     /// The log lost what it held, and this store is no witness of it.
     #[error(
-        "intake_recreated: the intake log is not the one this store knows (it knew `{known}` up to \
-         position {offset}; it is `{found}`, which ends at {head}): what came since the backup is \
-         not in it. If it is lost for good, `ankusa recover --allow-gap` goes on without it, writes \
-         that down, and publishes what the store has"
+        "intake_recreated: the intake log was recreated or lost records (this store read `{known}` up \
+         to position {offset}; the log is now `{found}` and ends at {head}). Hooks acked since the \
+         backup may be missing, unless the previous host republished them. Stop the node and run \
+         `ankusa recover --allow-gap` to replay the current log and republish the stored hooks"
     )]
     Recreated {
         /// The identity that the store names.
@@ -140,8 +151,8 @@ pub enum Refusal {
     },
     /// A start above what the store holds.
     #[error(
-        "from_above_offset: --from {from} would leave out the positions from {wanted} on, which this \
-         store does not hold: {wanted} or lower, or no --from at all"
+        "from_above_offset: --from {from} would skip records that this store has not read. Use \
+         position {wanted} or lower, or omit --from"
     )]
     StartAbove {
         /// The start asked for.
@@ -151,9 +162,8 @@ pub enum Refusal {
     },
     /// A store that must be recovered by hand first.
     #[error(
-        "intake_not_recovered: this store is fresh, restored, or gave up damaged hooks, and \
-         intake.recover_on_boot is off: run `ankusa recover` first, else it would hand out seqs that \
-         the log already has, or miss hooks that only the log has"
+        "intake_not_recovered: this store is new, restored or repaired and must replay the intake log, \
+         but intake.recover_on_boot is false. Stop the node and run `ankusa recover`"
     )]
     NotRecovered,
     /// The log's settings are not as they must be.
@@ -333,7 +343,8 @@ pub struct Reach {
     pub is_known: bool,
     /// Whether the log holds a record of this node at all.
     pub holds_ours: bool,
-    /// The first record held has a seq that this store never handed out.
+    /// The store is an older copy: it never assigned the seq of the first record held, or it is
+    /// behind its own backup.
     pub first_is_beyond: bool,
     /// The operator goes on.
     pub allow_gap: bool,

@@ -6,16 +6,17 @@
 //! again from the start. Holds no more than the batches in flight and one chunk.
 
 mod replay;
+mod start;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ankusa_intake::{AskError, Asked, Bounds, From, IntakeLog, ReplayRequest, Replayed, Verified};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::{ShardId, mutations};
 
 use super::{
-    Gap, Identity, LogIdentity, Options, Reach, Refusal, Start, Summary, Truncation, identity,
-    log_identity, truncation,
+    Gap, History, Identity, LogIdentity, Options, Reach, Refusal, Start, Summary, Truncation,
+    identity, log_identity, truncation,
 };
 use crate::port::{NodePort, NodeState, Progress, ShardEnd, ShardMark, Stamp};
 
@@ -28,6 +29,19 @@ pub async fn run(
     port: &dyn NodePort,
     options: &Options,
 ) -> Result<Summary, Refusal> {
+    run_with(log, port, options, &History::default()).await
+}
+
+/// Like [`run`], with facts about the node id that neither the store nor the log holds.
+///
+/// # Cancel safety
+/// Same as [`run`].
+pub async fn run_with(
+    log: &dyn IntakeLog,
+    port: &dyn NodePort,
+    options: &Options,
+    history: &History,
+) -> Result<Summary, Refusal> {
     let node = port.node().await?;
     let mut run = Run {
         log,
@@ -38,11 +52,13 @@ pub async fn run(
         hold: None,
         incarnation: 0,
         summary: Summary::default(),
+        history,
+        identity: None,
         node,
         named: 0,
         partitions: 0,
         held_from: BTreeMap::new(),
-        without_ours: BTreeSet::new(),
+        without_ours: BTreeMap::new(),
     };
     run.whose_store().await?;
     mutations::point("recover.identified");
@@ -72,6 +88,9 @@ struct Run<'a> {
     port: &'a dyn NodePort,
     options: &'a Options,
     node: NodeState,
+    history: &'a History,
+    /// Node id, partition and log identity, once they are known.
+    identity: Option<(String, u32, String)>,
     marks: Vec<ShardMark>,
     /// The next turn of each shard.
     turns: Vec<u64>,
@@ -85,9 +104,8 @@ struct Run<'a> {
     /// The first position that a partition held when it was decided that the log reaches back far
     /// enough.
     held_from: BTreeMap<u32, u64>,
-    /// Partitions that were searched and hold no record of this node. It stays so: nobody else writes
-    /// under its id, and it does not before the run is through.
-    without_ours: BTreeSet<u32>,
+    /// Partitions that hold no record of this node, and the position at which the search ended.
+    without_ours: BTreeMap<u32, u64>,
 }
 
 impl<'a> Run<'a> {
@@ -123,6 +141,17 @@ impl<'a> Run<'a> {
             None => self.ask(|log, node| log.assign_partition(node)).await?,
         };
         let bounds = self.bounds(partition).await?;
+        self.identity = Some((
+            self.options.node.clone(),
+            partition,
+            verified.identity.clone(),
+        ));
+        if self.history.is_new_node
+            && self.node.partition.is_none()
+            && self.node.origin != StoreOrigin::Restored
+        {
+            self.join_at(partition, bounds.head).await?;
+        }
         self.partitions = verified.partitions;
         self.held_from.insert(partition, bounds.earliest);
         let offset = self.marks.iter().filter_map(|m| m.offset.offset).max();
@@ -142,9 +171,13 @@ impl<'a> Run<'a> {
                 self.reaches_back(partition, bounds).await?;
             }
             LogIdentity::Republish => {
+                if known.as_ref() != Some(&verified.identity) && self.backup_has_read(0) {
+                    // A later copy of this store has already used the new log.
+                    self.reach(partition, None, bounds.earliest).await?;
+                }
                 self.warn(format!(
-                    "the intake log lost what it held (`{}` up to position {}, now `{}` with head \
-                     {}): everything local is published again",
+                    "the intake log was recreated or lost records (was `{}` up to position {}, is now \
+                     `{}` and ends at {}): republishing every stored hook",
                     known.unwrap_or_default(),
                     offset.unwrap_or_default(),
                     verified.identity,
@@ -166,7 +199,7 @@ impl<'a> Run<'a> {
                     wanted: offset.map_or(0, |at| at + 1),
                     earliest: bounds.earliest,
                     lost: None,
-                    why: "the intake log was made anew",
+                    why: "the intake log was recreated",
                 })
                 .await?;
                 self.forget_log(partition, &verified).await?;
@@ -180,31 +213,36 @@ impl<'a> Run<'a> {
     }
 
     async fn reaches_back(&mut self, partition: u32, bounds: Bounds) -> Result<(), Refusal> {
-        let mut earliest = bounds.earliest;
-        let mut partitions = vec![partition];
+        if self.node.partition.is_none() && bounds.earliest > 0 {
+            tracing::info!(
+                "searching the whole intake topic for records of this node id. If the id was never \
+                 used, set intake.new_node to skip the search"
+            );
+        }
+        self.reach(partition, self.wanted(), bounds.earliest)
+            .await?;
         if self.node.partition.is_none() {
-            // Its records may be in any of them.
+            // The topic may have had another partition count when this node last ran.
             for other in (0..self.partitions).filter(|other| *other != partition) {
-                let held = self.held(other).await?;
-                self.held_from.insert(other, held.earliest);
-                earliest = earliest.max(held.earliest);
-                partitions.push(other);
+                let earliest = self.held(other).await?.earliest;
+                self.held_from.insert(other, earliest);
+                self.reach(other, None, earliest).await?;
             }
         }
-        self.reach(&partitions, self.wanted(), earliest).await
+        Ok(())
     }
 
-    /// Decides whether what these partitions hold from `earliest` on is enough.
+    /// Decides whether what the partition holds from `earliest` on is enough.
     async fn reach(
         &mut self,
-        partitions: &[u32],
+        partition: u32,
         wanted: Option<u64>,
         earliest: u64,
     ) -> Result<(), Refusal> {
         if earliest <= wanted.unwrap_or(0) {
             return Ok(());
         }
-        let first = self.first_of_ours(partitions).await?;
+        let first = self.first_of_ours(partition).await?;
         let beyond = first.as_ref().is_some_and(|first| {
             let mark = self.marks.get(usize::from(first.shard));
             mark.is_none_or(|mark| first.seq >= mark.next_seq.0)
@@ -215,7 +253,7 @@ impl<'a> Run<'a> {
             origin: self.node.origin,
             is_known: self.node.log.is_some() || self.node.partition.is_some(),
             holds_ours: first.is_some(),
-            first_is_beyond: beyond,
+            first_is_beyond: beyond || self.backup_has_read(wanted.unwrap_or(0)),
             allow_gap: self.options.allow_gap,
         };
         let wanted = wanted.unwrap_or(0);
@@ -223,8 +261,8 @@ impl<'a> Run<'a> {
             Truncation::Whole => Ok(()),
             Truncation::Warn => {
                 self.warn(format!(
-                    "the intake log reaches back to position {earliest} only, {wanted} was wanted; \
-                     every hook in between is in this store"
+                    "this store has read the intake log up to position {wanted}, but the log now starts \
+                     at {earliest}. Continuing, because the store has every hook that it acked itself"
                 ));
                 Ok(())
             }
@@ -235,30 +273,17 @@ impl<'a> Run<'a> {
                     wanted,
                     earliest,
                     lost: Some(earliest.saturating_sub(wanted)),
-                    why: "the intake log no longer reaches back",
+                    why: "retention removed records from the intake log",
                 })
                 .await
             }
         }
     }
 
-    /// The first position not in every shard; none when a shard has no offset.
-    fn wanted(&self) -> Option<u64> {
-        // A shard that an existing store was given since has nothing in the log.
-        let is_existing = self.node.origin == StoreOrigin::Existing;
-        let marks = self
-            .marks
-            .iter()
-            .filter(|mark| !(is_existing && mark.is_blank));
-        let offsets = marks.map(|mark| mark.offset.offset);
-        let lowest = offsets.min().flatten();
-        lowest.map(|at| at.0 + 1)
-    }
-
     async fn pass_gap(&mut self, gap: Gap) -> Result<(), Refusal> {
         self.warn(format!(
-            "going on over a gap ({}): wanted position {}, the log reaches back to {}, positions \
-             lost: {}",
+            "--allow-gap: continuing although {}. Needed position {}, the log starts at {}, \
+             positions skipped: {}",
             gap.why,
             gap.wanted,
             gap.earliest,
@@ -308,6 +333,7 @@ impl<'a> Run<'a> {
 
     /// Step 4.
     async fn replay_all(&mut self, partition: u32, verified: &Verified) -> Result<(), Refusal> {
+        self.start_blank_shards(self.wanted()).await?;
         if self.node.partition.is_none() {
             for other in (0..verified.partitions).filter(|other| *other != partition) {
                 self.replay(other, None, false).await?;
@@ -338,13 +364,13 @@ impl<'a> Run<'a> {
         self.replay(partition, from, true).await?;
         self.say_unknown();
         mutations::point("recover.replayed");
-        self.end(partition, &verified.identity).await?;
+        self.end().await?;
         mutations::point("recover.ended");
         Ok(())
     }
 
     /// After the last record.
-    async fn end(&mut self, partition: u32, identity: &str) -> Result<(), Refusal> {
+    async fn end(&mut self) -> Result<(), Refusal> {
         if self.options.dry_run {
             return Ok(());
         }
@@ -359,13 +385,12 @@ impl<'a> Run<'a> {
             self.port.stamp(stamp).await?;
             self.node.incarnation = incarnation;
         }
-        let node = &self.options.node;
         for number in 0..self.marks.len() {
             let end = ShardEnd {
                 offset: Some(self.summary.read_below).filter(|below| *below > 0),
                 hold: self.hold,
                 incarnation: Some(self.node.incarnation),
-                identity: Some((node.clone(), partition, identity.to_owned())),
+                identity: self.identity.clone(),
             };
             self.port.end(ShardId(number as u16), end).await?;
         }
@@ -384,13 +409,10 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// The first record of this node that these partitions hold. Where there is none a partition is
-    /// read whole, once in a run.
-    async fn first_of_ours(&mut self, partitions: &[u32]) -> Result<Option<Replayed>, Refusal> {
-        for &partition in partitions {
-            if self.without_ours.contains(&partition) {
-                continue;
-            }
+    /// The first record of this node in the partition. If there is none, this reads the whole
+    /// partition, once per run.
+    async fn first_of_ours(&mut self, partition: u32) -> Result<Option<Replayed>, Refusal> {
+        if !self.without_ours.contains_key(&partition) {
             'again: loop {
                 let below = self.bounds(partition).await?.head;
                 let mut replay = self.log.replay(ReplayRequest {
@@ -415,11 +437,11 @@ impl<'a> Run<'a> {
                     }
                 }
                 if read_below >= below {
+                    self.without_ours.insert(partition, below);
                     break;
                 }
                 self.not_now(ended_early(read_below, below)).await?;
             }
-            self.without_ours.insert(partition);
         }
         Ok(None)
     }

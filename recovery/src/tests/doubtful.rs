@@ -62,7 +62,7 @@ fn every_unknown_version_and_kind_is_in_the_summary_and_said_once() {
     assert!(summary.to_string().contains(" skipped_unknown=7"));
     let progress = node.progress.borrow();
     let said = progress.iter().filter_map(|p| match p {
-        Progress::Warning(what) if what.contains("were passed over") => Some(what),
+        Progress::Warning(what) if what.contains("were skipped") => Some(what),
         _ => None,
     });
     let said: Vec<&String> = said.collect();

@@ -57,7 +57,7 @@ fn whole() -> (TestLog, Remains, Told, u64) {
 }
 
 /// Runs until the disks have begun `ops` more operations, and dies there.
-fn killed_after(log: &TestLog, remains: &Remains, ops: u64) -> (Rc<Node>, bool) {
+pub(super) fn killed_after(log: &TestLog, remains: &Remains, ops: u64) -> (Rc<Node>, bool) {
     let node = Node::reopen(log, remains);
     let done = Rc::new(Cell::new(false));
     let count = |node: &Node| -> u64 { node.disks.borrow().iter().map(|d| d.ops()).sum() };

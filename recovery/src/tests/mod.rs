@@ -8,6 +8,8 @@ mod log;
 
 mod replay;
 
+mod copies;
+
 mod doubtful;
 
 mod refusals;

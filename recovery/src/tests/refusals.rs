@@ -196,8 +196,9 @@ fn node_that_is_new_to_a_busy_topic_searches_it_once() {
         ..options()
     });
     assert_eq!(summary.unwrap().counts.records, 0);
-    let asked: Vec<u32> = log.0.borrow().asked.iter().map(|a| a.0).collect();
-    assert_eq!(asked, [0, 1, 2, 1, 2, 0]);
+    // After the search, each partition is read only from its head.
+    let asked = log.0.borrow().asked.clone();
+    assert_eq!(asked[3..], [(1, 20), (2, 20), (0, 20)]);
 }
 
 /// What feeds a search may die: that is not to have searched.
@@ -278,10 +279,7 @@ fn recreated_log_refuses_a_restored_store_until_the_gap_is_allowed() {
     let summary = summary.unwrap();
     assert_eq!(summary.republished, 3);
     let said = summary.to_string();
-    assert!(
-        said.ends_with(" positions_lost=unknown (all that came since the backup)"),
-        "{said}"
-    );
+    assert!(said.ends_with(" positions_lost=unknown"), "{said}");
     let gaps = node.gaps.borrow();
     assert_eq!((gaps.len(), gaps[0].lost), (1, None));
 }

@@ -139,6 +139,12 @@ impl Node {
         Node::reopen_damaged(log, remains, Vec::new())
     }
 
+    /// Like [`Node::reopen`]. The seed determines the writer ids.
+    pub(crate) fn reopen_seeded(seed: u64, log: &TestLog, remains: &Remains) -> Rc<Node> {
+        let images = remains.images.iter().map(Some).collect();
+        Node::open(seed, log, images, remains.facts.clone(), Vec::new())
+    }
+
     /// The same; these hooks are known to be unreadable.
     pub(crate) fn reopen_damaged(log: &TestLog, remains: &Remains, damaged: Vec<Seq>) -> Rc<Node> {
         let images = remains.images.iter().map(Some).collect();
@@ -238,13 +244,13 @@ impl Node {
         let mut seqs = Vec::new();
         for number in numbers {
             let seq = self.ingest_local(&apply, number);
-            self.log.push(record_of(
-                shard as u16,
-                seq.0,
-                number,
-                b"github",
-                incarnation,
-            ));
+            let mut entry = record_of(shard as u16, seq.0, number, b"github", incarnation);
+            if let Entry::Hook(_, record) = &mut entry {
+                let mut value = record.value.to_vec();
+                ankusa_wal::format::envelope::assign(&mut value, seq, apply.store().writer_id());
+                record.value = value.into();
+            }
+            self.log.push(entry);
             seqs.push(seq);
         }
         seqs

@@ -20,7 +20,7 @@
 //! | 80 | 4 | dedupe key bytes |
 //! | 84 | 4 | header block bytes |
 //! | 88 | 4 | body bytes |
-//! | 92 | 4 | zero |
+//! | 92 | 4 | writer id; zero if written by release 0.1.0 |
 //!
 //! Then tenant, source, method, target, content type, dedupe key, header block, body, without
 //! gaps. Header block: per header the name's length (4), the value's length (4), name, value.
@@ -31,7 +31,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use super::bytes::{Put, Take, len32};
 use super::{FormatError, bad};
 use crate::hook::{HookDraft, HookFacts, Verification};
-use crate::ids::{HookId, Seq};
+use crate::ids::{HookId, Seq, WriterId};
 
 /// Version written.
 pub const ENVELOPE_VERSION: u16 = 1;
@@ -42,6 +42,7 @@ pub const ENVELOPE_SEQ_OFFSET: usize = 8;
 /// Flag: a dedupe key is present.
 pub const ENVELOPE_FLAG_DEDUPE: u8 = 1;
 
+const WRITER_OFFSET: usize = 92;
 const HEADER_FIXED_BYTES: usize = 8;
 const _: () = assert!(2 + 1 + 1 + 4 + 8 + 16 + 8 + 16 + 2 + 2 + 8 * 4 + 4 == ENVELOPE_FIXED_BYTES);
 
@@ -151,6 +152,20 @@ pub fn encode_head(draft: &HookDraft<'_>, len: &EnvelopeLen, seq: Seq, out: &mut
         }
     });
     assert_eq!(put.at() + ENVELOPE_FIXED_BYTES, len.head);
+}
+
+/// Sets the seq of an encoded envelope and the writer that assigned it.
+///
+/// # Panics
+/// If `envelope` is shorter than [`ENVELOPE_FIXED_BYTES`].
+pub fn assign(envelope: &mut [u8], seq: Seq, writer: WriterId) {
+    envelope[ENVELOPE_SEQ_OFFSET..][..8].copy_from_slice(&seq.0.to_le_bytes());
+    envelope[WRITER_OFFSET..][..4].copy_from_slice(&WriterId::encode(Some(writer)));
+}
+
+/// The writer that assigned the seq of an encoded envelope, if the envelope names one.
+pub fn writer_of(envelope: &[u8]) -> Option<WriterId> {
+    WriterId::decode(*envelope.get(WRITER_OFFSET..)?.first_chunk()?)
 }
 
 /// What the state learns of an envelope that was written or read whole in this process: a few

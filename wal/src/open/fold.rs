@@ -1,6 +1,7 @@
 //! Applying an intact frame's records to the state.
 
 use crate::error::OpenError;
+use crate::format::envelope::writer_of;
 use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::format::record::{self as codec, RECORD_FLAG_RELOCATED, kind};
 use crate::format::{Envelope, FormatError};
@@ -35,7 +36,7 @@ pub(crate) fn apply_frame(
                 lsn: header.lsn,
             };
             let relocated = raw.flags & RECORD_FLAG_RELOCATED != 0;
-            state.apply_hook(&envelope.facts(relocated), &extra, at);
+            state.apply_hook_of(writer_of(raw.body), &envelope.facts(relocated), &extra, at);
         } else {
             let record = codec::decode_record(raw.kind, raw.body).map_err(unknown)?;
             state.apply(&record, header.lsn);

@@ -4,7 +4,7 @@
 //! nothing: at boot the checkpoint may be newer than the record. Pure.
 
 use crate::hook::{HookExtra, HookFacts};
-use crate::ids::{Lsn, Seq};
+use crate::ids::{Lsn, Seq, WriterId};
 use crate::record::{DedupeRow, Delivery, DeliveryState, Location, Record, Resequenced};
 
 use super::table::NewHook;
@@ -22,6 +22,18 @@ impl State {
         extra: &HookExtra<'_>,
         at: Location,
     ) -> Inserted {
+        self.apply_hook_of(None, facts, extra, at)
+    }
+
+    /// Like [`State::apply_hook`], and records the writer named in the hook's envelope.
+    pub(crate) fn apply_hook_of(
+        &mut self,
+        writer: Option<WriterId>,
+        facts: &HookFacts,
+        extra: &HookExtra<'_>,
+        at: Location,
+    ) -> Inserted {
+        let unused_from = self.meta.next_seq;
         let mut holds = Holds::NONE;
         if extra.archive {
             holds = holds.and(Holds::ARCHIVE);
@@ -36,6 +48,9 @@ impl State {
             sinks: extra.sinks,
             holds,
         });
+        if matches!(inserted, Inserted::New(_) | Inserted::Passed) {
+            self.meta.writers.assign(facts.seq, writer, unused_from);
+        }
         if let Some(hash) = extra.dedupe_hash
             && !facts.relocated
             && !matches!(inserted, Inserted::Collision(_))

@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::ids::{HookId, Seq};
+use crate::ids::{HookId, Seq, WriterId};
 use crate::record::{
     Counter, Incarnation, IntakeIdentity, IntakeOffset, Record, Resequenced, TrailRow, Watermark,
 };
 
 use super::names::SinkNames;
+use super::writers::Writers;
 
 /// Most rows kept of each trail; the oldest go first.
 pub const TRAIL_ROWS_MAX: usize = 1 << 14;
@@ -29,6 +30,7 @@ pub struct Meta {
     pub offset: IntakeOffset,
     /// The node, partition and log that this shard belongs to.
     pub intake: Option<IntakeIdentity>,
+    pub(super) writers: Writers,
     incarnations: BTreeMap<u32, Seq>,
     resequenced: BTreeMap<(Seq, HookId), Seq>,
     audit: BTreeMap<u64, TrailRow>,
@@ -44,6 +46,7 @@ impl Default for Meta {
             watermark: Watermark::default(),
             offset: IntakeOffset::default(),
             intake: None,
+            writers: Writers::default(),
             incarnations: BTreeMap::new(),
             resequenced: BTreeMap::new(),
             audit: BTreeMap::new(),
@@ -65,6 +68,11 @@ impl Meta {
         // First seqs rise with the number; there are as many rows as there were restores.
         let mut before = self.incarnations.iter().filter(|&(_, &first)| first <= seq);
         before.next_back().map(|(&number, _)| number)
+    }
+
+    /// The writer of the live or finished hook at `seq`, if it is known.
+    pub fn writer_of(&self, seq: Seq) -> Option<WriterId> {
+        self.writers.of(seq)
     }
 
     /// All incarnations, by number.
@@ -119,7 +127,7 @@ impl Meta {
         self.lifecycle.last_key_value().map_or(0, |(&no, _)| no)
     }
 
-    /// The marks, offsets, incarnations and counters as records.
+    /// The marks, offsets, incarnations, writers and counters as records.
     pub fn marks(&self) -> Vec<Record> {
         let counters: Vec<Counter> = self.counters().collect();
         let mut marks = vec![
@@ -133,6 +141,7 @@ impl Meta {
         }
         marks.extend(self.intake.clone().map(Record::IntakeIdentity));
         marks.extend(self.incarnations().map(Record::Incarnation));
+        marks.extend(self.writers.rows().map(Record::Resequenced));
         marks
     }
 
@@ -146,6 +155,9 @@ impl Meta {
                 self.incarnations.insert(row.incarnation, row.first_seq);
             }
             Record::Resequenced(mark) => {
+                if self.writers.load(mark) {
+                    return;
+                }
                 self.resequenced.insert((mark.old, mark.id), mark.new);
                 if self.resequenced.len() > RESEQUENCED_MAX {
                     self.resequenced.pop_first();
@@ -181,6 +193,7 @@ impl Meta {
         trail(&self.audit)
             + trail(&self.lifecycle)
             + self.resequenced.len() * 64
+            + self.writers.memory_bytes()
             + (self.counters.len() + self.incarnations.len()) * 32
             + self.watermark.exceptions.capacity() * 8
     }

@@ -36,6 +36,7 @@ mod table;
 mod tests;
 #[cfg(test)]
 pub(crate) mod weight;
+mod writers;
 
 pub use dead::DeadCursor;
 pub use finished::SeqSet;

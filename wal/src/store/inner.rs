@@ -12,7 +12,7 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::format::segment::{SEGMENT_DATA_OFFSET, store_tag};
 use crate::host::Host;
-use crate::ids::{Lsn, SegmentId, Seq};
+use crate::ids::{Lsn, SegmentId, Seq, WriterId};
 use crate::record::Record;
 use crate::slots::{ListedSlot, SlotNo, Slots};
 use crate::state::State;
@@ -102,6 +102,7 @@ pub(crate) struct Inner<D: Disk> {
     pub(crate) host: Rc<dyn Host>,
     pub(crate) config: StoreConfig,
     pub(crate) store_tag: u32,
+    pub(crate) writer_id: WriterId,
     pub(crate) state: RefCell<State>,
     pub(crate) writer: RefCell<Writer<D>>,
     pub(crate) slots: RefCell<Slots<D>>,
@@ -150,6 +151,7 @@ impl<D: Disk> Inner<D> {
     ) -> Inner<D> {
         Inner {
             store_tag: store_tag(&config.store_uuid, config.shard),
+            writer_id: WriterId::from_random(host.random()),
             disk,
             host,
             config,

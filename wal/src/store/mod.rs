@@ -356,6 +356,11 @@ impl<D: Disk> Store<D> {
         self.inner.next_seq()
     }
 
+    /// The writer id of the hooks that this open of the shard creates.
+    pub fn writer_id(&self) -> crate::WriterId {
+        self.inner.writer_id
+    }
+
     /// Gauges and counters.
     pub fn stats(&self) -> StoreStats {
         self.inner.stats()

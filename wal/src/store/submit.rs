@@ -7,7 +7,7 @@ use super::inner::{Applied, Current, Inner, LogEnd, Writer};
 use super::{StoreStats, settle};
 use crate::disk::{BLOCK_BYTES, Disk, DiskBuf, IO_BYTES_MAX};
 use crate::error::Refusal;
-use crate::format::envelope::facts_of;
+use crate::format::envelope::{facts_of, writer_of};
 use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::format::record::RECORD_HEADER_BYTES;
 use crate::format::segment::{Cut, Moved, SEGMENT_DATA_OFFSET, SegmentHeader};
@@ -417,7 +417,7 @@ impl<D: Disk> Inner<D> {
                 len: entry.len,
                 lsn: end.lsn,
             };
-            state.apply_hook(&facts, &extra, at);
+            state.apply_hook_of(writer_of(envelope), &facts, &extra, at);
             if mutations::is("undo_at_mark") {
                 applied.hooks.push(facts.seq);
             }

@@ -11,7 +11,7 @@ use crate::format::frame::{FRAME_HEADER_BYTES, PayloadSum};
 use crate::format::padded;
 use crate::format::record::{self as codec, RECORD_FLAG_RELOCATED, RECORD_HEADER_BYTES, kind};
 use crate::hook::{HookDraft, HookExtra};
-use crate::ids::{SegmentId, Seq};
+use crate::ids::{SegmentId, Seq, WriterId};
 use crate::record::Record;
 use crate::store::inner::Inner;
 
@@ -98,10 +98,17 @@ struct Partial {
 }
 
 /// Writes the extra part and what precedes the body, after room for the record's header.
-fn encode_hook_head(draft: &HookDraft<'_>, seq: Seq, len: &EnvelopeLen, out: &mut [u8]) {
+fn encode_hook_head(
+    draft: &HookDraft<'_>,
+    seq: Seq,
+    writer: WriterId,
+    len: &EnvelopeLen,
+    out: &mut [u8],
+) {
     let out = &mut out[RECORD_HEADER_BYTES..];
     let extra_bytes = codec::encode_extra(&draft.extra, out);
     envelope::encode_head(draft, len, seq, &mut out[extra_bytes..]);
+    envelope::assign(&mut out[extra_bytes..], seq, writer);
 }
 
 impl<D: Disk> GroupBuilder<D> {
@@ -161,7 +168,7 @@ impl<D: Disk> GroupBuilder<D> {
     /// # Panics
     /// When the record does not [fit](GroupBuilder::fits).
     pub fn hook(&mut self, draft: &HookDraft<'_>) -> Seq {
-        let seq = self.inner.take_seq();
+        let (seq, writer) = (self.inner.take_seq(), self.inner.writer_id);
         let extra_bytes = codec::extra_len(&draft.extra);
         let envelope = EnvelopeLen::of(draft);
         let head = RECORD_HEADER_BYTES + extra_bytes + envelope.head;
@@ -171,7 +178,7 @@ impl<D: Disk> GroupBuilder<D> {
         // stores: of the body alone that was a quarter of the time of a group of 256 KiB.
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.resize(head, 0);
-        encode_hook_head(draft, seq, &envelope, &mut scratch);
+        encode_hook_head(draft, seq, writer, &envelope, &mut scratch);
         codec::write_header(kind::HOOK, 0, extra_bytes, len, &mut scratch);
         let mut crc = crc32fast::Hasher::new();
         crc.update(&scratch[codec::RECORD_CRC_BYTES..]);
@@ -193,13 +200,13 @@ impl<D: Disk> GroupBuilder<D> {
     /// # Panics
     /// When the record does not [fit](GroupBuilder::fits).
     pub fn hook_begin(&mut self, draft: &HookDraft<'_>) -> Seq {
-        let seq = self.inner.take_seq();
+        let (seq, writer) = (self.inner.take_seq(), self.inner.writer_id);
         let extra_bytes = codec::extra_len(&draft.extra);
         let envelope = EnvelopeLen::of(draft);
         let head = RECORD_HEADER_BYTES + extra_bytes + envelope.head;
         let len = head + draft.body.len();
         let out = self.room(len);
-        encode_hook_head(draft, seq, &envelope, &mut out[..head]);
+        encode_hook_head(draft, seq, writer, &envelope, &mut out[..head]);
         codec::write_header(kind::HOOK, 0, extra_bytes, len, out);
         let mut crc = crc32fast::Hasher::new();
         crc.update(&out[codec::RECORD_CRC_BYTES..head]);

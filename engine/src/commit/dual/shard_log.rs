@@ -16,7 +16,7 @@ use std::task::{Context, Poll, Waker};
 
 use ankusa_intake::Outgoing;
 use ankusa_wal::format::envelope;
-use ankusa_wal::{HookId, LogOffset, Seq, ShardId, mutations};
+use ankusa_wal::{HookId, LogOffset, Seq, ShardId, WriterId, mutations};
 use bytes::Bytes;
 
 use self::aside::Aside;
@@ -63,6 +63,7 @@ pub struct ShardFacts {
 /// The log half of one shard.
 pub struct ShardLog {
     id: ShardId,
+    writer: WriterId,
     core: Rc<CoreLog>,
     pending: RefCell<PendingSet>,
     reconciler: RefCell<Reconciler>,
@@ -92,9 +93,10 @@ pub struct ShardLog {
 }
 
 impl ShardLog {
-    pub(crate) fn new(id: ShardId, core: Rc<CoreLog>) -> Rc<ShardLog> {
+    pub(crate) fn new(id: ShardId, writer: WriterId, core: Rc<CoreLog>) -> Rc<ShardLog> {
         let shard = Rc::new(ShardLog {
             id,
+            writer,
             epoch: Cell::new(core.node().epoch()),
             opened_in: core.node().epoch(),
             core,

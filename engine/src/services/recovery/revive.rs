@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
 use std::rc::Rc;
 
-use ankusa_wal::format::envelope::ENVELOPE_SEQ_OFFSET;
+use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
 use ankusa_wal::state::RowState;
 use ankusa_wal::{
@@ -150,7 +150,7 @@ async fn copy<D: Disk>(
             return;
         }
         let fresh = store.next_seq();
-        value[ENVELOPE_SEQ_OFFSET..ENVELOPE_SEQ_OFFSET + 8].copy_from_slice(&fresh.0.to_le_bytes());
+        envelope::assign(&mut value, fresh, store.writer_id());
         let extra = HookExtra {
             sinks: &sinks,
             ..HookExtra::default()

@@ -5,7 +5,9 @@ use std::cmp::Ordering;
 
 use ankusa_intake::Replayed;
 use ankusa_wal::data_dir::StoreOrigin;
-use ankusa_wal::{Delivery, DeliveryState, Disk, HookId, Incarnation, Record, Seq, SinkNo};
+use ankusa_wal::{
+    Delivery, DeliveryState, Disk, HookId, Incarnation, Record, Resequenced, Seq, SinkNo,
+};
 
 use super::{Cells, Inner};
 use crate::apply::lookup::Read;
@@ -13,7 +15,7 @@ use crate::apply::lookup::Read;
 /// Most incarnations that are learned from a log in one run.
 const LEARNED_MAX: usize = 256;
 
-/// Rejected records that are named one by one in the log of a run.
+/// Limit on the rejected and colliding records that one run logs per shard.
 const NAMED_MAX: u64 = 20;
 
 impl<D: Disk> Inner<D> {
@@ -46,8 +48,8 @@ impl<D: Disk> Inner<D> {
         })
     }
 
-    /// A store that is not an existing one learns who handed out the seqs it takes over, so that
-    /// the next replay can tell what it finished from what it never had.
+    /// A new or restored store records which incarnation assigned the seqs it takes over. The number
+    /// is sent again if the hook is republished.
     pub(super) fn learn(&self, cells: &mut Cells, record: &Replayed) -> Option<Record> {
         let (incarnation, seq) = (record.incarnation, Seq(record.seq));
         let learned = cells.learned.get(&incarnation);
@@ -79,12 +81,23 @@ impl<D: Disk> Inner<D> {
         })
     }
 
+    pub(super) fn name_collision(&self, cells: &mut Cells, mark: &Resequenced) {
+        cells.named += 1;
+        if cells.named <= NAMED_MAX && !cells.is_serving {
+            tracing::error!(
+                shard = %self.settings.shard, seq = %mark.old, hook = %mark.id, new = %mark.new,
+                "seq collision: this store used the seq of a record in the intake log and cannot \
+                 prove it was for the same hook; the hook gets a new seq and will be delivered"
+            );
+        }
+    }
+
     pub(super) fn name_rejected(&self, cells: &mut Cells, record: &Replayed, what: &str) {
         cells.named += 1;
         if cells.named <= NAMED_MAX {
             tracing::error!(
                 shard = %self.settings.shard, position = record.position, seq = record.seq,
-                hook = %HookId(record.id), "a record of the log is not applied: {what}"
+                hook = %HookId(record.id), "skipped a record of the intake log: {what}"
             );
         }
     }

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use ankusa_intake::Replayed;
-use ankusa_wal::format::envelope::ENVELOPE_SEQ_OFFSET;
+use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
 use ankusa_wal::{DedupeRow, Disk, GroupBuilder, HookExtra, Record, Resequenced, Seq};
 
@@ -122,7 +122,7 @@ impl<D: Disk> Inner<D> {
                 return Ok(false);
             }
         };
-        let (place, mark) = self.place(cells, &read, record.incarnation);
+        let (place, mark) = self.place(cells, &read, record.shard);
         let route = match place {
             Place::SameHook | Place::FinishedHere => None,
             _ => Some(self.route(cells, &read).map_err(Stop::Error)?),
@@ -140,20 +140,29 @@ impl<D: Disk> Inner<D> {
                 false
             }
         };
+        let is_under_its_seq =
+            place == Place::SameHook || matches!(row, Row::Apply | Row::Unroutable | Row::Restore);
+        let needs_id_mark = is_under_its_seq
+            && read.writer.is_none()
+            && !read.is_proved(&self.groups.store().state());
+        if needs_id_mark {
+            part.follow.push(Record::Resequenced(read.id_mark()));
+            put(&mut part.follow, group);
+        }
         cells.seq_max = cells.seq_max.max(read.seq);
         cells.note_back(&self.settings.lost, read.seq, wrote);
         part.counts.records += 1;
         part.counts.incarnation = part.counts.incarnation.max(record.incarnation);
         count(&mut part.counts, row, record.position);
-        Ok(wrote)
+        Ok(wrote || needs_id_mark)
     }
 
     /// What the shard, and this group, have at the record's seq; and where it was re-sequenced to.
-    fn place(&self, cells: &Cells, read: &Read<'_>, incarnation: u32) -> (Place, Option<Seq>) {
+    fn place(&self, cells: &Cells, read: &Read<'_>, shard: u16) -> (Place, Option<Seq>) {
         let state = self.groups.store().state();
         let is_it = |mark: &&Resequenced| mark.old == read.seq && mark.id == read.id;
         let mark = cells.marks_in_group.iter().find(is_it).map(|mark| mark.new);
-        let mark = mark.or_else(|| state.meta().resequenced(read.seq, read.id));
+        let mark = mark.or_else(|| read.resequenced(&state));
         let place = match cells.in_group.get(&read.seq) {
             Some(id) if *id == read.id => Place::SameHook,
             Some(_) => Place::OtherHook,
@@ -161,8 +170,21 @@ impl<D: Disk> Inner<D> {
                 let is_damaged = !self.settings.damaged.is_empty()
                     && self.settings.damaged.binary_search(&read.seq).is_ok()
                     && !cells.restored.contains(read.seq);
-                place(&state, read.seq, read.id, incarnation, is_damaged)
+                place(&state, read, is_damaged)
             }
+        };
+        let predates_writer_ids = || {
+            shard == self.settings.shard.0
+                && read.writer.or(state.meta().writer_of(read.seq)).is_none()
+        };
+        let place = match place {
+            // The seq may belong to a hook that this shard is still committing.
+            Place::Nothing if cells.is_serving => Place::OtherHook,
+            // This process republished an old hook and has delivered it since.
+            Place::FinishedElsewhere if cells.is_serving && predates_writer_ids() => {
+                Place::FinishedHere
+            }
+            place => place,
         };
         (place, mark)
     }
@@ -228,19 +250,14 @@ impl<D: Disk> Inner<D> {
             let new = self.groups.store().next_seq();
             cells.scratch.clear();
             cells.scratch.extend_from_slice(&record.value);
-            let at = ENVELOPE_SEQ_OFFSET;
-            cells.scratch[at..at + 8].copy_from_slice(&new.0.to_le_bytes());
+            envelope::assign(&mut cells.scratch, new, self.groups.store().writer_id());
             group.hook_again(new, &cells.scratch, &extra);
             let mark = Resequenced {
                 old: read.seq,
                 id: read.id,
                 new,
             };
-            tracing::error!(
-                shard = %self.settings.shard, seq = %read.seq, hook = %read.id, new = %new,
-                "two hooks under one seq: two live copies of this node wrote to the log; \
-                 kept under a fresh seq"
-            );
+            self.name_collision(cells, &mark);
             cells.marks_in_group.push(mark);
             part.follow.push(Record::Resequenced(mark));
             new
@@ -261,10 +278,7 @@ impl<D: Disk> Inner<D> {
                 expires_at_s: ends_at_s(read),
             });
         }
-        cells.in_group.insert(read.seq, read.id);
-        if is_collision {
-            cells.in_group.insert(seq, read.id);
-        }
+        cells.in_group.insert(seq, read.id);
         cells.seen.insert(seq);
         part.follow.extend(self.learn(cells, record));
         put(&mut part.follow, group);

@@ -34,7 +34,7 @@ impl Run<'_> {
         from: Option<u64>,
         with_offset: bool,
     ) -> Result<(), Refusal> {
-        let mut next = from;
+        let mut next = from.max(self.without_ours.get(&partition).copied());
         loop {
             let bounds = self.bounds(partition).await?;
             let held_from = *self.held_from.entry(partition).or_insert(bounds.earliest);
@@ -42,8 +42,7 @@ impl Run<'_> {
             if bounds.earliest > unread {
                 // IMPORTANT: retention goes on during a boot, and what it takes before it was read may
                 // be nowhere else.
-                self.reach(&[partition], Some(unread), bounds.earliest)
-                    .await?;
+                self.reach(partition, Some(unread), bounds.earliest).await?;
                 self.held_from.insert(partition, bounds.earliest);
             }
             // What retention took from under an existing store, or under a gap that is allowed.
@@ -154,8 +153,8 @@ impl Run<'_> {
                 if self.summary.counts.held == 0 {
                     let (position, shard) = (record.position, record.shard);
                     self.warn(format!(
-                        "position {position}: a hook of shard {shard}, which this store lacks, that a \
-                         newer release can read ({what}): the offset stays below it"
+                        "position {position}: skipped a hook of shard {shard} that needs a newer release \
+                         ({what}). The next replay reads it again"
                     ));
                 }
                 self.counted(Applied {
@@ -179,7 +178,7 @@ impl Run<'_> {
             let (origin, incarnation) = (self.node.origin, self.node.incarnation);
             self.port.number_incarnations(origin, incarnation).await?;
         }
-        let known = self.marks.len();
+        let (known, wanted) = (self.marks.len(), self.wanted());
         for number in known..usize::from(shards) {
             self.marks.push(ShardMark {
                 shard: ShardId(number as u16),
@@ -189,7 +188,7 @@ impl Run<'_> {
             });
             self.turns.push(0);
         }
-        Ok(())
+        self.start_blank_shards(wanted).await
     }
 
     fn note_skipped(&mut self, chunk: &Chunk) {
@@ -206,8 +205,8 @@ impl Run<'_> {
         for newer in &chunk.newer {
             if self.summary.newer == 0 {
                 self.warn(format!(
-                    "position {}: a hook of version {}, which a newer release can read: the offset \
-                     stays below it",
+                    "position {}: skipped a hook of record version {}, which needs a newer release. \
+                     The next replay reads it again",
                     newer.position, newer.version
                 ));
             }
@@ -224,8 +223,8 @@ impl Run<'_> {
         let unknown: Vec<String> = unknown.map(|(label, n)| format!("{label} {n}")).collect();
         if !unknown.is_empty() {
             self.warn(format!(
-                "records of versions or kinds that this release does not know were passed over: {}. A newer \
-                 release or somebody else writes to this topic",
+                "records of an unknown version or kind were skipped: {}. A newer release or another \
+                 program writes to this topic",
                 unknown.join(", ")
             ));
         }

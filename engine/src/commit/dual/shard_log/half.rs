@@ -98,6 +98,7 @@ impl LogHalf for ShardLog {
         carried.item.draft(&mut |draft| {
             let mut bytes = vec![0; envelope::encoded_len(draft)];
             envelope::encode(draft, carried.seq, &mut bytes);
+            envelope::assign(&mut bytes, carried.seq, self.writer);
             kept = Some(Kept {
                 id: draft.id,
                 envelope: Bytes::from(bytes),

@@ -67,6 +67,15 @@ groups:
         for: 15s
         labels: { severity: page }
         annotations: { summary: "{{ $labels.instance }} cannot confirm hooks in its intake log and refuses them; /ready says why" }
+      - alert: AnkusaNodeSuperseded
+        expr: ankusa_intake_superseded == 1
+        labels: { severity: page }
+        annotations: { summary: "another node has taken over the intake.node_id of {{ $labels.instance }}, which now refuses hooks; stop {{ $labels.instance }}" }
+      - alert: AnkusaNodeIdShared
+        # The second term covers hooks that were adopted before the first scrape.
+        expr: increase(ankusa_intake_adopted_total[15m]) > 0 or (ankusa_intake_adopted_total > 0 unless ankusa_intake_adopted_total offset 15m)
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} is delivering hooks of another node with the same intake.node_id; stop the other node. If it never logged intake_superseded, also stop this one and run ankusa recover --from earliest" }
       - alert: AnkusaIntakeLag
         # Three times intake.offset_flush_ms, and the time between two looks.
         expr: ankusa_intake_offset_lag_seconds > 5

@@ -35,7 +35,7 @@ const RESTORE_FILE: &str = "restore.partial";
 #[derive(Debug, Error)]
 pub enum HomeError {
     /// Another process has it.
-    #[error("{dir}: another process has this data directory (pid {pid}); stop it first")]
+    #[error("{dir}: another process is using this data directory (pid {pid}); stop it first")]
     Locked {
         /// The directory.
         dir: PathBuf,
@@ -56,8 +56,8 @@ pub enum HomeError {
     },
     /// More shard directories with something in them than `store.json` counts.
     #[error(
-        "{dir}: store.json counts {shards} shards, and this is another one, with hooks in it. Put the \
-         store.json back that belongs here, or move the directory away"
+        "{dir}: this shard holds data, but store.json lists only {shards} shards. Restore the matching \
+         store.json, or move this directory away"
     )]
     Uncounted {
         /// The shard's directory.
@@ -67,7 +67,7 @@ pub enum HomeError {
     },
     /// A restore into it did not come to its end.
     #[error(
-        "{dir}: a restore into this directory did not come to its end; run `ankusa restore` again, \
+        "{dir}: a restore into this directory was interrupted; run `ankusa restore` again, \
          or empty the directory"
     )]
     HalfRestored {
@@ -87,9 +87,9 @@ pub enum HomeError {
     },
     /// A shard that `store.json` counts has no log, or no directory.
     #[error(
-        "{dir}: store.json counts this shard, and its log is gone with every hook in it. Put it back. \
-         If it is lost for good, this starts the shard anew, without them: `mkdir -p {dir} && touch \
-         {dir}/start-anew`; a node under `wal.type: dual` then takes from the intake log what that has"
+        "{dir}: the WAL files of this shard are missing. Check that the disk is mounted. If they are \
+         permanently lost, run `mkdir -p {dir} && touch {dir}/start-anew` to start with an empty \
+         shard. With `wal.type: dual`, the node then recovers the hooks that the intake log holds"
     )]
     ShardLost {
         /// The directory.
@@ -200,7 +200,7 @@ impl Home {
             })?;
         }
         for shard in anew {
-            tracing::warn!(%shard, "the log of this shard was gone, and it is started anew");
+            tracing::warn!(%shard, "the WAL files of this shard are missing; starting with an empty shard");
             shards::start_anew(&self.shard_dir(shard))?;
         }
         Ok(())
@@ -441,7 +441,7 @@ mod tests {
         ] {
             fs::write(&file, text.replacen(from, to, 1)).unwrap();
             let error = Home::open(dir.path(), 1, fill).unwrap_err();
-            let is_named = error.to_string().contains("its copy is whole: cp ");
+            let is_named = error.to_string().contains("restore it from its copy: cp ");
             let is_newer = matches!(error, HomeError::Newer { .. });
             assert!(is_named || is_newer, "{to}: {error}");
         }

@@ -35,6 +35,8 @@ pub(crate) struct Shared {
     pub(crate) place: String,
     /// When the newest backup began, milliseconds since 1970; 0 for none.
     pub(crate) newest_ms: AtomicU64,
+    /// The name of this process in the owner file of the prefix.
+    pub(crate) writer: std::sync::OnceLock<String>,
     pub(crate) newest_number: AtomicU64,
     /// Backups of this process: begun, ended.
     pub(crate) begun: AtomicU64,

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_intake::AskError;
+use ankusa_intake::{AskError, Asked, IntakeLog};
 use ankusa_recovery::Refusal;
 use ankusa_wal::Host;
 
@@ -21,6 +21,9 @@ use crate::cores::ask;
 use crate::cores::message::Message;
 use crate::node::banner::{DualPromise, dual_line};
 use crate::platform::metrics::Metric;
+use crate::services::recovery::log_reset;
+use crate::services::recovery::mesh::at_boot_with;
+use crate::services::takeover::{self, PrefixClient};
 
 /// Another core opens its shards, or its client.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -40,20 +43,29 @@ pub async fn boot(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), String> {
     Ok(())
 }
 
-/// Core 0's part.
+/// Runs on core 0: checks that the node id is this store's, replays the log, and releases all cores.
 async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), String> {
     refuse_foreign(core.facts.intake_node.as_deref(), &intake.node)?;
     crate::services::log_monitor::keep(core, intake);
     all_open(core).await;
     let partition = match core.facts.intake_partition {
         Some(partition) => partition,
-        None => assigned(core, intake).await,
+        None => until_answered(core, intake, |log| log.assign_partition(&intake.node)).await,
     };
     intake.adapter.log().watch(partition);
     open_ways(core, intake, partition).await?;
     intake.status.set_partition(partition);
+    let (config, facts) = (Arc::clone(&core.config.borrow()), core.keeper.facts());
+    let prefix = PrefixClient::start().map_err(|e| format!("cannot start a thread: {e}"))?;
+    let survey = prefix.survey(&*core.host, &config).await;
+    if let Some(reason) = survey.supersedes(&facts) {
+        takeover::stop_acking(core, intake, reason).await;
+    }
+    // Until the takeover tasks start, only the replay may advance the offsets.
+    intake.log.overlap.limit_offset(Some(0));
+    let history = survey.history(&config, &facts);
     let began_us = core.host.mono_us();
-    let summary = match crate::services::recovery::at_boot(core, intake, &core.keeper).await {
+    let summary = match at_boot_with(core, intake, &core.keeper, history).await {
         Ok(summary) => summary,
         Err(refusal) if is_for_an_operator(&refusal) => {
             return stay_unready(core, intake, &refusal).await;
@@ -66,13 +78,27 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), String> {
     tracing::info!("recovered: {summary}");
     same_partition(core.keeper.facts().intake_partition, partition)?;
     let warnings = warnings(intake).await;
+    let position = match config
+        .intake
+        .as_ref()
+        .is_some_and(|intake| intake.recover_on_boot)
+    {
+        true => summary.read_below,
+        false => {
+            until_answered(core, intake, |log| log.bounds(partition))
+                .await
+                .head
+        }
+    };
+    takeover::start(core, intake, prefix, &survey, position);
+    log_reset::start(core, intake);
     intake.status.set_boot_reason(None);
     intake.log.set_verified(true);
     intake.status.set_phase(Phase::Serving);
     let promise = promise(&core.config.borrow(), intake);
     match warnings.is_empty() {
         true => tracing::info!("{promise}"),
-        false => tracing::warn!("{promise}; of the topic: {}", warnings.join("; ")),
+        false => tracing::warn!("{promise}; topic warnings: {}", warnings.join("; ")),
     }
     for to in 0..core.port.cores() {
         let call = |there: &Rc<Core>| there.may_serve.set();
@@ -126,11 +152,15 @@ async fn all_open(core: &Rc<Core>) {
     }
 }
 
-/// The partition of a node that has none: today's count decides, once.
-async fn assigned(core: &Rc<Core>, intake: &Arc<Intake>) -> u32 {
+/// Repeats a request to the log until it succeeds.
+async fn until_answered<T>(
+    core: &Rc<Core>,
+    intake: &Intake,
+    request: impl Fn(&dyn IntakeLog) -> Asked<T>,
+) -> T {
     loop {
-        match intake.adapter.log().assign_partition(&intake.node).await {
-            Ok(partition) => return partition,
+        match request(intake.adapter.log()).await {
+            Ok(answer) => return answer,
             Err(error) => waits(intake, &intake.topic.what_to_do(&error)),
         }
         core.host.sleep(probe(core)).await;
@@ -204,7 +234,7 @@ async fn stay_unready(
     intake.status.set_boot_reason(Some(why.clone()));
     intake.status.set_phase(Phase::Refused);
     loop {
-        tracing::error!("not ready, and not until this is settled: {why}");
+        tracing::error!("not ready, operator action required: {why}");
         core.host.sleep(SAY_AGAIN).await;
     }
 }

@@ -37,7 +37,7 @@ use ankusa_wal::TaskClass;
 use ankusa_wal::disk::preflight;
 use tracing::level_filters::LevelFilter;
 
-use crate::commit::log::Intake;
+use crate::commit::log::{Intake, Phase};
 use crate::config::cpus;
 use crate::config::descriptors;
 use crate::config::{Config, Cores, LogFormat, LogLevel};
@@ -232,6 +232,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         registry,
         beats,
         backups,
+        intake,
         watchdog: Watchdog::new(),
         log,
         status: String::new(),
@@ -259,6 +260,7 @@ struct Node<'a> {
     registry: Arc<Registry>,
     beats: Beats,
     backups: Backups,
+    intake: Option<Arc<Intake>>,
     watchdog: Watchdog,
     log: &'a Log,
     status: String,
@@ -491,7 +493,9 @@ impl Node<'_> {
 
     /// The stores are closed, and their cores still answer: what they hold is backed up.
     fn last_backup(&mut self) {
-        if !self.backups.is_on() {
+        // A backup takes over the prefix, which would supersede a node that is serving.
+        let is_serving = |intake: &Arc<Intake>| intake.status.phase() == Phase::Serving;
+        if !self.backups.is_on() || !self.intake.iter().all(is_serving) {
             return;
         }
         tracing::info!("taking the final backup");

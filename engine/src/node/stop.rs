@@ -11,7 +11,7 @@ use ankusa_wal::Host;
 use futures_lite::FutureExt;
 
 use crate::cores::Core;
-use crate::services::log_monitor;
+use crate::services::{log_monitor, takeover};
 
 /// How long what was taken on may take to be written, also when no time is left for it.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(3);
@@ -74,6 +74,7 @@ pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option
     }
     if let Some(intake) = core.intake.as_ref().filter(|_| core.is_serving()) {
         log_monitor::ask_head(intake, &*core.host).await;
+        takeover::wait_until_read(intake, &*core.host).await;
     }
     for shard in shards {
         if core.log.borrow().is_some() && !shard.commit.settle_marks(MARKS_PATIENCE).await {

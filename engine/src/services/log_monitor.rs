@@ -23,6 +23,7 @@ use crate::commit::log::{Intake, Phase};
 use crate::cores::Core;
 use crate::cores::ask;
 use crate::platform::metrics::Metric;
+use crate::services::recovery::log_reset::are_offsets_reset;
 
 const LOOK: Duration = Duration::from_millis(100);
 const ASK: Duration = Duration::from_secs(1);
@@ -241,16 +242,9 @@ async fn stamp_identity(core: &Rc<Core>, intake: &Arc<Intake>) {
         return;
     }
     let epoch = intake.log.epoch();
-    let begun = ask::every_core(core, ask::PATIENCE, move |core| {
-        Box::pin(async move {
-            let shards = core.shards.borrow();
-            let mut logs = shards.iter().filter_map(|shard| shard.log());
-            logs.all(|log| log.is_in(epoch))
-        })
-    });
     // IMPORTANT: the shards first: with the new identity, an offset of the old log would pass for
     // one of the new.
-    if !begun.await.iter().all(|begun| *begun == Ok(true)) {
+    if !are_offsets_reset(core, epoch).await {
         return;
     }
     let stamp = Stamp {

@@ -10,3 +10,4 @@ pub mod recovery;
 pub mod redrive;
 pub mod reload;
 pub(crate) mod scan;
+pub(crate) mod takeover;

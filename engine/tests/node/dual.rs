@@ -3,6 +3,12 @@
 
 mod log_lost;
 
+mod released;
+
+mod site;
+
+mod takeover;
+
 mod topic;
 mod with_nats;
 

@@ -104,7 +104,7 @@ pub struct Listed {
 }
 
 /// The numbers of the manifests, newest first.
-pub(crate) fn numbers(folder: &dyn Folder) -> io::Result<Vec<u64>> {
+pub fn numbers(folder: &dyn Folder) -> io::Result<Vec<u64>> {
     let listed = folder.list(MANIFESTS)?;
     let mut numbers: Vec<u64> = listed
         .iter()

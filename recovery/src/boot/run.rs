@@ -333,7 +333,9 @@ impl<'a> Run<'a> {
 
     /// Step 4.
     async fn replay_all(&mut self, partition: u32, verified: &Verified) -> Result<(), Refusal> {
-        self.start_blank_shards(self.wanted()).await?;
+        if self.node.origin != StoreOrigin::Fresh {
+            self.start_blank_shards(self.wanted()).await?;
+        }
         if self.node.partition.is_none() {
             for other in (0..verified.partitions).filter(|other| *other != partition) {
                 self.replay(other, None, false).await?;

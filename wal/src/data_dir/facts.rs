@@ -134,7 +134,7 @@ pub(super) fn remedy(dir: &Path) -> String {
     let is_whole = fs::read(&copy).is_ok_and(|bytes| parse(&bytes).is_ok());
     match is_whole {
         true => format!(
-            "its copy is whole: cp {} {}",
+            "restore it from its copy: cp {} {}",
             copy.display(),
             dir.join(STORE_FILE).display()
         ),
@@ -158,7 +158,7 @@ fn parse(bytes: &[u8]) -> Result<StoreFacts, Fault> {
     let facts: StoreFacts = serde_json::from_value(value).map_err(damaged)?;
     // Files of the first builds have none.
     if sum.is_some_and(|sum| sum != checksum(&facts)) {
-        return Err(Fault::Damaged("its checksum does not hold".into()));
+        return Err(Fault::Damaged("checksum mismatch".into()));
     }
     if facts.shards == 0 {
         return Err(Fault::Damaged("shards is 0".into()));
@@ -182,7 +182,7 @@ pub(super) fn keep_copy(dir: &Path, facts: &StoreFacts) {
         return;
     }
     if let Err(error) = write(dir, facts) {
-        tracing::warn!(%error, "{COPY_FILE} is not as {STORE_FILE}");
+        tracing::warn!(%error, "cannot update {COPY_FILE}");
     }
 }
 

@@ -95,7 +95,7 @@ pub(super) fn check(dir: &Path, shards: u16) -> Result<Vec<ShardId>, HomeError> 
 pub(super) fn note_lost(facts: &mut StoreFacts, shard: ShardId) {
     let mut gave_up = GaveUp::of(shard);
     gave_up.add(Seq(1), Seq(u64::MAX));
-    gave_up.found = vec!["its log was gone, and it was started anew".into()];
+    gave_up.found = vec!["its WAL files were missing, and it was started empty".into()];
     facts.note_gave_up(gave_up);
 }
 

@@ -33,7 +33,7 @@ impl Run<'_> {
         let died = self.command_dies("recover", failpoint)?;
         if failpoint.starts_with("heal.noted") || failpoint.starts_with("repair.") {
             let said = command(&self.node, &["recover"])?;
-            if !said.contains("came back from the log: seq") {
+            if !said.contains("recovered from the log: seq") {
                 bail!("nothing came back: {said}");
             }
         }

@@ -133,6 +133,9 @@ impl CoreLog {
             // The reconciler's republish is the probe.
             return Err(IntakeRefusal::Breaker);
         }
+        if node.overlap.is_superseded() {
+            return Err(IntakeRefusal::Breaker);
+        }
         if !self.lease.take(&node.ceilings, bytes) {
             return Err(IntakeRefusal::Backlog);
         }

@@ -24,6 +24,8 @@ pub mod core_log;
 pub mod feeder;
 pub mod marks;
 pub mod node_log;
+
+mod overlap;
 pub mod pending;
 pub mod quota;
 pub mod reconciler;

@@ -11,6 +11,7 @@ use ankusa_intake::Readiness;
 use ankusa_wal::{IntakeIdentity, LogOffset};
 
 use super::breaker::{Breaker, BreakerState, Event};
+use super::overlap::Overlap;
 use super::quota::Ceilings;
 use crate::config::Config;
 
@@ -122,6 +123,7 @@ pub struct NodeLog {
     /// It was seen, and has not been asked yet which log this is.
     is_unsure: AtomicBool,
     pub(super) ceilings: Ceilings,
+    pub(crate) overlap: Overlap,
     slots: Box<[Slot]>,
 }
 
@@ -145,6 +147,7 @@ impl NodeLog {
                 settings.pending_max_bytes,
                 cores,
             ),
+            overlap: Overlap::default(),
             slots: (0..cores.max(1)).map(|_| Slot::default()).collect(),
         })
     }

@@ -79,6 +79,11 @@ impl BackupConfig {
 }
 
 impl Config {
+    /// `intake.new_node`.
+    pub(crate) fn is_new_intake_node(&self) -> bool {
+        self.effective_value("intake.new_node").as_bool() == Some(true)
+    }
+
     /// `backup.bytes_per_s`.
     pub(crate) fn backup_bytes_per_s(&self) -> u64 {
         self.effective_value("backup.bytes_per_s")

@@ -220,6 +220,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("intake.pending.max_bytes", 1 << 20, 1 << 40, Unit::Bytes, "Limit on the total size of those hooks.").or("256 MiB"),
     Key::int("intake.max_record_bytes", 65_537, 128 << 20, Unit::Bytes, "Size limit of one record. Must be at least `http.max_body_bytes` + 65536, and at most what the brokers accept.").or("10000000"),
     Key::boolean("intake.recover_on_boot", "Whether a boot replays the log.").or("true"),
+    Key::boolean("intake.new_node", "Declares that `intake.node_id` was never used, so that the first start does not search the log. Remove it after that start.").or("false"),
     Key::boolean("intake.verify_topic", "Whether the topic's settings are checked.").or("true"),
     Key::boolean("backup.enabled", "Whether the node takes backups and restores an empty data directory from them; required under `wal.type: dual`.").or("false"),
     Key::int("backup.interval_ms", 1_000, 86_400_000, Unit::Millis, "The interval between backups.").or("60000"),

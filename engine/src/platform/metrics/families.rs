@@ -393,4 +393,8 @@ families! {
         "One boot replay.";
     IntakeThrottle "ankusa_intake_throttle_seconds" GaugeMax(Milli), [], true,
         "Longest delay that a Kafka quota imposed on a publish in about the last minute.";
+    IntakeSuperseded "ankusa_intake_superseded" GaugeMax(Whole), [], true,
+        "1 if another node has taken over this intake.node_id, so that this node refuses hooks.";
+    IntakeAdopted "ankusa_intake_adopted_total" Counter, [], true,
+        "Hooks of another node with the same intake.node_id that this node stored while serving.";
 }

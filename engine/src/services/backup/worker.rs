@@ -109,7 +109,7 @@ impl Worker {
             node: prefix_of(&parts.config),
             store: facts.uuid,
             incarnation: facts.incarnation,
-            writer: hex(&writer),
+            writer: parts.shared.writer.get_or_init(|| hex(&writer)).clone(),
             since_ms: wall_ms(),
         };
         let folder = parts.store.objects.folder(&me.node);

@@ -138,7 +138,7 @@ impl Healing {
         let found = self.lost.found.iter();
         let found = found.map(|found| format!("shard {shard}: was damaged: {found}"));
         let copies = self.lost.copies.iter();
-        let copies = copies.map(|copy| format!("shard {shard}: as it was before: {copy}"));
+        let copies = copies.map(|copy| format!("shard {shard}: copy of the damaged file: {copy}"));
         found.chain(copies).collect()
     }
 
@@ -162,25 +162,24 @@ impl Healing {
             }
         }
         lines.push(format!(
-            "shard {shard}: came back from the log: {}",
+            "shard {shard}: recovered from the log: {}",
             ranges(&written)
         ));
         if !there.is_empty() {
             let there = ranges(&there);
             lines.push(format!(
-                "shard {shard}: there, or delivered, already: {there}"
+                "shard {shard}: already stored or delivered: {there}"
             ));
         }
         if !missing.is_empty() {
             lines.push(format!(
-                "shard {shard}: not in the log: {} (never handed out, or received before what the \
-                 log still holds)",
+                "shard {shard}: not in the log: {} (never assigned, or removed by retention)",
                 ranges(&missing)
             ));
         }
         if let Some(first) = is_open {
             lines.push(format!(
-                "shard {shard}: where the lost seqs end is not known: what the log does not have of \
+                "shard {shard}: the end of the damage is unknown: any hook missing from the log with \
                  seq {first} and up is lost"
             ));
         }
@@ -273,17 +272,17 @@ mod tests {
         assert_eq!(
             healing.report(&back),
             [
-                "shard 0: came back from the log: seqs 5 to 6, seq 9, seq 40",
-                "shard 0: there, or delivered, already: seq 7",
-                "shard 0: not in the log: seq 4, seq 8, seq 10, seq 41 (never handed out, or \
-                 received before what the log still holds)",
+                "shard 0: recovered from the log: seqs 5 to 6, seq 9, seq 40",
+                "shard 0: already stored or delivered: seq 7",
+                "shard 0: not in the log: seq 4, seq 8, seq 10, seq 41 (never assigned, or \
+                 removed by retention)",
                 &format!("shard 0: LOST: the hook of seq 41, id {}", HookId([2; 16])),
             ]
         );
         let mut open = Healing::default();
         open.lost.add(Seq(39), Seq(u64::MAX));
         let lines = open.report(&back);
-        let came_back = "shard 0: came back from the log: seqs 5 to 6, seq 9, seq 40";
+        let came_back = "shard 0: recovered from the log: seqs 5 to 6, seq 9, seq 40";
         assert_eq!(lines[0], came_back);
         assert!(lines[1].contains("seq 39 and up is lost"), "{}", lines[1]);
     }

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_intake::question;
-use ankusa_recovery::boot::Gap;
+use ankusa_recovery::boot::{Gap, History, run_with};
 use ankusa_recovery::port::{
     NodePort, NodeState, PortError, PortFuture, Progress, Republished, ShardEnd, ShardMark, Stamp,
 };
-use ankusa_recovery::{Applied, Batch, Refusal, Summary, run};
+use ankusa_recovery::{Applied, Batch, Refusal, Summary};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::host::LocalFuture;
@@ -52,6 +52,16 @@ pub async fn at_boot(
     intake: &Arc<Intake>,
     home: &HomeKeeper,
 ) -> Result<Summary, Refusal> {
+    at_boot_with(core, intake, home, History::default()).await
+}
+
+/// Like [`at_boot`], with what is known about the past of the node id.
+pub(crate) async fn at_boot_with(
+    core: &Rc<Core>,
+    intake: &Arc<Intake>,
+    home: &HomeKeeper,
+    history: History,
+) -> Result<Summary, Refusal> {
     let config = Arc::clone(&core.config.borrow());
     let Some(settings) = &config.intake else {
         return Ok(Summary::default());
@@ -70,7 +80,11 @@ pub async fn at_boot(
     let (driving, log) = (Rc::clone(&port), Arc::clone(intake));
     let host = Rc::clone(&core.host);
     let driven = core.host.within(TaskClass::Commit, async move {
-        looked_at(&*host, run(log.adapter.log(), &*driving, &options)).await
+        looked_at(
+            &*host,
+            run_with(log.adapter.log(), &*driving, &options, &history),
+        )
+        .await
     });
     let gone = || Err(Refusal::Node(failed("the commit queue is gone")));
     let summary = driven.await.unwrap_or_else(gone);
@@ -106,6 +120,18 @@ fn part(
     if let Some(part) = PARTS.with_borrow(|parts| parts.get(&shard).cloned()) {
         return Ok(part);
     }
+    let made = Rc::new(new_part(core, shard, origin, replays)?);
+    PARTS.with_borrow_mut(|parts| parts.insert(shard, Rc::clone(&made)));
+    Ok(made)
+}
+
+/// Prepares an open shard of this core for applying records with the current configuration.
+pub(crate) fn new_part(
+    core: &Rc<Core>,
+    shard: ShardId,
+    origin: StoreOrigin,
+    replays: bool,
+) -> Result<ShardRecovery<GlommioDisk>, PortError> {
     let shards = core.shards.borrow();
     let open = shards.iter().find(|open| open.id == shard);
     let open = open.ok_or_else(|| failed(format_args!("shard {shard} is not open")))?;
@@ -135,10 +161,12 @@ fn part(
         group_bytes: config.wal.group_max_bytes as usize,
         patience: None,
     };
-    let made = ShardRecovery::new(Rc::clone(open), host, Rc::new(today), settings);
-    let made = Rc::new(made);
-    PARTS.with_borrow_mut(|parts| parts.insert(shard, Rc::clone(&made)));
-    Ok(made)
+    Ok(ShardRecovery::new(
+        Rc::clone(open),
+        host,
+        Rc::new(today),
+        settings,
+    ))
 }
 
 impl MeshPort {
@@ -358,8 +386,7 @@ impl NodePort for MeshPort {
             }
             Progress::Republishing(shard) => {
                 // The log of the node says how far it is.
-                let why =
-                    format!("shard {shard} publishes to the intake log what only this host has");
+                let why = format!("shard {shard} is republishing stored hooks to the intake log");
                 self.intake.status.set_boot_reason(Some(why));
             }
             // Said where it was found.

@@ -11,6 +11,7 @@
 pub mod dry;
 pub mod heal;
 pub mod local;
+pub(crate) mod log_reset;
 pub mod mesh;
 pub mod offline;
 pub mod revive;

@@ -10,7 +10,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ankusa_recovery::{Options, Refusal, Start, Summary, Today, run};
+use ankusa_recovery::boot::run_with;
+use ankusa_recovery::{Options, Refusal, Stamp, Start, Summary, Today};
 use ankusa_wal::data_dir::{Home, Restoring, StoreFacts, StoreOrigin, shard_dir};
 use ankusa_wal::disk::blocking::BlockingDisk;
 use ankusa_wal::disk::glommio::GlommioDisk;
@@ -35,6 +36,7 @@ use crate::platform::exit::Exit;
 use crate::platform::logging::{LineFormat, Log};
 use crate::platform::metrics::{MetricsConfig, Registry};
 use crate::platform::runtime::{CoreHost, spawn_core};
+use crate::services::takeover::{PrefixClient, Survey};
 use crate::shard::home::node_state;
 use crate::shard::observe::CoreObserver;
 use crate::shard::{self, Shard, ShardParts};
@@ -199,7 +201,8 @@ async fn dry(
     let told = teller(topic.clone());
     let port = DryPort::new(node_state(facts), shards, today, sleep, told);
     let options = asked(config, intake, request, facts.shards);
-    let summary = run(adapter.log(), &port, &options).await;
+    let history = survey(&*host, config).await?.history(config, facts);
+    let summary = run_with(adapter.log(), &port, &options, &history).await;
     Ok(Report {
         summary: summary.map_err(|refusal| topic.way_on(&refusal))?,
         healed: Vec::new(),
@@ -216,7 +219,7 @@ async fn looked_over(
 ) -> Result<(State, Seq), String> {
     let (facts, dir) = (home.facts(), home.shard_dir(id));
     let fault = |why: &dyn std::fmt::Display| format!("shard {id} ({}): {why}", dir.display());
-    let is_healed = "without --dry-run it is healed from the log";
+    let is_healed = "without --dry-run it is repaired from the intake log";
     if facts.origin == StoreOrigin::Existing {
         let found = heal::look(&dir, id, facts.uuid.0, &mut reading(id))?.found();
         found
@@ -256,6 +259,7 @@ async fn real(
         return Err(refusal.to_string());
     }
     let topic = Topic::of(config, intake);
+    let survey = survey(&**host, config).await?;
     let core = OfflineCore::start(config, intake, adapter, &facts, host).await?;
     let (mut shards, mut healing) = (Vec::new(), Vec::new());
     for number in 0..facts.shards {
@@ -281,12 +285,18 @@ async fn real(
         },
         shards,
     );
-    let done = run(adapter.log(), &port, &options).await;
+    let done = run_with(
+        adapter.log(),
+        &port,
+        &options,
+        &survey.history(config, &facts),
+    )
+    .await;
     let parts = port.shards();
     for part in &parts {
         part.shard.commit.drain().await;
         if let Err(error) = part.shard.store.close().await {
-            tracing::warn!(shard = %part.shard.id, %error, "not a clean close");
+            tracing::warn!(shard = %part.shard.id, %error, "cannot close the shard cleanly");
         }
     }
     core.log.stop();
@@ -297,9 +307,12 @@ async fn real(
         let why = topic.way_on(&refusal);
         match healing.is_empty() {
             true => why,
-            false => format!("{why}\nankusa: what was damaged is not back from the log yet"),
+            false => format!("{why}\nankusa: the damaged hooks have not been recovered yet"),
         }
     })?;
+    if request.start == Start::Earliest {
+        resume(&keeper, &survey).await?;
+    }
     let mut lines = Vec::new();
     for healing in &healing {
         let part = parts.iter().find(|part| part.shard.id == healing.shard());
@@ -313,6 +326,29 @@ async fn real(
         healed: lines,
         took: Duration::ZERO,
     })
+}
+
+async fn survey(host: &dyn Host, config: &Arc<Config>) -> Result<Survey, String> {
+    let prefix = PrefixClient::start().map_err(|e| format!("cannot start a thread: {e}"))?;
+    Ok(prefix.survey(host, config).await)
+}
+
+/// Lets a superseded store serve again, now that it has replayed the whole log.
+async fn resume(keeper: &HomeKeeper, survey: &Survey) -> Result<(), String> {
+    let Some(incarnation) = survey.incarnation_to_resume(&keeper.facts()) else {
+        return Ok(());
+    };
+    let stamp = Stamp {
+        incarnation: Some(incarnation),
+        ..Stamp::default()
+    };
+    keeper.stamp(stamp).await.map_err(|e| e.to_string())?;
+    tracing::warn!(
+        incarnation,
+        "this store was superseded. Its next start takes back the node id and the backups. Hooks \
+         that the other node acked with wal.type disk may exist only in those backups"
+    );
+    Ok(())
 }
 
 fn part_of(
@@ -376,6 +412,8 @@ impl OfflineCore {
         let head = log.bounds(partition).await.map_err(why)?.head;
         let publisher = adapter.publisher(0, partition, &intake.node_id).await;
         let node_log = NodeLog::new(settings, 1);
+        // Another node with this id may be writing, so only the replay advances the offsets.
+        node_log.overlap.limit_offset(Some(0));
         node_log.note_head(head, node_log.ask_head());
         let keys = config.dedupe.max_keys as usize;
         let desk = Desk::new(0, 1, keys, u64::MAX, Box::new(|_, _| {}));
@@ -439,7 +477,9 @@ impl OfflineCore {
                 Ok((shard, found.filter(|found| !found.unreadable.is_empty())))
             }
             Err(OpenError::Damaged(damage)) => {
-                eprintln!("shard {id}: acked data is damaged: {damage}; healing it from the log");
+                eprintln!(
+                    "shard {id}: acked data is damaged: {damage}; repairing it from the intake log"
+                );
                 let mut note = |gave_up| keeper.note_gave_up(gave_up).map_err(|e| e.to_string());
                 heal::heal(&dir, id, facts.uuid.0, &damage, &mut note)?;
                 let shard = self.open(&facts, id, &dir).await.map_err(|e| fault(&e))?;

@@ -69,7 +69,7 @@ impl Reviver {
                     continue;
                 }
                 if let Err(why) = revive(&commit, &sources, seq, sink).await {
-                    tracing::warn!(shard = %id, %seq, why, "a hook stays without its source");
+                    tracing::warn!(shard = %id, %seq, why, "cannot replay a source_unknown dead letter");
                 }
                 under_way.borrow_mut().remove(&(id, seq));
             }
@@ -121,7 +121,7 @@ async fn copy<D: Disk>(
     for name in &names {
         let mut state = commit.store().state_mut();
         let given = state.sink_no(envelope.tenant, envelope.source, name);
-        let (sink, record) = given.map_err(|_| "every number for a sink is given out")?;
+        let (sink, record) = given.map_err(|_| "the limit on sink names is reached")?;
         sinks.push(sink);
         new.extend(record);
     }

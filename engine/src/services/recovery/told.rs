@@ -48,7 +48,7 @@ pub(super) fn teller(topic: Topic) -> Box<dyn Fn(&Progress)> {
             }
         }
         Progress::Republishing(shard) if is_terminal => {
-            eprint!("\rshard {shard}: publishing what only this host has\x1b[K\r");
+            eprint!("\rshard {shard}: republishing stored hooks\x1b[K\r");
         }
         Progress::Republishing(_) => {}
     })

@@ -101,7 +101,7 @@ fn boot_that_waits_for_the_log_to_confirm_what_only_this_host_has_says_so() {
     dual.0.until("a reason", || {
         let (status, ready) = dual.0.get("/ready");
         let why = ready["intake_reason"].as_str().unwrap_or_default();
-        status == 503 && why.contains("publishes to the intake log what only this host has")
+        status == 503 && why.contains("is republishing stored hooks to the intake log")
     });
     dual.log_does("", "up");
     dual.until_ready();

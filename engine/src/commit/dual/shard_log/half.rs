@@ -158,7 +158,8 @@ impl LogHalf for ShardLog {
         let offset = || -> Option<IntakeOffset> {
             let in_flight = open.floor.map(|(seq, floor)| self.floor_of(seq, floor));
             let floors = [in_flight, pending.floor()];
-            let now = marks::offset(node.head()?, floors, meta.offset.hold);
+            let head = node.head()?.min(node.overlap.offset_limit());
+            let now = marks::offset(head, floors, meta.offset.hold);
             marks::moved(now, &meta.offset)
         };
         let watermark = self.watermark_on.get().then(watermark).flatten();

@@ -75,7 +75,7 @@ fn damaged_acked_frames_are_healed_from_the_log_and_named() {
     assert_eq!(exit, Exit::Ok, "{out}");
     assert!(out.contains("shard 0: was damaged: "), "{out}");
     assert!(
-        out.contains("shard 0: came back from the log: seq"),
+        out.contains("shard 0: recovered from the log: seq"),
         "{out}"
     );
     assert!(!out.contains("LOST"), "{out}");
@@ -108,7 +108,7 @@ fn healing_that_died_after_the_repair_is_taken_up_by_the_next_run() {
     let (exit, out) = rig.recover(Request::default());
     assert_eq!(exit, Exit::Ok, "{out}");
     assert!(
-        out.contains("shard 0: came back from the log: seq"),
+        out.contains("shard 0: recovered from the log: seq"),
         "{out}"
     );
     assert!(count(&out, "applied=") > 0, "{out}");
@@ -129,7 +129,7 @@ fn live_hook_whose_bytes_alone_are_gone_gets_them_back() {
     let (exit, out) = rig.recover(Request::default());
     assert_eq!(exit, Exit::Ok, "{out}");
     assert!(out.contains("and it is live"), "{out}");
-    assert!(out.contains("came back from the log: seq 77"), "{out}");
+    assert!(out.contains("recovered from the log: seq 77"), "{out}");
     assert_eq!(
         (count(&out, "restored="), count(&out, "present=")),
         (1, 1999)
@@ -155,7 +155,7 @@ fn a_shard_without_its_log_files_is_refused_and_once_started_anew_comes_back_fro
     std::fs::write(dir.join("start-anew"), b"").unwrap();
     let (exit, out) = rig.recover(Request::default());
     assert_eq!(exit, Exit::Ok, "{out}");
-    let back = "shard 0: came back from the log: seqs 1 to 250\n";
+    let back = "shard 0: recovered from the log: seqs 1 to 250\n";
     assert!(out.contains(back), "{out}");
     assert_eq!(count(&out, "applied="), 250, "{out}");
     // Whose seqs these are is known, so that none comes back once it is finished.

@@ -1,0 +1,42 @@
+//! The limits that the commit path obeys while another process may be using this node id.
+//! Core 0 sets them, and every core reads them.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use ankusa_wal::LogOffset;
+
+#[derive(Debug)]
+pub(crate) struct Overlap {
+    is_superseded: AtomicBool,
+    offset_limit: AtomicU64,
+}
+
+impl Default for Overlap {
+    fn default() -> Overlap {
+        Overlap {
+            is_superseded: AtomicBool::new(false),
+            offset_limit: AtomicU64::new(u64::MAX),
+        }
+    }
+}
+
+impl Overlap {
+    /// Refuses all new hooks until the process ends.
+    pub(crate) fn set_superseded(&self) {
+        self.is_superseded.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::Acquire)
+    }
+
+    /// Keeps shard offsets from advancing to `position`, so that the next replay reads it.
+    pub(crate) fn limit_offset(&self, position: Option<u64>) {
+        let limit = position.unwrap_or(u64::MAX);
+        self.offset_limit.store(limit, Ordering::Release);
+    }
+
+    pub(crate) fn offset_limit(&self) -> LogOffset {
+        LogOffset(self.offset_limit.load(Ordering::Acquire))
+    }
+}

@@ -1,0 +1,89 @@
+//! Decides from the owner of the backup prefix whether this process is superseded. Pure.
+
+use ankusa_recovery::backup::Owner;
+use ankusa_wal::data_dir::StoreFacts;
+
+/// Why another process has the right to this node id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Superseded {
+    #[error("a store restored from this node's backup (incarnation {0})")]
+    Restored(u32),
+    #[error("a copy of this data directory that started later")]
+    Copy,
+    #[error("a different store")]
+    OtherStore,
+}
+
+/// Judges an `owner` that is not this process. `was_owner`: this process owned the prefix earlier.
+pub(super) fn judge(
+    store: &StoreFacts,
+    owner: &Owner,
+    has_backups: bool,
+    was_owner: bool,
+) -> Option<Superseded> {
+    if owner.store != store.uuid {
+        // A store that was lost before its first backup must not block its replacement.
+        (has_backups || was_owner).then_some(Superseded::OtherStore)
+    } else if owner.incarnation > store.incarnation {
+        Some(Superseded::Restored(owner.incarnation))
+    } else {
+        (was_owner && owner.incarnation == store.incarnation).then_some(Superseded::Copy)
+    }
+}
+
+impl Superseded {
+    /// The text for `/ready` and the log.
+    pub(super) fn message(self, node: &str, prefix: &str) -> String {
+        let commands = match self {
+            Superseded::OtherStore => {
+                "`ankusa backup set-aside` and `ankusa recover --from earliest`"
+            }
+            _ => "`ankusa recover --from earliest`",
+        };
+        format!(
+            "intake_superseded: {self} has taken over intake.node_id `{node}` and its backups in \
+             {prefix}. This node answers 503 to new hooks. Stop this node; the other one recovers \
+             its hooks from the intake log. If the other node is gone, move this data directory \
+             away and start again to restore the newest backup, or keep it and run {commands}"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ankusa_wal::data_dir::HexBytes;
+
+    use super::*;
+
+    #[test]
+    fn only_a_later_owner_or_another_store_with_backups_supersedes() {
+        let store = StoreFacts {
+            incarnation: 2,
+            ..StoreFacts::fresh(1)
+        };
+        for (uuid, incarnation, has_backups, was_owner, expected) in [
+            (0, 2, true, false, None),
+            (0, 1, true, false, None),
+            (0, 1, true, true, None),
+            (0, 2, true, true, Some(Superseded::Copy)),
+            (0, 3, true, false, Some(Superseded::Restored(3))),
+            (1, 1, false, false, None),
+            (1, 1, false, true, Some(Superseded::OtherStore)),
+            (1, 1, true, false, Some(Superseded::OtherStore)),
+        ] {
+            let owner = Owner {
+                format: 1,
+                node: "a".into(),
+                store: HexBytes([uuid; 16]),
+                incarnation,
+                writer: "other".into(),
+                since_ms: 0,
+            };
+            assert_eq!(
+                judge(&store, &owner, has_backups, was_owner),
+                expected,
+                "{owner:?}"
+            );
+        }
+    }
+}

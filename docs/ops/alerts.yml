@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. Thresholds that depend on what you promise are marked.
+# Prometheus alert rules. docs/monitoring.md has the scrape configuration and the steps for each alert.
 groups:
   - name: ankusa
     rules:
@@ -6,20 +6,32 @@ groups:
         expr: absent(ankusa_core_busy_ratio)
         for: 1m
         labels: { severity: page }
-        annotations: { summary: "no node is scraped" }
+        annotations: { summary: "Prometheus is not scraping any ankusa node; check the service and the admin port" }
+      - alert: AnkusaNodeDown
+        # Needs a scrape job named ankusa.
+        expr: up{job="ankusa"} == 0
+        for: 1m
+        labels: { severity: page }
+        annotations: { summary: "Prometheus cannot scrape {{ $labels.instance }}; check the service and the admin port" }
+      - alert: AnkusaNotReady
+        # Needs a blackbox exporter job named ankusa-ready that probes /ready.
+        expr: probe_success{job="ankusa-ready"} == 0
+        for: 1m
+        labels: { severity: page }
+        annotations: { summary: "{{ $labels.instance }} is not ready; /ready on the admin port gives the cause" }
       - alert: AnkusaStoreFenced
         expr: increase(ankusa_wal_fences_total[5m]) > 0
         labels: { severity: page }
-        annotations: { summary: "a write or sync failed on {{ $labels.instance }}; look at its disk" }
+        annotations: { summary: "a write or sync failed on {{ $labels.instance }}; check its disk and kernel log" }
       - alert: AnkusaStoreUnavailable
         expr: sum by (instance) (increase(ankusa_ingest_requests_total{outcome=~"store_unavailable|store_full"}[5m])) > 0
         labels: { severity: page }
-        annotations: { summary: "{{ $labels.instance }} refuses hooks because of its store" }
+        annotations: { summary: "{{ $labels.instance }} is rejecting hooks because its store is full or cannot write; check /ready" }
       - alert: AnkusaShedding
         expr: increase(ankusa_load_shed_total[5m]) > 0
         for: 5m
         labels: { severity: page }
-        annotations: { summary: "{{ $labels.instance }} gets more than it can commit" }
+        annotations: { summary: "{{ $labels.instance }} is overloaded and rejecting hooks; check disk latency and CPU" }
       - alert: AnkusaDiskSoonFull
         # Adjust the margin of 5 GB to your ingest rate.
         expr: ankusa_store_free_bytes < ankusa_store_min_free_bytes + 5e9
@@ -31,13 +43,13 @@ groups:
         labels: { severity: ticket }
         annotations: { summary: "The TLS certificate of {{ $labels.instance }} expires within two weeks. Renew http.tls.cert and check the log for reload errors." }
       - alert: AnkusaDeliveriesLate
-        # Yours: how long a hook may wait for its sink.
+        # Set the threshold to your delivery latency objective.
         expr: ankusa_dispatch_oldest_due_age_seconds > 300
         for: 5m
         labels: { severity: ticket }
         annotations: { summary: "a delivery of {{ $labels.instance }} has been due for {{ $value | humanizeDuration }}" }
       - alert: AnkusaHookStuck
-        # Yours: how long a hook may be tried again. Those of a paused sink count too.
+        # Set the threshold to the longest acceptable delay. Hooks of paused sinks are included.
         expr: ankusa_dispatch_oldest_undelivered_age_seconds > 3600
         for: 5m
         labels: { severity: ticket }
@@ -45,28 +57,28 @@ groups:
       - alert: AnkusaDeadLetters
         expr: increase(ankusa_dispatch_dead_lettered_total[15m]) > 0
         labels: { severity: ticket }
-        annotations: { summary: "{{ $labels.instance }} gave deliveries up; see /v1/dlq" }
+        annotations: { summary: "{{ $labels.instance }} has new dead letters; see /v1/dlq" }
       - alert: AnkusaBreakerOpen
-        # A breaker closes with the next delivery that succeeds: without a hook there is none.
+        # A breaker stays open until a delivery succeeds, so the rule also requires waiting hooks.
         expr: ankusa_dispatch_breakers_open > 0 and ankusa_queue_pending + ankusa_queue_scheduled + ankusa_queue_inflight > 0
         for: 10m
         labels: { severity: ticket }
-        annotations: { summary: "a sink of {{ $labels.instance }} has been failing for ten minutes" }
+        annotations: { summary: "a sink of {{ $labels.instance }} has been failing for ten minutes; see ankusa hook waiting" }
       - alert: AnkusaHooksUnreadable
-        # Those that are due, and those that wait or are dead letters.
+        # Covers reads for delivery and for relocation.
         expr: increase(ankusa_dispatch_read_failures_total[15m]) > 0 or increase(ankusa_wal_read_failures_total[15m]) > 0
         labels: { severity: page }
-        annotations: { summary: "{{ $labels.instance }} cannot read hooks it keeps; see its log, then ankusa wal verify and ankusa wal repair with the node stopped" }
+        annotations: { summary: "{{ $labels.instance }} cannot read stored hooks; check its log, then stop it and run ankusa wal verify" }
       - alert: AnkusaIntakeStuck
         expr: ankusa_intake_reconcile_stuck > 0
         labels: { severity: page }
-        annotations: { summary: "{{ $value }} hooks of {{ $labels.instance }} are in one of their two places only, past their deadline" }
+        annotations: { summary: "{{ $value }} hooks of {{ $labels.instance }} are still missing from the disk or the intake log; the node's log gives the cause" }
       - alert: AnkusaIntakeDown
-        # More than one intake.probe_ms.
+        # Keep `for` longer than intake.probe_ms.
         expr: ankusa_intake_ready == 0
         for: 15s
         labels: { severity: page }
-        annotations: { summary: "{{ $labels.instance }} cannot confirm hooks in its intake log and refuses them; /ready says why" }
+        annotations: { summary: "{{ $labels.instance }} cannot use its intake log; /ready gives the cause" }
       - alert: AnkusaNodeSuperseded
         expr: ankusa_intake_superseded == 1
         labels: { severity: page }
@@ -77,28 +89,28 @@ groups:
         labels: { severity: ticket }
         annotations: { summary: "{{ $labels.instance }} is delivering hooks of another node with the same intake.node_id; stop the other node. If it never logged intake_superseded, also stop this one and run ankusa recover --from earliest" }
       - alert: AnkusaIntakeLag
-        # Three times intake.offset_flush_ms, and the time between two looks.
+        # Three times intake.offset_flush_ms, plus a margin for sampling.
         expr: ankusa_intake_offset_lag_seconds > 5
         for: 1m
         labels: { severity: ticket }
-        annotations: { summary: "the place of {{ $labels.instance }} in its intake log is {{ $value | humanizeDuration }} behind" }
+        annotations: { summary: "the stored intake log offset of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind; check /v1/wal" }
       - alert: AnkusaIntakeRefusing
-        # Yours: the share of hooks that may be told to come again.
+        # Set the threshold to the acceptable fraction of 503 responses.
         expr: sum by (instance) (rate(ankusa_ingest_requests_total{outcome="intake_unavailable"}[5m])) / sum by (instance) (rate(ankusa_ingest_requests_total[5m])) > 0.01
         for: 5m
         labels: { severity: page }
         annotations: { summary: "{{ $labels.instance }} refuses {{ $value | humanizePercentage }} of its hooks because of its intake log" }
       - alert: AnkusaIntakeCarried
-        # Yours: below intake.reconcile_deadline_ms, so that it comes before a hook is stuck.
+        # Keep the threshold below intake.reconcile_deadline_ms, so that this fires before AnkusaIntakeStuck.
         expr: ankusa_intake_reconcile_oldest_age_seconds > 10
         labels: { severity: ticket }
-        annotations: { summary: "a hook of {{ $labels.instance }} has been in one of its two places only for {{ $value | humanizeDuration }}" }
+        annotations: { summary: "a hook of {{ $labels.instance }} has been missing from the disk or the intake log for {{ $value | humanizeDuration }}" }
       - alert: AnkusaIntakeSlow
-        # Yours: what a provider waits for.
+        # Keep the threshold well below the timeouts of your providers.
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(ankusa_intake_publish_duration_seconds_bucket{outcome="ok"}[5m]))) > 0.25
         for: 10m
         labels: { severity: ticket }
-        annotations: { summary: "one in a hundred publishes of {{ $labels.instance }} takes {{ $value | humanizeDuration }}" }
+        annotations: { summary: "p99 publish latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}; check the brokers" }
       - alert: AnkusaIntakeThrottled
         expr: ankusa_intake_throttle_seconds > 0
         for: 5m
@@ -107,12 +119,12 @@ groups:
       - alert: AnkusaIntakeCertificate
         expr: ankusa_intake_certificate_end_timestamp_seconds > 0 and ankusa_intake_certificate_end_timestamp_seconds < time() + 1209600
         labels: { severity: ticket }
-        annotations: { summary: "a certificate of intake.kafka.ssl of {{ $labels.instance }} ends within two weeks" }
+        annotations: { summary: "a certificate of the intake log client of {{ $labels.instance }} expires within two weeks; renew it" }
       - alert: AnkusaVerifyFailures
-        # Yours: a wrong secret shows as all of a source's hooks.
+        # Lower the threshold if your sources get few hooks.
         expr: increase(ankusa_verify_failures_total[15m]) > 100
         labels: { severity: ticket }
-        annotations: { summary: "signatures do not verify on {{ $labels.instance }}" }
+        annotations: { summary: "signature verification is failing on {{ $labels.instance }}; the log gives the source and reason" }
       - alert: AnkusaDedupeFleetDown
         expr: avg_over_time(ankusa_dedupe_fleet_down[2m]) > 0.5
         labels: { severity: page }
@@ -133,7 +145,7 @@ groups:
         expr: increase(ankusa_core_reactor_stalls_total[5m]) > 10
         for: 5m
         labels: { severity: ticket }
-        annotations: { summary: "core {{ $labels.core }} of {{ $labels.instance }} does not get its CPU" }
+        annotations: { summary: "core {{ $labels.core }} of {{ $labels.instance }} is stalling; check for CPU contention or throttling" }
       - alert: AnkusaBackupFailing
         expr: increase(ankusa_backup_store_failures_total[15m]) > 0
         labels: { severity: ticket }
@@ -145,7 +157,7 @@ groups:
         labels: { severity: ticket }
         annotations: { summary: "the newest backup in the {{ $labels.store }} store of {{ $labels.instance }} is {{ $value | humanizeDuration }} old" }
       - alert: AnkusaBackupOld
-        # Yours: backup.max_age_ms; under wal.type dual at most half of the topic's retention.
+        # Set the threshold to backup.max_age_ms; in dual mode, at most half of the log's retention.
         expr: ankusa_backup_age_seconds > 3600
         for: 5m
         labels: { severity: page }
@@ -158,4 +170,4 @@ groups:
       - alert: AnkusaLogLinesDropped
         expr: increase(ankusa_log_lines_dropped_total[15m]) > 0
         labels: { severity: ticket }
-        annotations: { summary: "nobody takes the log of {{ $labels.instance }} fast enough" }
+        annotations: { summary: "{{ $labels.instance }} is dropping log lines; check the log collector" }

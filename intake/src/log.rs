@@ -378,11 +378,11 @@ impl fmt::Display for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Readiness::Up => "up",
-            Readiness::Unknown => "not asked yet",
+            Readiness::Unknown => "not checked yet",
             Readiness::Unreachable => "no broker answers",
             Readiness::NoLeader => "the partition has no leader",
-            Readiness::NotFound => "the topic or partition is not there",
-            Readiness::Denied => "the log refuses us",
+            Readiness::NotFound => "the topic or partition does not exist",
+            Readiness::Denied => "the log denied access",
         })
     }
 }

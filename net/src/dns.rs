@@ -50,7 +50,7 @@ pub enum ResolveError {
         detail: Arc<str>,
     },
     /// Too many lookups are waiting.
-    #[error("too many name lookups are waiting")]
+    #[error("too many DNS lookups are waiting")]
     Busy,
 }
 

@@ -45,8 +45,8 @@ pub enum HomeError {
     /// Shard directories without a `store.json`: state was wiped, or files of another store were
     /// put here.
     #[error(
-        "{dir}: has shard directories but no store.json; they belong to another store. \
-         Move them away, or put their store.json back: {remedy}"
+        "{dir}: has shard directories but no store.json. Move them away, or restore their \
+         store.json: {remedy}"
     )]
     Orphaned {
         /// The directory.
@@ -76,8 +76,8 @@ pub enum HomeError {
     },
     /// A restore goes into an empty directory only.
     #[error(
-        "{dir}: not empty (it has {what}); a restore goes into an empty data directory only. Move \
-         what is there away"
+        "{dir}: not empty (it has {what}); a restore needs an empty data directory. Move the \
+         contents away and keep them: they may include acked hooks"
     )]
     NotEmpty {
         /// The directory.
@@ -106,7 +106,10 @@ pub enum HomeError {
         remedy: String,
     },
     /// Written by a newer release.
-    #[error("{file}: format {got} is newer than {STORE_FORMAT}, the newest this release knows")]
+    #[error(
+        "{file}: format {got} is newer than {STORE_FORMAT}, the newest that this release \
+         supports; upgrade ankusa"
+    )]
     Newer {
         /// The file.
         file: PathBuf,

@@ -310,7 +310,7 @@ impl SimLog {
 
     /// Deleted and made again: another log under the same name.
     fn recreate(&self) {
-        self.0.trace.note(format_args!("log: made anew"));
+        self.0.trace.note(format_args!("log: recreated"));
         self.0.records.borrow_mut().clear();
         self.0.head.set(0);
         self.0.earliest.set(0);

@@ -140,7 +140,7 @@ impl Sinks {
         self.world.sleep_us(delay_us).await;
         if self.refuses.get() && id[15] % 32 == 7 && sink == 1 {
             self.trace
-                .note(format_args!("{name} refuses {number} for good"));
+                .note(format_args!("{name} rejects {number} permanently"));
             self.book.refused.borrow_mut().insert((id, name));
             return Outcome::Permanent {
                 cause: Cause::Status(422),

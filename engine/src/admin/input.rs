@@ -133,7 +133,7 @@ impl<'de> Deserialize<'de> for Members {
                 let mut map = Map::new();
                 while let Some((name, value)) = access.next_entry::<String, Value>()? {
                     if map.insert(name, value).is_some() {
-                        return Err(A::Error::custom("a member stands twice"));
+                        return Err(A::Error::custom("duplicate JSON member"));
                     }
                 }
                 Ok(Members(map))

@@ -20,13 +20,16 @@ const ANSWER_BYTES_MAX: u64 = 128 << 20;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     /// Nobody listens there.
-    #[error("no node answers at {0}: {1} (admin.ip and admin.port say where it is)")]
+    #[error(
+        "cannot connect to the node at {0}: {1} (check that it is running, and admin.ip and \
+         admin.port)"
+    )]
     Unreachable(SocketAddr, io::Error),
     /// The connection broke.
     #[error("the node at {0} did not answer: {1}")]
     Broken(SocketAddr, io::Error),
     /// What came back is not an answer.
-    #[error("the answer of {0} is not understood: {1}")]
+    #[error("invalid response from {0}: {1}")]
     Odd(SocketAddr, &'static str),
     /// The node refused.
     #[error("the node answered {status}{}", word.as_deref().map(explain).unwrap_or_default())]
@@ -114,7 +117,7 @@ pub(super) fn call(
     ) {
         (200..=299, Ok(value)) => Ok(value),
         (200..=299, Err(_)) if bytes.is_empty() => Ok(Value::Null),
-        (200..=299, Err(_)) => Err(CallError::Odd(to, "it is not JSON, or it was cut")),
+        (200..=299, Err(_)) => Err(CallError::Odd(to, "it is not JSON, or it is truncated")),
         (status, body) => {
             let word = body
                 .ok()

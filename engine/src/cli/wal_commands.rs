@@ -276,7 +276,7 @@ fn repair(
 
 /// Only the whole word will do: what is given up is gone.
 fn asked() -> bool {
-    eprint!("Write yes to carry this out: ");
+    eprint!("Type yes to apply this repair: ");
     let mut line = String::new();
     io::stdin().read_line(&mut line).is_ok() && line.trim() == "yes"
 }

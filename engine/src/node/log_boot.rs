@@ -123,7 +123,8 @@ fn refuse_foreign(store: Option<&str>, config: &str) -> Result<(), String> {
 fn same_partition(stamped: Option<u32>, ours: u32) -> Result<(), String> {
     match stamped {
         Some(stamped) if stamped != ours => Err(format!(
-            "the store's partition of the intake log is {stamped}, this boot publishes to {ours}: start again"
+            "the store uses partition {stamped} of the intake log, but the node is publishing to \
+             {ours}: restart the node"
         )),
         _ => Ok(()),
     }
@@ -187,7 +188,7 @@ async fn open_ways(core: &Rc<Core>, intake: &Arc<Intake>, partition: u32) -> Res
     });
     for (index, opened) in opened.await.into_iter().enumerate() {
         let opened = opened.map_err(|e| e.to_string())?;
-        opened.map_err(|e| format!("core {index}: the intake log's client: {e}"))?;
+        opened.map_err(|e| format!("core {index}: cannot start the intake log client: {e}"))?;
     }
     Ok(())
 }

@@ -111,7 +111,7 @@ fn format(format: LogFormat) -> LineFormat {
 pub fn serve(config: Config, log: &Log) -> Exit {
     let (events, inbox) = channel();
     if let Err(error) = signals::watch(events.clone()) {
-        return fail(&format!("cannot watch signals: {error}"));
+        return fail(&format!("cannot install signal handlers: {error}"));
     }
     let open_max = descriptors::raise();
     if let Some(finding) = preflight::prepare_process().first() {

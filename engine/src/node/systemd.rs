@@ -25,7 +25,7 @@ pub fn extend_timeout(within: Duration) {
 pub fn reloading() {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => tell(&[NotifyState::Reloading, now]),
-        Err(error) => tracing::debug!(%error, "telling the service manager"),
+        Err(error) => tracing::debug!(%error, "cannot notify systemd"),
     }
 }
 
@@ -75,6 +75,6 @@ impl Watchdog {
 
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::debug!(%error, "telling the service manager");
+        tracing::debug!(%error, "cannot notify systemd");
     }
 }

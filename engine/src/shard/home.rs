@@ -98,7 +98,7 @@ impl HomeKeeper {
         spawned.map_err(failed)?;
         let done = asked
             .await
-            .map_err(|_: AskError| failed("a thread ended"))?;
+            .map_err(|_: AskError| failed("a thread exited unexpectedly"))?;
         done.map_err(failed)
     }
 }

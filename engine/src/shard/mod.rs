@@ -257,13 +257,14 @@ impl<D: Disk> Shard<D> {
                     ..
                 }) if source.kind() != ErrorKind::NotFound => {
                     return Err(OpenError::Io {
-                        doing: "reading dedupe rows (when it stays so, `ankusa wal verify` names \
-                                the file and `ankusa wal repair` gives its rows up)",
+                        doing: "reading dedupe rows (if the error persists, `ankusa wal verify` \
+                             names the file and `ankusa wal repair` discards its rows)",
                         source,
                     });
                 }
                 Err(damage) => {
-                    tracing::error!(shard = %self.id, %damage, "dedupe rows are lost");
+                    tracing::error!(shard = %self.id, %damage, "dedupe rows are lost; provider retries of those events will be stored \
+                         again");
                 }
             }
             rest().await;

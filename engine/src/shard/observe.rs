@@ -171,7 +171,7 @@ impl Observer for CoreObserver {
         let site = &source.verify_sites[reason as usize];
         if let Some(left_out) = site.admit(VERIFY_FAILED_EVERY) {
             let (source, reason) = (source.name.as_str(), reason.as_str());
-            tracing::warn!(left_out, source, reason, "a request did not verify");
+            tracing::warn!(left_out, source, reason, "request verification failed");
         }
     }
 

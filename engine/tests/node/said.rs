@@ -45,7 +45,7 @@ fn requests_that_do_not_verify_are_said_once_per_source_and_reason() {
     }
     // What is logged is written by the time that the process has ended.
     node.stop();
-    let said = lines(&node, "a request did not verify");
+    let said = lines(&node, "request verification failed");
     let said: Vec<[&str; 3]> = said
         .iter()
         .map(|line| ["level", "source", "reason"].map(|key| line[key].as_str().unwrap()))

@@ -28,7 +28,7 @@ const BURIAL_WAIT: Duration = Duration::from_secs(10);
 
 const GONE: Failure = Failure {
     class: Class::Unavailable,
-    reason: "the client is gone",
+    reason: "the client is closed",
 };
 
 pub(super) enum Chore {

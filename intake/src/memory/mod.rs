@@ -356,7 +356,7 @@ impl IntakeLog for MemoryLog {
 
     fn describe(&self) -> String {
         format!(
-            "the memory log in {} (ON THIS HOST: for tests and try-outs only)",
+            "(local test log at {}, ON THIS HOST: for tests and try-outs only)",
             self.dir.display()
         )
     }

@@ -174,7 +174,7 @@ async fn accept<S: WebService>(shared: Rc<Shared>, listener: Rc<Listener>, servi
             }
             Err(_) if shared.stopping.get() => return,
             Err(error) => {
-                tracing::warn!(%error, address = %listener.local_addr(), "accepting a connection");
+                tracing::warn!(%error, address = %listener.local_addr(), "cannot accept an admin connection");
                 Timer::new(ACCEPT_PAUSE).await;
             }
         }
@@ -265,8 +265,8 @@ async fn serve<S: WebService>(entry: Entry, stream: TcpStream, service: Rc<S>) {
     .await;
     match ended {
         Some(Ok(())) => {}
-        Some(Err(error)) => tracing::debug!(%error, "operator connection"),
-        None => tracing::debug!("operator connection too slow"),
+        Some(Err(error)) => tracing::debug!(%error, "admin connection failed"),
+        None => tracing::debug!("admin connection timed out"),
     }
 }
 

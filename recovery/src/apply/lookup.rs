@@ -70,11 +70,11 @@ pub(super) fn read(record: &Replayed) -> Result<Read<'_>, (Readable, &'static st
     };
     let (seq, id) = (Seq(record.seq), HookId(record.id));
     let what = if envelope.seq != seq {
-        "its headers name another seq than its envelope"
+        "the seq in its headers differs from its envelope"
     } else if envelope.id != id {
-        "its headers name another hook than its envelope"
+        "the hook id in its headers differs from its envelope"
     } else if seq.0 == 0 || seq.0 >= SEQ_END {
-        "a seq that no store hands out"
+        "the seq is out of range"
     } else {
         return Ok(Read {
             seq,

@@ -168,7 +168,7 @@ pub fn pick(
     };
     match asked {
         Some(number) if !found.contains(&number) => Err(none(format!(
-            "there is no backup {number}; there are {found:?}"
+            "there is no backup {number}; available: {found:?}"
         ))),
         Some(number) => read(folder, key, number),
         None => match found.first() {

@@ -76,7 +76,7 @@ impl FrameCheck {
     pub fn end(&self) -> Result<(), &'static str> {
         match self.at {
             At::Frame => Ok(()),
-            _ => Err("the last frame is cut"),
+            _ => Err("the last frame is truncated"),
         }
     }
 
@@ -107,7 +107,7 @@ impl FrameCheck {
             return Err("records do not fill their frame");
         }
         if self.sum.finish() != self.expected_sum {
-            return Err("payload checksum");
+            return Err("payload checksum mismatch");
         }
         self.at = match self.frame_left {
             0 => At::Frame,
@@ -151,7 +151,7 @@ impl FrameCheck {
     fn record_ends(&mut self) -> Result<(), &'static str> {
         let crc = self.number(0);
         if self.body.clone().finalize() != crc {
-            return Err("record checksum");
+            return Err("record checksum mismatch");
         }
         self.sum.add(crc);
         self.records_left -= 1;

@@ -249,10 +249,10 @@ fn split(bytes: &[u8]) -> Result<(Vec<u8>, &[u8]), ManifestError> {
     let malformed = |what: &str| ManifestError::Malformed(what.into());
     let end = bytes.iter().take(256).position(|b| *b == b'\n');
     let end = end.ok_or_else(|| malformed("no first line"))?;
-    let line = std::str::from_utf8(&bytes[..end]).map_err(|_| malformed("first line"))?;
+    let line = std::str::from_utf8(&bytes[..end]).map_err(|_| malformed("invalid first line"))?;
     let words: Vec<&str> = line.split(' ').collect();
     let [FIRST_WORD, format, ALGORITHM, tag] = words[..] else {
-        return Err(malformed("first line"));
+        return Err(malformed("invalid first line"));
     };
     let number: u32 = format.parse().map_err(|_| malformed("format"))?;
     if number == 0 || number.to_string() != format {

@@ -81,7 +81,7 @@ pub fn may_claim(prefix: &str, found: &Owner, me: &Owner) -> Result<(), SendErro
         return Err(SendError::Shared {
             prefix: prefix.into(),
             what: format!(
-                "incarnation {} of this store writes there, and this is incarnation {}",
+                "incarnation {} of this store owns the prefix, and this is incarnation {}",
                 found.incarnation, me.incarnation
             ),
         });

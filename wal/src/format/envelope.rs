@@ -248,10 +248,11 @@ impl<'a> Envelope<'a> {
         if version != ENVELOPE_VERSION {
             return Err(bad("unknown envelope version"));
         }
-        let verification = Verification::from_u8(take.u8()?).ok_or(bad("envelope verification"))?;
+        let verification = Verification::from_u8(take.u8()?)
+            .ok_or(bad("invalid verification state in envelope"))?;
         let flags = take.u8()?;
         if flags & !ENVELOPE_FLAG_DEDUPE != 0 {
-            return Err(bad("envelope flags"));
+            return Err(bad("invalid envelope flags"));
         }
         let dedupe_ttl_s = take.u32()?;
         let seq = Seq(take.u64()?);

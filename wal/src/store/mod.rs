@@ -190,7 +190,7 @@ impl<D: Disk> Store<D> {
         if report.segments_scanned > SEGMENTS_SCANNED_MAX
             && let Err(error) = store.checkpoint().await
         {
-            tracing::warn!(shard = %store.inner.config.shard, %error, "no checkpoint after a long open");
+            tracing::warn!(shard = %store.inner.config.shard, %error, "checkpoint after startup failed");
         }
         Ok((store, report))
     }

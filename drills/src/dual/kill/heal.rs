@@ -28,13 +28,13 @@ impl Run<'_> {
         load.stop();
         self.damage(began)?;
         if command(&self.node, &["wal", "verify"]).is_ok() {
-            bail!("damaged, and called sound");
+            bail!("wal verify did not detect the damage");
         }
         let died = self.command_dies("recover", failpoint)?;
         if failpoint.starts_with("heal.noted") || failpoint.starts_with("repair.") {
             let said = command(&self.node, &["recover"])?;
             if !said.contains("recovered from the log: seq") {
-                bail!("nothing came back: {said}");
+                bail!("nothing was recovered: {said}");
             }
         }
         Ok(died)

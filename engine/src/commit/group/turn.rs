@@ -120,7 +120,8 @@ pub(super) async fn sweep<D: Disk>(inner: Rc<Inner<D>>) {
         if held_for % SWEEPS_TO_SAY == SWEEPS_HELD {
             tracing::warn!(
                 shard = %inner.store.shard(),
-                "the store is full: hooks of the intake log wait until deliveries, or you, make room"
+                "the store is full: hooks from the intake log wait until deliveries free space \
+                 or you add some"
             );
         }
     }

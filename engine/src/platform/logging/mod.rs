@@ -33,7 +33,7 @@ pub use writer::{LineWriter, QUEUE_BYTES_MAX, QUEUE_LINES_MAX, WriterThread};
 #[derive(Debug, Error)]
 pub enum LogError {
     /// The writer's thread.
-    #[error("no thread for the log: {0}")]
+    #[error("cannot start the logging thread: {0}")]
     Thread(#[from] io::Error),
     /// Somebody has set it up before.
     #[error("logging is set up already")]

@@ -219,45 +219,45 @@ use Scale::{Micro, Milli, Whole};
 
 families! {
     IngestRequests "ankusa_ingest_requests_total" Counter, [Sources, Words("outcome", IngestOutcome::WORDS)], false,
-        "Requests that found their source, by what became of them.";
+        "Requests to a configured source, by outcome.";
     IngestDuration "ankusa_ingest_duration_seconds" Histogram(Micro), [], false,
-        "From a whole request, its body included, to its answer.";
+        "Time from receiving the complete request to the response.";
     IngestRefused "ankusa_ingest_refused_total" Counter, [Words("reason", RefusedReason::WORDS)], false,
-        "Requests refused before a source judged them.";
+        "Requests rejected before a source processed them, by reason.";
     IngestMalformed "ankusa_ingest_malformed_total" Counter, [Words("reason", Doubt::WORDS)], false,
-        "Requests refused as malformed, by what of them is in doubt.";
+        "Malformed HTTP requests, by reason.";
     IngestBodyBytes "ankusa_ingest_body_bytes" GaugeSum(Whole), [], false,
-        "Bytes of the bodies that requests hold.";
+        "Bytes of request bodies held in memory.";
     IngestEvicted "ankusa_ingest_connections_evicted_total" Counter, [], false,
-        "Connections that only waited and were closed to make room for others.";
+        "Idle connections closed to make room for new ones.";
     IngestHandshakeFailures "ankusa_ingest_handshake_failures_total" Counter, [], false,
         "Connections whose TLS handshake or PROXY protocol header was invalid or timed out.";
     IngestCertificateEnd "ankusa_ingest_certificate_end_timestamp_seconds" GaugeMax(Whole), [], false,
         "Expiry of the certificate in use on the ingest port, in seconds since 1970; 0 without TLS.";
     IngestAcceptFailures "ankusa_ingest_accept_failures_total" Counter, [], false,
-        "Connections that could not be accepted, mostly for want of file descriptors.";
+        "Failures to accept a connection, usually because file descriptors ran out.";
     VerifyFailures "ankusa_verify_failures_total" Counter, [], false,
         "Requests whose signature did not verify.";
     LoadShed "ankusa_load_shed_total" Counter, [], false,
-        "Requests refused because too much was waiting.";
+        "Requests rejected because a queue was full.";
     WalCommitDuration "ankusa_wal_commit_duration_seconds" Histogram(Micro), [], false,
-        "From the queueing of a hook to its answer, once its group is durable.";
+        "Time from queueing a hook until its group is durable.";
     WalSyncDuration "ankusa_wal_sync_duration_seconds" Histogram(Micro), [], false,
-        "Write and sync of a group.";
+        "Time to write and sync a group.";
     WalCommitBatchSize "ankusa_wal_commit_batch_size" Histogram(Whole), [], false,
-        "Records in a group.";
+        "Records per group.";
     WalFences "ankusa_wal_fences_total" Counter, [], false,
         "Failed writes or syncs that started a new segment.";
     WalReadFailures "ankusa_wal_read_failures_total" Counter, [], false,
-        "Live hooks that could not be read when they were to be moved; each counts once a minute.";
+        "Live hooks that could not be read for relocation; each counts once a minute.";
     DispatchDeliveries "ankusa_dispatch_deliveries_total" Counter, [Words("result", DeliveryResult::WORDS), Sinks], false,
-        "Delivery attempts, by how they ended.";
+        "Delivery attempts, by result.";
     DispatchAttemptDuration "ankusa_dispatch_attempt_duration_seconds" Histogram(Micro), [], false,
-        "One delivery attempt, reading the hook included.";
+        "Duration of a delivery attempt, including reading the hook.";
     DispatchDeadLettered "ankusa_dispatch_dead_lettered_total" Counter, [], false,
-        "Deliveries given up on.";
+        "Deliveries moved to the dead-letter queue.";
     DispatchBreakerTransitions "ankusa_dispatch_breaker_transitions_total" Counter, [], false,
-        "Changes of state of the sinks' breakers.";
+        "State changes of sink breakers.";
     DispatchReadFailures "ankusa_dispatch_read_failures_total" Counter, [], false,
         "Hooks that could not be read for delivery; they stay due.";
     DispatchBreakersOpen "ankusa_dispatch_breakers_open" GaugeMax(Whole), [], false,
@@ -267,31 +267,31 @@ families! {
     DispatchPausedHooks "ankusa_dispatch_paused_hooks" GaugeSum(Whole), [], false,
         "Deliveries that wait for a paused sink.";
     QueuePending "ankusa_queue_pending" GaugeSum(Whole), [], false,
-        "Deliveries that could start now.";
+        "Deliveries that are due and have not started.";
     QueueScheduled "ankusa_queue_scheduled" GaugeSum(Whole), [], false,
         "Deliveries waiting for their next attempt.";
     QueueInflight "ankusa_queue_inflight" GaugeSum(Whole), [], false,
-        "Deliveries under way.";
+        "Deliveries in progress.";
     QueueInflightBytes "ankusa_queue_inflight_bytes" GaugeSum(Whole), [], false,
-        "Bytes of the deliveries under way.";
+        "Bytes of the deliveries in progress.";
     QueueDead "ankusa_queue_dead" GaugeSum(Whole), [], false,
         "Dead letters.";
     OldestDueAge "ankusa_dispatch_oldest_due_age_seconds" GaugeMax(Milli), [], false,
-        "How long the oldest delivery that could start has been due.";
+        "How long the oldest due delivery has waited to start.";
     OldestUndeliveredAge "ankusa_dispatch_oldest_undelivered_age_seconds" GaugeMax(Milli), [], false,
-        "Since the receipt of the oldest hook that a sink does not have yet, between attempts too.";
+        "Age of the oldest undelivered hook, including hooks waiting for a retry.";
     StoreHooks "ankusa_store_hooks" GaugeSum(Whole), [], false,
         "Live hooks.";
     StoreDeliveries "ankusa_store_deliveries" GaugeSum(Whole), [], false,
         "Unfinished deliveries.";
     StoreDiskBytes "ankusa_store_disk_bytes" GaugeSum(Whole), [], false,
-        "Bytes of the store's segment slots and files of dedupe keys.";
+        "Bytes of the store's segment slots and dedupe files.";
     StoreLiveBytes "ankusa_store_live_bytes" GaugeSum(Whole), [], false,
         "Bytes of the records of live hooks.";
     StoreDeadBytes "ankusa_store_dead_bytes" GaugeSum(Whole), [], false,
-        "Bytes of the log that no live hook needs; checkpoints and relocation free them.";
+        "WAL bytes that no live hook needs; checkpoints and relocation free them.";
     StoreOldestLiveSeq "ankusa_store_oldest_live_seq" GaugePerCore(Whole), [], false,
-        "The lowest seq of a live hook in a shard of the core; 0 without one.";
+        "Lowest seq of a live hook on the core; 0 if there is none.";
     StoreFreeBytes "ankusa_store_free_bytes" GaugeMax(Whole), [], false,
         "Free bytes of the store's file system.";
     StoreMinFreeBytes "ankusa_store_min_free_bytes" GaugeMax(Whole), [], false,
@@ -301,19 +301,19 @@ families! {
     StoreSlotsSpare "ankusa_store_slots_spare" GaugeSum(Whole), [], false,
         "Segment slots ready for use.";
     StoreAppendedBytes "ankusa_store_appended_bytes_total" Counter, [], false,
-        "Bytes appended, padding included.";
+        "Bytes appended to the WAL, including padding.";
     StoreHookBytes "ankusa_store_hook_bytes_total" Counter, [], false,
-        "Bytes of the records of new hooks among them.";
+        "Bytes of new hook records appended to the WAL.";
     StoreCheckpointBytes "ankusa_store_checkpoint_bytes_total" Counter, [], false,
         "Bytes of checkpoints written.";
     StoreDedupeRowsDropped "ankusa_store_dedupe_rows_dropped_total" Counter, [], false,
-        "Dedupe keys that left the disk before their time: a restart does not know them.";
+        "Dedupe keys removed from disk before they expired; they are lost at a restart.";
     CommitQueue "ankusa_commit_queue_records" GaugeSum(Whole), [], false,
-        "Hooks waiting for a group.";
+        "Hooks waiting for a commit.";
     CommitQueueBytes "ankusa_commit_queue_bytes" GaugeSum(Whole), [], false,
-        "Bytes of the hooks waiting for a group.";
+        "Bytes of the hooks waiting for a commit.";
     DedupeKeys "ankusa_dedupe_keys" GaugeSum(Whole), [], false,
-        "Dedupe keys kept.";
+        "Dedupe keys in memory.";
     DedupeEvicted "ankusa_dedupe_evicted_total" Counter, [], false,
         "Dedupe keys evicted before their TTL because dedupe.max_keys was reached.";
     DedupeMismatches "ankusa_dedupe_mismatches_total" Counter, [], false,
@@ -337,11 +337,11 @@ families! {
     DedupeFleetResets "ankusa_dedupe_fleet_resets_total" Counter, [], false,
         "Times that Redis was found to have lost its keys.";
     QuarantineHooks "ankusa_quarantine_hooks" GaugeSum(Whole), [], false,
-        "Hooks in quarantine.";
+        "Always 0: quarantine is not implemented.";
     QuarantineBytes "ankusa_quarantine_bytes" GaugeSum(Whole), [], false,
-        "Bytes of the hooks in quarantine.";
+        "Always 0: quarantine is not implemented.";
     BackupRuns "ankusa_backup_runs_total" Counter, [Words("result", BackupResult::WORDS)], false,
-        "Backups, by how they ended.";
+        "Backup runs, by result.";
     BackupAge "ankusa_backup_age_seconds" GaugeMax(Milli), [], false,
         "Age of the newest backup in any store.";
     BackupStoreAge "ankusa_backup_store_age_seconds" GaugeMax(Milli), [Words("store", &["primary", "secondary"])], false,
@@ -349,7 +349,7 @@ families! {
     BackupStoreFailures "ankusa_backup_store_failures_total" Counter, [Words("store", &["primary", "secondary"])], false,
         "Failed backups in each store.";
     LogLinesDropped "ankusa_log_lines_dropped_total" Counter, [], false,
-        "Log lines dropped because nobody took them.";
+        "Log lines dropped because standard error was not read fast enough.";
     ConfigReloadFailed "ankusa_config_reload_failed" GaugeMax(Whole), [], false,
         "1 if the last configuration reload was refused and the old configuration is still in effect.";
     ProcessResidentMemory "ankusa_process_resident_memory_bytes" GaugeMax(Whole), [], false,
@@ -359,38 +359,38 @@ families! {
     CoreQueueDepth "ankusa_core_queue_depth" GaugePerCore(Whole), [], false,
         "Requests waiting on the core.";
     CoreStalls "ankusa_core_reactor_stalls_total" CounterPerCore, [], false,
-        "Times the core did not come round for too long.";
+        "Stalls of the core's event loop.";
     CoreBusy "ankusa_core_busy_ratio" GaugePerCore(Milli), [], false,
-        "Share of the time that the core was busy.";
+        "Fraction of time that the core was busy.";
     CoreConnections "ankusa_core_connections" GaugePerCore(Whole), [], false,
         "Open ingest connections of the core.";
 
     IntakePublishDuration "ankusa_intake_publish_duration_seconds" Histogram(Micro), [Words("outcome", PublishOutcome::WORDS)], true,
-        "Publish of a record to the intake log.";
+        "Time to publish a record to the intake log.";
     IntakeFailures "ankusa_intake_failures_total" Counter, [Words("class", IntakeClass::WORDS)], true,
-        "Failed publishes.";
+        "Failed publishes to the intake log, by error class.";
     IntakePendingRecords "ankusa_intake_pending_records" GaugeSum(Whole), [], true,
-        "Records not yet confirmed in both places.";
+        "Hooks not yet confirmed both on disk and in the intake log.";
     IntakePendingBytes "ankusa_intake_pending_bytes" GaugeSum(Whole), [], true,
-        "Bytes of these records.";
+        "Bytes of the hooks not yet confirmed both on disk and in the intake log.";
     IntakeReconcileOldestAge "ankusa_intake_reconcile_oldest_age_seconds" GaugeMax(Milli), [], true,
-        "Age of the oldest record that the reconciler holds.";
+        "Age of the oldest hook whose local write or publish is being retried.";
     IntakeReconcileStuck "ankusa_intake_reconcile_stuck" GaugeSum(Whole), [], true,
-        "Records that were not completed within their deadline.";
+        "Hooks whose commit is still incomplete after intake.reconcile_deadline_ms.";
     IntakeReconciled "ankusa_intake_reconciled_total" Counter, [Words("half", Half::WORDS)], true,
-        "Missing halves that were completed.";
+        "Local writes and publishes that succeeded on a retry.";
     IntakeRefused "ankusa_intake_refused_total" Counter, [Words("reason", IntakeRefusal::WORDS)], true,
-        "Hooks refused because of the intake.";
+        "Hooks rejected because of the intake log, by reason.";
     IntakeOffsetLag "ankusa_intake_offset_lag_seconds" GaugeMax(Milli), [], true,
-        "Age of the oldest record of this node above the offset; 0 when idle.";
+        "Age of this node's oldest record after the stored intake offset; 0 when idle.";
     IntakeReady "ankusa_intake_ready" GaugeMax(Whole), [], true,
-        "1 while the intake log answers and its topic is as it must be.";
+        "1 while the intake log is reachable and correctly configured.";
     IntakeCertificateEnd "ankusa_intake_certificate_end_timestamp_seconds" GaugeMax(Whole), [], true,
-        "When the first of the intake client's certificates ends, in seconds since 1970; 0 without one.";
+        "Earliest expiry of the intake client's certificates, in Unix seconds; 0 if there is none.";
     IntakeReplay "ankusa_intake_replay_total" Counter, [Words("result", ReplayResult::WORDS)], true,
         "Records replayed from the intake log.";
     IntakeReplayDuration "ankusa_intake_replay_duration_seconds" Histogram(Micro), [], true,
-        "One boot replay.";
+        "Duration of the intake log replay at startup.";
     IntakeThrottle "ankusa_intake_throttle_seconds" GaugeMax(Milli), [], true,
         "Longest delay that a Kafka quota imposed on a publish in about the last minute.";
     IntakeSuperseded "ankusa_intake_superseded" GaugeMax(Whole), [], true,

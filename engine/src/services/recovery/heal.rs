@@ -58,7 +58,7 @@ pub fn look(
         ..Healing::default()
     };
     for hook in report.map_err(|e| fault(&e))?.lost_hooks {
-        let found = format!("{}, and it is live", hook.damage);
+        let found = format!("{}, and it is undelivered", hook.damage);
         healing.lost.add_hook(hook.seq, hook.id);
         healing.lost.found.push(found);
         healing.unreadable.push(hook.seq);
@@ -187,7 +187,7 @@ impl Healing {
         for seq in self.lost.hooks.keys().filter(is_gone) {
             let id = &self.lost.hooks[seq];
             lines.push(format!(
-                "shard {shard}: LOST: the hook of seq {seq}, id {id}"
+                "shard {shard}: LOST: the hook with seq {seq}, id {id}"
             ));
         }
         lines
@@ -276,7 +276,10 @@ mod tests {
                 "shard 0: already stored or delivered: seq 7",
                 "shard 0: not in the log: seq 4, seq 8, seq 10, seq 41 (never assigned, or \
                  removed by retention)",
-                &format!("shard 0: LOST: the hook of seq 41, id {}", HookId([2; 16])),
+                &format!(
+                    "shard 0: LOST: the hook with seq 41, id {}",
+                    HookId([2; 16])
+                ),
             ]
         );
         let mut open = Healing::default();

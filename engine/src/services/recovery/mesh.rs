@@ -86,7 +86,7 @@ pub(crate) async fn at_boot_with(
         )
         .await
     });
-    let gone = || Err(Refusal::Node(failed("the commit queue is gone")));
+    let gone = || Err(Refusal::Node(failed("the commit queue is closed")));
     let summary = driven.await.unwrap_or_else(gone);
     if let Ok(summary) = &summary {
         port.count(summary.counts);
@@ -207,7 +207,7 @@ impl MeshPort {
         Box::pin(async move {
             asked
                 .await
-                .map_err(|_| failed(format_args!("core {to} ended")))?
+                .map_err(|_| failed(format_args!("core {to} stopped")))?
         })
     }
 

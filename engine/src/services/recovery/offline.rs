@@ -159,10 +159,10 @@ fn work(
         let done = host.within(TaskClass::Commit, async move {
             looked_at(&*looking, work).await
         });
-        let gone = || Err("the commit queue is gone".into());
+        let gone = || Err("the commit queue is closed".into());
         done.await.unwrap_or_else(gone)
     })?;
-    core.join().map_err(|e| format!("the core ended: {e}"))?
+    core.join().map_err(|e| format!("the core stopped: {e}"))?
 }
 
 fn asked(config: &Config, intake: &IntakeConfig, request: &Request, shards: u16) -> Options {

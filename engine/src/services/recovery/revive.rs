@@ -116,7 +116,7 @@ async fn copy<D: Disk>(
     drop(hook);
     let envelope = Envelope::parse(&value).map_err(|_| "it cannot be read")?;
     let id = envelope.id;
-    let names = sources(envelope.tenant, envelope.source).ok_or("its source is gone again")?;
+    let names = sources(envelope.tenant, envelope.source).ok_or("its source was removed again")?;
     let (mut sinks, mut new) = (Vec::new(), Vec::new());
     for name in &names {
         let mut state = commit.store().state_mut();
@@ -172,7 +172,7 @@ async fn copy<D: Disk>(
         Outcome::Fenced => Err("a write failed"),
         Outcome::Durable if copied.get().is_some() => Ok(copied.get()),
         Outcome::Durable => match id_of_dead(commit.store(), seq, waiting) {
-            Some(_) => Err("a group had no room for it"),
+            Some(_) => Err("it did not fit into a group"),
             None => Ok(None),
         },
     }

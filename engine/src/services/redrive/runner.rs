@@ -155,7 +155,8 @@ impl Runner {
             walk.was_running = false;
             put(shard, part.state_record(slot, now_ms));
             tracing::warn!(replay = %part.id, shard = %shard.id,
-                "replay paused: what it moved died again");
+                "replay paused: the resent hooks became dead letters again; fix the sink and \
+                 resume");
             return;
         }
         let budget = walk.pace.take(part.per_second, self.shards);

@@ -80,7 +80,7 @@ fn topic_that_is_gone_is_waited_for_and_named_with_the_command_that_makes_it() {
     let sink = Sink::start(200);
     let mut dual = Dual::start(sink.address, MEMORY);
     dual.accepted("k");
-    dual.log_does("missing", "the topic or partition is not there");
+    dual.log_does("missing", "the topic or partition does not exist");
     dual.0.stop();
     let command = "Create it: kafka-topics.sh --bootstrap-server ";
     let recovered = binary()
@@ -109,7 +109,7 @@ fn hooks_in_the_store_are_delivered_while_a_boot_waits_for_the_log() {
     let mut dual = Dual::start(sink.address, MEMORY);
     dual.pause(true);
     (0..5).for_each(|n| drop(dual.accepted(&n.to_string())));
-    dual.log_does("missing", "the topic or partition is not there");
+    dual.log_does("missing", "the topic or partition does not exist");
     dual.kill();
     dual.0.child = Dual::spawn(&dual.0.dir);
     dual.0

@@ -94,7 +94,7 @@ impl Reader {
         let at = self.at;
         let body = self.frame()?;
         let stored = body.as_ref().and_then(Stored::parse);
-        let bad = || damaged(format!("no whole record at byte {at}"));
+        let bad = || damaged(format!("incomplete record at byte {at}"));
         stored.ok_or_else(bad).map(Some)
     }
 

@@ -128,7 +128,7 @@ fn live_hook_whose_bytes_alone_are_gone_gets_them_back() {
     damage(&rig, 77);
     let (exit, out) = rig.recover(Request::default());
     assert_eq!(exit, Exit::Ok, "{out}");
-    assert!(out.contains("and it is live"), "{out}");
+    assert!(out.contains("and it is undelivered"), "{out}");
     assert!(out.contains("recovered from the log: seq 77"), "{out}");
     assert_eq!(
         (count(&out, "restored="), count(&out, "present=")),

@@ -48,7 +48,7 @@ impl Cluster {
     }
 
     fn spawn(&self, n: usize) -> io::Result<Child> {
-        let mut command = Command::new("nats-server");
+        let mut command = Command::new(process::find("nats-server")?);
         command
             .args(["-c", &format!("n{n}.conf")])
             .current_dir(&self.dir);
@@ -65,6 +65,11 @@ impl Cluster {
             .iter()
             .map(|at| format!("nats://{at}"))
             .collect()
+    }
+
+    /// The process id of server `n`.
+    pub fn pid(&self, n: usize) -> u32 {
+        self.servers[n].id()
     }
 
     /// Kills server `n`.

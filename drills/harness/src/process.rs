@@ -3,9 +3,20 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
+
+/// Finds a program on PATH or in `target/servers/bin`, where `drills/fleet install` puts it.
+pub fn find(program: &str) -> io::Result<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let dirs = std::env::split_paths(&path).chain(["target/servers/bin".into()]);
+    let found = dirs
+        .map(|dir| dir.join(program))
+        .find(|file| file.is_file());
+    let missing = || io::Error::other(format!("{program} is not on PATH"));
+    std::path::absolute(found.ok_or_else(missing)?)
+}
 
 /// Appends the command's standard output and standard error to `log`, and gives it no input.
 pub fn log_to(command: &mut Command, log: &Path) -> io::Result<()> {

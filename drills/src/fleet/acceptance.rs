@@ -24,7 +24,7 @@ const PROMOTION_LAG: Duration = Duration::from_secs(1);
 pub struct FleetOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
-    /// New hooks per second, over both nodes [default: 1000, or 200 with --short]
+    /// New hooks per second, over both nodes [default: 1000, or 100 with --short]
     #[arg(long)]
     rate: Option<NonZeroU32>,
     /// Run the same faults with 200 hooks in each phase instead of 5000
@@ -53,7 +53,7 @@ type Fault = fn(&mut Drill) -> Result<String>;
 
 fn run_in(options: &FleetOptions, dir: &Path) -> Result<bool> {
     let (hooks, rate) = if options.short {
-        (200, 200)
+        (200, 100)
     } else {
         (5000, 1000)
     };

@@ -9,20 +9,17 @@ pub(super) mod valkey;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::{env, fmt, fs};
+use std::{fmt, fs};
 
 use ankusa_harness::process;
 use anyhow::{Context, Result, ensure};
 
 use crate::power::host::HostLacks;
 
-/// Finds a program on PATH, or where `drills/fleet install` puts it.
+/// Finds a program. The error makes the drill exit as skipped, not as failed.
 pub(super) fn program(name: &str) -> Result<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let dirs = env::split_paths(&path).chain(["target/servers/bin".into()]);
-    let found = dirs.map(|dir| dir.join(name)).find(|file| file.is_file());
-    let found = found.ok_or_else(|| HostLacks(format!("{name} (run `drills/fleet install`)")))?;
-    Ok(std::path::absolute(found)?)
+    process::find(name)
+        .map_err(|_| HostLacks(format!("{name} (run `drills/fleet install`)")).into())
 }
 
 /// A server process. Dropping it kills the process.

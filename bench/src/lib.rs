@@ -28,6 +28,7 @@ pub mod load;
 pub mod lone;
 pub mod measure;
 pub mod memory;
+mod overhead;
 pub mod peers;
 pub mod plot;
 pub mod report;

@@ -59,6 +59,8 @@ enum Command {
     Peers(crate::peers::PeersArgs),
     /// Run wal, ingest, lone and intake; exit 1 when a result misses its threshold
     Gate(crate::gate::GateArgs),
+    /// Measure the cost of a new build, of fleet dedupe or of a running backup
+    Overhead(crate::overhead::OverheadArgs),
     /// (internal) A minimal HTTP server
     #[command(hide = true)]
     Responder,
@@ -96,6 +98,7 @@ pub fn main() -> ExitCode {
         Command::Memory(args) => crate::memory::run(&args),
         Command::Boot(args) => crate::boot::run(&args),
         Command::Peers(args) => crate::peers::run(&args),
+        Command::Overhead(args) => crate::overhead::run(&args),
         Command::Gate(args) => crate::gate::run(&args),
         Command::Bare { core } => crate::bare::serve(core),
         Command::Responder => crate::responder::serve().map_err(anyhow::Error::from),

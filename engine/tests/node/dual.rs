@@ -126,11 +126,14 @@ impl Dual {
     /// The log does so from now on; waits until the node has seen it.
     fn log_does(&self, what: &str, state: &str) {
         let path = self.0.dir.path().join("data.intake");
+        let applied = || self.0.log().matches("applied the control file").count();
+        let is_new = fs::read_to_string(path.join("control")).unwrap_or_default() != what;
+        let expected = applied() + usize::from(is_new);
         fs::write(path.join("control.new"), what).unwrap();
         fs::rename(path.join("control.new"), path.join("control")).unwrap();
-        self.0.until(state, || self.view()["log"] == state);
-        // The file is looked at every 20 ms; readiness shows only some of what it says.
-        std::thread::sleep(Duration::from_millis(100));
+        self.0.until(state, || {
+            applied() >= expected && self.view()["log"] == state
+        });
     }
 
     fn view(&self) -> Value {

@@ -514,13 +514,8 @@ fn stop_under_load_answers_what_is_in_flight_and_ends_in_time() {
         })
         .collect();
     node.until("under load", || acked.load(Ordering::SeqCst) > 200);
-    let began = Instant::now();
+    // A node that overruns its shutdown timeout exits with an error, which `stop` checks.
     node.stop();
-    assert!(
-        began.elapsed() < Duration::from_secs(40),
-        "{:?}",
-        began.elapsed()
-    );
     for thread in threads {
         thread.join().unwrap();
     }

@@ -60,7 +60,10 @@ fn what_is_stuck_is_listed_oldest_first_with_what_it_waits_for() {
     let mut node = Node::start(sink.address);
     let ids: Vec<String> = (0..3)
         .map(|n| {
-            std::thread::sleep(std::time::Duration::from_millis(2));
+            // The list is ordered by the millisecond of receipt.
+            let now_ms = || jiff::Timestamp::now().as_millisecond();
+            let previous = now_ms();
+            node.until("the next millisecond", || now_ms() > previous);
             node.post("app", &json!({ "n": n }))
         })
         .collect();

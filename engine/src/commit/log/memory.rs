@@ -61,17 +61,19 @@ impl Orders {
 pub(super) fn obey(log: &MemoryLog, dir: PathBuf) -> std::io::Result<()> {
     let log = log.clone();
     // What was done once before this process is not done again.
-    let mut last = read(&dir);
+    let mut applied = read(&dir);
+    let mut last = Orders::parse(&applied);
     follow(&log, &last);
     std::thread::Builder::new()
         .name("ankusa-memctl".into())
         .spawn(move || {
             loop {
                 std::thread::sleep(LOOK);
-                let now = read(&dir);
-                if now == last {
+                let text = read(&dir);
+                if text == applied {
                     continue;
                 }
+                let now = Orders::parse(&text);
                 follow(&log, &now);
                 if now.recreate.is_some() && now.recreate != last.recreate {
                     told("recreate", wait_for(log.recreate()));
@@ -81,7 +83,8 @@ pub(super) fn obey(log: &MemoryLog, dir: PathBuf) -> std::io::Result<()> {
                 {
                     told("lose_from", wait_for(log.lose_from(partition, position)));
                 }
-                last = now;
+                tracing::warn!("memory log: applied the control file");
+                (applied, last) = (text, now);
             }
         })?;
     Ok(())
@@ -101,9 +104,8 @@ fn follow(log: &MemoryLog, orders: &Orders) {
     log.set_ready(orders.ready.unwrap_or(Readiness::Up));
 }
 
-fn read(dir: &Path) -> Orders {
-    let text = std::fs::read_to_string(dir.join("control")).unwrap_or_default();
-    Orders::parse(&text)
+fn read(dir: &Path) -> String {
+    std::fs::read_to_string(dir.join("control")).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -43,6 +43,13 @@ pub(super) fn doubt(key: &Key, value: &str) -> Option<&'static str> {
         Kind::Text(rule) if std::ptr::eq(rule, &text::PATH) && value.starts_with('~') => {
             Some("starts with ~, which is not expanded; write ${HOME} or an absolute path")
         }
+        Kind::Text(rule)
+            if std::ptr::eq(rule, &text::JSON_PATH) && crate::syntax::is_ambiguous_path(value) =>
+        {
+            Some(
+                "has a special character that is read as part of a name; write data.id for a nested member, or ['data/id'] if that is its name",
+            )
+        }
         _ => None,
     }
 }

@@ -18,7 +18,7 @@ pub use headers::{Lookup, is_ours, may_be_set, may_never_go, same_name};
 pub(crate) use keys::BASE64;
 pub use keys::{decode_base64, public_key};
 pub use path::{JsonPath, PathError};
-pub(crate) use path_syntax::split_path;
+pub(crate) use path_syntax::{is_ambiguous_path, split_path};
 pub use scalar::Scalar;
 pub use scan::{Absence, DEPTH_MAX, JsonScan, SCAN_STEP_BYTES, ScanStep};
 

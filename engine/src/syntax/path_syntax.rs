@@ -49,6 +49,14 @@ pub(crate) fn split_path(text: &str) -> Result<Vec<String>, PathSyntaxError> {
     Ok(segments)
 }
 
+/// Whether an unquoted name contains a character that may be meant as an operator, as in `data/id`.
+/// Members with such names exist, so the name is read literally and the configuration only warns.
+pub(crate) fn is_ambiguous_path(text: &str) -> bool {
+    !text.starts_with(['/', '#'])
+        && !text.contains(['\'', '"', '\\'])
+        && text.contains(['/', '(', '+', '?'])
+}
+
 fn pointer_segment(text: &str) -> Result<String, PathSyntaxError> {
     if is_selector(text) {
         return Err(PathSyntaxError::Selector);
@@ -106,11 +114,11 @@ fn quoted(text: &str) -> Option<Parsed<'_>> {
 }
 
 fn bare(text: &str) -> Parsed<'_> {
-    let (name, rest) = until(text, |c| ".[]/|>{}(),?+\"'".contains(c))?;
+    let (name, rest) = until(text, |c| ".[]|>{},\"".contains(c))?;
     if is_selector(&name) {
         return Err(PathSyntaxError::Selector);
     }
-    if name.trim() != name {
+    if name.trim() != name || name.starts_with("$/") || (name.ends_with('?') && !rest.is_empty()) {
         return Err(PathSyntaxError::Operator);
     }
     Ok((name, rest))
@@ -169,7 +177,7 @@ mod tests {
             ),
             ("0 id", &["0.id", "[0].id", "$[0].id", ".[0].id"]),
             ("a.b", &["['a.b']", "/a.b", "a\\.b", "\"a.b\""]),
-            ("a/b ~1", &["/a~1b/~01", "['a/b'].~1"]),
+            ("a/b ~1", &["/a~1b/~01", "['a/b'].~1", "a/b.~1"]),
             ("$id", &["$id", "$.$id"]),
             ("@id", &["@id"]),
             ("event-data größe", &["event-data.größe"]),
@@ -204,8 +212,8 @@ mod tests {
             (
                 Operator,
                 &[
-                    "data/id", "data->id", "{{ id }}", ".a | .b", "a,b", "a?.b", "id ", "a[0]b",
-                    "/a[0]/b", "$/a",
+                    "data->id", "{{ id }}", ".a | .b", "a,b", "a?.b", "id ", "a[0]b", "/a[0]/b",
+                    "$/a",
                 ],
             ),
             (Unclosed, &["a[0", "a['b]", "\"a"]),

@@ -143,3 +143,18 @@ fn a_data_directory_that_is_probably_wrong_gets_a_warning() {
         "/dev/null is not a directory"
     );
 }
+
+#[test]
+fn a_slash_in_a_json_name_stays_valid_and_gets_a_warning() {
+    for (path, warns) in [
+        ("data/id", true),
+        ("['data/id']", false),
+        ("/data/id", false),
+    ] {
+        let text = format!(
+            "sources: {{ s: {{ verify: none, dedupe: {{ json: {path:?} }}, sinks: [{{ type: log }}] }} }}"
+        );
+        let lines = load_text(&text, &[]).unwrap().warning_lines().join("\n");
+        assert_eq!(lines.contains("write data.id"), warns, "{path}");
+    }
+}

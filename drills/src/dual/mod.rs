@@ -151,7 +151,6 @@ pub fn acked_ids(ledger: &Ledger) -> BTreeSet<String> {
 }
 
 /// The ids that a sink was given.
-#[deprecated(note = "use the oracle")]
 pub fn delivered_ids(sink: &Sink) -> BTreeSet<String> {
     sink.delivered().into_iter().map(|d| d.id).collect()
 }

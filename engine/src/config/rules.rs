@@ -76,6 +76,14 @@ pub(super) fn check(c: &Config, values: &Values) {
             "backup.enabled is true, and a backup is signed",
         );
     }
+    for store in ["backup.store", "backup.secondary"] {
+        let [id, secret] =
+            ["access_key_id", "secret_access_key"].map(|key| format!("{store}.s3.{key}"));
+        for (set, other) in [(&id, &secret), (&secret, &id)] {
+            let is_paired = !values.present(set) || values.present(other);
+            r.required(other, is_paired, set, &format!("{set} is set"));
+        }
+    }
     if c.backup.require_fresh {
         r.required(
             "backup.max_age_ms",

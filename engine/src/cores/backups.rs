@@ -109,7 +109,7 @@ impl Backups {
     }
 
     /// The handle of each store, primary first.
-    pub(crate) fn stores(&self) -> impl Iterator<Item = &Backups> {
+    fn stores(&self) -> impl Iterator<Item = &Backups> {
         std::iter::once(self).chain(self.secondary())
     }
 

@@ -20,17 +20,11 @@ pub(super) static KEY_PREFIX: Rule = Rule {
     show: Show::Whole,
 };
 
-/// Rejects half a key pair, and a secondary store at the location of the primary.
+/// Rejects a secondary store at the location of the primary.
 pub(super) fn check_stores(backup: &Reader<'_>) {
     let [primary, secondary] = ["store", "secondary"].map(|name| {
         let store = backup.at(name);
         let s3 = store.at("s3");
-        let (id, secret) = ("access_key_id", "secret_access_key");
-        for (set, missing) in [(id, secret), (secret, id)] {
-            if s3.has(set) && !s3.has(missing) {
-                s3.fault(missing, Fault::Missing(format!(": {set} is set")));
-            }
-        }
         let part = |key| {
             s3.text_opt(key)
                 .map(|text| text.trim_matches('/').to_owned())

@@ -38,7 +38,11 @@ struct Ownership {
 
 /// Refuses new hooks, makes the node unready, and logs the reason every minute. Never returns.
 pub(crate) async fn stop_acking(core: &Core, intake: &Intake, reason: Superseded) {
-    let message = reason.message(&intake.node, core.backups.place());
+    let store = match core.backups.secondary() {
+        Some(secondary) if reason == Superseded::InSecondary => secondary,
+        _ => &core.backups,
+    };
+    let message = reason.message(&intake.node, store.place());
     let message = core.config.borrow().in_commands(&message);
     intake.log.overlap.set_superseded();
     intake.log.overlap.limit_offset(Some(0));
@@ -75,6 +79,7 @@ pub(super) async fn run(watch: Rc<Watch>, prefix: PrefixClient, position: u64, i
         match ownership.check().await {
             Ok(Some(reason)) => break reason,
             Ok(None) => {}
+            Err(_) if has_lost_secondary(&core) => break Superseded::InSecondary,
             // The backup worker reports an unavailable store.
             Err(error) => tracing::debug!(%error, "cannot check the owner of the backup prefix"),
         }
@@ -84,6 +89,16 @@ pub(super) async fn run(watch: Rc<Watch>, prefix: PrefixClient, position: u64, i
     let rewind = adopt::rewind(&core, ownership.heads[0]);
     let hand_over = futures_lite::future::zip(rewind, ownership.leave_note());
     futures_lite::future::zip(stop_acking(&core, &intake, reason), hand_over).await;
+}
+
+/// Whether the last backup found another copy of this store in the secondary. A replacement that was
+/// restored while the primary is unavailable shows only there.
+fn has_lost_secondary(core: &Core) -> bool {
+    let error = core
+        .backups
+        .secondary()
+        .and_then(|store| store.runs().2.error);
+    matches!(error, Some(("prefix_shared", _)))
 }
 
 impl Ownership {

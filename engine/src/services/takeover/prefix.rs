@@ -157,7 +157,7 @@ impl Survey {
     pub(crate) fn incarnation_to_resume(&self, store: &StoreFacts) -> Option<u32> {
         match self.supersedes(store)? {
             Superseded::Restored(incarnation) => Some(incarnation.saturating_add(1)),
-            Superseded::Copy | Superseded::OtherStore => None,
+            Superseded::Copy | Superseded::OtherStore | Superseded::InSecondary => None,
         }
     }
 

@@ -12,6 +12,8 @@ pub(crate) enum Superseded {
     Copy,
     #[error("a different store")]
     OtherStore,
+    #[error("another copy of this store")]
+    InSecondary,
 }
 
 /// Judges an `owner` that is not this process. `was_owner`: this process owned the prefix earlier.

@@ -182,33 +182,48 @@ fn stalled_store_and_cut_upload_affect_neither_the_other_store_nor_earlier_backu
 
 #[test]
 #[ignore = "needs minio"]
-fn replacement_takes_over_the_bucket_and_backups_can_be_set_aside() {
+fn replaced_node_stops_acking_through_either_bucket_and_backups_can_be_set_aside() {
     let minio = Minio::start();
     let bucket = s3(minio.address, "one");
-    // The nodes share only the secondary store of the old node.
-    let old = Backed::with(DUAL, &format!("{FOLDER}, secondary: {bucket}"));
-    let id = old.post_and_back_up();
-    let log = format!(
-        "node_id: n-1, memory: {{ dir: '{}' }}",
-        old.path("copy").display()
+    let stores = format!(
+        "fallback_after_ms: 0, store: {}, secondary: {bucket}",
+        s3(minio.address, "two")
     );
-    let mut copy = std::process::Command::new("cp");
-    assert!(
-        copy.arg("-r")
-            .args(["data.intake", "copy"].map(|p| old.path(p)))
-            .status()
-            .unwrap()
-            .success()
-    );
-    let mode = DUAL.replace("node_id: n-1", &log);
-    let mut new = Backed::with(&mode, &format!("store: {bucket}"));
-    assert!(new.has(&id));
-    assert_eq!(
-        old.failed_backup()["secondary"]["failed"]["error"],
-        "prefix_shared"
-    );
-    new.post_and_back_up();
+    let first = Backed::with(DUAL, &stores);
+    let id = first.post_and_back_up();
+    let replace = |old: &Backed, log_copy: &str| {
+        let (log, copy) = (first.path("data.intake"), first.path(log_copy));
+        let copied = std::process::Command::new("cp")
+            .arg("-r")
+            .args([&log, &copy])
+            .status();
+        assert!(copied.unwrap().success());
+        let log = format!("node_id: n-1, memory: {{ dir: '{}' }}", copy.display());
+        let new = Backed::launch(&DUAL.replace("node_id: n-1", &log), &stores);
+        new.node.until("a backup in the secondary store", || {
+            new.node.get("/v1/backups").1["secondary"]["last"]["backup"].is_u64()
+        });
+        assert!(new.has(&id));
+        assert_eq!(
+            old.failed_backup()["secondary"]["failed"]["error"],
+            "prefix_shared"
+        );
+        old.until_logged("intake_superseded");
+        let (status, _) = old
+            .node
+            .call(old.node.ingest, "POST", "/webhooks/app", Some(&json!({})));
+        assert_eq!(status, 503);
+        new
+    };
+    let second = replace(&first, "log-2");
+    first.until_logged("asked the other node");
+    second.until_backed_up();
+    minio.request("DELETE", "two").unwrap();
+    let mut new = replace(&second, "log-3");
+    new.node.post("app", &json!({}));
+    new.failed_backup();
 
+    new.set(DUAL, &format!("store: {bucket}"));
     new.lose_host();
     let moved = new.output(&["backup", "set-aside"]);
     assert_says(new.refused(&["restore"]), "no_backup");
@@ -219,7 +234,7 @@ fn replacement_takes_over_the_bucket_and_backups_can_be_set_aside() {
         .1
         .trim_end_matches("/n-1");
     new.set(
-        &mode,
+        DUAL,
         &format!("store: {}", bucket.replace("fleet/a", prefix)),
     );
     assert_eq!(new.ask(&["restore"])["hooks"], 2);

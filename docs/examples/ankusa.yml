@@ -56,6 +56,7 @@ sources:
 
   code:
     verify: { type: github, secret: "${GITHUB_SECRET}" }
+    max_body_bytes: 25MiB
     dedupe: { preset: github, ttl_seconds: 7d }
     retry: { max_attempts: 20 }
     sinks:

@@ -13,6 +13,7 @@ pub mod dedupe_body;
 pub mod http;
 pub mod manifest;
 mod memory;
+pub mod provider;
 pub mod proxy;
 pub mod record;
 pub mod signature;
@@ -29,12 +30,14 @@ pub struct Target {
 
 /// Every one.
 pub const TARGETS: &[Target] = &[
+    target("certificate", provider::check_certificate),
     target("config", config::check),
     target("dedupe", dedupe::check),
     target("dedupe_body", dedupe_body::check),
     target("http", http::check),
     target("manifest", manifest::check),
     target("proxy", proxy::check),
+    target("provider", provider::check),
     target("record", record::check),
     target("signature", signature::check),
     target("wal_frame", wal_frame::check),

@@ -145,9 +145,11 @@ fn once<'a>(headers: &'a Headers, name: &str) -> Option<&'a [u8]> {
     }
 }
 
-/// Seconds of a text of digits, within the tolerance.
+/// Returns `text` if it is Unix seconds or milliseconds within the tolerance.
 fn time(text: &[u8]) -> Option<&[u8]> {
     let seconds: u64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    let is_near = seconds.abs_diff(NOW_S) <= TOLERANCE_S;
+    let is_near = [seconds, seconds / 1000]
+        .iter()
+        .any(|s| s.abs_diff(NOW_S) <= TOLERANCE_S);
     (is_near && text.iter().all(u8::is_ascii_digit)).then_some(text)
 }

@@ -241,6 +241,13 @@ impl Key {
                 None => {
                     let hint = match suggest::foreign_word(self.path, text) {
                         Some(says) => format!("; {says}"),
+                        None if self.path == "sources.*.verify.type"
+                            && super::providers::NAMES.contains(&text) =>
+                        {
+                            format!(
+                                "; replace verify with provider: {text} (see docs/providers.md)"
+                            )
+                        }
                         None => suggest::nearest(text, words.iter().copied())
                             .filter(|_| given.raw.is_none())
                             .map_or(String::new(), |near| format!("; did you mean {near}?")),

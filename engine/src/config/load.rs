@@ -143,7 +143,7 @@ fn build_where(
         Origin::Tryout => None,
         Origin::File(file) => Some(file.clone()),
     };
-    let (root, mut problems) = tree::parse(bytes);
+    let (mut root, mut problems) = tree::parse(bytes);
     if problems.is_empty() && matches!(root.data, tree::NodeData::Null) {
         let fault = Fault::Syntax(
             "the file is empty; `ankusa print-config` shows what may stand in it".into(),
@@ -158,6 +158,7 @@ fn build_where(
     if problems.iter().any(|p| matches!(p.fault, Fault::Syntax(_))) {
         return Err(ConfigError { file, problems });
     }
+    problems.extend(super::providers::expand_all(&mut root, env));
     let values = walk(&root, env, not_built);
     values.problems.borrow_mut().extend(problems);
     let mut config = read_all(origin, &Reader::new(&values));
@@ -178,6 +179,12 @@ fn read_all(origin: Origin, r: &Reader<'_>) -> Config {
     let dispatch = DispatchConfig::read(&r.at("dispatch"));
     let wal = WalConfig::read(&r.at("wal"));
     let sources = r.at("sources");
+    let read_source = |name: &String| {
+        let source = SourceConfig::read(&sources.named(name), name, &dispatch);
+        let endpoint = super::EndpointConfig::read(&sources.named(name), &source.verify);
+        (source, (name.clone(), endpoint))
+    };
+    let (configs, endpoints) = sources.names().iter().map(read_source).unzip();
     Config {
         origin,
         node: NodeConfig::read(&r.at("node")),
@@ -190,11 +197,8 @@ fn read_all(origin: Origin, r: &Reader<'_>) -> Config {
         backup: BackupConfig::read(&r.at("backup")),
         delivery: super::delivery::DeliveryOptions::read(r),
         egress: EgressConfig::read(&r.at("egress")),
-        sources: sources
-            .names()
-            .iter()
-            .map(|name| SourceConfig::read(&sources.named(name), name, &dispatch))
-            .collect(),
+        sources: configs,
+        endpoints,
         effective: Vec::new(),
         wal,
         dispatch,

@@ -20,6 +20,7 @@ mod load;
 mod not_built;
 mod print;
 mod problem;
+mod providers;
 mod quantity;
 mod rules;
 mod scalars;
@@ -43,6 +44,7 @@ pub use problem::{At, ConfigError, Fault, Place, Problem};
 pub use schema::{json_schema, reference};
 pub use secret::{REDACTED, Secret};
 pub use text::is_name;
+pub(crate) use text::parse_url;
 
 /// Where a configuration came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +86,8 @@ pub struct Config {
     pub delivery: delivery::DeliveryOptions,
     /// `sources.*`, in the order of the file; names are unique.
     pub sources: Vec<SourceConfig>,
+    /// The HTTP behavior of each source, by source name.
+    pub endpoints: std::collections::BTreeMap<String, EndpointConfig>,
     /// Every key in effect, hidden values hidden.
     pub effective: Vec<Entry>,
 }

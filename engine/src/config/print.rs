@@ -51,8 +51,8 @@ impl Config {
                 lead.clone()
             };
             let _ = match (&entry.value, entry.note) {
-                (Value::Null, Some(note)) => writeln!(out, "{lead}# {name}: # {from}: {note}"),
-                (Value::Null, None) => writeln!(out, "{lead}# {name}: # not set"),
+                (Value::Null, Some(note)) => writeln!(out, "{dash}# {name}: # {from}: {note}"),
+                (Value::Null, None) => writeln!(out, "{dash}# {name}: # not set"),
                 (value, _) => writeln!(out, "{dash}{name}: {value} # {from}"),
             };
             last = parts;

@@ -154,9 +154,10 @@ fn sizes(c: &Config, r: &Rules<'_>) {
             segment.div_ceil(1 << 20)
         )
     });
-    let largest = c.http.max_body_bytes + c.http.limits.head_bytes + ENVELOPE_BYTES;
-    r.check(&["wal.segment_bytes", "http.max_body_bytes", "http.limits.head_bytes"], segment > largest, || {
-        format!("{segment} bytes cannot hold the largest hook: http.max_body_bytes + http.limits.head_bytes + 65536 is {largest}")
+    let (body_bytes, body_key) = c.largest_body();
+    let largest = body_bytes + c.http.limits.head_bytes + ENVELOPE_BYTES;
+    r.check(&["wal.segment_bytes", &body_key, "http.limits.head_bytes"], segment > largest, || {
+        format!("{segment} bytes cannot hold the largest hook: {body_key} + http.limits.head_bytes + 65536 is {largest}")
     });
     let group = c.wal.group_max_bytes;
     r.check(
@@ -168,8 +169,8 @@ fn sizes(c: &Config, r: &Rules<'_>) {
         ("queue.max_bytes", c.queue.max_bytes),
         ("dispatch.max_inflight_bytes", c.dispatch.max_inflight_bytes),
     ] {
-        r.check(&[key, "http.max_body_bytes", "http.limits.head_bytes"], max >= largest, || {
-            format!("{max} bytes cannot hold the largest hook: http.max_body_bytes + http.limits.head_bytes + 65536 is {largest}")
+        r.check(&[key, &body_key, "http.limits.head_bytes"], max >= largest, || {
+            format!("{max} bytes cannot hold the largest hook: {body_key} + http.limits.head_bytes + 65536 is {largest}")
         });
     }
 }
@@ -259,14 +260,12 @@ fn dual(c: &Config, r: &Rules<'_>) {
         c.dedupe.scope == DedupeScope::Node || reconcile < ttl,
         || format!("{reconcile} ms is not below fleet.pending_ttl_ms ({ttl} ms)"),
     );
-    let (record, least) = (
-        intake.max_record_bytes,
-        c.http.max_body_bytes + ENVELOPE_BYTES,
-    );
+    let (body_bytes, body_key) = c.largest_body();
+    let (record, least) = (intake.max_record_bytes, body_bytes + ENVELOPE_BYTES);
     r.check(
-        &["intake.max_record_bytes", "http.max_body_bytes"],
+        &["intake.max_record_bytes", &body_key],
         record >= least,
-        || format!("{record} bytes is below http.max_body_bytes + 65536 ({least})"),
+        || format!("{record} bytes is below {body_key} + 65536 ({least})"),
     );
     r.check(
         &["intake.pending.max_bytes", "intake.max_record_bytes"],

@@ -42,6 +42,15 @@ fn object(pattern: &str) -> Value {
     }
     schema["properties"] = Value::Object(properties);
     schema["additionalProperties"] = json!(false);
+    // A provider preset supplies `verify` and its `type`.
+    if pattern == "sources.*" {
+        required.retain(|name| name != "verify");
+        schema["if"] = json!({ "required": ["provider"] });
+        schema["else"] =
+            json!({ "required": ["verify"], "properties": { "verify": { "required": ["type"] } } });
+    } else if pattern == "sources.*.verify" {
+        required.clear();
+    }
     if !required.is_empty() {
         schema["required"] = Value::Array(required);
     }

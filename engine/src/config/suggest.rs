@@ -82,10 +82,6 @@ pub(super) const FOREIGN: &[(&str, &str)] = &[
     ("sources.*.verifier", "here it is sources.<name>.verify"),
     ("sources.*.dedup", "here it is sources.<name>.dedupe"),
     (
-        "sources.*.secret",
-        "here it is sources.<name>.verify.secret",
-    ),
-    (
         "sources.*.verify.secrets",
         "here it is sources.<name>.verify.secret, which takes a list as well",
     ),
@@ -157,6 +153,11 @@ const FOREIGN_WORDS: &[(&str, &str, &str)] = &[
         "sources.*.dedupe.preset",
         "slack",
         "Slack's Events API has its id in the body: { json: event_id }",
+    ),
+    (
+        "sources.*.verify.type",
+        "gitlab",
+        "GitLab sends a token: replace verify with provider: gitlab and secret, or use { type: bearer, header: X-Gitlab-Token, scheme: \"\" }",
     ),
     ("log.format", "pretty", "here it is text"),
     ("wal.sync", "fsync", "fdatasync is what is meant"),

@@ -8,13 +8,14 @@ use super::key::Key;
 
 /// Every row, in the order of the reference page.
 pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
-    const AREAS: [&[Key]; 10] = [
+    const AREAS: [&[Key]; 11] = [
         node::KEYS,
         http::KEYS,
         wal::KEYS,
         dispatch::KEYS,
         dedupe::KEYS,
         dispatch::EGRESS_KEYS,
+        super::endpoint::KEYS,
         sources::KEYS,
         verify::KEYS,
         sinks::KEYS,

@@ -4,9 +4,9 @@
 
 use std::net::IpAddr;
 
-use super::areas::{Cidr, EgressRule, SignedPart, SinkUrl, UrlHost};
+use super::areas::{Cidr, EgressRule, SinkUrl, UrlHost};
 use super::secret::REDACTED;
-use crate::syntax::{JsonPath, PathError, decode_base64, may_be_set, public_key, same_name};
+use crate::syntax::{JsonPath, PathError, decode_base64, may_be_set, same_name};
 
 /// What may be shown of a value where configurations are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl std::fmt::Debug for Rule {
     }
 }
 
-const fn rule(
+pub(super) const fn rule(
     want: &'static str,
     pattern: &'static str,
     check: fn(&str) -> Result<(), &'static str>,
@@ -209,18 +209,6 @@ pub(super) static JSON_PATH: Rule = rule("a path such as data.id", "", |t| {
         PathError::TooLong => "it may have 16 names and 256 bytes",
     })
 });
-/// What is signed.
-pub(super) static SIGNED: Rule = rule(
-    "a template of {body}, {ts}, {header:NAME} and plain text",
-    "",
-    |t| parse_signed(t).map(drop),
-);
-/// An Ed25519 public key.
-pub(super) static PUBLIC_KEY: Rule = rule(
-    "an Ed25519 public key: 32 bytes in hex or base64",
-    "",
-    |t| when(parse_public_key(t).is_some_and(|key| public_key(&key).is_some())),
-);
 
 /// Whether a text may name a source, a tenant or a sink.
 pub fn is_name(text: &str) -> bool {
@@ -348,50 +336,6 @@ pub fn parse_egress(text: &str) -> Result<EgressRule, &'static str> {
         Some(UrlHost::Name(name)) => Ok(EgressRule::Host(name)),
         _ => Err(""),
     }
-}
-
-/// Reads a template of what is signed.
-///
-/// # Errors
-/// Says what is wrong.
-pub fn parse_signed(text: &str) -> Result<Vec<SignedPart>, &'static str> {
-    let mut parts = Vec::new();
-    let mut rest = text;
-    while !rest.is_empty() {
-        let Some(open) = rest.find('{') else {
-            parts.push(SignedPart::Literal(rest.to_string()));
-            break;
-        };
-        if open > 0 {
-            parts.push(SignedPart::Literal(rest[..open].to_string()));
-        }
-        let close = rest[open..].find('}').ok_or("a { without its }")? + open;
-        parts.push(match &rest[open + 1..close] {
-            "body" => SignedPart::Body,
-            "ts" => SignedPart::Timestamp,
-            other => match other.strip_prefix("header:") {
-                Some(name) if is_header(name) => SignedPart::Header(name.to_ascii_lowercase()),
-                _ => return Err("what stands in braces must be body, ts or header:NAME"),
-            },
-        });
-        rest = &rest[close + 1..];
-    }
-    if !parts.contains(&SignedPart::Body) {
-        return Err("without {body} the signature would not cover the body");
-    }
-    Ok(parts)
-}
-
-/// Reads an Ed25519 public key in hex or base64.
-pub fn parse_public_key(text: &str) -> Option<[u8; 32]> {
-    if text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit()) {
-        let mut key = [0; 32];
-        for (i, byte) in key.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * i..2 * i + 2], 16).ok()?;
-        }
-        return Some(key);
-    }
-    decode_base64(text.as_bytes())?.try_into().ok()
 }
 
 /// The key inside a Standard Webhooks secret: base64, with `whsec_` before it or without.

@@ -510,9 +510,12 @@ fn hint(pattern: &str, name: &str, known: &[&'static str], kind: Option<&str>) -
         return format!("; did you mean {near}?");
     }
     // A key that stands at the wrong place.
-    let elsewhere: Vec<&Key> = table::rows()
+    let mut elsewhere: Vec<&Key> = table::rows()
         .filter(|k| k.name() == name && !matches!(k.kind, Kind::Opaque))
         .collect();
+    if elsewhere.len() > 1 && !pattern.contains('*') {
+        elsewhere.retain(|key| !key.path.contains('*'));
+    }
     if let [key] = elsewhere.as_slice() {
         return format!("; did you mean {}?", table::spoken(key.path));
     }

@@ -7,6 +7,7 @@
 
 pub mod ask;
 pub(crate) mod backups;
+mod fetch;
 pub mod message;
 pub mod outside;
 pub(crate) mod pins;
@@ -135,7 +136,7 @@ impl Core {
 /// at least one body. Fixed when the listener starts.
 pub fn body_bytes_held_max(config: &Config, cores: usize) -> u64 {
     let share = config.queue.max_bytes / cores.max(1) as u64;
-    share.max(config.http.max_body_bytes)
+    share.max(config.largest_body().0)
 }
 
 /// Set once; waited for by one task.

@@ -6,7 +6,7 @@
 //! that is empty or sent twice gives the hook no key (a duplicate can be told from the rest at the
 //! sink, a refused hook may be lost at its provider).
 
-use ankusa_net::server::{Body, Refusal, Response};
+use ankusa_net::server::{Body, HeaderValue, Refusal, Response};
 use ankusa_wal::HookId;
 use bytes::Bytes;
 
@@ -34,8 +34,29 @@ pub(super) fn challenge(text: Vec<u8>) -> Response {
     Response::new(200, Body::Bytes(Bytes::from(text))).content_type("text/plain; charset=utf-8")
 }
 
-/// 401.
-pub(super) fn verification_failed(reason: Reason) -> Response {
+/// 200 to `HEAD` of a source, which some providers send before they accept a URL.
+pub(super) fn source_exists() -> Response {
+    Response::fixed(200, "")
+}
+
+/// 400.
+pub(super) fn invalid_handshake() -> Response {
+    Response::fixed(400, "{\"error\":\"invalid_handshake\"}")
+}
+
+/// 503.
+pub(super) fn provider_unavailable() -> Response {
+    Response::fixed(503, "{\"error\":\"provider_unavailable\"}").retry_after(5)
+}
+
+/// 401, with the challenge that RFC 9110 requires. Some clients send
+/// Basic credentials only after they receive it. `scheme` is the source's `verify.type`.
+pub(super) fn verification_failed(reason: Reason, scheme: &str) -> Response {
+    let challenge = match scheme {
+        "basic" => "Basic realm=\"ankusa\"",
+        "bearer" => "Bearer realm=\"ankusa\"",
+        _ => "Signature realm=\"ankusa\"",
+    };
     Response::json(
         401,
         format_args!(
@@ -43,6 +64,7 @@ pub(super) fn verification_failed(reason: Reason) -> Response {
             reason.as_str()
         ),
     )
+    .header("WWW-Authenticate", HeaderValue::Static(challenge))
 }
 
 /// 404.
@@ -58,7 +80,7 @@ pub(super) fn unknown_source() -> Response {
 /// 405.
 pub(super) fn method_not_allowed(allow: &'static str) -> Response {
     Response::fixed(405, "{\"error\":\"method_not_allowed\"}")
-        .header("Allow", ankusa_net::server::HeaderValue::Static(allow))
+        .header("Allow", HeaderValue::Static(allow))
 }
 
 /// 413.
@@ -160,11 +182,13 @@ mod tests {
             duplicate(id),
             challenge(b"c".to_vec()),
             not_found(),
+            invalid_handshake(),
+            provider_unavailable(),
             unknown_source(),
             method_not_allowed("POST"),
             payload_too_large(1),
         ];
-        all.extend(Reason::ALL.map(verification_failed));
+        all.extend(Reason::ALL.map(|reason| verification_failed(reason, "hmac")));
         all.extend(Outcome::ALL.iter().map(|o| unavailable(*o, 7)));
         all.extend(every_refusal(Refusal::Overload).map(refusal));
         all.extend(Doubt::ALL.iter().map(|d| refusal(Refusal::Malformed(*d))));
@@ -181,11 +205,11 @@ mod tests {
                 Some(7) => "intake.retry_after_s".into(),
                 Some(n) => n.to_string(),
             };
-            let word = word.unwrap_or("the challenge").to_string();
+            let word = word.unwrap_or("none").to_string();
             [response.status().to_string(), word, after]
         };
         let code: BTreeSet<_> = every_answer().iter().map(of_code).collect();
-        let page: BTreeSet<_> = table("## Every answer")
+        let page: BTreeSet<_> = table("## Responses")
             .into_iter()
             .map(|row| [row[0].clone(), row[1].clone(), row[2].clone()])
             .collect();
@@ -201,8 +225,8 @@ mod tests {
                 .collect()
         };
         let words: Vec<&str> = Reason::ALL.iter().map(|r| r.as_str()).collect();
-        assert_eq!(reasons("## Why a signature fails"), words);
-        assert_eq!(reasons("## Why a request is malformed"), Doubt::WORDS);
+        assert_eq!(reasons("## Verification failures"), words);
+        assert_eq!(reasons("## Malformed requests"), Doubt::WORDS);
     }
 
     #[test]

@@ -141,7 +141,7 @@ impl Item for IngestItem {
             tenant: &self.source.tenant,
             source: &self.source.name,
             method: head.method(),
-            target: head.target(),
+            target: &self.source.endpoint.stored_target(head.target()),
             headers: &headers,
             content_type: head.header("content-type").unwrap_or_default(),
             body: &self.request.body,

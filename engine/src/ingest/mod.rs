@@ -7,11 +7,17 @@
 //! May import: `commit` and the modules below it.
 
 mod answers;
+mod certificates;
+mod endpoint;
+mod fields;
 mod fingerprint;
+mod handshake;
 mod headers;
 mod item;
 mod mint;
 mod pipeline;
+mod refusals;
+mod screen;
 mod sources;
 pub mod verify;
 
@@ -19,8 +25,11 @@ pub mod verify;
 pub use crate::released::in_ingest::*;
 
 pub use answers::refusal;
+pub(crate) use certificates::DOWNLOAD_BYTES_MAX;
+pub use certificates::Fetch;
 pub use headers::is_kept;
 pub use item::{Dedupe, IngestItem};
 pub use mint::Minter;
 pub use pipeline::{Ingest, IngestLimits, IngestParts, Observer, Readiness, ReadyProbe};
+pub use screen::Screening;
 pub use sources::{Route, Source, SourceTable};

@@ -11,19 +11,17 @@ use super::answers;
 use super::fingerprint;
 use super::item::{Dedupe, IngestItem};
 use super::mint::Minter;
+use super::refusals;
+use super::screen::Screening;
 use super::sources::{Route, Source, SourceTable};
 use crate::commit::group::driver::{Commit, NotTaken};
 use crate::commit::group::{Item, Verdict};
-use crate::config::OnVerifyFailure;
 use crate::dedupe::claims::{ClaimStore, Claimed, KeyHash};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 use crate::dedupe::{MissingKey, dedupe_hash};
-use crate::ingest::verify::{Reason, Verified, slack_challenge};
+use crate::ingest::verify::Reason;
 use crate::platform::metrics::IngestOutcome as Outcome;
 use crate::syntax::Lookup;
-
-/// Bodies up to this are verified and scanned without a yield.
-const SHORT_BODY_BYTES: usize = 64 * 1024;
 
 const NOT_ALLOWED: &str = "method_not_allowed";
 
@@ -157,15 +155,45 @@ impl<D: Disk> Ingest<D> {
         HeadDecision::Refuse(response)
     }
 
+    /// Checks the method and the announced length of a request to a source.
+    fn admit(&self, head: &Head<'_>, source: Rc<Source>) -> HeadDecision<Admitted> {
+        let endpoint = &source.endpoint;
+        let bytes_max = match head.method() {
+            b"POST" => endpoint.body_bytes_max(self.limits.get().body_bytes_max),
+            b"HEAD" => return HeadDecision::Refuse(answers::source_exists()),
+            method if endpoint.has_handshake(method) => super::handshake::BODY_BYTES_MAX as u64,
+            _ => return self.refuse(NOT_ALLOWED, answers::method_not_allowed(endpoint.allow())),
+        };
+        if head.content_length().is_some_and(|bytes| bytes > bytes_max) {
+            refusals::log_too_large(&source, head.content_length(), bytes_max);
+            return self.refuse("payload_too_large", answers::payload_too_large(bytes_max));
+        }
+        HeadDecision::Body {
+            bytes_max,
+            admitted: Admitted::Hook(source),
+        }
+    }
+
     async fn hook(&self, request: Request, source: Rc<Source>) -> Response {
         let started_us = self.host.mono_us();
         let index = source.index;
+        let own_response = source
+            .endpoint
+            .config
+            .response
+            .is_some()
+            .then(|| Rc::clone(&source));
         let (outcome, response) = self.decide(request, source, started_us).await;
         let micros = self.host.mono_us().saturating_sub(started_us);
         if let Some(outcome) = outcome {
             self.observer.ended(index, outcome, micros);
         }
-        response
+        match (own_response, outcome) {
+            (Some(source), Some(Outcome::Committed | Outcome::Duplicate)) => {
+                source.endpoint.success(response)
+            }
+            _ => response,
+        }
     }
 
     async fn decide(
@@ -175,26 +203,24 @@ impl<D: Disk> Ingest<D> {
         started_us: u64,
     ) -> (Option<Outcome>, Response) {
         let received_at_ms = self.host.wall_ms();
-        let verification = match self.verify(&request, &source, received_at_ms / 1000).await {
-            Ok(verified) if verified.signed => Verification::Verified,
-            Ok(_) => Verification::None,
-            Err(reason) => {
+        let screening = source.screen(&request, received_at_ms / 1000, Some(&*self.host));
+        let verification = match screening.await {
+            Screening::Store(verification) => verification,
+            Screening::Flag(reason) => {
                 self.observer.verify_failed(source.index, reason);
-                if source.on_verify_failure != OnVerifyFailure::AcceptFlag {
-                    return (
-                        Some(Outcome::Rejected),
-                        answers::verification_failed(reason),
-                    );
-                }
                 Verification::Flagged
             }
+            Screening::Reject(reason) => {
+                self.observer.verify_failed(source.index, reason);
+                let response = answers::verification_failed(reason, source.verifier.scheme());
+                return (Some(Outcome::Rejected), response);
+            }
+            Screening::Respond(response) => return (None, *response),
+            Screening::Unavailable => {
+                self.observer.verify_failed(source.index, Reason::BadSecret);
+                return (Some(Outcome::Rejected), answers::provider_unavailable());
+            }
         };
-        if source.answers_challenge
-            && verification == Verification::Verified
-            && let Some(text) = slack_challenge(&request.body)
-        {
-            return (None, answers::challenge(text));
-        }
         if let Err(refusal) = self.commit.admit() {
             let outcome = match refusal {
                 ankusa_wal::Refusal::Full => Outcome::StoreFull,
@@ -318,29 +344,6 @@ impl<D: Disk> Ingest<D> {
         (Some(outcome), response)
     }
 
-    async fn verify(
-        &self,
-        request: &Request,
-        source: &Source,
-        now_s: u64,
-    ) -> Result<Verified, Reason> {
-        let head = request.head();
-        let lookup = |name: &str| Lookup::of(name, head.headers());
-        let mut check = source.verifier.begin(lookup, now_s)?;
-        if request.body.len() <= SHORT_BODY_BYTES.min(check.chunk_bytes()) {
-            check.update(&request.body);
-        } else if !check.is_decided() {
-            for chunk in request.body.chunks(check.chunk_bytes()) {
-                check.update(chunk);
-                self.breathe().await;
-            }
-        }
-        while check.step() {
-            self.breathe().await;
-        }
-        check.finish()
-    }
-
     async fn dedupe(&self, request: &Request, source: &Source) -> Option<Dedupe> {
         let (plan, ttl_s) = source.dedupe.as_ref()?;
         let head = request.head();
@@ -371,7 +374,12 @@ impl<D: Disk> Handler for Ingest<D> {
 
     fn on_head(&self, head: &Head<'_>) -> HeadDecision<Admitted> {
         let limit = self.limits.get().body_bytes_max;
-        let (admitted, bytes_max) = match self.sources.borrow().route(head.path()) {
+        let route = self.sources.borrow().route(head.path());
+        if matches!(route, Route::NotFound | Route::UnknownSource) {
+            refusals::log_not_found(head);
+        }
+        let (admitted, bytes_max) = match route {
+            Route::Source(source) => return self.admit(head, source),
             Route::NotFound => return self.refuse("not_found", answers::not_found()),
             Route::Health | Route::Ready if !matches!(head.method(), b"GET" | b"HEAD") => {
                 return self.refuse(NOT_ALLOWED, answers::method_not_allowed("GET, HEAD"));
@@ -387,7 +395,6 @@ impl<D: Disk> Handler for Ingest<D> {
             Route::UnknownSource => {
                 return self.refuse("unknown_source", answers::unknown_source());
             }
-            Route::Source(source) => (Admitted::Hook(source), limit),
         };
         HeadDecision::Body {
             bytes_max,
@@ -410,6 +417,12 @@ impl<D: Disk> Handler for Ingest<D> {
                     response.retry_after(1)
                 }
             }
+        }
+    }
+
+    fn body_too_large(&self, admitted: &Admitted, limit: u64) {
+        if let Admitted::Hook(source) = admitted {
+            refusals::log_too_large(source, None, limit);
         }
     }
 

@@ -7,6 +7,8 @@ use std::rc::Rc;
 
 use ankusa_wal::SinkNo;
 
+use super::certificates::{Certificates, Fetch};
+use super::endpoint::Endpoint;
 use crate::config::{Config, OnFleetDown, OnVerifyFailure, Routing, VerifyConfig};
 use crate::dedupe::KeyPlan;
 use crate::ingest::verify::Verifier;
@@ -31,6 +33,7 @@ pub struct Source {
     pub on_fleet_down: OnFleetDown,
     /// Its sinks, by their numbers in the core's home shard.
     pub sinks: Box<[SinkNo]>,
+    pub(super) endpoint: Endpoint,
 }
 
 /// Where a path leads.
@@ -52,6 +55,7 @@ pub enum Route {
 pub struct SourceTable {
     prefix: Box<[u8]>,
     by_path: HashMap<Box<[u8]>, Rc<Source>, foldhash::fast::RandomState>,
+    certificates: Rc<Certificates>,
     /// In the order of the configuration.
     pub all: Vec<Rc<Source>>,
 }
@@ -64,6 +68,7 @@ impl SourceTable {
     ) -> Result<SourceTable, String> {
         let mut by_path = HashMap::default();
         let mut all = Vec::new();
+        let certificates = Rc::default();
         for (index, source) in config.sources.iter().enumerate() {
             let (tenant, name) = (source.tenant.as_bytes(), source.name.as_bytes());
             let fault = |why: String| format!("sources.{}: {why}", source.name);
@@ -80,6 +85,7 @@ impl SourceTable {
                 tenant: tenant.into(),
                 name: name.into(),
                 verifier,
+                endpoint: Endpoint::new(config, source, &certificates),
                 answers_challenge: matches!(source.verify, VerifyConfig::Slack { .. }),
                 on_verify_failure: source.on_verify_failure,
                 dedupe,
@@ -103,11 +109,30 @@ impl SourceTable {
         Ok(SourceTable {
             prefix: [prefix.as_bytes(), b"/"].concat().into(),
             by_path,
+            certificates,
             all,
         })
     }
 
-    /// Where a path (without its query) leads.
+    /// Sets how the sources download certificates; only the first call has an effect. Without it,
+    /// a request that needs one gets 503.
+    pub fn set_fetch(&self, fetch: Fetch) {
+        self.certificates.fetch.get_or_init(|| fetch);
+    }
+
+    /// The source of a path that has a trailing slash or a sub-path. `tenant/source` takes
+    /// precedence over `source`.
+    fn parent(&self, path: &[u8]) -> Option<&Rc<Source>> {
+        let slashes = (0..path.len()).filter(|&at| path[at] == b'/').take(2);
+        let sources =
+            slashes.filter_map(|at| Some((self.by_path.get(&path[..at])?, &path[at + 1..])));
+        let (source, sub_path) = sources.last()?;
+        let accepted =
+            sub_path.is_empty() || (source.endpoint.config.sub_paths && !has_dot_segment(sub_path));
+        accepted.then_some(source)
+    }
+
+    /// Routes a path, given without its query.
     pub fn route(&self, path: &[u8]) -> Route {
         // Before the sources: without a prefix these would be the names of some.
         match path {
@@ -116,7 +141,7 @@ impl SourceTable {
             _ => {}
         }
         if let Some(rest) = path.strip_prefix(&*self.prefix) {
-            return match self.by_path.get(rest) {
+            return match self.by_path.get(rest).or_else(|| self.parent(rest)) {
                 Some(source) => Route::Source(Rc::clone(source)),
                 None if is_source_shaped(rest) => Route::UnknownSource,
                 None => Route::NotFound,
@@ -126,8 +151,17 @@ impl SourceTable {
     }
 }
 
+/// Whether a consumer that appends the path to a URL could be led out of its directory.
+fn has_dot_segment(path: &[u8]) -> bool {
+    let decoded: Vec<u8> = percent_encoding::percent_decode(path).collect();
+    decoded
+        .split(|byte| matches!(byte, b'/' | b'\\'))
+        .any(|segment| matches!(segment, b"." | b".."))
+}
+
 /// One or two names.
 fn is_source_shaped(rest: &[u8]) -> bool {
+    let rest = rest.strip_suffix(b"/").unwrap_or(rest);
     let mut names = rest.split(|b| *b == b'/');
     let ok = |name: &[u8]| {
         (1..=64).contains(&name.len())

@@ -292,6 +292,7 @@ async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<S
         home.sink_no(tenant, source, name)
             .map_err(|e| e.to_string())
     })?;
+    sources.set_fetch(core.provider_fetch(&config));
     // IMPORTANT: a hook is acked only when the numbers of its sinks are durable as well. Queued
     // records ride in groups a part at a time, so a hook could overtake them.
     while !home.commit.flush(Duration::from_secs(5)).await {

@@ -3,6 +3,7 @@
 //!
 //! May import: `platform`.
 
+pub(crate) mod document;
 mod form_scan;
 mod headers;
 mod keys;
@@ -10,12 +11,13 @@ mod path;
 mod path_syntax;
 mod scalar;
 mod scan;
+pub(crate) mod template;
 
 pub(crate) use form_scan::FormScan;
 #[cfg(test)]
 pub(crate) use headers::NEVER;
 pub use headers::{Lookup, is_ours, may_be_set, may_never_go, same_name};
-pub(crate) use keys::BASE64;
+pub(crate) use keys::{BASE64, PublicKey};
 pub use keys::{decode_base64, public_key};
 pub use path::{JsonPath, PathError};
 pub(crate) use path_syntax::{is_ambiguous_path, split_path};

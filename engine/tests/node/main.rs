@@ -16,6 +16,7 @@ mod dedupe;
 mod described;
 
 mod port;
+mod providers;
 
 mod purged;
 

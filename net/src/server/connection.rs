@@ -129,7 +129,14 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
                 return self.reply(&response, &parsed, keeps, without_body).await;
             }
         };
-        let (head, body) = self.read_body(head_len, &parsed, bytes_max).await?;
+        let (head, body) = self
+            .read_body(head_len, &parsed, bytes_max)
+            .await
+            .inspect_err(|stop| {
+                if let Stop::Refuse(Refusal::BodyTooLarge { limit }) = stop {
+                    self.handler.body_too_large(&admitted, *limit);
+                }
+            })?;
         if self.buffer.is_empty() {
             // An empty rest would keep the whole slab alive.
             self.buffer = BytesMut::new();

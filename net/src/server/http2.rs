@@ -234,7 +234,12 @@ async fn exchange<H: Handler>(
     } else {
         collect(streams, body, &parsed, bytes_max, &mut held)
             .or(late)
-            .await?
+            .await
+            .inspect_err(|refusal| {
+                if let Refusal::BodyTooLarge { limit } = refusal {
+                    streams.handler.body_too_large(&admitted, *limit);
+                }
+            })?
     };
     let request = Request {
         head,

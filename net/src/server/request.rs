@@ -97,6 +97,9 @@ pub trait Handler: 'static {
     /// handler's own affair. While it runs nothing more is read from the connection.
     async fn handle(&self, request: Request, admitted: Self::Admitted) -> Response;
 
+    /// Called before [`Handler::refusal`] when the body of an admitted request exceeds `limit`.
+    fn body_too_large(&self, _admitted: &Self::Admitted, _limit: u64) {}
+
     /// The answer to a request that the server itself refuses.
     fn refusal(&self, refusal: Refusal) -> Response;
 }

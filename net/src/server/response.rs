@@ -93,6 +93,8 @@ pub struct Response {
     status: u16,
     content_type: &'static str,
     headers: [Option<(&'static str, HeaderValue)>; HEADERS_MAX],
+    /// Headers that are known only at run time.
+    owned: Option<Box<http::HeaderMap>>,
     body: Body,
     close: bool,
 }
@@ -119,6 +121,7 @@ impl Response {
             status,
             content_type: "application/json",
             headers: [None; HEADERS_MAX],
+            owned: None,
             body,
             close: false,
         }
@@ -137,6 +140,13 @@ impl Response {
     pub fn header(mut self, name: &'static str, value: HeaderValue) -> Self {
         let free = self.headers.iter_mut().find(|h| h.is_none());
         *free.expect("an answer takes three headers of its own") = Some((name, value));
+        self
+    }
+
+    /// Sets a header that is known only at run time; this allocates. A `Content-Type` set here
+    /// replaces the default and is sent even without a body.
+    pub fn owned_header(mut self, name: http::HeaderName, value: http::HeaderValue) -> Self {
+        self.owned.get_or_insert_default().insert(name, value);
         self
     }
 
@@ -180,7 +190,9 @@ impl Response {
         let mut response = hyper::Response::new(Full::default());
         *response.status_mut() = StatusCode::from_u16(self.status).unwrap_or_default();
         let headers = response.headers_mut();
-        headers.insert(CONTENT_LENGTH, http::HeaderValue::from(bytes.len()));
+        if self.status != 204 {
+            headers.insert(CONTENT_LENGTH, http::HeaderValue::from(bytes.len()));
+        }
         if !bytes.is_empty() {
             headers.insert(
                 CONTENT_TYPE,
@@ -195,6 +207,9 @@ impl Response {
             if let Ok(name) = http::HeaderName::try_from(name) {
                 headers.insert(name, value);
             }
+        }
+        if let Some(owned) = self.owned {
+            headers.extend(*owned);
         }
         if !without_body {
             *response.body_mut() = Full::new(bytes);
@@ -219,7 +234,8 @@ impl Response {
             out.extend_from_slice(b"\r\nContent-Length: ");
             push_number(out, body.len() as u64);
         }
-        if !body.is_empty() {
+        let owned = self.owned.as_deref();
+        if !body.is_empty() && owned.is_none_or(|owned| !owned.contains_key(CONTENT_TYPE)) {
             out.extend_from_slice(b"\r\nContent-Type: ");
             out.extend_from_slice(self.content_type.as_bytes());
         }
@@ -230,6 +246,11 @@ impl Response {
             match value {
                 HeaderValue::Static(text) => out.extend_from_slice(text.as_bytes()),
                 HeaderValue::Number(n) => push_number(out, *n),
+            }
+        }
+        for (name, value) in owned.into_iter().flatten() {
+            for piece in [&b"\r\n"[..], name.as_ref(), b": ", value.as_bytes()] {
+                out.extend_from_slice(piece);
             }
         }
         match how.connection {

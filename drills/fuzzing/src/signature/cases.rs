@@ -95,7 +95,7 @@ pub(super) const CASES: &[Case] = &[
         header: "stripe-signature",
         sent: &[(b"Stripe-Signature", b"t={now},v1={sig},v0=00")],
         signed: |headers, body| {
-            let ts = pair(once(headers, "stripe-signature")?)?;
+            let ts = pair(once(headers, "stripe-signature")?, b",")?;
             Some([ts, b".", body].concat())
         },
         sign: |text| hex(&hmac_of(hmac::HMAC_SHA256, text)),
@@ -206,7 +206,7 @@ pub(super) const CASES: &[Case] = &[
         header: "x-sig",
         sent: &[(b"X-Id", b"{id}"), (b"X-Sig", b"t={now}, s={sig}")],
         signed: |headers, body| {
-            let ts = pair(once(headers, "x-sig")?)?;
+            let ts = pair(once(headers, "x-sig")?, b",;")?;
             Some([once(headers, "x-id")?, body, b"|", ts].concat())
         },
         sign: |text| base64(&hmac_of(hmac::HMAC_SHA512, text)),
@@ -295,10 +295,14 @@ fn scheme(parse: SignatureParse, encoding: SignatureEncoding) -> SignatureScheme
     }
 }
 
-/// The one `t=` pair of a list between commas.
-fn pair(value: &[u8]) -> Option<&[u8]> {
-    let pairs = value.split(|b| *b == b',').map(<[u8]>::trim_ascii);
-    let mut times = pairs.filter(|pair| pair.starts_with(b"t="));
+/// The one `t=` pair of a list, or else its one `ts=` pair.
+fn pair<'a>(value: &'a [u8], separators: &[u8]) -> Option<&'a [u8]> {
+    let pairs = value
+        .split(|b| separators.contains(b))
+        .map(<[u8]>::trim_ascii);
+    let has_t = pairs.clone().any(|pair| pair.starts_with(b"t="));
+    let key: &[u8] = if has_t { b"t=" } else { b"ts=" };
+    let mut times = pairs.filter(|pair| pair.starts_with(key));
     let first = cut(times.next()?, b"=").1;
     times.next().is_none().then_some(first).and_then(time)
 }

@@ -8,10 +8,12 @@ pub mod dedupe;
 pub(super) mod dedupe_key;
 pub mod delivery;
 pub mod dispatch;
+pub(crate) mod endpoint;
 pub mod fleet;
 pub mod http;
 pub mod intake;
 pub mod node;
+pub(crate) mod scheme;
 pub mod sinks;
 pub mod sources;
 pub mod verify;
@@ -19,12 +21,14 @@ pub mod wal;
 
 pub use dedupe::{DedupeConfig, DedupeScope};
 pub use dispatch::{Cidr, DispatchConfig, EgressConfig, EgressRule, RetryConfig};
+pub use endpoint::EndpointConfig;
 pub use http::{AdminConfig, HttpConfig, HttpLimits, Routing, TlsConfig};
 pub use intake::{
     BackupConfig, IntakeConfig, IntakeType, JetstreamConfig, KafkaConfig, ObjectStoreConfig,
     SaslConfig, SaslMechanism, TlsClientConfig,
 };
 pub use node::{Cores, LogConfig, LogFormat, LogLevel, NodeConfig};
+pub use scheme::CustomVerify;
 pub use sinks::{HttpSinkConfig, SinkConfig, SinkKind, SinkMethod, SinkUrl, UrlHost};
 pub use sources::{DedupeKeyFrom, OnFleetDown, OnVerifyFailure, SourceConfig, SourceDedupeConfig};
 pub use verify::{

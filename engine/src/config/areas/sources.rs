@@ -88,9 +88,9 @@ pub struct SourceConfig {
 }
 
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::text("sources.*.tenant", &text::NAME, "Whose the source is.").or("default").live(),
-    Key::map("sources.*.verify", "How a request is verified.").required().live(),
-    Key::word("sources.*.on_verify_failure", &["reject", "quarantine", "accept_flag"], "What becomes of a request that fails: answered 401, held in the pen, or accepted and flagged.").or("reject").live(),
+    Key::text("sources.*.tenant", &text::NAME, "The tenant that owns the source.").or("default").live(),
+    Key::map("sources.*.verify", "How requests are [verified](verification.md). Optional with `provider`.").required().live(),
+    Key::word("sources.*.on_verify_failure", &["reject", "quarantine", "accept_flag"], "The action when verification fails: `reject` responds with 401, `accept_flag` stores the hook and marks it as flagged.").or("reject").live(),
     Key::map_or("sources.*.dedupe", "preset", "Where the dedupe key is found: one of `preset`, `header`, `json`, `form` and `parts`. If absent, every request is a new hook.").live(),
     Key::word("sources.*.dedupe.preset", PRESETS, "The provider's documented event id.").live(),
     Key::text("sources.*.dedupe.header", &text::HEADER, "The header that holds the key.").live(),
@@ -102,12 +102,12 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("sources.*.dedupe.parts.#.form", &text::ANY, "The form field that holds this part.").live(),
     Key::int("sources.*.dedupe.ttl_seconds", 1, 31_536_000, Unit::Seconds, "How long a key is kept, unless `dedupe.max_keys` evicts it earlier.").or("259200").live(),
     Key::word("sources.*.dedupe.on_fleet_down", &["refuse", "node"], "Under `dedupe.scope: fleet`, while Redis is down: answer 503, or fall back to this node's keys.").or("refuse").live(),
-    Key::texts("sources.*.forward_headers", &text::HEADER, "The provider's headers that are forwarded. Absent: every one but authorization, cookies, framing, hop-by-hop and `x-ankusa-*`.").live(),
-    Key::int("sources.*.retry.base_ms", 1, 3_600_000, Unit::Millis, "The wait after the first failure; it doubles.").or_computed("dispatch.retry.base_ms").live(),
-    Key::int("sources.*.retry.max_ms", 1, 86_400_000, Unit::Millis, "The longest wait.").or_computed("dispatch.retry.max_ms").live(),
+    Key::texts("sources.*.forward_headers", &text::HEADER, "The request headers that are forwarded to sinks. If absent: all except authorization, cookies, framing, hop-by-hop and `x-ankusa-*`.").live(),
+    Key::int("sources.*.retry.base_ms", 1, 3_600_000, Unit::Millis, "The delay after the first failed delivery. It doubles with each failure.").or_computed("dispatch.retry.base_ms").live(),
+    Key::int("sources.*.retry.max_ms", 1, 86_400_000, Unit::Millis, "The maximum delay between attempts.").or_computed("dispatch.retry.max_ms").live(),
     Key::int("sources.*.retry.max_attempts", 1, ATTEMPTS_MAX as u64, Unit::Of("attempts"), "Attempts before the hook becomes a dead letter.").or_computed("dispatch.retry.max_attempts").live(),
-    Key::boolean("sources.*.retry.jitter", "Spreads a wait over its upper half.").or_computed("dispatch.retry.jitter").live(),
-    Key::list("sources.*.sinks", 1, 64, "Where the hooks go.").required().live(),
+    Key::boolean("sources.*.retry.jitter", "Randomizes each delay to between 50% and 100% of its value.").or_computed("dispatch.retry.jitter").live(),
+    Key::list("sources.*.sinks", 1, 64, "The destinations of the source's hooks.").required().live(),
 ];
 
 const PRESETS: &[&str] = &["github", "standard_webhooks", "svix", "shopify", "stripe"];

@@ -3,11 +3,13 @@
 //! Secrets are never empty, and are decoded here where their form says so (`whsec_`), so that a
 //! verifier cannot meet one that it cannot use. Runs at boot and offline.
 
+use super::scheme::{self, CERTIFICATE_URL, CustomVerify, PUBLIC_KEY, REQUEST_FIELD, SIGNED};
 use crate::config::Secret;
 use crate::config::key::{Key, Unit};
 use crate::config::problem::Fault;
 use crate::config::text;
 use crate::config::values::Reader;
+use crate::syntax::template::Field;
 
 /// `sources.<name>.verify`. Secrets: one to eight, each tried.
 #[derive(Clone, Debug, PartialEq)]
@@ -77,6 +79,8 @@ pub enum VerifyConfig {
         /// The accepted passwords.
         passwords: Vec<Secret>,
     },
+    /// A scheme that needs more than the headers and the raw body, or another algorithm.
+    Custom(CustomVerify),
 }
 
 /// The hash of a described HMAC.
@@ -149,7 +153,7 @@ pub struct SignatureScheme {
 }
 
 const HMAC: &[&str] = &["hmac"];
-const DESCRIBED: &[&str] = &["hmac", "ed25519"];
+const DESCRIBED: &[&str] = &["hmac", "ed25519", "ecdsa", "rsa"];
 const WITH_SECRET: &[&str] = &[
     "stripe",
     "github",
@@ -161,24 +165,35 @@ const WITH_SECRET: &[&str] = &[
 ];
 
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::word("sources.*.verify.type", &["none", "stripe", "github", "standard_webhooks", "shopify", "slack", "hmac", "ed25519", "bearer", "basic"], "Who signs, and how.").required().live(),
-    Key::secrets("sources.*.verify.secret", "The secret, or up to 8 of them while they are rotated; each is tried. Never empty: of a list, entries such as `${OLD_SECRET:-}` that come to nothing are left out, as long as one is left. For `standard_webhooks`: base64, with `whsec_` before it or without. For `stripe`: as it is, `whsec_` included.").required().types(WITH_SECRET).live(),
-    Key::int("sources.*.verify.tolerance_seconds", 1, 86_400, Unit::Seconds, "How old, or how far in the future, a timestamp may be. `hmac` and `ed25519` need a timestamp for it.").or_computed("300 where there is a timestamp").types(&["stripe", "standard_webhooks", "slack", "hmac", "ed25519"]).live(),
-    Key::text("sources.*.verify.signature_header", &text::HEADER, "The header of the signature.").required().types(DESCRIBED).live(),
-    Key::text("sources.*.verify.signed", &text::SIGNED, "What is signed: `{body}`, `{ts}`, `{header:NAME}` and plain text.").or("{body}").types(DESCRIBED).live(),
-    Key::word("sources.*.verify.parse", &["whole", "csv_pairs", "space_versions"], "How the header is read. `whole`: one signature. `csv_pairs`: `key=value` between commas, the timestamp under `t`. `space_versions`: signatures between spaces, each after its version.").or("whole").types(DESCRIBED).live(),
-    Key::text("sources.*.verify.sig_key", &text::FIELD, "For `parse: csv_pairs`: the key of the signatures.").or("v1").types(DESCRIBED).live(),
-    Key::text("sources.*.verify.version", &text::FIELD, "For `parse: space_versions`: what stands before the signatures that count.").or("v1,").types(DESCRIBED).live(),
-    Key::text("sources.*.verify.sig_prefix", &text::FIELD, "What stands before the signature, such as `sha256=`.").or("").types(DESCRIBED).live(),
-    Key::word("sources.*.verify.hash", &["sha256", "sha512", "sha1"], "The hash of the HMAC.").or("sha256").types(HMAC).live(),
-    Key::word("sources.*.verify.encoding", &["hex", "base64"], "How the signature is written.").or("hex").types(DESCRIBED).live(),
-    Key::word("sources.*.verify.secret_decode", &["raw", "whsec_base64"], "Whether the secret is used as it is, or is base64 with `whsec_` before it or without.").or("raw").types(HMAC).live(),
-    Key::text("sources.*.verify.timestamp_header", &text::HEADER, "The header of the timestamp, in seconds since 1970.").types(DESCRIBED).live(),
-    Key::texts("sources.*.verify.public_key", &text::PUBLIC_KEY, "The public key in hex or base64, or up to 8 of them.").required().types(&["ed25519"]).live(),
-    Key::text("sources.*.verify.header", &text::HEADER, "The header of the token.").or("authorization").types(&["bearer"]).live(),
-    Key::text("sources.*.verify.scheme", &text::FIELD, "The word before the token; empty for none.").or("Bearer").types(&["bearer"]).live(),
-    Key::text("sources.*.verify.username", &text::ANY, "The accepted user.").required().types(&["basic"]).live(),
-    Key::secrets("sources.*.verify.password", "The accepted password, or up to 8 of them.").required().types(&["basic"]).live(),
+    Key::word("sources.*.verify.type", &["none", "stripe", "github", "standard_webhooks", "shopify", "slack", "hmac", "ed25519", "ecdsa", "rsa", "bearer", "basic"], "The verification scheme.").required().live(),
+    Key::secrets("sources.*.verify.secret", "The secret, or up to 8 during a [rotation](verification.md#rotate-a-secret). `standard_webhooks` takes base64 with an optional `whsec_` prefix, or a `whpk_` public key. `stripe` needs the `whsec_` prefix.").required().types(WITH_SECRET).live(),
+    Key::int("sources.*.verify.tolerance_seconds", 1, 86_400, Unit::Seconds, "The largest difference between the signed timestamp and the node's clock.").or_computed("300 if there is a timestamp").types(&["stripe", "standard_webhooks", "slack", "hmac", "ed25519", "ecdsa", "rsa"]).live(),
+    Key::text("sources.*.verify.signature_header", &text::HEADER, "The header that holds the signature. Required unless `signature_from` is set.").types(DESCRIBED).live(),
+    Key::texts("sources.*.verify.signature_from", &REQUEST_FIELD, "The fields that hold signatures. One valid signature is enough.").types(DESCRIBED).live(),
+    Key::text("sources.*.verify.signed", &SIGNED, "The signed message, as a [template](verification.md#describe-a-signature).").or("{body}").types(DESCRIBED).live(),
+    Key::word("sources.*.verify.parse", &["whole", "csv_pairs", "space_versions"], "The format of the signature field. `whole`: one signature. `csv_pairs`: `key=value` pairs separated by commas or semicolons. `space_versions`: signatures with a version prefix, separated by spaces.").or("whole").types(DESCRIBED).live(),
+    Key::text("sources.*.verify.sig_key", &text::FIELD, "With `parse: csv_pairs`: the key of the signatures.").or_computed("v1").types(DESCRIBED).live(),
+    Key::text("sources.*.verify.timestamp_key", &text::FIELD, "With `parse: csv_pairs`: the key of the timestamp, if it is neither `t` nor `ts`.").types(DESCRIBED).live(),
+    Key::text("sources.*.verify.version", &text::FIELD, "With `parse: space_versions`: the prefix of the signatures to check.").or_computed("v1,").types(DESCRIBED).live(),
+    Key::text("sources.*.verify.sig_prefix", &text::FIELD, "The prefix of the signature, such as `sha256=`.").or("").types(DESCRIBED).live(),
+    Key::word("sources.*.verify.hash", &["sha256", "sha512", "sha1", "sha1_or_sha256"], "The hash function.").or("sha256").types(&["hmac", "rsa"]).live(),
+    Key::word("sources.*.verify.encoding", &["hex", "base64"], "The encoding of the signature.").or("hex").types(DESCRIBED).live(),
+    Key::word("sources.*.verify.secret_decode", &["raw", "whsec_base64", "hex"], "The encoding of the secret. `whsec_base64` is base64 with an optional `whsec_` prefix.").or("raw").types(HMAC).live(),
+    Key::text("sources.*.verify.timestamp_header", &text::HEADER, "The header that holds the timestamp: Unix seconds, Unix milliseconds or RFC 3339.").types(DESCRIBED).live(),
+    Key::text("sources.*.verify.timestamp_from", &REQUEST_FIELD, "The field that holds the timestamp, if it is not in a header.").types(DESCRIBED).live(),
+    Key::word("sources.*.verify.timestamp_format", &["auto", "seconds"], "`seconds` refuses other formats. Use it if digits can follow `{ts}` in the signed message, where they could pass for milliseconds.").or("auto").types(DESCRIBED).live(),
+    Key::text("sources.*.verify.body_hash_from", &REQUEST_FIELD, "A signed field with the SHA-256 of the body in hex. If a request has it, the body must match and `{form}` is empty.").types(DESCRIBED).live(),
+    Key::text("sources.*.verify.for_each", &text::JSON_PATH, "A JSON array whose elements must all verify. `json:` fields are then relative to an element.").types(&["hmac", "ed25519", "ecdsa", "rsa", "bearer"]).live(),
+    Key::texts("sources.*.verify.audience", &text::ANY, "Your identifier at a provider that signs for all customers with one key: the value of `{audience}`, or the accepted values of `audience_from`.").types(DESCRIBED).live(),
+    Key::text("sources.*.verify.audience_from", &REQUEST_FIELD, "A signed field that must equal an entry of `audience`.").types(DESCRIBED).live(),
+    Key::texts("sources.*.verify.public_key", &PUBLIC_KEY, "The public key, or up to 8. Required unless `certificate_from` is set.").types(&["ed25519", "ecdsa", "rsa"]).live(),
+    Key::text("sources.*.verify.certificate_from", &REQUEST_FIELD, "The field that holds the URL of the signing [certificate](verification.md#certificates).").types(&["rsa"]).live(),
+    Key::texts("sources.*.verify.certificate_urls", &CERTIFICATE_URL, "The directories from which certificates are trusted. `{aws_region}` matches the name of an AWS region.").types(&["rsa"]).live(),
+    Key::text("sources.*.verify.header", &text::HEADER, "The header that holds the token.").or_computed("authorization").types(&["bearer"]).live(),
+    Key::text("sources.*.verify.scheme", &text::FIELD, "The authentication scheme before the token; empty for none.").or_computed("Bearer").types(&["bearer"]).live(),
+    Key::text("sources.*.verify.from", &REQUEST_FIELD, "The field that holds the token, if it is not in a header. A query parameter is removed before the hook is stored.").types(&["bearer"]).live(),
+    Key::text("sources.*.verify.username", &text::ANY, "The user name.").required().types(&["basic"]).live(),
+    Key::secrets("sources.*.verify.password", "The password, or up to 8.").required().types(&["basic"]).live(),
 ];
 
 impl VerifyConfig {
@@ -192,11 +207,24 @@ impl VerifyConfig {
             | VerifyConfig::Slack { secrets, .. }
             | VerifyConfig::Hmac { secrets, .. }
             | VerifyConfig::Bearer { secrets, .. } => secrets,
+            VerifyConfig::Custom(custom) => &custom.secrets,
             VerifyConfig::None | VerifyConfig::Ed25519 { .. } | VerifyConfig::Basic { .. } => &[],
         }
     }
 
-    /// How old or early a timestamp may be, where one is judged.
+    /// Whether a change of `field` invalidates the signature.
+    pub(super) fn covers(&self, field: &Field) -> bool {
+        match self {
+            VerifyConfig::None | VerifyConfig::Bearer { .. } | VerifyConfig::Basic { .. } => false,
+            VerifyConfig::Custom(custom) => {
+                custom.for_each.is_none()
+                    && matches!(custom.schemes(), [scheme] if scheme.covers(field))
+            }
+            _ => field.is_in_body(),
+        }
+    }
+
+    /// The timestamp tolerance, if the scheme has a timestamp.
     pub fn tolerance_seconds(&self) -> Option<u64> {
         match self {
             VerifyConfig::Stripe {
@@ -211,6 +239,7 @@ impl VerifyConfig {
             VerifyConfig::Hmac { scheme, .. } | VerifyConfig::Ed25519 { scheme, .. } => {
                 scheme.tolerance_seconds
             }
+            VerifyConfig::Custom(custom) => custom.schemes().first()?.tolerance_s,
             _ => None,
         }
     }
@@ -224,59 +253,24 @@ impl VerifyConfig {
                 tolerance_seconds: tolerance(),
             },
             "github" => VerifyConfig::GitHub { secrets },
-            "standard_webhooks" => VerifyConfig::StandardWebhooks {
-                secrets: decode_whsec(r, "secret", &secrets),
-                tolerance_seconds: tolerance(),
-            },
+            "standard_webhooks" => scheme::read_standard_webhooks(r, tolerance()),
             "shopify" => VerifyConfig::Shopify { secrets },
             "slack" => VerifyConfig::Slack {
                 secrets,
                 tolerance_seconds: tolerance(),
             },
-            "hmac" => VerifyConfig::Hmac {
-                secrets: if r.text("secret_decode") == "raw" {
-                    secrets
-                } else {
-                    decode_whsec(r, "secret", &secrets)
-                },
-                hash: match r.text("hash").as_str() {
-                    "sha1" => HmacHash::Sha1,
-                    "sha512" => HmacHash::Sha512,
-                    _ => HmacHash::Sha256,
-                },
-                scheme: SignatureScheme::read(r),
-            },
-            "ed25519" => {
-                let texts = r.texts("public_key").unwrap_or_default();
-                if texts.len() > 8 {
-                    r.fault(
-                        "public_key",
-                        Fault::Length {
-                            got: texts.len(),
-                            allowed: "1 to 8".into(),
-                        },
-                    );
-                }
-                VerifyConfig::Ed25519 {
-                    public_keys: texts
-                        .iter()
-                        .filter_map(|t| text::parse_public_key(t))
-                        .collect(),
-                    scheme: SignatureScheme::read(r),
-                }
-            }
-            "bearer" => VerifyConfig::Bearer {
-                secrets,
-                header: r.text("header").to_ascii_lowercase(),
-                scheme: r.text("scheme"),
-            },
+            "hmac" => scheme::read_signature(r, "hmac"),
+            "ed25519" => scheme::read_signature(r, "ed25519"),
+            "ecdsa" => scheme::read_signature(r, "ecdsa"),
+            "rsa" => scheme::read_signature(r, "rsa"),
+            "bearer" => scheme::read_bearer(r),
             "basic" => {
                 let username = r.text("username");
                 if username.contains(':') {
                     r.fault(
                         "username",
                         Fault::Rule(
-                            "holds a colon, which ends the user in basic authentication".into(),
+                            "must not contain a colon, which separates it from the password".into(),
                         ),
                     );
                 }
@@ -288,75 +282,6 @@ impl VerifyConfig {
             _ => VerifyConfig::None,
         }
     }
-}
-
-impl SignatureScheme {
-    fn read(r: &Reader<'_>) -> SignatureScheme {
-        let signed = text::parse_signed(&r.text("signed")).unwrap_or_default();
-        let timestamp_header = r
-            .text_opt("timestamp_header")
-            .map(|t| t.to_ascii_lowercase());
-        let word = r.text("parse");
-        let parse = match word.as_str() {
-            "csv_pairs" => SignatureParse::CsvPairs {
-                sig_key: r.text("sig_key"),
-            },
-            "space_versions" => SignatureParse::SpaceVersions {
-                version: r.text("version"),
-            },
-            _ => SignatureParse::Whole,
-        };
-        for (name, owner) in [("sig_key", "csv_pairs"), ("version", "space_versions")] {
-            if r.has(name) && word != owner {
-                r.fault(
-                    name,
-                    Fault::Rule(format!(
-                        "has no meaning for parse {word}; it belongs to {owner}"
-                    )),
-                );
-            }
-        }
-        let stamped = timestamp_header.is_some() || word == "csv_pairs";
-        if signed.contains(&SignedPart::Timestamp) && !stamped {
-            r.fault(
-                "signed",
-                Fault::Rule("holds {ts}, which needs timestamp_header, or parse: csv_pairs".into()),
-            );
-        }
-        let judged = timestamp_header.is_some() || signed.contains(&SignedPart::Timestamp);
-        if r.has("tolerance_seconds") && !(stamped && judged) {
-            let why = match stamped {
-                true => "judges a timestamp that is not signed; put {ts} into signed",
-                false => "needs timestamp_header, or parse: csv_pairs",
-            };
-            r.fault("tolerance_seconds", Fault::Rule(why.into()));
-        }
-        if timestamp_header.is_some() && !covers(&signed, timestamp_header.as_deref()) {
-            r.fault("timestamp_header", Fault::Rule("the timestamp is not part of what is signed, so anyone could change it; put {ts} into signed".into()));
-        }
-        SignatureScheme {
-            signature_header: r.text("signature_header").to_ascii_lowercase(),
-            signed,
-            parse,
-            sig_prefix: r.text("sig_prefix"),
-            encoding: if r.text("encoding") == "base64" {
-                SignatureEncoding::Base64
-            } else {
-                SignatureEncoding::Hex
-            },
-            timestamp_header,
-            tolerance_seconds: (stamped && judged).then(|| r.int_or("tolerance_seconds", || 300)),
-        }
-    }
-}
-
-/// Whether the timestamp is signed.
-fn covers(signed: &[SignedPart], timestamp_header: Option<&str>) -> bool {
-    signed.iter().any(|part| match part {
-        SignedPart::Timestamp => true,
-        SignedPart::Header(name) => Some(name.as_str()) == timestamp_header,
-        _ => false,
-    })
 }
 
 /// Decodes Standard Webhooks secrets; the empty ones have been reported already.
@@ -373,9 +298,7 @@ pub(in crate::config) fn decode_whsec(
     if decoded.len() != secrets.len() {
         r.fault(
             name,
-            Fault::Secret(
-                "is not a usable secret: wanted is base64, with whsec_ before it or without",
-            ),
+            Fault::Secret("must be base64, with an optional whsec_ prefix"),
         );
     }
     decoded

@@ -7,10 +7,12 @@ use proptest::prelude::*;
 use super::super::expand::expand;
 use super::super::key::Unit;
 use super::super::quantity::Parsed;
-use super::super::text::{
-    JSON_PATH, SINK_HEADER, parse_egress, parse_public_key, parse_url, parse_whsec,
-};
+use super::super::text::{JSON_PATH, SINK_HEADER, parse_egress, parse_url, parse_whsec};
 use super::*;
+
+fn parse_public_key(text: &str) -> Option<[u8; 32]> {
+    crate::syntax::PublicKey::parse(text)?.ed25519_bytes()
+}
 
 #[test]
 fn urls_are_read_in_parts_and_odd_ones_refused() {
@@ -204,15 +206,21 @@ fn keys_are_decoded() {
     assert_eq!(parse_whsec("c2VjcmV0"), Some(b"secret".to_vec()));
     assert_eq!(parse_whsec("whsec_c2VjcmV0MQ"), Some(b"secret1".to_vec()));
     assert_eq!(parse_whsec("whsec_"), None);
-    assert_eq!(parse_public_key(&"ab".repeat(32)), Some([0xab; 32]));
-    assert_eq!(
-        parse_public_key("q6urq6urq6urq6urq6urq6urq6urq6urq6urq6urq6s="),
-        Some([0xab; 32])
-    );
-    assert_eq!(
-        parse_public_key("q6urq6urq6urq6urq6urq6urq6urq6urq6urq6urq6s"),
-        Some([0xab; 32])
-    );
+    let key = ed25519_dalek::SigningKey::from_bytes(&[7; 32])
+        .verifying_key()
+        .to_bytes();
+    let base64 = base64::Engine::encode(&crate::syntax::BASE64, key);
+    let pem =
+        format!("-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEA{base64}\n-----END PUBLIC KEY-----\n");
+    for text in [
+        hex::encode(key),
+        base64.replace('=', ""),
+        format!("whpk_{base64}"),
+        base64,
+        pem,
+    ] {
+        assert_eq!(parse_public_key(&text), Some(key), "{text}");
+    }
     assert_eq!(parse_public_key("abcd"), None);
     assert_eq!(parse_public_key(&"ü".repeat(32)), None);
 }
@@ -259,7 +267,7 @@ proptest! {
         let _ = parse_url(&text);
         let _ = parse_url(&format!("https://{text}"));
         let _ = parse_egress(&text);
-        let _ = super::super::text::parse_signed(&text);
+        let _ = crate::syntax::template::parse(&text);
         let _ = expand(&text, &Env::default());
         let _ = parse_public_key(&text);
     }

@@ -284,7 +284,7 @@ fn a_described_signature_holds_together() {
     };
     assert_eq!(
         of("signed: '{ts}.{body}'"),
-        "signed: holds {ts}, which needs timestamp_header, or parse: csv_pairs"
+        "signed: contains {ts}, which needs timestamp_header, timestamp_from or parse: csv_pairs"
     );
     assert_eq!(of("signed: '{ts}.{body}', timestamp_header: t"), "");
     assert_eq!(of("signed: '{ts}.{body}', parse: csv_pairs"), "");
@@ -294,11 +294,11 @@ fn a_described_signature_holds_together() {
     );
     assert_eq!(
         of("tolerance_seconds: 3"),
-        "tolerance_seconds: needs timestamp_header, or parse: csv_pairs"
+        "tolerance_seconds: needs timestamp_header, timestamp_from or parse: csv_pairs"
     );
     assert_eq!(
         of("tolerance_seconds: 3, parse: csv_pairs"),
-        "tolerance_seconds: judges a timestamp that is not signed; put {ts} into signed"
+        "tolerance_seconds: needs a signed timestamp; put {ts} into signed"
     );
     assert_eq!(
         of("tolerance_seconds: 3, parse: csv_pairs, signed: '{ts}.{body}'"),
@@ -310,11 +310,11 @@ fn a_described_signature_holds_together() {
     );
     assert_eq!(
         of("signed: '{ts}'"),
-        "signed: \"{ts}\" is not a template of {body}, {ts}, {header:NAME} and plain text: without {body} the signature would not cover the body"
+        "signed: \"{ts}\" is not a template such as {ts}.{body}: without {body} the signature would not cover the body"
     );
     assert_eq!(
         of("signed: '{boddy}'"),
-        "signed: \"{boddy}\" is not a template of {body}, {ts}, {header:NAME} and plain text: what stands in braces must be body, ts or header:NAME"
+        "signed: \"{boddy}\" is not a template such as {ts}.{body}: unknown placeholder; see docs/verification.md"
     );
 }
 
@@ -331,7 +331,7 @@ fn http_sinks_are_signed_unless_said_otherwise() {
     assert_eq!(of("url: 'https://a', allow_unsigned: true"), "");
     assert_eq!(
         of("url: 'https://a', secret: '*'"),
-        "secret: is not a usable secret: wanted is base64, with whsec_ before it or without"
+        "secret: must be base64, with an optional whsec_ prefix"
     );
     assert_eq!(
         of("url: 'https://a', secret: c2VjcmV0, timeout_ms: 31s"),

@@ -57,10 +57,12 @@ pub enum BuildError {
 }
 
 impl Verifier {
-    /// The verifier of a validated section.
+    /// Builds the verifier of a validated section. That of [`VerifyConfig::Custom`] refuses every
+    /// request: use [`crate::ingest::Source::screen`], which has the entire request.
     pub fn build(config: &VerifyConfig) -> Result<Verifier, BuildError> {
         let (scheme, kind) = match config {
             VerifyConfig::None => ("none", Kind::Open),
+            VerifyConfig::Custom(custom) => (custom.kind, Kind::Refusing),
             VerifyConfig::Stripe {
                 secrets,
                 tolerance_seconds,
@@ -84,7 +86,7 @@ impl Verifier {
                 hash,
                 scheme,
             } => {
-                let plans = vec![Plan::build(scheme)?];
+                let plans = vec![Plan::build(scheme, true)?];
                 let keys = hmac_keys(secrets, *hash)?;
                 ("hmac", Kind::Signed { plans, keys })
             }
@@ -92,7 +94,7 @@ impl Verifier {
                 public_keys,
                 scheme,
             } => {
-                let plans = vec![Plan::build(scheme)?];
+                let plans = vec![Plan::build(scheme, true)?];
                 let keys = ed25519_keys(public_keys)?;
                 ("ed25519", Kind::Signed { plans, keys })
             }
@@ -133,20 +135,26 @@ fn preset(
     secrets: &[Secret],
     plans: &[crate::config::SignatureScheme],
 ) -> Result<Kind, BuildError> {
-    let plans = plans.iter().map(Plan::build).collect::<Result<_, _>>()?;
+    let plans = plans
+        .iter()
+        .map(|scheme| Plan::build(scheme, false))
+        .collect::<Result<_, _>>()?;
     let keys = hmac_keys(secrets, HmacHash::Sha256)?;
     Ok(Kind::Signed { plans, keys })
 }
 
 fn hmac_keys(secrets: &[Secret], hash: HmacHash) -> Result<Keys, BuildError> {
     check_secrets(secrets)?;
-    let algorithm = match hash {
+    let key = |s: &Secret| hmac::Key::new(hmac_algorithm(hash), s.expose());
+    Ok(Keys::Hmac(secrets.iter().map(key).collect()))
+}
+
+pub(super) fn hmac_algorithm(hash: HmacHash) -> hmac::Algorithm {
+    match hash {
         HmacHash::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
         HmacHash::Sha256 => hmac::HMAC_SHA256,
         HmacHash::Sha512 => hmac::HMAC_SHA512,
-    };
-    let key = |s: &Secret| hmac::Key::new(algorithm, s.expose());
-    Ok(Keys::Hmac(secrets.iter().map(key).collect()))
+    }
 }
 
 fn ed25519_keys(public_keys: &[[u8; 32]]) -> Result<Keys, BuildError> {

@@ -26,7 +26,7 @@ pub struct Verifier {
 pub(super) enum Kind {
     /// Accept everything: the operator wrote `none`.
     Open,
-    /// Refuse everything: the secret is not usable.
+    /// Refuse everything: the secret is not usable, or the scheme needs the entire request.
     Refusing,
     Signed {
         plans: Vec<Plan>,
@@ -282,7 +282,7 @@ fn credentials<'h>(value: &'h [u8], scheme: &[u8]) -> Result<&'h [u8], Reason> {
 }
 
 /// Digests are compared, not the tokens: neither content nor length shows in the time taken.
-fn position(known: &[digest::Digest], given: &digest::Digest) -> Result<usize, Reason> {
+pub(super) fn position(known: &[digest::Digest], given: &digest::Digest) -> Result<usize, Reason> {
     let mut matched = None;
     for (index, digest) in known.iter().enumerate() {
         let equal = constant_time::verify_slices_are_equal(digest.as_ref(), given.as_ref());

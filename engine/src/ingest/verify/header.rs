@@ -48,6 +48,22 @@ pub(super) fn parse_seconds(text: &[u8]) -> Result<u64, Reason> {
     Ok(seconds)
 }
 
+/// Converts Unix seconds, Unix milliseconds or an RFC 3339 time to seconds. The units cannot be
+/// confused: 10^12 is the year 2001 in milliseconds, and beyond the year 33000 in seconds.
+pub(super) fn parse_timestamp(text: &[u8]) -> Result<u64, Reason> {
+    let rfc3339 = || {
+        let text = std::str::from_utf8(text)
+            .ok()
+            .filter(|text| text.len() <= 64)?;
+        u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_second()).ok()
+    };
+    match parse_seconds(text) {
+        Ok(millis @ 1_000_000_000_000..) => Ok(millis / 1000),
+        Ok(seconds) => Ok(seconds),
+        Err(reason) => rfc3339().ok_or(reason),
+    }
+}
+
 /// Good within ± `tolerance_s`, both ends included.
 pub(super) fn check_window(timestamp_s: u64, now_s: u64, tolerance_s: u64) -> Result<(), Reason> {
     if now_s.saturating_sub(timestamp_s) > tolerance_s {

@@ -1,8 +1,8 @@
 //! Whether a request was signed by the one who holds the source's secret.
 //!
 //! Owns the verifiers of every provider we know by name, the described ones (`hmac`, `ed25519`,
-//! `bearer`, `basic`), and the words for why a request failed. The signature is checked over the
-//! body bytes exactly as received; nothing is parsed, decompressed or re-serialised first.
+//! `bearer`, `basic`), and the words for why a request failed. [`Verifier`] reads only headers and
+//! the body bytes as received. Schemes that need the URL or fields of the body are in `custom`.
 //!
 //! Invariants: a verifier that exists has at least one usable secret (a missing or
 //! empty one is a [`BuildError`], never a verifier that accepts everything); every compare
@@ -19,6 +19,7 @@
 mod build;
 mod challenge;
 mod check;
+pub(super) mod custom;
 mod encoding;
 mod header;
 mod plan;

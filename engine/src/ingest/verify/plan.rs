@@ -5,7 +5,7 @@
 
 use super::Reason;
 use super::build::BuildError;
-use super::header::{Candidates, Wanted, check_window, parse_seconds};
+use super::header::{Candidates, Wanted, check_window, parse_seconds, parse_timestamp};
 use crate::config::{SignatureEncoding, SignatureParse, SignatureScheme, SignedPart};
 use crate::syntax::Lookup;
 
@@ -14,11 +14,20 @@ pub(super) struct Plan {
     pub(super) header: Box<str>,
     before: Box<[SignedPart]>,
     after: Box<[SignedPart]>,
-    cut: Cut,
-    prefix: Box<[u8]>,
+    layout: Layout,
     encoding: SignatureEncoding,
     timestamp: TimestampFrom,
     tolerance_s: Option<u64>,
+}
+
+/// The format of a field that holds signatures.
+pub(super) struct Layout {
+    cut: Cut,
+    /// The text before each signature.
+    pub(super) prefix: Box<[u8]>,
+    /// True for a scheme that the user describes. It also accepts `;` between pairs, `ts` for `t`,
+    /// and other timestamp formats than seconds.
+    lenient: bool,
 }
 
 /// How the header is cut into candidates.
@@ -47,8 +56,8 @@ pub(super) struct Reading {
 }
 
 impl Plan {
-    /// Prepares a described scheme.
-    pub(super) fn build(scheme: &SignatureScheme) -> Result<Plan, BuildError> {
+    /// Prepares a scheme. See [`Layout`] for `lenient`.
+    pub(super) fn build(scheme: &SignatureScheme, lenient: bool) -> Result<Plan, BuildError> {
         let parts = &scheme.signed;
         let body_count = parts.iter().filter(|p| **p == SignedPart::Body).count();
         let (1, Some(body_at)) = (
@@ -82,25 +91,18 @@ impl Plan {
         if tolerance_s.is_some() && !parts.iter().any(is_time) {
             return Err(BuildError::UnsignedTimestamp);
         }
-        let (cut, mut prefix) = match &scheme.parse {
-            SignatureParse::Whole => (Cut::Whole, String::new()),
-            SignatureParse::CsvPairs { sig_key } => (Cut::Commas, format!("{sig_key}=")),
-            SignatureParse::SpaceVersions { version } => (Cut::Spaces, version.clone()),
-        };
-        prefix.push_str(&scheme.sig_prefix);
         Ok(Plan {
             header: scheme.signature_header.to_ascii_lowercase().into(),
             before: parts[..body_at].into(),
             after: parts[body_at + 1..].into(),
-            cut,
-            prefix: prefix.as_bytes().into(),
+            layout: Layout::new(&scheme.parse, &scheme.sig_prefix, lenient),
             encoding: scheme.encoding,
             timestamp,
             tolerance_s,
         })
     }
 
-    /// Reads a request by this plan, and judges its time.
+    /// Reads the signatures and the signed headers of a request, and checks its timestamp.
     pub(super) fn read<'h>(
         &self,
         wanted: Wanted,
@@ -112,9 +114,14 @@ impl Plan {
         let timestamp = match &self.timestamp {
             TimestampFrom::Nowhere => None,
             TimestampFrom::Header(name) => Some(headers(name).required()?),
-            TimestampFrom::Pair => Some(pair_timestamp(value)?),
+            TimestampFrom::Pair => Some(self.layout.timestamp(value, None)?),
         };
-        let timestamp_s = timestamp.map(parse_seconds).transpose()?;
+        let parse = if self.layout.lenient {
+            parse_timestamp
+        } else {
+            parse_seconds
+        };
+        let timestamp_s = timestamp.map(parse).transpose()?;
         if let (Some(timestamp_s), Some(tolerance_s)) = (timestamp_s, self.tolerance_s) {
             check_window(timestamp_s, now_s, tolerance_s)?;
         }
@@ -129,16 +136,8 @@ impl Plan {
 
     fn candidates(&self, value: &[u8], wanted: Wanted) -> Result<Candidates, Reason> {
         let mut candidates = Candidates::new(wanted);
-        let mut offer = |text: &[u8]| candidates.offer(text, &self.prefix, self.encoding);
-        match self.cut {
-            Cut::Whole => offer(value)?,
-            Cut::Commas => pairs(value)
-                .filter(|p| !p.starts_with(b"t="))
-                .try_for_each(offer)?,
-            Cut::Spaces => value
-                .split(|b| *b == b' ')
-                .filter(|text| !text.is_empty())
-                .try_for_each(&mut offer)?,
+        for entry in self.layout.entries(value) {
+            candidates.offer(entry, &self.layout.prefix, self.encoding)?;
         }
         candidates.usable()
     }
@@ -163,19 +162,56 @@ fn fill<'h>(
     Ok(out)
 }
 
-fn pairs(value: &[u8]) -> impl Iterator<Item = &[u8]> {
-    value
-        .split(|b| *b == b',')
-        .map(|p| p.trim_ascii())
-        .filter(|p| !p.is_empty())
-}
+impl Layout {
+    pub(super) fn new(parse: &SignatureParse, sig_prefix: &str, lenient: bool) -> Layout {
+        let (cut, prefix) = match parse {
+            SignatureParse::Whole => (Cut::Whole, String::new()),
+            SignatureParse::CsvPairs { sig_key } => (Cut::Commas, format!("{sig_key}=")),
+            SignatureParse::SpaceVersions { version } => (Cut::Spaces, version.clone()),
+        };
+        Layout {
+            cut,
+            prefix: (prefix + sig_prefix).into_bytes().into(),
+            lenient,
+        }
+    }
 
-/// The `t=` pair, which must be there once.
-fn pair_timestamp(value: &[u8]) -> Result<&[u8], Reason> {
-    let mut found = pairs(value).filter_map(|p| p.strip_prefix(b"t="));
-    match (found.next(), found.next()) {
-        (Some(timestamp), None) => Ok(timestamp),
-        _ => Err(Reason::MalformedSignature),
+    /// The entries of `value` that may be signatures, with their prefixes.
+    pub(super) fn entries<'a>(&self, value: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+        self.split(value).filter(|entry| match self.cut {
+            Cut::Whole => true,
+            Cut::Commas => !entry.is_empty() && !entry.starts_with(b"t="),
+            Cut::Spaces => !entry.is_empty(),
+        })
+    }
+
+    /// The value of the pair `key`, or of the default timestamp pair. It must occur once.
+    pub(super) fn timestamp<'a>(
+        &self,
+        value: &'a [u8],
+        key: Option<&str>,
+    ) -> Result<&'a [u8], Reason> {
+        let name = key.unwrap_or("t").as_bytes();
+        let mut found = self
+            .split(value)
+            .filter_map(|pair| pair.strip_prefix(name)?.strip_prefix(b"="));
+        match (found.next(), found.next()) {
+            (Some(timestamp), None) => Ok(timestamp),
+            (None, _) if self.lenient && key.is_none() => self.timestamp(value, Some("ts")),
+            _ => Err(Reason::MalformedSignature),
+        }
+    }
+
+    fn split<'a>(&self, value: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+        let (count, first, second) = match self.cut {
+            Cut::Whole => (1, 0, 0),
+            Cut::Commas if self.lenient => (usize::MAX, b',', b';'),
+            Cut::Commas => (usize::MAX, b',', b','),
+            Cut::Spaces => (usize::MAX, b' ', b' '),
+        };
+        value
+            .splitn(count, move |byte| *byte == first || *byte == second)
+            .map(<[u8]>::trim_ascii)
     }
 }
 

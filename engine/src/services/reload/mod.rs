@@ -52,7 +52,7 @@ pub fn read(current: &Config, body_bytes_held_max: u64) -> Result<Next, ConfigEr
     Ok(next(current, loaded, body_bytes_held_max))
 }
 
-fn next(current: &Config, loaded: Loaded, body_bytes_held_max: u64) -> Next {
+fn next(current: &Config, mut loaded: Loaded, body_bytes_held_max: u64) -> Next {
     let warnings = loaded.warning_lines();
     let mut diff = Config::diff(current, &loaded.config);
     let (at_start, live) = std::mem::take(&mut diff.live)
@@ -70,15 +70,28 @@ fn next(current: &Config, loaded: Loaded, body_bytes_held_max: u64) -> Next {
     // segments, the queue, the listener, the intake log or the heads after a restart have room for
     // must wait for it too.
     const BODY: &str = "http.max_body_bytes";
-    let largest =
-        loaded.config.http.max_body_bytes + current.http.limits.head_bytes + ENVELOPE_BYTES;
-    let has_room = current.wal.segment_bytes > largest
-        && current.queue.max_bytes >= largest
-        && body_bytes_held_max >= loaded.config.http.max_body_bytes
-        && current.intake.as_ref().is_none_or(|intake| {
-            intake.max_record_bytes >= loaded.config.http.max_body_bytes + ENVELOPE_BYTES
-        });
-    if !has_room && diff.live.iter().any(|path| path == BODY) {
+    let fits = |body_bytes: u64| {
+        let largest = body_bytes + current.http.limits.head_bytes + ENVELOPE_BYTES;
+        current.wal.segment_bytes > largest
+            && current.queue.max_bytes >= largest
+            && body_bytes_held_max >= body_bytes
+            && current
+                .intake
+                .as_ref()
+                .is_none_or(|intake| intake.max_record_bytes >= body_bytes + ENVELOPE_BYTES)
+    };
+    for (name, endpoint) in &mut loaded.config.endpoints {
+        if !endpoint.max_body_bytes.is_none_or(fits) {
+            endpoint.max_body_bytes = current
+                .endpoints
+                .get(name)
+                .and_then(|old| old.max_body_bytes);
+            let key = format!("sources.{name}.max_body_bytes");
+            diff.live.retain(|path| *path != key);
+            diff.restart.push(key);
+        }
+    }
+    if !fits(loaded.config.http.max_body_bytes) && diff.live.iter().any(|path| path == BODY) {
         diff.live.retain(|path| path != BODY);
         diff.restart.push(BODY.into());
     }
@@ -127,6 +140,7 @@ pub async fn prepare(core: &Rc<Core>, config: &Arc<Config>) -> Result<Prepared, 
         home.sink_no(tenant, source, name)
             .map_err(|e| e.to_string())
     })?;
+    sources.set_fetch(core.provider_fetch(config));
     let sinks = core.sinks(config)?;
     // Without a new sink nothing is to be written: a secret changes also where nothing can be.
     if home.store.has_names_queued() && !home.commit.flush(FLUSH_PATIENCE).await {

@@ -96,6 +96,17 @@ fn body_larger_than_a_listener_was_started_for_waits_for_a_restart_and_says_so()
 }
 
 #[test]
+fn a_source_body_limit_that_does_not_fit_waits_for_a_restart() {
+    let old = loaded("").config;
+    let text = "sources: { demo: { verify: { type: none }, max_body_bytes: 20MiB, sinks: [{ type: log }] } }";
+    let new = config::load_bytes(text.as_bytes(), "f".as_ref(), &Env::default()).unwrap();
+    let deferred = next(&old, new.clone(), 16 << 20);
+    assert_eq!(deferred.diff.restart, ["sources.demo.max_body_bytes"]);
+    assert_eq!(deferred.config.largest_body(), old.largest_body());
+    assert_eq!(next(&old, new, 20 << 20).config.largest_body().0, 20 << 20);
+}
+
+#[test]
 fn same_file_changes_nothing() {
     let (old, next) = check("", "");
     assert!(next.diff.is_empty());

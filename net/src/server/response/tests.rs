@@ -58,3 +58,16 @@ fn numbers_are_decimal() {
         assert_eq!(String::from_utf8(out).unwrap(), n.to_string());
     }
 }
+
+#[test]
+fn http2_sends_owned_headers_and_no_length_with_204() {
+    for (status, body, length) in [(200, "<a/>", true), (204, "", false)] {
+        let xml = http::HeaderValue::from_static("text/xml");
+        let response = Response::fixed(status, body)
+            .owned_header(CONTENT_TYPE, xml)
+            .into_http2(false);
+        let types: Vec<_> = response.headers().get_all(CONTENT_TYPE).iter().collect();
+        assert_eq!(types, ["text/xml"]);
+        assert_eq!(response.headers().contains_key(CONTENT_LENGTH), length);
+    }
+}

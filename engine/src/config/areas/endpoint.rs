@@ -1,0 +1,273 @@
+//! The HTTP behavior of a source: its URL, body limit, success response and handshakes.
+//!
+//! Runs at boot, on reload and offline.
+
+use super::scheme::{REQUEST_FIELD, field, forbid};
+use super::{SourceConfig, VerifyConfig};
+use crate::config::key::{Key, Unit};
+use crate::config::text::{self, Rule, rule};
+use crate::config::values::Reader;
+use crate::config::{Config, Secret};
+use crate::syntax::may_be_set;
+use crate::syntax::template::{self, Field, Part};
+
+/// The largest payload that GitHub sends.
+const GITHUB_BODY_BYTES: u64 = 25_000_000;
+
+/// The HTTP behavior of one source. The default changes nothing.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct EndpointConfig {
+    pub(crate) max_body_bytes: Option<u64>,
+    pub(crate) sub_paths: bool,
+    pub(crate) public_url: Option<String>,
+    pub(crate) response: Option<SuccessResponse>,
+    pub(crate) handshakes: Vec<Handshake>,
+}
+
+/// The response to a committed hook or a duplicate.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SuccessResponse {
+    pub status: u16,
+    pub content_type: Option<String>,
+    /// `None`: the standard JSON body.
+    pub body: Option<String>,
+}
+
+/// A kind of request that is answered and not stored.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Handshake {
+    pub method: String,
+    pub when: Vec<Condition>,
+    /// Whether the request must pass the source's verification first.
+    pub verified: bool,
+    /// A field that must equal one of these secrets.
+    pub token: Option<(Field, Vec<Secret>)>,
+    /// A field with a URL to request before responding.
+    pub confirm_from: Option<Field>,
+    pub status: u16,
+    pub content_type: String,
+    pub headers: Vec<(String, Vec<Part>)>,
+    pub body: Vec<Part>,
+}
+
+/// `FIELD`, `FIELD=VALUE`, or either after `!`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Condition {
+    pub negated: bool,
+    pub field: Field,
+    pub value: Option<String>,
+}
+
+static PUBLIC_URL: Rule = rule("an http or https URL without a query", "", |url| {
+    text::parse_url(url)?;
+    (!url.contains('?'))
+        .then_some(())
+        .ok_or("the query is taken from each request")
+});
+static CONTENT_TYPE: Rule = rule("a media type such as text/xml", "", |text| {
+    let valid =
+        text.contains('/') && text.len() <= 256 && http::HeaderValue::try_from(text).is_ok();
+    valid.then_some(()).ok_or("")
+});
+static BODY: Rule = rule("a string of at most 4096 bytes", "", |text| {
+    (text.len() <= 4096).then_some(()).ok_or("")
+});
+static CONDITION: Rule = rule(
+    "a condition such as json:type=ping, query:challenge or !json:event",
+    "",
+    |text| Condition::parse(text).map(drop).ok_or(""),
+);
+static RESPONSE_HEADER: Rule = rule("a response header", "", |name| {
+    http::HeaderName::try_from(name).map_err(|_| "the name is not valid")?;
+    let reserved = ["content-type", "date"]
+        .iter()
+        .any(|own| own.eq_ignore_ascii_case(name));
+    (may_be_set(name.as_bytes()) && !reserved)
+        .then_some(())
+        .ok_or("the server sets it")
+});
+
+pub(in crate::config) const KEYS: &[Key] = &[
+    Key::word("sources.*.provider", crate::config::providers::NAMES, "A [provider preset](providers.md). It sets `verify`, `dedupe`, `response` and `handshakes`; the source's own keys override it.").live(),
+    Key::secrets("sources.*.secret", "With `provider`: the signing secret, or up to 8 during a rotation.").live(),
+    Key::texts("sources.*.public_key", &text::ANY, "With `provider: discord`, `discord_interactions` or `sendgrid`: the provider's public key.").live(),
+    Key::secrets("sources.*.verify_token", "With `provider: meta` or `whatsapp`: the verify token of the subscription.").live(),
+    Key::text("sources.*.webhook_id", &text::ANY, "With `provider: paypal`: the ID of the webhook.").live(),
+    Key::texts("sources.*.topic_arn", &text::ANY, "With `provider: sns`: the topics that may send to this source.").live(),
+    Key::text("sources.*.public_url", &PUBLIC_URL, "The URL of the source as registered with the provider, for signatures that cover it. If absent: `https://`, the `Host` header and the request path.").live(),
+    Key::int("sources.*.max_body_bytes", 1, 64 << 20, Unit::Bytes, "The largest request body of this source. It may be above or below `http.max_body_bytes`.").or_computed("http.max_body_bytes").live(),
+    Key::boolean("sources.*.sub_paths", "Accepts paths below the source's path.").or("false").live(),
+    Key::map("sources.*.response", "The response to a stored hook or a duplicate. It is sent only after the commit.").live(),
+    Key::int("sources.*.response.status", 200, 204, Unit::Of(""), "The HTTP status.").or("201").live(),
+    Key::text("sources.*.response.content_type", &CONTENT_TYPE, "The `Content-Type`. If absent: `text/plain` for a configured body.").live(),
+    Key::text("sources.*.response.body", &BODY, "The body, which may be empty. If absent: JSON with the hook ID.").live(),
+    Key::list("sources.*.handshakes", 0, 8, "Requests that are [answered and not stored](ingest.md#handshakes).").live(),
+    Key::word("sources.*.handshakes.#.method", &["POST", "GET", "OPTIONS"], "The method of the request.").or("POST").live(),
+    Key::texts("sources.*.handshakes.#.when", &CONDITION, "Conditions that must all be true. Required for `POST`.").live(),
+    Key::boolean("sources.*.handshakes.#.verified", "Whether the request must pass `verify` first.").or_computed("true for POST").live(),
+    Key::secrets("sources.*.handshakes.#.token", "A token that the request must contain, or up to 8.").live(),
+    Key::text("sources.*.handshakes.#.compare_with", &REQUEST_FIELD, "The field that must equal `token`.").live(),
+    Key::text("sources.*.handshakes.#.confirm_from", &REQUEST_FIELD, "A signed field with a URL to `GET` before responding. The URL must start with an entry of `verify.certificate_urls`.").live(),
+    Key::int("sources.*.handshakes.#.status", 200, 204, Unit::Of(""), "The status of the response.").or("200").live(),
+    Key::text("sources.*.handshakes.#.content_type", &CONTENT_TYPE, "The `Content-Type` of the response.").or("text/plain; charset=utf-8").live(),
+    Key::pairs("sources.*.handshakes.#.headers", &RESPONSE_HEADER, "Up to 16 response headers. The values are templates like `body`.").live(),
+    Key::text("sources.*.handshakes.#.body", &BODY, "The response body: text, request fields such as `{query:challenge}`, and `{hmac:FIELD}`.").or("").live(),
+];
+
+impl EndpointConfig {
+    pub(in crate::config) fn read(r: &Reader<'_>, verify: &VerifyConfig) -> EndpointConfig {
+        let verify_is_faulty = r.values.faulty(&r.at("verify").path);
+        let (response, list) = (r.at("response"), r.at("handshakes"));
+        EndpointConfig {
+            max_body_bytes: r.int_opt("max_body_bytes"),
+            sub_paths: r.boolean("sub_paths"),
+            public_url: r.text_opt("public_url"),
+            response: response.present().then(|| SuccessResponse {
+                status: read_status(&response),
+                content_type: response.text_opt("content_type"),
+                body: response.text_opt("body"),
+            }),
+            handshakes: (0..list.len())
+                .map(|i| Handshake::read(&list.item(i), verify, verify_is_faulty))
+                .collect(),
+        }
+    }
+}
+
+fn read_status(r: &Reader<'_>) -> u16 {
+    let status = r.small("status");
+    forbid(
+        r,
+        "body",
+        status == 204 && !r.text("body").is_empty(),
+        "must be empty with status 204",
+    );
+    status
+}
+
+impl Handshake {
+    /// Rules that depend on `verify` are skipped if that section has an error of its own.
+    fn read(r: &Reader<'_>, verify: &VerifyConfig, verify_is_faulty: bool) -> Handshake {
+        let method = r.text("method");
+        let verified = r.boolean_or("verified", method == "POST");
+        let when = r.texts("when").unwrap_or_default();
+        let why = "is required for POST: otherwise every hook would be answered and not stored";
+        forbid(r, "when", method == "POST" && when.is_empty(), why);
+        for (key, other) in [("token", "compare_with"), ("compare_with", "token")] {
+            forbid(
+                r,
+                key,
+                r.has(other) && !r.has(key),
+                &format!("is required with {other}"),
+            );
+        }
+        let is_signed = |field: &Field| verified && verify.covers(field);
+        let confirm_from = field(r, "confirm_from");
+        let has_urls =
+            matches!(verify, VerifyConfig::Custom(custom) if !custom.certificate_urls().is_empty());
+        let unsafe_url = confirm_from
+            .as_ref()
+            .is_some_and(|field| !(has_urls && is_signed(field)));
+        forbid(
+            r,
+            "confirm_from",
+            unsafe_url && !verify_is_faulty,
+            "needs verified: true, a signed field and verify.certificate_urls",
+        );
+        let template = |key: &str, text: &str| {
+            let parsed = template::parse(text).inspect_err(|why| forbid(r, key, true, why));
+            let parts = parsed.unwrap_or_default();
+            for part in &parts {
+                let why = match part {
+                    Part::Literal(_) | Part::Field(_) => continue,
+                    Part::Hmac(_) if verify_is_faulty => continue,
+                    Part::Hmac(field) if is_signed(field) && !verify.secrets().is_empty() => {
+                        continue;
+                    }
+                    Part::Hmac(_) => {
+                        "{hmac:...} needs verified: true and a field that an HMAC signature covers; otherwise anyone could obtain signatures"
+                    }
+                    _ => "may contain only request fields and {hmac:FIELD}",
+                };
+                forbid(r, key, true, why);
+            }
+            parts
+        };
+        let headers = r.pairs("headers").into_iter();
+        forbid(r, "headers", headers.len() > 16, "has more than 16 entries");
+        Handshake {
+            method,
+            when: when
+                .iter()
+                .filter_map(|text| Condition::parse(text))
+                .collect(),
+            verified,
+            token: field(r, "compare_with").map(|field| (field, r.secrets("token"))),
+            confirm_from,
+            status: read_status(r),
+            content_type: r.text("content_type"),
+            headers: headers
+                .map(|(name, value)| (name, template("headers", value.expose_str())))
+                .collect(),
+            body: template("body", &r.text("body")),
+        }
+    }
+}
+
+impl Condition {
+    fn parse(text: &str) -> Option<Condition> {
+        let rest = text.strip_prefix('!');
+        let mut sides = rest.unwrap_or(text).splitn(2, '=');
+        Some(Condition {
+            negated: rest.is_some(),
+            field: Field::parse(sides.next()?)?,
+            value: sides.next().map(str::to_owned),
+        })
+    }
+}
+
+impl Config {
+    /// The highest body limit of the node, and the key that sets it.
+    pub(crate) fn largest_body(&self) -> (u64, String) {
+        let limits = self.endpoints.iter();
+        match limits
+            .filter_map(|(name, endpoint)| Some((endpoint.max_body_bytes?, name)))
+            .max()
+        {
+            Some((bytes, name)) if bytes > self.http.max_body_bytes => {
+                (bytes, format!("sources.{name}.max_body_bytes"))
+            }
+            _ => (self.http.max_body_bytes, "http.max_body_bytes".into()),
+        }
+    }
+}
+
+/// Warns about settings with which a provider's hooks would be refused.
+pub(in crate::config) fn provider_warnings(
+    config: &Config,
+    source: &SourceConfig,
+    warn: &mut impl FnMut(String, String),
+) {
+    let own_limit = config
+        .endpoints
+        .get(&source.name)
+        .and_then(|endpoint| endpoint.max_body_bytes);
+    let limit = own_limit.unwrap_or(config.http.max_body_bytes);
+    let is_api_key = |secret: &Secret| {
+        [b"sk_", b"rk_", b"pk_"]
+            .iter()
+            .any(|prefix| secret.expose().starts_with(*prefix))
+    };
+    let (key, text) = match &source.verify {
+        VerifyConfig::GitHub { .. } if limit < GITHUB_BODY_BYTES => (
+            "max_body_bytes",
+            format!("the limit is {limit} bytes, but GitHub sends up to 25 MB and does not retry a refused hook; set it to 25MiB"),
+        ),
+        VerifyConfig::Stripe { secrets, .. } if secrets.iter().any(is_api_key) => (
+            "verify.secret",
+            "looks like a Stripe API key; use the signing secret of the webhook endpoint, which starts with whsec_".into(),
+        ),
+        _ => return,
+    };
+    warn(format!("sources.{}.{key}", source.name), text);
+}

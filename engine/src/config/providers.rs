@@ -1,0 +1,211 @@
+//! Expands `provider: NAME` into the ordinary source keys listed in `providers.yml`.
+//!
+//! The expansion edits the YAML tree before validation, so a preset can do nothing that a user could
+//! not write, and `print-config` shows the result. Runs at boot, on reload and offline.
+
+use std::sync::LazyLock;
+
+use super::expand::{Env, expand};
+use super::problem::{At, Fault, Place, Problem};
+use super::table::row;
+use super::tree::{self, Node, NodeData};
+
+/// The names in `providers.yml`.
+pub(super) const NAMES: &[&str] = &[
+    "adyen",
+    "discord",
+    "discord_interactions",
+    "github",
+    "gitlab",
+    "hubspot",
+    "linear",
+    "mailgun",
+    "meta",
+    "microsoft_graph",
+    "paddle",
+    "paypal",
+    "sendgrid",
+    "shopify",
+    "slack",
+    "sns",
+    "square",
+    "standard_webhooks",
+    "stripe",
+    "svix",
+    "twilio",
+    "whatsapp",
+    "zoom",
+];
+
+/// Source keys that only fill the `$name` placeholders of a preset, and where each value belongs
+/// in a source without one.
+const PARAMETERS: [(&str, &str); 5] = [
+    ("secret", "verify.secret"),
+    ("public_key", "verify.public_key"),
+    ("verify_token", "handshakes[].token"),
+    ("webhook_id", "verify.audience"),
+    ("topic_arn", "verify.audience"),
+];
+
+static PRESETS: LazyLock<Node> = LazyLock::new(|| tree::parse(include_bytes!("providers.yml")).0);
+
+type Entries = Vec<(String, At, Node)>;
+
+/// Expands the preset of every source, and returns the problems found. A source with a problem is
+/// removed from the tree: its missing settings would only cause follow-up errors.
+pub(super) fn expand_all(root: &mut Node, env: &Env) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let sources = entries(root).and_then(|root| entries(find_mut(root, "sources")?));
+    let Some(sources) = sources else {
+        return problems;
+    };
+    sources.retain_mut(|(name, _, source)| {
+        let count = problems.len();
+        if let Some(source) = entries(source) {
+            expand_source(source, env, &mut |key, at, fault| {
+                let (path, place) = (format!("sources.{name}.{key}"), Place::File(at));
+                problems.push(Problem { path, place, fault });
+            });
+        }
+        problems.len() == count
+    });
+    problems
+}
+
+fn expand_source(source: &mut Entries, env: &Env, report: &mut dyn FnMut(&str, At, Fault)) {
+    let provider = find_mut(source, "provider").cloned();
+    if let Some(provider) = &provider {
+        let (name, preset) = match preset(provider, env) {
+            Ok(found) => found,
+            Err(fault) => return report("provider", provider.at, fault),
+        };
+        for (key, _, mut node) in preset {
+            if !apply_overrides(&key, &mut node, source) {
+                continue;
+            }
+            fill(&mut node, provider.at, source, &mut |parameter| {
+                report(
+                    parameter,
+                    provider.at,
+                    Fault::Missing(format!(" by provider {name}")),
+                );
+            });
+            match find_mut(source, &key).and_then(entries) {
+                Some(own) => own.extend(entries(&mut node).into_iter().flat_map(std::mem::take)),
+                None => source.push((key, provider.at, node)),
+            }
+        }
+        source.retain(|(key, _, node)| !(key == "dedupe" && is_text(node, "none")));
+    }
+    for (key, long_form) in PARAMETERS {
+        if let Some(node) = find_mut(source, key) {
+            let why = match provider {
+                Some(_) => format!(
+                    "is not used by this provider, or is overridden by {long_form}; remove it"
+                ),
+                None => format!("needs provider; without one, use {long_form}"),
+            };
+            report(key, node.at, Fault::Rule(why));
+        }
+    }
+}
+
+/// The name and the settings of the provider that `node` names.
+fn preset(node: &Node, env: &Env) -> Result<(String, Entries), Fault> {
+    let wrong_type = || Fault::WrongType {
+        want: "the name of a provider".into(),
+        got: node.data.noun(),
+    };
+    let (NodeData::Scalar(text), NodeData::Map(presets), Some(key)) =
+        (&node.data, &PRESETS.data, row("sources.*.provider"))
+    else {
+        return Err(wrong_type());
+    };
+    let given = key.read(&expand(text, env).map_err(Fault::Expansion)?)?;
+    let named = |name: &str| matches!(&given, super::key::Data::Text(text) if text == name);
+    let found = presets.iter().find_map(|(name, _, node)| match &node.data {
+        NodeData::Map(settings) if named(name) => Some((name.clone(), settings.clone())),
+        _ => None,
+    });
+    found.ok_or_else(wrong_type)
+}
+
+/// Removes from the preset's section `key` what the source sets itself. Returns false if the source
+/// replaces the entire section.
+fn apply_overrides(key: &str, preset: &mut Node, source: &mut Entries) -> bool {
+    let Some(own) = find_mut(source, key) else {
+        return true;
+    };
+    let (Some(own), Some(preset)) = (entries(own), entries(preset)) else {
+        return false;
+    };
+    let has = |name: &str| own.iter().any(|(own, _, _)| own == name);
+    preset.retain(|(name, _, _)| !has(name));
+    match key {
+        "verify" => !has("type"),
+        "dedupe" => !["preset", "header", "json", "form", "parts"]
+            .into_iter()
+            .any(has),
+        _ => false,
+    }
+}
+
+/// Moves the source's parameters into the placeholders of a preset. Every other node gets the
+/// position `at`, so that errors point at the `provider` line.
+fn fill(node: &mut Node, at: At, source: &mut Entries, missing: &mut dyn FnMut(&str)) {
+    node.at = at;
+    match &mut node.data {
+        NodeData::Scalar(text) => {
+            if let Some(name) = text.strip_prefix('$') {
+                match source.iter().position(|(key, _, _)| key == name) {
+                    Some(index) => *node = source.remove(index).2,
+                    None => missing(name),
+                }
+            }
+        }
+        NodeData::List(items) => items
+            .iter_mut()
+            .for_each(|item| fill(item, at, source, missing)),
+        NodeData::Map(entries) => {
+            for (_, key_at, value) in entries {
+                *key_at = at;
+                fill(value, at, source, missing);
+            }
+        }
+        NodeData::Null => {}
+    }
+}
+
+fn entries(node: &mut Node) -> Option<&mut Entries> {
+    match &mut node.data {
+        NodeData::Map(entries) => Some(entries),
+        _ => None,
+    }
+}
+
+fn find_mut<'a>(entries: &'a mut Entries, name: &str) -> Option<&'a mut Node> {
+    let entry = entries.iter_mut().find(|(key, _, _)| key == name);
+    entry.map(|(_, _, node)| node)
+}
+
+fn is_text(node: &Node, wanted: &str) -> bool {
+    matches!(&node.data, NodeData::Scalar(text) if text.eq_ignore_ascii_case(wanted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_preset_is_named_and_documented() {
+        let NodeData::Map(presets) = &PRESETS.data else {
+            panic!("{:?}", tree::parse(include_bytes!("providers.yml")).1);
+        };
+        let names: Vec<_> = presets.iter().map(|(name, _, _)| name.as_str()).collect();
+        assert_eq!(names, NAMES);
+        let page = include_str!("../../../docs/providers.md");
+        for name in NAMES {
+            assert!(page.contains(&format!("provider: {name},")), "{name}");
+        }
+    }
+}

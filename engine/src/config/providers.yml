@@ -1,0 +1,224 @@
+# The settings that `provider: NAME` adds to a source. A value such as `$secret` is replaced by the
+# source's key of that name. docs/providers.md gives the reasons for the dedupe keys.
+
+adyen:
+  verify:
+    type: hmac
+    secret: $secret
+    secret_decode: hex
+    encoding: base64
+    for_each: notificationItems
+    signature_from: json:NotificationRequestItem.additionalData.hmacSignature
+    signed: "{json:NotificationRequestItem.pspReference}:\
+      {json:NotificationRequestItem.originalReference}:\
+      {json:NotificationRequestItem.merchantAccountCode}:\
+      {json:NotificationRequestItem.merchantReference}:\
+      {json:NotificationRequestItem.amount.value}:\
+      {json:NotificationRequestItem.amount.currency}:\
+      {json:NotificationRequestItem.eventCode}:\
+      {json:NotificationRequestItem.success}"
+  dedupe:
+    parts:
+      - json: notificationItems.0.NotificationRequestItem.pspReference
+      - json: notificationItems.0.NotificationRequestItem.eventCode
+      - json: notificationItems.0.NotificationRequestItem.success
+  response: { status: 200, body: "[accepted]" }
+
+discord:
+  verify: &discord
+    type: ed25519
+    public_key: $public_key
+    signature_header: x-signature-ed25519
+    timestamp_header: x-signature-timestamp
+    signed: "{ts}{body}"
+    tolerance_seconds: 900
+  dedupe: { header: x-signature-ed25519 }
+  response: { status: 204, content_type: application/json }
+  handshakes:
+    - { when: "json:type=0", status: 204, content_type: application/json }
+    # Type 1 is the PING of an interactions endpoint, but also the type of every webhook event.
+    - &pong
+      when: ["json:type=1", "!json:event"]
+      content_type: application/json
+      body: '{"type":1}'
+
+discord_interactions:
+  verify: *discord
+  dedupe: { json: id }
+  response: { status: 200, content_type: application/json, body: '{"type":5}' }
+  handshakes: [*pong]
+
+github:
+  verify: { type: github, secret: $secret }
+  dedupe: { preset: github }
+
+gitlab:
+  verify: { type: bearer, secret: $secret, header: x-gitlab-token, scheme: "" }
+  dedupe: { header: idempotency-key }
+
+hubspot:
+  verify:
+    type: hmac
+    secret: $secret
+    signature_header: x-hubspot-signature-v3
+    timestamp_header: x-hubspot-request-timestamp
+    signed: "{method}{url}{body}{ts}"
+    encoding: base64
+  response: { status: 200 }
+
+linear:
+  verify:
+    type: hmac
+    secret: $secret
+    signature_header: linear-signature
+    timestamp_from: json:webhookTimestamp
+  dedupe: { header: linear-delivery }
+  response: { status: 200 }
+
+mailgun:
+  verify:
+    type: hmac
+    secret: $secret
+    signature_from: ["json:signature.signature", "json:signature.parent-signature"]
+    timestamp_from: json:signature.timestamp
+    # Otherwise three digits could be moved from the token to the timestamp, giving a new dedupe key.
+    timestamp_format: seconds
+    signed: "{ts}{json:signature.token}"
+    # Longer than the 8 hours for which Mailgun retries.
+    tolerance_seconds: 12h
+  dedupe: { json: signature.token }
+  response: { status: 200 }
+
+meta: &meta
+  verify: { type: hmac, secret: $secret, signature_header: x-hub-signature-256, sig_prefix: sha256= }
+  dedupe: { header: x-hub-signature-256 }
+  response: { status: 200 }
+  handshakes:
+    - method: GET
+      when: query:hub.mode=subscribe
+      token: $verify_token
+      compare_with: query:hub.verify_token
+      body: "{query:hub.challenge}"
+
+microsoft_graph:
+  verify: { type: bearer, secret: $secret, for_each: value, from: "json:clientState" }
+  response: { status: 202 }
+  handshakes:
+    - { when: "query:validationToken", verified: false, body: "{query:validationToken}" }
+
+paddle:
+  verify:
+    type: hmac
+    secret: $secret
+    signature_header: paddle-signature
+    parse: csv_pairs
+    sig_key: h1
+    signed: "{ts}:{body}"
+  dedupe: { json: event_id }
+  response: { status: 200 }
+
+paypal:
+  verify:
+    type: rsa
+    audience: $webhook_id
+    signature_header: paypal-transmission-sig
+    signed: "{header:paypal-transmission-id}|{header:paypal-transmission-time}|{audience}|{body_crc32}"
+    encoding: base64
+    certificate_from: header:paypal-cert-url
+    certificate_urls:
+      - https://api.paypal.com/v1/notifications/certs/
+      - https://api-m.paypal.com/v1/notifications/certs/
+      - https://api.sandbox.paypal.com/v1/notifications/certs/
+      - https://api-m.sandbox.paypal.com/v1/notifications/certs/
+  dedupe: { json: id }
+  response: { status: 200 }
+
+sendgrid:
+  verify:
+    type: ecdsa
+    public_key: $public_key
+    signature_header: x-twilio-email-event-webhook-signature
+    signed: "{header:x-twilio-email-event-webhook-timestamp}{body}"
+    encoding: base64
+  dedupe: { header: x-twilio-email-event-webhook-signature }
+  response: { status: 200 }
+
+shopify:
+  verify: { type: shopify, secret: $secret }
+  dedupe: { preset: shopify }
+  response: { status: 200 }
+
+slack:
+  verify: { type: slack, secret: $secret }
+  dedupe: { json: event_id }
+  response: { status: 200, body: "" }
+
+sns:
+  verify:
+    type: rsa
+    hash: sha1_or_sha256
+    audience: $topic_arn
+    audience_from: json:TopicArn
+    signature_from: json:Signature
+    signed: "{json_lines:Message,MessageId,Subject,SubscribeURL,Timestamp,Token,TopicArn,Type}"
+    encoding: base64
+    certificate_from: json:SigningCertURL
+    certificate_urls:
+      - https://sns.{aws_region}.amazonaws.com/
+      - https://sns.{aws_region}.amazonaws.com.cn/
+  dedupe: { json: MessageId }
+  response: { status: 200 }
+  handshakes:
+    - { when: "json:Type=SubscriptionConfirmation", confirm_from: "json:SubscribeURL" }
+
+square:
+  verify:
+    type: hmac
+    secret: $secret
+    signature_header: x-square-hmacsha256-signature
+    signed: "{url}{body}"
+    encoding: base64
+  dedupe: { json: event_id }
+  response: { status: 200 }
+
+standard_webhooks: &standard_webhooks
+  verify: { type: standard_webhooks, secret: $secret }
+  dedupe: { preset: standard_webhooks }
+
+stripe:
+  verify: { type: stripe, secret: $secret }
+  dedupe: { preset: stripe }
+
+svix: *standard_webhooks
+
+twilio:
+  verify:
+    type: hmac
+    secret: $secret
+    hash: sha1_or_sha256
+    signature_header: x-twilio-signature
+    signed: "{url}{form}"
+    body_hash_from: query:bodySHA256
+    encoding: base64
+  dedupe: { header: i-twilio-idempotency-token }
+  response:
+    status: 200
+    content_type: text/xml
+    body: <?xml version="1.0" encoding="UTF-8"?><Response/>
+
+whatsapp: *meta
+
+zoom:
+  verify:
+    type: hmac
+    secret: $secret
+    signature_header: x-zm-signature
+    timestamp_header: x-zm-request-timestamp
+    sig_prefix: v0=
+    signed: "v0:{ts}:{body}"
+  dedupe: { header: x-zm-signature }
+  response: { status: 200 }
+  handshakes:
+    - when: json:event=endpoint.url_validation
+      content_type: application/json
+      body: '{"plainToken":"{json:payload.plainToken}","encryptedToken":"{hmac:json:payload.plainToken}"}'

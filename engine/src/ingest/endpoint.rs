@@ -1,0 +1,145 @@
+//! The HTTP behavior of one source, prepared for the request path: methods, body limit, public URL,
+//! stored target and success response.
+//!
+//! Built per core at boot and on reload.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use ankusa_net::server::{Body, Head, Response};
+use bytes::Bytes;
+
+use super::certificates::Certificates;
+use super::fields::without_parameter;
+use crate::config::scheme::Proof;
+use crate::config::{Config, EndpointConfig, SourceConfig, VerifyConfig};
+use crate::platform::logging::Site;
+use crate::syntax::document;
+use crate::syntax::template::Field;
+
+pub(super) struct Endpoint {
+    pub config: EndpointConfig,
+    pub verify: VerifyConfig,
+    pub certificates: Rc<Certificates>,
+    /// Limits how often this core logs a 413 for the source.
+    pub too_large_log: Site,
+    /// The source's path with the tenant, and without it.
+    paths: [String; 2],
+    /// The body limit that the verifier imposes.
+    parsed_bytes_max: u64,
+}
+
+impl Endpoint {
+    pub(super) fn new(
+        config: &Config,
+        source: &SourceConfig,
+        certificates: &Rc<Certificates>,
+    ) -> Endpoint {
+        let (prefix, name) = (config.http.prefix.trim_end_matches('/'), &source.name);
+        Endpoint {
+            config: config.endpoints.get(name).cloned().unwrap_or_default(),
+            verify: source.verify.clone(),
+            certificates: Rc::clone(certificates),
+            too_large_log: Site::new(),
+            paths: [
+                format!("{prefix}/{}/{name}", source.tenant),
+                format!("{prefix}/{name}"),
+            ],
+            parsed_bytes_max: match &source.verify {
+                VerifyConfig::Custom(custom) if custom.parses_body() => document::BYTES_MAX as u64,
+                _ => u64::MAX,
+            },
+        }
+    }
+
+    /// The body limit, given that of the node.
+    pub(super) fn body_bytes_max(&self, node_limit: u64) -> u64 {
+        self.config
+            .max_body_bytes
+            .unwrap_or(node_limit)
+            .min(self.parsed_bytes_max)
+    }
+
+    pub(super) fn has_handshake(&self, method: &[u8]) -> bool {
+        self.config
+            .handshakes
+            .iter()
+            .any(|handshake| handshake.method.as_bytes() == method)
+    }
+
+    /// The value of the `Allow` header.
+    pub(super) fn allow(&self) -> &'static str {
+        match (self.has_handshake(b"GET"), self.has_handshake(b"OPTIONS")) {
+            (false, false) => "POST, HEAD",
+            (true, false) => "POST, HEAD, GET",
+            (false, true) => "POST, HEAD, OPTIONS",
+            (true, true) => "POST, HEAD, GET, OPTIONS",
+        }
+    }
+
+    /// The path and query to store: as received, but without the parameter that holds the token.
+    pub(super) fn stored_target<'a>(&self, target: &'a [u8]) -> Cow<'a, [u8]> {
+        if let VerifyConfig::Custom(custom) = &self.verify
+            && let Proof::Token(Field::Query(name)) = &custom.proof
+        {
+            return without_parameter(target, name).into();
+        }
+        target.into()
+    }
+
+    /// Applies the source's `response` settings to the standard success response.
+    pub(super) fn success(&self, standard: Response) -> Response {
+        let Some(own) = &self.config.response else {
+            return standard;
+        };
+        let (body, default_type) = match &own.body {
+            _ if own.status == 204 => (&b""[..], ""),
+            Some(body) => (body.as_bytes(), "text/plain; charset=utf-8"),
+            None => (standard.body(), "application/json"),
+        };
+        let response = Response::new(own.status, Body::Bytes(Bytes::copy_from_slice(body)))
+            .content_type(default_type);
+        match own.content_type.as_deref().map(http::HeaderValue::from_str) {
+            Some(Ok(value)) => response.owned_header(http::header::CONTENT_TYPE, value),
+            _ => response,
+        }
+    }
+
+    /// The spellings of the request's URL that the provider may have signed, the likeliest first.
+    /// Twilio signs it with or without the port; HubSpot first decodes some escapes of the query.
+    pub(super) fn signed_urls(&self, head: &Head<'_>) -> Vec<String> {
+        let path = String::from_utf8_lossy(head.path());
+        let query = String::from_utf8_lossy(&head.target()[head.path().len()..]);
+        let mut rests = self
+            .paths
+            .iter()
+            .filter_map(|own| path.strip_prefix(own.as_str()));
+        let below = rests.find(|rest| rest.is_empty() || rest.starts_with('/'));
+        let url = match (&self.config.public_url, below) {
+            (Some(url), None | Some("" | "/")) => url.clone(),
+            (Some(url), Some(below)) => format!("{}{below}", url.trim_end_matches('/')),
+            (None, _) => {
+                let host = String::from_utf8_lossy(head.header("host").unwrap_or_default());
+                format!("https://{host}{path}")
+            }
+        };
+        let decode =
+            |query: String, c: char| query.replace(&format!("%{:02X}", c as u8), &c.to_string());
+        let decoded = ":/?@!$'()*,;".chars().fold(query.to_string(), decode);
+        let mut urls = vec![format!("{url}{query}"), format!("{url}{decoded}")];
+        urls.dedup();
+        urls.extend(toggle_port(&url).map(|url| format!("{url}{query}")));
+        urls
+    }
+}
+
+/// Removes the port from a URL that has one; otherwise adds the default port.
+fn toggle_port(url: &str) -> Option<String> {
+    let (scheme, rest) = url.split_once("://")?;
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    Some(match authority.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => format!("{scheme}://{host}{path}"),
+        _ if scheme == "http" => format!("{scheme}://{authority}:80{path}"),
+        _ => format!("{scheme}://{authority}:443{path}"),
+    })
+}

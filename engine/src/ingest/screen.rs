@@ -1,0 +1,163 @@
+//! Decides what becomes of a request to a source before anything is stored: verifies it and answers
+//! handshakes.
+//!
+//! Runs on a shard core, in the request's task.
+
+use ankusa_net::server::{Request, Response};
+use ankusa_wal::Host;
+use ankusa_wal::hook::Verification;
+
+use super::fields::Fields;
+use super::sources::Source;
+use super::verify::{Reason, Verified, custom, slack_challenge};
+use super::{answers, handshake};
+use crate::config::{OnVerifyFailure, VerifyConfig};
+use crate::syntax::Lookup;
+
+/// Bodies up to this size are verified without yielding.
+const SHORT_BODY_BYTES: usize = 64 * 1024;
+
+/// What becomes of a request.
+pub enum Screening {
+    /// Store it as a hook.
+    Store(Verification),
+    /// Verification failed; store it as a flagged hook.
+    Flag(Reason),
+    /// Verification failed; respond with 401.
+    Reject(Reason),
+    /// It is not a hook; send this response.
+    Respond(Box<Response>),
+    /// A request to the provider failed; respond with 503 so that the provider retries.
+    Unavailable,
+}
+
+/// Why a request was not accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    Invalid(Reason),
+    /// A request to the provider failed, so the request may well be valid.
+    Unavailable,
+}
+
+impl From<Reason> for Failure {
+    fn from(reason: Reason) -> Failure {
+        Failure::Invalid(reason)
+    }
+}
+
+impl Source {
+    /// Verifies a request that was received at `now_s`, or answers it if it is a handshake. Long
+    /// work yields to `host`, if there is one.
+    pub async fn screen(
+        &self,
+        request: &Request,
+        now_s: u64,
+        host: Option<&dyn Host>,
+    ) -> Screening {
+        let endpoint = &self.endpoint;
+        if matches!(endpoint.verify, VerifyConfig::Custom(_))
+            || !endpoint.config.handshakes.is_empty()
+        {
+            // Boxed, so that its state does not enlarge the future of every other request.
+            return Box::pin(self.screen_fields(request, now_s, host)).await;
+        }
+        let result = self.verify_headers(request, now_s, host).await;
+        self.conclude(request, result.map_err(Failure::Invalid))
+    }
+
+    async fn screen_fields(
+        &self,
+        request: &Request,
+        now_s: u64,
+        host: Option<&dyn Host>,
+    ) -> Screening {
+        let (endpoint, fields) = (&self.endpoint, Fields::new(request));
+        let verification = async {
+            match &endpoint.verify {
+                VerifyConfig::Custom(config) => {
+                    custom::verify(config, endpoint, &fields, now_s, host).await
+                }
+                _ => Ok(self.verify_headers(request, now_s, host).await?),
+            }
+        };
+        let Some(handshake) = handshake::find(&endpoint.config.handshakes, &fields) else {
+            return match fields.head.method() {
+                b"POST" => self.conclude(request, verification.await),
+                _ => Screening::Respond(Box::new(answers::invalid_handshake())),
+            };
+        };
+        let response = async {
+            let secret = match handshake.verified {
+                true => endpoint
+                    .verify
+                    .secrets()
+                    .get(verification.await?.secret_index),
+                false => None,
+            };
+            handshake::respond(handshake, endpoint, &fields, secret).await
+        };
+        match response.await {
+            Ok(response) => {
+                let (source, status) = (self.name.escape_ascii(), response.status());
+                crate::log_limited!(info, super::refusals::LOG_INTERVAL, %source, status, "answered a handshake");
+                Screening::Respond(Box::new(response))
+            }
+            // Also under `accept_flag`: a handshake is not a hook.
+            Err(Failure::Invalid(reason)) => Screening::Reject(reason),
+            Err(Failure::Unavailable) => Screening::Unavailable,
+        }
+    }
+
+    /// Applies `on_verify_failure`, and answers the challenge of `verify.type: slack`.
+    fn conclude(&self, request: &Request, result: Result<Verified, Failure>) -> Screening {
+        match result {
+            Ok(verified) if !verified.signed => Screening::Store(Verification::None),
+            Ok(_) => match self
+                .answers_challenge
+                .then(|| slack_challenge(&request.body))
+            {
+                Some(Some(text)) => Screening::Respond(Box::new(answers::challenge(text))),
+                _ => Screening::Store(Verification::Verified),
+            },
+            Err(Failure::Invalid(reason))
+                if self.on_verify_failure == OnVerifyFailure::AcceptFlag =>
+            {
+                Screening::Flag(reason)
+            }
+            Err(Failure::Invalid(reason)) => Screening::Reject(reason),
+            Err(Failure::Unavailable) => Screening::Unavailable,
+        }
+    }
+
+    /// Runs the verifier that reads only headers and the raw body.
+    async fn verify_headers(
+        &self,
+        request: &Request,
+        now_s: u64,
+        host: Option<&dyn Host>,
+    ) -> Result<Verified, Reason> {
+        let head = request.head();
+        let mut check = self
+            .verifier
+            .begin(|name| Lookup::of(name, head.headers()), now_s)?;
+        if request.body.len() <= SHORT_BODY_BYTES.min(check.chunk_bytes()) {
+            check.update(&request.body);
+        } else if !check.is_decided() {
+            for chunk in request.body.chunks(check.chunk_bytes()) {
+                check.update(chunk);
+                yield_if_due(host).await;
+            }
+        }
+        while check.step() {
+            yield_if_due(host).await;
+        }
+        check.finish()
+    }
+}
+
+/// Lets other tasks run if this one has used up its time slice.
+pub(super) async fn yield_if_due(host: Option<&dyn Host>) {
+    if let Some(host) = host.filter(|host| host.must_yield()) {
+        host.yield_now().await;
+    }
+}

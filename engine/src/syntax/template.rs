@@ -1,0 +1,117 @@
+//! Names for the values in a request (`json:data.id`), and templates that combine them with text
+//! (`{ts}.{body}`). Signed messages and handshake responses are both templates.
+//!
+//! Pure; parsed at boot and on reload.
+
+use super::JsonPath;
+
+/// The location of one value in a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Field {
+    /// A header; the name is in lower case.
+    Header(String),
+    Query(String),
+    /// A field of a URL-encoded body.
+    Form(String),
+    Json(JsonPath),
+}
+
+impl Field {
+    /// Parses `header:NAME`, `query:NAME`, `form:NAME` or `json:PATH`.
+    pub(crate) fn parse(text: &str) -> Option<Field> {
+        match text.split_once(':')? {
+            (_, name) if name.is_empty() || name.trim() != name => None,
+            ("header", name) => {
+                let name = http::HeaderName::try_from(name).ok()?;
+                Some(Field::Header(name.as_str().into()))
+            }
+            ("query", name) => Some(Field::Query(name.into())),
+            ("form", name) => Some(Field::Form(name.into())),
+            ("json", path) => JsonPath::parse(path).ok().map(Field::Json),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_in_body(&self) -> bool {
+        matches!(self, Field::Form(_) | Field::Json(_))
+    }
+}
+
+/// One part of a template.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    Literal(String),
+    Field(Field),
+    Body,
+    /// CRC-32 of the body, in decimal.
+    BodyCrc32,
+    /// SHA-256 of the body, in hex.
+    BodySha256,
+    /// The name and value of every form field, sorted, without separators.
+    Form,
+    /// `name\nvalue\n` for each of these JSON members that is present.
+    JsonLines(Vec<String>),
+    Timestamp,
+    Method,
+    Url,
+    Audience,
+    /// HMAC-SHA256 of a field with the source's secret, in hex.
+    Hmac(Field),
+}
+
+impl Part {
+    fn parse(text: &str) -> Option<Part> {
+        Some(match (text, text.split_once(':')) {
+            ("body", _) => Part::Body,
+            ("body_crc32", _) => Part::BodyCrc32,
+            ("body_sha256", _) => Part::BodySha256,
+            ("form", _) => Part::Form,
+            ("ts", _) => Part::Timestamp,
+            ("method", _) => Part::Method,
+            ("url", _) => Part::Url,
+            ("audience", _) => Part::Audience,
+            (_, Some(("hmac", field))) => Part::Hmac(Field::parse(field)?),
+            (_, Some(("json_lines", names))) if !names.is_empty() => {
+                Part::JsonLines(names.split(',').map(|name| name.trim().into()).collect())
+            }
+            _ => Part::Field(Field::parse(text)?),
+        })
+    }
+
+    /// Whether the value depends on the entire body.
+    pub(crate) fn covers_body(&self) -> bool {
+        matches!(
+            self,
+            Part::Body | Part::BodyCrc32 | Part::BodySha256 | Part::Form
+        )
+    }
+
+    /// Whether the body must be parsed to get the value.
+    pub(crate) fn parses_body(&self) -> bool {
+        match self {
+            Part::Field(field) | Part::Hmac(field) => field.is_in_body(),
+            other => matches!(other, Part::Form | Part::JsonLines(_)),
+        }
+    }
+}
+
+/// Parses a template. A `{` starts a placeholder only if a letter follows, so JSON needs no
+/// escaping. The error is the reason in words.
+pub(crate) fn parse(text: &str) -> Result<Vec<Part>, &'static str> {
+    let mut parts = Vec::new();
+    let mut rest = text;
+    loop {
+        let opens = |pair: &[u8]| pair[0] == b'{' && pair[1].is_ascii_alphabetic();
+        let open = rest.as_bytes().windows(2).position(opens);
+        let (literal, tail) = rest.split_at(open.unwrap_or(rest.len()));
+        if !literal.is_empty() {
+            parts.push(Part::Literal(literal.into()));
+        }
+        if tail.is_empty() {
+            return Ok(parts);
+        }
+        let (name, tail) = tail[1..].split_once('}').ok_or("a { has no closing }")?;
+        parts.push(Part::parse(name).ok_or("unknown placeholder; see docs/verification.md")?);
+        rest = tail;
+    }
+}

@@ -1,0 +1,189 @@
+//! Which requests verify, at the time at which the vectors were signed.
+
+use ankusa_engine::syntax::Lookup;
+use aws_lc_rs::{digest, hmac};
+
+use super::*;
+
+#[test]
+fn every_vector_verifies_and_has_its_dedupe_key() {
+    for vector in vectors() {
+        if vector["handshake"] == true {
+            let expected = format!("{} {}", vector["status"], text(&vector["reply"]));
+            assert_eq!(outcome(&vector), expected, "{vector}");
+            continue;
+        }
+        assert_eq!(outcome(&vector), "Verified", "{vector}");
+        let (receiver, request) = (Receiver::new(&vector), request(&vector));
+        let headers = |name: &str| Lookup::of(name, request.head().headers());
+        let has_key = receiver.table.all[0]
+            .dedupe
+            .as_ref()
+            .is_some_and(|(plan, _)| plan.run(headers, &request.body).is_some());
+        assert_eq!(has_key, vector["keyless"] != true, "{vector}");
+    }
+}
+
+#[test]
+fn changed_unsigned_and_old_requests_are_refused() {
+    for vector in vectors() {
+        let receiver = Receiver::new(&vector);
+        let check = |request: &Value, age_s: u64, expected: &str| {
+            assert_eq!(
+                block_on(receiver.screen(request, signed_at() + age_s)),
+                expected,
+                "{request}"
+            );
+        };
+        check(&edited(&vector, "4711", "4712"), 0, "no_match");
+        check(
+            &json!({ "name": vector["name"], "body": "{}" }),
+            0,
+            "missing_signature",
+        );
+        if vector["expires"] == true {
+            check(&vector, 86_400, "timestamp_too_old");
+        }
+    }
+}
+
+#[test]
+fn the_secret_must_match_and_may_be_any_of_a_list() {
+    // Valid as text, hex and base64.
+    let other = json!("00112233445566778899aabbccddeeff");
+    for mut vector in vectors().filter(|vector| vector["source"]["secret"].is_string()) {
+        let expected = outcome(&vector);
+        vector["source"]["secret"] = json!([other, vector["source"]["secret"]]);
+        assert_eq!(outcome(&vector), expected, "{vector}");
+        vector["source"]["secret"] = other.clone();
+        assert!(
+            ["no_match", "bad_scheme"].contains(&&*outcome(&vector)),
+            "{vector}"
+        );
+    }
+}
+
+#[test]
+fn a_signature_for_another_url_or_audience_is_refused() {
+    for (name, key, value) in [
+        ("square", "public_url", "https://edge.example/other"),
+        (
+            "twilio",
+            "public_url",
+            "http://hooks.example/webhooks/twilio",
+        ),
+        ("paypal", "webhook_id", "WH2"),
+        (
+            "sns",
+            "topic_arn",
+            "arn:aws:sns:us-east-1:123456789012:other",
+        ),
+    ] {
+        let mut vector = vector(name);
+        vector["source"][key] = value.into();
+        assert_eq!(outcome(&vector), "no_match", "{name}");
+    }
+}
+
+#[test]
+fn unsigned_data_cannot_be_added_next_to_signed_fields() {
+    let many_values = format!("\"x\":[{}0],\"live\"", "0,".repeat(16_384));
+    for (name, from, to, expected) in [
+        ("adyen", "]}", ",{}]}", "missing_signature"),
+        (
+            "adyen",
+            "Items\":",
+            "Items\":[],\"x\":",
+            "missing_signature",
+        ),
+        (
+            "adyen",
+            "\"value\"",
+            "\"value\":1,\"value\"",
+            "malformed_signature",
+        ),
+        (
+            "adyen",
+            "\"success\"",
+            "\"originalReference\":[],\"success\"",
+            "malformed_signature",
+        ),
+        ("adyen", "\"live\"", &many_values, "malformed_signature"),
+        (
+            "microsoft_graph",
+            "[",
+            "[{\"clientState\":\"x\"},",
+            "no_match",
+        ),
+        ("twilio", "Body", "To=1&Body", "no_match"),
+    ] {
+        assert_eq!(
+            outcome(&edited(&vector(name), from, to)),
+            expected,
+            "{name}: {from}"
+        );
+    }
+    let (seconds, millis) = (signed_at().to_string(), format!("{}123", signed_at()));
+    assert_eq!(
+        outcome(&edited(&vector("mailgun"), &seconds, &millis)),
+        "timestamp_in_future"
+    );
+    // The same signed bytes, divided into different members.
+    let moved = edited(&vector("sns"), "\"Subject\":\"s\",", "");
+    let moved = edited(&moved, "\"m1\"", "\"m1\\nSubject\\ns\"");
+    assert_eq!(outcome(&moved), "malformed_signature");
+}
+
+#[test]
+fn rsa_works_with_a_configured_public_key() {
+    let mut vector = vector("paypal");
+    vector["source"] = json!({ "verify": {
+        "type": "rsa", "public_key": VECTORS["public_key"], "encoding": "base64",
+        "signature_header": "paypal-transmission-sig",
+        "signed": "t1|{header:paypal-transmission-time}|WH1|{body_crc32}",
+    } });
+    assert_eq!(outcome(&vector), "Verified");
+    assert_eq!(outcome(&edited(&vector, "4711", "4712")), "no_match");
+}
+
+#[test]
+fn described_schemes_read_every_location_and_timestamp_format() {
+    let sign = |message: String| {
+        hex::encode(hmac::sign(
+            &hmac::Key::new(hmac::HMAC_SHA256, b"k"),
+            message.as_bytes(),
+        ))
+    };
+    let hash = hex::encode(digest::digest(&digest::SHA256, b"x"));
+    for (age_s, expected) in [(300, "Verified"), (301, "timestamp_too_old")] {
+        let seconds = signed_at() - age_s;
+        let rfc3339 = jiff::Timestamp::from_second(seconds as i64)
+            .unwrap()
+            .to_string();
+        for ts in [seconds.to_string(), format!("{seconds}999"), rfc3339] {
+            let (plain, hashed) = (sign(format!("{ts}x")), sign(format!("{ts}{hash}")));
+            for (mut verify, mut vector) in [
+                (
+                    json!({ "signature_header": "s", "timestamp_header": "t", "signed": "{ts}{body}" }),
+                    json!({ "headers": { "s": plain, "t": ts }, "body": "x" }),
+                ),
+                (
+                    json!({ "signature_header": "s", "parse": "csv_pairs", "timestamp_key": "at", "signed": "{ts}{body}" }),
+                    json!({ "headers": { "s": format!("at={ts}; v1={plain}") }, "body": "x" }),
+                ),
+                (
+                    json!({ "signature_from": "query:s", "timestamp_from": "query:t", "signed": "{ts}{body_sha256}" }),
+                    json!({ "query": format!("?t={ts}&s={hashed}"), "body": "x" }),
+                ),
+                (
+                    json!({ "signature_from": "form:s", "timestamp_from": "form:t", "signed": "{ts}{form:token}" }),
+                    json!({ "body": format!("t={ts}&token=%78&s={plain}") }),
+                ),
+            ] {
+                (verify["type"], verify["secret"]) = ("hmac".into(), "k".into());
+                (vector["name"], vector["source"]) = ("a".into(), json!({ "verify": verify }));
+                assert_eq!(outcome(&vector), expected, "{vector}");
+            }
+        }
+    }
+}

@@ -1,5 +1,5 @@
-# A whole configuration. `ankusa check-config --config docs/examples/ankusa.yml` accepts it once the
-# variables are set; docs/configuration.md has every key. What is left out has its default.
+# A complete example. `ankusa check-config --config docs/examples/ankusa.yml` accepts it once the
+# variables are set; docs/configuration.md lists all keys and their defaults.
 
 node:
   name: edge-1
@@ -21,7 +21,7 @@ http:
 admin:
   port: 4002
   ip: 127.0.0.1
-  token: "${ADMIN_TOKEN}"    # required where ip is not a loopback address
+  token: "${ADMIN_TOKEN}"    # required unless ip is a loopback address
 
 wal:
   type: disk                 # a 2xx means: durable on this host
@@ -32,15 +32,15 @@ dispatch:
   concurrency: 64
   retry: { base_ms: 100, max_ms: 300000, max_attempts: 84, jitter: true }
 
-egress:                      # sinks reach public https and nothing else, but for these
+egress:                      # destinations allowed in addition to public HTTPS
   allow: ["10.1.0.0/16", "app.internal"]
 
 sources:
   payments:                  # POST /webhooks/payments
     verify:
       type: stripe
-      # The second only while a secret is rotated: not set, it is left out. Never write a secret
-      # behind the `:-`: who has read the file could sign with it.
+      # The second entry is for rotation and is skipped when unset. Do not put a secret after `:-`:
+      # anyone who reads this file could forge requests.
       secret: ["${STRIPE_WHSEC}", "${STRIPE_WHSEC_OLD:-}"]
       tolerance_seconds: 300
     dedupe: stripe

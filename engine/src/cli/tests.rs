@@ -154,14 +154,14 @@ fn check_config_prints_a_summary_or_every_problem() {
     assert_eq!(
         text,
         format!(
-            "{f}:1:9: http.prot: unknown key; did you mean port?\n{f}:2:14: wal.type: none is not in this version yet; disk and dual are\n2 problems in the configuration\n"
+            "{f}:1:9: http.prot: unknown key; did you mean port?\n{f}:2:14: wal.type: none is not in this version yet; use disk or dual\n2 problems in the configuration\n"
         )
     );
     let (_, text) = printed(|out| config_commands::check(Some(&bad), &env, true, false, out));
     let value: Value = serde_json::from_str(&text).unwrap();
     assert_eq!(
         value["problems"][1],
-        json!({ "key": "wal.type", "text": "none is not in this version yet; disk and dual are", "line": 2, "column": 14 })
+        json!({ "key": "wal.type", "text": "none is not in this version yet; use disk or dual", "line": 2, "column": 14 })
     );
 }
 
@@ -174,7 +174,7 @@ fn check_config_prints_warnings_and_goes_on() {
     assert_eq!(exit, Exit::Ok);
     assert!(
         text.starts_with(&format!(
-            "warning: {}: sources: there is no source",
+            "warning: {}: sources: no source is configured",
             odd.display()
         )),
         "{text}"

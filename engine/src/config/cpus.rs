@@ -76,13 +76,16 @@ pub fn oddness(cores: &Cores, allowed: &[usize]) -> Option<String> {
             let n = allowed.len();
             let plural = if n == 1 { "" } else { "s" };
             format!(
-                "{count} cores share the {n} CPU{plural} that this process may use, and each locks memory of its own; allowed without sharing: 1 to {n}, or all"
+                "{count} cores share the {n} CPU{plural} that this process may use, and each \
+                 locks additional memory; to avoid sharing, use 1 to {n}, or all"
             )
         }),
         Cores::List(list) => {
-            let absent = list.iter().find(|cpu| !allowed.contains(&usize::from(**cpu)))?;
+            let absent = list
+                .iter()
+                .find(|cpu| !allowed.contains(&usize::from(**cpu)))?;
             Some(format!(
-                "CPU {absent} is not among those that this process may use: {}",
+                "CPU {absent} is not available to this process; available: {}",
                 spoken(allowed)
             ))
         }
@@ -118,11 +121,11 @@ mod tests {
         let of = |cores| oddness(&cores, &cpus).unwrap_or_default();
         assert!(
             of(Cores::Count(5)).starts_with("5 cores share the 4 CPUs that this process may use")
-                && of(Cores::Count(5)).ends_with("allowed without sharing: 1 to 4, or all")
+                && of(Cores::Count(5)).ends_with("to avoid sharing, use 1 to 4, or all")
         );
         assert_eq!(
             of(Cores::List(vec![0, 3])),
-            "CPU 3 is not among those that this process may use: 0-2, 5"
+            "CPU 3 is not available to this process; available: 0-2, 5"
         );
     }
 

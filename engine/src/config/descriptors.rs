@@ -65,9 +65,9 @@ pub fn shortage(limit: u64, config: &Config, shares: Shares) -> Option<String> {
         return None;
     }
     Some(format!(
-        "this process may open {limit} files: that is enough for {} connections (of {connections}) and {} \
-         deliveries at once (of dispatch.max_inflight, {inflight}), and no more are made; set LimitNOFILE in \
-         the unit, or ulimit -n",
+        "the open file limit is {limit}, which limits the node to {} connections (of \
+         {connections}) and {} concurrent deliveries (of dispatch.max_inflight, {inflight}); \
+         raise LimitNOFILE in the unit, or ulimit -n",
         shares.connections.min(connections),
         shares.inflight(config),
     ))
@@ -149,10 +149,7 @@ mod tests {
         assert_eq!(told(1 << 20), None);
         assert_eq!(told(20_000), None);
         let text = told(1_024).unwrap_or_default();
-        assert!(
-            text.starts_with("this process may open 1024 files"),
-            "{text}"
-        );
+        assert!(text.starts_with("the open file limit is 1024"), "{text}");
         assert!(text.contains("(of 10000)"), "{text}");
     }
 

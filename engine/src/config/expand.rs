@@ -121,7 +121,7 @@ pub(super) fn expand(text: &str, env: &Env) -> Result<Given, String> {
         }
         out.push_str(&rest[..i]);
         let Some(end) = rest[i..].find('}') else {
-            return Err("a ${ without its }; write $${ for a plain one".into());
+            return Err("${ has no closing }; write $${ for the literal characters".into());
         };
         out.push_str(&value(&rest[i + 2..i + end], env, &mut defaults)?);
         expanded = true;
@@ -150,7 +150,7 @@ fn value(inner: &str, env: &Env, defaults: &mut Defaults) -> Result<String, Stri
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
     if !valid {
         return Err(format!(
-            "{} is none of ${{VAR}}, ${{VAR:-default}}, ${{file:/absolute/path}}",
+            "{} is not one of ${{VAR}}, ${{VAR:-default}}, ${{file:/absolute/path}}",
             quoted(&format!("${{{inner}}}"))
         ));
     }

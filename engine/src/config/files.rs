@@ -56,7 +56,9 @@ pub fn missing(c: &Config) -> Vec<Warning> {
                 continue;
             };
             let absent = absent_folder(path, &c.node.data_dir).map(|folder| {
-                format!("there is no folder {folder} here: hooks wait until there is")
+                format!(
+                    "the directory {folder} does not exist: deliveries fail until it is created"
+                )
             });
             if let Some(text) = absent.or_else(|| unwritable(path)) {
                 warn(format!("sources.{}.sinks[{i}].path", source.name), text);

@@ -146,7 +146,7 @@ fn build_where(
     let (mut root, mut problems) = tree::parse(bytes);
     if problems.is_empty() && matches!(root.data, tree::NodeData::Null) {
         let fault = Fault::Syntax(
-            "the file is empty; `ankusa print-config` shows what may stand in it".into(),
+            "the file is empty; `ankusa print-config` lists the available keys".into(),
         );
         problems.push(Problem {
             path: String::new(),

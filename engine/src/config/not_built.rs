@@ -47,34 +47,31 @@ pub(super) const NOT_BUILT: &[NotBuilt] = &[
     word(
         "wal.type",
         "none",
-        "none is not in this version yet; disk and dual are",
+        "none is not in this version yet; use disk or dual",
     ),
     #[cfg(not(feature = "kafka"))]
     word(
         "intake.type",
         "kafka",
-        "this binary is built without the feature kafka",
+        "this binary was built without the kafka feature",
     ),
     key("storage", "the archive is not in this version yet"),
     key("archive", "the archive is not in this version yet"),
-    key(
-        "quarantine",
-        "the quarantine pen is not in this version yet",
-    ),
+    key("quarantine", "quarantine is not in this version yet"),
     key("rate_limits", "rate limits are not in this version yet"),
     word(
         "sources.*.on_verify_failure",
         "quarantine",
-        "quarantine is not in this version yet; reject and accept_flag are",
+        "quarantine is not in this version yet; use reject or accept_flag",
     ),
     word(
         "sources.*.sinks.#.type",
         "kafka",
-        "the sink kafka is not in this version yet; http, file and log are",
+        "the kafka sink is not in this version yet; use http, file or log",
     ),
     word(
         "sources.*.sinks.#.type",
         "jetstream",
-        "the sink jetstream is not in this version yet; http, file and log are",
+        "the jetstream sink is not in this version yet; use http, file or log",
     ),
 ];

@@ -107,7 +107,7 @@ impl Loaded {
             super::Routing::TenantPath => "{tenant}/{source}",
         };
         let from = match &c.origin {
-            Origin::Tryout => "no file: the try-out".to_string(),
+            Origin::Tryout => "no file: using the built-in try-out configuration".to_string(),
             Origin::File(file) => file.display().to_string(),
         };
         let http = std::net::SocketAddr::new(c.http.ip, c.http.port);

@@ -33,7 +33,7 @@ pub enum Fault {
     #[error("{0}")]
     Syntax(String),
     /// The key stands twice in one map.
-    #[error("stands twice; the first is in line {first_line}")]
+    #[error("duplicate key; first defined on line {first_line}")]
     DuplicateKey {
         /// Where the first is.
         first_line: usize,
@@ -42,7 +42,7 @@ pub enum Fault {
     #[error("unknown key{0}")]
     UnknownKey(String),
     /// The key exists, but not beside this `type`.
-    #[error("has no meaning for type {kind}, which takes {takes}")]
+    #[error("does not apply to type {kind}, which takes {takes}")]
     NotForType {
         /// The word of `type`.
         kind: String,

@@ -73,7 +73,7 @@ pub(super) fn check(c: &Config, values: &Values) {
             "backup.signing_key",
             c.backup.signing_key.is_some(),
             "backup.enabled",
-            "backup.enabled is true, and a backup is signed",
+            "backup.enabled is true, and backups are signed",
         );
     }
     for store in ["backup.store", "backup.secondary"] {
@@ -97,12 +97,12 @@ pub(super) fn check(c: &Config, values: &Values) {
         r.check(
             &["backup.max_age_ms", "backup.interval_ms"],
             age > interval,
-            || format!("{age} ms is not above backup.interval_ms ({interval} ms)"),
+            || format!("{age} ms must be greater than backup.interval_ms ({interval} ms)"),
         );
     }
     let sinks: usize = c.sources.iter().map(|s| s.sinks.len()).sum();
     r.check(&["sources"], sinks <= 60_000, || {
-        format!("{sinks} sinks in all; allowed: at most 60000")
+        format!("{sinks} sinks in total; allowed: at most 60000")
     });
 }
 
@@ -110,7 +110,7 @@ fn listeners(c: &Config, r: &Rules<'_>) {
     r.check(
         &["admin.port", "http.port", "admin.ip", "http.ip"],
         c.admin.port != c.http.port || !overlap(c.admin.ip, c.http.ip),
-        || format!("{} is the port of http.port as well", c.admin.port),
+        || format!("{} is already used by http.port", c.admin.port),
     );
     r.check(
         &["admin.token", "admin.ip"],
@@ -124,7 +124,11 @@ fn listeners(c: &Config, r: &Rules<'_>) {
     );
     if let Some(token) = &c.admin.token {
         let good = token.expose().iter().all(|b| (b'!'..=b'~').contains(b));
-        r.check(&["admin.token"], good, || "holds a character that cannot stand in an authorization header; use printable ASCII without spaces".into());
+        r.check(&["admin.token"], good, || {
+            "contains a character that is not valid in an Authorization header; use printable \
+             ASCII without spaces"
+                .into()
+        });
     }
 }
 
@@ -135,7 +139,7 @@ fn taken_paths(c: &Config, r: &Rules<'_>) {
         let key = format!("sources.{}", source.name);
         r.check(&[&key, "http.prefix"], !taken, || {
             format!(
-                "http.prefix is / and /{} is asked by balancers; give the source another name",
+                "http.prefix is / and /{} is reserved for health checks; rename the source",
                 source.name
             )
         });
@@ -236,9 +240,18 @@ fn dual(c: &Config, r: &Rules<'_>) {
         match intake.kind {
             IntakeType::Kafka => kafka(&intake.kafka, r),
             IntakeType::Jetstream => jetstream(intake, r),
-            IntakeType::Memory => r.check(&["intake.type", "http.ip", "intake.memory"], c.http.ip.is_loopback() || intake.memory_allow_unsafe, || {
-                format!("memory is lost with this host, and http.ip is {}, which is not a loopback address; for a test set intake.memory.allow_unsafe: true", c.http.ip)
-            }),
+            IntakeType::Memory => r.check(
+                &["intake.type", "http.ip", "intake.memory"],
+                c.http.ip.is_loopback() || intake.memory_allow_unsafe,
+                || {
+                    format!(
+                        "the memory log does not survive the loss of this host, and http.ip is {}, \
+                     which is not a loopback address; for a test set intake.memory.allow_unsafe: \
+                     true",
+                        c.http.ip
+                    )
+                },
+            ),
         }
     }
     let (publish, deadline) = (intake.publish_timeout_ms, c.http.limits.request_deadline_ms);
@@ -248,7 +261,11 @@ fn dual(c: &Config, r: &Rules<'_>) {
             "http.limits.request_deadline_ms",
         ],
         publish < deadline,
-        || format!("{publish} ms is not below http.limits.request_deadline_ms ({deadline} ms)"),
+        || {
+            format!(
+                "{publish} ms must be less than http.limits.request_deadline_ms ({deadline} ms)"
+            )
+        },
     );
     let (reconcile, ttl) = (intake.reconcile_deadline_ms, c.dedupe.pending_ttl_ms);
     r.check(
@@ -258,7 +275,7 @@ fn dual(c: &Config, r: &Rules<'_>) {
             "dedupe.scope",
         ],
         c.dedupe.scope == DedupeScope::Node || reconcile < ttl,
-        || format!("{reconcile} ms is not below fleet.pending_ttl_ms ({ttl} ms)"),
+        || format!("{reconcile} ms must be less than fleet.pending_ttl_ms ({ttl} ms)"),
     );
     let (body_bytes, body_key) = c.largest_body();
     let (record, least) = (intake.max_record_bytes, body_bytes + ENVELOPE_BYTES);
@@ -339,11 +356,11 @@ fn kafka(kafka: &KafkaConfig, r: &Rules<'_>) {
         r.check(
             &["intake.kafka.sasl.token_file", "intake.kafka.sasl.password"],
             !(password && file),
-            || "stands beside password; only one of them can hold the token".into(),
+            || "conflicts with password; set only one of them".into(),
         );
         return;
     }
-    let why = "the mechanism has a user and a password";
+    let why = "the mechanism needs a user and a password";
     r.required(
         "intake.kafka.sasl.username",
         !sasl.username.is_empty(),
@@ -357,6 +374,6 @@ fn kafka(kafka: &KafkaConfig, r: &Rules<'_>) {
         || "requires the mechanism oauthbearer".into(),
     );
     r.check(&["intake.kafka.sasl.token_file"], !file, || {
-        "has a meaning for the mechanism oauthbearer only".into()
+        "applies only to the mechanism oauthbearer".into()
     });
 }

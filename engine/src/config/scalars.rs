@@ -11,7 +11,7 @@ use super::text;
 
 /// Said of a printed configuration that is used as a file.
 pub(super) const NOT_A_SECRET: &str =
-    "is what print-config shows in place of a secret; put the secret back";
+    "is the placeholder that print-config shows for a secret; replace it with the secret";
 
 /// Drops the empty entries of a list of secrets that come from `${NAME:-}` or from an empty file,
 /// unless no other entry is left.
@@ -72,7 +72,7 @@ pub(super) fn read(key: &'static Key, given: &[Given], listed: bool) -> Result<D
             }
             if given.iter().any(is_bare_variable) {
                 return Err(Fault::Secret(
-                    "is the name of a variable, and not what it holds: write ${NAME}, with the braces",
+                    "looks like a variable name; to use its value, write ${NAME} with the braces",
                 ));
             }
             if given.len() > 8 {
@@ -125,7 +125,7 @@ pub(super) fn read(key: &'static Key, given: &[Given], listed: bool) -> Result<D
             for one in given {
                 match one.text.parse::<u16>() {
                     Ok(n) if n < 1024 && !list.contains(&n) => list.push(n),
-                    Ok(n) if n < 1024 => return Err(Fault::Rule(format!("names CPU {n} twice"))),
+                    Ok(n) if n < 1024 => return Err(Fault::Rule(format!("lists CPU {n} twice"))),
                     Ok(_) => {
                         return Err(Fault::OutOfRange {
                             got: one.show(),
@@ -135,7 +135,7 @@ pub(super) fn read(key: &'static Key, given: &[Given], listed: bool) -> Result<D
                     Err(_) => {
                         return Err(Fault::NotValid {
                             got: one.show(),
-                            want: "the number of a CPU".into(),
+                            want: "a CPU number".into(),
                         });
                     }
                 }

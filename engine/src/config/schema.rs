@@ -179,7 +179,7 @@ pub fn reference() -> String {
         );
     }
     out.push_str(
-        "\n## Not in this version yet\n\nSetting one of these is an error that says so.\n\n",
+        "\n## Not in this version yet\n\nSetting one of these is a configuration error.\n\n",
     );
     for row in NOT_BUILT {
         let word = row.word.map_or(String::new(), |word| format!(": {word}"));
@@ -232,7 +232,7 @@ fn allowed(key: &Key) -> String {
         Kind::Map(Some(name)) => format!("a map, or the value of its `{name}`"),
         Kind::List(min, max) => format!("a list of {min} to {max}"),
         Kind::Texts(rule) => format!("a list; each {}", rule.want),
-        Kind::Pairs(_) => "a map of header names and texts".into(),
+        Kind::Pairs(_) => "a map of header names to strings".into(),
         Kind::Opaque => "–".into(),
         _ => key.range(),
     }

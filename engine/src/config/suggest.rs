@@ -24,92 +24,83 @@ pub(super) fn nearest<'a>(
 /// Keys that other Ankusa receivers have under another name, or that have no meaning here. Each
 /// with what to say.
 pub(super) const FOREIGN: &[(&str, &str)] = &[
-    ("node.roles", "every node has every role here; remove it"),
-    ("node.instance", "here it is node.name"),
-    ("instance", "here it is node.name"),
-    ("data_dir", "here it is node.data_dir"),
-    ("port", "here it is http.port"),
-    ("max_body_bytes", "here it is http.max_body_bytes"),
+    ("node.roles", "every node has all roles; remove it"),
+    ("node.instance", "use node.name"),
+    ("instance", "use node.name"),
+    ("data_dir", "use node.data_dir"),
+    ("port", "use http.port"),
+    ("max_body_bytes", "use http.max_body_bytes"),
     (
         "batcher",
-        "groups form by themselves; see wal.group_max_records, queue.max_records and queue.max_bytes",
+        "batching is automatic; see wal.group_max_records, queue.max_records and queue.max_bytes",
     ),
-    ("batcher.max_batch", "here it is wal.group_max_records"),
-    ("batcher.max_queue", "here it is queue.max_records"),
-    ("batcher.max_queue_bytes", "here it is queue.max_bytes"),
+    ("batcher.max_batch", "use wal.group_max_records"),
+    ("batcher.max_queue", "use queue.max_records"),
+    ("batcher.max_queue_bytes", "use queue.max_bytes"),
     (
         "batcher.max_delay_ms",
-        "a group is written as soon as the one before it is; remove it",
+        "groups are written without a delay; remove it",
     ),
-    ("batcher.partitions", "here it is node.shards"),
+    ("batcher.partitions", "use node.shards"),
     (
         "admin.enabled",
         "the admin listener is always on; it binds to loopback unless admin.ip says otherwise",
     ),
     (
         "admin.gauge_interval_ms",
-        "gauges are read when they are asked for; remove it",
+        "gauges are computed at scrape time; remove it",
     ),
-    ("routes", "a route is a source here; see sources"),
+    ("routes", "define each route under sources"),
     ("claim_check", "large bodies are delivered whole; remove it"),
     ("lifecycle", "lifecycle events are not in this version yet"),
-    ("source_store", "sources stand in this file; remove it"),
     (
-        "wal.publish_timeout_ms",
-        "here it is intake.publish_timeout_ms",
+        "source_store",
+        "sources are defined in this file; remove it",
     ),
-    ("wal.segment_size", "here it is wal.segment_bytes"),
-    ("wal.fsync", "here it is wal.sync"),
+    ("wal.publish_timeout_ms", "use intake.publish_timeout_ms"),
+    ("wal.segment_size", "use wal.segment_bytes"),
+    ("wal.fsync", "use wal.sync"),
     (
         "dispatch.batch",
-        "a delivery starts as soon as there is room for it; remove it",
+        "deliveries start as soon as there is capacity; remove it",
     ),
-    (
-        "dispatch.sink_concurrency",
-        "here it is dispatch.concurrency",
-    ),
+    ("dispatch.sink_concurrency", "use dispatch.concurrency"),
     (
         "dispatch.poll_ms",
-        "deliveries wake by themselves; remove it",
+        "delivery does not use polling; remove it",
     ),
     (
         "dedupe.ttl_seconds",
-        "here it is sources.<name>.dedupe.ttl_seconds",
+        "use sources.<name>.dedupe.ttl_seconds",
     ),
-    ("dedupe.redis_url", "here it is fleet.redis_url"),
-    ("dedupe.fleet", "here it is fleet"),
-    ("sources.*.tenant_id", "here it is sources.<name>.tenant"),
-    ("sources.*.verifier", "here it is sources.<name>.verify"),
-    ("sources.*.dedup", "here it is sources.<name>.dedupe"),
+    ("dedupe.redis_url", "use fleet.redis_url"),
+    ("dedupe.fleet", "use fleet"),
+    ("sources.*.tenant_id", "use sources.<name>.tenant"),
+    ("sources.*.verifier", "use sources.<name>.verify"),
+    ("sources.*.dedup", "use sources.<name>.dedupe"),
     (
         "sources.*.verify.secrets",
-        "here it is sources.<name>.verify.secret, which takes a list as well",
+        "use sources.<name>.verify.secret, which takes a list as well",
     ),
     (
         "sources.*.verify.tolerance",
-        "here it is sources.<name>.verify.tolerance_seconds",
+        "use sources.<name>.verify.tolerance_seconds",
     ),
     (
         "sources.*.verify.tolerance_ms",
-        "here it is sources.<name>.verify.tolerance_seconds",
+        "use sources.<name>.verify.tolerance_seconds",
     ),
     (
         "sources.*.dedupe.ttl",
-        "here it is sources.<name>.dedupe.ttl_seconds",
+        "use sources.<name>.dedupe.ttl_seconds",
     ),
     (
         "sources.*.sinks.#.timeout",
-        "here it is sources.<name>.sinks[].timeout_ms",
+        "use sources.<name>.sinks[].timeout_ms",
     ),
-    (
-        "sources.*.sinks.#.id",
-        "here it is sources.<name>.sinks[].name",
-    ),
-    ("tls", "here it is http.tls"),
-    (
-        "retry",
-        "here it is dispatch.retry, or sources.<name>.retry",
-    ),
+    ("sources.*.sinks.#.id", "use sources.<name>.sinks[].name"),
+    ("tls", "use http.tls"),
+    ("retry", "use dispatch.retry, or sources.<name>.retry"),
     ("sinks", "sinks belong to a source: sources.<name>.sinks"),
 ];
 
@@ -123,32 +114,28 @@ pub(super) fn foreign(pattern: &str) -> Option<&'static str> {
 
 /// Words of other Ankusa receivers, with what to say.
 const FOREIGN_WORDS: &[(&str, &str, &str)] = &[
-    ("sources.*.sinks.#.type", "nats", "here it is jetstream"),
+    ("sources.*.sinks.#.type", "nats", "use jetstream"),
     (
         "sources.*.sinks.#.type",
         "rabbitmq",
-        "there is no such sink here",
+        "this sink type is not supported",
     ),
     (
         "sources.*.sinks.#.type",
         "redis",
-        "there is no such sink here",
+        "this sink type is not supported",
     ),
     (
         "sources.*.sinks.#.type",
         "sqs",
-        "there is no such sink here",
+        "this sink type is not supported",
     ),
     (
         "sources.*.sinks.#.type",
         "google_pubsub",
-        "there is no such sink here",
+        "this sink type is not supported",
     ),
-    (
-        "sources.*.verify.type",
-        "svix",
-        "here it is standard_webhooks",
-    ),
+    ("sources.*.verify.type", "svix", "use standard_webhooks"),
     (
         "sources.*.dedupe.preset",
         "slack",
@@ -159,8 +146,8 @@ const FOREIGN_WORDS: &[(&str, &str, &str)] = &[
         "gitlab",
         "GitLab sends a token: replace verify with provider: gitlab and secret, or use { type: bearer, header: X-Gitlab-Token, scheme: \"\" }",
     ),
-    ("log.format", "pretty", "here it is text"),
-    ("wal.sync", "fsync", "fdatasync is what is meant"),
+    ("log.format", "pretty", "use text"),
+    ("wal.sync", "fsync", "use fdatasync"),
 ];
 
 /// What to say of a foreign word.

@@ -84,9 +84,9 @@ pub(super) static TOPIC: Rule = rule(
     |t| when(all(t, 249, "._-")),
 );
 /// Any text at all.
-pub(super) static ANY: Rule = rule("a text that is not empty", "", |t| when(!t.is_empty()));
+pub(super) static ANY: Rule = rule("a non-empty string", "", |t| when(!t.is_empty()));
 /// A text that may be empty, in the characters of a header.
-pub(super) static FIELD: Rule = rule("a text of printable ASCII characters", "^[ -~]*$", |t| {
+pub(super) static FIELD: Rule = rule("a string of printable ASCII characters", "^[ -~]*$", |t| {
     when(t.bytes().all(|b| (b' '..=b'~').contains(&b)))
 });
 /// Files and directories.
@@ -130,7 +130,7 @@ pub(super) static SINK_HEADER: Rule = rule("a header that a sink may add", "", |
     if !is_header(t) {
         Err("a header name is letters, digits and !#$%&'*+.^_`|~-")
     } else if ours.iter().any(is) || !may_be_set(t.as_bytes()) {
-        Err("the delivery sets it itself")
+        Err("ankusa sets this header on deliveries")
     } else {
         Ok(())
     }
@@ -206,7 +206,7 @@ pub(super) static JSON_PATH: Rule = rule("a path such as data.id", "", |t| {
     crate::syntax::split_path(t).map_err(|error| error.hint())?;
     JsonPath::parse(t).map(drop).map_err(|error| match error {
         PathError::EmptySegment => "",
-        PathError::TooLong => "it may have 16 names and 256 bytes",
+        PathError::TooLong => "the limit is 16 components and 256 bytes",
     })
 });
 
@@ -265,19 +265,19 @@ pub fn parse_url(text: &str) -> Result<SinkUrl, &'static str> {
         .bytes()
         .all(|b| (b'!'..=b'~').contains(&b) && !b"\"<>\\^`{|}".contains(&b))
     {
-        return Err("it holds a space, or a character that must be percent-encoded");
+        return Err("it contains a space, or a character that must be percent-encoded");
     }
     if rest.contains('#') {
         return Err("it has a fragment, which is never sent");
     }
     if rest.contains(REDACTED) {
-        return Err("print-config shows no more of it; put the path back");
+        return Err("print-config shows a placeholder for its path; replace it with the real path");
     }
     const BAD_HOST: &str = "the host is not a name, an IPv4 address or an IPv6 address in brackets";
     let uri: http::Uri = text.parse().map_err(|_| BAD_HOST)?;
     let authority = uri.authority().ok_or(BAD_HOST)?;
     if authority.as_str().contains('@') {
-        return Err("it holds a user or password; use headers for what the sink asks for");
+        return Err("it contains a user or password; put credentials in headers");
     }
     let host = parse_host(authority.host()).ok_or(BAD_HOST)?;
     // `Uri` reports an invalid port as an absent one.
@@ -313,9 +313,9 @@ pub fn parse_egress(text: &str) -> Result<EgressRule, &'static str> {
         let network: IpAddr = ip.parse().map_err(|_| "")?;
         let prefix_len: u8 = len.parse().map_err(|_| "")?;
         let block = ipnet::IpNet::new(network, prefix_len)
-            .map_err(|_| "the length after the slash is longer than the address")?;
+            .map_err(|_| "the prefix length is longer than the address")?;
         if block != block.trunc() {
-            return Err("bits after the slash's length are set");
+            return Err("the address has bits set beyond the prefix length");
         }
         return Ok(EgressRule::Cidr(Cidr {
             network,

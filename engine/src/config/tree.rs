@@ -87,7 +87,7 @@ pub(super) fn parse(bytes: &[u8]) -> (Node, Vec<Problem>) {
                 vec![Problem {
                     path: String::new(),
                     place,
-                    fault: Fault::Syntax("the file is not UTF-8 here".into()),
+                    fault: Fault::Syntax("invalid UTF-8".into()),
                 }],
             );
         }
@@ -147,7 +147,7 @@ impl Stop {
                 match tab {
                     Some(line) => (
                         At { line, column: 1 },
-                        "a tab cannot indent YAML; use spaces".into(),
+                        "YAML does not allow tabs for indentation; use spaces".into(),
                     ),
                     None => likely_cause(text, at)
                         .unwrap_or_else(|| (at, format!("not YAML: {}", error.info()))),
@@ -190,7 +190,7 @@ impl<'a> Builder<'a> {
                 Event::DocumentStart(..) if root.is_some() => {
                     return Err(Stop::At(
                         at(&span),
-                        "a second document starts here; the file must hold one".into(),
+                        "a second document starts here; only one YAML document is allowed".into(),
                     ));
                 }
                 Event::DocumentStart(..) => {
@@ -236,7 +236,10 @@ impl<'a> Builder<'a> {
             }
             Event::Alias(id) => {
                 let Some(target) = self.anchors.get(&id).cloned() else {
-                    return Err(Stop::At(here, "an alias inside of what it names".into()));
+                    return Err(Stop::At(
+                        here,
+                        "an alias refers to the value that contains it".into(),
+                    ));
                 };
                 let size = size(&target);
                 self.count(size, here)?;
@@ -289,7 +292,7 @@ impl<'a> Builder<'a> {
             let name = match event {
                 Event::MappingEnd => return merge(entries),
                 Event::Scalar(text, ..) => text.into_owned(),
-                _ => return Err(Stop::At(here, "a key must be a plain text".into())),
+                _ => return Err(Stop::At(here, "a key must be a string".into())),
             };
             self.count(1, here)?;
             self.path.push(format!(".{name}"));
@@ -379,7 +382,7 @@ fn check_tag(tag: Option<&serde_saphyr::granit_parser::Tag>, here: At) -> Result
     match tag {
         Some(tag) if tag.is_custom() => Err(Stop::At(
             here,
-            format!("the tag {} has no meaning here", tag.original()),
+            format!("the YAML tag {} is not supported", tag.original()),
         )),
         _ => Ok(()),
     }

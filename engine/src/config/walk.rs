@@ -67,7 +67,8 @@ impl Walker<'_> {
             };
             // A cluster may set such a variable for a service of this name.
             if text.starts_with("tcp://") || text.starts_with("udp://") {
-                let why = "holds the address of a service that the cluster put there; turn service links off, or rename the service";
+                let why = "contains a service address set by Kubernetes; turn service links off \
+                     (enableServiceLinks: false), or rename the service";
                 self.values
                     .fault(key.path.into(), place, Fault::Rule(why.into()));
                 continue;
@@ -445,14 +446,14 @@ impl Walker<'_> {
                     want: format!("{}: {why}", names.want),
                 }),
                 _ if twice => Some(Fault::Rule(
-                    "stands twice; header names have no case".into(),
+                    "duplicate header; header names are case-insensitive".into(),
                 )),
                 (NodeData::Scalar(text), None) => {
                     if let Some(given) = self.expand(text, &below, *at) {
                         let why = match given.text.as_str() {
                             REDACTED => Some(NOT_A_SECRET),
                             text if text.bytes().any(|b| b < b' ' || b == 0x7f) => {
-                                Some("holds a control character")
+                                Some("contains a control character")
                             }
                             _ => None,
                         };
@@ -491,7 +492,7 @@ fn hint(pattern: &str, name: &str, known: &[&'static str], kind: Option<&str>) -
         return "; the name contains a no-break or zero-width space; retype the line".into();
     }
     if name.contains(':') {
-        return "; a colon needs a space behind it".into();
+        return "; add a space after the colon".into();
     }
     if name.starts_with("x-") {
         return "; keys that start with x- are allowed only at the top level".into();
@@ -523,6 +524,6 @@ fn hint(pattern: &str, name: &str, known: &[&'static str], kind: Option<&str>) -
     if names.len() > 20 {
         String::new()
     } else {
-        format!("; known here: {}", names.join(", "))
+        format!("; valid keys: {}", names.join(", "))
     }
 }

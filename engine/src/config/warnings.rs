@@ -43,7 +43,7 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
     if c.sources.is_empty() {
         warn(
             "sources".into(),
-            "there is no source: every hook is answered 404".into(),
+            "no source is configured: every hook gets 404".into(),
         );
     }
     if let Some(text) = cpus::oddness(&c.node.cores, &cpus::allowed()) {
@@ -61,7 +61,8 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
     if c.wal.allow_unsafe_filesystem {
         warn(
             "wal.allow_unsafe_filesystem".into(),
-            "a 2xx is worth what the file system of node.data_dir is worth".into(),
+            "acked hooks can be lost if the file system of node.data_dir does not honor syncs"
+                .into(),
         );
     }
     if c.backup.store.is_some() && !c.backup.enabled {
@@ -86,7 +87,7 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
         let never = |name: &&String| *name == "*" || may_never_go(name.as_bytes());
         for name in source.forward_headers.iter().flatten().filter(never) {
             let why = match name.as_str() {
-                "*" => "names no header: leave the key out to forward all that may go".to_owned(),
+                "*" => "lists no header: omit the key to forward all allowed headers".to_owned(),
                 name => format!("`{name}` is never forwarded"),
             };
             warn(format!("sources.{}.forward_headers", source.name), why);
@@ -119,7 +120,8 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
             path: path.clone(),
             place: place.clone(),
             text: format!(
-                "{given} is its default, and a secret that stands in a file is none; for an entry of a list that may be absent write ${{NAME:-}}"
+                "{given} is its default, so anyone who reads this file can forge requests; for \
+                 an optional list entry write ${{NAME:-}}"
             ),
         });
     }
@@ -168,7 +170,7 @@ fn variable_warnings(env: &Env, out: &mut Vec<Warning>) {
         out.push(Warning {
             path: String::new(),
             place: Place::Env(name.into()),
-            text: format!("sets no key{hint}"),
+            text: format!("matches no configuration key{hint}"),
         });
     }
 }
@@ -177,7 +179,7 @@ fn dual_warnings(c: &Config, intake: &IntakeConfig, warn: &mut impl FnMut(String
     if !intake.verify_topic {
         warn(
             "intake.verify_topic".into(),
-            "nobody checks that the topic keeps what it confirms".into(),
+            "the topic's durability settings are not checked".into(),
         );
     }
     let (reconcile, publish) = (intake.reconcile_deadline_ms, intake.publish_timeout_ms);
@@ -205,13 +207,13 @@ fn dual_warnings(c: &Config, intake: &IntakeConfig, warn: &mut impl FnMut(String
     if intake.kind == IntakeType::Memory {
         warn(
             "intake.type".into(),
-            "memory is a file on this host: a lost host loses both halves".into(),
+            "the memory log is stored on this host: losing the host loses both copies".into(),
         );
     }
     for source in c.sources.iter().filter(|s| s.dedupe.is_none()) {
         warn(
             format!("sources.{}.dedupe", source.name),
-            "is not set: the provider's repeat of a hook that was answered 503 is stored as another hook".into(),
+            "is not set: a provider's retry after a 503 can be stored as a second hook".into(),
         );
     }
 }

@@ -170,7 +170,7 @@ fn low_limit_on_files_that_may_be_raised_is_raised() {
 fn silent_clients_leave_the_log_and_the_sinks_the_files_they_need() {
     let sink = Sink::start(200);
     let mut node = node_under(&sink, "-n 500");
-    const SAID: &str = "this process may open 500 files";
+    const SAID: &str = "the open file limit is 500";
     assert!(node.log().contains(SAID));
     let checked = under("-n 500", "check-config", &node).output().unwrap();
     assert!(String::from_utf8(checked.stdout).unwrap().contains(SAID));

@@ -84,10 +84,11 @@ pub struct AdminConfig {
 
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("http.port", 1, 65_535, Unit::Of(""), "The TCP port of the ingest listener.").or("4000"),
-    Key::text("http.ip", &text::IP, "The address the ingest listener binds. `127.0.0.1` where there is no configuration file.").or("0.0.0.0"),
-    Key::int("http.max_body_bytes", 1, 64 << 20, Unit::Bytes, "The largest body that is accepted; a larger one is answered 413.").or("8000000").live(),
-    Key::text("http.prefix", &text::PREFIX, "The path before the source; `/` for none.").or("/webhooks"),
-    Key::word("http.routing", &["path", "tenant_path"], "`path`: `<prefix>/{source}` and `<prefix>/{tenant}/{source}`. `tenant_path`: only the latter. The tenant is the source's own; a path that names another is unknown.").or("path"),
+    Key::text("http.ip", &text::IP, "The address of the ingest listener. Without a configuration file it is `127.0.0.1`.").or("0.0.0.0"),
+    Key::int("http.max_body_bytes", 1, 64 << 20, Unit::Bytes, "Maximum request body size. A larger request gets 413.").or("8000000").live(),
+    Key::text("http.prefix", &text::PREFIX, "The URL path before the source name; `/` for none.").or("/webhooks"),
+    Key::word("http.routing", &["path", "tenant_path"], "`path` serves `<prefix>/{source}` and `<prefix>/{tenant}/{source}`. `tenant_path` \
+         serves only the latter. A path with the wrong tenant for the source gets 404.").or("path"),
     Key::map("http.tls", "Enables TLS and HTTP/2 on the ingest port. The node reloads both files when their contents change."),
     Key::text("http.tls.cert", &text::PATH, "PEM file of the certificate chain, server certificate first.").required(),
     Key::text("http.tls.key", &text::PATH, "PEM file of the private key, unencrypted.").required(),

@@ -193,10 +193,10 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("intake.kafka.ssl.cert", &text::PATH, "PEM file of the client certificate and its chain. Reloaded when it changes."),
     Key::text("intake.kafka.ssl.key", &text::PATH, "PEM file of the client's key."),
     Key::map("intake.kafka.sasl", "SASL settings. Omit to connect without SASL."),
-    Key::word("intake.kafka.sasl.mechanism", &["plain", "scram_sha_256", "scram_sha_512", "oauthbearer"], "The mechanism.").required(),
+    Key::word("intake.kafka.sasl.mechanism", &["plain", "scram_sha_256", "scram_sha_512", "oauthbearer"], "The SASL mechanism.").required(),
     Key::text("intake.kafka.sasl.username", &text::ANY, "The user name. With oauthbearer, the principal (default `ankusa`)."),
     Key::secret("intake.kafka.sasl.password", "The password. With oauthbearer, a static token."),
-    Key::text("intake.kafka.sasl.token_file", &text::PATH, "Under oauthbearer: a file with the token, read again whenever the client needs a new one."),
+    Key::text("intake.kafka.sasl.token_file", &text::PATH, "For `oauthbearer`: a file with the token, reread whenever the client needs a new one."),
     Key::pairs("intake.kafka.sasl.extensions", &text::SASL_EXTENSION, "With oauthbearer: SASL extensions to send, such as `logicalCluster` and `identityPoolId` for Confluent Cloud."),
     Key::text("intake.jetstream.url", &text::NATS_URLS, "The NATS servers. List several, so that the node can start while one is down."),
     Key::text("intake.jetstream.stream", &text::STREAM, "The stream. It must cover the subjects `ankusa.intake.<fleet>.>`. The node never creates it."),
@@ -208,18 +208,19 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("intake.jetstream.tls.ca", &text::PATH, "PEM file of trusted CA certificates. Default: the system's."),
     Key::text("intake.jetstream.tls.cert", &text::PATH, "PEM file of the client certificate and its chain."),
     Key::text("intake.jetstream.tls.key", &text::PATH, "PEM file of the client's key."),
-    Key::boolean("intake.memory.allow_unsafe", "Lets the memory log, which is lost with this host, serve a listener off loopback.").or("false"),
-    Key::text("intake.memory.dir", &text::PATH, "Where the memory log keeps its files.").or_computed("<node.data_dir>.intake"),
+    Key::boolean("intake.memory.allow_unsafe", "Allows the `memory` test log when `http.ip` is not a loopback address. That log does \
+         not survive the loss of this host.").or("false"),
+    Key::text("intake.memory.dir", &text::PATH, "Directory of the `memory` test log.").or_computed("<node.data_dir>.intake"),
     Key::int("intake.publish_timeout_ms", 100, 60_000, Unit::Millis, "Timeout of one publish. Must be below `http.limits.request_deadline_ms`.").or("2000"),
     Key::int("intake.reconcile_deadline_ms", 1_000, 600_000, Unit::Millis, "Time after which an incomplete commit counts as stuck and releases its fleet dedupe claim. With `dedupe.scope: fleet`, must be below `fleet.pending_ttl_ms`.").or("20000"),
-    Key::int("intake.breaker_failures", 1, 100, Unit::Of("failures"), "Failures in a row that open the breaker.").or("3"),
+    Key::int("intake.breaker_failures", 1, 100, Unit::Of("failures"), "Consecutive failures that open the breaker.").or("3"),
     Key::int("intake.probe_ms", 100, 60_000, Unit::Millis, "Interval between probes while the breaker is open.").or("1000"),
     Key::int("intake.retry_after_s", 1, 300, Unit::Seconds, "The `Retry-After` value of a 503 `intake_unavailable`.").or("2"),
     Key::int("intake.offset_flush_ms", 100, 60_000, Unit::Millis, "Interval at which an idle node stores its position in the intake log.").or("1000"),
     Key::int("intake.pending.max_records", 1, 10_000_000, Unit::Of("hooks"), "Limit on hooks that are not yet both on disk and in the intake log.").or("50000"),
     Key::int("intake.pending.max_bytes", 1 << 20, 1 << 40, Unit::Bytes, "Limit on the total size of those hooks.").or("256 MiB"),
     Key::int("intake.max_record_bytes", 65_537, 128 << 20, Unit::Bytes, "Size limit of one record. Must be at least `http.max_body_bytes` + 65536, and at most what the brokers accept.").or("10000000"),
-    Key::boolean("intake.recover_on_boot", "Whether a boot replays the log.").or("true"),
+    Key::boolean("intake.recover_on_boot", "Whether the node replays the intake log at startup.").or("true"),
     Key::boolean("intake.new_node", "Declares that `intake.node_id` was never used, so that the first start does not search the log. Remove it after that start.").or("false"),
     Key::boolean("intake.verify_topic", "Whether the topic's settings are checked.").or("true"),
     Key::boolean("backup.enabled", "Whether the node takes backups and restores an empty data directory from them; required under `wal.type: dual`.").or("false"),
@@ -250,10 +251,10 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::secret("backup.secondary.s3.access_key_id", "The access key id. Unset: credentials come from the AWS environment variables or the IAM role.").live(),
     Key::secret("backup.secondary.s3.secret_access_key", "The secret access key; required with `access_key_id`.").live(),
     Key::secret("backup.signing_key", "The key that signs backup manifests; required with `backup.enabled`. Keep a copy off this host: a restore needs it."),
-    Key::opaque("storage", "The archive."),
-    Key::opaque("archive", "The archive."),
-    Key::opaque("quarantine", "The pen for hooks that failed verification."),
-    Key::opaque("rate_limits", "Limits per tenant, source and client."),
+    Key::opaque("storage", "Archive of delivered hooks."),
+    Key::opaque("archive", "Archive of delivered hooks."),
+    Key::opaque("quarantine", "Quarantine for hooks that failed verification."),
+    Key::opaque("rate_limits", "Rate limits per tenant, source and client."),
 ];
 
 impl IntakeConfig {
@@ -303,7 +304,7 @@ impl TlsClientConfig {
         if r.has("cert") != r.has("key") {
             r.fault(
                 if r.has("cert") { "key" } else { "cert" },
-                Fault::Missing(": a certificate and its key belong together".into()),
+                Fault::Missing(": set both the certificate and its key".into()),
             );
         }
         r.present().then(|| TlsClientConfig {

@@ -74,11 +74,11 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("node.name", &text::NODE_NAME, "Node name, returned by the APIs as `instance`.").or_computed("the host name"),
     Key::text("node.data_dir", &text::PATH, "Data directory. A relative path starts at the working directory.").or("./data"),
     Key::cores("node.cores", "Cores to run: `all` (every allowed CPU, up to the cgroup CPU quota), a count, or a list of CPU numbers. Each core has its own memory and WAL segments. A count above the number of CPUs gives a warning; an unavailable CPU in a list is an error. At most 2 without a configuration file.").or("all"),
-    Key::int("node.shards", 1, 1024, Unit::Of("shards"), "Number of shards in a new store. An existing store keeps its shards, and gains more if there are more cores.").or_computed("as many as cores"),
+    Key::int("node.shards", 1, 1024, Unit::Of("shards"), "Number of shards in a new store. An existing store keeps its shards, and gains more if there are more cores.").or_computed("one per core"),
     Key::int("node.drain_ms", 0, 600_000, Unit::Millis, "How long the node keeps accepting hooks after SIGTERM or SIGINT while `/ready` returns 503. Set it above the time that the load balancer needs to remove the node. A second signal ends the period.").or("0").live(),
     Key::int("node.shutdown_ms", 100, 600_000, Unit::Millis, "Time limit for finishing active requests and deliveries at shutdown. Starts after `node.drain_ms`.").or("30000").live(),
-    Key::word("log.level", &["trace", "debug", "info", "warn", "warning", "error"], "The least severe level that is logged. `warning` is `warn`.").or("info").live(),
-    Key::word("log.format", &["auto", "text", "json"], "`auto` is text on a terminal, else one JSON object a line.").or("auto"),
+    Key::word("log.level", &["trace", "debug", "info", "warn", "warning", "error"], "Minimum log level. `warning` is an alias of `warn`.").or("info").live(),
+    Key::word("log.format", &["auto", "text", "json"], "`auto` selects text on a terminal and JSON otherwise.").or("auto"),
 ];
 
 impl Config {

@@ -152,14 +152,14 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::texts("sources.*.sinks.#.brokers", &text::BROKER, "The brokers.").required().types(KAFKA).live(),
     Key::text("sources.*.sinks.#.topic", &text::TOPIC, "The topic; it must exist.").required().types(KAFKA).live(),
     Key::text("sources.*.sinks.#.key", &text::ANY, "The key of the records.").or_computed("<tenant>/<source>").types(KAFKA).live(),
-    Key::boolean("sources.*.sinks.#.ssl", "Whether to speak TLS.").or("false").types(KAFKA).live(),
+    Key::boolean("sources.*.sinks.#.ssl", "Whether to use TLS.").or("false").types(KAFKA).live(),
     Key::word("sources.*.sinks.#.sasl.mechanism", &["plain", "scram_sha_256", "scram_sha_512"], "The SASL mechanism.").required().live(),
     Key::text("sources.*.sinks.#.sasl.username", &text::ANY, "The user.").required().live(),
     Key::secret("sources.*.sinks.#.sasl.password", "The password.").required().live(),
-    Key::map("sources.*.sinks.#.sasl", "SASL; absent: none.").types(KAFKA).live(),
+    Key::map("sources.*.sinks.#.sasl", "SASL authentication; off by default.").types(KAFKA).live(),
     Key::text("sources.*.sinks.#.server", &text::NATS_URL, "The JetStream server.").required().types(&["jetstream"]).live(),
     Key::text("sources.*.sinks.#.subject", &text::TOPIC, "The subject; a stream must cover it.").required().types(&["jetstream"]).live(),
-    Key::int("sources.*.sinks.#.inline_max_bytes", 0, 16 << 20, Unit::Bytes, "The largest body inside the message.").or("8192").types(BROKERS).live(),
+    Key::int("sources.*.sinks.#.inline_max_bytes", 0, 16 << 20, Unit::Bytes, "Maximum body size that is included in the message.").or("8192").types(BROKERS).live(),
     Key::int("sources.*.sinks.#.max_record_bytes", 1 << 10, 64 << 20, Unit::Bytes, "The largest record; a larger one becomes a dead letter.").or("1000000").types(BROKERS).live(),
 ];
 
@@ -186,7 +186,8 @@ impl HttpSinkConfig {
         let allow_unsigned = r.boolean("allow_unsigned");
         if secrets.is_empty() && !allow_unsigned && !r.values.faulty(&format!("{}.secret", r.path))
         {
-            r.fault("secret", Fault::Missing(": deliveries are signed; for a sink that takes unsigned ones set allow_unsigned: true".into()));
+            r.fault("secret", Fault::Missing(": deliveries are signed by default; to send them unsigned, set allow_unsigned: \
+                 true".into()));
         }
         let timeout_ms = r.int_or("timeout_ms", || dispatch.attempt_timeout_ms);
         if timeout_ms > dispatch.attempt_timeout_ms

@@ -140,7 +140,8 @@ impl SourceConfig {
             let first = (0..i).find(|&j| named(j) && sinks[j].name == sink.name);
             if let Some(first) = first {
                 let why = format!(
-                    "the name {} is already that of sinks[{first}]; give each sink of a source a name of its own",
+                    "the name {} is already used by sinks[{first}]; sink names must be unique \
+                     within a source",
                     sink.name
                 );
                 list.item(i).fault("name", Fault::Rule(why));

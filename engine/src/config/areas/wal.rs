@@ -62,19 +62,107 @@ pub struct QueueConfig {
 }
 
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::word("wal.type", &["disk", "dual", "none"], "What a 2xx promises. `disk`: durable on this host. `dual`: and confirmed in the intake log. `none`: every sink confirmed the delivery, and nothing is stored.").or("disk"),
-    Key::int("wal.segment_bytes", 1 << 20, 4 << 30, Unit::Bytes, "The size of a segment; a multiple of 4096. Three segments a shard are written at the first boot.").or("128 MiB"),
-    Key::word("wal.sync", &["fdatasync", "dsync"], "How a group is made durable; `ankusa wal bench` measures which is faster on a disk.").or("fdatasync"),
-    Key::int("wal.groups_inflight", 1, 4, Unit::Of("groups"), "Groups that a shard writes at once.").or("2"),
-    Key::int("wal.group_max_bytes", 64 << 10, ankusa_wal::disk::IO_BYTES_MAX as u64, Unit::Bytes, "The most bytes of a group; one larger hook is a group of its own.").or("1 MiB"),
-    Key::int("wal.group_max_records", 1, 65_536, Unit::Of("records"), "The most records of a group.").or("4096"),
-    Key::int("wal.min_free_bytes", 0, 1 << 50, Unit::Bytes, "Free bytes of the disk below which a hook is answered 503 `store_full`; slots to be used again count as free.").or_computed("two segments a shard"),
-    Key::int("wal.max_live_hooks", 1_000, 1_000_000_000, Unit::Of("hooks"), "Undelivered hooks of the node above which a hook is answered 503 `store_full`. Each core has its share, and 33,554,432 at most.").or("20000000"),
-    Key::int("wal.stall_ms", 100, 600_000, Unit::Millis, "A write that takes longer makes the shard unready.").or("2000"),
-    Key::int("wal.relocate_below", 0, 90, Unit::Percent, "A sealed segment of which a smaller share is live is emptied by copying; 0: never.").or("25"),
-    Key::boolean("wal.allow_unsafe_filesystem", "Accepts a data directory on FUSE, NFS, overlay or virtiofs, which may not keep what they acknowledged.").or("false"),
-    Key::int("queue.max_records", 1, 10_000_000, Unit::Of("hooks"), "Hooks of the node that wait to be committed; above it one is answered 503 `overload`.").or("10000"),
-    Key::int("queue.max_bytes", 1 << 20, 1 << 40, Unit::Bytes, "Bytes of those hooks.").or("256 MiB"),
+    Key::word(
+        "wal.type",
+        &["disk", "dual", "none"],
+        "What a 2xx guarantees. `disk`: the hook is durable on this host. `dual`: it is also \
+         confirmed in the intake log. `none` is not implemented.",
+    )
+    .or("disk"),
+    Key::int(
+        "wal.segment_bytes",
+        1 << 20,
+        4 << 30,
+        Unit::Bytes,
+        "Segment size; a multiple of 4096. The first start allocates three segments per shard.",
+    )
+    .or("128 MiB"),
+    Key::word(
+        "wal.sync",
+        &["fdatasync", "dsync"],
+        "How a group is made durable; `ankusa wal bench` measures which is faster on a disk.",
+    )
+    .or("fdatasync"),
+    Key::int(
+        "wal.groups_inflight",
+        1,
+        4,
+        Unit::Of("groups"),
+        "Maximum concurrent group writes per shard.",
+    )
+    .or("2"),
+    Key::int(
+        "wal.group_max_bytes",
+        64 << 10,
+        ankusa_wal::disk::IO_BYTES_MAX as u64,
+        Unit::Bytes,
+        "Maximum size of a group. A larger hook is written as its own group.",
+    )
+    .or("1 MiB"),
+    Key::int(
+        "wal.group_max_records",
+        1,
+        65_536,
+        Unit::Of("records"),
+        "Maximum records in a group.",
+    )
+    .or("4096"),
+    Key::int(
+        "wal.min_free_bytes",
+        0,
+        1 << 50,
+        Unit::Bytes,
+        "Minimum free disk space. Below it, hooks get 503 `store_full`. Reusable slots count as \
+         free.",
+    )
+    .or_computed("two segments per shard"),
+    Key::int(
+        "wal.max_live_hooks",
+        1_000,
+        1_000_000_000,
+        Unit::Of("hooks"),
+        "Maximum undelivered hooks on the node. Above it, hooks get 503 `store_full`. Divided \
+         among the cores, with at most 33,554,432 each.",
+    )
+    .or("20000000"),
+    Key::int(
+        "wal.stall_ms",
+        100,
+        600_000,
+        Unit::Millis,
+        "A write that takes longer than this makes the node not ready.",
+    )
+    .or("2000"),
+    Key::int(
+        "wal.relocate_below",
+        0,
+        90,
+        Unit::Percent,
+        "When less than this percentage of a sealed segment is live, its hooks are copied so \
+         that the slot can be reused. 0 disables this.",
+    )
+    .or("25"),
+    Key::boolean(
+        "wal.allow_unsafe_filesystem",
+        "Allows a data directory on FUSE, NFS, overlay or virtiofs, which may lose synced data.",
+    )
+    .or("false"),
+    Key::int(
+        "queue.max_records",
+        1,
+        10_000_000,
+        Unit::Of("hooks"),
+        "Maximum hooks waiting for a commit on the node. Above it, hooks get 503 `overload`.",
+    )
+    .or("10000"),
+    Key::int(
+        "queue.max_bytes",
+        1 << 20,
+        1 << 40,
+        Unit::Bytes,
+        "Maximum total size of the hooks waiting for a commit.",
+    )
+    .or("256 MiB"),
 ];
 
 impl WalConfig {

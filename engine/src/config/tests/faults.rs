@@ -10,7 +10,7 @@ fn all_problems_are_reported_at_once_in_the_order_of_the_file() {
             "f:2:3: http.prot: unknown key; did you mean port?",
             "f:3:9: http.port: 70000 is out of range; allowed: 1 to 65535",
             "f:4:25: wal.groups_inflight: 5 is out of range; allowed: 1 to 4 groups",
-            "f:4:34: wal.sync: \"fsync\" is not one of fdatasync, dsync; fdatasync is what is meant",
+            "f:4:34: wal.sync: \"fsync\" is not one of fdatasync, dsync; use fdatasync",
             "f:5:6: log: must be a map of keys, not a single value",
         ],
     );
@@ -63,17 +63,17 @@ fn unknown_keys_get_the_nearest_known_one_or_the_name_it_has_here() {
     );
     check(
         "queue: { zzz: 1 }",
-        &["f:1:10: queue.zzz: unknown key; known here: max_records, max_bytes"],
+        &["f:1:10: queue.zzz: unknown key; valid keys: max_records, max_bytes"],
     );
     check(
         "node: { roles: [edge] }",
-        &["f:1:9: node.roles: unknown key; every node has every role here; remove it"],
+        &["f:1:9: node.roles: unknown key; every node has all roles; remove it"],
     );
     check(
         "sources: { a: { verifier: x, verify: { type: none }, sinks: [ { type: log } ] } }",
-        &["f:1:17: sources.a.verifier: unknown key; here it is sources.<name>.verify"],
+        &["f:1:17: sources.a.verifier: unknown key; use sources.<name>.verify"],
     );
-    check("? [a]\n: b\n", &["f:1:3: a key must be a plain text"]);
+    check("? [a]\n: b\n", &["f:1:3: a key must be a string"]);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_colon_without_a_space_is_told() {
         "sources:\n  a: { verify: { type:none }, sinks: [ { type: log } ] }\n",
         &[
             "f:2:16: sources.a.verify.type: is required: one of none, stripe, github, standard_webhooks, shopify, slack, hmac, ed25519, ecdsa, rsa, bearer, basic",
-            "f:2:18: sources.a.verify.type:none: unknown key; a colon needs a space behind it",
+            "f:2:18: sources.a.verify.type:none: unknown key; add a space after the colon",
         ],
     );
 }
@@ -91,15 +91,15 @@ fn a_colon_without_a_space_is_told() {
 fn duplicate_keys_name_both_lines() {
     check(
         "http: { port: 1 }\nqueue: {}\nhttp: { port: 2 }\n",
-        &["f:3:1: http: stands twice; the first is in line 1"],
+        &["f:3:1: http: duplicate key; first defined on line 1"],
     );
     check(
         "sources:\n  a: { verify: { type: none }, sinks: [ { type: log } ] }\n  a: {}\n",
-        &["f:3:3: sources.a: stands twice; the first is in line 2"],
+        &["f:3:3: sources.a: duplicate key; first defined on line 2"],
     );
     check(
         "sources:\n  a:\n    verify: { type: none, type: stripe }\n    sinks: [ { type: log } ]\n",
-        &["f:3:27: sources.a.verify.type: stands twice; the first is in line 3"],
+        &["f:3:27: sources.a.verify.type: duplicate key; first defined on line 3"],
     );
 }
 
@@ -128,7 +128,7 @@ fn names_and_sinks_of_a_source_are_unique_and_well_formed() {
             "f:3:3: sources.a.b: \"a.b\" is not a name of 1 to 64 letters, digits, - and _",
             "f:3:8: sources.\"a.b\".verify: is required: a map with a type, one of none, stripe, github, standard_webhooks, shopify, slack, hmac, ed25519, ecdsa, rsa, bearer, basic",
             "f:3:19: sources.\"a.b\".sinks[0].type: is required: one of http, file, log, kafka, jetstream",
-            "f:4:56: sources.a.sinks[1].name: the name log is already that of sinks[0]; give each sink of a source a name of its own",
+            "f:4:56: sources.a.sinks[1].name: the name log is already used by sinks[0]; sink names must be unique within a source",
             "f:4:90: sources.a.sinks[2].name: \"ü\" is not a name of 1 to 64 letters, digits, - and _",
         ],
     );
@@ -144,7 +144,7 @@ fn an_unknown_verifier_is_an_error_and_never_accept_all() {
     );
     check(
         "sources: { a: { verify: { type: none, secret: x }, sinks: [ { type: log } ] } }",
-        &["f:1:39: sources.a.verify.secret: has no meaning for type none, which takes type"],
+        &["f:1:39: sources.a.verify.secret: does not apply to type none, which takes type"],
     );
 }
 
@@ -178,7 +178,7 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
     };
     assert_eq!(
         one("type: stripe"),
-        "is required: a text, or a list of at most 8"
+        "is required: a string, or a list of at most 8"
     );
     for list in ["[a, ~]", "[a, '']", "[a, '${EMPTY}']"] {
         assert_eq!(
@@ -221,7 +221,7 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
     for bare in ["$SECRET", "[a, $WHSEC_2]"] {
         assert_eq!(
             one(&format!("type: stripe, secret: {bare}")),
-            "is the name of a variable, and not what it holds: write ${NAME}, with the braces",
+            "looks like a variable name; to use its value, write ${NAME} with the braces",
             "{bare}"
         );
     }
@@ -235,7 +235,7 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
     );
     assert_eq!(
         one("type: stripe, secret: { a: b }"),
-        "must be a text, or a list of at most 8, not a map"
+        "must be a string, or a list of at most 8, not a map"
     );
     assert_eq!(
         verify("type: stripe, secret: [1,2,3,4,5,6,7,8]"),
@@ -248,23 +248,23 @@ fn what_is_not_built_is_refused_in_plain_words() {
     check(
         "wal: { type: none }\ndedupe: { scope: fleet }\nfleet: { redis_url: 'redis://x' }\nintake: { type: jetstream }\nbackup:\n  store: { type: s3, s3: { bucket: b, region: r } }\n  secondary: { type: local, root: /b }\nstorage: { type: s3 }\nquarantine: { burst: 1 }\nrate_limits: {}\n",
         &[
-            "f:1:14: wal.type: none is not in this version yet; disk and dual are",
+            "f:1:14: wal.type: none is not in this version yet; use disk or dual",
             "f:8:10: storage: the archive is not in this version yet",
-            "f:9:13: quarantine: the quarantine pen is not in this version yet",
+            "f:9:13: quarantine: quarantine is not in this version yet",
             "f:10:14: rate_limits: rate limits are not in this version yet",
         ],
     );
     check(
         "sources: { a: { verify: { type: none }, on_verify_failure: quarantine, sinks: [ { type: kafka, brokers: 3 }, { type: jetstream } ] } }",
         &[
-            "f:1:60: sources.a.on_verify_failure: quarantine is not in this version yet; reject and accept_flag are",
-            "f:1:89: sources.a.sinks[0].type: the sink kafka is not in this version yet; http, file and log are",
-            "f:1:118: sources.a.sinks[1].type: the sink jetstream is not in this version yet; http, file and log are",
+            "f:1:60: sources.a.on_verify_failure: quarantine is not in this version yet; use reject or accept_flag",
+            "f:1:89: sources.a.sinks[0].type: the kafka sink is not in this version yet; use http, file or log",
+            "f:1:118: sources.a.sinks[1].type: the jetstream sink is not in this version yet; use http, file or log",
         ],
     );
     assert_eq!(
         problems("sources: {}", &[("ANKUSA_WAL_TYPE", "none"),]),
-        ["ANKUSA_WAL_TYPE: wal.type: none is not in this version yet; disk and dual are",]
+        ["ANKUSA_WAL_TYPE: wal.type: none is not in this version yet; use disk or dual",]
     );
     check(
         "wal: { type: disk }\nbackup: { enabled: true, store: { type: local, root: /b }, signing_key: k }\ndedupe: { scope: node }\n",
@@ -276,29 +276,29 @@ fn what_is_not_built_is_refused_in_plain_words() {
 fn a_text_that_is_not_yaml_is_refused_with_its_place() {
     check(
         "",
-        &["f: the file is empty; `ankusa print-config` shows what may stand in it"],
+        &["f: the file is empty; `ankusa print-config` lists the available keys"],
     );
     check(
         "# only a remark\n",
-        &["f: the file is empty; `ankusa print-config` shows what may stand in it"],
+        &["f: the file is empty; `ankusa print-config` lists the available keys"],
     );
     check(
         "http:\n\tport: 1\n",
-        &["f:2:1: a tab cannot indent YAML; use spaces"],
+        &["f:2:1: YAML does not allow tabs for indentation; use spaces"],
     );
     check("a: [1\n", &["f:1:4: not YAML: unclosed bracket '['"]);
     check("- a\n", &["f:1:1: must be a map of keys, not a list"]);
     check(
         "http: {}\n---\nhttp: {}\n",
-        &["f:2:1: a second document starts here; the file must hold one"],
+        &["f:2:1: a second document starts here; only one YAML document is allowed"],
     );
     check(
         "http: !mine { port: 1 }\n",
-        &["f:1:13: the tag !mine has no meaning here"],
+        &["f:1:13: the YAML tag !mine is not supported"],
     );
     let bytes = b"http: { port: 1 }\nlog: \xff\n";
     let error = build(bytes, Origin::File("f".into()), &Env::default(), NOT_BUILT).unwrap_err();
-    assert_eq!(error.lines(), ["f:2:6: the file is not UTF-8 here"]);
+    assert_eq!(error.lines(), ["f:2:6: invalid UTF-8"]);
 }
 
 #[test]
@@ -329,7 +329,7 @@ fn a_file_cannot_grow_beyond_its_bounds() {
     );
     assert_eq!(
         problems("a: &x [*x]\n", &[]),
-        ["f:1:8: an alias inside of what it names"]
+        ["f:1:8: an alias refers to the value that contains it"]
     );
     check(
         "http: *nothing\n",
@@ -351,7 +351,7 @@ fn wrong_types_say_what_is_wanted() {
             "f:1:15: http.port: must be a whole number, not a list",
             "f:2:18: egress.allow: must be an address block such as 10.1.0.0/16, or a host name, not a map",
             "f:3:10: sources: must be a map of keys, not a list",
-            "f:4:16: node.cores: names CPU 0 twice",
+            "f:4:16: node.cores: lists CPU 0 twice",
             "f:4:34: node.data_dir: has no value; remove the line, or give it a path",
         ],
     );
@@ -392,7 +392,7 @@ fn a_fault_in_a_variable_names_the_variable() {
             ]
         ),
         [
-            "ANKUSA_ADMIN_PORT: admin.port: holds the address of a service that the cluster put there; turn service links off, or rename the service",
+            "ANKUSA_ADMIN_PORT: admin.port: contains a service address set by Kubernetes; turn service links off (enableServiceLinks: false), or rename the service",
             "ANKUSA_HTTP_IP: http.ip: \"x\" is not an IP address, such as 127.0.0.1 or ::",
             "ANKUSA_HTTP_PORT: http.port: 0 is out of range; allowed: 1 to 65535",
         ]
@@ -430,11 +430,11 @@ fn expansion_faults_say_which_variable_or_file() {
     );
     assert_eq!(
         port("${4X}"),
-        "f:1:15: http.port: \"${4X}\" is none of ${VAR}, ${VAR:-default}, ${file:/absolute/path}"
+        "f:1:15: http.port: \"${4X}\" is not one of ${VAR}, ${VAR:-default}, ${file:/absolute/path}"
     );
     assert_eq!(
         port("${N"),
-        "f:1:15: http.port: a ${ without its }; write $${ for a plain one"
+        "f:1:15: http.port: ${ has no closing }; write $${ for the literal characters"
     );
     assert_eq!(port("${NOPE:-80}"), "");
 }

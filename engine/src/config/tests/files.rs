@@ -16,8 +16,7 @@ fn a_file_sink_whose_folder_is_not_there_is_named() {
             "sources: {{ a: {{ verify: {{ type: none }}, sinks: [ {{ type: file, path: {path} }} ] }} }}"
         ))
     };
-    let absent =
-        "sources.a.sinks[0].path: there is no folder /no/such here: hooks wait until there is";
+    let absent = "sources.a.sinks[0].path: the directory /no/such does not exist: deliveries fail until it is created";
     assert_eq!(of("/no/such/hooks.ndjson"), [absent]);
     for there in ["/tmp/hooks.ndjson", "hooks.ndjson"] {
         assert_eq!(of(there), Vec::<String>::new(), "{there}");

@@ -41,7 +41,7 @@ fn dual_needs_its_log_and_its_backups() {
     );
     assert_eq!(
         dual(", signing_key: k", ""),
-        ["f:4:9: backup.signing_key: is required: backup.enabled is true, and a backup is signed"]
+        ["f:4:9: backup.signing_key: is required: backup.enabled is true, and backups are signed"]
     );
     assert_eq!(
         dual("store: { type: local, root: /b },", ""),
@@ -51,12 +51,12 @@ fn dual_needs_its_log_and_its_backups() {
         dual("root: /b", "s3: { bucket: b }"),
         [
             "f:4:49: backup.store.root: is required: a path",
-            "f:4:64: backup.store.s3: has no meaning for type local, which takes type, root",
+            "f:4:64: backup.store.s3: does not apply to type local, which takes type, root",
         ]
     );
     assert_eq!(
         dual("max_age_ms: 1h", "max_age_ms: 60s"),
-        ["f:4:38: backup.max_age_ms: 60000 ms is not above backup.interval_ms (60000 ms)"]
+        ["f:4:38: backup.max_age_ms: 60000 ms must be greater than backup.interval_ms (60000 ms)"]
     );
     assert_eq!(
         dual("max_age_ms: 1h", "require_fresh: true"),
@@ -81,7 +81,7 @@ fn dual_needs_its_log_and_its_backups() {
     };
     assert_eq!(
         sasl("mechanism: plain, token_file: /t"),
-        "intake.kafka.sasl.username: is required: the mechanism has a user and a password; intake.kafka.sasl.password: is required: the mechanism has a user and a password; intake.kafka.sasl.token_file: has a meaning for the mechanism oauthbearer only"
+        "intake.kafka.sasl.username: is required: the mechanism needs a user and a password; intake.kafka.sasl.password: is required: the mechanism needs a user and a password; intake.kafka.sasl.token_file: applies only to the mechanism oauthbearer"
     );
     assert_eq!(
         sasl("mechanism: scram_sha_512, username: u, password: p"),
@@ -93,7 +93,7 @@ fn dual_needs_its_log_and_its_backups() {
     );
     assert_eq!(
         sasl("mechanism: oauthbearer, token_file: /t, password: p"),
-        "intake.kafka.sasl.token_file: stands beside password; only one of them can hold the token"
+        "intake.kafka.sasl.token_file: conflicts with password; set only one of them"
     );
     assert_eq!(sasl("mechanism: oauthbearer, password: p"), "");
     assert_eq!(dual("type: memory", "type: jetstream").len(), 2);
@@ -121,7 +121,7 @@ fn a_memory_log_serves_loopback_only_unless_allowed() {
     assert_eq!(
         dual("ip: 127.0.0.1", "ip: 0.0.0.0"),
         [
-            "f:3:17: intake.type: memory is lost with this host, and http.ip is 0.0.0.0, which is not a loopback address; for a test set intake.memory.allow_unsafe: true",
+            "f:3:17: intake.type: the memory log does not survive the loss of this host, and http.ip is 0.0.0.0, which is not a loopback address; for a test set intake.memory.allow_unsafe: true",
         ]
     );
     let yaml = DUAL
@@ -136,7 +136,7 @@ fn times_of_the_log_stay_below_the_deadlines() {
     assert_eq!(
         dual("node_id: n", "node_id: n, publish_timeout_ms: 15000"),
         [
-            "f:3:57: intake.publish_timeout_ms: 15000 ms is not below http.limits.request_deadline_ms (15000 ms)",
+            "f:3:57: intake.publish_timeout_ms: 15000 ms must be less than http.limits.request_deadline_ms (15000 ms)",
         ]
     );
     assert_eq!(
@@ -147,7 +147,7 @@ fn times_of_the_log_stay_below_the_deadlines() {
     assert_eq!(
         dual("node_id: n", fleet),
         [
-            "f:3:60: intake.reconcile_deadline_ms: 30000 ms is not below fleet.pending_ttl_ms (30000 ms)"
+            "f:3:60: intake.reconcile_deadline_ms: 30000 ms must be less than fleet.pending_ttl_ms (30000 ms)"
         ]
     );
     assert_eq!(
@@ -204,7 +204,7 @@ fn the_admin_port_off_loopback_needs_a_token() {
     check(
         "admin: { token: 'a b' }",
         &[
-            "f:1:17: admin.token: holds a character that cannot stand in an authorization header; use printable ASCII without spaces",
+            "f:1:17: admin.token: contains a character that is not valid in an Authorization header; use printable ASCII without spaces",
         ],
     );
 }
@@ -213,7 +213,7 @@ fn the_admin_port_off_loopback_needs_a_token() {
 fn the_two_listeners_do_not_meet() {
     check(
         "http: { port: 4002 }",
-        &["f:1:15: admin.port: 4002 is the port of http.port as well"],
+        &["f:1:15: admin.port: 4002 is already used by http.port"],
     );
     check("http: { port: 4002, ip: 10.0.0.1 }", &[]);
 }
@@ -326,7 +326,7 @@ fn http_sinks_are_signed_unless_said_otherwise() {
     };
     assert_eq!(
         of("url: 'https://a'"),
-        "secret: is required: deliveries are signed; for a sink that takes unsigned ones set allow_unsigned: true"
+        "secret: is required: deliveries are signed by default; to send them unsigned, set allow_unsigned: true"
     );
     assert_eq!(of("url: 'https://a', allow_unsigned: true"), "");
     assert_eq!(
@@ -341,7 +341,7 @@ fn http_sinks_are_signed_unless_said_otherwise() {
         of(
             "url: 'https://a', secret: c2VjcmV0, headers: { Host: x, 'a b': y, X: 1, x: 2, Webhook-Id: 3 }"
         ),
-        "headers.Host: \"Host\" is not a header that a sink may add: the delivery sets it itself; headers.a b: \"a b\" is not a header that a sink may add: a header name is letters, digits and !#$%&'*+.^_`|~-; headers.x: stands twice; header names have no case; headers.Webhook-Id: \"Webhook-Id\" is not a header that a sink may add: the delivery sets it itself"
+        "headers.Host: \"Host\" is not a header that a sink may add: ankusa sets this header on deliveries; headers.a b: \"a b\" is not a header that a sink may add: a header name is letters, digits and !#$%&'*+.^_`|~-; headers.x: duplicate header; header names are case-insensitive; headers.Webhook-Id: \"Webhook-Id\" is not a header that a sink may add: ankusa sets this header on deliveries"
     );
 }
 
@@ -367,7 +367,7 @@ fn what_is_most_likely_not_meant_is_a_warning() {
     };
     assert_eq!(
         of("http: {}", &[]),
-        ["f: sources: there is no source: every hook is answered 404"]
+        ["f: sources: no source is configured: every hook gets 404"]
     );
     assert_eq!(
         of(&sink("http://a.example/x", ""), &[]),
@@ -419,9 +419,9 @@ fn what_is_most_likely_not_meant_is_a_warning() {
             ]
         ),
         [
-            "ANKUSA_FOO_TCP: sets no key",
-            "ANKUSA_HTP_PORT: sets no key; did you mean ANKUSA_HTTP_PORT?",
-            "ANKUSA_HTTP_PROT: sets no key; did you mean ANKUSA_HTTP_PORT?",
+            "ANKUSA_FOO_TCP: matches no configuration key",
+            "ANKUSA_HTP_PORT: matches no configuration key; did you mean ANKUSA_HTTP_PORT?",
+            "ANKUSA_HTTP_PROT: matches no configuration key; did you mean ANKUSA_HTTP_PORT?",
         ]
     );
     let shared = of("node: { cores: 1024 }", &[]);
@@ -431,7 +431,7 @@ fn what_is_most_likely_not_meant_is_a_warning() {
     );
     let absent = of("node: { cores: [1023] }", &[]);
     assert!(
-        absent[1].starts_with("f:1:16: node.cores: CPU 1023 is not among those"),
+        absent[1].starts_with("f:1:16: node.cores: CPU 1023 is not available"),
         "{absent:?}"
     );
     let open = "sources: { a: { verify: { type: none }, sinks: [ { type: log } ] } }";
@@ -469,7 +469,7 @@ fn headers_that_are_never_forwarded_are_a_warning() {
     let loaded = load_all_built(yaml, &[]).unwrap_or_else(|e| panic!("{e}"));
     let lines = loaded.warning_lines();
     let of = |part: &str| lines.iter().filter(|line| line.contains(part)).count();
-    assert_eq!(of("forward_headers: names no header"), 1, "{lines:?}");
+    assert_eq!(of("forward_headers: lists no header"), 1, "{lines:?}");
     assert_eq!(of("is never forwarded"), 1, "{lines:?}");
 }
 
@@ -488,20 +488,20 @@ fn what_dual_users_most_likely_do_not_mean_is_a_warning() {
     let text = of(&dual.replace("node_id: n", "node_id: n, reconcile_deadline_ms: 2000"));
     for part in [
         "intake.reconcile_deadline_ms: 2000 ms is not above intake.publish_timeout_ms (2000 ms)",
-        "intake.type: memory is a file on this host",
-        "dedupe: is not set: the provider's repeat",
+        "intake.type: the memory log is stored on this host",
+        "dedupe: is not set: a provider's retry",
     ] {
         assert!(text.contains(part), "{part} is not in:\n{text}");
     }
     let kafka = "type: kafka, verify_topic: false, kafka: { brokers: 'b:1', sasl: { mechanism: plain, username: u, password: p } }";
     let text = of(&dual.replace("type: memory", kafka));
     for part in [
-        "intake.verify_topic: nobody checks",
+        "intake.verify_topic: the topic's durability settings are not checked",
         "intake.kafka.sasl: sends its secret in clear text",
     ] {
         assert!(text.contains(part), "{part} is not in:\n{text}");
     }
-    assert!(!text.contains("memory is a file"), "{text}");
+    assert!(!text.contains("the memory log is stored"), "{text}");
     let text = of(&dual.replace("type: dual", "type: disk"));
     assert!(
         text.contains("intake: has no effect: wal.type is not dual"),

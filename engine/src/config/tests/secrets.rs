@@ -227,7 +227,7 @@ fn an_optional_secret_of_a_list_is_left_out_and_a_published_one_is_a_warning() {
     assert_eq!(
         warnings,
         [
-            "f:2:49: sources.a.verify.secret: the value of \"${OLD:-whsec_none}\" is its default, and a secret that stands in a file is none; for an entry of a list that may be absent write ${NAME:-}"
+            "f:2:49: sources.a.verify.secret: the value of \"${OLD:-whsec_none}\" is its default, so anyone who reads this file can forge requests; for an optional list entry write ${NAME:-}"
         ]
     );
     assert_eq!(

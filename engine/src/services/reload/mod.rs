@@ -144,7 +144,7 @@ pub async fn prepare(core: &Rc<Core>, config: &Arc<Config>) -> Result<Prepared, 
     let sinks = core.sinks(config)?;
     // Without a new sink nothing is to be written: a secret changes also where nothing can be.
     if home.store.has_names_queued() && !home.commit.flush(FLUSH_PATIENCE).await {
-        return Err("the numbers of new sinks cannot be written".into());
+        return Err("cannot record the new sinks in the store".into());
     }
     Ok(Prepared {
         config: Arc::clone(config),

@@ -225,7 +225,7 @@ impl Host {
         until(&format!("node {} to deliver its hooks", self.id), || {
             let view = self.get("/v1/wal")?;
             let pending = view["intake"]["pending"].as_u64().unwrap_or(0);
-            Ok(view["wal"]["hooks"] == 0 && view["unanswered"] == json!([]) && pending == 0)
+            Ok(view["wal"]["deliveries"] == 0 && view["unanswered"] == json!([]) && pending == 0)
         })
     }
 

@@ -37,6 +37,8 @@ pub struct Prefix {
     /// `node.name`, if it differs from the name of the prefix.
     node_name: Option<String>,
     pub(super) rollback: RollbackGuard,
+    /// See [`Prefix::set_newer_backup`].
+    pub(super) newer_backup: Option<Manifest>,
 }
 
 impl Prefix {
@@ -56,6 +58,7 @@ impl Prefix {
             lost: false,
             node_name: None,
             rollback: RollbackGuard::default(),
+            newer_backup: None,
         }
     }
 
@@ -76,6 +79,12 @@ impl Prefix {
     /// Names a file in the data directory in which a `backup_ahead` error is kept across restarts.
     pub fn set_rollback_file(&mut self, file: std::path::PathBuf) {
         self.rollback = RollbackGuard::load(file);
+    }
+
+    /// Sets the node's newest backup if it is in another prefix, so that a rollback is also detected
+    /// after a mode switch.
+    pub fn set_newer_backup(&mut self, manifest: Option<Manifest>) {
+        self.newer_backup = manifest.filter(|manifest| manifest.store.uuid == self.me.store);
     }
 
     /// Replaces the client of the same location, for example to use new credentials.

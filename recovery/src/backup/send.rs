@@ -146,8 +146,26 @@ impl Run<'_> {
     /// Fails if the store was rolled back. A higher incarnation means a deliberate restore, or a
     /// rollback that the intake log has repaired.
     fn check_not_behind(&mut self, source: &BackupSource) -> Result<(), SendError> {
-        let Prefix { me, rollback, .. } = &mut *self.prefix;
-        match &self.known.base {
+        let Prefix {
+            me,
+            rollback,
+            newer_backup,
+            ..
+        } = &mut *self.prefix;
+        // A restore prefers the higher incarnation, so it would never use this store's backups.
+        if let Some(newer) = newer_backup
+            .as_ref()
+            .filter(|newer| newer.store.incarnation > me.incarnation)
+        {
+            return Err(SendError::Shared {
+                prefix: newer.node.clone(),
+                what: format!(
+                    "incarnation {} of this store wrote backup {} there, and this is incarnation {}",
+                    newer.store.incarnation, newer.number, me.incarnation
+                ),
+            });
+        }
+        match newer_backup.as_ref().or(self.known.base.as_ref()) {
             Some(newest) if newest.store.incarnation >= me.incarnation => {
                 rollback.check(newest, source.shard.0, source.durable_lsn.0)
             }

@@ -162,6 +162,22 @@ pub fn select(mut found: Vec<Found>, names: &NodeNames) -> Result<Vec<Found>, Am
     Ok(found)
 }
 
+/// The node's newest backup, if it is in the prefix of the other mode.
+pub fn newest_in_other_prefix(
+    store: &dyn BackupStore,
+    key: &SigningKey,
+    names: &NodeNames,
+) -> io::Result<Option<Manifest>> {
+    let mut found = select(scan(store, 0, key, names)?, names).unwrap_or_default();
+    found.retain(|found| found.is_named);
+    let newest = order(found, names).into_iter().next();
+    let other = newest.filter(|newest| newest.prefix != names.prefix);
+    Ok(
+        other
+            .and_then(|other| catalog::read(&*store.folder(&other.prefix), key, other.number).ok()),
+    )
+}
+
 /// The highest incarnation that has written to any of the prefixes.
 pub fn incarnation_max(found: &[Found]) -> u32 {
     let owners = found

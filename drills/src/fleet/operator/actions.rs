@@ -77,6 +77,10 @@ pub(super) fn scenarios() -> Vec<(&'static str, Vec<Action>)> {
             "rollback",
             vec![deliver, Snapshot, back_up, TrimKeeping(0), RollBack(0)],
         ),
+        (
+            "rollback-and-mode-switch",
+            vec![deliver, Snapshot, back_up, RollBack(0), SwitchMode, deliver],
+        ),
         ("backup-only", vec![back_up, TrimKeeping(0), LoseDisk]),
         (
             "more-cores",

@@ -119,11 +119,7 @@ impl Stores {
         Ok(Stores {
             list,
             key: SigningKey::new(key.expose()),
-            names: NodeNames {
-                prefix: prefix_of(config),
-                name: config.node.name.clone(),
-                node_id: config.backup_node_id().map(Into::into),
-            },
+            names: names_of(config),
         })
     }
 
@@ -143,6 +139,15 @@ impl Stores {
     pub(crate) fn describe(&self) -> String {
         let places: Vec<String> = self.list.iter().map(|s| s.objects.describe()).collect();
         places.join(" or ")
+    }
+}
+
+/// The names under which the node may have backups.
+pub(super) fn names_of(config: &Config) -> NodeNames {
+    NodeNames {
+        prefix: prefix_of(config),
+        name: config.node.name.clone(),
+        node_id: config.backup_node_id().map(Into::into),
     }
 }
 

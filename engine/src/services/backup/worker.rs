@@ -6,11 +6,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use ankusa_recovery::backup::{MANIFEST_FORMAT, Owner, Prefix, SendError, Sent, SigningKey, hex};
+use ankusa_recovery::backup::{
+    MANIFEST_FORMAT, Manifest, Owner, Prefix, SendError, Sent, SigningKey, hex,
+};
+use ankusa_recovery::restore::search::newest_in_other_prefix;
 use ankusa_wal::{Lsn, ShardId};
 
 use super::copy::{PIN_TIMEOUT, Throttle, copy_shard};
-use super::stores::{Role, SetupError, Store, prefix_of};
+use super::stores::{Role, SetupError, Store, names_of, prefix_of};
 use super::{LastRun, Order, Shared, wall_ms};
 use crate::config::Config;
 use crate::cores::message::Message;
@@ -245,6 +248,9 @@ impl Worker {
         // The stamps of the intake log may have come since the boot, and an incarnation with them.
         let facts = parts.home.facts();
         prefix.set_facts(&facts);
+        // The list is empty before the first backup and after a failed one.
+        let newer = last_lsns.is_empty().then(|| newer_backup(parts));
+        prefix.set_newer_backup(newer.flatten());
         last_lsns.resize(usize::from(facts.shards), None);
         let mut run = prefix.begin(began_at_ms)?;
         let mut throttle = Throttle::new(parts.config.backup_bytes_per_s(), &parts.shared);
@@ -255,6 +261,16 @@ impl Worker {
         record_location(parts);
         Ok(sent)
     }
+}
+
+/// The node's newest backup, if it was written in the other mode. An unreadable prefix of another
+/// node must not prevent backups, so an error is only logged.
+fn newer_backup(parts: &Parts) -> Option<Manifest> {
+    let found = newest_in_other_prefix(&*parts.store.objects, &parts.key, &names_of(&parts.config));
+    found.unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot check for newer backups from before a mode switch");
+        None
+    })
 }
 
 /// Records the store's location in `store.json`, so that an unmounted directory is detected after a

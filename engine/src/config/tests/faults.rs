@@ -201,7 +201,7 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
             "{empty}"
         );
     }
-    let undecodable = "is not a usable secret: wanted is base64, with whsec_ before it or without";
+    let undecodable = "must be base64, with an optional whsec_ prefix";
     for bad in [
         "whsec_",
         "whsec_***",

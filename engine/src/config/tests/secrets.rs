@@ -40,6 +40,8 @@ sources:
       - {{ type: kafka, brokers: ['b:1'], topic: t, sasl: {{ mechanism: plain, username: u, password: {secret} }} }}
   b: {{ verify: {{ type: basic, username: u, password: {secret} }}, sinks: [ {{ type: log }} ] }}
   c: {{ verify: {{ type: standard_webhooks, secret: {secret} }}, sinks: [ {{ type: log }} ] }}
+  d: {{ provider: meta, secret: {secret}, verify_token: {secret}, sinks: [ {{ type: log }} ] }}
+  e: {{ provider: twilio, secret: {secret}, sinks: [ {{ type: log }} ] }}
 "
     )
 }

@@ -96,7 +96,11 @@ fn document(key: &Key, value: Value) -> String {
         if last {
             *at = value.clone();
         } else if at.is_null() {
-            *at = json!({});
+            *at = if parts[i + 1] == "#" {
+                json!([{}])
+            } else {
+                json!({})
+            };
         }
     }
     root.to_string()

@@ -208,7 +208,11 @@ fn what_a_client_says_of_tenant_and_source_is_not_believed() {
     let head = seen[0].0.to_ascii_lowercase();
     assert!(head.contains("x-ankusa-source: app\r\n"), "{head}");
     for line in head.lines().filter(|line| line.starts_with("x-ankusa-")) {
-        assert!(!line.contains("evil"), "{line}");
+        assert_eq!(
+            line.contains("evil"),
+            line.starts_with("x-ankusa-query: "),
+            "{line}"
+        );
     }
     drop(seen);
     node.stop();

@@ -91,8 +91,8 @@ fn hooks_behind_a_large_group_are_taken_and_delivered() {
 
 #[test]
 fn dead_letters_are_listed_and_a_replay_delivers_them_over_a_restart() {
-    // A job that is as slow as can be moves ten a second in each shard: enough for a pause to meet it.
-    const LETTERS: usize = 40;
+    // The job below moves one letter a second, so it is still running when it is paused.
+    const LETTERS: usize = 20;
     let sink = Sink::start(422);
     let mut node = Node::start(sink.address);
     let mut ids: Vec<String> = (0..LETTERS)

@@ -118,7 +118,7 @@ fn gzip_input_without_output_still_yields() {
 fn configuration_mistakes_name_their_cause() {
     for (dedupe, expected) in [
         ("{ json: 'events[*].id' }", "as in events[0].id"),
-        ("{ json: data/id }", "separate names with dots"),
+        ("{ json: data->id }", "separate names with dots"),
         ("{ json: a, form: b }", "needs exactly one of"),
         ("{ parts: [] }", "dedupe.parts"),
         ("{ parts: [ a, b ] }", "dedupe.parts[1]"),

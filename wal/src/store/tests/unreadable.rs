@@ -11,7 +11,7 @@ use crate::{Delivery, DeliveryState, OpenError, Record, Seq, SinkNo};
 
 /// Several segments, two checkpoints, a group behind the newest that nothing claims yet.
 fn written() -> (SimImage, Ledger) {
-    let rig = fresh(61);
+    let rig = fresh(64);
     let mut live = Ledger::default();
     for number in 0..30 {
         if number == 10 || number == 24 {
@@ -36,7 +36,14 @@ fn written() -> (SimImage, Ledger) {
     }
     let last = rig.world.block_on(put(&rig.store, 30..31, 9000)).unwrap().0;
     live.add(&last, 9000);
-    (as_seen(&rig), live)
+    let image = as_seen(&rig);
+    let kept = verified_image(&image).judgement.kept;
+    assert_eq!(
+        kept.last().unwrap().frame.first_new_seq,
+        Some(last[0].0),
+        "these tests need a seed in which no relocation follows the last hook"
+    );
+    (image, live)
 }
 
 fn worn(image: &SimImage, name: &str, pos: u64) -> (SimWorld, SimDisk) {

@@ -113,6 +113,11 @@ pub(super) fn unavailable(outcome: Outcome, intake_retry_after_s: u64) -> Respon
     }
 }
 
+/// The response to a hook that arrives before the node serves.
+pub(crate) fn starting() -> Response {
+    Response::fixed(503, r#"{"error":"starting"}"#).retry_after(1)
+}
+
 /// What the server itself refuses, in the product's words.
 pub fn refusal(refusal: Refusal) -> Response {
     match refusal {
@@ -182,6 +187,7 @@ mod tests {
             duplicate(id),
             challenge(b"c".to_vec()),
             not_found(),
+            starting(),
             invalid_handshake(),
             provider_unavailable(),
             unknown_source(),

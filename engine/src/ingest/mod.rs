@@ -25,6 +25,7 @@ pub mod verify;
 pub use crate::released::in_ingest::*;
 
 pub use answers::refusal;
+pub(crate) use answers::starting;
 pub(crate) use certificates::DOWNLOAD_BYTES_MAX;
 pub use certificates::Fetch;
 pub use headers::is_kept;

@@ -190,11 +190,12 @@ impl Handler for Starting {
     type Admitted = std::convert::Infallible;
 
     fn on_head(&self, head: &Head<'_>) -> HeadDecision<Self::Admitted> {
-        let unavailable = |body| Response::fixed(503, body).retry_after(1);
         HeadDecision::Refuse(match (head.method(), head.path()) {
             (b"GET" | b"HEAD", b"/health") => Response::fixed(200, self.health_body),
-            (b"GET" | b"HEAD", b"/ready") => unavailable(r#"{"store":"recovering"}"#),
-            _ => unavailable(r#"{"error":"starting"}"#),
+            (b"GET" | b"HEAD", b"/ready") => {
+                Response::fixed(503, r#"{"store":"recovering"}"#).retry_after(1)
+            }
+            _ => crate::ingest::starting(),
         })
     }
 

@@ -144,7 +144,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     .or("25"),
     Key::boolean(
         "wal.allow_unsafe_filesystem",
-        "Allows a data directory on FUSE, NFS, overlay or virtiofs, which may lose synced data.",
+        "Allows a data directory on FUSE, NFS, overlay, virtiofs or tmpfs, which may lose synced data.",
     )
     .or("false"),
     Key::int(

@@ -299,3 +299,11 @@ fn dashboard_and_alert_rules_name_families_that_exist() {
     }
     assert!(asked > 20);
 }
+
+#[test]
+fn the_metrics_page_lists_every_family() {
+    let page = include_str!("../../../../docs/metrics.md");
+    for name in Metric::ALL.iter().map(|m| m.family().name) {
+        assert!(page.contains(&format!("`{name}`")), "{name}");
+    }
+}

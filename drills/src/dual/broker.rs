@@ -406,7 +406,7 @@ impl Drill {
         let acked = rows.values().filter_map(|row| Some((row.acked()?, row)));
         let mut same = 0;
         for (id, row) in acked.filter(|(id, _)| !self.before.contains(*id)) {
-            let sent: String = row.sha256.iter().map(|b| format!("{b:02x}")).collect();
+            let sent = hex::encode(row.sha256);
             match read.get(id) {
                 Some(sha256) if **sha256 == *sent => same += 1,
                 found => bail!("{id} was acked with body {sent}, but the topic has {found:?}"),

@@ -276,7 +276,7 @@ fn parse(body: &[u8]) -> Result<Manifest, ManifestError> {
 
 /// Hexadecimal digits of bytes.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 /// The bytes of digits that [`hex`] wrote.

@@ -30,8 +30,8 @@ def envelope(value):
     check(FIXED.size == 96 and len(value) >= 96, "the fixed part")
     fields = FIXED.unpack_from(value)
     version, verification, flags, _ttl, seq, hook, received_ms, address, _port, headers = fields[:10]
-    lengths, zero = fields[10:18], fields[18]
-    check(version == 1 and verification <= 2 and flags <= 1 and zero == 0, f"{fields[:3]}")
+    lengths = fields[10:18]  # The writer id follows; any value is valid.
+    check(version == 1 and verification <= 2 and flags <= 1, f"{fields[:3]}")
     check(sum(lengths) + 96 == len(value), "the lengths fill the envelope")
     parts, at = {}, 96
     for name, length in zip(PARTS, lengths):

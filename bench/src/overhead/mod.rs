@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::args::{BenchArgs, NodeArgs};
 use crate::child::{Node, NodePlan};
 use crate::hostfacts;
-use crate::ingest::{READY_PATIENCE, grow, node_subject};
+use crate::ingest::{READY_PATIENCE, node_subject};
 use crate::load::Pace;
 use crate::measure::{Measured, measure};
 use crate::report::{Figure, Report, Summary};
@@ -97,7 +97,7 @@ pub(crate) fn run(args: &OverheadArgs) -> Result<()> {
     Ok(report.finish(&args.bench.out_dir("overhead"))?)
 }
 
-/// Measures two nodes in turn in a closed loop, at each number of connections.
+/// Measures two fresh nodes in turn in a closed loop, at each number of connections.
 fn alternate(
     args: &OverheadArgs,
     report: &mut Report,
@@ -105,11 +105,6 @@ fn alternate(
     connections: &[usize],
 ) -> Result<()> {
     let bench = &args.bench;
-    let seconds =
-        ((bench.duration + bench.warmup) * bench.rounds).as_secs_f64() * connections.len() as f64;
-    for plan in plans {
-        grow(plan, bench.load_core, BODY_BYTES, seconds)?;
-    }
     let nodes = [
         plans[0].start(READY_PATIENCE)?,
         plans[1].start(READY_PATIENCE)?,

@@ -6,19 +6,14 @@ use ankusa_harness::{http, poll};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::{OverheadArgs, round, summarize};
+use super::{OverheadArgs, STEADY, round, summarize};
 use crate::child::{Node, NodePlan};
-use crate::ingest::fill_count;
-use crate::load::Pace;
+use crate::load::{self, LoadPlan, NoProbe, Stop};
 use crate::report::{Figure, Report};
 
 const TIMEOUT: Duration = Duration::from_secs(900);
 const BACKLOG_BODY_BYTES: usize = 64 << 10;
 const CONNECTIONS: usize = 256;
-const PACE: Pace = Pace::Open {
-    rate: 2000.0,
-    ramp: Duration::ZERO,
-};
 
 pub(super) fn bench(
     args: &OverheadArgs,
@@ -38,17 +33,12 @@ pub(super) fn bench(
     wait_for_run(&node, 1)?;
     let mut pairs = Vec::new();
     for run in (2..).take(args.bench.rounds as usize) {
-        fill_count(
-            &node,
-            args.bench.load_core,
-            BACKLOG_BODY_BYTES,
-            (backlog / BACKLOG_BODY_BYTES) as u64,
-        )?;
+        fill(&node, backlog)?;
         // Not recorded: the node is still preparing spare segments.
-        round(args, &node, CONNECTIONS, PACE)?;
-        let without = round(args, &node, CONNECTIONS, PACE)?;
+        round(args, &node, CONNECTIONS, STEADY)?;
+        let without = round(args, &node, CONNECTIONS, STEADY)?;
         http::request(node.admin, "POST", "/v1/backups", "{}", TIMEOUT)?;
-        pairs.push([without, round(args, &node, CONNECTIONS, PACE)?]);
+        pairs.push([without, round(args, &node, CONNECTIONS, STEADY)?]);
         ensure!(
             ended(&node, run).is_none(),
             "the backup ended before the round; raise --backlog"
@@ -58,6 +48,22 @@ pub(super) fn bench(
     summarize(args, report, CONNECTIONS, &pairs);
     node.kill();
     memory(report, plan)
+}
+
+/// Adds a backlog of large hooks. Refused ones are sent again, because this load can outrun the
+/// creation of segments.
+fn fill(node: &Node, bytes: usize) -> Result<()> {
+    let mut left = (bytes / BACKLOG_BODY_BYTES) as u64;
+    let mut plan = LoadPlan::new(node.ingest, "/webhooks/demo");
+    plan.connections = 2;
+    plan.warmup = Duration::ZERO;
+    plan.body.sizes = vec![BACKLOG_BODY_BYTES];
+    poll(TIMEOUT, || {
+        plan.stop = Stop::Count(left);
+        left -= load::run(&plan, &mut NoProbe).ok()?.acked.len();
+        (left == 0).then_some(())
+    })
+    .context("the node did not accept the backlog")
 }
 
 /// Compares the peak memory of three starts: plain, with a full backup, and with a restore.

@@ -5,7 +5,7 @@ mod backup;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ankusa_harness::valkey::Valkey;
 use anyhow::{Result, ensure};
@@ -22,6 +22,11 @@ use crate::report::{Figure, Report, Summary};
 use crate::sys::Pinned;
 
 const BODY_BYTES: usize = 1024;
+/// The load at which latency is compared.
+const STEADY: Pace = Pace::Open {
+    rate: 2000.0,
+    ramp: Duration::ZERO,
+};
 const KEY_HEADER: &str = "x-event-id";
 
 /// Options of `overhead`.
@@ -73,7 +78,12 @@ pub(crate) fn run(args: &OverheadArgs) -> Result<()> {
     match &args.of {
         Change::Build { baseline } => {
             without.program.clone_from(baseline);
-            alternate(args, &mut report, [&without, &with], &[64, 256])?;
+            alternate(
+                args,
+                &mut report,
+                [&without, &with],
+                &[(64, Pace::Closed), (256, Pace::Closed)],
+            )?;
         }
         Change::FleetDedupe => {
             let valkey = {
@@ -84,7 +94,12 @@ pub(crate) fn run(args: &OverheadArgs) -> Result<()> {
                 .push(("ANKUSA_DEDUPE_SCOPE".into(), "fleet".into()));
             with.env
                 .push(("ANKUSA_FLEET_REDIS_URL".into(), valkey.url()));
-            alternate(args, &mut report, [&without, &with], &[1, 256])?;
+            alternate(
+                args,
+                &mut report,
+                [&without, &with],
+                &[(1, Pace::Closed), (64, STEADY), (256, Pace::Closed)],
+            )?;
             let _pinned = Pinned::to_core(args.bench.server_core)?;
             let pings: Result<Vec<f64>> = (0..args.bench.rounds)
                 .map(|_| ping_us(valkey.address))
@@ -97,20 +112,20 @@ pub(crate) fn run(args: &OverheadArgs) -> Result<()> {
     Ok(report.finish(&args.bench.out_dir("overhead"))?)
 }
 
-/// Measures two fresh nodes in turn in a closed loop, at each number of connections.
+/// Measures two fresh nodes in turn under each load: a number of connections and a pace.
 fn alternate(
     args: &OverheadArgs,
     report: &mut Report,
     plans: [&NodePlan; 2],
-    connections: &[usize],
+    loads: &[(usize, Pace)],
 ) -> Result<()> {
     let bench = &args.bench;
     let nodes = [
         plans[0].start(READY_PATIENCE)?,
         plans[1].start(READY_PATIENCE)?,
     ];
-    for &count in connections {
-        let load = |node| round(args, node, count, Pace::Closed);
+    for &(count, pace) in loads {
+        let load = |node| round(args, node, count, pace);
         let mut pairs = Vec::new();
         for _ in 0..bench.rounds {
             pairs.push([load(&nodes[0])?, load(&nodes[1])?]);

@@ -211,6 +211,13 @@ fn claims_spread_over_a_cluster_and_follow_its_failover() {
     let [first, second, replica] = buses.map(|bus| {
         Valkey::start(&format!("cluster-enabled yes\ncluster-port {bus}\n{ACL}")).unwrap()
     });
+    // A takeover holds no election, so it wins only with an epoch above that of the old primary.
+    for (server, epoch) in [(&first, 1), (&second, 2), (&replica, 3)] {
+        assert_eq!(
+            server.cli(&format!("CLUSTER SET-CONFIG-EPOCH {epoch}")),
+            "OK"
+        );
+    }
     first.cli("CLUSTER ADDSLOTSRANGE 0 8191");
     second.cli("CLUSTER ADDSLOTSRANGE 8192 16383");
     for server in [&second, &replica] {
@@ -234,8 +241,15 @@ fn claims_spread_over_a_cluster_and_follow_its_failover() {
         server.until("DBSIZE", |keys| keys.parse().is_ok_and(|n: u32| n > 50));
     }
 
+    first.until("CLUSTER NODES", |nodes| nodes.contains("slave"));
+    let replica_id = replica.cli("CLUSTER MYID");
     drop(second);
     assert_eq!(replica.cli("CLUSTER FAILOVER TAKEOVER"), "OK");
+    first.until("CLUSTER NODES", |nodes| {
+        nodes
+            .lines()
+            .any(|node| node.starts_with(&replica_id) && node.ends_with("8192-16383"))
+    });
     let works = |member: &Member| (0..20).all(|n| member.peek(&n.to_string()) == Granted);
     until(|| members.iter().all(works));
     assert_shared(&members);

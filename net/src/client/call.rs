@@ -193,9 +193,8 @@ impl Client {
 /// Classifies an error on a new connection. In TLS 1.3 a server rejects a client certificate after
 /// the client's handshake has completed, so the alert arrives as an error of the first request.
 fn classify(error: hyper::Error) -> CallError {
-    let io = error
-        .source()
-        .and_then(|source| source.downcast_ref::<io::Error>());
+    // hyper wraps the error once more if the request was still queued.
+    let io = root_cause(&error).downcast_ref::<io::Error>();
     match io.and_then(|io| io.get_ref()?.downcast_ref::<rustls::Error>()) {
         Some(tls) => CallError::Tls(io::Error::other(tls.clone())),
         None => CallError::Http(error),

@@ -33,6 +33,7 @@ fn each_sink_uses_its_own_certificates_and_a_reload_renews_them() {
     node.until("the error in the log", || {
         node.log().contains("UnknownIssuer")
     });
+    assert!(!node.log().contains("HTTP: received fatal alert"));
 
     let renew = |extension: &str| {
         let path = |name| server.dir.path().join(format!("{name}.{extension}"));

@@ -23,6 +23,8 @@ use crate::shard::home::HomeKeeper;
 
 /// The nice value of backup threads. The cores have 0.
 const NICE: i32 = 10;
+/// The longest wait after a failed backup.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The inputs of a worker.
 pub(super) struct Parts {
@@ -149,8 +151,7 @@ impl Worker {
             match self.parts.inbox.recv_timeout(left) {
                 Ok(Order::Begin) => due = Some(Instant::now()),
                 Ok(Order::Now) => {
-                    let next = Instant::now() + interval;
-                    self.back_up();
+                    let next = self.back_up();
                     due = due.map(|_| next);
                 }
                 Ok(Order::Last(done)) => {
@@ -160,8 +161,7 @@ impl Worker {
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     if due.is_some_and(|due| due <= Instant::now()) {
-                        due = Some(Instant::now() + interval);
-                        self.back_up();
+                        due = Some(self.back_up());
                     }
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -193,7 +193,9 @@ impl Worker {
         }
     }
 
-    fn back_up(&mut self) {
+    /// Takes one backup and returns when the next is due.
+    fn back_up(&mut self) -> Instant {
+        let mut next = Instant::now() + Duration::from_millis(self.parts.config.backup.interval_ms);
         self.apply_reload();
         let shared = Arc::clone(&self.parts.shared);
         let run = shared.begun.fetch_add(1, Ordering::SeqCst) + 1;
@@ -221,6 +223,7 @@ impl Worker {
                 BackupResult::Ok
             }
             Err(error) => {
+                next = next.min(Instant::now() + RETRY_DELAY);
                 self.last_lsns.clear();
                 let (role, place) = (self.parts.store.role, &shared.place);
                 let text = format!("backup to {place} failed: {error}");
@@ -237,6 +240,7 @@ impl Worker {
         registry.node_add(Metric::BackupRuns, counted as usize, 1);
         *shared.last.lock().unwrap_or_else(PoisonError::into_inner) = last;
         shared.ended.fetch_add(1, Ordering::SeqCst);
+        next
     }
 
     fn attempt(&mut self, began_at_ms: u64) -> Result<Sent, RunError> {

@@ -31,6 +31,8 @@ pub(super) enum Fault {
     Ignore(&'static str),
     /// A conditional write that succeeds is answered 500.
     LoseResponse,
+    /// The connection is reset after a conditional write that succeeds.
+    Reset,
 }
 
 #[derive(Clone)]
@@ -172,6 +174,9 @@ impl Proxy {
         let status = match fault {
             Fault::Ignore(name) if header(name).is_some() => 200,
             Fault::LoseResponse if is_conditional && response.starts_with(b"HTTP/1.1 200") => 500,
+            Fault::Reset if is_conditional && response.starts_with(b"HTTP/1.1 200") => {
+                return socket2::SockRef::from(client).set_linger(Some(Duration::ZERO));
+            }
             _ => return client.write_all(&response),
         };
         write!(

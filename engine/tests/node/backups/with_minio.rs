@@ -109,8 +109,10 @@ fn misconfigured_store_is_reported_with_its_cause_and_keys_can_be_reloaded() {
     site.until_logged("ignores If-None-Match");
     proxy.set(Fault::Ignore("if-match"));
     assert_says(site.failed_backup(), "ignores If-Match");
-    proxy.set(Fault::LoseResponse);
-    site.post_and_back_up();
+    for fault in [Fault::LoseResponse, Fault::Reset] {
+        proxy.set(fault);
+        site.post_and_back_up();
+    }
     proxy.set(Fault::None);
 
     let wrong_secret = good.replace(SECRET, "not-the-secret-of-the-user");

@@ -15,7 +15,7 @@ pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a request that transfers more than [`CONTROL_BYTES_MAX`].
 const DATA_TIMEOUT: Duration = Duration::from_secs(120);
 const CONTROL_BYTES_MAX: u64 = 64 << 10;
-const RETRIES_MAX: usize = 5;
+pub(super) const RETRIES_MAX: usize = 5;
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// The location of a bucket and the credentials for it.

@@ -5,7 +5,7 @@
 
 use std::io::{self, ErrorKind};
 
-use object_store::client::HttpError;
+use object_store::client::{HttpError, HttpErrorKind};
 
 /// How much of a server's text an error message repeats.
 const DETAIL_CHARS_MAX: usize = 300;
@@ -90,6 +90,19 @@ impl S3Error {
             _ => S3Error::Other(detail),
         }
     }
+}
+
+/// Whether the connection broke after the request was sent.
+pub(super) fn is_reset(error: &object_store::Error) -> bool {
+    let first: &(dyn std::error::Error + 'static) = error;
+    std::iter::successors(Some(first), |cause| cause.source())
+        .filter_map(|cause| cause.downcast_ref::<HttpError>())
+        .any(|http| {
+            matches!(
+                http.kind(),
+                HttpErrorKind::Interrupted | HttpErrorKind::Unknown
+            )
+        })
 }
 
 impl From<S3Error> for io::Error {

@@ -15,8 +15,8 @@ use object_store::{Error, ListResult, ObjectStore, ObjectStoreExt, PutMode, Upda
 
 pub use client::S3Settings;
 
-use self::client::Client;
-use self::error::S3Error;
+use self::client::{Client, RETRIES_MAX};
+use self::error::{S3Error, is_reset};
 use self::transfer::{Download, Upload};
 use super::{BackupStore, set_aside_dir};
 use crate::backup::folder::{Bucket, Condition, Folder, ReadFile, WriteFile};
@@ -78,15 +78,25 @@ impl S3Store {
         }
     }
 
-    /// Returns false if the condition of `mode` does not hold.
+    /// Returns false if the condition of `mode` does not hold, which an earlier attempt of the same
+    /// call can cause.
+    ///
+    /// The library does not repeat a conditional write after a connection reset. Resets are routine:
+    /// stores close idle connections, and MinIO closes one after it rejects a write.
     fn put(&self, key: &Path, bytes: &[u8], mode: PutMode) -> io::Result<bool> {
         let s3 = self.client.for_size(bytes.len() as u64);
         self.client.run(async {
-            match s3.put_opts(key, bytes.to_vec().into(), mode.into()).await {
-                Ok(_) => Ok(true),
-                Err(Error::AlreadyExists { .. }) => Ok(false),
-                Err(Error::Precondition { .. }) => Ok(false),
-                Err(error) => Err(error),
+            let mut retries = 0..RETRIES_MAX;
+            loop {
+                let request = s3.put_opts(key, bytes.to_vec().into(), mode.clone().into());
+                match request.await {
+                    Ok(_) => return Ok(true),
+                    Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
+                        return Ok(false);
+                    }
+                    Err(error) if is_reset(&error) && retries.next().is_some() => {}
+                    Err(error) => return Err(error),
+                }
             }
         })
     }
@@ -188,7 +198,7 @@ impl Bucket for S3Store {
         if self.put(&key, bytes, mode)? {
             return Ok(true);
         }
-        // NOTE: the client retries after a 5xx response, and can then conflict with its own write.
+        // NOTE: a repeated request can conflict with its own first attempt.
         let mut stored = vec![0; bytes.len() + 1];
         match Download::new(&self.client, key).read_at(0, &mut stored) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

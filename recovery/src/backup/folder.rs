@@ -6,6 +6,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -146,8 +147,15 @@ impl ReadFile for LocalFile {
 }
 
 impl WriteFile for LocalFile {
+    /// Starts writeback at once. Otherwise `sync` writes the whole object in one burst, which delays
+    /// commits on the same disk or network link. `sync` reports any writeback error.
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all(bytes)
+        self.0.write_all(bytes)?;
+        #[expect(unsafe_code, reason = "std has no sync_file_range")]
+        // SAFETY: the descriptor is open, and the call takes no pointer.
+        let _ =
+            unsafe { libc::sync_file_range(self.0.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+        Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {

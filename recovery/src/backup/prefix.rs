@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use ankusa_wal::data_dir::StoreFacts;
 
 use super::folder::{Folder, read_small, write_small};
-use super::layout::{self, MANIFESTS, NODE_NAME, PARTS_MAX, PIECE_BYTES, START_ANEW};
+use super::layout::{self, MANIFESTS, NODE_NAME, PARTS_MAX, START_ANEW};
 use super::manifest::{FileEntry, Manifest, Part};
 use super::owner::{self, Owner};
 use super::rollback::RollbackGuard;
@@ -121,7 +121,7 @@ impl Prefix {
             entries: BTreeMap::new(),
             dirty: BTreeSet::new(),
             sent: Sent::default(),
-            buffer: vec![0; PIECE_BYTES],
+            buffer: vec![0; super::send::COPY_BYTES],
             prefix: self,
         })
     }

@@ -18,13 +18,16 @@ use aws_lc_rs::digest;
 
 use super::folder::{Condition, ReadFile};
 use super::frames::FrameCheck;
-use super::layout::{self, MANIFESTS, PIECE_BYTES};
+use super::layout::{self, MANIFESTS};
 use super::manifest::{FileEntry, MANIFEST_FORMAT, Manifest, Part, ShardEntry, hex};
 use super::prefix::{Known, Prefix};
 use super::source::ShardFiles;
 use super::{owner, prune};
 
 pub use super::error::SendError;
+
+/// The size of one read and write of a copy. A commit can queue behind one, on the disk or the CPU.
+pub(super) const COPY_BYTES: usize = 128 << 10;
 
 /// How fast, and whether at all.
 pub trait Meter {
@@ -301,7 +304,7 @@ impl Run<'_> {
         let mut hash = digest::Context::new(&digest::SHA256);
         let mut pos = piece.from;
         while pos < piece.to {
-            let wanted = (piece.to - pos).min(PIECE_BYTES as u64) as usize;
+            let wanted = (piece.to - pos).min(self.buffer.len() as u64) as usize;
             let got = piece.read(&mut *file, pos, &mut self.buffer[..wanted])?;
             hash.update(got);
             if let Some(out) = &mut out {

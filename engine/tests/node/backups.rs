@@ -363,6 +363,7 @@ fn node_killed_again_and_again_while_it_is_backed_up_leaves_a_sound_backup() {
             });
             stop.store(true, Ordering::SeqCst);
         });
+        // Varies the moment of the kill. Every moment must give the same result.
         std::thread::sleep(std::time::Duration::from_millis(round * 7));
         backed.kill();
         assert_eq!(backed.ask(&["backup", "verify"])["sound"], true);

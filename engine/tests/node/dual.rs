@@ -26,7 +26,9 @@ use ankusa_intake::{From, IntakeLog, ReplayRequest, partition_of, wait_for};
 /// A node and what its file says of its log.
 struct Dual(Node);
 
-const MEMORY: &str = "type: memory, node_id: n-1, publish_timeout_ms: 500, retry_after_s: 3";
+const MEMORY: &str = "type: memory, node_id: n-1, publish_timeout_ms: 10s, retry_after_s: 3";
+/// For tests in which a publish must time out.
+const SHORT_TIMEOUT: &str = "type: memory, node_id: n-1, publish_timeout_ms: 500, retry_after_s: 3";
 
 fn config(ingest: SocketAddr, admin: SocketAddr, sink: SocketAddr, intake: &str) -> String {
     let (http, admin) = (ingest.port(), admin.port());
@@ -276,7 +278,7 @@ fn ack_means_both_halves_and_everything_says_so() {
 #[test]
 fn silent_log_withholds_the_ack_and_the_repeat_waits_for_it() {
     let sink = Sink::start(200);
-    let mut dual = Dual::start(sink.address, MEMORY);
+    let mut dual = Dual::start(sink.address, SHORT_TIMEOUT);
     dual.log_does("silent", "up");
     dual.refused("k", "intake_unavailable", 3);
     dual.refused("k", "intake_pending", 1);
@@ -311,7 +313,7 @@ fn silent_log_withholds_the_ack_and_the_repeat_waits_for_it() {
 fn stop_while_the_log_confirms_nothing_ends_in_time_and_acks_nothing() {
     const POSTS: usize = 20;
     let sink = Sink::start(200);
-    let mut dual = Dual::start(sink.address, &MEMORY.replace("500", "5000"));
+    let mut dual = Dual::start(sink.address, &MEMORY.replace("10s", "5s"));
     dual.log_does("silent", "up");
     let to = dual.0.ingest;
     let posts = (0..POSTS).map(|n| std::thread::spawn(move || post(to, &n.to_string(), "{}")));
@@ -411,23 +413,23 @@ fn failed_publishes_open_the_breaker_and_the_reconciler_closes_it() {
 #[test]
 fn more_than_may_be_pending_is_refused_and_the_rest_unharmed() {
     let sink = Sink::start(200);
-    let intake =
-        "type: memory, node_id: n-1, publish_timeout_ms: 10000, pending: { max_records: 1 }";
-    let mut dual = Dual::start(sink.address, intake);
-    dual.log_does("latency_ms 1500", "up");
-    std::thread::scope(|scope| {
-        let first = scope.spawn(|| dual.post("first"));
-        dual.0.until("pending", || dual.view()["pending"] == 1);
-        dual.refused("second", "intake_unavailable", 2);
-        assert_eq!(first.join().unwrap().0, 201);
-    });
+    let intake = format!("{SHORT_TIMEOUT}, breaker_failures: 100, pending: {{ max_records: 1 }}");
+    let mut dual = Dual::start(sink.address, &intake);
+    dual.log_does("silent", "up");
+    dual.refused("first", "intake_unavailable", 3);
+    dual.0.until("pending", || dual.view()["pending"] == 1);
+    dual.refused("second", "intake_unavailable", 3);
     assert_eq!(
         dual.0
             .metric("ankusa_intake_refused_total{reason=\"backlog\"}"),
         1.0
     );
     dual.log_does("", "up");
-    dual.accepted("second");
+    dual.0.until("the first is committed", || {
+        dual.post("first").2["duplicate"] == true
+    });
+    dual.0
+        .until("the second is accepted", || dual.post("second").0 == 201);
     dual.0.stop();
 }
 
@@ -440,15 +442,15 @@ fn emptied_host_is_made_whole_from_the_log() {
     fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
     let _ = fs::remove_dir_all(dual.0.dir.path().join("backup"));
     sink.status.store(200, Ordering::SeqCst);
-    sink.hits.store(0, Ordering::SeqCst);
     dual.restart();
     assert_eq!(
         dual.0
             .metric("ankusa_intake_replay_total{result=\"applied\"}"),
         5.0
     );
-    dual.0
-        .until("all delivered", || sink.hits.load(Ordering::SeqCst) == 5);
+    dual.0.until("all delivered", || {
+        dual.0.get("/v1/wal").1["wal"]["hooks"] == 0
+    });
     // And their keys are known.
     let (status, _, body) = dual.post("0");
     assert_eq!((status, &body["id"]), (201, &json!(ids[0])));

@@ -93,7 +93,7 @@ fn emptied_host_whose_log_is_cut_off_stays_unready_and_says_why_and_so_does_the_
 #[test]
 fn boot_that_waits_for_the_log_to_confirm_what_only_this_host_has_says_so() {
     let sink = Sink::start(200);
-    let mut dual = Dual::start(sink.address, MEMORY);
+    let mut dual = Dual::start(sink.address, SHORT_TIMEOUT);
     dual.log_does("silent", "up");
     dual.refused("k", "intake_unavailable", 3);
     dual.kill();

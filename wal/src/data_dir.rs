@@ -434,7 +434,7 @@ mod tests {
         let file = dir.path().join(STORE_FILE);
         let text = fs::read_to_string(&file).unwrap();
         for (from, to) in [
-            ("\"format\": 1", "\"format\": 2"),
+            ("\"format\": 1", "\"format\": 3"),
             // The checksum tells what the form does not.
             ("\"hash_key\": \"0707", "\"hash_key\": \"0706"),
             ("\"shards\": 1", "\"shards\": 2"),

@@ -52,6 +52,7 @@ pub use config::{StoreConfig, SyncMode};
 pub use disk::{Disk, DiskBuf};
 pub use error::{CheckpointError, CloseError, Damage, OpenError, ReadError, Refusal};
 pub use format::Envelope;
+pub use format::row::{KeyedRow, TableId};
 pub use hook::{Headers, HookDraft, HookExtra, HookFacts, Verification};
 pub use host::{Host, TaskClass};
 pub use ids::{HookId, LogOffset, Lsn, SegmentId, Seq, ShardId, SinkNo, WriterId};
@@ -59,7 +60,7 @@ pub use record::{
     Counter, DedupeRow, Delivery, DeliveryState, Incarnation, IntakeIdentity, IntakeOffset,
     Location, Record, Resequenced, SinkName, TrailRow, Watermark,
 };
-pub use state::State;
+pub use state::{State, Table};
 pub use store::backup::{BackupMarks, BackupSource, FileSource, SegmentSource};
 pub use store::{
     CheckpointReport, HookRoom, OpenReport, Outcome, Pin, Settled, Store, StoreStats, StoredHook,

@@ -108,6 +108,11 @@ fn check_content(raw: &RawRecord<'_>) {
         check_extra(raw.extra);
         return check_envelope(raw.body);
     }
+    if let (kind::ROW, Ok(row)) = (raw.kind, ankusa_wal::KeyedRow::decode(raw.body)) {
+        let mut again = vec![0; row.record_bytes()];
+        row.encode(&mut again);
+        assert!(again.ends_with(raw.body));
+    }
     let Ok(record) = decode_record(raw.kind, raw.body) else {
         return;
     };

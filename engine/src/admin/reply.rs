@@ -8,6 +8,8 @@ use bytes::Bytes;
 use http_body_util::Full;
 use serde_json::{Value, json};
 
+use crate::commit::rows::RowError;
+
 /// What the admin port answers with.
 pub type Reply = Response<Full<Bytes>>;
 
@@ -106,6 +108,19 @@ impl Refused {
     pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Refused {
         self.header = Some((name, value.into()));
         self
+    }
+}
+
+impl From<RowError> for Refused {
+    fn from(error: RowError) -> Refused {
+        let refused = match error {
+            RowError::TooLarge => Refused::new(StatusCode::PAYLOAD_TOO_LARGE, "payload_too_large"),
+            RowError::TableFull => Refused::unavailable("store_full"),
+            RowError::Unavailable | RowError::Upgrade(_) => {
+                Refused::unavailable("store_unavailable")
+            }
+        };
+        refused.with("reason", error.to_string())
     }
 }
 

@@ -76,6 +76,7 @@ async fn open_shard(
     })
     .await
     .map_err(|e| fault(&format_args!("{e}{}", what_helps(&e, &config, id))))?;
+    shard.commit.set_upgrade(core.keeper.format_upgrade());
     let line = format!(
         "shard {id}: {} live hooks, {} frames scanned ({} bytes), {} rewritten, {} dropped, in {} ms",
         shard.report.live_hooks,

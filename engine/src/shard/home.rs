@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ankusa_intake::{Answering, AskError, question};
 use ankusa_recovery::Stamp;
 use ankusa_recovery::port::{NodeState, PortError};
-use ankusa_wal::data_dir::{GaveUp, Home, HomeError, StoreFacts};
+use ankusa_wal::data_dir::{GaveUp, Home, HomeError, STORE_FORMAT, StoreFacts};
+
+use crate::commit::rows::{RowError, Upgrade};
 
 /// The data directory, shared by who changes its facts. It is held until the last clone goes.
 #[derive(Clone)]
@@ -85,6 +87,29 @@ impl HomeKeeper {
     /// Dropping it stops the waiting, not the writing.
     pub async fn grow(&self, shards: u16) -> Result<(), PortError> {
         self.work(move |home| home.grow(shards)).await
+    }
+
+    /// The step that records the current store format before a shard writes keyed rows.
+    pub(crate) fn format_upgrade(&self) -> Upgrade {
+        let keeper = self.clone();
+        Box::new(move || Box::pin(keeper.clone().upgrade_format()))
+    }
+
+    async fn upgrade_format(self) -> Result<(), RowError> {
+        if lock(&self.facts).format >= STORE_FORMAT {
+            return Ok(());
+        }
+        let upgrade = |home: &mut Home| {
+            if home.facts().format < STORE_FORMAT {
+                home.change(|facts| facts.format = STORE_FORMAT)?;
+                tracing::info!(
+                    "store upgraded to format {STORE_FORMAT}; release 0.1.0 can no longer open it"
+                );
+            }
+            Ok(())
+        };
+        let upgraded = self.work(upgrade).await;
+        upgraded.map_err(|error| RowError::Upgrade(error.to_string()))
     }
 
     async fn work(

@@ -151,6 +151,7 @@ impl DryShard {
     pub fn unseen(&self) -> u64 {
         let state = &self.state;
         let hooks = state.hooks().filter_map(|slot| state.hook(slot));
+        let hooks = hooks.filter(|hook| !hook.holds.has(ankusa_wal::state::Holds::QUARANTINE));
         let is_due = |seq| !state.meta().is_confirmed(seq) && !self.seen.contains(seq);
         hooks.filter(|hook| is_due(hook.seq)).count() as u64
     }

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use crate::format::bytes::Put;
 use crate::format::record::{encode_record, record_len};
+use crate::format::row::KeyedRow;
 use crate::ids::{Lsn, SegmentId, Seq};
 use crate::state::{HookSlot, RecordCursor, State};
 
@@ -80,6 +81,8 @@ pub struct Builder {
     /// Encoded records not yet in a block, from `stream_at` on.
     stream: Vec<u8>,
     stream_at: usize,
+    /// The keyed row that was written last.
+    last_row: Option<KeyedRow>,
     gone: Vec<Seq>,
     live_in: BTreeSet<SegmentId>,
     end: End,
@@ -103,6 +106,7 @@ impl Builder {
             items: 0,
             stream: Vec::new(),
             stream_at: 0,
+            last_row: None,
             gone: Vec::new(),
             live_in: BTreeSet::new(),
             end: End::default(),
@@ -302,10 +306,15 @@ impl Builder {
             if !self.drain_stream(payload) {
                 return Next::Full;
             }
-            let Some(record) = state.next_record(&mut cursor) else {
+            if let Some(record) = state.next_record(&mut cursor) {
+                self.push_record(&record);
+            } else if let Some(row) = state.next_row(self.last_row.as_ref()) {
+                self.stream.resize(row.record_bytes(), 0);
+                row.encode(&mut self.stream);
+                self.last_row = Some(row);
+            } else {
                 return Next::Stage(Stage::Capture);
-            };
-            self.push_record(&record);
+            }
             self.stage = Stage::Records(cursor);
         }
         Next::Same

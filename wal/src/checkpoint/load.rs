@@ -6,10 +6,11 @@
 
 use crate::format::bytes::Take;
 use crate::format::record::{RECORD_HEADER_BYTES, decode_record, kind as record_kind, read_record};
+use crate::format::row::KeyedRow;
 use crate::format::{FormatError, bad};
 use crate::ids::{Lsn, Seq, ShardId, SinkNo};
 use crate::record::Location;
-use crate::state::{HOOKS_MAX, LoadBatch, RowState, State};
+use crate::state::{Deferred, HOOKS_MAX, LoadBatch, RowState, State};
 
 use super::block;
 use super::layout::{self, End, Start, kind};
@@ -189,8 +190,13 @@ impl Loader {
             ) {
                 return Err(bad("record kind is not allowed in a checkpoint"));
             }
-            self.state
-                .apply(&decode_record(raw.kind, raw.body)?, Lsn(0));
+            if raw.kind == record_kind::ROW {
+                let row = KeyedRow::decode(raw.body)?;
+                self.state.defer(Deferred::Row(row), Lsn(0));
+            } else {
+                self.state
+                    .apply(&decode_record(raw.kind, raw.body)?, Lsn(0));
+            }
             at += len;
         }
         self.stream.drain(..at);

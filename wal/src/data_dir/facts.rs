@@ -15,8 +15,12 @@ use super::{GaveUp, HomeError, io_error, sync_dir};
 use crate::disk::flush;
 use crate::mutations;
 
-/// Format version written to `store.json`.
-pub const STORE_FORMAT: u32 = 1;
+/// The newest format in `store.json` that this release reads. Format 2 adds keyed rows and
+/// quarantined hooks, and must be recorded before the first of them is written.
+pub const STORE_FORMAT: u32 = 2;
+
+/// The format of a new store, which release 0.1.0 can open.
+const INITIAL_FORMAT: u32 = 1;
 
 /// Where the facts are.
 pub(super) const STORE_FILE: &str = "store.json";
@@ -75,7 +79,7 @@ impl StoreFacts {
     /// Of a store that is not there yet; its identity and hash key are drawn when it is made.
     pub fn fresh(shards: u16) -> StoreFacts {
         StoreFacts {
-            format: STORE_FORMAT,
+            format: INITIAL_FORMAT,
             uuid: HexBytes([0; 16]),
             hash_key: HexBytes([0; 16]),
             shards: shards.max(1),

@@ -10,6 +10,8 @@ pub mod frame;
 
 pub mod record;
 
+pub mod row;
+
 pub mod envelope;
 
 pub(crate) mod bytes;
@@ -23,8 +25,8 @@ pub use envelope::Envelope;
 pub use frame::FrameHeader;
 pub use segment::SegmentHeader;
 
-/// Version of everything in a segment. A store written by an older release opens; a newer
-/// version is refused.
+/// Version of the file headers. A newer version is refused. The record kinds that a store may
+/// contain are set by [`crate::data_dir::STORE_FORMAT`].
 pub const FORMAT_VERSION: u32 = 1;
 
 /// What a decoder found wrong.

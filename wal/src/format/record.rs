@@ -5,7 +5,7 @@
 //! | 0 | 4 | CRC-32 of the rest of the record |
 //! | 4 | 4 | body bytes |
 //! | 8 | 1 | kind |
-//! | 9 | 1 | flags: 1 = a relocated hook |
+//! | 9 | 1 | flags: 1 = a relocated hook, 2 = a quarantined hook |
 //! | 10 | 2 | zero |
 //! | 12 | 4 | hook: bytes of the extra part that precedes the envelope; else zero |
 //!
@@ -28,6 +28,10 @@ pub const RECORD_HEADER_BYTES: usize = 16;
 pub const RECORD_CRC_BYTES: usize = 4;
 /// Flag: the hook is live already and only moved.
 pub const RECORD_FLAG_RELOCATED: u8 = 1;
+/// Flag: the hook is quarantined. Requires store format 2.
+pub const RECORD_FLAG_QUARANTINED: u8 = 2;
+/// Offset of the flags in the header.
+pub(crate) const RECORD_FLAGS_OFFSET: usize = 9;
 
 const _: () = assert!(4 + 4 + 1 + 1 + 2 + 4 == RECORD_HEADER_BYTES);
 
@@ -73,6 +77,8 @@ pub mod kind {
     pub const AUDIT_TRIM: u8 = 17;
     /// [`crate::Record::GivenUp`].
     pub const GIVEN_UP: u8 = 18;
+    /// [`crate::KeyedRow`]. Requires store format 2.
+    pub const ROW: u8 = 19;
 }
 
 /// Bytes of a hook's extra part.
@@ -299,7 +305,7 @@ fn encode_body(record: &Record, put: &mut Put<'_>) -> u8 {
     }
 }
 
-/// Reads the body of a record that is not a hook.
+/// Reads the body of a record that is neither a hook nor a keyed row.
 pub fn decode_record(record_kind: u8, body: &[u8]) -> Result<Record, FormatError> {
     let mut take = Take::new(body);
     let record = decode_body(record_kind, &mut take)?;

@@ -14,7 +14,10 @@ use super::verify::hex;
 use crate::disk::Disk;
 use crate::format::Envelope;
 use crate::format::frame::FRAME_HEADER_BYTES;
-use crate::format::record::{RawRecord, decode_extra, decode_record, kind, records};
+use crate::format::record::{
+    RECORD_FLAG_QUARANTINED, RawRecord, decode_extra, decode_record, kind, records,
+};
+use crate::format::row::KeyedRow;
 use crate::format::segment::SegmentHeader;
 use crate::ids::Lsn;
 
@@ -31,7 +34,7 @@ pub struct DumpOptions {
     pub to_lsn: Option<Lsn>,
     /// Show the records of each frame.
     pub records: bool,
-    /// Show the bodies of hooks.
+    /// Show the bodies of hooks and the values of keyed rows.
     pub bodies: bool,
 }
 
@@ -189,7 +192,28 @@ fn envelope_json(e: &Envelope<'_>, body: bool) -> Value {
     value
 }
 
+/// A keyed row. Its value can contain secrets, so it is shown only on request.
+fn row_json(record: &RawRecord<'_>, with_value: bool) -> Value {
+    let row = match KeyedRow::decode(record.body) {
+        Ok(row) => row,
+        Err(error) => return json!({ "error": error.what }),
+    };
+    let mut shown = json!({
+        "table": row.table.0,
+        "key": bytes_json(&row.key),
+        "deleted": row.value.is_none(),
+        "value_bytes": row.value.as_ref().map(|value| value.len()),
+    });
+    if with_value {
+        shown["value"] = row.value.as_deref().map(bytes_json).into();
+    }
+    shown
+}
+
 fn record_json(record: &RawRecord<'_>, body: bool) -> Value {
+    if record.kind == kind::ROW {
+        return row_json(record, body);
+    }
     if record.kind != kind::HOOK {
         return match decode_record(record.kind, record.body) {
             Ok(decoded) => Value::from(format!("{decoded:?}")),
@@ -206,6 +230,9 @@ fn record_json(record: &RawRecord<'_>, body: bool) -> Value {
         value["dedupe_hash"] = extra.dedupe_hash.map(|h| hex(&h)).into();
         value["archive"] = extra.archive.into();
         value["log"] = extra.log.into();
+    }
+    if record.flags & RECORD_FLAG_QUARANTINED != 0 {
+        value["quarantined"] = true.into();
     }
     value
 }
@@ -344,6 +371,10 @@ fn fmt_record(
     body: bool,
 ) -> fmt::Result {
     write!(f, "    {offset:>10} {:<12}", kind_name(record.kind))?;
+    if record.kind == kind::ROW {
+        let row = row_json(record, body).to_string();
+        return write!(f, " {}", lossy(row.as_bytes()));
+    }
     if record.kind != kind::HOOK {
         return match decode_record(record.kind, record.body) {
             Ok(decoded) => write!(f, " {decoded:?}"),
@@ -370,6 +401,9 @@ fn fmt_record(
             ""
         }
     )?;
+    if record.flags & RECORD_FLAG_QUARANTINED != 0 {
+        f.write_str(" (quarantined)")?;
+    }
     if body {
         write!(f, "\n{}", lossy(envelope.body))?;
     }

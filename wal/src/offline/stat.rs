@@ -141,6 +141,7 @@ pub(crate) fn kind_name(number: u8) -> &'static str {
         kind::LIFECYCLE => "lifecycle",
         kind::AUDIT_TRIM => "audit_trim",
         kind::GIVEN_UP => "given_up",
+        kind::ROW => "row",
         _ => "unknown",
     }
 }

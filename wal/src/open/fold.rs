@@ -4,10 +4,11 @@ use crate::error::OpenError;
 use crate::format::envelope::writer_of;
 use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::format::record::{self as codec, RECORD_FLAG_RELOCATED, kind};
+use crate::format::row::KeyedRow;
 use crate::format::{Envelope, FormatError};
 use crate::ids::{SegmentId, Seq, SinkNo};
 use crate::record::Location;
-use crate::state::State;
+use crate::state::{Deferred, State};
 
 /// Applies the records of a frame that lies at `pos` of `segment`; everything up to its LSN
 /// counts as durable from here on.
@@ -36,7 +37,12 @@ pub(crate) fn apply_frame(
                 lsn: header.lsn,
             };
             let relocated = raw.flags & RECORD_FLAG_RELOCATED != 0;
-            state.apply_hook_of(writer_of(raw.body), &envelope.facts(relocated), &extra, at);
+            let is_quarantined = raw.flags & codec::RECORD_FLAG_QUARANTINED != 0;
+            let facts = envelope.facts(relocated);
+            state.apply_hook_of(writer_of(raw.body), is_quarantined, &facts, &extra, at);
+        } else if raw.kind == kind::ROW {
+            let row = KeyedRow::decode(raw.body).map_err(unknown)?;
+            state.defer(Deferred::Row(row), header.lsn);
         } else {
             let record = codec::decode_record(raw.kind, raw.body).map_err(unknown)?;
             state.apply(&record, header.lsn);

@@ -8,7 +8,7 @@ use crate::ids::{Lsn, Seq, WriterId};
 use crate::record::{DedupeRow, Delivery, DeliveryState, Location, Record, Resequenced};
 
 use super::table::NewHook;
-use super::{Holds, HookEnd, HookSlot, Inserted, RowState, State};
+use super::{Deferred, Holds, HookEnd, HookSlot, Inserted, RowState, State};
 
 /// Hooks that a step of [`State::release_passed`] releases: a few tenths of a millisecond.
 const RELEASED_AT_ONCE: usize = 256;
@@ -22,19 +22,25 @@ impl State {
         extra: &HookExtra<'_>,
         at: Location,
     ) -> Inserted {
-        self.apply_hook_of(None, facts, extra, at)
+        self.apply_hook_of(None, false, facts, extra, at)
     }
 
     /// Like [`State::apply_hook`], and records the writer named in the hook's envelope.
+    ///
+    /// An ordinary hook replaces the quarantined hook with the same id, which makes a release atomic.
     pub(crate) fn apply_hook_of(
         &mut self,
         writer: Option<WriterId>,
+        is_quarantined: bool,
         facts: &HookFacts,
         extra: &HookExtra<'_>,
         at: Location,
     ) -> Inserted {
         let unused_from = self.meta.next_seq;
         let mut holds = Holds::NONE;
+        if is_quarantined {
+            holds = Holds::QUARANTINE;
+        }
         if extra.archive {
             holds = holds.and(Holds::ARCHIVE);
         }
@@ -50,6 +56,11 @@ impl State {
         });
         if matches!(inserted, Inserted::New(_) | Inserted::Passed) {
             self.meta.writers.assign(facts.seq, writer, unused_from);
+        }
+        match (is_quarantined, inserted) {
+            (true, Inserted::New(_)) => self.defer(Deferred::Quarantined(facts.id), at.lsn),
+            (true, _) | (false, Inserted::Collision(_)) => {}
+            (false, _) => self.end_quarantine(facts.id, at.lsn),
         }
         if let Some(hash) = extra.dedupe_hash
             && !facts.relocated

@@ -10,6 +10,7 @@ use crate::ids::{Lsn, Seq};
 use crate::record::{DedupeRow, Location};
 
 use super::hooks::HookSlot;
+use super::keyed::Deferred;
 
 /// What a group did to the table of hooks.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +28,7 @@ pub(super) struct Group {
     pub(super) lsn: Lsn,
     pub(super) changes: Vec<Change>,
     pub(super) dedupe: Vec<DedupeRow>,
+    pub(super) deferred: Vec<Deferred>,
 }
 
 /// The groups in flight, rising.
@@ -44,6 +46,7 @@ impl InFlight {
                 lsn,
                 changes: Vec::new(),
                 dedupe: Vec::new(),
+                deferred: Vec::new(),
             });
         }
         match self.groups.back_mut() {

@@ -24,6 +24,7 @@ mod finished;
 mod hooks;
 mod in_flight;
 mod index;
+mod keyed;
 mod load;
 mod meta;
 #[cfg(test)]
@@ -41,16 +42,19 @@ mod writers;
 pub use dead::DeadCursor;
 pub use finished::SeqSet;
 pub use hooks::{HOOKS_ADMITTED_MAX, HOOKS_MAX, HookSlot};
+pub(crate) use keyed::Deferred;
+pub use keyed::Table;
 pub(crate) use load::LoadBatch;
 pub use meta::{Meta, RESEQUENCED_MAX, RecordCursor, TRAIL_ROWS_MAX};
 pub use names::{NamesFull, SinkNames};
 pub use rows::{ATTEMPTS_MAX, RowId, SINKS_PER_HOOK_MAX};
 pub use segments::SegmentLive;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::quality::FixedState;
 
+use crate::format::row::TableId;
 use crate::ids::{HookId, Lsn, SegmentId, Seq, SinkNo};
 use crate::record::{DedupeRow, Location, Record};
 
@@ -72,6 +76,8 @@ impl Holds {
     pub const ARCHIVE: Holds = Holds(1);
     /// The intake log has not confirmed it yet.
     pub const LOG: Holds = Holds(2);
+    /// It failed verification and waits to be released or purged. It has no deliveries.
+    pub const QUARANTINE: Holds = Holds(4);
 
     /// Both together.
     pub fn and(self, other: Holds) -> Holds {
@@ -100,7 +106,7 @@ impl Holds {
 
     /// From what was stored; unknown bits are dropped.
     pub fn from_bits(bits: u8) -> Holds {
-        Holds(bits & 3)
+        Holds(bits & 7)
     }
 }
 
@@ -225,6 +231,8 @@ pub struct State {
     /// Live hooks that wait for the watermark; at most as many as the pending set may hold.
     log_held: BTreeSet<Seq>,
     meta: Meta,
+    tables: BTreeMap<TableId, Table>,
+    quarantined_bytes: u64,
     names: SinkNames,
     /// One past the highest sink number that a hook was seen with.
     sinks_end: u32,
@@ -265,6 +273,8 @@ impl State {
             dedupe_ready: Vec::new(),
             log_held: BTreeSet::new(),
             meta: Meta::default(),
+            tables: BTreeMap::new(),
+            quarantined_bytes: 0,
             names: SinkNames::default(),
             sinks_end: 0,
             watch: None,
@@ -366,7 +376,7 @@ impl State {
     }
 
     /// The next of the records that give names, re-sequenced marks and trails; with
-    /// [`Meta::marks`] they give everything but hooks and finished seqs.
+    /// [`Meta::marks`] they give everything but hooks, keyed rows and finished seqs.
     pub fn next_record(&self, cursor: &mut RecordCursor) -> Option<Record> {
         cursor.next(&self.names, &self.meta)
     }
@@ -381,6 +391,7 @@ impl State {
             + self.finished.memory_bytes()
             + self.in_flight.memory_bytes()
             + self.meta.memory_bytes()
+            + self.table_bytes()
             + self.names.memory_bytes()
             + self.log_held.len() * 16
             + self.dedupe_ready.capacity() * size_of::<DedupeRow>()

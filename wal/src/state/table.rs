@@ -117,6 +117,9 @@ impl State {
         self.counts.hooks += 1;
         self.counts.rows_pending += u64::from(entry.rows);
         self.counts.held_by_archive += u64::from(hook.holds.has(Holds::ARCHIVE));
+        if hook.holds.has(Holds::QUARANTINE) {
+            self.quarantined_bytes += u64::from(hook.location.len);
+        }
         if hook.holds.has(Holds::LOG) {
             self.counts.held_by_log += 1;
             self.log_held.insert(hook.seq);
@@ -167,12 +170,16 @@ impl State {
         }
     }
 
-    /// A live hook with this id. Two seqs may hold one id (a re-sequenced copy): then either.
+    /// A live hook with this id that is not quarantined. If several seqs have the id, any of them.
     pub fn slot_of_id(&self, id: HookId) -> Option<HookSlot> {
-        let hash = hash_id(&self.hasher, id);
-        let slot = self
-            .by_id
-            .find(hash, |s| self.hooks.at(HookSlot(s)).id == id);
+        self.find_id(id, false)
+    }
+
+    pub(super) fn find_id(&self, id: HookId, is_quarantined: bool) -> Option<HookSlot> {
+        let slot = self.by_id.find(hash_id(&self.hasher, id), |slot| {
+            let entry = self.hooks.at(HookSlot(slot));
+            entry.id == id && entry.holds.has(Holds::QUARANTINE) == is_quarantined
+        });
         slot.map(HookSlot)
     }
 
@@ -260,8 +267,8 @@ impl State {
         let entry = self.hooks.at_mut(slot);
         let ended = entry.holds.without(entry.holds.without(hold));
         entry.holds = entry.holds.without(hold);
-        let seq = entry.seq();
-        self.uncount_holds(seq, ended);
+        let entry = *entry;
+        self.uncount_holds(&entry, ended);
         self.end_if_done(slot)
     }
 
@@ -302,7 +309,11 @@ impl State {
     /// Takes a hook out that a repair gave up; its seq is not finished.
     pub(super) fn give_up(&mut self, seq: Seq) {
         if let Some(slot) = self.slot_of_seq(seq) {
+            let entry = *self.hooks.at(slot);
             self.take_out(slot);
+            if entry.holds.has(Holds::QUARANTINE) {
+                self.end_quarantine(entry.id, self.durable);
+            }
         }
     }
 
@@ -352,7 +363,7 @@ impl State {
         std::mem::take(&mut self.dedupe_ready)
     }
 
-    /// Everything up to `durable` is on the medium.
+    /// Records that all groups up to `durable` are on disk, and applies their deferred changes.
     pub fn settle(&mut self, durable: Lsn) {
         assert!(durable >= self.durable, "durable never falls");
         self.durable = durable;
@@ -377,6 +388,9 @@ impl State {
                 }
             }
             self.dedupe_ready.extend(group.dedupe);
+            for change in group.deferred {
+                self.defer(change, group.lsn);
+            }
         }
     }
 
@@ -463,7 +477,7 @@ impl State {
             self.rows.free(entry.first_row);
         }
         self.live_bytes.sub(entry.location());
-        self.uncount_holds(entry.seq(), entry.holds);
+        self.uncount_holds(&entry, entry.holds);
         self.counts.hooks -= 1;
     }
 
@@ -497,11 +511,14 @@ impl State {
         }
     }
 
-    fn uncount_holds(&mut self, seq: Seq, ended: Holds) {
+    fn uncount_holds(&mut self, entry: &HookEntry, ended: Holds) {
+        if ended.has(Holds::QUARANTINE) {
+            self.quarantined_bytes -= u64::from(entry.location().len);
+        }
         self.counts.held_by_archive -= u64::from(ended.has(Holds::ARCHIVE));
         if ended.has(Holds::LOG) {
             self.counts.held_by_log -= 1;
-            self.log_held.remove(&seq);
+            self.log_held.remove(&entry.seq());
         }
     }
 }

@@ -27,10 +27,11 @@ const BYTES_LEAST: u64 = 32 << 10;
 impl<D: Disk> Inner<D> {
     /// About what the next checkpoint takes, and as much for dedupe rows.
     fn next_checkpoint(&self) -> u64 {
-        let hooks = self.state.borrow().live_hooks() * BYTES_PER_HOOK;
+        let state = self.state.borrow();
+        let live = state.live_hooks() * BYTES_PER_HOOK + state.table_bytes() as u64;
         let upkeep = self.upkeep.borrow();
         let last = upkeep.newest.as_ref().map_or(0, |named| named.bytes);
-        self.disk.create_bytes() + 2 * (BYTES_LEAST + hooks.max(last))
+        self.disk.create_bytes() + 2 * (BYTES_LEAST + live.max(last))
     }
 
     /// What new slots leave of the disk for checkpoints: the next one, and its successor; less what

@@ -19,7 +19,7 @@ use crate::record::{Location, Record};
 use crate::slots::SlotUse;
 use crate::writer::GroupBuilder;
 use crate::writer::cache::GroupBytes;
-use crate::writer::group::Body;
+use crate::writer::group::{Body, DEFERRED};
 
 /// Room for a group of hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -397,6 +397,9 @@ impl<D: Disk> Inner<D> {
         };
         for entry in &group.entries {
             if entry.seq.is_none() {
+                if entry.extra_or_index == DEFERRED {
+                    continue;
+                }
                 let record: &Record = &applied.others[entry.extra_or_index as usize];
                 applied.before.extend(state.before(record));
                 if state.apply_in_steps(record, end.lsn) {
@@ -417,10 +420,15 @@ impl<D: Disk> Inner<D> {
                 len: entry.len,
                 lsn: end.lsn,
             };
-            state.apply_hook_of(writer_of(envelope), &facts, &extra, at);
+            let flags = frame[entry.offset as usize + codec::RECORD_FLAGS_OFFSET];
+            let is_quarantined = flags & codec::RECORD_FLAG_QUARANTINED != 0;
+            state.apply_hook_of(writer_of(envelope), is_quarantined, &facts, &extra, at);
             if mutations::is("undo_at_mark") {
                 applied.hooks.push(facts.seq);
             }
+        }
+        for change in group.deferred.drain(..) {
+            state.defer(change, end.lsn);
         }
         applied
     }

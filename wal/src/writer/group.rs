@@ -10,9 +10,11 @@ use crate::format::envelope::{self, Envelope, EnvelopeLen};
 use crate::format::frame::{FRAME_HEADER_BYTES, PayloadSum};
 use crate::format::padded;
 use crate::format::record::{self as codec, RECORD_FLAG_RELOCATED, RECORD_HEADER_BYTES, kind};
+use crate::format::row::KeyedRow;
 use crate::hook::{HookDraft, HookExtra};
 use crate::ids::{SegmentId, Seq, WriterId};
 use crate::record::Record;
+use crate::state::{Deferred, Holds};
 use crate::store::inner::Inner;
 
 impl HookDraft<'_> {
@@ -46,6 +48,9 @@ impl<D: Disk> Body<D> {
     }
 }
 
+/// The [`Entry::extra_or_index`] of a record that takes effect only when the group is durable.
+pub(crate) const DEFERRED: u32 = u32::MAX;
+
 /// A record of the group, in order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
@@ -77,6 +82,9 @@ pub struct GroupBuilder<D: Disk> {
     limit_single: usize,
     pub(crate) entries: Vec<Entry>,
     pub(crate) others: Vec<Record>,
+    pub(crate) deferred: Vec<Deferred>,
+    /// Records that end at or before this offset fit regardless of the group limits.
+    reserved_end: usize,
     pub(crate) sum: PayloadSum,
     /// The head of a hook while its checksum is taken.
     scratch: Vec<u8>,
@@ -143,6 +151,8 @@ impl<D: Disk> GroupBuilder<D> {
             limit_single,
             entries,
             others: Vec::new(),
+            deferred: Vec::new(),
+            reserved_end: 0,
             sum: PayloadSum::default(),
             scratch: Vec::new(),
             from_queue: 0,
@@ -265,17 +275,37 @@ impl<D: Disk> GroupBuilder<D> {
     /// # Panics
     /// As [`GroupBuilder::hook_again`].
     pub(crate) fn hook_again_begin(&mut self, seq: Seq, envelope: &[u8], extra: &HookExtra<'_>) {
+        let state = self.inner.state.borrow();
+        let flags = match state.slot_of_seq(seq).and_then(|slot| state.hook(slot)) {
+            Some(hook) if hook.holds.has(Holds::QUARANTINE) => {
+                RECORD_FLAG_RELOCATED | codec::RECORD_FLAG_QUARANTINED
+            }
+            Some(_) => RECORD_FLAG_RELOCATED,
+            None => 0,
+        };
+        drop(state);
+        self.begin_envelope(seq, envelope, extra, flags);
+    }
+
+    /// Adds a quarantined hook under a new seq, which the envelope must carry. The hook stays until its
+    /// row in [`crate::TableId::QUARANTINE`] is deleted or an ordinary hook with its id is stored.
+    /// Requires store format 2.
+    ///
+    /// # Panics
+    /// As [`GroupBuilder::hook_again`].
+    pub fn quarantined_hook(&mut self, seq: Seq, envelope: &[u8]) {
+        let flags = codec::RECORD_FLAG_QUARANTINED;
+        self.begin_envelope(seq, envelope, &HookExtra::default(), flags);
+        self.hook_step(envelope, usize::MAX);
+    }
+
+    fn begin_envelope(&mut self, seq: Seq, envelope: &[u8], extra: &HookExtra<'_>, flags: u8) {
         let is_of_it = Envelope::parse(envelope).is_ok_and(|e| e.seq == seq);
         assert!(is_of_it, "envelope of another seq");
         self.inner.raise_seq(seq.next());
         let extra_bytes = codec::extra_len(extra);
         let head = RECORD_HEADER_BYTES + extra_bytes;
         let len = head + envelope.len();
-        let flags = if self.inner.is_live(seq) {
-            RECORD_FLAG_RELOCATED
-        } else {
-            0
-        };
         let out = self.room(len);
         codec::encode_extra(extra, &mut out[RECORD_HEADER_BYTES..]);
         codec::write_header(kind::HOOK, flags, extra_bytes, len, out);
@@ -308,11 +338,52 @@ impl<D: Disk> GroupBuilder<D> {
         self.push(crc, len, index, None);
     }
 
+    /// Adds a keyed row. It takes effect when the group is durable, and is dropped if the group is
+    /// fenced. Requires store format 2.
+    ///
+    /// # Panics
+    /// If the record does not fit.
+    pub fn row(&mut self, row: KeyedRow) {
+        let len = row.record_bytes();
+        let crc = row.encode(self.room(len));
+        self.deferred.push(Deferred::Row(row));
+        self.push(crc, len, DEFERRED as usize, None);
+    }
+
+    /// Adds an audit, lifecycle or counters record that takes effect together with the group's
+    /// [rows](GroupBuilder::row). Other kinds are added as by [`GroupBuilder::record`].
+    ///
+    /// # Panics
+    /// If the record does not fit.
+    pub fn record_with_rows(&mut self, record: Record) {
+        if !matches!(
+            record,
+            Record::Audit(_) | Record::Lifecycle(_) | Record::Counters(_)
+        ) {
+            return self.record(record);
+        }
+        let len = codec::record_len(&record);
+        let crc = codec::encode_record(&record, self.room(len));
+        self.deferred.push(Deferred::Record(record));
+        self.push(crc, len, DEFERRED as usize, None);
+    }
+
+    /// Lifts the group limits for the next `bytes` of records, which must be committed together.
+    /// Returns false if the segment has no space for them.
+    pub fn reserve(&mut self, bytes: usize) -> bool {
+        let end = self.end.saturating_add(bytes);
+        if end > self.limit_single {
+            return false;
+        }
+        self.reserved_end = end;
+        true
+    }
+
     /// Whether a record of `encoded_bytes` (its header included) still belongs into this group.
     /// One larger than a whole group is taken when it is the first of the caller's own.
     pub fn fits(&self, encoded_bytes: usize) -> bool {
         let end = self.end.saturating_add(encoded_bytes);
-        if self.entries.len() == self.from_queue {
+        if self.entries.len() == self.from_queue || end <= self.reserved_end {
             return end <= self.limit_single;
         }
         self.entries.len() < self.inner.config.group_records_max && end <= self.limit

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ankusa_wal::record::Watermark;
+use ankusa_wal::state::Holds;
 use ankusa_wal::{Disk, Envelope, HookId, LogOffset, ReadError, Seq};
 use bytes::Bytes;
 
@@ -181,6 +182,10 @@ impl<'a, D: Disk> Feed<'a, D> {
         };
         *from = slot.0 + 1;
         let hook = state.hook(slot).ok_or(())?;
+        // IMPORTANT: a recovery delivers every hook in the log, and this one failed verification.
+        if hook.holds.has(Holds::QUARANTINE) {
+            return Err(());
+        }
         let is_confirmed =
             hook.seq <= self.mark.seq && self.mark.exceptions.binary_search(&hook.seq).is_err();
         if hook.seq >= self.limit || is_confirmed || (self.seen)(hook.seq) {

@@ -1,7 +1,7 @@
 //! One shard's commit as the rest of the core uses it: hooks and groups go in, waits for what is
 //! durable. [`super::turn`] does the work. On the shard's core.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use super::own::Encode;
 pub use super::own::Written;
 use super::turn::{Inner, run, sweep};
 use super::{Committer, Item, QueueLimits};
+use crate::commit::rows::Upgrade;
 
 /// What a shard's commit tells the rest of the core.
 pub trait Listener {
@@ -42,12 +43,14 @@ pub struct GroupLimits {
 /// The commit of one shard. A clone is the same commit.
 pub struct Commit<D: Disk> {
     inner: Rc<Inner<D>>,
+    pub(in crate::commit) upgrade: Rc<OnceCell<Upgrade>>,
 }
 
 impl<D: Disk> Clone for Commit<D> {
     fn clone(&self) -> Self {
         Commit {
             inner: Rc::clone(&self.inner),
+            upgrade: Rc::clone(&self.upgrade),
         }
     }
 }
@@ -63,6 +66,7 @@ impl<D: Disk> Commit<D> {
         listener: Rc<dyn Listener>,
     ) -> Commit<D> {
         Commit {
+            upgrade: Rc::default(),
             inner: Rc::new(Inner {
                 store,
                 host,

@@ -250,7 +250,7 @@ impl Worker {
             last_lsns,
         } = self;
         // The stamps of the intake log may have come since the boot, and an incarnation with them.
-        let facts = parts.home.facts();
+        let mut facts = parts.home.facts();
         prefix.set_facts(&facts);
         // The list is empty before the first backup and after a failed one.
         let newer = last_lsns.is_empty().then(|| newer_backup(parts));
@@ -261,6 +261,8 @@ impl Worker {
         for (shard, last) in (0..facts.shards).map(ShardId).zip(last_lsns) {
             *last = Some(copy_shard(parts, &mut run, shard, *last, &mut throttle)?);
         }
+        // The store can have been upgraded while the shards were copied.
+        facts.format = parts.home.facts().format;
         let sent = run.finish(&facts, wall_ms())?;
         record_location(parts);
         Ok(sent)

@@ -18,6 +18,8 @@ mod given_up;
 
 mod pinned;
 
+mod keyed;
+
 mod marks;
 
 mod reads;

@@ -146,6 +146,16 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations: { summary: "core {{ $labels.core }} of {{ $labels.instance }} is stalling; check for CPU contention or throttling" }
+      - alert: AnkusaArchiveFailing
+        expr: increase(ankusa_archive_failures_total[5m]) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} cannot write to its archive; the log shows the cause" }
+      - alert: AnkusaArchiveBehind
+        expr: ankusa_archive_oldest_pending_seconds > 900
+        for: 10m
+        labels: { severity: page }
+        annotations: { summary: "a hook on {{ $labels.instance }} has waited {{ $value | humanizeDuration }} for the archive" }
       - alert: AnkusaBackupFailing
         expr: increase(ankusa_backup_store_failures_total[15m]) > 0
         labels: { severity: ticket }

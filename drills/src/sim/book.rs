@@ -132,6 +132,8 @@ pub struct Book {
     pub given_up: RefCell<BTreeSet<Id>>,
     /// The present life.
     pub life: Cell<u32>,
+    /// Archived hooks, and the life in which each was last written.
+    pub(super) archived: RefCell<BTreeMap<Id, u32>>,
     violations: RefCell<Vec<Violation>>,
 }
 

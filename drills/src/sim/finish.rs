@@ -41,6 +41,9 @@ impl Run {
         }
         self.boot()?;
         self.drain()?;
+        if self.shape.archive {
+            super::archive::judge(&self.book);
+        }
         self.check_counts();
         self.contract();
         self.check_reopen()
@@ -121,6 +124,7 @@ impl Run {
                 counts.rows_pending + counts.rows_scheduled == 0
                     && carried == 0
                     && counts.held_by_log == 0
+                    && counts.held_by_archive == 0
                     && shard.store.durable_lsn() == shard.store.applied_lsn()
                     && shard.store.queued() == 0
             })

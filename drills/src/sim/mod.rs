@@ -20,6 +20,7 @@ pub mod judge;
 pub mod run;
 pub mod sweep;
 
+mod archive;
 mod client;
 mod damage;
 mod dual;

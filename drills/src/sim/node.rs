@@ -59,6 +59,8 @@ pub struct Shape {
     pub cache_bytes_max: usize,
     /// A checkpoint is due after so many segments.
     pub checkpoint_segments: u32,
+    /// Whether hooks are archived.
+    pub archive: bool,
 }
 
 impl Shape {
@@ -83,16 +85,19 @@ impl Shape {
     }
 }
 
-fn config() -> &'static Arc<Config> {
-    static CONFIG_READ: OnceLock<Arc<Config>> = OnceLock::new();
-    CONFIG_READ.get_or_init(|| {
+fn config(shape: Shape) -> &'static Arc<Config> {
+    static CONFIG_READ: [OnceLock<Arc<Config>>; 2] = [const { OnceLock::new() }; 2];
+    CONFIG_READ[usize::from(shape.archive)].get_or_init(|| {
         let read = || {
             let mut file = tempfile::NamedTempFile::new()?;
             file.write_all(CONFIG.as_bytes())?;
             anyhow::Ok(load(Some(file.path()), &Env::of(&[]))?.config)
         };
         match read() {
-            Ok(config) => Arc::new(config),
+            Ok(mut config) => {
+                config.archive.enabled = shape.archive;
+                Arc::new(config)
+            }
             Err(error) => panic!("the simulation's configuration: {error:#}"),
         }
     })
@@ -218,7 +223,7 @@ impl Node {
                 while !all.iter().all(|core| core.is_open.get()) {
                     host.sleep(Duration::from_millis(1)).await;
                 }
-                let recovered = dual.recover(all.clone(), config(), HASH_KEY).await;
+                let recovered = dual.recover(all.clone(), config(shape), HASH_KEY).await;
                 if let Err(refusal) = recovered {
                     *all[0].failure.borrow_mut() = Some(Failure::Recovery(refusal));
                     return;
@@ -347,7 +352,7 @@ async fn boot(
     registry: Arc<Registry>,
     log: Option<(Dual, Arc<NodeLog>)>,
 ) {
-    let config = config();
+    let config = config(shape);
     let host = Rc::clone(&core.host) as Rc<dyn Host>;
     let observer = match CoreObserver::new(&registry, index, config) {
         Ok(observer) => observer,
@@ -397,7 +402,14 @@ async fn boot(
         }
     }
     core.is_open.set(true);
-    if log.as_ref().is_some_and(|(dual, _)| dual.may_deliver()) {
+    let start_archive = || {
+        for shard in shards.iter().filter(|_| shape.archive) {
+            super::archive::start(&host, shard.commit.clone(), &sinks.book);
+        }
+    };
+    let starts_early = log.as_ref().is_some_and(|(dual, _)| dual.may_deliver());
+    if starts_early {
+        start_archive();
         shards.iter().for_each(|shard| shard.dispatch.start());
     }
     while !core.may_serve.get() {
@@ -410,6 +422,9 @@ async fn boot(
     core.desk.rows_done();
     while !core.desk.has_all_rows() {
         host.sleep(Duration::from_millis(1)).await;
+    }
+    if !starts_early {
+        start_archive();
     }
     let Some(home) = shards.first() else { return };
     let sources = SourceTable::build(config, |tenant, source, name| {

@@ -263,6 +263,7 @@ impl Run {
             },
             cache_bytes_max: [0, 8 << 10, 1 << 20][rng.below(3) as usize],
             checkpoint_segments: rng.between(2, 6) as u32,
+            archive: plan.seed.is_multiple_of(3),
         };
         let disks = (0..SHARDS)
             .map(|_| SimDisk::new(world, faults::disk_config(&mut rng)))

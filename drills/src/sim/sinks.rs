@@ -42,7 +42,7 @@ pub type Probe = Rc<dyn Fn(&[u8; 16]) -> bool>;
 pub struct Sinks {
     world: SimWorld,
     rng: RefCell<SimRng>,
-    book: Rc<Book>,
+    pub(super) book: Rc<Book>,
     trace: Rc<Trace>,
     moods: [Cell<Mood>; 2],
     /// The breaker state that the shards share, with the life of the node that it belongs to.

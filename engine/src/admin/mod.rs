@@ -6,6 +6,7 @@
 //!
 //! May import: `services` and the modules below it.
 
+mod archive;
 mod audit;
 mod backups;
 mod dlq;
@@ -124,6 +125,8 @@ impl Admin {
             Action::SourceShow => sources::show(core, name(0), name(1)).await?,
             Action::SinkShow => sources::show_sink(core, &names).await?,
             Action::Audit => audit::list(core, &query).await?,
+            Action::ArchiveSearch => archive::list(core, &query).await?,
+            Action::ArchiveHook => archive::show(core, name(0), &query).await?,
             Action::BackupShow => backups::show(core),
             Action::OpenApi => reply::text(StatusCode::OK, "application/json", OPENAPI.into()),
             Action::Purge

@@ -39,12 +39,17 @@ pub fn missing(c: &Config) -> Vec<Warning> {
     if let Some(text) = unwritable(&c.node.data_dir) {
         warn("node.data_dir".into(), text);
     }
-    for (key, store) in [
-        ("backup.store.root", &c.backup.store),
-        ("backup.secondary.root", &c.backup.secondary),
+    for (key, store, is_used) in [
+        ("backup.store.root", &c.backup.store, c.backup.enabled),
+        (
+            "backup.secondary.root",
+            &c.backup.secondary,
+            c.backup.enabled,
+        ),
+        ("archive.store.root", &c.archive.store, c.archive.enabled),
     ] {
         if let Some(super::ObjectStoreConfig::Local { root }) = store
-            && c.backup.enabled
+            && is_used
             && let Some(text) = unwritable(root)
         {
             warn(key.into(), text);

@@ -195,6 +195,7 @@ fn read_all(origin: Origin, r: &Reader<'_>) -> Config {
         dedupe: DedupeConfig::read(r),
         intake: (wal.kind == WalType::Dual).then(|| IntakeConfig::read(&r.at("intake"))),
         backup: BackupConfig::read(&r.at("backup")),
+        archive: super::ArchiveConfig::read(&r.at("archive")),
         delivery: super::delivery::DeliveryOptions::read(r),
         egress: EgressConfig::read(&r.at("egress")),
         sources: configs,

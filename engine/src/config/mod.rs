@@ -80,6 +80,8 @@ pub struct Config {
     pub intake: Option<IntakeConfig>,
     /// `backup.*`.
     pub backup: BackupConfig,
+    /// `archive.*`.
+    pub archive: ArchiveConfig,
     /// `egress.*`.
     pub egress: EgressConfig,
     /// The egress proxy, and the TLS and status settings of the sinks.

@@ -55,8 +55,6 @@ pub(super) const NOT_BUILT: &[NotBuilt] = &[
         "kafka",
         "this binary was built without the kafka feature",
     ),
-    key("storage", "the archive is not in this version yet"),
-    key("archive", "the archive is not in this version yet"),
     key("quarantine", "quarantine is not in this version yet"),
     key("rate_limits", "rate limits are not in this version yet"),
     word(

@@ -44,6 +44,29 @@ impl Rules<'_> {
     }
 }
 
+fn archive(c: &Config, r: &Rules<'_>) {
+    let has_store = c.archive.store.is_some();
+    r.required(
+        "archive.store",
+        has_store || !c.archive.enabled,
+        "archive.enabled",
+        "archive.enabled is true",
+    );
+    r.check(
+        &["archive.store", "wal.type"],
+        !has_store || c.wal.kind != WalType::None,
+        || "needs wal.type: disk or dual".into(),
+    );
+    for source in c.sources.iter().filter(|source| source.sinks.is_empty()) {
+        let key = format!("sources.{}.sinks", source.name);
+        r.check(
+            &[&key],
+            c.archive.enabled || !r.values.present(&key),
+            || "is empty; add a sink or enable the archive".into(),
+        );
+    }
+}
+
 /// Checks every rule.
 pub(super) fn check(c: &Config, values: &Values) {
     let r = Rules { values };
@@ -76,7 +99,8 @@ pub(super) fn check(c: &Config, values: &Values) {
             "backup.enabled is true, and backups are signed",
         );
     }
-    for store in ["backup.store", "backup.secondary"] {
+    archive(c, &r);
+    for store in ["backup.store", "backup.secondary", "archive.store"] {
         let [id, secret] =
             ["access_key_id", "secret_access_key"].map(|key| format!("{store}.s3.{key}"));
         for (set, other) in [(&id, &secret), (&secret, &id)] {

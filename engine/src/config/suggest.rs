@@ -50,6 +50,10 @@ pub(super) const FOREIGN: &[(&str, &str)] = &[
         "admin.gauge_interval_ms",
         "gauges are computed at scrape time; remove it",
     ),
+    (
+        "storage",
+        "use archive.store, archive.roll_bytes and archive.roll_ms",
+    ),
     ("routes", "define each route under sources"),
     ("claim_check", "large bodies are delivered whole; remove it"),
     ("lifecycle", "lifecycle events are not in this version yet"),

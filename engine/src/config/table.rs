@@ -8,7 +8,7 @@ use super::key::Key;
 
 /// Every row, in the order of the reference page.
 pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
-    const AREAS: [&[Key]; 11] = [
+    const AREAS: &[&[Key]] = &[
         node::KEYS,
         http::KEYS,
         wal::KEYS,
@@ -20,6 +20,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
         verify::KEYS,
         sinks::KEYS,
         intake::KEYS,
+        super::areas::archive::KEYS,
     ];
     AREAS.iter().flat_map(|rows| rows.iter())
 }

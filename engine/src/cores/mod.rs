@@ -5,6 +5,7 @@
 //!
 //! May import: `shard` and the modules below it.
 
+pub(crate) mod archive;
 pub mod ask;
 pub(crate) mod backups;
 mod fetch;
@@ -78,6 +79,8 @@ pub struct Core {
     pub backups: Backups,
     /// What it keeps for one that is under way.
     pub pins: Pins,
+    /// Set if the node has an archive store.
+    pub(crate) archive: RefCell<Option<archive::ArchiveReaders>>,
     /// Metrics of this core. Only this core writes them.
     pub observer: Rc<CoreObserver>,
     /// The pipeline, once it serves.

@@ -152,7 +152,7 @@ impl Item for IngestItem {
             extra: HookExtra {
                 sinks: &self.source.sinks,
                 dedupe_hash: self.dedupe.as_ref().map(|d| d.hash.0),
-                archive: false,
+                archive: self.source.archive,
                 log: self.log.is_some() && self.wants_log(),
             },
         });
@@ -174,7 +174,7 @@ impl Item for IngestItem {
     }
 
     fn wants_log(&self) -> bool {
-        !self.source.sinks.is_empty()
+        self.source.archive || !self.source.sinks.is_empty()
     }
 
     fn settle(&self, _seq: Seq, verdict: Verdict, remains: Remains) {

@@ -33,6 +33,8 @@ pub struct Source {
     pub on_fleet_down: OnFleetDown,
     /// Its sinks, by their numbers in the core's home shard.
     pub sinks: Box<[SinkNo]>,
+    /// Whether its hooks are archived.
+    pub(crate) archive: bool,
     pub(super) endpoint: Endpoint,
 }
 
@@ -72,6 +74,10 @@ impl SourceTable {
         for (index, source) in config.sources.iter().enumerate() {
             let (tenant, name) = (source.tenant.as_bytes(), source.name.as_bytes());
             let fault = |why: String| format!("sources.{}: {why}", source.name);
+            // A reload can add such a source while `archive.enabled` still waits for a restart.
+            if source.sinks.is_empty() && !config.archive.enabled {
+                return Err(fault("has no sinks, and the archive is not running".into()));
+            }
             let verifier = Verifier::build(&source.verify).map_err(|e| fault(e.to_string()))?;
             let dedupe = match &source.dedupe {
                 Some(dedupe) => {
@@ -85,6 +91,7 @@ impl SourceTable {
                 tenant: tenant.into(),
                 name: name.into(),
                 verifier,
+                archive: config.archive.enabled,
                 endpoint: Endpoint::new(config, source, &certificates),
                 answers_challenge: matches!(source.verify, VerifyConfig::Slack { .. }),
                 on_verify_failure: source.on_verify_failure,

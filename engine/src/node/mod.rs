@@ -50,6 +50,7 @@ use crate::platform::logging::{LineFormat, Log};
 use crate::platform::mesh::Mesh;
 use crate::platform::metrics::{MetricsConfig, Registry};
 use crate::platform::runtime;
+use crate::services::archive::Archive;
 use crate::services::reload::{self, Next};
 use crate::shard::home::HomeKeeper;
 
@@ -194,6 +195,10 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         Ok(backups) => backups,
         Err(why) => return fail(&why),
     };
+    let archive = match cpus::within(&spared, || Archive::start(&config, cores, &registry)) {
+        Ok(archive) => archive,
+        Err(error) => return fail(&format!("cannot start the archive: {error}")),
+    };
     // Under a CPU quota the host is shared, and every node would pin itself to the same first CPUs.
     let is_pinned = config.node.cores != Cores::All || cores == cpus::allowed().len();
     for (index, cpu) in cpus.iter().enumerate() {
@@ -232,6 +237,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         registry,
         beats,
         backups,
+        archive,
         intake,
         watchdog: Watchdog::new(),
         log,
@@ -260,6 +266,7 @@ struct Node<'a> {
     registry: Arc<Registry>,
     beats: Beats,
     backups: Backups,
+    archive: Archive,
     intake: Option<Arc<Intake>>,
     watchdog: Watchdog,
     log: &'a Log,
@@ -268,6 +275,10 @@ struct Node<'a> {
 
 impl Node<'_> {
     fn run(mut self) -> Exit {
+        for core in 0..self.cores {
+            let archive = self.archive.clone();
+            self.call(core, move |core| archive.attach(core));
+        }
         let mut serving = 0;
         let mut addresses: (Option<SocketAddr>, Option<SocketAddr>) = (None, None);
         loop {
@@ -412,6 +423,7 @@ impl Node<'_> {
         }
         self.log.set_level(level(config.log.level));
         self.backups.reload(&config);
+        self.archive.reload(&self.config.archive, &config.archive);
         self.config = config;
         match diff.live.is_empty() {
             true => tracing::info!("configuration reloaded; no changes"),

@@ -180,6 +180,7 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), String> {
         outside: start.outside.clone(),
         backups: start.backups.clone(),
         pins: Pins::default(),
+        archive: RefCell::new(None),
         prepared: Place::default(),
         asks: Asks::default(),
         admin: RefCell::new(None),

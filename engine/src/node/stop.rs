@@ -11,7 +11,7 @@ use ankusa_wal::Host;
 use futures_lite::FutureExt;
 
 use crate::cores::Core;
-use crate::services::{log_monitor, takeover};
+use crate::services::{archive, log_monitor, takeover};
 
 /// How long what was taken on may take to be written, also when no time is left for it.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(3);
@@ -72,6 +72,7 @@ pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option
             ));
         }
     }
+    archive::wait_until_flushed(core).await;
     if let Some(intake) = core.intake.as_ref().filter(|_| core.is_serving()) {
         log_monitor::ask_head(intake, &*core.host).await;
         takeover::wait_until_read(intake, &*core.host).await;

@@ -3,6 +3,7 @@
 //!
 //! May import: `cores` and the modules below it.
 
+pub mod archive;
 pub mod backup;
 pub(crate) mod log_monitor;
 pub(crate) mod readiness;

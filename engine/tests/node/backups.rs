@@ -1,7 +1,7 @@
 //! Backups of a live node, and a store restored from them elsewhere.
 
 mod empty_dir;
-mod minio;
+pub(crate) mod minio;
 mod secondary;
 mod site;
 mod with_minio;

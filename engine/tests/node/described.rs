@@ -18,6 +18,10 @@ fn answers_are_as_they_are_described() {
     let (_, doc) = node.get("/openapi.json");
     let mut checked = 0;
     for (path, methods) in doc["paths"].as_object().unwrap() {
+        if path.starts_with("/v1/archive/") {
+            // The archive tests check these routes.
+            continue;
+        }
         if methods["get"].is_null() {
             // An order.
             continue;
@@ -49,7 +53,7 @@ fn answers_are_as_they_are_described() {
 }
 
 /// Every member is described, none is missing, each has its type.
-fn agrees(doc: &Value, schema: &Value, value: &Value, at: &str) {
+pub(crate) fn agrees(doc: &Value, schema: &Value, value: &Value, at: &str) {
     if let Some(name) = schema["$ref"].as_str() {
         return agrees(doc, doc.pointer(&name[1..]).unwrap(), value, at);
     }

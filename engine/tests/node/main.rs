@@ -6,6 +6,8 @@ mod harness;
 
 mod hostile;
 
+mod archive;
+
 mod backups;
 
 mod dual;

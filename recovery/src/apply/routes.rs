@@ -24,6 +24,11 @@ pub trait Today {
     /// The source, if it is configured.
     fn source(&self, tenant: &[u8], source: &[u8]) -> Option<SourceToday>;
 
+    /// Whether hooks of a source that is not configured are archived.
+    fn archives_unknown_sources(&self) -> bool {
+        false
+    }
+
     /// The keyed hash of a dedupe triple.
     fn dedupe_hash(&self, tenant: &[u8], source: &[u8], key: &[u8]) -> [u8; 16];
 
@@ -80,7 +85,7 @@ impl Routes {
         let is_known = found.is_some();
         let today = found.unwrap_or_else(|| SourceToday {
             sinks: vec![unroutable.into()],
-            archive: false,
+            archive: today.archives_unknown_sources(),
         });
         let mut sinks = Vec::with_capacity(today.sinks.len());
         for name in &today.sinks {

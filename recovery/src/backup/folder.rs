@@ -210,7 +210,7 @@ impl Folder for LocalFolder {
             .recursive(dir.is_empty())
             .mode(0o700)
             .create(&path)?;
-        match path.parent() {
+        match std::path::absolute(&path)?.parent() {
             Some(parent) => flush::sync_all(&File::open(parent)?),
             None => Ok(()),
         }

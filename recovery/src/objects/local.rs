@@ -26,6 +26,19 @@ impl BackupStore for LocalStore {
         }
     }
 
+    fn directories(&self) -> io::Result<Vec<String>> {
+        let entries = match fs::read_dir(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?.collect::<io::Result<Vec<_>>>()?,
+        };
+        let dirs = entries.iter().filter(|entry| entry.path().is_dir());
+        let mut names: Vec<String> = dirs
+            .map(|dir| dir.file_name().to_string_lossy().into())
+            .collect();
+        names.sort();
+        Ok(names)
+    }
+
     fn set_aside(&self, node: &str, label: &str) -> io::Result<String> {
         let (root, dir) = (LocalFolder::new(&self.0, ""), set_aside_dir(label));
         let target = self.0.join(&dir).join(node);

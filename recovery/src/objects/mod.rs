@@ -17,13 +17,16 @@ fn set_aside_dir(label: &str) -> String {
     format!("set-aside={label}")
 }
 
-/// A directory or bucket that holds the backups of one or more nodes.
+/// A directory or bucket that holds the backups of one or more nodes, or the archive.
 pub trait BackupStore: Send + Sync {
     /// The prefix of `node`. Creates nothing.
     fn folder(&self, node: &str) -> Box<dyn Folder>;
 
     /// The names of the prefixes, sorted. A prefix does not have to contain a backup.
     fn nodes(&self) -> io::Result<Vec<String>>;
+
+    /// The names of all top-level directories, sorted.
+    fn directories(&self) -> io::Result<Vec<String>>;
 
     /// Moves the prefix of `node` to `set-aside=<label>/<node>` and returns the new location.
     fn set_aside(&self, node: &str, label: &str) -> io::Result<String>;

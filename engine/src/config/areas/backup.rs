@@ -41,34 +41,35 @@ pub(super) fn check_stores(backup: &Reader<'_>) {
 impl BackupConfig {
     /// These settings with the S3 keys of `new`, which are the only ones that a reload applies.
     pub(crate) fn with_keys_of(&self, new: &BackupConfig) -> BackupConfig {
-        use ObjectStoreConfig::S3;
         let mut merged = self.clone();
-        for (store, new) in [
-            (&mut merged.store, &new.store),
-            (&mut merged.secondary, &new.secondary),
-        ] {
-            // Keys for another bucket or service wait for the restart that moves the store.
-            if let Some(S3 {
-                bucket,
-                endpoint,
-                access_key_id,
-                secret_access_key,
-                ..
-            }) = store
-                && let Some(S3 {
-                    bucket: new_bucket,
-                    endpoint: new_endpoint,
-                    access_key_id: id,
-                    secret_access_key: secret,
-                    ..
-                }) = new
-                && (&*bucket, &*endpoint) == (new_bucket, new_endpoint)
-            {
-                access_key_id.clone_from(id);
-                secret_access_key.clone_from(secret);
-            }
-        }
+        take_keys(&mut merged.store, new.store.as_ref());
+        take_keys(&mut merged.secondary, new.secondary.as_ref());
         merged
+    }
+}
+
+/// Copies the S3 keys of `new`. Keys for another bucket or service wait for the restart that moves
+/// the store.
+pub(super) fn take_keys(store: &mut Option<ObjectStoreConfig>, new: Option<&ObjectStoreConfig>) {
+    use ObjectStoreConfig::S3;
+    if let Some(S3 {
+        bucket,
+        endpoint,
+        access_key_id,
+        secret_access_key,
+        ..
+    }) = store
+        && let Some(S3 {
+            bucket: new_bucket,
+            endpoint: new_endpoint,
+            access_key_id: id,
+            secret_access_key: secret,
+            ..
+        }) = new
+        && (&*bucket, &*endpoint) == (new_bucket, new_endpoint)
+    {
+        access_key_id.clone_from(id);
+        secret_access_key.clone_from(secret);
     }
 }
 

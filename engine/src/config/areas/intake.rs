@@ -251,8 +251,6 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::secret("backup.secondary.s3.access_key_id", "The access key id. Unset: credentials come from the AWS environment variables or the IAM role.").live(),
     Key::secret("backup.secondary.s3.secret_access_key", "The secret access key; required with `access_key_id`.").live(),
     Key::secret("backup.signing_key", "The key that signs backup manifests; required with `backup.enabled`. Keep a copy off this host: a restore needs it."),
-    Key::opaque("storage", "Archive of delivered hooks."),
-    Key::opaque("archive", "Archive of delivered hooks."),
     Key::opaque("quarantine", "Quarantine for hooks that failed verification."),
     Key::opaque("rate_limits", "Rate limits per tenant, source and client."),
 ];
@@ -354,7 +352,7 @@ impl BackupConfig {
 }
 
 impl ObjectStoreConfig {
-    fn read(r: &Reader<'_>) -> Option<ObjectStoreConfig> {
+    pub(super) fn read(r: &Reader<'_>) -> Option<ObjectStoreConfig> {
         let s3 = r.at("s3");
         match (r.present(), r.text("type").as_str()) {
             (false, _) => None,

@@ -3,6 +3,7 @@
 //! Every field is in range and every rule between keys holds by the time one of these exists.
 //! Runs at boot and offline.
 
+pub(super) mod archive;
 mod backup;
 pub mod dedupe;
 pub(super) mod dedupe_key;
@@ -19,6 +20,7 @@ pub mod sources;
 pub mod verify;
 pub mod wal;
 
+pub use archive::ArchiveConfig;
 pub use dedupe::{DedupeConfig, DedupeScope};
 pub use dispatch::{Cidr, DispatchConfig, EgressConfig, EgressRule, RetryConfig};
 pub use endpoint::EndpointConfig;

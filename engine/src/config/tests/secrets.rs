@@ -28,8 +28,8 @@ backup:
   signing_key: {secret}
   store: {{ type: s3, s3: {{ bucket: b, region: r, access_key_id: {secret}, secret_access_key: {secret} }} }}
   secondary: {{ type: s3, s3: {{ bucket: c, region: r, access_key_id: {secret}, secret_access_key: {secret} }} }}
-storage: {{ s3: {{ secret_access_key: {secret} }} }}
-archive: {{ key: {secret} }}
+archive:
+  store: {{ type: s3, s3: {{ bucket: d, region: r, access_key_id: {secret}, secret_access_key: {secret} }} }}
 quarantine: {{ key: {secret} }}
 rate_limits: {{ key: {secret} }}
 sources:

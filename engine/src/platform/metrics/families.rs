@@ -340,6 +340,18 @@ families! {
         "Always 0: quarantine is not implemented.";
     QuarantineBytes "ankusa_quarantine_bytes" GaugeSum(Whole), [], false,
         "Always 0: quarantine is not implemented.";
+    ArchivePending "ankusa_archive_pending_hooks" GaugeSum(Whole), [], false,
+        "Accepted hooks that are not archived yet.";
+    ArchiveOldestPending "ankusa_archive_oldest_pending_seconds" GaugeMax(Milli), [], false,
+        "Age of the oldest hook that is not archived yet.";
+    ArchiveHooks "ankusa_archive_hooks_total" Counter, [], false,
+        "Hooks written to the archive.";
+    ArchiveBytes "ankusa_archive_bytes_total" Counter, [], false,
+        "Compressed bytes written to the archive.";
+    ArchiveFailures "ankusa_archive_failures_total" Counter, [], false,
+        "Failed writes to the archive store. Each is retried.";
+    ArchiveDiscarded "ankusa_archive_discarded_total" Counter, [], false,
+        "Hooks that were never archived because the archive store was removed from the configuration.";
     BackupRuns "ankusa_backup_runs_total" Counter, [Words("result", BackupResult::WORDS)], false,
         "Backup runs, by result.";
     BackupAge "ankusa_backup_age_seconds" GaugeMax(Milli), [], false,

@@ -74,27 +74,9 @@ impl Role {
 
 impl Store {
     pub(crate) fn open(config: &Config, role: Role) -> Result<Store, SetupError> {
-        let objects: Box<dyn BackupStore> = match role.config(config) {
-            None => return Err(SetupError::Missing(role.key())),
-            Some(ObjectStoreConfig::Local { root }) => Box::new(LocalStore(root.clone())),
-            Some(ObjectStoreConfig::S3 {
-                bucket,
-                region,
-                endpoint,
-                access_key_id,
-                secret_access_key,
-            }) => {
-                let keys = access_key_id.as_ref().zip(secret_access_key.as_ref());
-                let store = S3Store::open(&S3Settings {
-                    bucket,
-                    prefix: config.backup_s3_prefix(role.key()),
-                    region,
-                    endpoint: endpoint.as_deref(),
-                    keys: keys.map(|(id, secret)| (id.expose_str(), secret.expose_str())),
-                });
-                Box::new(store.map_err(|error| SetupError::Client(role.key(), error))?)
-            }
-        };
+        let store = role.config(config).ok_or(SetupError::Missing(role.key()))?;
+        let objects = open_objects(store, config.backup_s3_prefix(role.key()))
+            .map_err(|error| SetupError::Client(role.key(), error))?;
         Ok(Store { role, objects })
     }
 
@@ -142,6 +124,32 @@ impl Stores {
     }
 }
 
+/// Opens a directory, or the objects below `s3_prefix` in a bucket.
+pub(crate) fn open_objects(
+    store: &ObjectStoreConfig,
+    s3_prefix: &str,
+) -> io::Result<Box<dyn BackupStore>> {
+    Ok(match store {
+        ObjectStoreConfig::Local { root } => Box::new(LocalStore(root.clone())),
+        ObjectStoreConfig::S3 {
+            bucket,
+            region,
+            endpoint,
+            access_key_id,
+            secret_access_key,
+        } => {
+            let keys = access_key_id.as_ref().zip(secret_access_key.as_ref());
+            Box::new(S3Store::open(&S3Settings {
+                bucket,
+                prefix: s3_prefix,
+                region,
+                endpoint: endpoint.as_deref(),
+                keys: keys.map(|(id, secret)| (id.expose_str(), secret.expose_str())),
+            })?)
+        }
+    })
+}
+
 /// The names under which the node may have backups.
 pub(super) fn names_of(config: &Config) -> NodeNames {
     NodeNames {
@@ -152,7 +160,7 @@ pub(super) fn names_of(config: &Config) -> NodeNames {
 }
 
 /// The prefix that the node writes to.
-pub(super) fn prefix_of(config: &Config) -> String {
+pub(crate) fn prefix_of(config: &Config) -> String {
     match &config.intake {
         Some(intake) => intake.node_id.clone(),
         None => config.node.name.clone(),

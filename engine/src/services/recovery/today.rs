@@ -23,6 +23,7 @@ pub struct ConfigToday {
     hash_key: [u8; 16],
     host: Rc<dyn Host>,
     remember: Remember,
+    archive: bool,
 }
 
 impl ConfigToday {
@@ -41,7 +42,7 @@ impl ConfigToday {
             let sinks = source.sinks.iter().map(|sink| sink.name.as_bytes().into());
             let today = SourceToday {
                 sinks: sinks.collect(),
-                archive: false,
+                archive: config.archive.enabled,
             };
             (key, today)
         });
@@ -50,6 +51,7 @@ impl ConfigToday {
             hash_key,
             host,
             remember,
+            archive: config.archive.enabled,
         }
     }
 }
@@ -62,6 +64,10 @@ impl Today for ConfigToday {
 
     fn dedupe_hash(&self, tenant: &[u8], source: &[u8], key: &[u8]) -> [u8; 16] {
         dedupe_hash(&self.hash_key, tenant, source, key)
+    }
+
+    fn archives_unknown_sources(&self) -> bool {
+        self.archive
     }
 
     fn now_ms(&self) -> u64 {

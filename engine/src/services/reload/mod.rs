@@ -121,6 +121,7 @@ fn merge(old: &Config, mut new: Config, diff: &Diff) -> Config {
     new.queue.clone_from(&old.queue);
     new.dedupe.clone_from(&old.dedupe);
     new.intake.clone_from(&old.intake);
+    new.archive = old.archive.with_keys_of(&new.archive);
     new.backup = old.backup.with_keys_of(&new.backup);
     let keeps = |path: &String| diff.restart.contains(path);
     new.effective.retain(|entry| !keeps(&entry.path));

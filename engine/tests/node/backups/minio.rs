@@ -12,16 +12,16 @@ use ankusa_recovery::objects::{BackupStore, S3Settings, S3Store};
 use super::free_port;
 
 const USER: &str = "tester";
-pub(super) const SECRET: &str = "a-secret-for-the-tests";
+pub(crate) const SECRET: &str = "a-secret-for-the-tests";
 
-pub(super) struct Minio {
+pub(crate) struct Minio {
     child: Child,
-    pub(super) address: SocketAddr,
+    pub(crate) address: SocketAddr,
     _dir: tempfile::TempDir,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     None,
     /// Requests wait until the fault is changed.
     Stall,
@@ -36,13 +36,13 @@ pub(super) enum Fault {
 }
 
 #[derive(Clone)]
-pub(super) struct Proxy {
-    pub(super) address: SocketAddr,
+pub(crate) struct Proxy {
+    pub(crate) address: SocketAddr,
     fault: Arc<(Mutex<Fault>, Condvar)>,
 }
 
 /// The configuration of a store in `bucket`.
-pub(super) fn s3(address: SocketAddr, bucket: &str) -> String {
+pub(crate) fn s3(address: SocketAddr, bucket: &str) -> String {
     format!(
         "{{ type: s3, s3: {{ bucket: {bucket}, prefix: fleet/a, region: us-east-1, \
          endpoint: 'http://{address}', access_key_id: {USER}, secret_access_key: {SECRET} }} }}"
@@ -51,7 +51,7 @@ pub(super) fn s3(address: SocketAddr, bucket: &str) -> String {
 
 impl Minio {
     /// Starts a server with the buckets `one` and `two`.
-    pub(super) fn start() -> Minio {
+    pub(crate) fn start() -> Minio {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let address = free_port();
         let child = Command::new("minio")
@@ -89,7 +89,7 @@ impl Minio {
     }
 
     /// Sends a signed request and returns the body on success. DELETE removes a bucket with its content.
-    pub(super) fn request(&self, method: &str, path: &str) -> Option<String> {
+    pub(crate) fn request(&self, method: &str, path: &str) -> Option<String> {
         let done = Command::new("curl")
             .args(["-sf", "--noproxy", "*", "--max-time", "60", "-X", method])
             .args([
@@ -108,7 +108,7 @@ impl Minio {
     }
 
     /// Direct access to a prefix of the store in `bucket`.
-    pub(super) fn folder(&self, bucket: &str, prefix: &str) -> Box<dyn Folder> {
+    pub(crate) fn folder(&self, bucket: &str, prefix: &str) -> Box<dyn Folder> {
         let store = S3Store::open(&S3Settings {
             bucket,
             prefix: "fleet/a",
@@ -128,7 +128,7 @@ impl Drop for Minio {
 }
 
 impl Proxy {
-    pub(super) fn start(upstream: SocketAddr, fault: Fault) -> Proxy {
+    pub(crate) fn start(upstream: SocketAddr, fault: Fault) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let proxy = Proxy {
             address: listener.local_addr().unwrap(),
@@ -144,7 +144,7 @@ impl Proxy {
         handle
     }
 
-    pub(super) fn set(&self, fault: Fault) {
+    pub(crate) fn set(&self, fault: Fault) {
         *self.fault.0.lock().unwrap() = fault;
         self.fault.1.notify_all();
     }

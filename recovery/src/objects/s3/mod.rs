@@ -108,11 +108,15 @@ impl BackupStore for S3Store {
     }
 
     fn nodes(&self) -> io::Result<Vec<String>> {
+        self.directories()
+    }
+
+    fn directories(&self) -> io::Result<Vec<String>> {
         let prefixes = self.listing("")?.common_prefixes;
         let names = prefixes.iter().filter_map(Path::filename);
-        let mut nodes: Vec<String> = names.map(Into::into).collect();
-        nodes.sort();
-        Ok(nodes)
+        let mut names: Vec<String> = names.map(Into::into).collect();
+        names.sort();
+        Ok(names)
     }
 
     fn set_aside(&self, node: &str, label: &str) -> io::Result<String> {

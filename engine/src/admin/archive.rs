@@ -1,0 +1,151 @@
+//! `GET /v1/archive/hooks…`: archived hooks by id or dedupe key. The reader threads of the archive
+//! do the reading and encoding.
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use ankusa_net::types::StatusCode;
+use ankusa_wal::HookId;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use super::input::{Query, invalid};
+use super::reply::{self, Refused, Reply};
+use crate::cores::Core;
+use crate::services::archive::ArchiveError;
+use crate::services::archive::line::{Text, VerificationName};
+use crate::services::archive::readers::read;
+use crate::services::archive::search::{self, Match, Wanted};
+
+/// After this time a search starts no further read.
+const SEARCH_LIMIT: Duration = Duration::from_secs(5);
+/// After this time the request fails.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+impl From<ArchiveError> for Refused {
+    fn from(error: ArchiveError) -> Refused {
+        let refused = match error {
+            ArchiveError::Disabled => Refused::new(StatusCode::CONFLICT, "archive_disabled"),
+            ArchiveError::Damaged { .. } => Refused::unavailable("archive_damaged"),
+            _ => Refused::unavailable("archive_unavailable"),
+        };
+        refused.with("reason", error.to_string())
+    }
+}
+
+/// `GET /v1/archive/hooks/{id}`.
+pub(super) async fn show(core: &Core, id: &str, query: &Query<'_>) -> Result<Reply, Refused> {
+    let with_body = query.flag("body")?;
+    let id = HookId::parse(id).ok_or_else(Refused::not_found)?;
+    let reply = fetch(core, id, move |found| reply::ok(&view(&found, with_body))).await?;
+    reply.ok_or_else(Refused::not_found)
+}
+
+/// `GET /v1/archive/hooks`.
+pub(super) async fn list(core: &Core, query: &Query<'_>) -> Result<Reply, Refused> {
+    let wanted = Wanted::Key {
+        tenant: query.name("tenant")?,
+        source: query.name("source")?.ok_or_else(|| invalid("source"))?,
+        key: query.get("key").ok_or_else(|| invalid("key"))?.into(),
+    };
+    let time = |key, unset: u64| {
+        query
+            .get(key)
+            .map_or(Ok(unset), |ms| ms.parse().map_err(|_| invalid(key)))
+    };
+    let period = time("since", 0)?..=time("until", u64::MAX)?;
+    if period.is_empty() {
+        return Err(invalid("until"));
+    }
+    Ok(reply::ok(&find(core, wanted, period).await?))
+}
+
+/// The view of an archived hook. `None` if there is no archive or the hook is not in it.
+pub(super) async fn by_id(
+    core: &Core,
+    id: HookId,
+    with_body: bool,
+) -> Result<Option<Value>, Refused> {
+    match fetch(core, id, move |found| view(&found, with_body)).await {
+        Err(ArchiveError::Disabled) => Ok(None),
+        result => Ok(result?),
+    }
+}
+
+/// The result of a search by dedupe key. `None` if there is no archive.
+pub(super) async fn by_key(
+    core: &Core,
+    tenant: Option<&str>,
+    source: &str,
+    key: &str,
+) -> Result<Option<Value>, Refused> {
+    let wanted = Wanted::Key {
+        tenant: tenant.map(Into::into),
+        source: source.into(),
+        key: key.into(),
+    };
+    match find(core, wanted, 0..=u64::MAX).await {
+        Err(ArchiveError::Disabled) => Ok(None),
+        result => Ok(Some(result?)),
+    }
+}
+
+async fn fetch<T: Send + 'static>(
+    core: &Core,
+    id: HookId,
+    encode: impl FnOnce(Match) -> T + Send + 'static,
+) -> Result<Option<T>, ArchiveError> {
+    let deadline = Instant::now() + TIMEOUT;
+    read(core, TIMEOUT, move |store| {
+        Ok(search::fetch(store, id, deadline)?.map(encode))
+    })
+    .await
+}
+
+async fn find(
+    core: &Core,
+    wanted: Wanted,
+    period: RangeInclusive<u64>,
+) -> Result<Value, ArchiveError> {
+    let deadline = Instant::now() + SEARCH_LIMIT;
+    read(core, TIMEOUT, move |store| {
+        let found = search::search(store, &wanted, &period, deadline)?;
+        let hooks: Vec<Value> = found.hooks.iter().map(|hook| view(hook, false)).collect();
+        Ok(json!({
+            "hooks": hooks,
+            "complete": found.stopped_at_ms.is_none(),
+            "searched_from": found.stopped_at_ms.unwrap_or(*period.start()),
+        }))
+    })
+    .await
+}
+
+/// Uses the field names of `GET /v1/hooks/{id}`.
+fn view(Match { line, object }: &Match, with_body: bool) -> Value {
+    let text = |text: &Text<'_>| String::from_utf8_lossy(&text.0).into_owned();
+    let verification =
+        VerificationName::serialize(&line.verification, serde_json::value::Serializer);
+    let mut view = json!({
+        "id": line.id.to_string(),
+        "received_at": line.received_at,
+        "tenant": text(&line.tenant),
+        "source": text(&line.source),
+        "method": text(&line.method),
+        "target": text(&line.target),
+        "content_type": text(&line.content_type),
+        "size": line.body.0.len(),
+        "dedupe_key": line.dedupe_key.as_ref().map(text),
+        "verification": verification.ok(),
+        "client": line.client,
+        "object": object,
+    });
+    if with_body {
+        let headers = line.headers.iter();
+        view["headers"] = headers
+            .map(|(name, value)| json!([text(name), text(value)]))
+            .collect();
+        view["body_base64"] = STANDARD.encode(&line.body.0).into();
+    }
+    view
+}

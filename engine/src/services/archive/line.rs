@@ -1,0 +1,144 @@
+//! One archived hook as a line of JSON. Pure.
+
+use std::borrow::Cow;
+use std::net::SocketAddr;
+
+use ankusa_wal::format::envelope;
+use ankusa_wal::hook::Headers;
+use ankusa_wal::{Envelope, HookDraft, HookExtra, HookId, Seq, Verification};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::ingest::is_kept;
+
+/// The field names are part of the object format.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Line<'a> {
+    #[serde(serialize_with = "write_id", deserialize_with = "read_id")]
+    pub(crate) id: HookId,
+    pub(crate) received_at: u64,
+    pub(crate) tenant: Text<'a>,
+    pub(crate) source: Text<'a>,
+    pub(crate) method: Text<'a>,
+    pub(crate) target: Text<'a>,
+    pub(crate) content_type: Text<'a>,
+    pub(crate) dedupe_key: Option<Text<'a>>,
+    #[serde(with = "VerificationName")]
+    pub(crate) verification: Verification,
+    pub(crate) client: SocketAddr,
+    pub(crate) headers: Vec<(Text<'a>, Text<'a>)>,
+    pub(crate) body: Text<'a>,
+}
+
+/// Bytes that are written as a JSON string if they are text, and as `{"base64": …}` otherwise.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Text<'a>(pub(crate) Cow<'a, [u8]>);
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Encoded {
+    Text(String),
+    Binary { base64: String },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Verification", rename_all = "lowercase")]
+pub(crate) enum VerificationName {
+    None,
+    Verified,
+    Flagged,
+}
+
+impl<'a> Line<'a> {
+    pub(super) fn of(hook: &Envelope<'a>) -> Line<'a> {
+        let text = |bytes: &'a [u8]| Text(bytes.into());
+        // Ingest has removed credentials already. A replayed record may come from another writer.
+        let headers = hook.headers().filter(|(name, _)| is_kept(name));
+        Line {
+            id: hook.id,
+            received_at: hook.received_at_ms,
+            tenant: text(hook.tenant),
+            source: text(hook.source),
+            method: text(hook.method),
+            target: text(hook.target),
+            content_type: text(hook.content_type),
+            dedupe_key: hook.dedupe_key.map(text),
+            verification: hook.verification,
+            client: hook.client,
+            headers: headers
+                .map(|(name, value)| (text(name), text(value)))
+                .collect(),
+            body: text(hook.body),
+        }
+    }
+
+    /// Encodes the hook for the WAL. It keeps its dedupe key, from which the idempotency key is
+    /// derived, but does not claim the key again.
+    pub(super) fn to_envelope(&self) -> Vec<u8> {
+        let draft = HookDraft {
+            id: self.id,
+            received_at_ms: self.received_at,
+            tenant: &self.tenant.0,
+            source: &self.source.0,
+            method: &self.method.0,
+            target: &self.target.0,
+            headers: self,
+            content_type: &self.content_type.0,
+            body: &self.body.0,
+            dedupe_key: self.dedupe_key.as_ref().map(|key| &*key.0),
+            dedupe_ttl_s: 0,
+            verification: self.verification,
+            client: self.client,
+            extra: HookExtra::default(),
+        };
+        let mut bytes = vec![0; envelope::encoded_len(&draft)];
+        envelope::encode(&draft, Seq(0), &mut bytes);
+        bytes
+    }
+}
+
+impl Headers for Line<'_> {
+    fn visit(&self, each: &mut dyn FnMut(&[u8], &[u8])) {
+        for (name, value) in &self.headers {
+            each(&name.0, &value.0);
+        }
+    }
+}
+
+impl Serialize for Text<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        // JSON needs six bytes for such a character. Unlike `any`, this loop is vectorized.
+        let is_control =
+            |byte: u8| (byte < b' ') & (byte != b'\t') & (byte != b'\n') & (byte != b'\r');
+        let has_control = self
+            .0
+            .iter()
+            .fold(false, |found, byte| found | is_control(*byte));
+        match std::str::from_utf8(&self.0) {
+            Ok(text) if !has_control => to.serialize_str(text),
+            _ => Encoded::Binary {
+                base64: STANDARD.encode(&self.0),
+            }
+            .serialize(to),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Text<'_> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Ok(Text(Cow::Owned(match Encoded::deserialize(from)? {
+            Encoded::Text(text) => text.into_bytes(),
+            Encoded::Binary { base64 } => STANDARD.decode(base64).map_err(D::Error::custom)?,
+        })))
+    }
+}
+
+fn write_id<S: Serializer>(id: &HookId, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(id)
+}
+
+fn read_id<'de, D: Deserializer<'de>>(from: D) -> Result<HookId, D::Error> {
+    HookId::parse(&String::deserialize(from)?).ok_or_else(|| D::Error::custom("invalid hook id"))
+}

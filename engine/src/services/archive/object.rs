@@ -1,0 +1,214 @@
+//! Encodes and decodes an object: zstd frames of JSON lines, then an index in a skippable frame.
+//!
+//! The index has a 32-bit fingerprint of each id and dedupe key, so a lookup downloads the index
+//! and usually one frame. Never runs on a reactor core.
+
+use std::io;
+
+use ankusa_recovery::objects::BackupStore;
+use zstd::bulk::Compressor;
+use zstd::zstd_safe::CParameter;
+
+use super::ArchiveError;
+use super::layout::{Entry, Period};
+use super::line::Line;
+use crate::services::scan::dead_letters::received_ms;
+
+const LEVEL: i32 = 1;
+/// A frame ends with the line that reaches this size.
+const FRAME_BYTES: usize = 512 << 10;
+/// The limit on a frame or index that is read. The largest body is 64 MiB and doubles at most.
+const READ_BYTES_MAX: u32 = 160 << 20;
+const SKIPPABLE_MAGIC: u32 = 0x184D_2A5A;
+/// The last bytes of an object: the format and its version.
+const FORMAT: u32 = u32::from_le_bytes(*b"ANK1");
+const FOOTER_BYTES: usize = 12;
+/// The size of the first read, which covers the index of a small object.
+const TAIL_BYTES: u64 = 32 << 10;
+
+/// The CRC-32 of the concatenated parts.
+pub(super) fn fingerprint(parts: &[&[u8]]) -> u32 {
+    let mut crc = flate2::Crc::new();
+    parts.iter().for_each(|part| crc.update(part));
+    crc.sum()
+}
+
+pub(super) fn key_fingerprint(source: &[u8], key: &[u8]) -> u32 {
+    fingerprint(&[source, b"\0", key])
+}
+
+fn put_words(out: &mut Vec<u8>, words: &[u32]) {
+    out.extend(words.iter().flat_map(|word| word.to_le_bytes()));
+}
+
+fn words(bytes: &[u8]) -> Vec<u32> {
+    bytes
+        .as_chunks()
+        .0
+        .iter()
+        .map(|word| u32::from_le_bytes(*word))
+        .collect()
+}
+
+/// An object under construction. After an error it must be dropped.
+pub(super) struct Builder {
+    compressor: Compressor<'static>,
+    frames: Vec<u8>,
+    index: Vec<u8>,
+    /// The text and fingerprints of the open frame.
+    text: Vec<u8>,
+    fingerprints: Vec<u32>,
+    first_ms: u64,
+    last_ms: u64,
+}
+
+impl Builder {
+    pub(super) fn new() -> io::Result<Builder> {
+        let mut compressor = Compressor::new(LEVEL)?;
+        compressor.set_parameter(CParameter::ChecksumFlag(true))?;
+        Ok(Builder {
+            compressor,
+            frames: Vec::new(),
+            index: Vec::new(),
+            text: Vec::new(),
+            fingerprints: Vec::new(),
+            first_ms: u64::MAX,
+            last_ms: 0,
+        })
+    }
+
+    /// Adds a hook and returns its uncompressed size.
+    pub(super) fn push(&mut self, line: &Line<'_>) -> io::Result<usize> {
+        let start = self.text.len();
+        serde_json::to_writer(&mut self.text, line)?;
+        self.text.push(b'\n');
+        let size = self.text.len() - start;
+        let key = line
+            .dedupe_key
+            .as_ref()
+            .map_or(0, |key| key_fingerprint(&line.source.0, &key.0));
+        self.fingerprints.extend([fingerprint(&[&line.id.0]), key]);
+        let at_ms = received_ms(&line.id.0);
+        (self.first_ms, self.last_ms) = (self.first_ms.min(at_ms), self.last_ms.max(at_ms));
+        if self.text.len() >= FRAME_BYTES {
+            self.end_frame()?;
+        }
+        Ok(size)
+    }
+
+    fn end_frame(&mut self) -> io::Result<()> {
+        let frame = self.compressor.compress(&self.text)?;
+        let sizes = [frame.len(), self.text.len(), self.fingerprints.len() / 2];
+        put_words(&mut self.index, &sizes.map(|size| size as u32));
+        put_words(&mut self.index, &self.fingerprints);
+        self.frames.extend(frame);
+        self.text.clear();
+        self.fingerprints.clear();
+        Ok(())
+    }
+
+    /// Returns the object and the period of its hooks.
+    pub(super) fn finish(mut self) -> io::Result<(Vec<u8>, Period)> {
+        if !self.text.is_empty() {
+            self.end_frame()?;
+        }
+        let (mut bytes, size) = (self.frames, self.index.len() as u32);
+        put_words(&mut bytes, &[SKIPPABLE_MAGIC, size + FOOTER_BYTES as u32]);
+        bytes.extend(&self.index);
+        put_words(&mut bytes, &[size, fingerprint(&[&self.index]), FORMAT]);
+        Ok((bytes, self.first_ms..=self.last_ms))
+    }
+}
+
+/// The index entry of a frame.
+pub(super) struct Frame {
+    offset: u64,
+    size: u32,
+    text_size: u32,
+    /// The fingerprints of the id and the dedupe key of each line.
+    pub(super) hooks: Vec<[u32; 2]>,
+}
+
+impl Entry {
+    fn damaged(&self, cause: impl ToString) -> ArchiveError {
+        ArchiveError::Damaged {
+            path: self.path.clone(),
+            cause: cause.to_string(),
+        }
+    }
+
+    fn read(
+        &self,
+        store: &dyn BackupStore,
+        offset: u64,
+        size: u32,
+    ) -> Result<Vec<u8>, ArchiveError> {
+        if size > READ_BYTES_MAX || offset + u64::from(size) > self.size {
+            return Err(self.damaged("invalid size in the index"));
+        }
+        let mut bytes = vec![0; size as usize];
+        if store
+            .folder("")
+            .open(&self.path)?
+            .read_at(offset, &mut bytes)?
+            < bytes.len()
+        {
+            return Err(self.damaged("it is truncated"));
+        }
+        Ok(bytes)
+    }
+
+    /// Reads and verifies the index.
+    pub(super) fn frames(&self, store: &dyn BackupStore) -> Result<Vec<Frame>, ArchiveError> {
+        let start = self.size.saturating_sub(TAIL_BYTES);
+        let mut tail = self.read(store, start, (self.size - start) as u32)?;
+        let footer = tail.split_off(tail.len().saturating_sub(FOOTER_BYTES));
+        let [size, checksum, FORMAT] = words(&footer)[..] else {
+            return Err(self.damaged("it is truncated, or a newer version wrote it"));
+        };
+        let offset = self
+            .size
+            .saturating_sub(u64::from(size) + FOOTER_BYTES as u64);
+        let index = match tail.len().checked_sub(size as usize) {
+            Some(start) => tail.split_off(start),
+            None => self.read(store, offset, size)?,
+        };
+        if fingerprint(&[&index]) != checksum {
+            return Err(self.damaged("the index checksum does not match"));
+        }
+        parse_index(&words(&index)).ok_or_else(|| self.damaged("invalid index"))
+    }
+
+    /// Reads and verifies one frame.
+    pub(super) fn lines(
+        &self,
+        store: &dyn BackupStore,
+        frame: &Frame,
+    ) -> Result<Vec<Line<'static>>, ArchiveError> {
+        let bytes = self.read(store, frame.offset, frame.size)?;
+        let text = zstd::bulk::decompress(&bytes, frame.text_size.min(READ_BYTES_MAX) as usize);
+        let text = text.map_err(|error| self.damaged(error))?;
+        let lines = serde_json::Deserializer::from_slice(&text).into_iter();
+        // The parser's message may quote a hook's content, so it is not passed on.
+        match lines.collect::<Result<Vec<Line<'static>>, _>>() {
+            Ok(lines) if lines.len() == frame.hooks.len() => Ok(lines),
+            _ => Err(self.damaged("a frame does not contain the indexed hooks")),
+        }
+    }
+}
+
+fn parse_index(mut words: &[u32]) -> Option<Vec<Frame>> {
+    let (mut frames, mut offset) = (Vec::new(), 0);
+    while let Some((&[size, text_size, count], rest)) = words.split_first_chunk() {
+        let hooks;
+        (hooks, words) = rest.split_at_checked(count as usize * 2)?;
+        frames.push(Frame {
+            offset,
+            size,
+            text_size,
+            hooks: hooks.as_chunks().0.to_vec(),
+        });
+        offset += u64::from(size);
+    }
+    (words.is_empty() && !frames.is_empty()).then_some(frames)
+}

@@ -1,0 +1,56 @@
+//! Runs blocking reads of the archive on side threads.
+
+use std::io;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use ankusa_recovery::objects::BackupStore;
+use ankusa_wal::Host;
+use futures_channel::oneshot;
+use futures_lite::FutureExt;
+
+use super::writer::spawn_pool;
+use super::{ArchiveError, SharedStore};
+use crate::cores::Core;
+use crate::cores::archive::{ArchiveReaders, ReadJob};
+
+const THREADS: usize = 4;
+const QUEUED_MAX: usize = 32;
+
+pub(super) fn start(store: &Arc<SharedStore>) -> io::Result<ArchiveReaders> {
+    let (readers, queue) = mpsc::sync_channel(QUEUED_MAX);
+    let store = Arc::clone(store);
+    spawn_pool("archive-read", THREADS, queue, move |job: ReadJob| {
+        job(&*store.get())
+    })?;
+    Ok(readers)
+}
+
+/// Runs `work` on a reader thread and waits for its result.
+///
+/// # Cancel safety
+/// May be dropped. Work that has not started is then skipped.
+pub(crate) async fn read<T: Send + 'static>(
+    core: &Core,
+    timeout: Duration,
+    work: impl FnOnce(&dyn BackupStore) -> Result<T, ArchiveError> + Send + 'static,
+) -> Result<T, ArchiveError> {
+    let readers = core
+        .archive
+        .borrow()
+        .clone()
+        .ok_or(ArchiveError::Disabled)?;
+    let (sender, receiver) = oneshot::channel();
+    let job: ReadJob = Box::new(move |store| {
+        if !sender.is_canceled() {
+            let _ = sender.send(work(store));
+        }
+    });
+    readers.try_send(job).map_err(|_| ArchiveError::Busy)?;
+    let timer = async {
+        core.host.sleep(timeout).await;
+        None
+    };
+    let result = async { receiver.await.ok() }.or(timer).await;
+    result.ok_or(ArchiveError::Timeout)?
+}

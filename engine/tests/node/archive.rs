@@ -1,0 +1,213 @@
+//! The archive, checked with `zstd`, `jq` and `sha256sum`.
+
+mod with_minio;
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::process::Command;
+
+use ankusa_harness::process;
+
+use super::*;
+
+const FOLDER: &str = "store: { type: local, root: archive }";
+const DISK: &str = "wal: { segment_bytes: 2 MiB }\n";
+const DUAL: &str = "wal: { type: dual, segment_bytes: 2 MiB }
+intake: { type: memory, node_id: n-1 }
+backup: { enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, store: { type: local, root: ./backup } }\n";
+const NO_SINKS: &str = "  audit: { verify: { type: none }, dedupe: { json: id }, sinks: [] }\n";
+const SMALL_BODIES: (&str, &str) = ("ANKUSA_HTTP_MAX_BODY_BYTES", "65536");
+const PENDING: &str = "ankusa_archive_pending_hooks";
+const FAILURES: &str = "ankusa_archive_failures_total";
+
+fn start(sink: &Sink, wal: &str, archive: &str, sources: &str) -> Node {
+    let settings = format!("{wal}archive: {{ {archive} }}\n");
+    Node::start_as(sink.address, &[SMALL_BODIES], &settings, sources)
+}
+
+fn edit(node: &Node, old: &str, new: &str) {
+    let text = fs::read_to_string(node.file()).unwrap();
+    assert!(text.contains(old), "{text}");
+    fs::write(node.file(), text.replace(old, new)).unwrap();
+}
+
+fn kill_and_restart(node: &mut Node) {
+    process::kill(&mut node.child).unwrap();
+    node.child = node.run_again_with(&[SMALL_BODIES]);
+    node.until("ready", || node.get("/ready").0 == 200);
+}
+
+fn until_wal_is_empty(node: &Node) {
+    node.until("an empty WAL", || {
+        node.get("/v1/wal").1["wal"]["hooks"] == 0
+    });
+}
+
+fn shell(node: &Node, script: &str) -> String {
+    let mut command = Command::new("bash");
+    command.args(["-o", "pipefail", "-c", script]);
+    let output = command.current_dir(node.dir.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn jq(node: &Node, filter: &str) -> BTreeSet<String> {
+    let output = shell(
+        node,
+        &format!("cat archive/*/*/*.zst | zstd -d | jq -rc '{filter}'"),
+    );
+    output.lines().map(Into::into).collect()
+}
+
+fn post_many(node: &Node, source: &str, numbers: std::ops::Range<u32>) -> BTreeSet<String> {
+    numbers
+        .map(|n| node.post(source, &json!({ "id": format!("evt {n}") })))
+        .collect()
+}
+
+/// Repeats a lookup that reaches its time limit on a busy host.
+fn look_up(node: &Node, path: &str) -> (u16, Value) {
+    let is_final = |(status, body): &(u16, Value)| {
+        *status != 503 && (body["complete"] != false || body["hooks"] != json!([]))
+    };
+    let get = || Some(node.get(&format!("/v1/archive/hooks{path}"))).filter(is_final);
+    ankusa_harness::poll(PATIENCE, get).unwrap()
+}
+
+#[test]
+fn hooks_are_readable_with_standard_tools_and_over_the_api() {
+    let sources = format!(
+        "{NO_SINKS}  token: {{ provider: gitlab, secret: CANARY-of-the-source, sinks: [] }}\n"
+    );
+    let node = start(
+        &Sink::start(422),
+        DISK,
+        &format!("roll_ms: 100, {FOLDER}"),
+        &sources,
+    );
+    let dead = node.post("app", &json!({ "text": "é\n" }));
+    let keyed = node.post("audit", &json!({ "id": "evt 1" }));
+    let mut stream = connect(node.ingest);
+    let request = b"POST /webhooks/token HTTP/1.1\r\nhost: h\r\nx-gitlab-token: CANARY-of-the-source\r\n\
+        authorization: CANARY\r\ncookie: CANARY\r\nx-event: push\r\ncontent-length: 3\r\n\r\n\xff\x00\x01";
+    stream.write_all(request).unwrap();
+    let answer: Value = serde_json::from_str(&read_answer(&mut stream).unwrap().1).unwrap();
+    let binary = answer["id"].as_str().unwrap();
+    node.until("three archived hooks", || {
+        node.metric("ankusa_archive_hooks_total") >= 3.0
+    });
+
+    assert_eq!(
+        jq(&node, ".id"),
+        [dead, keyed.clone(), binary.into()].into()
+    );
+    let bodies = [
+        r#"{"text":"é\n"}"#,
+        r#"{"id":"evt 1"}"#,
+        r#"{"base64":"/wAB"}"#,
+    ];
+    assert_eq!(jq(&node, ".body"), bodies.map(String::from).into());
+    assert!(jq(&node, ".").iter().all(|line| !line.contains("CANARY")));
+    for line in shell(&node, "sha256sum archive/*/*/*").lines() {
+        assert!(
+            line.ends_with(&format!("-tested-{}.ndjson.zst", &line[..64])),
+            "{line}"
+        );
+    }
+
+    let hook = look_up(&node, &format!("/{binary}?body=true")).1;
+    assert_eq!(hook["body_base64"], "/wAB");
+    assert_eq!(hook["headers"], json!([["x-event", "push"]]));
+    let found = look_up(&node, "?source=audit&key=evt%201").1;
+    assert_eq!(found["hooks"][0]["id"], keyed);
+    assert!(found["hooks"][0]["headers"].is_null());
+    let doc = node.get("/openapi.json").1;
+    for (name, value) in [("ArchivedHook", &hook), ("ArchiveSearch", &found)] {
+        described::agrees(&doc, &doc["components"]["schemas"][name], value, name);
+    }
+    assert_eq!(
+        look_up(&node, "?source=app&key=evt%201").1["hooks"],
+        json!([])
+    );
+    assert_eq!(
+        look_up(&node, &format!("/{}000000000000", &keyed[..24])).0,
+        404
+    );
+    for (query, key) in [("?key=k", "source"), ("?source=a&key=k&since=x", "since")] {
+        let (status, error) = look_up(&node, query);
+        assert_eq!((status, &error["key"]), (400, &json!(key)));
+    }
+}
+
+#[test]
+fn archive_is_complete_after_host_loss() {
+    let removed = NO_SINKS.replace("audit", "removed");
+    let archive = format!("roll_ms: 100, {FOLDER}");
+    let mut node = start(
+        &Sink::start(200),
+        DUAL,
+        &archive,
+        &format!("{NO_SINKS}{removed}"),
+    );
+    let mut ids = post_many(&node, "app", 0..5);
+    until_wal_is_empty(&node);
+    shell(
+        &node,
+        "sha256sum archive/*/*/* > sums && mv archive away && touch archive",
+    );
+    // These hooks are pending in the backup, and the later ones are only in the intake log.
+    ids.extend(post_many(&node, "audit", 0..10));
+    node.ask(&["backup", "now"]);
+    for source in ["app", "audit", "removed"] {
+        ids.extend(post_many(&node, source, 10..20));
+    }
+    process::kill(&mut node.child).unwrap();
+    shell(&node, "rm -r data archive && mv away archive");
+    edit(&node, "cores: 2", "cores: 1");
+    edit(&node, &removed, "");
+    kill_and_restart(&mut node);
+    ids.extend(post_many(&node, "audit", 20..25));
+    node.until("a complete archive", || jq(&node, ".id") == ids);
+    shell(&node, "sha256sum --check sums");
+}
+
+#[test]
+fn switching_off_keeps_pending_hooks_until_they_are_written_or_expire() {
+    let archive = format!("roll_ms: 100, {FOLDER}");
+    let mut node = start(&Sink::start(200), DISK, &archive, "");
+    shell(&node, "touch archive");
+    let ids = post_many(&node, "app", 0..4);
+    node.until("a failed write", || node.metric(FAILURES) > 0.0);
+
+    edit(&node, &archive, "roll_ms: 100");
+    kill_and_restart(&mut node);
+    node.until("a warning", || {
+        node.metric(PENDING) == 4.0 && node.log().contains("archive.store is not set")
+    });
+    assert_eq!(
+        look_up(&node, "?source=a&key=k").1["error"],
+        "archive_disabled"
+    );
+    process::kill(&mut node.child).unwrap();
+    shell(&node, "rm archive && cp -a data pending");
+
+    edit(&node, "roll_ms: 100", "discard_after_ms: 0");
+    kill_and_restart(&mut node);
+    until_wal_is_empty(&node);
+    node.until("the report", || {
+        node.metric("ankusa_archive_discarded_total") == 4.0
+            && node.log().contains("will never be archived")
+    });
+    process::kill(&mut node.child).unwrap();
+    shell(&node, "rm -r data && mv pending data");
+
+    edit(
+        &node,
+        "discard_after_ms: 0",
+        &format!("enabled: false, {archive}"),
+    );
+    kill_and_restart(&mut node);
+    post_many(&node, "app", 4..6);
+    until_wal_is_empty(&node);
+    assert_eq!(jq(&node, ".id"), ids);
+}

@@ -17,6 +17,7 @@ use ankusa_drills::fleet::acceptance::{self, FleetOptions};
 use ankusa_drills::fleet::host_loss::{self, HostLossOptions};
 use ankusa_drills::fleet::operator::{self, OperatorOptions};
 use ankusa_drills::fleet::sandbox::{self, SandboxOptions};
+use ankusa_drills::fleet::soak::{self, SoakOptions};
 use ankusa_drills::power::host::{HOST_LACKS, HostLacks};
 use ankusa_drills::power::{self, PowerPlan};
 use ankusa_drills::shutdown::{self, ShutdownPlan};
@@ -68,6 +69,8 @@ enum Drill {
     Operator(OperatorOptions),
     /// Two nodes behind HAProxy: rolling restart, host loss, bucket loss, Redis failover, broker outage
     Fleet(FleetOptions),
+    /// Run mixed load and faults for a long time; memory, descriptors and disk use must stay flat
+    Soak(SoakOptions),
     /// Run a fleet until SIGTERM, for `drills/fleet up`
     #[command(hide = true)]
     FleetUp(SandboxOptions),
@@ -107,6 +110,7 @@ fn run(drill: Drill) -> Result<bool> {
         Drill::HostLoss(options) => host_loss::run(&options),
         Drill::Operator(options) => operator::run(&options),
         Drill::Fleet(options) => acceptance::run(&options),
+        Drill::Soak(options) => soak::run(&options),
         Drill::FleetUp(options) => sandbox::run(&options),
         Drill::PowerFuse(plan) => power::run(&plan),
         Drill::All(plan) => all::run(&plan),

@@ -106,6 +106,10 @@ impl Node {
         self.address
     }
 
+    pub(crate) fn process(&self) -> &Child {
+        &self.child
+    }
+
     /// Waits until `/ready` answers 200. Returns false if the node exits first.
     pub fn wait_ready(&mut self) -> Result<bool> {
         self.wait(|_| false)

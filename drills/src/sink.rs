@@ -72,6 +72,16 @@ impl Sink {
             .clone()
     }
 
+    /// Returns all deliveries and forgets them.
+    pub(crate) fn take(&self) -> Vec<Delivered> {
+        std::mem::take(
+            &mut self
+                .delivered
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
+    }
+
     /// Takes no more connections.
     pub fn stop(&self) {
         self.server.stop();

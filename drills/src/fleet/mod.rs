@@ -13,6 +13,7 @@ mod provider;
 mod replace;
 pub mod sandbox;
 mod servers;
+pub mod soak;
 mod verdict;
 
 use std::fmt;

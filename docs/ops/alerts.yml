@@ -34,7 +34,7 @@ groups:
         annotations: { summary: "{{ $labels.instance }} is overloaded and rejecting hooks; check disk latency and CPU" }
       - alert: AnkusaDiskSoonFull
         # Adjust the margin of 5 GB to your ingest rate.
-        expr: ankusa_store_free_bytes < ankusa_store_min_free_bytes + 5e9
+        expr: ankusa_store_free_bytes < ankusa_store_min_free_bytes + 5e9 unless ankusa_store_slots == 0
         for: 5m
         labels: { severity: page }
         annotations: { summary: "{{ $value | humanize1024 }}B free for the store of {{ $labels.instance }}" }

@@ -5,7 +5,9 @@
 //! ([`verify`]). Every adapter passes one suite of cases: `tests/conformance`. Knows nothing of the rest
 //! of the product: plain integers and bytes go in and come out.
 //!
-//! Deliberately absent: retries (one attempt per publish; the caller owns every retry), the
+//! [`producer`] publishes for the broker sinks, with the same client libraries.
+//!
+//! Absent from the adapters: retries (one attempt per publish; the caller owns every retry), the
 //! breaker, the meaning of a record's bytes, and any creation, change or deletion of a topic.
 //!
 //! Runs: [`log::Publisher`] on a reactor core, never blocking it; everything else is asked there
@@ -16,6 +18,7 @@ pub mod jetstream;
 pub mod kafka;
 pub mod log;
 pub mod memory;
+pub mod producer;
 pub mod record;
 pub mod verify;
 

@@ -13,6 +13,7 @@ mod dlq;
 mod guard;
 mod hooks;
 mod input;
+mod no_wal;
 mod purge;
 mod replays;
 mod reply;
@@ -102,6 +103,7 @@ impl Admin {
         let token = core.config.borrow().admin.token.clone();
         guard::check(request.headers(), token.as_ref())?;
         let (route, names) = routes::find(request.method().as_str(), request.uri().path())?;
+        no_wal::check(&core.config.borrow(), route)?;
         let query = Query::parse(request.uri().query().unwrap_or_default(), route.query)?;
         if !route.body.is_empty() {
             return self.order(request, route, &names, token.is_some()).await;

@@ -195,28 +195,35 @@ async fn sink_view(core: &Rc<Core>, source: &SourceConfig, sink: &str) -> Result
         .find(|s| s.name == sink)
         .map(|s| &s.kind);
     Ok(json!({
-        "tenant": source.tenant,
-        "source": source.name,
-        "sink": sink,
-        "type": match kind {
-            Some(SinkKind::Http(_)) => "http",
-            Some(SinkKind::File { .. }) => "file",
-            Some(SinkKind::Log) | None => "log",
-        },
-        "paused": all.is_paused,
-        "waiting": all.waiting,
-        "in_flight": all.in_flight,
-        "breaker": BREAKER_WORDS[usize::from(all.breaker)],
-        "next_probe_at": all.next_probe_at_ms,
-        "retry_after_until": all.retry_after_until_ms,
-        "last_failure": last.map(|last| last.cause.to_string()),
-        "last_error": last.and_then(|last| last.error.as_ref()),
-        "last_failure_at": last.map(|last| last.at_ms),
-    }))
+            "tenant": source.tenant,
+            "source": source.name,
+            "sink": sink,
+            "type": match kind {
+                Some(SinkKind::Http(_)) => "http",
+                Some(SinkKind::File { .. }) => "file",
+    Some(SinkKind::Broker(broker)) => broker.type_name(),
+    Some(SinkKind::Log) | None => "log",
+            },
+            "paused": all.is_paused,
+            "waiting": all.waiting,
+            "in_flight": all.in_flight,
+            "breaker": BREAKER_WORDS[usize::from(all.breaker)],
+            "next_probe_at": all.next_probe_at_ms,
+            "retry_after_until": all.retry_after_until_ms,
+            "last_failure": last.map(|last| last.cause.to_string()),
+            "last_error": last.and_then(|last| last.error.as_ref()),
+            "last_failure_at": last.map(|last| last.at_ms),
+        }))
 }
 
 fn load(core: &Rc<Core>, key: &[String; 3]) -> SinkLoad {
     let mut all = SinkLoad::default();
+    if let Some(direct) = &core.direct
+        && let Some(state) = direct.sink_state(&key[1], &key[2])
+    {
+        all.in_flight = state.in_flight.into();
+        all.last_failure = state.last_failure;
+    }
     for shard in core.shards.borrow().iter() {
         let Some(no) = number(shard, key) else {
             continue;

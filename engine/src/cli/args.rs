@@ -106,6 +106,15 @@ pub enum Command {
         /// The shell
         shell: clap_complete::Shell,
     },
+    /// Write the manual pages of all commands
+    #[command(
+        hide = true,
+        after_help = "Example: ankusa man /usr/local/share/man/man1"
+    )]
+    Man {
+        /// The output directory, created if missing
+        dir: PathBuf,
+    },
 }
 
 /// `recover`; the store must not be in use.

@@ -131,6 +131,10 @@ fn command(cli: Cli, matches: &ArgMatches, out: &mut impl Write) -> io::Result<E
         Command::Version => {
             writeln!(out, "ankusa {}", env!("CARGO_PKG_VERSION")).map(|()| Exit::Ok)
         }
+        Command::Man { dir } => {
+            std::fs::create_dir_all(&dir)?;
+            clap_mangen::generate_to(parser(), dir).map(|()| Exit::Ok)
+        }
         Command::Completions { shell } => {
             // Into memory first: the generator panics when it cannot write.
             let mut script = Vec::new();

@@ -13,6 +13,8 @@ const OWN: u64 = 256;
 const PER_CORE: u64 = 64;
 /// Segments, checkpoints and dedupe rows being written, moved and read.
 const PER_SHARD: u64 = 16;
+/// Sockets and wakeup pipes of one client of broker sinks.
+const PER_BROKER_CLIENT: u64 = 32;
 /// One connection is kept open for so many deliveries in flight.
 const DELIVERIES_PER_IDLE: u64 = 4;
 
@@ -42,7 +44,11 @@ impl Shares {
 pub fn share_out(limit: u64, config: &Config, cores: usize, shards: usize) -> Shares {
     let sinks = config.sources.iter().flat_map(|source| &source.sinks);
     let files = sinks.filter(|sink| matches!(sink.kind, SinkKind::File { .. }));
-    let own = OWN + PER_CORE * cores as u64 + PER_SHARD * shards as u64 + files.count() as u64;
+    let own = OWN
+        + PER_CORE * cores as u64
+        + PER_SHARD * shards as u64
+        + files.count() as u64
+        + PER_BROKER_CLIENT * broker_clients(config);
     // Fewer than that are too few in any case: half of them still serve more than one client.
     let left = limit - own.min(limit / 2);
     let wanted = config.http.limits.connections;
@@ -55,6 +61,16 @@ pub fn share_out(limit: u64, config: &Config, cores: usize, shards: usize) -> Sh
         connections,
         deliveries: (rest - rest.div_ceil(DELIVERIES_PER_IDLE + 1)).max(1),
     }
+}
+
+/// The number of clients that the broker sinks of the file need.
+fn broker_clients(config: &Config) -> u64 {
+    let sinks = config.sources.iter().flat_map(|source| &source.sinks);
+    let keys = sinks.filter_map(|sink| match &sink.kind {
+        SinkKind::Broker(broker) => Some(broker.client_key),
+        _ => None,
+    });
+    keys.collect::<std::collections::HashSet<_>>().len() as u64
 }
 
 /// What is said where the configuration asks for more than `shares`.

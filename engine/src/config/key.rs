@@ -263,7 +263,7 @@ impl Key {
                 // A URL may hold a password or a token.
                 Err(why)
                     if rule.show == super::text::Show::Origin
-                        || (text.contains("://") && text.contains('@')) =>
+                        || (text.contains(':') && text.contains('@')) =>
                 {
                     Err(Fault::NotValid {
                         got: "its value".into(),

@@ -17,6 +17,7 @@ mod expand;
 pub mod files;
 mod key;
 mod load;
+mod no_wal;
 mod not_built;
 mod print;
 mod problem;

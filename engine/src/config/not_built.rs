@@ -44,32 +44,11 @@ pub(super) fn covers(row: &NotBuilt, pattern: &str) -> bool {
 
 /// The list.
 pub(super) const NOT_BUILT: &[NotBuilt] = &[
-    word(
-        "wal.type",
-        "none",
-        "none is not in this version yet; use disk or dual",
-    ),
-    #[cfg(not(feature = "kafka"))]
-    word(
-        "intake.type",
-        "kafka",
-        "this binary was built without the kafka feature",
-    ),
     key("quarantine", "quarantine is not in this version yet"),
     key("rate_limits", "rate limits are not in this version yet"),
     word(
         "sources.*.on_verify_failure",
         "quarantine",
         "quarantine is not in this version yet; use reject or accept_flag",
-    ),
-    word(
-        "sources.*.sinks.#.type",
-        "kafka",
-        "the kafka sink is not in this version yet; use http, file or log",
-    ),
-    word(
-        "sources.*.sinks.#.type",
-        "jetstream",
-        "the jetstream sink is not in this version yet; use http, file or log",
     ),
 ];

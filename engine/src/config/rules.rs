@@ -85,6 +85,9 @@ pub(super) fn check(c: &Config, values: &Values) {
     if c.wal.kind == WalType::Dual {
         dual(c, &r);
     }
+    if !c.has_wal() {
+        super::no_wal::check(c, &super::values::Reader::new(values));
+    }
     if c.backup.enabled {
         r.required(
             "backup.store",
@@ -367,37 +370,40 @@ fn kafka(kafka: &KafkaConfig, r: &Rules<'_>) {
         "intake.type",
         "intake.type is kafka",
     );
+    kafka_client(kafka, "intake.kafka", "intake.type", r.values);
+}
+
+/// Checks the Kafka connection at `path`, of the intake log or a sink. `type_key` selects Kafka.
+pub(super) fn kafka_client(kafka: &KafkaConfig, path: &str, type_key: &str, values: &Values) {
+    let r = Rules { values };
+    r.check(&[type_key], cfg!(feature = "kafka"), || {
+        "this binary was built without the kafka feature".into()
+    });
     let Some(sasl) = &kafka.sasl else { return };
-    let mechanism = "intake.kafka.sasl.mechanism";
+    let key = |name: &str| format!("{path}.sasl.{name}");
+    let mechanism = &key("mechanism");
     let (password, file) = (sasl.password.is_some(), sasl.token_file.is_some());
     if sasl.mechanism == SaslMechanism::Oauthbearer {
         r.required(
-            "intake.kafka.sasl.token_file",
+            &key("token_file"),
             password || file,
             mechanism,
             "oauthbearer needs a token, here or in password",
         );
         r.check(
-            &["intake.kafka.sasl.token_file", "intake.kafka.sasl.password"],
+            &[&key("token_file"), &key("password")],
             !(password && file),
             || "conflicts with password; set only one of them".into(),
         );
         return;
     }
     let why = "the mechanism needs a user and a password";
-    r.required(
-        "intake.kafka.sasl.username",
-        !sasl.username.is_empty(),
-        mechanism,
-        why,
-    );
-    r.required("intake.kafka.sasl.password", password, mechanism, why);
-    r.check(
-        &["intake.kafka.sasl.extensions"],
-        sasl.extensions.is_empty(),
-        || "requires the mechanism oauthbearer".into(),
-    );
-    r.check(&["intake.kafka.sasl.token_file"], !file, || {
+    r.required(&key("username"), !sasl.username.is_empty(), mechanism, why);
+    r.required(&key("password"), password, mechanism, why);
+    r.check(&[&key("extensions")], sasl.extensions.is_empty(), || {
+        "requires the mechanism oauthbearer".into()
+    });
+    r.check(&[&key("token_file")], !file, || {
         "applies only to the mechanism oauthbearer".into()
     });
 }

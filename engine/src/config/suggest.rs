@@ -61,7 +61,6 @@ pub(super) const FOREIGN: &[(&str, &str)] = &[
         "source_store",
         "sources are defined in this file; remove it",
     ),
-    ("wal.publish_timeout_ms", "use intake.publish_timeout_ms"),
     ("wal.segment_size", "use wal.segment_bytes"),
     ("wal.fsync", "use wal.sync"),
     (
@@ -102,6 +101,15 @@ pub(super) const FOREIGN: &[(&str, &str)] = &[
         "sources.*.sinks.#.timeout",
         "use sources.<name>.sinks[].timeout_ms",
     ),
+    ("sources.*.sinks.#.publish_timeout_ms", "use timeout_ms"),
+    (
+        "sources.*.sinks.#.max_message_bytes",
+        "use max_record_bytes",
+    ),
+    (
+        "sources.*.sinks.#.inline_max_bytes",
+        "every message contains the whole body; remove it",
+    ),
     ("sources.*.sinks.#.id", "use sources.<name>.sinks[].name"),
     ("tls", "use http.tls"),
     ("retry", "use dispatch.retry, or sources.<name>.retry"),
@@ -118,7 +126,6 @@ pub(super) fn foreign(pattern: &str) -> Option<&'static str> {
 
 /// Words of other Ankusa receivers, with what to say.
 const FOREIGN_WORDS: &[(&str, &str, &str)] = &[
-    ("sources.*.sinks.#.type", "nats", "use jetstream"),
     (
         "sources.*.sinks.#.type",
         "rabbitmq",

@@ -19,6 +19,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
         sources::KEYS,
         verify::KEYS,
         sinks::KEYS,
+        super::broker_sinks::KEYS,
         intake::KEYS,
         super::areas::archive::KEYS,
     ];

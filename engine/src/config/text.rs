@@ -189,9 +189,7 @@ pub(super) static SASL_EXTENSION: Rule = rule(
 /// Kafka brokers.
 pub(super) static BROKER: Rule = rule("host:port", "^.+:[0-9]{1,5}$", |t| {
     if t.contains("://") {
-        return Err(
-            "remove the prefix, and configure TLS and SASL with intake.kafka.ssl and intake.kafka.sasl",
-        );
+        return Err("remove the prefix, and configure TLS and SASL with the ssl and sasl keys");
     }
     when(host_port(t))
 });

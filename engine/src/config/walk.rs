@@ -437,9 +437,14 @@ impl Walker<'_> {
         let mut pairs: Vec<(String, Secret)> = Vec::new();
         for (name, at, node) in entries {
             let below = join(path, name);
-            let lower = name.to_ascii_lowercase();
+            // Header names ignore letter case. SASL extension names do not.
+            let stored = if std::ptr::eq(names, &text::SASL_EXTENSION) {
+                name.clone()
+            } else {
+                name.to_ascii_lowercase()
+            };
             let bad = (names.check)(name).err();
-            let twice = pairs.iter().any(|(n, _)| *n == lower);
+            let twice = pairs.iter().any(|(n, _)| *n == stored);
             let fault = match (&node.data, bad) {
                 (_, Some(why)) => Some(Fault::NotValid {
                     got: format!("{name:?}"),
@@ -461,7 +466,7 @@ impl Walker<'_> {
                             let place = Place::File(node.at);
                             self.values.fault(below, place, Fault::Secret(why));
                         } else {
-                            pairs.push((lower, Secret::from(given.text.as_str())));
+                            pairs.push((stored, Secret::from(given.text.as_str())));
                         }
                     }
                     None

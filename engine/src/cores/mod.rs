@@ -98,6 +98,8 @@ pub struct Core {
     pub asks: Asks,
     /// The admin port, on the core that serves it.
     pub admin: RefCell<Option<WebServer>>,
+    /// Replaces the shards under `wal.type: none`.
+    pub(crate) direct: Option<Rc<crate::delivery::direct::Direct>>,
     pub(crate) server: RefCell<Option<Arc<Gauges>>>,
     pub(crate) is_serving: Cell<bool>,
     pub(crate) stopping: Cell<bool>,

@@ -3,6 +3,7 @@
 //!
 //! May import: `ingest` and the modules below it.
 
+pub(crate) mod direct;
 pub mod dispatch;
 mod replay_id;
 pub mod sinks;

@@ -6,6 +6,7 @@
 //!
 //! May import: `commit` and the modules below it.
 
+mod acceptor;
 mod answers;
 mod certificates;
 mod endpoint;
@@ -24,6 +25,7 @@ pub mod verify;
 #[doc(hidden)]
 pub use crate::released::in_ingest::*;
 
+pub(crate) use acceptor::{Acceptor, DirectDelivery};
 pub use answers::refusal;
 pub(crate) use answers::starting;
 pub(crate) use certificates::DOWNLOAD_BYTES_MAX;
@@ -31,6 +33,8 @@ pub use certificates::Fetch;
 pub use headers::is_kept;
 pub use item::{Dedupe, IngestItem};
 pub use mint::Minter;
-pub use pipeline::{Ingest, IngestLimits, IngestParts, Observer, Readiness, ReadyProbe};
+pub use pipeline::{
+    Ingest, IngestLimits, IngestParts, Observer, PipelineParts, Readiness, ReadyProbe,
+};
 pub use screen::Screening;
 pub use sources::{Route, Source, SourceTable};

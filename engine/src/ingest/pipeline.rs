@@ -7,6 +7,7 @@ use ankusa_net::server::{Doubt, Handler, Head, HeadDecision, Refusal, Request, R
 use ankusa_wal::hook::Verification;
 use ankusa_wal::{Disk, HookId, Host};
 
+use super::acceptor::Acceptor;
 use super::answers;
 use super::fingerprint;
 use super::item::{Dedupe, IngestItem};
@@ -69,7 +70,7 @@ pub struct Ingest<D: Disk> {
     host: Rc<dyn Host>,
     sources: RefCell<Rc<SourceTable>>,
     claims: Rc<dyn ClaimStore>,
-    commit: Commit<D>,
+    commit: Acceptor<D>,
     minter: Minter,
     hash_key: [u8; 16],
     limits: Cell<IngestLimits>,
@@ -80,16 +81,19 @@ pub struct Ingest<D: Disk> {
     closing: Cell<bool>,
 }
 
-/// What an [`Ingest`] is made of.
-pub struct IngestParts<D: Disk> {
+/// The parts of an [`Ingest`] that commits to a WAL.
+pub type IngestParts<D> = PipelineParts<Commit<D>>;
+
+/// The parts of an [`Ingest`].
+pub struct PipelineParts<C> {
     /// Time and tasks.
     pub host: Rc<dyn Host>,
     /// The sources.
     pub sources: Rc<SourceTable>,
     /// Where dedupe keys are claimed.
     pub claims: Rc<dyn ClaimStore>,
-    /// The home shard's commit.
-    pub commit: Commit<D>,
+    /// What confirms a hook before it is acknowledged.
+    pub commit: C,
     /// The core's number.
     pub core: u8,
     /// The store's hash key.
@@ -119,11 +123,16 @@ pub enum Admitted {
 impl<D: Disk> Ingest<D> {
     /// Puts the pipeline together.
     pub fn new(parts: IngestParts<D>) -> Ingest<D> {
+        Ingest::with_acceptor(parts)
+    }
+
+    /// As [`Ingest::new`], with or without a WAL.
+    pub(crate) fn with_acceptor(parts: PipelineParts<impl Into<Acceptor<D>>>) -> Ingest<D> {
         Ingest {
             host: parts.host,
             sources: RefCell::new(parts.sources),
             claims: parts.claims,
-            commit: parts.commit,
+            commit: parts.commit.into(),
             minter: Minter::new(parts.core),
             hash_key: parts.hash_key,
             limits: Cell::new(parts.limits),

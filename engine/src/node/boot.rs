@@ -30,6 +30,10 @@ pub fn prepare(config: &Config) -> Result<Prepared, String> {
         let _ = aws_lc_rs::rand::fill(bytes);
     };
     let mut home = Home::open(&config.node.data_dir, shards, random).map_err(|e| e.to_string())?;
+    if !config.has_wal() {
+        refuse_stored_data(&home)?;
+        return Ok(Prepared { home, cpus });
+    }
     let found = preflight::look(home.dir())
         .map_err(|e| format!("cannot inspect {}: {e}", home.dir().display()))?;
     let lenient = config.wal.allow_unsafe_filesystem || config.origin == Origin::Tryout;
@@ -46,6 +50,25 @@ pub fn prepare(config: &Config) -> Result<Prepared, String> {
     }
     home.grow(cpus.len() as u16).map_err(|e| e.to_string())?;
     Ok(Prepared { home, cpus })
+}
+
+/// Refuses a data directory with WAL files, whose hooks a node without a WAL would never deliver.
+fn refuse_stored_data(home: &Home) -> Result<(), String> {
+    for shard in 0..home.facts().shards {
+        let dir = home.shard_dir(ankusa_wal::ShardId(shard));
+        let mut files = std::fs::read_dir(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+        if !files.all(|file| {
+            file.and_then(|file| file.metadata())
+                .is_ok_and(|file| file.len() == 0)
+        }) {
+            return Err(format!(
+                "wal.type is none, but {} contains a WAL that may hold undelivered hooks. Deliver \
+                 them under the previous wal.type, then set node.data_dir to an empty directory",
+                home.dir().display()
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The CPUs to run on: those that this process may use, or the ones named.

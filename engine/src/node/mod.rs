@@ -142,13 +142,16 @@ pub fn serve(config: Config, log: &Log) -> Exit {
     }
     // The threads of its client, also of one that is made later, run where this one may now.
     let spared = cpus::spared(&cpus::allowed(), &cpus);
+    crate::delivery::sinks::broker_clients::set_placement(cores, &spared);
     let opened = cpus::within(&spared, || Intake::open(&config, cores));
     let intake = match opened {
         Ok(intake) => intake,
         Err(why) => return fail(&why),
     };
     // Under `dual` the promise is said when the log was seen to keep its part.
-    if intake.is_none() {
+    if !config.has_wal() {
+        tracing::info!("no WAL. A 2xx means: every sink has confirmed the hook.");
+    } else if intake.is_none() {
         let backups = config.backup.enabled.then_some(config.backup.interval_ms);
         tracing::info!(
             "{}",

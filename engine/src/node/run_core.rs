@@ -26,7 +26,8 @@ use crate::cores::reload::Place;
 use crate::cores::{Core, Flag, body_bytes_held_max};
 use crate::dedupe::claims::{ClaimStore, Desk};
 use crate::dedupe::fleet::{Fleet, FleetClient};
-use crate::ingest::{Ingest, IngestParts, SourceTable};
+use crate::delivery::direct::Direct;
+use crate::ingest::{Acceptor, DirectDelivery, Ingest, PipelineParts};
 use crate::platform::mesh::{Mesh, Port};
 use crate::platform::metrics::Registry;
 use crate::platform::runtime::CoreHost;
@@ -157,6 +158,10 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), String> {
     let ttls = config.sources.iter().filter_map(|s| s.dedupe.as_ref());
     let longest = ttls.map(|d| d.ttl_seconds).max().unwrap_or(0);
     desk.set_ttl_max(longest.max(TTL_DEFAULT_S));
+    let direct = (!config.has_wal()).then(|| {
+        let host = Rc::clone(&host) as Rc<dyn Host>;
+        Rc::new(Direct::new(host, Rc::clone(&observer.metrics)))
+    });
     let core = Rc::new(Core {
         index: start.index,
         host: Rc::clone(&host),
@@ -184,6 +189,7 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), String> {
         prepared: Place::default(),
         asks: Asks::default(),
         admin: RefCell::new(None),
+        direct,
         server: RefCell::new(None),
         is_serving: Cell::new(false),
         stopping: Cell::new(false),
@@ -202,7 +208,13 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), String> {
         make_way(&core, intake);
     }
     let sinks = Rc::new(core.sinks(&config)?);
-    let lines = open_shards(&core, &start.facts, &sinks).await?;
+    let lines = match &core.direct {
+        Some(direct) => {
+            direct.configure(&config, core.deliveries(&config, &sinks, true));
+            Vec::new()
+        }
+        None => open_shards(&core, &start.facts, &sinks).await?,
+    };
     mutations::point("boot.opened");
     restore_claims(&core).await?;
     mutations::point("boot.claims_restored");
@@ -288,15 +300,16 @@ fn sources_of(core: &Rc<Core>) -> Sources {
 
 async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<Server, String> {
     let config = Arc::clone(&core.config.borrow());
-    let home = core.home()?;
-    let sources = SourceTable::build(&config, |tenant, source, name| {
-        home.sink_no(tenant, source, name)
-            .map_err(|e| e.to_string())
-    })?;
-    sources.set_fetch(core.provider_fetch(&config));
+    let commit = match &core.direct {
+        Some(direct) => Acceptor::Sinks(Rc::clone(direct) as Rc<dyn DirectDelivery>),
+        None => Acceptor::Wal(core.home()?.commit.clone()),
+    };
+    let sources = reload::source_table(core, &config)?;
     // IMPORTANT: a hook is acked only when the numbers of its sinks are durable as well. Queued
     // records ride in groups a part at a time, so a hook could overtake them.
-    while !home.commit.flush(Duration::from_secs(5)).await {
+    while let Acceptor::Wal(commit) = &commit
+        && !commit.flush(Duration::from_secs(5)).await
+    {
         tracing::warn!(
             core = core.index,
             "still waiting for new sink names to be written to the WAL; check the disk"
@@ -305,11 +318,11 @@ async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<S
     mutations::point("boot.sinks_numbered");
     let port = Rc::clone(&core.port);
     let ready_core = Rc::clone(core);
-    let ingest = Rc::new(Ingest::new(IngestParts {
+    let ingest = Rc::new(Ingest::with_acceptor(PipelineParts {
         host: Rc::clone(&core.host) as Rc<dyn Host>,
         sources: Rc::new(sources),
         claims: Rc::clone(&core.desk) as Rc<dyn ClaimStore>,
-        commit: home.commit.clone(),
+        commit,
         core: core.index as u8,
         hash_key: start.facts.hash_key.0,
         limits: reload::ingest_limits(&config),

@@ -148,8 +148,11 @@ async fn own(core: Rc<Core>) -> Own {
     own
 }
 
-/// The state of the core's home shard, in a word.
+/// The state of the core's home shard. Without a WAL it is always `up`.
 async fn probe(core: &Rc<Core>) -> &'static str {
+    if core.direct.is_some() {
+        return "up";
+    }
     let Ok(home) = core.home() else {
         return "down";
     };

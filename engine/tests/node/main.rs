@@ -10,6 +10,9 @@ mod archive;
 
 mod backups;
 
+mod broker_sinks;
+mod no_wal;
+
 mod dual;
 
 mod consumers;

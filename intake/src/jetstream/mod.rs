@@ -10,6 +10,7 @@
 
 mod ack;
 mod connection;
+pub(crate) mod producer;
 mod publisher;
 mod read;
 mod rules;

@@ -15,6 +15,7 @@ pub mod codes;
 mod admin;
 mod head;
 mod keeper;
+pub(crate) mod producer;
 mod publisher;
 mod raw;
 mod read;

@@ -91,7 +91,7 @@ fn read(
     let mut token_given: Option<Instant> = None;
     while feed.is_read() {
         if token_given.is_none_or(|at| at.elapsed() > TOKEN_EVERY) {
-            token::give_to_consumer(&consumer, settings);
+            token::give_to_client(consumer.client(), settings);
             token_given = Some(Instant::now());
         }
         match consumer.poll(POLL_WAIT) {

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use rdkafka::bindings as sys;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::client::{Client, ClientContext};
 
 use super::settings::{ClientSettings, Sasl, SaslMechanism};
 
@@ -134,11 +134,11 @@ unsafe fn set(
     }
 }
 
-/// Gives a consumer the current token. The caller repeats this periodically, because the refresh
-/// callback of the `rdkafka` crate cannot send extensions. A failure surfaces as a consumer error.
-pub(super) fn give_to_consumer(consumer: &BaseConsumer, settings: &ClientSettings) {
-    // SAFETY: the client lives as long as `consumer`.
-    let _ = unsafe { give(consumer.client().native_ptr(), settings) };
+/// Gives a client the current token. The caller repeats this periodically, because the refresh
+/// callback of the `rdkafka` crate cannot send extensions. A failure surfaces as a client error.
+pub(super) fn give_to_client(client: &Client<impl ClientContext>, settings: &ClientSettings) {
+    // SAFETY: the native handle lives as long as `client`.
+    let _ = unsafe { give(client.native_ptr(), settings) };
 }
 
 #[cfg(test)]

@@ -6,16 +6,16 @@
 
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::time::Duration;
 
-use ankusa_intake::jetstream::{self, Auth, JetstreamLog, JetstreamSettings};
+use ankusa_intake::jetstream::{JetstreamLog, JetstreamSettings};
 use ankusa_intake::memory::{MemoryLog, MemoryOptions};
 use ankusa_intake::{AskError, IntakeLog, Publisher};
 
-use crate::config::{Config, IntakeConfig, IntakeType, Secret, files};
+use super::connection;
+use crate::config::{Config, IntakeConfig, IntakeType};
 
 #[cfg(feature = "kafka")]
-use ankusa_intake::kafka::{KafkaLog, KafkaSettings, Sasl, SaslMechanism, Tls};
+use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
 
 /// Partitions of a memory log that is made.
 const MEMORY_PARTITIONS: u32 = 8;
@@ -43,14 +43,11 @@ impl Adapter {
         match intake.kind {
             #[cfg(feature = "kafka")]
             IntakeType::Kafka => {
-                if let Some(missing) = files::missing_for_kafka(&intake.kafka) {
+                if let Some(missing) = crate::config::files::missing_for_kafka(&intake.kafka) {
                     return Err(missing);
                 }
-                let sasl = intake.kafka.sasl.iter();
-                let extensions = sasl
-                    .flat_map(|sasl| &sasl.extensions)
-                    .map(|(name, value)| (name.clone(), value.expose_str().to_owned()));
-                KafkaLog::open_with_extensions(kafka_settings(intake), extensions.collect())
+                let extensions = connection::sasl_extensions(&intake.kafka);
+                KafkaLog::open_with_extensions(kafka_settings(intake), extensions)
                     .map(Adapter::Kafka)
                     .map_err(|e| format!("intake.kafka: {e}"))
             }
@@ -153,62 +150,30 @@ pub fn memory_dir(config: &Config, intake: &IntakeConfig) -> PathBuf {
 }
 
 pub(super) fn jetstream_settings(intake: &IntakeConfig) -> JetstreamSettings {
-    let nats = &intake.jetstream;
-    let text = |secret: &Option<Secret>| secret.as_ref().map(|s| s.expose_str().to_owned());
-    let login = nats.username.clone().zip(text(&nats.password));
     JetstreamSettings {
-        servers: nats.url.split(',').map(|url| url.trim().into()).collect(),
-        stream: nats.stream.clone(),
         fleet: intake.fleet.clone(),
-        node: intake.node_id.clone(),
-        publish_timeout: Duration::from_millis(intake.publish_timeout_ms),
-        auth: login
-            .map(|(user, password)| Auth::Password(user, password))
-            .or(text(&nats.credentials).map(Auth::Credentials))
-            .or(text(&nats.token).map(Auth::Token)),
-        tls: nats.tls.clone().map(|tls| jetstream::Tls {
-            ca: tls.ca,
-            identity: tls.cert.zip(tls.key),
-        }),
+        ..connection::jetstream(
+            &intake.jetstream,
+            &intake.node_id,
+            intake.publish_timeout_ms,
+        )
     }
 }
 
 #[cfg(feature = "kafka")]
 fn kafka_settings(intake: &IntakeConfig) -> KafkaSettings {
-    let kafka = &intake.kafka;
-    let small = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
     KafkaSettings {
-        brokers: kafka.brokers.clone(),
         topic: intake.topic.clone(),
-        node: intake.node_id.clone(),
-        publish_timeout_ms: small(intake.publish_timeout_ms),
-        max_record_bytes: small(intake.max_record_bytes),
-        tls: kafka.ssl.as_ref().map(|ssl| Tls {
-            ca: ssl.ca.clone(),
-            certificate: ssl.cert.clone(),
-            key: ssl.key.clone(),
-            key_password: None,
-        }),
-        sasl: kafka.sasl.as_ref().map(|sasl| Sasl {
-            mechanism: match sasl.mechanism {
-                crate::config::SaslMechanism::Plain => SaslMechanism::Plain,
-                crate::config::SaslMechanism::ScramSha256 => SaslMechanism::ScramSha256,
-                crate::config::SaslMechanism::ScramSha512 => SaslMechanism::ScramSha512,
-                crate::config::SaslMechanism::Oauthbearer => SaslMechanism::Oauthbearer,
-            },
-            username: sasl.username.clone(),
-            password: sasl
-                .password
-                .as_ref()
-                .map_or_else(String::new, |p| p.expose_str().to_owned()),
-            token_file: sasl.token_file.clone(),
-        }),
+        max_record_bytes: u32::try_from(intake.max_record_bytes).unwrap_or(u32::MAX),
+        ..connection::kafka(&intake.kafka, &intake.node_id, intake.publish_timeout_ms)
     }
 }
 
 #[cfg(all(test, feature = "kafka"))]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use ankusa_intake::kafka::SaslMechanism;
+
     use super::*;
 
     #[test]

@@ -8,6 +8,7 @@
 //! [`Intake::open`] runs on the main thread before the cores are pinned; everything else on core 0.
 
 mod adapter;
+pub(crate) mod connection;
 mod memory;
 mod status;
 mod topic;

@@ -37,6 +37,8 @@ pub(super) static PROXY_URL: Rule = Rule {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DeliveryOptions {
     pub(crate) proxy: Option<ProxyConfig>,
+    /// `egress.brokers`.
+    brokers: Vec<String>,
     /// By source name, in the order of the source's sinks.
     sinks: HashMap<String, Vec<SinkOptions>>,
 }
@@ -85,7 +87,25 @@ impl DeliveryOptions {
             sinks.insert(name.clone(), options.collect());
         }
         let proxy = ProxyConfig::read(&root.at("egress"));
-        DeliveryOptions { proxy, sinks }
+        let brokers = root.texts("egress.brokers").unwrap_or_default();
+        DeliveryOptions {
+            proxy,
+            brokers,
+            sinks,
+        }
+    }
+
+    /// The first address of a broker sink that is not in `egress.brokers`.
+    pub fn unlisted_broker<'a>(&self, sink: &'a super::SinkConfig) -> Option<&'a str> {
+        let super::SinkKind::Broker(broker) = &sink.kind else {
+            return None;
+        };
+        let is_listed =
+            |address: &str| self.brokers.iter().any(|b| b.eq_ignore_ascii_case(address));
+        broker
+            .addresses()
+            .into_iter()
+            .find(|address| !is_listed(address))
     }
 
     /// The options of the source's sink at `index`.
@@ -142,12 +162,17 @@ impl SinkTls {
     fn read(sink: &Reader<'_>, cache: &mut TlsCache) -> Option<SinkTls> {
         let r = sink.at("tls");
         let paths = ["ca", "cert", "key"].map(|key| r.text_opt(key));
-        if paths.iter().all(Option::is_none) || r.values.faulty(&r.path) {
+        if !r.present() || sink.text("type") != "http" || r.values.faulty(&r.path) {
             return None;
         }
         let fault = |why: &str| r.fault("", Fault::Rule(why.into()));
-        if text::parse_url(&sink.text("url")).is_ok_and(|url| !url.https) {
-            fault("requires an https URL");
+        match (text::parse_url(&sink.text("url")), r.boolean("enabled")) {
+            (Ok(url), true) if !url.https => fault("requires an https URL"),
+            (Ok(url), false) if url.https => fault("cannot be disabled for an https URL"),
+            _ => {}
+        }
+        if paths.iter().all(Option::is_none) {
+            return None;
         }
         if r.has("cert") != r.has("key") {
             fault("a client certificate requires both cert and key");
@@ -155,16 +180,7 @@ impl SinkTls {
         if let Some(loaded) = cache.get(&paths) {
             return Some(loaded.clone());
         }
-        let files = ["ca", "cert", "key"].map(|key| {
-            let path = r.text_opt(key)?;
-            let report = |error| r.fault(key, Fault::Rule(format!("cannot read {path}: {error}")));
-            if path.contains("-----BEGIN") {
-                let why = "must be the path of a PEM file, not its contents";
-                r.fault(key, Fault::Rule(why.into()));
-                return None;
-            }
-            read_pem(&path).map_err(report).ok()
-        });
+        let files = ["ca", "cert", "key"].map(|key| read_pem_key(&r, key));
         if r.values.faulty(&r.path) {
             return None;
         }
@@ -188,6 +204,18 @@ impl PartialEq for SinkTls {
     fn eq(&self, other: &SinkTls) -> bool {
         self.contents_hash == other.contents_hash
     }
+}
+
+/// Reads the PEM file that `key` names, if it is set. Reports a file that cannot be read.
+pub(super) fn read_pem_key(r: &Reader<'_>, key: &str) -> Option<Secret> {
+    let path = r.text_opt(key)?;
+    let report = |error| r.fault(key, Fault::Rule(format!("cannot read {path}: {error}")));
+    if path.contains("-----BEGIN") {
+        let why = "must be the path of a PEM file, not its contents";
+        r.fault(key, Fault::Rule(why.into()));
+        return None;
+    }
+    read_pem(&path).map_err(report).ok()
 }
 
 /// Reads a PEM file, without its byte order mark.

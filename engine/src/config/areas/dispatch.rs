@@ -120,7 +120,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         1,
         100_000,
         Unit::Of("attempts"),
-        "Maximum concurrent attempts per sink, divided among the shards. Each shard gets at least one.",
+        "Maximum concurrent attempts per sink, divided among the shards. Each shard gets at least one. Broker sinks have their own `concurrency`.",
     )
     .or("32")
     .live(),
@@ -227,6 +227,12 @@ pub(in crate::config) const EGRESS_KEYS: &[Key] = &[
         "egress.allow",
         &text::EGRESS,
         "Address blocks and host names that sinks may reach regardless of `allow_http` and `allow_private`.",
+    )
+    .live(),
+    Key::texts(
+        "egress.brokers",
+        &text::BROKER,
+        "The Kafka and NATS addresses that sources created over the API may name. Broker sinks in this file need no entry.",
     )
     .live(),
     Key::text(

@@ -5,6 +5,7 @@
 
 pub(super) mod archive;
 mod backup;
+pub mod broker_sinks;
 pub mod dedupe;
 pub(super) mod dedupe_key;
 pub mod delivery;

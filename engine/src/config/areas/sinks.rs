@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use super::broker_sinks::BrokerSinkConfig;
 use super::delivery::STATUS;
 use super::dispatch::DispatchConfig;
 use super::verify::decode_whsec;
@@ -38,6 +39,8 @@ pub enum SinkKind {
     },
     /// The log.
     Log,
+    /// A Kafka topic or a JetStream subject.
+    Broker(Box<BrokerSinkConfig>),
 }
 
 /// The method of a delivery.
@@ -128,39 +131,26 @@ pub struct HttpSinkConfig {
 }
 
 const HTTP: &[&str] = &["http"];
-const KAFKA: &[&str] = &["kafka"];
-const BROKERS: &[&str] = &["kafka", "jetstream"];
 
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::word("sources.*.sinks.#.type", &["http", "file", "log", "kafka", "jetstream"], "The sink type.").required().live(),
+    Key::word("sources.*.sinks.#.type", &["http", "file", "log", "kafka", "jetstream", "nats"], "The sink type. `nats` is another name for `jetstream`.").required().live(),
     Key::text("sources.*.sinks.#.name", &text::NAME, "The sink name, unique within the source. Renaming a sink turns its undelivered hooks into dead letters.").or_computed("the type").live(),
     Key::boolean("sources.*.sinks.#.paused", "Stops deliveries to the sink. Hooks are stored until it is resumed.").or("false").live(),
     Key::text("sources.*.sinks.#.url", &text::SINK_URL, "The URL to deliver to.").required().types(HTTP).live(),
     Key::word("sources.*.sinks.#.method", &["post", "put", "patch"], "The HTTP method.").or("post").types(HTTP).live(),
-    Key::int("sources.*.sinks.#.timeout_ms", 100, 600_000, Unit::Millis, "Timeout of one attempt; at most `dispatch.attempt_timeout_ms`.").or_computed("dispatch.attempt_timeout_ms").types(HTTP).live(),
+    Key::int("sources.*.sinks.#.timeout_ms", 100, 600_000, Unit::Millis, "Timeout of one attempt; at most `dispatch.attempt_timeout_ms`.").or_computed("dispatch.attempt_timeout_ms").types(&["http", "kafka", "jetstream", "nats"]).live(),
     Key::pairs("sources.*.sinks.#.headers", &text::SINK_HEADER, "Headers to add. Their values are never shown.").types(HTTP).live(),
     Key::secrets("sources.*.sinks.#.secret", "The Standard Webhooks secret that deliveries are signed with, or up to 8 of them while they are rotated: base64, optionally prefixed with `whsec_`. Required unless `allow_unsigned`.").types(HTTP).live(),
     Key::boolean("sources.*.sinks.#.allow_unsigned", "Delivers without a signature if no secret is set.").or("false").types(HTTP).live(),
     Key::int("sources.*.sinks.#.max_response_bytes", 0, 16 << 20, Unit::Bytes, "Maximum number of response body bytes to read.").or("65536").types(HTTP).live(),
     Key::texts("sources.*.sinks.#.retry_statuses", &STATUS, "Statuses to retry in addition to the defaults, such as `[403, 404]` or `[4xx]`. By default, all failures except 400, 401, 403, 404, 410, 413 and 422 are retried.").types(HTTP).live(),
     Key::texts("sources.*.sinks.#.permanent_statuses", &STATUS, "Statuses that make the hook a dead letter, in addition to the defaults. In both lists, a single status takes precedence over a class.").types(HTTP).live(),
-    Key::map("sources.*.sinks.#.tls", "TLS settings for an https URL. The files are read at startup and at every reload.").types(HTTP).live(),
+    Key::map_or("sources.*.sinks.#.tls", "enabled", "TLS settings. `true` uses the system's CA certificates. The files are read at startup and at every reload.").types(&["http", "jetstream", "nats"]).live(),
+    Key::boolean("sources.*.sinks.#.tls.enabled", "Whether TLS is required. For an HTTP sink, it must agree with the URL.").or("true").live(),
     Key::text("sources.*.sinks.#.tls.ca", &text::PATH, "PEM file with the CA certificates to trust instead of the system's.").live(),
     Key::text("sources.*.sinks.#.tls.cert", &text::PATH, "PEM file with the client certificate, followed by its intermediates. Requires `key`.").live(),
     Key::text("sources.*.sinks.#.tls.key", &text::PATH, "PEM file with the unencrypted private key of `cert`.").live(),
     Key::text("sources.*.sinks.#.path", &text::PATH, "The output file, created if missing. Relative to the working directory.").required().types(&["file"]).live(),
-    Key::texts("sources.*.sinks.#.brokers", &text::BROKER, "The brokers.").required().types(KAFKA).live(),
-    Key::text("sources.*.sinks.#.topic", &text::TOPIC, "The topic; it must exist.").required().types(KAFKA).live(),
-    Key::text("sources.*.sinks.#.key", &text::ANY, "The key of the records.").or_computed("<tenant>/<source>").types(KAFKA).live(),
-    Key::boolean("sources.*.sinks.#.ssl", "Whether to use TLS.").or("false").types(KAFKA).live(),
-    Key::word("sources.*.sinks.#.sasl.mechanism", &["plain", "scram_sha_256", "scram_sha_512"], "The SASL mechanism.").required().live(),
-    Key::text("sources.*.sinks.#.sasl.username", &text::ANY, "The user.").required().live(),
-    Key::secret("sources.*.sinks.#.sasl.password", "The password.").required().live(),
-    Key::map("sources.*.sinks.#.sasl", "SASL authentication; off by default.").types(KAFKA).live(),
-    Key::text("sources.*.sinks.#.server", &text::NATS_URL, "The JetStream server.").required().types(&["jetstream"]).live(),
-    Key::text("sources.*.sinks.#.subject", &text::TOPIC, "The subject; a stream must cover it.").required().types(&["jetstream"]).live(),
-    Key::int("sources.*.sinks.#.inline_max_bytes", 0, 16 << 20, Unit::Bytes, "Maximum body size that is included in the message.").or("8192").types(BROKERS).live(),
-    Key::int("sources.*.sinks.#.max_record_bytes", 1 << 10, 64 << 20, Unit::Bytes, "The largest record; a larger one becomes a dead letter.").or("1000000").types(BROKERS).live(),
 ];
 
 impl SinkConfig {
@@ -174,6 +164,9 @@ impl SinkConfig {
                 "file" => SinkKind::File {
                     path: r.text("path").into(),
                 },
+                "kafka" | "jetstream" | "nats" => {
+                    SinkKind::Broker(Box::new(BrokerSinkConfig::read(r, dispatch)))
+                }
                 _ => SinkKind::Log,
             },
         }
@@ -189,16 +182,7 @@ impl HttpSinkConfig {
             r.fault("secret", Fault::Missing(": deliveries are signed by default; to send them unsigned, set allow_unsigned: \
                  true".into()));
         }
-        let timeout_ms = r.int_or("timeout_ms", || dispatch.attempt_timeout_ms);
-        if timeout_ms > dispatch.attempt_timeout_ms
-            && !r.values.faulty("dispatch.attempt_timeout_ms")
-        {
-            let why = format!(
-                "{timeout_ms} ms is more than dispatch.attempt_timeout_ms ({} ms), which would end the attempt first",
-                dispatch.attempt_timeout_ms
-            );
-            r.fault("timeout_ms", Fault::Rule(why));
-        }
+        let timeout_ms = read_timeout(r, dispatch);
         let nowhere = SinkUrl {
             https: true,
             host: UrlHost::Name(String::new()),
@@ -219,4 +203,17 @@ impl HttpSinkConfig {
             max_response_bytes: r.int("max_response_bytes"),
         }
     }
+}
+
+/// Reads `timeout_ms` of a sink.
+pub(super) fn read_timeout(r: &Reader<'_>, dispatch: &DispatchConfig) -> u64 {
+    let timeout_ms = r.int_or("timeout_ms", || dispatch.attempt_timeout_ms);
+    if timeout_ms > dispatch.attempt_timeout_ms && !r.values.faulty("dispatch.attempt_timeout_ms") {
+        let why = format!(
+            "{timeout_ms} ms is more than dispatch.attempt_timeout_ms ({} ms), which would end the attempt first",
+            dispatch.attempt_timeout_ms
+        );
+        r.fault("timeout_ms", Fault::Rule(why));
+    }
+    timeout_ms
 }

@@ -66,9 +66,17 @@ pub(in crate::config) const KEYS: &[Key] = &[
         "wal.type",
         &["disk", "dual", "none"],
         "What a 2xx guarantees. `disk`: the hook is durable on this host. `dual`: it is also \
-         confirmed in the intake log. `none` is not implemented.",
+         confirmed in the intake log. `none`: every sink has confirmed it, and nothing is stored.",
     )
     .or("disk"),
+    Key::int(
+        "wal.publish_timeout_ms",
+        100,
+        59_000,
+        Unit::Millis,
+        "With `type: none`: how long a request waits for its sinks. Must be below `http.limits.request_deadline_ms`.",
+    )
+    .or("8000"),
     Key::int(
         "wal.segment_bytes",
         1 << 20,

@@ -112,7 +112,7 @@ fn a_source_needs_a_verifier_and_a_sink() {
             "f:2:6: sources.a.sinks: is required: a list",
             "f:3:39: sources.b.sinks: is empty; add a sink or enable the archive",
             "f:4:16: sources.c.verify.type: is required: one of none, stripe, github, standard_webhooks, shopify, slack, hmac, ed25519, ecdsa, rsa, bearer, basic",
-            "f:4:29: sources.c.sinks[0].type: is required: one of http, file, log, kafka, jetstream",
+            "f:4:29: sources.c.sinks[0].type: is required: one of http, file, log, kafka, jetstream, nats",
         ],
     );
 }
@@ -127,7 +127,7 @@ fn names_and_sinks_of_a_source_are_unique_and_well_formed() {
             "f:2:55: sources.a b.sinks: is empty; add a sink or enable the archive",
             "f:3:3: sources.a.b: \"a.b\" is not a name of 1 to 64 letters, digits, - and _",
             "f:3:8: sources.\"a.b\".verify: is required: a map with a type, one of none, stripe, github, standard_webhooks, shopify, slack, hmac, ed25519, ecdsa, rsa, bearer, basic",
-            "f:3:19: sources.\"a.b\".sinks[0].type: is required: one of http, file, log, kafka, jetstream",
+            "f:3:19: sources.\"a.b\".sinks[0].type: is required: one of http, file, log, kafka, jetstream, nats",
             "f:4:56: sources.a.sinks[1].name: the name log is already used by sinks[0]; sink names must be unique within a source",
             "f:4:90: sources.a.sinks[2].name: \"ü\" is not a name of 1 to 64 letters, digits, - and _",
         ],
@@ -246,24 +246,17 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
 #[test]
 fn what_is_not_built_is_refused_in_plain_words() {
     check(
-        "wal: { type: none }\ndedupe: { scope: fleet }\nfleet: { redis_url: 'redis://x' }\nintake: { type: jetstream }\nbackup:\n  store: { type: s3, s3: { bucket: b, region: r } }\n  secondary: { type: local, root: /b }\n\nquarantine: { burst: 1 }\nrate_limits: {}\n",
+        "wal: { type: disk }\ndedupe: { scope: fleet }\nfleet: { redis_url: 'redis://x' }\nintake: { type: jetstream }\nbackup:\n  store: { type: s3, s3: { bucket: b, region: r } }\n  secondary: { type: local, root: /b }\n\nquarantine: { burst: 1 }\nrate_limits: {}\n",
         &[
-            "f:1:14: wal.type: none is not in this version yet; use disk or dual",
             "f:9:13: quarantine: quarantine is not in this version yet",
             "f:10:14: rate_limits: rate limits are not in this version yet",
         ],
     );
     check(
-        "sources: { a: { verify: { type: none }, on_verify_failure: quarantine, sinks: [ { type: kafka, brokers: 3 }, { type: jetstream } ] } }",
+        "sources: { a: { verify: { type: none }, on_verify_failure: quarantine, sinks: [ { type: log } ] } }",
         &[
             "f:1:60: sources.a.on_verify_failure: quarantine is not in this version yet; use reject or accept_flag",
-            "f:1:89: sources.a.sinks[0].type: the kafka sink is not in this version yet; use http, file or log",
-            "f:1:118: sources.a.sinks[1].type: the jetstream sink is not in this version yet; use http, file or log",
         ],
-    );
-    assert_eq!(
-        problems("sources: {}", &[("ANKUSA_WAL_TYPE", "none"),]),
-        ["ANKUSA_WAL_TYPE: wal.type: none is not in this version yet; use disk or dual",]
     );
     check(
         "wal: { type: disk }\nbackup: { enabled: true, store: { type: local, root: /b }, signing_key: k }\ndedupe: { scope: node }\n",

@@ -38,6 +38,7 @@ sources:
     sinks:
       - {{ type: http, url: 'https://h/{CANARY}?t={CANARY}', headers: {{ authorization: {secret} }}, secret: {secret} }}
       - {{ type: kafka, brokers: ['b:1'], topic: t, sasl: {{ mechanism: plain, username: u, password: {secret} }} }}
+      - {{ type: nats, servers: 'b:1', subject: s, auth: {{ nkey_seed: 'SU{CANARY}', jwt: {secret} }} }}
   b: {{ verify: {{ type: basic, username: u, password: {secret} }}, sinks: [ {{ type: log }} ] }}
   c: {{ verify: {{ type: standard_webhooks, secret: {secret} }}, sinks: [ {{ type: log }} ] }}
   d: {{ provider: meta, secret: {secret}, verify_token: {secret}, sinks: [ {{ type: log }} ] }}

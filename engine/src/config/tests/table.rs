@@ -234,7 +234,7 @@ fn the_schema_offers_nothing_that_is_not_built() {
     let at = |path: &str| schema.pointer(path).unwrap().clone();
     assert_eq!(
         at("/properties/wal/properties/type/anyOf/0/enum"),
-        json!(["disk", "dual"])
+        json!(["disk", "dual", "none"])
     );
     for area in ["quarantine", "rate_limits"] {
         assert_eq!(at(&format!("/properties/{area}/not")), json!({}));

@@ -78,6 +78,10 @@ pub enum Cause {
     Unsendable,
     /// The store does not give the hook back, or it is no longer there to be delivered.
     Unreadable,
+    /// The message exceeds the size limit of a broker sink.
+    TooLarge,
+    /// The broker reported an error.
+    Broker,
 }
 
 impl Cause {
@@ -115,6 +119,8 @@ impl Cause {
             Cause::File => "file",
             Cause::Unsendable => "unsendable",
             Cause::Unreadable => "unreadable",
+            Cause::TooLarge => "too_large",
+            Cause::Broker => "broker",
         }
     }
 }

@@ -5,7 +5,7 @@
 use ankusa_wal::state::ATTEMPTS_MAX;
 
 use super::backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
-use super::outcome::Outcome;
+use super::outcome::{Cause, Outcome};
 
 /// What to write about the row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +48,9 @@ impl Verdict {
             Outcome::Delivered => return Verdict::Delivered,
             Outcome::NotMade { .. } => return Verdict::Unchanged,
             Outcome::Permanent { cause } if sink_was_failing && cause.may_reject_every_hook() => 0,
+            Outcome::Permanent {
+                cause: Cause::TooLarge,
+            } => return dead(DeadReason::TooLarge),
             Outcome::Permanent { .. } => return dead(DeadReason::Permanent),
             Outcome::Retry { retry_after_ms, .. } => retry_after_ms.unwrap_or(0),
         };
@@ -83,6 +86,8 @@ pub enum DeadReason {
     SinkGone,
     /// A recovery brought it back, and its source is not configured: its sinks are not known.
     SourceUnknown,
+    /// The message exceeds the size limit of a broker sink.
+    TooLarge,
 }
 
 impl DeadReason {
@@ -93,6 +98,7 @@ impl DeadReason {
             DeadReason::AttemptsExhausted => 2,
             DeadReason::SinkGone => 3,
             DeadReason::SourceUnknown => 4,
+            DeadReason::TooLarge => 5,
         }
     }
 
@@ -103,6 +109,7 @@ impl DeadReason {
             DeadReason::AttemptsExhausted,
             DeadReason::SinkGone,
             DeadReason::SourceUnknown,
+            DeadReason::TooLarge,
         ]
         .into_iter()
         .find(|reason| reason.code() == code)
@@ -115,6 +122,7 @@ impl DeadReason {
             DeadReason::AttemptsExhausted => "attempts_exhausted",
             DeadReason::SinkGone => "sink_gone",
             DeadReason::SourceUnknown => "source_unknown",
+            DeadReason::TooLarge => "too_large",
         }
     }
 }

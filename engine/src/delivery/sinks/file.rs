@@ -33,8 +33,7 @@ use crossbeam_queue::ArrayQueue;
 
 use super::Delivery;
 use super::forward::ForwardRule;
-use super::message::MessageWriter;
-use super::stamp::{Signer, stamp};
+use super::message;
 use crate::delivery::dispatch::{Cause, Outcome};
 
 /// Lines waiting for one file.
@@ -192,7 +191,6 @@ pub struct FileSink {
     writer: Arc<FileWriter>,
     forward: ForwardRule,
     host: Rc<dyn Host>,
-    unsigned: Signer,
 }
 
 impl FileSink {
@@ -202,7 +200,6 @@ impl FileSink {
             writer,
             forward,
             host,
-            unsigned: Signer::default(),
         }
     }
 
@@ -211,15 +208,7 @@ impl FileSink {
     /// # Cancel safety
     /// A line that was queued is written all the same.
     pub async fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
-        let host = &*self.host;
-        let stamp = stamp(host, &self.unsigned, "", 0, delivery.hook.body, false).await;
-        let mut message = MessageWriter::begin(delivery, &self.forward, &stamp.sha256, 1);
-        while message.step() {
-            if host.must_yield() {
-                host.yield_now().await;
-            }
-        }
-        let mut line = message.finish();
+        let mut line = message::encode(&*self.host, delivery, &self.forward, 1).await;
         line.push(b'\n');
         let busy = Outcome::NotMade {
             cause: Cause::Busy,

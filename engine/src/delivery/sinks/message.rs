@@ -12,12 +12,14 @@
 
 use std::io::Write as _;
 
+use ankusa_wal::Host;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::Delivery;
 use super::forward::ForwardRule;
 use super::origin::Origin;
+use super::stamp::{Signer, stamp};
 use crate::dedupe::idempotency_key;
 
 /// The value of `v`.
@@ -25,6 +27,23 @@ pub const MESSAGE_VERSION: u32 = 1;
 
 /// Body bytes encoded per step: whole triplets, so that the pieces join without padding.
 const STEP_BYTES: usize = 48 * 1024;
+
+/// Encodes the message of a hook, yielding during a large body. Reserves `tail_bytes` of capacity.
+pub(super) async fn encode(
+    host: &dyn Host,
+    delivery: &Delivery<'_>,
+    forward: &ForwardRule,
+    tail_bytes: usize,
+) -> Vec<u8> {
+    let stamp = stamp(host, &Signer::new(&[]), "", 0, delivery.hook.body, false).await;
+    let mut message = MessageWriter::begin(delivery, forward, &stamp.sha256, tail_bytes);
+    while message.step() {
+        if host.must_yield() {
+            host.yield_now().await;
+        }
+    }
+    message.finish()
+}
 
 /// A message on its way into a buffer.
 pub struct MessageWriter<'a> {

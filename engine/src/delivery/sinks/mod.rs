@@ -2,7 +2,7 @@
 //!
 //! Owns the sinks' wire formats (the HTTP request, the message), what an answer means, and the
 //! work of an attempt. An attempt ends as one of [`Outcome`]; `Delivered` is said only when the
-//! sink has confirmed: a 2xx, a synced file, a printed line.
+//! sink has confirmed: a 2xx, a broker's acknowledgement, a synced file, a printed line.
 //!
 //! Does not: decide when to try, how often, or in which order (dispatch does), read hooks from the
 //! store, write outcomes, or remember anything of an attempt. Keeps no hook back: an attempt that
@@ -12,6 +12,8 @@
 
 mod addresses;
 mod answer;
+mod broker;
+pub(crate) mod broker_clients;
 mod file;
 mod forward;
 mod http;
@@ -34,6 +36,7 @@ use ankusa_wal::host::Host;
 use thiserror::Error;
 
 pub use answer::{judge, parse_retry_after};
+pub use broker::BrokerSink;
 pub use file::{FILE_QUEUE_BYTES_MAX, FILE_QUEUE_MAX, FileSink, FileWriters};
 pub use forward::ForwardRule;
 pub use http::HttpSink;
@@ -92,6 +95,8 @@ pub enum Sink {
     File(FileSink),
     /// The log.
     Log(LogSink),
+    /// A Kafka topic or a JetStream subject.
+    Broker(Box<BrokerSink>),
 }
 
 impl Sink {
@@ -118,6 +123,10 @@ impl Sink {
                 let writer = context.files.writer(path)?;
                 Sink::File(FileSink::new(writer, forward, Rc::clone(&context.host)))
             }
+            SinkKind::Broker(config) => {
+                let sink = BrokerSink::new(config, forward, Rc::clone(&context.host));
+                Sink::Broker(Box::new(sink))
+            }
             SinkKind::Log => Sink::Log(LogSink::with_prefix(&sink.name, forward.prefix)),
         })
     }
@@ -130,6 +139,7 @@ impl Sink {
         match self {
             Sink::Http(sink) => sink.deliver(delivery).await,
             Sink::File(sink) => sink.deliver(delivery).await,
+            Sink::Broker(sink) => sink.deliver(delivery).await.0,
             Sink::Log(sink) => sink.deliver(delivery),
         }
     }

@@ -48,5 +48,8 @@ pub(super) fn fingerprint(kind: &SinkKind, options: &SinkOptions, config: &Confi
         let tls = options.tls.as_ref().map(|tls| tls.contents_hash);
         (&http.url, secrets, tls).hash(&mut hasher);
     }
+    if let SinkKind::Broker(broker) = kind {
+        broker.client_key.hash(&mut hasher);
+    }
     hasher.finish()
 }

@@ -75,6 +75,10 @@ impl CoreSinks {
                     SinkKind::Http(http) => http.timeout_ms.saturating_add(GRACE_MS),
                     _ => config.dispatch.attempt_timeout_ms,
                 };
+                let concurrency = match &built {
+                    Sink::Broker(broker) => broker.concurrency(),
+                    _ => concurrency,
+                };
                 let plan = Plan {
                     target: Rc::new(NamedSink {
                         source: source.name.clone(),
@@ -149,13 +153,15 @@ impl Target for NamedSink {
             };
             let (outcome, error) = match &self.sink {
                 Sink::Http(http) => http.deliver_with_error(&delivery).await,
+                Sink::Broker(broker) => broker.deliver(&delivery).await,
                 other => (other.deliver(&delivery).await, None),
             };
             let hook = hook.id;
             match outcome {
                 Outcome::Delivered => {}
                 Outcome::Permanent { cause } => {
-                    tracing::warn!(source, sink, %hook, %cause, "sink rejected the hook");
+                    tracing::warn!(source, sink, %hook, %cause, error, "sink rejected the hook");
+                    self.error.set(error);
                 }
                 Outcome::Retry { cause, .. } => {
                     tracing::debug!(source, sink, %hook, %cause, error, "hook not delivered");

@@ -49,6 +49,17 @@ pub fn read(current: &Config, body_bytes_held_max: u64) -> Result<Next, ConfigEr
         Origin::File(file) => Some(file.as_path()),
     };
     let loaded = config::load(file, &Env::process())?;
+    // The file was validated for a WAL, so it may use features that this node cannot provide.
+    if loaded.config.has_wal() && !current.has_wal() {
+        return Err(ConfigError {
+            file: file.map(Into::into),
+            problems: vec![config::Problem {
+                path: "wal.type".into(),
+                place: config::Place::Default,
+                fault: config::Fault::Rule("a change from none needs a restart".into()),
+            }],
+        });
+    }
     Ok(next(current, loaded, body_bytes_held_max))
 }
 
@@ -136,15 +147,13 @@ fn merge(old: &Config, mut new: Config, diff: &Diff) -> Config {
 /// # Errors
 /// Why it cannot be made.
 pub async fn prepare(core: &Rc<Core>, config: &Arc<Config>) -> Result<Prepared, String> {
-    let home = core.home()?;
-    let sources = SourceTable::build(config, |tenant, source, name| {
-        home.sink_no(tenant, source, name)
-            .map_err(|e| e.to_string())
-    })?;
-    sources.set_fetch(core.provider_fetch(config));
+    let sources = source_table(core, config)?;
     let sinks = core.sinks(config)?;
     // Without a new sink nothing is to be written: a secret changes also where nothing can be.
-    if home.store.has_names_queued() && !home.commit.flush(FLUSH_PATIENCE).await {
+    if let Ok(home) = core.home()
+        && home.store.has_names_queued()
+        && !home.commit.flush(FLUSH_PATIENCE).await
+    {
         return Err("cannot record the new sinks in the store".into());
     }
     Ok(Prepared {
@@ -152,6 +161,20 @@ pub async fn prepare(core: &Rc<Core>, config: &Arc<Config>) -> Result<Prepared, 
         sources: Rc::new(sources),
         sinks: Rc::new(sinks),
     })
+}
+
+/// Builds the sources of a core, and numbers their sinks in its home shard.
+pub(crate) fn source_table(core: &Rc<Core>, config: &Config) -> Result<SourceTable, String> {
+    let home = config.has_wal().then(|| core.home()).transpose()?;
+    let sources = SourceTable::build(config, |tenant, source, name| match &home {
+        Some(home) => home
+            .sink_no(tenant, source, name)
+            .map_err(|e| e.to_string()),
+        // Only stored hooks refer to sinks by number.
+        None => Ok(ankusa_wal::SinkNo(0)),
+    })?;
+    sources.set_fetch(core.provider_fetch(config));
+    Ok(sources)
 }
 
 /// Puts it in place on this core.
@@ -165,6 +188,9 @@ pub fn take(core: &Rc<Core>, prepared: Prepared) {
     if let Some(ingest) = core.ingest.borrow().as_ref() {
         ingest.set_sources(sources);
         ingest.set_limits(ingest_limits(&config));
+    }
+    if let Some(direct) = &core.direct {
+        direct.configure(&config, core.deliveries(&config, &sinks, true));
     }
     for (place, shard) in core.shards.borrow().iter().enumerate() {
         let (table, limits) = core.deliveries(&config, &sinks, place == 0);

@@ -1,0 +1,22 @@
+# The initial configuration of an installed node. Check changes with `ankusa check-config`.
+# `ankusa config-reference` lists all keys. Set each ${NAME} in /etc/ankusa/ankusa.env.
+
+node:
+  data_dir: /var/lib/ankusa
+  cores: 2                   # plan 3 GiB of disk for each core
+
+http:
+  ip: 127.0.0.1              # remove the demo source before you listen on 0.0.0.0
+  port: 4000
+
+sources:
+  demo:                      # POST /webhooks/demo
+    verify: { type: none }
+    sinks:
+      - { type: file, path: /var/lib/ankusa/demo.ndjson }
+
+  # payments:
+  #   provider: stripe
+  #   secret: "${STRIPE_WHSEC}"
+  #   sinks:
+  #     - { name: app, type: http, url: "https://app.example.com/hooks", secret: "${SINK_WHSEC}" }

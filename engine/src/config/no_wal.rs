@@ -1,0 +1,78 @@
+//! The rules of `wal.type: none`.
+
+use super::problem::Fault;
+use super::values::Reader;
+use super::{Config, OnVerifyFailure, SinkKind, WalType};
+
+impl Config {
+    /// Whether the node stores hooks.
+    pub(crate) fn has_wal(&self) -> bool {
+        self.wal.kind != WalType::None
+    }
+
+    /// `wal.publish_timeout_ms`.
+    pub(crate) fn publish_timeout_ms(&self) -> u64 {
+        self.effective_value("wal.publish_timeout_ms")
+            .as_u64()
+            .unwrap_or_default()
+    }
+}
+
+/// Refuses the settings that need a WAL.
+pub(super) fn check(c: &Config, root: &Reader<'_>) {
+    let refuse = |key: &str, is_wrong: bool, why: String| {
+        if is_wrong && !root.values.faulty(key) {
+            root.fault(key, Fault::Rule(why));
+        }
+    };
+    let needs_wal = |key: &str, is_used: bool, feature: &str| {
+        refuse(
+            key,
+            is_used,
+            format!(
+                "{feature} cannot be used with wal.type: none, which stores nothing; use disk or dual"
+            ),
+        );
+    };
+    needs_wal("backup.enabled", c.backup.enabled, "backups");
+    needs_wal(
+        "source_store.type",
+        root.text("source_store.type") == "persistent",
+        "managed sources",
+    );
+    needs_wal(
+        "lifecycle.sinks",
+        root.at("lifecycle.sinks").len() > 0,
+        "lifecycle events",
+    );
+    for source in &c.sources {
+        let key = format!("sources.{}", source.name);
+        let quarantines = source.on_verify_failure == OnVerifyFailure::Quarantine;
+        needs_wal(
+            &format!("{key}.on_verify_failure"),
+            quarantines,
+            "quarantine",
+        );
+        refuse(
+            &format!("{key}.sinks"),
+            source.sinks.iter().all(|sink| sink.kind == SinkKind::Log),
+            "with wal.type: none, only the sinks keep a hook; add a sink other than log".into(),
+        );
+        for (i, sink) in source.sinks.iter().enumerate() {
+            needs_wal(
+                &format!("{key}.sinks[{i}].paused"),
+                sink.paused,
+                "a paused sink",
+            );
+        }
+    }
+    let (publish, deadline) = (
+        root.int("wal.publish_timeout_ms"),
+        c.http.limits.request_deadline_ms,
+    );
+    refuse(
+        "wal.publish_timeout_ms",
+        publish >= deadline,
+        format!("{publish} ms must be less than http.limits.request_deadline_ms ({deadline} ms)"),
+    );
+}

@@ -1,0 +1,189 @@
+//! `wal.type: none`: delivers a hook to all its sinks while the request waits.
+//!
+//! Each sink gets one attempt. There is no retry and no breaker, because the provider keeps the hook
+//! until every sink has confirmed it. The attempts run in their own task, so that the dedupe claim
+//! is settled even if the client disconnects. Each core has one instance.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_wal::format::envelope;
+use ankusa_wal::{Host, Seq, SinkName, SinkNo, TaskClass};
+use futures_lite::FutureExt;
+use futures_util::future::join_all;
+
+use super::dispatch::driver::Failure;
+use super::dispatch::{Cause, Limits, Outcome, Plan, SinkTable};
+use crate::commit::group::driver::NotTaken;
+use crate::commit::group::{Item, Remains, Verdict};
+use crate::config::Config;
+use crate::ingest::DirectDelivery;
+use crate::log_limited;
+use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric};
+
+/// Minimum time between two log lines about failed deliveries.
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// The seq of a hook that is not stored.
+const NO_SEQ: Seq = Seq(0);
+
+pub(crate) struct Direct {
+    host: Rc<dyn Host>,
+    metrics: Rc<CoreMetrics>,
+    settings: RefCell<Settings>,
+    in_flight: Cell<usize>,
+    in_flight_bytes: Cell<usize>,
+}
+
+#[derive(Default)]
+struct Settings {
+    /// By source name.
+    sinks: HashMap<Box<[u8]>, Rc<[DirectSink]>>,
+    timeout_us: u64,
+    in_flight_max: usize,
+    in_flight_bytes_max: usize,
+}
+
+struct DirectSink {
+    source: String,
+    name: String,
+    plan: Plan,
+    state: RefCell<SinkState>,
+}
+
+/// One core's view of a sink since the last reload.
+#[derive(Clone, Default)]
+pub(crate) struct SinkState {
+    pub(crate) in_flight: u32,
+    pub(crate) last_failure: Option<Failure>,
+}
+
+impl Direct {
+    /// It refuses hooks until [`Direct::configure`] is called.
+    pub(crate) fn new(host: Rc<dyn Host>, metrics: Rc<CoreMetrics>) -> Direct {
+        Direct {
+            host,
+            metrics,
+            settings: RefCell::default(),
+            in_flight: Cell::new(0),
+            in_flight_bytes: Cell::new(0),
+        }
+    }
+
+    /// Replaces the sinks and limits. Deliveries in progress keep the old sinks.
+    pub(crate) fn configure(&self, config: &Config, (table, limits): (Rc<dyn SinkTable>, Limits)) {
+        let sinks = config.sources.iter().filter_map(|source| {
+            let sinks = source.sinks.iter().map(|sink| {
+                let plan = table.plan(&SinkName {
+                    sink: SinkNo(0),
+                    tenant: source.tenant.as_bytes().into(),
+                    source: source.name.as_bytes().into(),
+                    name: sink.name.as_bytes().into(),
+                })?;
+                Some(DirectSink {
+                    source: source.name.clone(),
+                    name: sink.name.clone(),
+                    plan,
+                    state: RefCell::default(),
+                })
+            });
+            Some((source.name.as_bytes().into(), sinks.collect::<Option<_>>()?))
+        });
+        *self.settings.borrow_mut() = Settings {
+            sinks: sinks.collect(),
+            timeout_us: config.publish_timeout_ms() * 1000,
+            in_flight_max: limits.inflight_max as usize,
+            in_flight_bytes_max: limits.inflight_bytes_max as usize,
+        };
+    }
+
+    pub(crate) fn sink_state(&self, source: &str, sink: &str) -> Option<SinkState> {
+        let settings = self.settings.borrow();
+        let sinks = settings.sinks.get(source.as_bytes())?;
+        Some(
+            sinks
+                .iter()
+                .find(|s| s.name == sink)?
+                .state
+                .borrow()
+                .clone(),
+        )
+    }
+
+    /// Returns whether the sink confirmed the hook before the deadline.
+    async fn attempt(&self, sink: &DirectSink, envelope: &[u8], deadline_us: u64) -> bool {
+        let began_us = self.host.mono_us();
+        let timeout = async {
+            self.host
+                .sleep(Duration::from_micros(deadline_us.saturating_sub(began_us)))
+                .await;
+            Outcome::retry(Cause::Timeout)
+        };
+        sink.state.borrow_mut().in_flight += 1;
+        let outcome = sink.plan.target.deliver(envelope, None).or(timeout).await;
+        sink.state.borrow_mut().in_flight -= 1;
+        let (result, cause) = match outcome {
+            Outcome::Delivered => (DeliveryResult::Delivered, None),
+            Outcome::Permanent { cause } => (DeliveryResult::Permanent, Some(cause)),
+            Outcome::Retry { cause, .. } | Outcome::NotMade { cause, .. } => {
+                (DeliveryResult::Retry, Some(cause))
+            }
+        };
+        self.metrics.delivery(sink.plan.label, result);
+        let took_us = self.host.mono_us().saturating_sub(began_us);
+        self.metrics
+            .observe(Metric::DispatchAttemptDuration, took_us);
+        let Some(cause) = cause else { return true };
+        let error = sink.plan.target.take_error();
+        log_limited!(
+            warn, LOG_INTERVAL, source = sink.source, sink = sink.name, %cause, error,
+            "a sink did not confirm a hook; the request gets 503"
+        );
+        let at_ms = self.host.wall_ms();
+        sink.state.borrow_mut().last_failure = Some(Failure {
+            at_ms,
+            cause,
+            error,
+        });
+        false
+    }
+}
+
+impl DirectDelivery for Direct {
+    fn submit(self: Rc<Self>, item: Rc<dyn Item>, since_us: u64) -> Result<(), NotTaken> {
+        let settings = self.settings.borrow();
+        if self.in_flight.get() >= settings.in_flight_max
+            || self.in_flight_bytes.get() >= settings.in_flight_bytes_max
+        {
+            return Err(NotTaken::Queue);
+        }
+        let (mut hook, mut sinks) = (Vec::new(), None);
+        item.draft(&mut |draft| {
+            sinks = settings.sinks.get(draft.source).cloned();
+            hook.resize(envelope::encoded_len(draft), 0);
+            envelope::encode(draft, NO_SEQ, &mut hook);
+        });
+        // A reload may have removed the source while the request was read.
+        let sinks = sinks.ok_or(NotTaken::Queue)?;
+        let (bytes, deadline_us) = (hook.len() * sinks.len(), since_us + settings.timeout_us);
+        self.in_flight.update(|n| n + sinks.len());
+        self.in_flight_bytes.update(|n| n + bytes);
+        let direct = Rc::clone(&self);
+        let task = async move {
+            let attempts = sinks
+                .iter()
+                .map(|sink| direct.attempt(sink, &hook, deadline_us));
+            let confirmed = join_all(attempts).await;
+            direct.in_flight.update(|n| n - sinks.len());
+            direct.in_flight_bytes.update(|n| n - bytes);
+            if confirmed.contains(&false) {
+                item.settle(NO_SEQ, Verdict::StoreUnavailable, Remains::Nothing);
+            } else {
+                item.settle(NO_SEQ, Verdict::Committed, Remains::Complete);
+            }
+        };
+        self.host.spawn(TaskClass::Ingest, Box::pin(task));
+        Ok(())
+    }
+}

@@ -1,0 +1,145 @@
+//! The Kafka and JetStream sinks: one message per hook, delivered when the broker confirms it.
+//!
+//! The message is encoded on the core and published by the thread of a shared client.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ankusa_intake::producer::{Message, SendError};
+use ankusa_wal::Host;
+
+use super::broker_clients::{Client, share_of_core};
+use super::{Delivery, ForwardRule, MESSAGE_VERSION, message};
+use crate::config::broker_sinks::{BrokerConnection, BrokerSinkConfig};
+use crate::dedupe::idempotency_key;
+use crate::delivery::dispatch::{Cause, Outcome};
+
+/// A Kafka topic or a JetStream subject.
+pub struct BrokerSink {
+    config: BrokerSinkConfig,
+    destination: Arc<str>,
+    client: Arc<Client>,
+    forward: ForwardRule,
+    host: Rc<dyn Host>,
+}
+
+impl BrokerSink {
+    pub(super) fn new(
+        config: &BrokerSinkConfig,
+        forward: ForwardRule,
+        host: Rc<dyn Host>,
+    ) -> BrokerSink {
+        BrokerSink {
+            config: config.clone(),
+            destination: config.destination.as_str().into(),
+            client: Client::shared(config),
+            forward,
+            host,
+        }
+    }
+
+    /// The limit on concurrent attempts of one core.
+    pub(super) fn concurrency(&self) -> u32 {
+        share_of_core(self.config.concurrency)
+    }
+
+    /// Makes one attempt. Returns its outcome, and the error text if it failed.
+    ///
+    /// # Cancel safety
+    /// After a drop, the broker may still store the message.
+    pub(super) async fn deliver(&self, delivery: &Delivery<'_>) -> (Outcome, Option<String>) {
+        let value = message::encode(&*self.host, delivery, &self.forward, 0).await;
+        let bytes = value.len();
+        let Err(error) = self.send(delivery, value).await else {
+            return (Outcome::Delivered, None);
+        };
+        let mut text = format!("{}: {error}", self.destination);
+        let outcome = match error {
+            SendError::TooLarge(_) => {
+                text += &format!(" by a message of {bytes} bytes");
+                Outcome::Permanent {
+                    cause: Cause::TooLarge,
+                }
+            }
+            SendError::Invalid(_) => Outcome::Permanent {
+                cause: Cause::Broker,
+            },
+            SendError::Connect(_) => Outcome::retry(Cause::Connect),
+            SendError::Broker(_) => Outcome::retry(Cause::Broker),
+            SendError::Timeout(_) => Outcome::retry(Cause::Timeout),
+        };
+        (outcome, Some(text))
+    }
+
+    async fn send(&self, delivery: &Delivery<'_>, value: Vec<u8>) -> Result<(), SendError> {
+        if value.len() > self.config.max_record_bytes {
+            return Err(SendError::TooLarge(
+                "the sink's max_record_bytes is exceeded".into(),
+            ));
+        }
+        let producer = (self.client.producer(&self.config)).map_err(|error| {
+            SendError::Connect(format!("cannot start a broker client: {error}"))
+        })?;
+        let (hook, mut headers) = (&delivery.hook, headers(delivery));
+        let key = match (&self.config.connection, &self.config.key) {
+            (BrokerConnection::Kafka(_), None) => Some([hook.tenant, b"/", hook.source].concat()),
+            (BrokerConnection::Kafka(_), Some(key)) => {
+                (!key.is_empty()).then(|| key.as_bytes().to_vec())
+            }
+            (BrokerConnection::Jetstream(_), _) => {
+                headers.push(("Nats-Msg-Id", self.message_id(delivery).into_bytes()));
+                None
+            }
+        };
+        let destination = Arc::clone(&self.destination);
+        producer
+            .send(Message {
+                destination,
+                key,
+                headers,
+                value: value.into(),
+            })
+            .await
+    }
+
+    /// A stream confirms and discards a message whose id it has seen, on any subject. Only retries
+    /// of one delivery may therefore have the same id.
+    fn message_id(&self, delivery: &Delivery<'_>) -> String {
+        let mut id = delivery.hook.id.to_string();
+        if self.config.may_share_stream {
+            id.extend([":", &*self.destination]);
+        }
+        if let Some(replay) = delivery.replay_id {
+            id.extend([":replay:", replay]);
+        }
+        id
+    }
+}
+
+fn headers(delivery: &Delivery<'_>) -> Vec<(&'static str, Vec<u8>)> {
+    let hook = &delivery.hook;
+    let mut headers = vec![
+        ("ankusa_id", hook.id.to_string().into_bytes()),
+        ("ankusa_source_id", hook.source.to_vec()),
+        ("ankusa_tenant_id", hook.tenant.to_vec()),
+        (
+            "ankusa_message_version",
+            MESSAGE_VERSION.to_string().into_bytes(),
+        ),
+        (
+            "ankusa_idempotency_key",
+            idempotency_key(hook.tenant, hook.source, hook.dedupe_key, hook.id),
+        ),
+        ("content_type", b"application/json".to_vec()),
+    ];
+    headers.extend(
+        hook.dedupe_key
+            .map(|key| ("ankusa_dedupe_key", key.to_vec())),
+    );
+    headers.extend(
+        delivery
+            .replay_id
+            .map(|id| ("ankusa_replay_id", id.as_bytes().to_vec())),
+    );
+    headers
+}

@@ -1,0 +1,166 @@
+//! Kafka and JetStream sinks. Third-party Python clients read what the node published.
+
+#[cfg(feature = "kafka")]
+mod with_kafka;
+mod with_nats;
+
+use std::process::Command;
+
+use ankusa_engine::config::{self, Env};
+use base64::prelude::*;
+use serde_json::{Value, json};
+
+use crate::harness::*;
+
+/// Retries quickly and never gives up.
+const SETTINGS: &str = "wal: { segment_bytes: 16MiB }
+dispatch: { breaker_open_ms: 1s, breaker_max_open_ms: 1s, retry: { max_ms: 1s, max_attempts: 1000 } }\n";
+
+/// A source with a sink `out0`, `out1` and so on for each set of keys.
+fn source(name: &str, sinks: &[String]) -> String {
+    let sinks = sinks
+        .iter()
+        .enumerate()
+        .map(|(i, keys)| format!("{{ name: out{i}, {keys} }}"));
+    let sinks = sinks.collect::<Vec<_>>().join(", ");
+    format!("  {name}: {{ verify: none, dedupe: {{ json: id }}, sinks: [{sinks}] }}\n")
+}
+
+fn sink_path(source: &str) -> String {
+    format!("/v1/tenants/default/sources/{source}/sinks/out0")
+}
+
+fn output(command: &mut Command) -> String {
+    let done = command.output().unwrap();
+    assert!(done.status.success(), "{command:?}: {done:?}");
+    String::from_utf8(done.stdout).unwrap()
+}
+
+fn read(args: [&str; 3]) -> Vec<Value> {
+    let script = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/node/broker_sinks/read.py"
+    );
+    let lines = output(
+        Command::new("timeout")
+            .args(["120", "python3", script])
+            .args(args),
+    );
+    lines
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
+}
+
+/// Finds the message of a hook, and checks its body and common headers.
+fn message_of<'a>(messages: &'a [Value], id: &str, body: &Value) -> &'a Value {
+    let message = messages.iter().find(|m| m["value"]["id"] == id).expect(id);
+    let (value, headers) = (&message["value"], &message["headers"]);
+    assert_eq!(
+        value["body_base64"],
+        BASE64_STANDARD.encode(body.to_string())
+    );
+    for field in [
+        "id",
+        "source_id",
+        "tenant_id",
+        "idempotency_key",
+        "dedupe_key",
+        "replay_id",
+    ] {
+        assert_eq!(headers[format!("ankusa_{field}")], value[field], "{field}");
+    }
+    assert_eq!(headers["ankusa_message_version"], "1");
+    message
+}
+
+fn wait_delivered(node: &Node, id: &str) {
+    node.until("the delivery", || {
+        node.get(&format!("/v1/hooks/{id}")).0 == 404
+    });
+}
+
+fn wait_error(node: &Node, source: &str, text: &str) {
+    node.until(text, || {
+        node.get(&sink_path(source)).1["last_error"]
+            .to_string()
+            .contains(text)
+    });
+}
+
+fn wait_too_large(node: &Node, id: &str, limit: &str) {
+    node.until(limit, || {
+        let letters = node.get("/v1/dlq").1;
+        let mut letters = letters["items"].as_array().into_iter().flatten();
+        letters.any(|letter| letter["id"] == id && letter["reason"] == "too_large")
+            && node
+                .log()
+                .lines()
+                .any(|line| line.contains(id) && line.contains(limit))
+    });
+}
+
+/// Replaces text in the configuration file and reloads it.
+fn reload(node: &Node, from: &str, to: &str) {
+    let text = std::fs::read_to_string(node.file()).unwrap();
+    std::fs::write(node.file(), text.replace(from, to)).unwrap();
+    node.signal("-HUP");
+}
+
+#[test]
+fn invalid_settings_name_the_key() {
+    let (kafka, nats) = (
+        "type: kafka, brokers: 'b:1', topic: t",
+        "type: nats, servers: 'n:1', subject: s",
+    );
+    for (keys, expected) in [
+        (kafka.replace("'b:1'", "[]"), "sinks[0].brokers"),
+        (
+            format!("{kafka}, sasl: {{ mechanism: plain, username: u }}"),
+            "sinks[0].sasl.password",
+        ),
+        (
+            format!("{kafka}, ssl: {{ ca: /missing.pem }}"),
+            "ssl.ca: cannot read",
+        ),
+        (format!("{kafka}, tls: true"), "sinks[0].tls"),
+        (format!("{nats}..a"), "sinks[0].subject"),
+        (format!("{nats}.>"), "without wildcards"),
+        (
+            nats.replace("n:1", "u:hidden@n:1"),
+            "must not be in the URL",
+        ),
+        (
+            format!("{nats}, auth: {{ username: u }}"),
+            "must be set together",
+        ),
+        (
+            format!("{nats}, auth: {{ username: u, password: p, token: t }}"),
+            "set only one",
+        ),
+        (
+            format!("{nats}, auth: {{ credentials: user.creds }}"),
+            "the contents of",
+        ),
+        #[cfg(not(feature = "kafka"))]
+        (kafka.into(), "built without the kafka feature"),
+    ] {
+        let yaml = format!("sources:\n{}", source("a", &[keys]));
+        let error = config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default())
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains(expected) && !error.contains("hidden"),
+            "{yaml}{error}"
+        );
+    }
+}
+
+#[test]
+#[cfg(feature = "kafka")]
+fn sasl_extension_names_keep_their_letter_case() {
+    let keys = "type: kafka, brokers: 'b:1', topic: t, sasl: { mechanism: oauthbearer, password: t, extensions: { logicalCluster: c } }";
+    let yaml = format!("sources:\n{}", source("a", &[keys.into()]));
+    let loaded = config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default()).unwrap();
+    assert!(format!("{:?}", loaded.config.sources).contains("logicalCluster"));
+}

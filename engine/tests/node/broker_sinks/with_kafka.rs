@@ -1,0 +1,81 @@
+//! Needs the brokers of `drills/kafka up`.
+
+use super::*;
+
+const PLAIN: &str = "127.0.0.1:19091,127.0.0.1:19092,127.0.0.1:19093";
+const SECURE: &str = "127.0.0.1:19291,127.0.0.1:19292,127.0.0.1:19293";
+
+fn script(args: &[&str]) -> String {
+    output(Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../drills/kafka")).args(args))
+}
+
+#[test]
+#[ignore = "needs Kafka"]
+fn records_arrive_with_each_login_and_only_the_oversized_one_is_a_dead_letter() {
+    let topic = format!("sink-{}", std::process::id());
+    let tls = format!("{}/tls", script(&["where"]).trim());
+    let secure = |mechanism: &str, password: &str| {
+        format!(
+            "type: kafka, brokers: '{SECURE}', topic: {topic}, key: '', \
+         ssl: {{ ca: {tls}/ca.crt, cert: {tls}/client.crt, key: {tls}/client.key }}, \
+         sasl: {{ mechanism: {mechanism}, username: ankusa, password: {password} }}"
+        )
+    };
+    let token = [
+        json!({ "alg": "none" }),
+        json!({ "sub": "ankusa", "iat": 1, "exp": 4_000_000_000u64 }),
+    ]
+    .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()) + ".");
+    let wrong = secure("scram_sha_512", "mistyped") + ", timeout_ms: 1s";
+    let sources = [
+        source(
+            "open",
+            &[format!("type: kafka, brokers: '{PLAIN}', topic: {topic}")],
+        ),
+        source("plain", &[secure("plain", "secret")]),
+        source("oauth", &[secure("oauthbearer", &token.concat())]),
+        source("scram", std::slice::from_ref(&wrong)),
+    ];
+    let mut node = Node::start_as(free_port(), &[], SETTINGS, &sources.concat());
+    let post = |source: &str, n: usize| {
+        let body = json!({ "id": format!("evt_{n}"), "text": "é".repeat(500) });
+        (node.post(source, &body), body)
+    };
+
+    // A missing topic and a wrong password are retried.
+    let (mut keyed, mut unkeyed) = (vec![post("open", 0)], vec![post("scram", 0)]);
+    wait_error(&node, "open", "the topic does not exist");
+    script(&["topic", "create", &topic, "1", "max.message.bytes=10000"]);
+    wait_error(&node, "scram", "Authentication failed");
+    reload(&node, &wrong, &secure("scram_sha_512", "secret"));
+    unkeyed.extend([post("plain", 0), post("oauth", 0)]);
+    keyed
+        .iter()
+        .chain(&unkeyed)
+        .for_each(|(id, _)| wait_delivered(&node, id));
+
+    // A backlog is sent in batches that exceed the topic's limit.
+    let pause = |paused: bool| {
+        node.until("the change", || {
+            node.order("PATCH", &sink_path("open"), &json!({ "paused": paused }))
+                .0
+                == 200
+        })
+    };
+    pause(true);
+    keyed.extend((1..30).map(|n| post("open", n)));
+    let large = node.post("open", &json!("x".repeat(20_000)));
+    keyed.extend((30..60).map(|n| post("open", n)));
+    pause(false);
+    wait_too_large(&node, &large, "max.message.bytes");
+    keyed.iter().for_each(|(id, _)| wait_delivered(&node, id));
+    node.stop();
+
+    let messages = read(["kafka", PLAIN, &topic]);
+    for (hooks, key) in [(keyed, json!("default/open")), (unkeyed, Value::Null)] {
+        for (id, body) in hooks {
+            assert_eq!(message_of(&messages, &id, &body)["key"], key);
+        }
+    }
+    assert!(!node.log().contains("mistyped"));
+}

@@ -1,0 +1,194 @@
+//! The Kafka side of [`crate::producer`]. Runs on the producer's thread.
+//!
+//! A broker rejects a whole batch if the batch, or one record in it, is too large or invalid. Such
+//! records are sent again by a second client that does not batch, and only its result is permanent.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use rdkafka::ClientContext;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
+use tokio::sync::{OnceCell, oneshot};
+
+use super::settings::{ClientSettings, KafkaSettings};
+use super::{codes, token};
+use crate::ask::lock;
+use crate::log::{Class, PermanentAbout};
+use crate::producer::{Message, SendError};
+
+/// How often an OAUTHBEARER token is read again.
+const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum time between two log lines about the connection errors of one client.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+type Native = Arc<ThreadedProducer<Context>>;
+
+pub(crate) struct Client {
+    settings: Arc<ClientSettings>,
+    batched: OnceCell<Native>,
+    unbatched: OnceCell<Native>,
+}
+
+impl Client {
+    pub(crate) fn new(kafka: KafkaSettings, sasl_extensions: Vec<(String, String)>) -> Client {
+        Client {
+            settings: Arc::new(ClientSettings {
+                kafka,
+                sasl_extensions,
+            }),
+            batched: OnceCell::new(),
+            unbatched: OnceCell::new(),
+        }
+    }
+
+    pub(crate) async fn send(&self, message: &Message) -> Result<(), SendError> {
+        let batched = self
+            .batched
+            .get_or_try_init(|| async { self.open(10_000) })
+            .await?;
+        let attempt = async {
+            match produce(batched, message).await {
+                Err(SendError::TooLarge(_) | SendError::Invalid(_)) => {
+                    let unbatched = self.unbatched.get_or_try_init(|| async { self.open(1) });
+                    produce(unbatched.await?, message).await
+                }
+                result => result,
+            }
+        };
+        // The library reports its own timeout up to several seconds late.
+        let timeout = Duration::from_millis(self.settings.publish_timeout_ms.into());
+        let result = tokio::time::timeout(timeout, attempt).await;
+        result.unwrap_or_else(|_| Err(explain(batched, Code::MessageTimedOut)))
+    }
+
+    /// Creates a native client that puts at most `batch_max` records in a batch.
+    fn open(&self, batch_max: u32) -> Result<Native, SendError> {
+        let timeout_ms = self.settings.publish_timeout_ms.to_string();
+        let native: Native = (self.settings.common("producer"))
+            .set("acks", "all")
+            // Retries hide leader changes. Delivery is unordered, and idempotence would limit
+            // each partition to one batch in flight.
+            .set("enable.idempotence", "false")
+            // Records gather while earlier requests are open, so batches need no delay.
+            .set("linger.ms", "0")
+            .set("max.in.flight.requests.per.connection", "5")
+            .set("batch.num.messages", batch_max.to_string())
+            // The partitioner of the Java client.
+            .set("partitioner", "murmur2_random")
+            // The caller and the broker limit the size.
+            .set("message.max.bytes", "100000000")
+            .set("message.timeout.ms", &timeout_ms)
+            .set("request.timeout.ms", &timeout_ms)
+            .create_with_context(Context::default())
+            .map(Arc::new)
+            .map_err(|error| {
+                SendError::Connect(match error {
+                    // The full text of this error includes the value, which may be a secret.
+                    KafkaError::ClientConfig(_, _, key, _) => format!("invalid value for {key}"),
+                    other => other.to_string(),
+                })
+            })?;
+        if token::is_used(&self.settings) {
+            let (native, settings) = (Arc::clone(&native), Arc::clone(&self.settings));
+            tokio::spawn(async move {
+                loop {
+                    token::give_to_client(native.client(), &settings);
+                    tokio::time::sleep(TOKEN_INTERVAL).await;
+                }
+            });
+        }
+        Ok(native)
+    }
+}
+
+async fn produce(native: &Native, message: &Message) -> Result<(), SendError> {
+    let result = match enqueue(native, message) {
+        Ok(report) => report.await.unwrap_or(Err(Code::Fail)),
+        Err(code) => Err(code),
+    };
+    result.map_err(|code| explain(native, code))
+}
+
+fn enqueue(
+    native: &Native,
+    message: &Message,
+) -> Result<oneshot::Receiver<Result<(), Code>>, Code> {
+    let mut headers = OwnedHeaders::new_with_capacity(message.headers.len());
+    for (key, value) in &message.headers {
+        headers = headers.insert(Header {
+            key,
+            value: Some(value),
+        });
+    }
+    let (sender, report) = oneshot::channel();
+    let mut record = BaseRecord::with_opaque_to(&message.destination, Box::new(sender))
+        .payload(&message.value[..])
+        .headers(headers);
+    record.key = message.key.as_deref();
+    native.send(record).map_err(|(error, _)| code_of(&error))?;
+    Ok(report)
+}
+
+fn code_of(error: &KafkaError) -> Code {
+    error.rdkafka_error_code().unwrap_or(Code::Fail)
+}
+
+fn explain(native: &Native, code: Code) -> SendError {
+    match code {
+        Code::MessageSizeTooLarge | Code::MessageBatchTooLarge => {
+            SendError::TooLarge("the topic's max.message.bytes is exceeded".into())
+        }
+        Code::MessageTimedOut => match lock(&native.context().connection_error).clone() {
+            Some(error) => SendError::Connect(error),
+            None => SendError::Timeout(
+                "no confirmation in time; check that the topic has a leader and enough in-sync replicas".into(),
+            ),
+        },
+        _ => match codes::failure_of(code as i32).class {
+            Class::Permanent(PermanentAbout::Record) => SendError::Invalid(code.to_string()),
+            Class::NotFound => SendError::Broker("the topic does not exist".into()),
+            _ => SendError::Broker(code.to_string()),
+        },
+    }
+}
+
+/// Receives the events of a native client, on its polling thread.
+#[derive(Default)]
+struct Context {
+    /// The latest connection error since the last confirmation. Records only report a timeout.
+    connection_error: Mutex<Option<String>>,
+    logged_at: Mutex<Option<Instant>>,
+}
+
+impl ClientContext for Context {
+    fn error(&self, error: KafkaError, reason: &str) {
+        // This follows the errors of the single brokers and names no cause.
+        if code_of(&error) == Code::AllBrokersDown {
+            return;
+        }
+        *lock(&self.connection_error) = Some(reason.to_owned());
+        let mut logged_at = lock(&self.logged_at);
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
+            tracing::warn!(error = reason, "a Kafka sink cannot connect to a broker");
+        }
+    }
+}
+
+impl ProducerContext for Context {
+    type DeliveryOpaque = Box<oneshot::Sender<Result<(), Code>>>;
+
+    fn delivery(&self, result: &DeliveryResult<'_>, report: Self::DeliveryOpaque) {
+        let result = result
+            .as_ref()
+            .map(|_| ())
+            .map_err(|(error, _)| code_of(error));
+        if result.is_ok() {
+            *lock(&self.connection_error) = None;
+        }
+        // The receiver is gone after a timeout.
+        let _ = report.send(result);
+    }
+}

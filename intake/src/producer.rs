@@ -1,0 +1,126 @@
+//! Publishes single messages to any Kafka topic or JetStream subject, for the broker sinks.
+//!
+//! A producer uses the connection settings of the intake log adapters, but never their clients. It
+//! retries temporary failures until the `publish_timeout` of its settings. All its work runs on one
+//! thread that the caller provides. The caller also limits the number of open messages.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+
+use crate::jetstream::{self, JetstreamSettings};
+#[cfg(feature = "kafka")]
+use crate::kafka::{self, KafkaSettings};
+
+/// A message to publish.
+pub struct Message {
+    /// The topic or subject.
+    pub destination: Arc<str>,
+    /// The Kafka record key. JetStream ignores it.
+    pub key: Option<Vec<u8>>,
+    /// Header names and values.
+    pub headers: Vec<(&'static str, Vec<u8>)>,
+    /// The payload.
+    pub value: Bytes,
+}
+
+/// Why a message was not confirmed. Each variant has a text for the operator.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SendError {
+    /// The message exceeds a size limit.
+    #[error("{0}")]
+    TooLarge(String),
+    /// The broker permanently rejected this message for its content.
+    #[error("{0}")]
+    Invalid(String),
+    /// There is no connection. Includes TLS and authentication failures.
+    #[error("{0}")]
+    Connect(String),
+    /// The broker cannot store messages now, for example because the topic is missing.
+    #[error("{0}")]
+    Broker(String),
+    /// The broker did not answer in time. It may have stored the message.
+    #[error("{0}")]
+    Timeout(String),
+}
+
+/// Runs a producer until it is dropped. Call it on a new thread, whose CPU mask the threads of the
+/// client library inherit.
+pub type Driver = Box<dyn FnOnce() + Send>;
+
+enum Client {
+    #[cfg(feature = "kafka")]
+    Kafka(Box<kafka::producer::Client>),
+    Jetstream(Box<jetstream::producer::Client>),
+}
+
+/// A client of one cluster. It connects when it sends its first message. No method blocks.
+pub struct Producer {
+    // IMPORTANT: dropped before `_stop`, so that the driver holds the last reference. Closing a
+    // Kafka client blocks.
+    client: Arc<Client>,
+    runtime: Handle,
+    _stop: oneshot::Sender<()>,
+}
+
+impl Producer {
+    /// A Kafka producer. The `topic` and `max_record_bytes` of the settings are not used.
+    #[cfg(feature = "kafka")]
+    pub fn kafka(
+        settings: KafkaSettings,
+        sasl_extensions: Vec<(String, String)>,
+    ) -> io::Result<(Producer, Driver)> {
+        let client = kafka::producer::Client::new(settings, sasl_extensions);
+        // Without an I/O driver, handing a message to a busy thread needs no system call.
+        Producer::new(
+            Client::Kafka(Box::new(client)),
+            Builder::new_current_thread().enable_time(),
+        )
+    }
+
+    /// A JetStream producer. The `stream` and `fleet` of the settings are not used.
+    pub fn jetstream(settings: JetstreamSettings) -> io::Result<(Producer, Driver)> {
+        let client = jetstream::producer::Client::new(settings);
+        Producer::new(
+            Client::Jetstream(Box::new(client)),
+            Builder::new_current_thread().enable_all(),
+        )
+    }
+
+    fn new(client: Client, builder: &mut Builder) -> io::Result<(Producer, Driver)> {
+        let (client, runtime) = (Arc::new(client), builder.build()?);
+        let (stop, stopped) = oneshot::channel();
+        let producer = Producer {
+            client: Arc::clone(&client),
+            runtime: runtime.handle().clone(),
+            _stop: stop,
+        };
+        let driver = move || {
+            let _ = runtime.block_on(stopped);
+            drop(runtime);
+            drop(client);
+        };
+        Ok((producer, Box::new(driver)))
+    }
+
+    /// Publishes a message and waits for the broker's confirmation. Works on any executor.
+    ///
+    /// # Cancel safety
+    /// After a drop, the publish continues until its timeout.
+    pub async fn send(&self, message: Message) -> Result<(), SendError> {
+        let client = Arc::clone(&self.client);
+        let task = self.runtime.spawn(async move {
+            match &*client {
+                #[cfg(feature = "kafka")]
+                Client::Kafka(client) => client.send(&message).await,
+                // Boxed, because this future is large and would size every Kafka task too.
+                Client::Jetstream(client) => Box::pin(client.send(&message)).await,
+            }
+        });
+        task.await
+            .unwrap_or_else(|_| Err(SendError::Connect("the broker client stopped".into())))
+    }
+}

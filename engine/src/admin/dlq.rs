@@ -12,11 +12,13 @@ use std::rc::Rc;
 use ankusa_wal::state::DeadCursor;
 use serde_json::{Value, json};
 
+use super::gather::every_shard;
 use super::input::{Query, invalid};
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
-use crate::cores::ask;
-use crate::services::scan::dead_letters::{Offer, offer};
+use crate::delivery::dispatch::dead_code::StatusFilter;
+use crate::services::redrive::Wanted;
+use crate::services::scan::dead_letters::{DeadFilter, Offer, count, offer};
 
 /// A place in the list of each shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,41 +58,68 @@ impl std::fmt::Display for Places {
     }
 }
 
-/// Answers.
-pub async fn list(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Refused> {
+/// Reads the `since`, `until` and `status` of a request; `get` returns a parameter as text.
+pub(super) fn filter(
+    wanted: Wanted,
+    get: impl Fn(&str) -> Option<String>,
+) -> Result<DeadFilter, Refused> {
+    let time = |key| {
+        let parse = |text: String| {
+            let rfc3339 =
+                || u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok();
+            text.parse()
+                .ok()
+                .or_else(rfc3339)
+                .ok_or_else(|| invalid(key))
+        };
+        get(key).map(parse).transpose()
+    };
+    let (since, until) = (time("since")?, time("until")?);
+    if until.is_some() && until < since {
+        return Err(invalid("until"));
+    }
+    let status =
+        get("status").map(|text| StatusFilter::parse(&text).ok_or_else(|| invalid("status")));
+    Ok(DeadFilter {
+        wanted,
+        since,
+        until,
+        status: status.transpose()?,
+    })
+}
+
+/// Returns one page. Sink responses are included only if `is_admin`.
+pub async fn list(core: &Rc<Core>, query: &Query<'_>, is_admin: bool) -> Result<Reply, Refused> {
     let limit = query.limit()?;
-    let wanted = query.wanted()?;
+    let filter = filter(query.wanted()?, |key| query.get(key).map(str::to_owned))?;
     let places = match query.get("cursor") {
         None => Places::default(),
         Some(text) => Places::parse(text).ok_or_else(|| invalid("cursor"))?,
     };
-    let question = {
-        let places = places.clone();
-        move |core: Rc<Core>| -> ankusa_wal::host::LocalFuture<Vec<Offer>> {
-            let (wanted, places) = (wanted.clone(), places.clone());
-            Box::pin(async move {
-                let shards = core.shards.borrow().clone();
-                let mut offers = Vec::new();
-                for shard in shards {
-                    let from = places.of(shard.id.0);
-                    offers.push(offer(&*core.host, &shard, &wanted, from, limit).await);
-                }
-                offers
-            })
-        }
-    };
-    let mut offers = Vec::new();
-    for answer in ask::every_core(core, ask::PATIENCE, question).await {
-        // Without one core's letters the order would be a lie.
-        offers.extend(
-            answer.map_err(|e| {
-                Refused::unavailable("core_unavailable").with("reason", e.to_string())
-            })?,
-        );
+    let shards = every_shard(
+        core,
+        (filter.clone(), places, limit),
+        |core, shard, (filter, places, limit)| async move {
+            let total = count(&shard.store.state(), &filter.wanted);
+            (
+                total,
+                offer(&*core.host, &shard, &filter, places.of(shard.id.0), limit).await,
+            )
+        },
+    );
+    let (totals, offers): (Vec<u64>, _) = shards.await?.into_iter().unzip();
+    let (mut items, next) = merge(offers, limit);
+    if query.flag("details")? {
+        super::details::add(core, &mut items, is_admin).await?;
     }
-    let (items, next) = merge(offers, limit);
     let next = json!(next.map(|places| places.to_string()));
-    Ok(reply::page(&*core.host, &items, &format!(r#","next":{next}"#)).await)
+    let total = json!(filter.is_by_name().then(|| totals.iter().sum::<u64>()));
+    Ok(reply::page(
+        &*core.host,
+        &items,
+        &format!(r#","next":{next},"total":{total}"#),
+    )
+    .await)
 }
 
 fn merge(offers: Vec<Offer>, limit: usize) -> (Vec<Value>, Option<Places>) {

@@ -20,7 +20,7 @@ use super::waiting::waits_for;
 use crate::commit::dual::Halves;
 use crate::cores::Core;
 use crate::cores::ask;
-use crate::delivery::dispatch::DeadReason;
+use crate::delivery::dispatch::{Cause, DeadReason, dead_code};
 use crate::services::scan::dead_letters::{died_ms, received_ms};
 use crate::shard::Shard;
 use ankusa_net::types::StatusCode;
@@ -38,8 +38,11 @@ pub async fn show(core: &Rc<Core>, id: &str, query: &Query<'_>) -> Result<Reply,
         Box::pin(async move {
             let shards = core.shards.borrow().clone();
             for shard in shards {
-                if let Some(found) = find(&*core.host, &shard, id, with_body).await {
-                    return Some(found);
+                if let Some((view, body)) = find(&*core.host, &shard, id, with_body).await {
+                    return Some(match body {
+                        Some(body) => whole(&*core.host, &view, &body).await,
+                        None => view.to_string(),
+                    });
                 }
             }
             None
@@ -73,29 +76,29 @@ pub(super) async fn whole(host: &dyn Host, view: &Value, body: &[u8]) -> String 
     text
 }
 
-/// What a shard knows of a hook, as JSON.
-async fn find<D: Disk>(
+/// The view of a stored hook and, if requested, its body.
+pub(super) async fn find<D: Disk>(
     host: &dyn Host,
     shard: &Shard<D>,
     id: HookId,
     with_body: bool,
-) -> Option<String> {
+) -> Option<(Value, Option<Vec<u8>>)> {
     let Some(mut view) = rows(host, shard, id) else {
-        return only_in_the_log(shard, id).map(|view| view.to_string());
+        return only_in_the_log(shard, id).map(|view| (view, None));
     };
     let seq = ankusa_wal::Seq(view["seq"].as_u64()?);
     let stored = match shard.store.read(seq).await {
         Ok(stored) => stored,
         Err(error) => {
             view["read_error"] = json!(error.to_string());
-            return Some(view.to_string());
+            return Some((view, None));
         }
     };
     let envelope = match Envelope::parse(&stored) {
         Ok(envelope) => envelope,
         Err(error) => {
             view["read_error"] = json!(error.to_string());
-            return Some(view.to_string());
+            return Some((view, None));
         }
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -119,11 +122,11 @@ async fn find<D: Disk>(
         view.extend(facts);
     }
     if !with_body {
-        return Some(view.to_string());
+        return Some((view, None));
     }
     let headers = envelope.headers();
     view["headers"] = headers.map(|(n, v)| json!([text(n), text(v)])).collect();
-    Some(whole(host, &view, envelope.body).await)
+    Some((view, Some(envelope.body.to_vec())))
 }
 
 /// The hook's place and its deliveries.
@@ -150,6 +153,9 @@ fn rows<D: Disk>(host: &dyn Host, shard: &Shard<D>, id: HookId) -> Option<Value>
                     view["state"] = json!("dead");
                     view["died_at"] = json!(died_ms(at_s, &id.0));
                     view["reason"] = json!(DeadReason::from_code(reason).map(DeadReason::word));
+                    let cause = dead_code::cause(reason);
+                    view["last_status"] = json!(cause.and_then(Cause::status));
+                    view["last_failure"] = json!(cause.map(|cause| cause.to_string()));
                 }
                 RowState::Finished => view["state"] = json!("finished"),
             }

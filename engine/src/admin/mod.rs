@@ -9,8 +9,11 @@
 mod archive;
 mod audit;
 mod backups;
+mod details;
 mod dlq;
+mod gather;
 mod guard;
+mod history;
 mod hooks;
 mod input;
 mod no_wal;
@@ -19,6 +22,7 @@ mod replays;
 mod reply;
 mod routes;
 mod sources;
+mod status;
 #[cfg(test)]
 mod tests;
 mod views;
@@ -51,6 +55,7 @@ const CONNECTIONS_MAX: usize = 64;
 /// The admin port of a node.
 pub struct Admin {
     core: Rc<Core>,
+    started_at_ms: u64,
     trail: Trail,
     is_changing: Cell<bool>,
 }
@@ -78,6 +83,7 @@ impl Admin {
         let bound = listener.local_addr();
         let admin = Rc::new(Admin {
             core: Rc::clone(core),
+            started_at_ms: core.host.wall_ms(),
             trail: Trail::default(),
             is_changing: Cell::new(false),
         });
@@ -112,14 +118,19 @@ impl Admin {
             return Err(Refused::bad("unexpected_body"));
         }
         let name = |at: usize| names.get(at).copied().unwrap_or_default();
+        let is_admin = true;
         Ok(match route.action {
             Action::Health => views::health(core),
             Action::Ready => views::ready(core).await,
             Action::Metrics => views::metrics(core).await,
             Action::Config => views::config(core),
+            Action::Status => status::show(core, self.started_at_ms).await,
             Action::Wal => views::wal(core).await,
-            Action::DeadLetters => dlq::list(core, &query).await?,
-            Action::Waiting => waiting::list(core, &query).await?,
+            Action::DeadLetters => dlq::list(core, &query, is_admin).await?,
+            Action::Waiting => waiting::list(core, &query, is_admin).await?,
+            Action::HookHistory => history::show(core, name(0), &query, is_admin).await?,
+            Action::History => history::list(core, &query, is_admin).await?,
+            Action::Search => history::search(core, &query, is_admin).await?,
             Action::Hook => hooks::show(core, name(0), &query).await?,
             Action::ReplayList => replays::list(core, &query).await?,
             Action::ReplayShow => replays::show(core, name(0)).await?,

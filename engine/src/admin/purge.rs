@@ -1,97 +1,144 @@
-//! `POST /v1/dlq/purge`: gives dead letters up for good, and with its last delivery the hook itself.
+//! `POST /v1/dlq/purge`: permanently deletes dead letters. A hook is deleted with its last delivery.
 //!
-//! A row of a dead letter is written as discarded, in groups of its shard; what is counted is durable.
-//! One order takes as many as fit into a moment and says where to go on, as a page of the list does.
-//! Runs on the admin core, the work on each shard's.
+//! One request works for a limited time and returns a cursor to continue from. What it reports as
+//! purged is durable. Runs on the admin core; each shard is purged on its own core.
 
 use std::rc::Rc;
-use std::time::Duration;
 
-use ankusa_wal::Host;
-use ankusa_wal::host::LocalFuture;
+use ankusa_wal::{HookId, Host};
 use serde_json::{Map, Value, json};
 
 use super::audit::{Order, Trail, Who};
-use super::dlq::Places;
+use super::dlq::{self, Places};
+use super::gather::every_shard;
 use super::input::{invalid, name_of};
 use super::replays::check_known;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
-use crate::cores::ask;
 use crate::services::redrive::Wanted;
-use crate::services::scan::purge::{Done, discard};
+use crate::services::scan::purge::{Purge, discard};
 
-/// How long one core goes on before it says where it stopped.
-const MOMENT: Duration = Duration::from_millis(500);
+/// How long one request works before it returns a cursor.
+const WORK_US: u64 = 500_000;
+const IDS_MAX: usize = 1000;
+/// The audit trail is kept in memory, so a row lists only this many ids.
+const AUDITED_IDS_MAX: usize = 100;
 
-/// Answers.
+/// Purges or, in a dry run, counts the selected dead letters.
 pub async fn purge(
     core: &Rc<Core>,
     trail: &Trail,
     who: &Who,
     body: &Map<String, Value>,
 ) -> Result<Reply, Refused> {
+    let purge = parse(body)?;
+    let places = match body.get("cursor") {
+        None => Places::default(),
+        Some(text) => text
+            .as_str()
+            .and_then(Places::parse)
+            .ok_or_else(|| invalid("cursor"))?,
+    };
+    check_known(core, &purge.filter.wanted).await?;
+    let work = async {
+        let input = (purge.clone(), places, core.host.mono_us() + WORK_US);
+        let shards = every_shard(
+            core,
+            input,
+            |core, shard, (purge, places, end_us)| async move {
+                discard(&*core.host, &shard, &purge, places.of(shard.id.0), end_us).await
+            },
+        );
+        shards
+            .await?
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(Refused::unavailable)
+    };
+    let all = match purge.dry_run {
+        true => work.await?,
+        false => {
+            trail
+                .carry_out(core, who, &audit_entry(&purge), work)
+                .await?
+        }
+    };
+    let matched: u64 = all.iter().map(|done| done.matched).sum();
+    let purged = if purge.dry_run { 0 } else { matched };
+    if purged > 0 {
+        tracing::info!(purged, "dead letters were purged");
+    }
+    let is_end = all.iter().all(|done| done.to.0 == 0);
+    let places: Places = all.iter().map(|done| (done.shard, done.to.0)).collect();
+    let next = (!is_end).then(|| places.to_string());
+    Ok(reply::ok(
+        &json!({ "purged": purged, "matched": matched, "next": next }),
+    ))
+}
+
+fn parse(body: &Map<String, Value>) -> Result<Purge, Refused> {
     let wanted = Wanted {
         tenant: name_of(body, "tenant")?,
         source: name_of(body, "source")?,
         sink: name_of(body, "sink")?,
     };
-    // IMPORTANT: nothing brings a purged hook back, so that a filter left out by mistake must not mean
-    // every letter there is.
-    let is_all = match body.get("all") {
-        None => false,
-        Some(all) => all.as_bool().ok_or_else(|| invalid("all"))?,
+    let text = |value: &Value| {
+        value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned)
     };
-    if is_all != wanted.is_all() {
+    let flag = |key| {
+        body.get(key)
+            .map_or(Some(false), Value::as_bool)
+            .ok_or_else(|| invalid(key))
+    };
+    let purge = Purge {
+        filter: dlq::filter(wanted, |key| body.get(key).map(text))?,
+        ids: body
+            .get("ids")
+            .map_or(Some(Vec::new()), sorted_ids)
+            .ok_or_else(|| invalid("ids"))?,
+        dry_run: flag("dry_run")?,
+    };
+    // IMPORTANT: a purge cannot be undone, so a forgotten filter must not select everything.
+    if flag("all")? != selects_all(&purge) {
         return Err(invalid("all"));
     }
-    let places = match body.get("cursor") {
-        None => Places::default(),
-        Some(text) => {
-            let places = text.as_str().and_then(Places::parse);
-            places.ok_or_else(|| invalid("cursor"))?
-        }
-    };
-    check_known(core, &wanted).await?;
-    let order = Order {
+    Ok(purge)
+}
+
+fn sorted_ids(list: &Value) -> Option<Vec<HookId>> {
+    let ids = list
+        .as_array()?
+        .iter()
+        .map(|id| HookId::parse(id.as_str()?));
+    let mut ids: Vec<_> = ids.collect::<Option<_>>()?;
+    ids.sort();
+    (1..=IDS_MAX).contains(&ids.len()).then_some(ids)
+}
+
+fn selects_all(purge: &Purge) -> bool {
+    purge.ids.is_empty() && purge.filter.is_by_name() && purge.filter.wanted.is_all()
+}
+
+fn audit_entry(purge: &Purge) -> Order {
+    let (filter, wanted) = (&purge.filter, &purge.filter.wanted);
+    let ids: Vec<_> = purge
+        .ids
+        .iter()
+        .take(AUDITED_IDS_MAX)
+        .map(HookId::to_string)
+        .collect();
+    Order {
         action: "dlq.purge",
         tenant: wanted.tenant.clone(),
         resource: "dlq".into(),
         before: None,
         after: json!({
-            "tenant": wanted.tenant, "source": wanted.source, "sink": wanted.sink, "all": is_all,
+            "tenant": wanted.tenant, "source": wanted.source, "sink": wanted.sink,
+            "all": selects_all(purge), "since": filter.since, "until": filter.until,
+            "status": filter.status.map(|status| status.to_string()),
+            "ids": ids, "ids_count": purge.ids.len(),
         }),
-    };
-    let question = move |core: Rc<Core>| -> LocalFuture<Result<Vec<Done>, &'static str>> {
-        let (wanted, places) = (wanted.clone(), places.clone());
-        Box::pin(async move {
-            let end_us = core.host.mono_us() + MOMENT.as_micros() as u64;
-            let shards = core.shards.borrow().clone();
-            let mut done = Vec::new();
-            for shard in shards {
-                let from = places.of(shard.id.0);
-                done.push(discard(&*core.host, &shard, &wanted, from, end_us).await?);
-            }
-            Ok(done)
-        })
-    };
-    let work = async {
-        let mut all = Vec::new();
-        for answer in ask::every_core(core, 2 * ask::PATIENCE, question).await {
-            let done = answer.map_err(|e| {
-                Refused::unavailable("core_unavailable").with("reason", e.to_string())
-            })?;
-            all.extend(done.map_err(Refused::unavailable)?);
-        }
-        Ok(all)
-    };
-    let all = trail.carry_out(core, who, &order, work).await?;
-    let purged: u64 = all.iter().map(|done| done.purged).sum();
-    let is_end = all.iter().all(|done| done.to.0 == 0);
-    let places: Places = all.iter().map(|done| (done.shard, done.to.0)).collect();
-    tracing::info!(purged, "dead letters were purged");
-    Ok(reply::ok(&json!({
-        "purged": purged,
-        "next": (!is_end).then(|| places.to_string()),
-    })))
+    }
 }

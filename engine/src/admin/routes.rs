@@ -14,11 +14,15 @@ pub enum Action {
     Ready,
     Metrics,
     Config,
+    Status,
     Wal,
     DeadLetters,
     Purge,
     Waiting,
     Hook,
+    HookHistory,
+    History,
+    Search,
     ReplayList,
     ReplayStart,
     ReplayShow,
@@ -81,9 +85,14 @@ const fn route(
 }
 
 const PAGE: &[&str] = &["limit", "cursor"];
-const WAITING: &[&str] = &["limit", "tenant", "source", "sink"];
-const DLQ: &[&str] = &["limit", "cursor", "tenant", "source", "sink"];
-const PURGE: &[&str] = &["tenant", "source", "sink", "all", "cursor"];
+const HISTORY: &[&str] = &["limit", "tenant", "source", "sink"];
+const WAITING: &[&str] = &["limit", "tenant", "source", "sink", "details"];
+const DLQ: &[&str] = &[
+    "limit", "cursor", "tenant", "source", "sink", "since", "until", "status", "details",
+];
+const PURGE: &[&str] = &[
+    "tenant", "source", "sink", "all", "cursor", "ids", "since", "until", "status", "dry_run",
+];
 const REPLAY: &[&str] = &["kind", "tenant", "source", "sink", "per_second"];
 const SINK: &str = "/v1/tenants/{tenant}/sources/{source}/sinks/{sink}";
 
@@ -93,11 +102,25 @@ pub const ROUTES: &[Route] = &[
     route("GET", "/ready", &[], Action::Ready),
     route("GET", "/metrics", &[], Action::Metrics),
     route("GET", "/v1/config", &[], Action::Config),
+    route("GET", "/v1/status", &[], Action::Status),
     route("GET", "/v1/wal", &[], Action::Wal),
     route("GET", "/v1/dlq", DLQ, Action::DeadLetters),
     order("POST", "/v1/dlq/purge", PURGE, Action::Purge),
     route("GET", "/v1/hooks", WAITING, Action::Waiting),
     route("GET", "/v1/hooks/{id}", &["body"], Action::Hook),
+    route(
+        "GET",
+        "/v1/hooks/{id}/history",
+        &["body"],
+        Action::HookHistory,
+    ),
+    route("GET", "/v1/history", HISTORY, Action::History),
+    route(
+        "GET",
+        "/v1/search",
+        &["key", "tenant", "source"],
+        Action::Search,
+    ),
     route("GET", "/v1/replays", PAGE, Action::ReplayList),
     order("POST", "/v1/replays", REPLAY, Action::ReplayStart),
     route("GET", "/v1/replays/{id}", &[], Action::ReplayShow),

@@ -19,23 +19,45 @@ use crate::delivery::dispatch::driver::Failure;
 use crate::delivery::dispatch::{BreakerState, LaneState};
 
 /// From best to worst.
-const BREAKER_WORDS: [&str; 3] = ["closed", "half_open", "open"];
+pub(super) const BREAKER_WORDS: [&str; 3] = ["closed", "half_open", "open"];
 
 /// The state of a sink on one or more shards.
 #[derive(Default)]
-struct SinkLoad {
+pub(super) struct SinkLoad {
     waiting: u64,
-    in_flight: u64,
-    is_paused: bool,
+    pub in_flight: u64,
+    pub is_paused: bool,
     /// Its place in [`BREAKER_WORDS`].
-    breaker: u8,
-    next_probe_at_ms: Option<u64>,
+    pub breaker: u8,
+    pub next_probe_at_ms: Option<u64>,
     retry_after_until_ms: Option<u64>,
-    last_failure: Option<Failure>,
+    pub last_failure: Option<Failure>,
 }
 
 impl SinkLoad {
-    fn add(&mut self, other: SinkLoad) {
+    pub(super) fn of<D: ankusa_wal::Disk>(
+        shard: &crate::shard::Shard<D>,
+        no: ankusa_wal::SinkNo,
+    ) -> SinkLoad {
+        let (waiting, in_flight) = shard.dispatch.sink_load(no);
+        let state = shard.dispatch.sink_state(no);
+        let status = shard.dispatch.sink_status(no);
+        SinkLoad {
+            waiting: waiting.into(),
+            in_flight: in_flight.into(),
+            is_paused: matches!(state, LaneState::Live(lane) if lane.paused),
+            breaker: match status.breaker {
+                BreakerState::Closed => 0,
+                BreakerState::HalfOpen | BreakerState::Probing => 1,
+                BreakerState::Open { .. } => 2,
+            },
+            next_probe_at_ms: status.next_probe_at_ms,
+            retry_after_until_ms: status.retry_after_until_ms,
+            last_failure: status.last_failure,
+        }
+    }
+
+    pub(super) fn add(&mut self, other: SinkLoad) {
         self.waiting += other.waiting;
         self.in_flight += other.in_flight;
         self.is_paused |= other.is_paused;
@@ -195,25 +217,29 @@ async fn sink_view(core: &Rc<Core>, source: &SourceConfig, sink: &str) -> Result
         .find(|s| s.name == sink)
         .map(|s| &s.kind);
     Ok(json!({
-            "tenant": source.tenant,
-            "source": source.name,
-            "sink": sink,
-            "type": match kind {
-                Some(SinkKind::Http(_)) => "http",
-                Some(SinkKind::File { .. }) => "file",
-    Some(SinkKind::Broker(broker)) => broker.type_name(),
-    Some(SinkKind::Log) | None => "log",
-            },
-            "paused": all.is_paused,
-            "waiting": all.waiting,
-            "in_flight": all.in_flight,
-            "breaker": BREAKER_WORDS[usize::from(all.breaker)],
-            "next_probe_at": all.next_probe_at_ms,
-            "retry_after_until": all.retry_after_until_ms,
-            "last_failure": last.map(|last| last.cause.to_string()),
-            "last_error": last.and_then(|last| last.error.as_ref()),
-            "last_failure_at": last.map(|last| last.at_ms),
-        }))
+        "tenant": source.tenant,
+        "source": source.name,
+        "sink": sink,
+        "type": kind.map(kind_word),
+        "paused": all.is_paused,
+        "waiting": all.waiting,
+        "in_flight": all.in_flight,
+        "breaker": BREAKER_WORDS[usize::from(all.breaker)],
+        "next_probe_at": all.next_probe_at_ms,
+        "retry_after_until": all.retry_after_until_ms,
+        "last_failure": last.map(|last| last.cause.to_string()),
+        "last_error": last.and_then(|last| last.error.as_ref()),
+        "last_failure_at": last.map(|last| last.at_ms),
+    }))
+}
+
+pub(super) fn kind_word(kind: &SinkKind) -> &'static str {
+    match kind {
+        SinkKind::Http(_) => "http",
+        SinkKind::File { .. } => "file",
+        SinkKind::Broker(broker) => broker.type_name(),
+        SinkKind::Log => "log",
+    }
 }
 
 fn load(core: &Rc<Core>, key: &[String; 3]) -> SinkLoad {
@@ -228,22 +254,7 @@ fn load(core: &Rc<Core>, key: &[String; 3]) -> SinkLoad {
         let Some(no) = number(shard, key) else {
             continue;
         };
-        let (waiting, in_flight) = shard.dispatch.sink_load(no);
-        let state = shard.dispatch.sink_state(no);
-        let status = shard.dispatch.sink_status(no);
-        all.add(SinkLoad {
-            waiting: waiting.into(),
-            in_flight: in_flight.into(),
-            is_paused: matches!(state, LaneState::Live(lane) if lane.paused),
-            breaker: match status.breaker {
-                BreakerState::Closed => 0,
-                BreakerState::HalfOpen | BreakerState::Probing => 1,
-                BreakerState::Open { .. } => 2,
-            },
-            next_probe_at_ms: status.next_probe_at_ms,
-            retry_after_until_ms: status.retry_after_until_ms,
-            last_failure: status.last_failure,
-        });
+        all.add(SinkLoad::of(shard, no));
     }
     all
 }

@@ -17,8 +17,8 @@ use crate::delivery::dispatch::{BreakerState, LaneState};
 use crate::services::scan::waiting::{PATIENCE, Waiting, oldest};
 use crate::shard::Shard;
 
-/// Answers.
-pub async fn list(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Refused> {
+/// Returns the oldest waiting deliveries. Sink responses are included only if `is_admin`.
+pub async fn list(core: &Rc<Core>, query: &Query<'_>, is_admin: bool) -> Result<Reply, Refused> {
     let limit = query.limit()?;
     let wanted = query.wanted()?;
     let question = move |core: Rc<Core>| -> ankusa_wal::host::LocalFuture<Vec<(u64, Value)>> {
@@ -52,7 +52,10 @@ pub async fn list(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Refused> 
             core.host.yield_now().await;
         }
     }
-    let items: Vec<Value> = items.into_iter().map(|(_, item)| item).collect();
+    let mut items: Vec<Value> = items.into_iter().map(|(_, item)| item).collect();
+    if query.flag("details")? {
+        super::details::add(core, &mut items, is_admin).await?;
+    }
     Ok(reply::page(&*core.host, &items, "").await)
 }
 

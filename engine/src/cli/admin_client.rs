@@ -32,36 +32,51 @@ pub(super) enum CallError {
     #[error("invalid response from {0}: {1}")]
     Odd(SocketAddr, &'static str),
     /// The node refused.
-    #[error("the node answered {status}{}", word.as_deref().map(explain).unwrap_or_default())]
+    #[error("the node answered {status}{}", word.as_deref().map(|code| explain(code, detail.as_deref())).unwrap_or_default())]
     Refused {
         /// The status.
         status: u16,
         /// The error's word.
         word: Option<String>,
+        /// The parameter or the cause that the error names.
+        detail: Option<String>,
     },
 }
 
 /// An error code of the admin API, with the next step where there is a usual one.
-fn explain(code: &str) -> String {
+fn explain(code: &str, detail: Option<&str>) -> String {
     let next = match code {
         "unauthorized" => {
             "; pass the node's configuration with --config, or set ANKUSA_ADMIN_TOKEN"
         }
         "backup_disabled" => "; set backup.enabled and backup.store, and restart the node",
-        "unknown_source" | "unknown_sink" => "; `ankusa check-config` lists the configured names",
+        "unknown_source" | "unknown_sink" => "; `ankusa status` lists the configured names",
+        "read_only" => "; this command needs admin.token, not admin.read_token",
+        "archive_disabled" => "; the node has no archive.store",
+        "wal_disabled" => "; a node with `wal.type: none` stores no hooks",
+        "too_many_replays" => "; cancel one of those in `ankusa replay list`",
+        "replay_ended" => "; start a new replay",
+        "busy" => "; another admin action is running, so try again",
+        "starting" | "core_unavailable" | "store_unavailable" => {
+            "; check `ankusa status` and try again"
+        }
+        "unknown_key" => "; the node may be older than this command",
         _ => "",
     };
-    format!(": {}{next}", code.escape_default())
+    let detail = detail
+        .map(|detail| format!(" ({})", super::output::escape(detail)))
+        .unwrap_or_default();
+    format!(": {}{detail}{next}", code.escape_default())
 }
 
 /// Where to call a listener: a wildcard address is reached over loopback.
-fn address(admin: &AdminConfig) -> SocketAddr {
-    let ip = match admin.ip {
+pub(super) fn local_address(ip: IpAddr, port: u16) -> SocketAddr {
+    let ip = match ip {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
         ip => ip,
     };
-    SocketAddr::new(ip, admin.port)
+    SocketAddr::new(ip, port)
 }
 
 /// Asks, and returns the JSON of a 2xx.
@@ -71,7 +86,7 @@ pub(super) fn call(
     path: &str,
     body: Option<&Value>,
 ) -> Result<Value, CallError> {
-    let to = address(admin);
+    let to = local_address(admin.ip, admin.port);
     let failed = |error: ureq::Error| match error {
         ureq::Error::Protocol(_) => CallError::Odd(to, "it is not HTTP"),
         ureq::Error::Io(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
@@ -93,6 +108,7 @@ pub(super) fn call(
     let mut request = http::Request::builder()
         .method(method)
         .uri(format!("http://{to}{path}"))
+        .header("x-ankusa-api", "native")
         .header("accept", "application/json");
     if let Some(token) = &admin.token {
         request = request.header("authorization", format!("Bearer {}", token.expose_str()));
@@ -119,10 +135,13 @@ pub(super) fn call(
         (200..=299, Err(_)) if bytes.is_empty() => Ok(Value::Null),
         (200..=299, Err(_)) => Err(CallError::Odd(to, "it is not JSON, or it is truncated")),
         (status, body) => {
-            let word = body
-                .ok()
-                .and_then(|v| v["error"].as_str().map(str::to_string));
-            Err(CallError::Refused { status, word })
+            let body = body.unwrap_or_default();
+            let member = |name| body[name].as_str().map(str::to_owned);
+            Err(CallError::Refused {
+                status,
+                word: member("error"),
+                detail: member("reason").or(member("key")),
+            })
         }
     }
 }

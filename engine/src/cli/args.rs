@@ -6,6 +6,14 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use super::operator::Format;
+use super::operator::dlq::DlqCommand;
+use super::operator::hook::HookCommand;
+use super::operator::quarantine::QuarantineCommand;
+use super::operator::replay::ReplayCommand;
+use super::operator::sink::SinkCommand;
+use super::send::SendArgs;
+
 /// Receives webhooks, stores them durably before acknowledging, and delivers them at least once.
 #[derive(Debug, Parser)]
 #[command(
@@ -16,7 +24,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
     arg_required_else_help = true
 )]
 #[command(
-    after_help = "Exit codes: 0 success, 1 failure, 64 invalid command line, 78 invalid configuration."
+    after_help = "Examples:\n  ankusa serve --config ankusa.yml\n  ankusa status --config ankusa.yml\n\n\
+                  Exit codes: 0 success, 1 failure, 64 invalid command line, 78 invalid configuration."
 )]
 pub struct Cli {
     /// The configuration file [default: $ANKUSA_CONFIG, then /etc/ankusa/ankusa.yml, then the
@@ -32,38 +41,32 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run the node until a signal stops it
-    #[command(after_help = "Example: ankusa serve --config ankusa.yml")]
     Serve,
     /// Inspect, verify or repair the store of a stopped node, or benchmark a disk
-    #[command(after_help = "Example: ankusa wal verify --data-dir /var/lib/ankusa")]
     Wal {
         /// What to do.
         #[command(subcommand)]
         command: WalCommand,
     },
-    /// List waiting deliveries or show one hook
-    #[command(after_help = "Example: ankusa hook waiting --source payments")]
+    /// Show what happened to a hook, or list waiting deliveries
     Hook {
         /// What to do with it.
         #[command(subcommand)]
         command: HookCommand,
     },
-    /// Resend dead letters
-    #[command(after_help = "Example: ankusa replay start --source payments --sink app")]
+    /// Resend dead letters or archived hooks
     Replay {
         /// What to do.
         #[command(subcommand)]
         command: ReplayCommand,
     },
     /// Take, list, verify or set aside backups
-    #[command(after_help = "Example: ankusa backup verify --manifest 12")]
     Backup {
         /// What to do.
         #[command(subcommand)]
         command: BackupCommand,
     },
     /// Restore a backup into an empty data directory while the node is stopped
-    #[command(after_help = "Example: ankusa restore --from secondary --manifest 12")]
     Restore {
         /// The backup store to restore from
         #[arg(long, value_enum, default_value_t = From::All)]
@@ -76,10 +79,8 @@ pub enum Command {
         json: bool,
     },
     /// Recover missing hooks from the intake log while the node is stopped (dual mode)
-    #[command(after_help = "Example: ankusa recover --from earliest --dry-run")]
     Recover(RecoverArgs),
     /// Check the configuration and print all problems (exit code 78) or a summary
-    #[command(after_help = "Example: ankusa check-config --config ankusa.yml")]
     CheckConfig {
         /// Print JSON
         #[arg(long)]
@@ -101,7 +102,6 @@ pub enum Command {
     /// Print the version
     Version,
     /// Print a shell completion script
-    #[command(after_help = "Example: source <(ankusa completions bash)")]
     Completions {
         /// The shell
         shell: clap_complete::Shell,
@@ -147,97 +147,28 @@ fn recover_from(text: &str) -> Result<ankusa_recovery::Start, String> {
     }
 }
 
-/// `hook …`; asks the running node.
+// Further top-level commands. They are not variants of the public `Command`, so that code which
+// matches it exhaustively keeps compiling.
 #[derive(Debug, Subcommand)]
-pub enum HookCommand {
-    /// List waiting deliveries, oldest hook first, with the reason for each
-    Waiting {
-        /// Filter by tenant
-        #[arg(long, value_parser = name)]
-        tenant: Option<String>,
-        /// Filter by source
-        #[arg(long, value_parser = name)]
-        source: Option<String>,
-        /// Filter by sink
-        #[arg(long, value_parser = name)]
-        sink: Option<String>,
-        /// Maximum number of entries, 1 to 1000
-        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
-        limit: u16,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
-    /// Show a hook by its id
-    Show {
-        /// The hook id (a UUID) from the 201 response
-        #[arg(value_parser = hook_id)]
-        id: String,
-        /// Include the headers and the body (base64)
-        #[arg(long)]
-        body: bool,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
-}
-
-/// `replay …`; asks the running node. A replay is a job that survives a restart.
-#[derive(Debug, Subcommand)]
-pub enum ReplayCommand {
-    /// Start resending all dead letters, or those that match the filters
-    Start {
-        /// Filter by tenant
-        #[arg(long, value_parser = name)]
-        tenant: Option<String>,
-        /// Filter by source
-        #[arg(long, value_parser = name)]
-        source: Option<String>,
-        /// Filter by sink
-        #[arg(long, value_parser = name)]
-        sink: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
-    /// List the replays
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
-    /// Show one replay
-    Show {
-        /// The replay id
-        #[arg(value_parser = name)]
-        id: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
-    /// Pause a replay
-    Pause {
-        /// The replay id
-        #[arg(value_parser = name)]
-        id: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
-    /// Resume a paused replay
-    Resume {
-        /// The replay id
-        #[arg(value_parser = name)]
-        id: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
-    /// Cancel a replay; dead letters that it has already queued are still delivered
-    Cancel {
-        /// The replay id
-        #[arg(value_parser = name)]
-        id: String,
+pub(super) enum OperatorCommand {
+    /// Show the health, backlog and latency of the running node; exits with code 1 if unhealthy
+    #[command(display_order = 0)]
+    Status(Format),
+    /// List or purge dead letters
+    #[command(subcommand, display_order = 2)]
+    Dlq(DlqCommand),
+    /// Pause, resume or retry a sink
+    #[command(subcommand, display_order = 3)]
+    Sink(SinkCommand),
+    /// List, release or purge hooks that failed verification
+    #[command(subcommand, display_order = 3)]
+    Quarantine(QuarantineCommand),
+    /// Send a signed test hook to the running node. It is delivered like any other hook
+    #[command(display_order = 1)]
+    Send(SendArgs),
+    /// Check the host, directories, brokers, stores and sinks; exits with code 1 if a check fails
+    #[command(display_order = 1)]
+    Doctor {
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -331,7 +262,6 @@ pub enum WalCommand {
     },
     /// Discard damaged data so that the shard opens. Shows the plan, asks for confirmation and
     /// keeps copies of the original files
-    #[command(after_help = "Example: ankusa wal repair --data-dir /var/lib/ankusa --shard 0")]
     Repair {
         /// The data directory [default: node.data_dir of the configuration]
         #[arg(long, value_name = "DIR")]
@@ -388,7 +318,7 @@ pub struct WalWhere {
 }
 
 /// An id that can stand in a path.
-fn name(text: &str) -> Result<String, String> {
+pub(super) fn name(text: &str) -> Result<String, String> {
     if crate::config::is_name(text) {
         Ok(text.to_string())
     } else {
@@ -397,9 +327,12 @@ fn name(text: &str) -> Result<String, String> {
 }
 
 /// The id of a hook.
-fn hook_id(text: &str) -> Result<String, String> {
+pub(super) fn hook_id(text: &str) -> Result<String, String> {
     match uuid::Uuid::try_parse(text) {
         Ok(id) => Ok(id.hyphenated().to_string()),
-        Err(_) => Err("expected a hook id (a UUID)".to_string()),
+        Err(_) => Err(
+            "expected a hook id (a UUID); for a provider's event id, use `ankusa hook find --key`"
+                .to_string(),
+        ),
     }
 }

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::admin_client::{CallError, call, for_people};
 use super::args::{BackupCommand, From};
-use super::wal_commands::Progress;
+use super::progress::Progress;
 use crate::config::Config;
 use crate::platform::exit::Exit;
 use crate::services::backup::restore::{self, Choice};
@@ -159,6 +159,7 @@ fn now(config: &Config, as_json: bool, out: &mut impl Write) -> Result<(), Failu
         call(&config.admin, method, "/v1/backups", body).map_err(Failure::Admin)
     };
     let started = request("POST", Some(&json!({})))?;
+    let mut progress = Progress::new("backing up");
     let view = loop {
         let view = request("GET", None)?;
         if view["runs_ended"].as_u64() >= started["run"].as_u64()
@@ -168,6 +169,7 @@ fn now(config: &Config, as_json: bool, out: &mut impl Write) -> Result<(), Failu
         }
         std::thread::sleep(POLL_INTERVAL);
     };
+    progress.end();
     let mut last = view["last"].clone();
     if !view["secondary"].is_null() {
         last["secondary"] = view["secondary"]["last"].clone();

@@ -6,9 +6,14 @@ mod admin_client;
 mod args;
 mod backup_commands;
 mod config_commands;
-mod node_commands;
+mod doctor;
+mod examples;
+mod operator;
+mod output;
+mod progress;
 mod recover_command;
 mod restore_command;
+mod send;
 #[cfg(test)]
 mod tests;
 mod wal_commands;
@@ -19,18 +24,33 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 
+use self::args::OperatorCommand;
 use crate::config::{self, Env, Loaded};
 use crate::platform::exit::Exit;
 
 /// Parses the arguments and runs the command. The only caller is `main`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
-    let parsed = parser()
-        .try_get_matches_from(args)
-        .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
-    let (cli, matches) = match parsed {
-        Ok(parsed) => parsed,
+    // Not locked: a node writes there from many threads.
+    let mut out = io::stdout();
+    let parsed = parser().try_get_matches_from(args).and_then(|matches| {
+        Ok(
+            match matches
+                .subcommand_name()
+                .is_some_and(OperatorCommand::has_subcommand)
+            {
+                true => operator_command(
+                    OperatorCommand::from_arg_matches(&matches)?,
+                    &matches,
+                    &mut out,
+                ),
+                false => command(Cli::from_arg_matches(&matches)?, &matches, &mut out),
+            },
+        )
+    });
+    let done = match parsed {
+        Ok(done) => done.and_then(|exit| out.flush().map(|()| exit)),
         Err(error) => {
             let _ = error.print();
             // Help and version are asked for; everything else is a mistake.
@@ -41,9 +61,6 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
             };
         }
     };
-    // Not locked: a node writes there from many threads.
-    let mut out = io::stdout();
-    let done = command(cli, &matches, &mut out).and_then(|exit| out.flush().map(|()| exit));
     match done {
         Ok(exit) => exit,
         // The reader of a pipe had enough.
@@ -56,9 +73,53 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
 }
 
 fn parser() -> clap::Command {
-    Cli::command().mut_subcommand("check-config", |check| {
+    let all = OperatorCommand::augment_subcommands(Cli::command());
+    examples::add(all, "").mut_subcommand("check-config", |check| {
         check.args(config_commands::check_args())
     })
+}
+
+fn operator_command(
+    command: OperatorCommand,
+    matches: &ArgMatches,
+    out: &mut impl Write,
+) -> io::Result<Exit> {
+    let env = Env::process();
+    let file = config::file_of(
+        matches.get_one::<PathBuf>("config").map(PathBuf::as_path),
+        &env,
+    );
+    let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
+    let admin = || parts(&["admin"]);
+    match command {
+        OperatorCommand::Status(format) => operator::run(admin(), out, |context| {
+            operator::status::run(context, format)
+        }),
+        OperatorCommand::Dlq(command) => {
+            operator::run(admin(), out, |context| operator::dlq::run(context, command))
+        }
+        OperatorCommand::Sink(command) => operator::run(admin(), out, |context| {
+            operator::sink::run(context, command)
+        }),
+        OperatorCommand::Quarantine(command) => operator::run(admin(), out, |context| {
+            operator::quarantine::run(context, command)
+        }),
+        OperatorCommand::Send(args) => {
+            match parts(&args.parts().iter().map(String::as_str).collect::<Vec<_>>()) {
+                Ok(config) => send::run(&config, &args, out),
+                Err(exit) => Ok(exit),
+            }
+        }
+        OperatorCommand::Doctor { json } => match load_or_exit(file.as_deref(), &env) {
+            Ok(mut loaded) => {
+                loaded
+                    .warnings
+                    .extend(config_commands::ignored_file(file.as_deref()));
+                doctor::run(loaded, json, out)
+            }
+            Err(exit) => Ok(exit),
+        },
+    }
 }
 
 fn command(cli: Cli, matches: &ArgMatches, out: &mut impl Write) -> io::Result<Exit> {
@@ -72,10 +133,7 @@ fn command(cli: Cli, matches: &ArgMatches, out: &mut impl Write) -> io::Result<E
                 loaded
                     .warnings
                     .extend(config_commands::ignored_file(file.as_deref()));
-                for line in loaded.warning_lines() {
-                    eprintln!("warning: {line}");
-                }
-                crate::node::serve_logged(loaded.config)
+                crate::node::serve_with_warnings(&loaded.warning_lines(), loaded.config)
             }
             Err(exit) => exit,
         }),
@@ -90,14 +148,12 @@ fn command(cli: Cli, matches: &ArgMatches, out: &mut impl Write) -> io::Result<E
                 Err(exit) => Ok(exit),
             }
         }
-        Command::Hook { command } => match parts(&["admin"]) {
-            Ok(config) => node_commands::hook(&config, &command, out),
-            Err(exit) => Ok(exit),
-        },
-        Command::Replay { command } => match parts(&["admin"]) {
-            Ok(config) => node_commands::replay(&config, &command, out),
-            Err(exit) => Ok(exit),
-        },
+        Command::Hook { command } => operator::run(parts(&["admin"]), out, |context| {
+            operator::hook::run(context, command)
+        }),
+        Command::Replay { command } => operator::run(parts(&["admin"]), out, |context| {
+            operator::replay::run(context, command)
+        }),
         Command::Backup { command } => match parts(backup_commands::parts(&command)) {
             Ok(config) => backup_commands::backup(&config, &command, out),
             Err(exit) => Ok(exit),

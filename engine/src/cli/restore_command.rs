@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::args::From;
 use super::backup_commands::{Failure, no_backup, selection};
+use super::progress::Progress;
 use crate::config::Config;
 use crate::services::backup::restore::{self, Choice, Request, Restored};
 use crate::services::backup::stores::{Role, Stores};
@@ -71,19 +72,18 @@ fn run(
         only,
         may_fall_back: true,
     };
-    // A terminal gets one line that is overwritten. A pipe gets a new line every few seconds.
-    let (interval, clear, end) = match io::stderr().is_terminal() {
-        true => (Duration::from_millis(100), "\r\x1b[K", ""),
-        false => (Duration::from_secs(5), "", "\n"),
-    };
-    let mut shown = Instant::now();
+    // A terminal gets a progress bar. A pipe gets a line every few seconds.
+    let is_piped = !io::stderr().is_terminal();
+    let (mut bar, mut shown) = (Progress::new("restoring"), Instant::now());
     let result = restore::run(config, &stores, request, &mut |step, done, total| {
-        if shown.elapsed() >= interval {
+        bar.rename(step);
+        bar.show(done, total);
+        if is_piped && shown.elapsed() >= Duration::from_secs(5) {
             shown = Instant::now();
-            eprint!("{clear}{}{end}", text::progress(step, done, total));
+            eprintln!("{}", text::progress(step, done, total));
         }
     });
-    eprint!("{clear}");
+    bar.end();
     let restored = result?;
     if let Some(warning) = restored.as_ref().and_then(Restored::warning) {
         eprintln!("warning: {warning}");

@@ -4,7 +4,7 @@
 //! work is the storage crate's. A store that a node is using is refused with the node's pid. Runs
 //! offline.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use ankusa_wal::{Lsn, ShardId};
 use serde_json::{Value, json};
 
 use super::args::{WalCommand, WalWhere};
+use super::progress::Progress;
 use crate::config::Config;
 use crate::platform::exit::Exit;
 
@@ -294,7 +295,7 @@ fn bench(dir: &Path, seconds: u64, json: bool, out: &mut impl Write) -> Result<E
     let report = glommio::LocalExecutorBuilder::new(glommio::Placement::Unbound)
         .spawn(move || async move {
             let disk = GlommioDisk::open(&path).map_err(|e| ToolError::Disk(path, e))?;
-            let mut bar = Progress::new("bench".into());
+            let mut bar = Progress::new("bench");
             let report =
                 offline::device_bench(&disk, &config, &mut |n, of| bar.show(n, of)).await?;
             bar.end();
@@ -316,37 +317,4 @@ fn of_shard(shard: ShardId, mut value: Value) -> Value {
         map.insert("shard".into(), json!(shard.0));
     }
     value
-}
-
-/// A percentage on standard error, where that is a terminal.
-pub(super) struct Progress {
-    what: String,
-    shown: Option<u64>,
-}
-
-impl Progress {
-    pub(super) fn new(what: String) -> Progress {
-        Progress {
-            what,
-            shown: io::stderr().is_terminal().then_some(u64::MAX),
-        }
-    }
-
-    pub(super) fn show(&mut self, done: u64, of: u64) {
-        let percent = (u128::from(done) * 100)
-            .checked_div(u128::from(of))
-            .unwrap_or(100) as u64;
-        if let Some(shown) = &mut self.shown
-            && *shown != percent
-        {
-            *shown = percent;
-            eprint!("\r{}: {percent} %", self.what);
-        }
-    }
-
-    pub(super) fn end(&mut self) {
-        if self.shown.take().is_some_and(|shown| shown != u64::MAX) {
-            eprint!("\r\x1b[K");
-        }
-    }
 }

@@ -42,6 +42,7 @@ pub use effective::{Diff, Entry};
 pub use expand::Env;
 pub use load::{DEFAULT_FILE, FILE_VARIABLE, file_of, load, load_bytes, load_parts};
 pub use problem::{At, ConfigError, Fault, Place, Problem};
+pub(crate) use quantity::parse_duration_ms;
 pub use schema::{json_schema, reference};
 pub use secret::{REDACTED, Secret};
 pub use text::is_name;

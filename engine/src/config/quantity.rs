@@ -15,6 +15,14 @@ pub(super) enum Parsed {
     Refused(&'static str),
 }
 
+/// Parses a duration as the configuration writes it.
+pub(crate) fn parse_duration_ms(text: &str) -> Option<u64> {
+    match Unit::Millis.parse(text) {
+        Parsed::Number(ms) => Some(ms),
+        _ => None,
+    }
+}
+
 impl Unit {
     /// Parses a number with an optional unit. A duration may have several parts, largest unit first.
     pub(super) fn parse(self, text: &str) -> Parsed {

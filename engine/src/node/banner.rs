@@ -3,18 +3,18 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use crate::config::{Config, Origin, SinkKind};
+use crate::config::{Config, LogFormat, Origin, SinkKind};
 
 /// The promise of `disk` mode, as the store keeps it.
 pub fn durability_line(data_dir: &Path, backed_up_every_ms: Option<u64>) -> String {
     let loss = match backed_up_every_ms {
         Some(ms) => format!(
-            "a lost host loses at most the hooks acked since the last backup (every {ms} ms)"
+            "Losing the disk loses at most the hooks received since the last backup (every {ms} ms)"
         ),
-        None => "a lost host loses everything on it (no backups are configured)".into(),
+        None => "Backups are disabled, so losing the disk loses all undelivered hooks".into(),
     };
     format!(
-        "store at {}. A 2xx means: durable to power loss on this host; {loss}.",
+        "store at {}. Each hook is synced to disk before it is acknowledged. {loss}.",
         data_dir.display()
     )
 }
@@ -43,13 +43,13 @@ pub fn dual_line(promise: &DualPromise<'_>) -> String {
         ..
     } = promise;
     let loss = match promise.is_on_this_host {
-        true => "the log is a file on this host, so a lost host loses every hook acked since the last backup".to_string(),
+        true => "The log is on this host, so losing the host loses the hooks received since the last backup".to_string(),
         false => format!(
-            "an acked hook is lost only when this host and the log's in-sync copies are lost together, or when this host is lost while its last backup is older than the log's retention (backup.max_age_ms is {age} ms)"
+            "An acknowledged hook is lost only when this host and the log's in-sync copies are lost together, or when this host is lost while its last backup is older than the log's retention (backup.max_age_ms is {age} ms)"
         ),
     };
     format!(
-        "store at {}. A 2xx means: durable to power loss on this host AND confirmed in the intake log {log}; {loss}. Backups every {interval} ms.",
+        "store at {}. Before a hook is acknowledged, it is synced to disk and confirmed by the intake log {log}. {loss}. Backups run every {interval} ms.",
         data_dir.display()
     )
 }
@@ -72,12 +72,12 @@ fn scheme(config: &Config) -> &'static str {
 
 /// For the try-out: commands that send a hook, show its delivery, and show that it was counted.
 /// To be printed as they are: in a line of JSON their quotes would be escaped, and no shell would
-/// take them.
+/// take them. With `log.format: json` there are none.
 pub fn try_lines(config: &Config, ingest: SocketAddr, admin: Option<SocketAddr>) -> Vec<String> {
     let Some(source) = config.sources.first() else {
         return Vec::new();
     };
-    if config.origin != Origin::Tryout {
+    if config.origin != Origin::Tryout || config.log.format == LogFormat::Json {
         return Vec::new();
     }
     let mut lines = vec![
@@ -143,9 +143,9 @@ mod tests {
         let text = line("`t` (acks=all, min.insync.replicas=2, replicas=3)", false);
         for part in [
             "store at /d",
-            "durable to power loss on this host AND confirmed in the intake log `t` (acks=all, min.insync.replicas=2, replicas=3)",
+            "synced to disk and confirmed by the intake log `t` (acks=all, min.insync.replicas=2, replicas=3)",
             "lost only when this host and the log's in-sync copies are lost together",
-            "Backups every 60000 ms",
+            "Backups run every 60000 ms",
         ] {
             assert!(text.contains(part), "{part} is not in: {text}");
         }
@@ -154,8 +154,8 @@ mod tests {
             text.contains("`t` (intake topic settings UNVERIFIED)"),
             "{text}"
         );
-        assert!(line("x", true).contains("a lost host loses every hook acked"));
+        assert!(line("x", true).contains("losing the host loses the hooks"));
         let text = durability_line(Path::new("/d"), None);
-        assert!(text.contains("loses everything on it"), "{text}");
+        assert!(text.contains("loses all undelivered hooks"), "{text}");
     }
 }

@@ -75,6 +75,11 @@ const SHUTDOWN_MARGIN: Duration = Duration::from_secs(10);
 
 /// Sets logging up, runs the node, and writes out what was logged last.
 pub fn serve_logged(config: Config) -> Exit {
+    serve_with_warnings(&[], config)
+}
+
+/// Like [`serve_logged`], and first logs the warnings about the configuration.
+pub(crate) fn serve_with_warnings(warnings: &[String], config: Config) -> Exit {
     let log = match Log::start(level(config.log.level), format(config.log.format)) {
         Ok(log) => log,
         Err(error) => {
@@ -82,6 +87,9 @@ pub fn serve_logged(config: Config) -> Exit {
             return Exit::Failure;
         }
     };
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
     let exit = serve(config, &log);
     log.close(LOG_PATIENCE);
     exit
@@ -427,10 +435,11 @@ impl Node<'_> {
         self.log.set_level(level(config.log.level));
         self.backups.reload(&config);
         self.archive.reload(&self.config.archive, &config.archive);
+        let changes = reload::summary(&self.config, &config, &diff.live);
         self.config = config;
         match diff.live.is_empty() {
             true => tracing::info!("configuration reloaded; no changes"),
-            false => tracing::info!("configuration reloaded; changed: {}", diff.live.join(", ")),
+            false => tracing::info!("configuration reloaded; changed: {changes}"),
         }
         true
     }

@@ -12,6 +12,7 @@ use ankusa_wal::{Host, OpenError, ShardId, mutations};
 
 use crate::config::Config;
 use crate::cores::Core;
+use crate::delivery::history::History;
 use crate::delivery::sinks::CoreSinks;
 use crate::shard::{self, Shard, ShardParts};
 
@@ -77,6 +78,13 @@ async fn open_shard(
     .await
     .map_err(|e| fault(&format_args!("{e}{}", what_helps(&e, &config, id))))?;
     shard.commit.set_upgrade(core.keeper.format_upgrade());
+    let history_bytes = config
+        .history_max_bytes()
+        .div_ceil(u64::from(facts.shards.max(1)));
+    shard
+        .dispatch
+        .history()
+        .replace(History::new(history_bytes as usize, core.host.wall_ms()));
     let line = format!(
         "shard {id}: {} live hooks, {} frames scanned ({} bytes), {} rewritten, {} dropped, in {} ms",
         shard.report.live_hooks,

@@ -57,6 +57,7 @@ impl CoreObserver {
         let dropped = crate::platform::logging::dropped_count();
         m.registry().node_set(Metric::LogLinesDropped, dropped);
         let (now_us, busy_us) = (core.host.mono_us(), core.host.busy().as_micros() as u64);
+        self.acks.borrow_mut().advance(now_us);
         if self.stalls.beat(now_us) {
             m.inc(Metric::CoreStalls);
         }

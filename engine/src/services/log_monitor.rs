@@ -87,7 +87,7 @@ async fn look(core: &Rc<Core>, intake: &Arc<Intake>) {
         // Only a change is news: what was said a second ago must not undo a confirm since.
         if last != Some(readiness) {
             if last.is_some() || readiness != Readiness::Unknown {
-                tracing::info!("the intake log: {readiness}");
+                tracing::info!("intake log status: {readiness}");
             }
             intake.log.set_readiness(readiness);
             last = Some(readiness);

@@ -16,6 +16,7 @@ use crate::dedupe::{MissingKey, WindowMonitor};
 use crate::ingest::Observer;
 use crate::ingest::verify::Reason;
 use crate::platform::logging::Site;
+use crate::platform::metrics::recent::RecentLatency;
 use crate::platform::metrics::{
     CoreMetrics, IngestOutcome, IntakeRefusal, Metric, RefusedReason, Registry, SourceLabel,
     StallMeter,
@@ -57,6 +58,8 @@ pub struct CoreObserver {
     sources: RefCell<Vec<Counted>>,
     last_failure_us: Cell<Option<u64>>,
     pub(crate) last_busy_us: Cell<(u64, u64)>,
+    /// The latency of recently acknowledged hooks.
+    pub(crate) acks: RefCell<RecentLatency>,
     pub(crate) stalls: StallMeter,
     pub(crate) dedupe_window: WindowMonitor,
 }
@@ -76,6 +79,7 @@ impl CoreObserver {
             sources: RefCell::new(counted(registry, config)),
             last_failure_us: Cell::new(None),
             last_busy_us: Cell::new((0, 0)),
+            acks: RefCell::default(),
             stalls: StallMeter::new(SWEEP, STALL_TOLERANCE),
             dedupe_window: WindowMonitor::default(),
         }))
@@ -122,6 +126,9 @@ impl Observer for CoreObserver {
             self.metrics.ingest_request(source.label, outcome);
         }
         self.metrics.observe(Metric::IngestDuration, micros);
+        if outcome == IngestOutcome::Committed {
+            self.acks.borrow_mut().record(micros);
+        }
         if outcome == IngestOutcome::Overload {
             self.metrics.inc(Metric::LoadShed);
         }

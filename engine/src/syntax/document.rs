@@ -36,6 +36,37 @@ pub(crate) fn find<'a>(root: &'a Value, path: &JsonPath) -> Option<&'a Value> {
     })
 }
 
+/// Returns the value at `path`, creating it as null along with its parents. Returns `None` if a
+/// scalar is in the way.
+pub(crate) fn entry<'a>(root: &'a mut Value, path: &JsonPath) -> Option<&'a mut Value> {
+    let mut segments = (0..).map_while(|depth| path.segment(depth));
+    segments.try_fold(root, |value, segment| {
+        let index = segment
+            .element
+            .filter(|index| *index < VALUES_MAX as u64)
+            .map(|index| index as usize);
+        if value.is_null() {
+            *value = if index.is_some() {
+                Value::Array(Vec::new())
+            } else {
+                Value::Object(Map::new())
+            };
+        }
+        match value {
+            Value::Array(items) => {
+                items.resize(items.len().max(index? + 1), Value::Null);
+                items.get_mut(index?)
+            }
+            Value::Object(members) => Some(
+                members
+                    .entry(std::str::from_utf8(&segment.name).ok()?)
+                    .or_insert(Value::Null),
+            ),
+            _ => None,
+        }
+    })
+}
+
 /// Builds a value; the cell counts the values of the document.
 #[derive(Clone, Copy)]
 struct Strict<'a>(&'a Cell<usize>);

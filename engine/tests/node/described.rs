@@ -33,6 +33,7 @@ fn answers_are_as_they_are_described() {
         }
         let (id, query) = match path.starts_with("/v1/hooks/") {
             true => (id.as_str(), "?body=true"),
+            false if path == "/v1/search" => ("", "?key=k"),
             false => (replay, ""),
         };
         let names = [

@@ -15,6 +15,7 @@ mod no_wal;
 
 mod dual;
 
+mod commands;
 mod consumers;
 mod dedupe;
 

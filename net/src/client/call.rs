@@ -87,6 +87,18 @@ pub enum CallError {
 }
 
 impl Client {
+    /// Opens a connection, including the proxy tunnel and TLS, and closes it without a request.
+    pub async fn probe(
+        &self,
+        destination: &Rc<Destination>,
+        timeout_ms: u64,
+    ) -> Result<(), CallError> {
+        let connected = within(timeout_ms, self.connect(destination)).await;
+        connected
+            .ok_or(CallError::ConnectTimeout(timeout_ms))?
+            .map(drop)
+    }
+
     /// Sends `call` to `destination` and reads the answer. What a server says is in the head: once that
     /// is there, neither a body that breaks off nor the deadline takes it back.
     ///

@@ -32,6 +32,7 @@ pub(crate) mod model;
 mod names;
 mod rows;
 mod segments;
+mod sink_counts;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -49,6 +50,7 @@ pub use meta::{Meta, RESEQUENCED_MAX, RecordCursor, TRAIL_ROWS_MAX};
 pub use names::{NamesFull, SinkNames};
 pub use rows::{ATTEMPTS_MAX, RowId, SINKS_PER_HOOK_MAX};
 pub use segments::SegmentLive;
+pub use sink_counts::SinkCounts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -227,6 +229,7 @@ pub struct State {
     durable: Lsn,
     applied: Lsn,
     counts: Counts,
+    by_sink: Vec<SinkCounts>,
     dedupe_ready: Vec<DedupeRow>,
     /// Live hooks that wait for the watermark; at most as many as the pending set may hold.
     log_held: BTreeSet<Seq>,
@@ -270,6 +273,7 @@ impl State {
             durable: Lsn(0),
             applied: Lsn(0),
             counts: Counts::default(),
+            by_sink: Vec::new(),
             dedupe_ready: Vec::new(),
             log_held: BTreeSet::new(),
             meta: Meta::default(),
@@ -388,6 +392,7 @@ impl State {
             + self.by_seq.memory_bytes()
             + self.by_id.memory_bytes()
             + self.dead.memory_bytes()
+            + self.by_sink.capacity() * size_of::<SinkCounts>()
             + self.finished.memory_bytes()
             + self.in_flight.memory_bytes()
             + self.meta.memory_bytes()

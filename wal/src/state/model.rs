@@ -173,6 +173,7 @@ pub(crate) fn snapshot(state: &State) -> Snapshot {
     let mut hooks = BTreeMap::new();
     let mut counts = Counts::default();
     let mut dead = BTreeSet::new();
+    let mut by_sink: BTreeMap<_, super::SinkCounts> = BTreeMap::new();
     let mut live: BTreeMap<SegmentId, SegmentLive> = BTreeMap::new();
     for slot in state.hooks() {
         let hook = state.hook(slot).expect("live");
@@ -190,6 +191,9 @@ pub(crate) fn snapshot(state: &State) -> Snapshot {
             let row = state.row(id);
             assert_eq!(row.slot, slot);
             assert!(id.0 < state.row_ids_end());
+            let of_sink = by_sink.entry(row.sink).or_default();
+            of_sink.waiting += u64::from(matches!(row.state, RowState::Due { .. }));
+            of_sink.dead += u64::from(matches!(row.state, RowState::Dead { .. }));
             match row.state {
                 RowState::Due { .. } if row.attempts == 0 => counts.rows_pending += 1,
                 RowState::Due { .. } => counts.rows_scheduled += 1,
@@ -212,6 +216,9 @@ pub(crate) fn snapshot(state: &State) -> Snapshot {
         assert!(hooks.insert(hook.seq, hook_row).is_none());
     }
     assert_eq!(counts, state.counts());
+    for (sink, counts) in by_sink {
+        assert_eq!(counts, state.sink_counts(sink));
+    }
     assert_eq!(live, state.segments_live().collect());
     let (listed, _) = state.dead_letters(DeadCursor::NEWEST, usize::MAX);
     assert_eq!(listed.len(), dead.len());

@@ -112,6 +112,7 @@ impl State {
                 value: 0,
             };
             self.rows.set(row, fields);
+            self.count_for_sink(fields, 1);
         }
         self.live_bytes.add(hook.location);
         self.counts.hooks += 1;
@@ -500,12 +501,14 @@ impl State {
     }
 
     fn count(&mut self, row: RowFields) {
+        self.count_for_sink(row, 1);
         if let Some(count) = count_of(&mut self.counts, row) {
             *count += 1;
         }
     }
 
     fn uncount(&mut self, row: RowFields) {
+        self.count_for_sink(row, -1);
         if let Some(count) = count_of(&mut self.counts, row) {
             *count -= 1;
         }

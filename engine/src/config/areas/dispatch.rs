@@ -211,6 +211,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     )
     .or("true")
     .live(),
+    Key::int("history.max_bytes", 0, 1 << 30, Unit::Bytes, "Memory for the [history](history.md) of recent delivery attempts, divided among the shards. 0 disables the history.").or("32 MiB"),
 ];
 
 pub(in crate::config) const EGRESS_KEYS: &[Key] = &[
@@ -254,6 +255,15 @@ pub(in crate::config) const EGRESS_KEYS: &[Key] = &[
     .or("false")
     .live(),
 ];
+
+impl crate::config::Config {
+    /// `history.max_bytes`.
+    pub(crate) fn history_max_bytes(&self) -> u64 {
+        self.effective_value("history.max_bytes")
+            .as_u64()
+            .unwrap_or(0)
+    }
+}
 
 impl DispatchConfig {
     pub(in crate::config) fn read(r: &Reader<'_>) -> DispatchConfig {

@@ -329,6 +329,15 @@ impl Desk {
         self.claims.borrow_mut().sweep(now_s, 512);
     }
 
+    /// The hook that holds `key`, if this core owns the key. Changes nothing.
+    pub(crate) fn holder(&self, key: KeyHash, now_s: u32) -> Option<HookId> {
+        let claims = self.claims.borrow();
+        claims
+            .rows
+            .get(key, now_s)
+            .or_else(|| Some(claims.pending.get(&key)?.holder))
+    }
+
     /// Promoted keys, open claims, keys evicted, bytes of the table.
     pub fn counts(&self) -> (usize, usize, u64, usize) {
         let claims = self.claims.borrow();

@@ -105,6 +105,26 @@ impl Fleet {
         }
     }
 
+    /// Connects, logs in and runs an empty script. Returns the server's address. Blocks.
+    pub(crate) fn ping(
+        url: &crate::config::Secret,
+        config: &DedupeConfig,
+    ) -> Result<String, FleetError> {
+        let connector = Connector::new(url, &config.fleet)?;
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().map_err(FleetError::Thread)?;
+        let ping = async {
+            let (connection, server) = connector.connect().await?;
+            connection
+                .query::<()>(redis::cmd("EVAL").arg("return 1").arg(0))
+                .await?;
+            Ok::<_, FleetError>(server.to_string())
+        };
+        let result =
+            runtime.block_on(async { tokio::time::timeout(connector.timeout, ping).await });
+        result.map_err(|_| FleetError::Timeout(connector.timeout))?
+    }
+
     /// Queues a batch without blocking.
     fn submit(&self, batch: Batch) {
         // The worker runs as long as this handle exists.

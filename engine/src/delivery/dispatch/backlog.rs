@@ -48,6 +48,11 @@ pub trait Backlog: Rows {
     /// Every sink number there is.
     fn sinks(&self) -> Vec<SinkNo>;
 
+    /// How many sinks the row's hook has.
+    fn sink_count(&self, _row: RowId) -> u16 {
+        1
+    }
+
     /// Dead letters.
     fn dead_count(&self) -> u64;
 
@@ -198,6 +203,11 @@ impl<D: Disk> Backlog for StoreBacklog<D> {
             .iter()
             .map(|name| name.sink)
             .collect()
+    }
+
+    fn sink_count(&self, row: RowId) -> u16 {
+        let state = self.store.state();
+        state.hook(state.row(row).slot).map_or(0, |hook| hook.rows)
     }
 
     fn dead_count(&self) -> u64 {

@@ -34,10 +34,12 @@ use super::replayed::Replayed;
 use super::scheduler::{Decision, Limits, Scheduler, Start};
 use super::verdict::{DeadReason, Verdict};
 use crate::delivery::ReplayId;
+use crate::delivery::history::History;
 use crate::log_limited;
 use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric};
 
 mod attempt;
+mod record;
 mod scan;
 mod status;
 
@@ -76,6 +78,7 @@ struct Inner<B: Backlog> {
     tenants: RefCell<HashMap<Box<[u8]>, TenantNo>>,
     /// The last failed attempt of each sink.
     failures: RefCell<HashMap<SinkNo, Failure>>,
+    history: RefCell<History>,
     oldest: Oldest,
     /// Ranges of seqs whose rows are to be taken up. Neighbours are joined, so that it stays short
     /// however long nobody comes to it.
@@ -113,6 +116,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 plans: RefCell::default(),
                 tenants: RefCell::default(),
                 failures: RefCell::default(),
+                history: RefCell::default(),
                 oldest: Oldest::default(),
                 durable: RefCell::default(),
                 moved: RefCell::default(),
@@ -522,7 +526,7 @@ impl<B: Backlog + 'static> Inner<B> {
                 Decision::Start(start) => return Some(start),
                 Decision::SinkGone(row, sink) => {
                     let attempts = self.attempts_of(row);
-                    self.bury(row, sink, attempts, DeadReason::SinkGone);
+                    self.bury(row, sink, attempts, DeadReason::SinkGone, None);
                 }
             }
         }

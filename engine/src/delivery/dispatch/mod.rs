@@ -9,6 +9,7 @@
 pub mod backlog;
 pub mod backoff;
 pub mod breaker;
+pub(crate) mod dead_code;
 pub mod driver;
 pub mod gauges;
 pub mod lanes;

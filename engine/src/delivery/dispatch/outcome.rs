@@ -31,6 +31,14 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// The cause, if an attempt was made and failed.
+    pub(super) fn failure(self) -> Option<Cause> {
+        match self {
+            Outcome::Retry { cause, .. } | Outcome::Permanent { cause } => Some(cause),
+            Outcome::Delivered | Outcome::NotMade { .. } => None,
+        }
+    }
+
     /// The `Retry-After` of a response that is retried. It applies to the whole sink.
     pub(super) fn requested_pause_ms(self) -> Option<u64> {
         match self {
@@ -85,6 +93,14 @@ pub enum Cause {
 }
 
 impl Cause {
+    /// The HTTP status, if the sink responded.
+    pub(crate) fn status(self) -> Option<u16> {
+        match self {
+            Cause::Status(status) | Cause::Redirect(status) => Some(status),
+            _ => None,
+        }
+    }
+
     /// Whether the next hook would be refused as well: the credentials are wrong, or the address is no
     /// more. (403 and 404 are also said of what one hook is about.)
     pub fn is_of_every_hook(self) -> bool {

@@ -38,6 +38,11 @@ pub trait Target {
         0
     }
 
+    /// The HTTP status and body of the attempt that just completed. Call it before the next `await`.
+    fn take_response(&self) -> Option<(u16, bytes::Bytes)> {
+        None
+    }
+
     /// The error text of the attempt that just completed. Call it before the next `await`.
     fn take_error(&self) -> Option<String> {
         None

@@ -102,7 +102,7 @@ impl DeadReason {
         }
     }
 
-    /// The reason with this number.
+    /// The reason in a stored byte, which may also hold the last failure.
     pub fn from_code(code: u8) -> Option<DeadReason> {
         [
             DeadReason::Permanent,
@@ -112,7 +112,7 @@ impl DeadReason {
             DeadReason::TooLarge,
         ]
         .into_iter()
-        .find(|reason| reason.code() == code)
+        .find(|reason| reason.code() == super::dead_code::reason_code(code))
     }
 
     /// The word that operators see.

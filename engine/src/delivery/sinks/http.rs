@@ -8,7 +8,7 @@
 //!
 //! Runs on a shard core, in the delivery's task.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
 use std::rc::Rc;
 
@@ -53,6 +53,8 @@ pub struct HttpSink {
     options: SinkOptions,
     router: Router,
     addresses: Addresses,
+    /// The status and body of the attempt that completed last.
+    pub(super) response: Cell<Option<(u16, bytes::Bytes)>>,
     destination: RefCell<Option<Rc<Destination>>>,
 }
 
@@ -85,6 +87,7 @@ impl HttpSink {
             options: SinkOptions::default(),
             router: router(context, None),
             addresses: Addresses::default(),
+            response: Cell::new(None),
             destination: RefCell::new(None),
         })
     }
@@ -112,6 +115,7 @@ impl HttpSink {
             Ok(answer) => {
                 let retry_after = answer.headers.get(RETRY_AFTER).map(|v| v.as_bytes());
                 let (status, now_ms) = (answer.status.as_u16(), self.context.host.wall_ms());
+                self.response.set(Some((status, answer.body)));
                 (
                     judge_with(&self.options.statuses, status, retry_after, now_ms),
                     None,

@@ -158,7 +158,7 @@ impl Target for NamedSink {
             };
             let hook = hook.id;
             match outcome {
-                Outcome::Delivered => {}
+                Outcome::Delivered => tracing::debug!(source, sink, %hook, "hook delivered"),
                 Outcome::Permanent { cause } => {
                     tracing::warn!(source, sink, %hook, %cause, error, "sink rejected the hook");
                     self.error.set(error);
@@ -181,6 +181,13 @@ impl Target for NamedSink {
 
     fn fingerprint(&self) -> u64 {
         self.fingerprint
+    }
+
+    fn take_response(&self) -> Option<(u16, bytes::Bytes)> {
+        match &self.sink {
+            Sink::Http(http) => http.response.take(),
+            _ => None,
+        }
     }
 
     fn take_error(&self) -> Option<String> {

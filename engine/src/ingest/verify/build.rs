@@ -149,7 +149,31 @@ fn hmac_keys(secrets: &[Secret], hash: HmacHash) -> Result<Keys, BuildError> {
     Ok(Keys::Hmac(secrets.iter().map(key).collect()))
 }
 
-pub(super) fn hmac_algorithm(hash: HmacHash) -> hmac::Algorithm {
+/// The scheme and hash of a section that signs only headers and the raw body with HMAC.
+pub(crate) fn hmac_scheme(
+    config: &VerifyConfig,
+) -> Option<(crate::config::SignatureScheme, HmacHash)> {
+    let scheme = match *config {
+        VerifyConfig::Hmac {
+            ref scheme, hash, ..
+        } => return Some((scheme.clone(), hash)),
+        VerifyConfig::Stripe {
+            tolerance_seconds, ..
+        } => stripe(tolerance_seconds),
+        VerifyConfig::Slack {
+            tolerance_seconds, ..
+        } => slack(tolerance_seconds),
+        VerifyConfig::StandardWebhooks {
+            tolerance_seconds, ..
+        } => standard_webhooks("webhook", tolerance_seconds),
+        VerifyConfig::GitHub { .. } => github(),
+        VerifyConfig::Shopify { .. } => shopify(),
+        _ => return None,
+    };
+    Some((scheme, HmacHash::Sha256))
+}
+
+pub(crate) fn hmac_algorithm(hash: HmacHash) -> hmac::Algorithm {
     match hash {
         HmacHash::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
         HmacHash::Sha256 => hmac::HMAC_SHA256,

@@ -27,6 +27,7 @@ mod plan;
 mod tests;
 
 pub use build::{BuildError, SECRETS_MAX};
+pub(crate) use build::{hmac_algorithm, hmac_scheme};
 pub use challenge::{CHALLENGE_BODY_BYTES_MAX, slack_challenge};
 pub use check::{Check, Verifier};
 pub use header::{CANDIDATES_MAX, ED25519_CANDIDATES_MAX};

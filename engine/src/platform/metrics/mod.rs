@@ -15,11 +15,13 @@
 
 pub mod families;
 pub mod histogram;
+pub(crate) mod recent;
 
 mod render;
 mod stalls;
 #[cfg(test)]
 mod tests;
+mod totals;
 
 use std::marker::PhantomData;
 use std::sync::Arc;

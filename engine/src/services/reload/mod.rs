@@ -9,8 +9,11 @@
 //! become dead letters when their turn comes. A pause given over the admin port stays until the file says
 //! something new of it.
 
+mod summary;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use summary::summary;
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,10 +1,11 @@
 //! Lists the dead letters of one shard.
 
-use ankusa_wal::state::{DeadCursor, RowState};
-use ankusa_wal::{Disk, Host, SinkName};
+use ankusa_wal::state::{DeadCursor, Hook, Row, RowState};
+use ankusa_wal::{Disk, Host, SinkName, State};
 use serde_json::{Value, json};
 
-use crate::delivery::dispatch::DeadReason;
+use crate::delivery::dispatch::dead_code::{self, StatusFilter};
+use crate::delivery::dispatch::{Cause, DeadReason};
 use crate::services::redrive::Wanted;
 use crate::shard::Shard;
 
@@ -13,6 +14,44 @@ const LOOK_MAX: usize = 100_000;
 
 /// Looked at without a yield.
 const SLICE: usize = 256;
+
+/// Selects dead letters.
+#[derive(Clone)]
+pub(crate) struct DeadFilter {
+    pub wanted: Wanted,
+    /// Bounds of the time of receipt, inclusive, in milliseconds.
+    pub since: Option<u64>,
+    pub until: Option<u64>,
+    pub status: Option<StatusFilter>,
+}
+
+impl DeadFilter {
+    /// Whether it selects by names only.
+    pub(crate) fn is_by_name(&self) -> bool {
+        self.since.is_none() && self.until.is_none() && self.status.is_none()
+    }
+
+    pub(crate) fn matches(&self, state: &State, hook: &Hook, row: &Row) -> bool {
+        let RowState::Dead { reason, .. } = row.state else {
+            return false;
+        };
+        // A repair can discard the name of a sink.
+        let name = state.names().get(row.sink);
+        name.map_or(self.wanted.is_all(), |name| self.wanted.is(name))
+            && (self.since.unwrap_or(0)..=self.until.unwrap_or(u64::MAX))
+                .contains(&received_ms(&hook.id.0))
+            && self.status.is_none_or(|status| status.matches(reason))
+    }
+}
+
+/// How many dead letters the selected sinks have.
+pub(crate) fn count(state: &State, wanted: &Wanted) -> u64 {
+    if wanted.is_all() {
+        return state.counts().rows_dead;
+    }
+    let names = state.names().iter().filter(|name| wanted.is(name));
+    names.map(|name| state.sink_counts(name.sink).dead).sum()
+}
 
 /// What one shard offers for a page.
 pub(crate) struct Offer {
@@ -27,7 +66,7 @@ pub(crate) struct Offer {
 pub(crate) async fn offer<D: Disk>(
     host: &dyn Host,
     shard: &Shard<D>,
-    wanted: &Wanted,
+    filter: &DeadFilter,
     from: DeadCursor,
     limit: usize,
 ) -> Offer {
@@ -37,16 +76,21 @@ pub(crate) async fn offer<D: Disk>(
         letters: Vec::new(),
         to: from.0,
     };
+    if count(&shard.store.state(), &filter.wanted) == 0 {
+        offer.to = 0;
+    }
     let mut looked = 0;
     while looked < LOOK_MAX && offer.letters.len() < limit && offer.to > 0 {
-        look(shard, wanted, limit, &mut offer);
+        look(shard, filter, limit, &mut offer);
         looked += SLICE;
-        host.yield_now().await;
+        if host.must_yield() {
+            host.yield_now().await;
+        }
     }
     offer
 }
 
-fn look<D: Disk>(shard: &Shard<D>, wanted: &Wanted, limit: usize, offer: &mut Offer) {
+fn look<D: Disk>(shard: &Shard<D>, filter: &DeadFilter, limit: usize, offer: &mut Offer) {
     let state = shard.store.state();
     for _ in 0..SLICE {
         if offer.letters.len() == limit {
@@ -65,11 +109,10 @@ fn look<D: Disk>(shard: &Shard<D>, wanted: &Wanted, limit: usize, offer: &mut Of
         let RowState::Dead { at_s, reason } = row.state else {
             continue;
         };
-        // `None`: a repair gave the sink's name up.
-        let name = state.names().get(row.sink);
-        if !name.map_or(wanted.is_all(), |name| wanted.is(name)) {
+        if !filter.matches(&state, &hook, &row) {
             continue;
         }
+        let (name, cause) = (state.names().get(row.sink), dead_code::cause(reason));
         let text = |part: fn(&SinkName) -> &[u8]| {
             name.map(|name| String::from_utf8_lossy(part(name)).into_owned())
         };
@@ -79,6 +122,8 @@ fn look<D: Disk>(shard: &Shard<D>, wanted: &Wanted, limit: usize, offer: &mut Of
             "source": text(|n| &n.source),
             "sink": text(|n| &n.name),
             "reason": DeadReason::from_code(reason).map(DeadReason::word),
+            "last_status": cause.and_then(Cause::status),
+            "last_failure": cause.map(|cause| cause.to_string()),
             "attempts": row.attempts,
             "received_at": received_ms(&hook.id.0),
             "died_at": died_ms(at_s, &hook.id.0),

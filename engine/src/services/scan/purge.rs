@@ -2,79 +2,116 @@
 
 use std::time::Duration;
 
-use ankusa_wal::state::{DeadCursor, RowState};
-use ankusa_wal::{Delivery, DeliveryState, Disk, Host, Record, State};
+use ankusa_wal::state::{DeadCursor, Hook, Row, RowId, RowState};
+use ankusa_wal::{Delivery, DeliveryState, Disk, HookId, Host, Record, State};
 
-use crate::services::redrive::Wanted;
+use super::dead_letters::DeadFilter;
+use crate::delivery::history::{Event, EventKind};
 use crate::shard::Shard;
 
-/// How long the rows of one slice may take to be durable.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// How long the records of one slice may take to become durable.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Letters looked at in one turn.
+/// Dead letters examined between two yields.
 const SLICE: usize = 256;
+
+#[derive(Clone)]
+pub(crate) struct Purge {
+    pub filter: DeadFilter,
+    /// Only these hooks, sorted. Empty: any hook.
+    pub ids: Vec<HookId>,
+    /// Only count.
+    pub dry_run: bool,
+}
 
 /// How far one shard got.
 pub(crate) struct Done {
     pub(crate) shard: u16,
-    pub(crate) purged: u64,
+    pub(crate) matched: u64,
     pub(crate) to: DeadCursor,
 }
 
-/// Discards what is wanted of a shard's letters, newest first, until `end_us`.
+/// Discards the selected dead letters, newest first, until `end_us`.
 pub(crate) async fn discard<D: Disk>(
     host: &dyn Host,
     shard: &Shard<D>,
-    wanted: &Wanted,
+    purge: &Purge,
     from: DeadCursor,
     end_us: u64,
 ) -> Result<Done, &'static str> {
     let mut done = Done {
         shard: shard.id.0,
-        purged: 0,
+        matched: 0,
         to: from,
     };
     while done.to.0 > 0 && host.mono_us() < end_us {
-        let (rows, next) = look(&shard.store.state(), wanted, done.to);
+        let (letters, next) = select(&shard.store.state(), purge, done.to);
         done.to = next;
-        if let Some(&last) = rows.last() {
-            done.purged += rows.len() as u64;
-            let is_discarded = move |state: &State| {
-                let row = state.row_of(last.seq, last.sink);
-                !row.is_some_and(|row| matches!(state.row(row).state, RowState::Dead { .. }))
-            };
-            let records = rows.into_iter().map(Record::Delivery).collect();
-            if !shard.write(host, records, is_discarded, PATIENCE).await {
-                return Err("store_unavailable");
-            }
+        done.matched += letters.len() as u64;
+        if !purge.dry_run && !write(host, shard, &letters).await {
+            return Err("store_unavailable");
         }
         host.yield_now().await;
     }
     Ok(done)
 }
 
-fn look(state: &State, wanted: &Wanted, from: DeadCursor) -> (Vec<Delivery>, DeadCursor) {
-    let (found, next) = state.dead_letters(from, SLICE);
-    if found.is_empty() {
-        return (Vec::new(), DeadCursor(0));
-    }
-    let mut rows = Vec::new();
-    for row in found.into_iter().map(|row| state.row(row)) {
-        let Some(hook) = state.hook(row.slot) else {
-            continue;
-        };
-        // `None`: a repair gave the sink's name up.
-        let name = state.names().get(row.sink);
-        if name.map_or(wanted.is_all(), |name| wanted.is(name)) {
-            rows.push(Delivery {
-                seq: hook.seq,
+/// The selected dead letters of one slice, and the cursor of the next slice.
+fn select(state: &State, purge: &Purge, from: DeadCursor) -> (Vec<(Hook, Row)>, DeadCursor) {
+    let (rows, next) = state.dead_letters(from, SLICE);
+    // A scan rather than a lookup by id, because an archive replay can store one id twice.
+    let is_listed = |id| purge.ids.is_empty() || purge.ids.binary_search(&id).is_ok();
+    let selected = |row: RowId| {
+        let row = state.row(row);
+        let hook = state.hook(row.slot)?;
+        (is_listed(hook.id) && purge.filter.matches(state, &hook, &row)).then_some((hook, row))
+    };
+    (rows.into_iter().filter_map(selected).collect(), next)
+}
+
+/// Writes the purge and adds it to the history. Returns false if it may not be durable.
+async fn write<D: Disk>(host: &dyn Host, shard: &Shard<D>, letters: &[(Hook, Row)]) -> bool {
+    let Some((last_hook, last_row)) = letters.last() else {
+        return true;
+    };
+    let is_applied = |state: &State| {
+        let row = state.row_of(last_hook.seq, last_row.sink);
+        !row.is_some_and(|row| matches!(state.row(row).state, RowState::Dead { .. }))
+    };
+    let records = letters.iter().map(|(hook, row)| {
+        Record::Delivery(Delivery {
+            seq: hook.seq,
+            sink: row.sink,
+            attempts: row.attempts,
+            due_ms: 0,
+            state: DeliveryState::Discarded,
+            reason: 0,
+        })
+    });
+    let is_durable = shard
+        .write(host, records.collect(), is_applied, WRITE_TIMEOUT)
+        .await;
+    // A write that timed out still takes effect once it is applied.
+    if is_applied(&shard.store.state()) {
+        let at_ms = host.wall_ms();
+        for (hook, row) in letters {
+            let event = Event {
+                id: hook.id,
+                at_ms,
+                kind: EventKind::Purged,
                 sink: row.sink,
-                attempts: row.attempts,
-                due_ms: 0,
-                state: DeliveryState::Discarded,
-                reason: 0,
-            });
+                sinks: hook.rows,
+                attempt: row.attempts,
+                status: 0,
+                duration_ms: 0,
+                body_bytes: 0,
+            };
+            shard
+                .dispatch
+                .history()
+                .borrow_mut()
+                .record(event, &[], &[]);
         }
     }
-    (rows, next)
+    is_durable
 }

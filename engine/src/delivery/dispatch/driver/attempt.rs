@@ -5,6 +5,7 @@
 use ankusa_wal::mutations;
 
 use super::*;
+use crate::delivery::dispatch::dead_code;
 
 impl<B: Backlog + 'static> Inner<B> {
     /// One attempt. Whatever happens to it, the row is still due in the store.
@@ -43,9 +44,6 @@ impl<B: Backlog + 'static> Inner<B> {
             .bound(deadline_ms, plan.target.deliver(&bytes, replay))
             .await
             .unwrap_or(Outcome::retry(Cause::Timeout));
-        if let Outcome::Retry { cause, .. } | Outcome::Permanent { cause } = outcome {
-            self.note_failure(start.sink, cause, plan.target.take_error());
-        }
         let result = match outcome {
             Outcome::Delivered => Some(DeliveryResult::Delivered),
             Outcome::Retry { .. } => Some(DeliveryResult::Retry),
@@ -55,6 +53,7 @@ impl<B: Backlog + 'static> Inner<B> {
         if let Some(result) = result {
             self.metrics.delivery(plan.label, result);
             let took_us = self.host.mono_us().saturating_sub(began_us);
+            self.record(start, &*plan.target, &bytes, outcome, took_us);
             self.metrics
                 .observe(Metric::DispatchAttemptDuration, took_us);
         }
@@ -119,14 +118,31 @@ impl<B: Backlog + 'static> Inner<B> {
                 self.write(row, sink, attempts, DeliveryState::Due, delay_ms, 0);
                 self.wake();
             }
-            Verdict::Dead { attempts, reason } => self.bury(row, sink, attempts, reason),
+            Verdict::Dead { attempts, reason } => {
+                self.bury(row, sink, attempts, reason, outcome.failure())
+            }
             Verdict::Unchanged => self.wake(),
         }
     }
 
-    pub(super) fn bury(&self, row: RowId, sink: SinkNo, attempts: u32, reason: DeadReason) {
+    /// Makes the row a dead letter. `cause` is the failure of its last attempt.
+    pub(super) fn bury(
+        &self,
+        row: RowId,
+        sink: SinkNo,
+        attempts: u32,
+        reason: DeadReason,
+        cause: Option<Cause>,
+    ) {
         self.metrics.inc(Metric::DispatchDeadLettered);
-        self.write(row, sink, attempts, DeliveryState::Dead, 0, reason.code());
+        self.write(
+            row,
+            sink,
+            attempts,
+            DeliveryState::Dead,
+            0,
+            dead_code::encode(reason, cause),
+        );
     }
 
     fn write(

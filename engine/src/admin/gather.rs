@@ -1,0 +1,46 @@
+//! Runs a query on every core and collects the results.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_wal::disk::glommio::GlommioDisk;
+
+use super::reply::Refused;
+use crate::cores::{Core, ask};
+use crate::shard::Shard;
+
+/// Allows for reads from a busy disk.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Calls `query` for every shard, on the shard's core, with a copy of `input`. Fails if a core does
+/// not respond, because a partial result would look complete.
+pub(super) async fn every_shard<I, T, F>(
+    core: &Rc<Core>,
+    input: I,
+    query: fn(Rc<Core>, Rc<Shard<GlommioDisk>>, I) -> F,
+) -> Result<Vec<T>, Refused>
+where
+    I: Clone + Send + 'static,
+    T: Send + 'static,
+    F: Future<Output = T> + 'static,
+{
+    let answers = ask::every_core(core, TIMEOUT, move |core| {
+        let (input, shards) = (input.clone(), core.shards.borrow().clone());
+        Box::pin(async move {
+            let mut results = Vec::new();
+            for shard in shards {
+                results.push(query(Rc::clone(&core), shard, input.clone()).await);
+            }
+            results
+        })
+    });
+    let mut results = Vec::new();
+    for answer in answers.await {
+        results.extend(
+            answer.map_err(|e| {
+                Refused::unavailable("core_unavailable").with("reason", e.to_string())
+            })?,
+        );
+    }
+    Ok(results)
+}

@@ -1,0 +1,158 @@
+//! `GET /v1/search`: finds hooks by the provider's event id.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ankusa_wal::{HookId, Host};
+use serde_json::{Value, json};
+
+use super::{add_facts, complete_since, lookup};
+use crate::admin::gather::every_shard;
+use crate::admin::input::{Query, invalid};
+use crate::admin::replays::check_known;
+use crate::admin::reply::{self, Refused, Reply};
+use crate::cores::Core;
+use crate::dedupe::claims::KeyHash;
+use crate::dedupe::{DedupeKey, dedupe_hash};
+use crate::services::redrive::Wanted;
+use crate::services::scan::by_key::{self, has_key, has_source};
+use crate::services::scan::history::events;
+
+const RESULTS_MAX: usize = 20;
+/// The most matching events that are read from a shard's history, per kind.
+const EVENTS_MAX: usize = 1000;
+/// How long each core may read stored hooks.
+const SCAN_US: u64 = 3_000_000;
+
+/// Matching hooks. The value holds facts from a place that [`lookup`] does not read.
+type Matches = BTreeMap<HookId, Option<(&'static str, Value)>>;
+
+/// Searches in memory first, and reads stored hooks only if that finds nothing.
+pub(in crate::admin) async fn search(
+    core: &Rc<Core>,
+    query: &Query<'_>,
+    is_admin: bool,
+) -> Result<Reply, Refused> {
+    let key = query
+        .get("key")
+        .and_then(|key| DedupeKey::of_bytes(key.as_bytes()));
+    let (key, wanted) = (key.ok_or_else(|| invalid("key"))?, query.wanted()?);
+    let mut matches = in_memory(core, &wanted, &key).await?;
+    let mut is_complete = true;
+    if matches.is_empty() {
+        is_complete = in_store(core, &wanted, &key, &mut matches).await?;
+    }
+    if matches.is_empty()
+        && let Err(refused) = check_known(core, &wanted).await
+        && refused.word == "unknown_source"
+    {
+        return Err(refused);
+    }
+    is_complete &= matches.len() <= RESULTS_MAX;
+    let mut items = Vec::new();
+    for (id, facts) in matches.into_iter().rev().take(RESULTS_MAX) {
+        let (mut view, _) = lookup(core, id, false, is_admin).await?;
+        if let Some((place, facts)) = facts {
+            add_facts(&mut view, id, place, facts);
+        }
+        items.push(view);
+    }
+    let since = complete_since(core).await?;
+    Ok(reply::ok(
+        &json!({ "items": items, "complete": is_complete, "history_since": since }),
+    ))
+}
+
+async fn in_memory(core: &Rc<Core>, wanted: &Wanted, key: &DedupeKey) -> Result<Matches, Refused> {
+    let shards = every_shard(
+        core,
+        (wanted.clone(), key.clone()),
+        |core, shard, (wanted, key)| async move {
+            let events = events(&*core.host, &shard, &wanted, EVENTS_MAX, |entry| {
+                has_key(entry.key, &key)
+            })
+            .await;
+            (events, in_dedupe_table(&core, &wanted, &key).await)
+        },
+    );
+    let mut matches = Matches::new();
+    for (events, holders) in shards.await? {
+        matches.extend(holders);
+        for event in events {
+            matches.entry(event.hook).or_default();
+        }
+    }
+    Ok(matches)
+}
+
+/// Looks the key up in this core's part of the dedupe table, once for each selected source.
+async fn in_dedupe_table(core: &Core, wanted: &Wanted, key: &DedupeKey) -> Matches {
+    let config = Arc::clone(&core.config.borrow());
+    let named = wanted.tenant.as_deref().zip(wanted.source.as_deref());
+    let sources = config
+        .sources
+        .iter()
+        .map(|source| (source.tenant.as_str(), source.name.as_str()))
+        .chain(named);
+    let now_s = (core.host.steady_ms() / 1000) as u32;
+    let mut matches = Matches::new();
+    for (tenant, source) in sources.filter(|(tenant, source)| has_source(wanted, tenant, source)) {
+        let hash = dedupe_hash(
+            &core.facts.hash_key.0,
+            tenant.as_bytes(),
+            source.as_bytes(),
+            key.as_bytes(),
+        );
+        if let Some(id) = core.desk.holder(KeyHash(hash), now_s) {
+            let key = String::from_utf8_lossy(key.as_bytes());
+            matches.insert(
+                id,
+                Some((
+                    "dedupe",
+                    json!({ "tenant": tenant, "source": source, "dedupe_key": key }),
+                )),
+            );
+        }
+        if core.host.must_yield() {
+            core.host.yield_now().await;
+        }
+    }
+    matches
+}
+
+/// Returns whether every stored hook was examined.
+async fn in_store(
+    core: &Rc<Core>,
+    wanted: &Wanted,
+    key: &DedupeKey,
+    matches: &mut Matches,
+) -> Result<bool, Refused> {
+    let input = (wanted.clone(), key.clone(), core.host.mono_us() + SCAN_US);
+    let shards = every_shard(
+        core,
+        input,
+        |core, shard, (wanted, key, end_us)| async move {
+            let (config, mut ids) = (Arc::clone(&core.config.borrow()), Vec::new());
+            let is_complete = by_key::search(
+                &*core.host,
+                &shard,
+                &config,
+                &wanted,
+                &key,
+                end_us,
+                &mut ids,
+            )
+            .await;
+            (ids, is_complete)
+        },
+    )
+    .await?;
+    matches.extend(
+        shards
+            .iter()
+            .flat_map(|(ids, _)| ids.iter().rev().take(RESULTS_MAX + 1))
+            .map(|id| (*id, None)),
+    );
+    Ok(shards.iter().all(|(_, is_complete)| *is_complete))
+}

@@ -1,0 +1,186 @@
+//! `GET /v1/status`: the health of the node in one response. It always returns 200, and its cost
+//! does not depend on the number of stored hooks. Runs on the admin core.
+
+mod problems;
+mod sinks;
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_wal::Host;
+use hdrhistogram::Histogram;
+use serde_json::{Value, json};
+
+use super::reply::{self, Reply};
+use crate::commit::log::Intake;
+use crate::config::{Config, IntakeType, WalType};
+use crate::cores::backups::Backups;
+use crate::cores::{Core, ask};
+use crate::platform::metrics::recent::{self, RecentLatency};
+use crate::platform::metrics::{DeliveryResult, IngestOutcome, Metric, RefusedReason, Registry};
+use crate::services::readiness;
+
+const CORE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn show(core: &Rc<Core>, started_at_ms: u64) -> Reply {
+    let reports = ask::every_core(core, CORE_TIMEOUT, |core| {
+        Box::pin(async move {
+            let acks = core.observer.acks.borrow().snapshot();
+            (acks, sinks::active(&core).await)
+        })
+    });
+    let (ready, reports) = futures_lite::future::zip(readiness::whole(core), reports).await;
+    let silent_cores = reports.iter().filter(|report| report.is_err()).count();
+    let (acks, active): (Vec<_>, Vec<_>) = reports.into_iter().flatten().unzip();
+    let active: Vec<_> = active.into_iter().flatten().collect();
+    let config = Arc::clone(&core.config.borrow());
+    let registry = core.observer.metrics.registry();
+    let gauge = |metric| registry.total(metric, 0);
+
+    let mut queue = sinks::totals(&active);
+    queue["quarantined"] = json!(gauge(Metric::QuarantineHooks));
+    queue["oldest_age_ms"] = json!(gauge(Metric::OldestUndeliveredAge));
+    let (sinks_total, sinks) = sinks::views(&*core.host, &config, active).await;
+    let store = (config.wal.kind != WalType::None).then(|| {
+        json!({
+            "state": ready.store,
+            "hooks": gauge(Metric::StoreHooks),
+            "disk_bytes": gauge(Metric::StoreDiskBytes),
+            "free_bytes": gauge(Metric::StoreFreeBytes),
+            "min_free_bytes": gauge(Metric::StoreMinFreeBytes),
+        })
+    });
+    let now_ms = core.host.wall_ms();
+    let (mode, promise) = promise(config.wal.kind);
+    let mut view = json!({
+        "instance": config.node.name,
+        "version": env!("CARGO_PKG_VERSION"),
+        "mode": mode,
+        "now": now_ms,
+        "started_at": started_at_ms,
+        "ready": ready.is_ready,
+        "promise": promise,
+        "at_risk": at_risk(&config, core.backups.word(now_ms)),
+        "counters": counters(registry),
+        "ack_latency": latency(&recent::merge(&acks)),
+        "store": store,
+        "intake": core.intake.as_deref().map(intake),
+        "backup": core.backups.is_on().then(|| backup(&core.backups, now_ms)),
+        "queue": queue,
+        "sinks_total": sinks_total,
+    });
+    view["sinks"] = sinks.into();
+    let problems = problems::find(&view, silent_cores, gauge);
+    view["healthy"] = json!(
+        problems
+            .iter()
+            .all(|problem| problem.severity != problems::Severity::Error)
+    );
+    view["problems"] = json!(problems);
+    reply::ok(&view)
+}
+
+/// The name of the mode, and what a 2xx response guarantees in it.
+fn promise(mode: WalType) -> (&'static str, &'static str) {
+    match mode {
+        WalType::Disk => (
+            "disk",
+            "Each hook is synced to this host's disk before it is acknowledged.",
+        ),
+        WalType::Dual => (
+            "dual",
+            "Each hook is synced to disk and confirmed by the intake log before it is acknowledged.",
+        ),
+        WalType::None => (
+            "none",
+            "Each hook is confirmed by its sinks before it is acknowledged.",
+        ),
+    }
+}
+
+/// What the loss of this host would lose. `backup` is the readiness state of the backups.
+fn at_risk(config: &Config, backup: &str) -> &'static str {
+    let has_remote_log = config
+        .intake
+        .as_ref()
+        .is_some_and(|intake| intake.kind != IntakeType::Memory);
+    match (has_remote_log, backup) {
+        _ if config.wal.kind == WalType::None => "Nothing: this node stores no hooks.",
+        (true, "fresh") => {
+            "Nothing, unless the intake log or the backups are lost together with this host."
+        }
+        (true, _) => {
+            "Losing this host would lose undelivered hooks that have expired from the intake log: there is no recent backup."
+        }
+        (false, "off" | "none") => {
+            "Losing this disk would lose all undelivered hooks: there is no backup."
+        }
+        (false, _) => {
+            "Losing this disk would lose the undelivered hooks received since the last backup."
+        }
+    }
+}
+
+fn counters(registry: &Registry) -> Value {
+    use IngestOutcome as Outcome;
+    let requests = |outcome| registry.total_requests(outcome);
+    let (mut rejected, mut unavailable) = (0, 0);
+    for &outcome in Outcome::ALL {
+        match outcome {
+            Outcome::Committed | Outcome::Duplicate | Outcome::Quarantined => {}
+            Outcome::Rejected | Outcome::RateLimited | Outcome::QuarantineRateLimited => {
+                rejected += requests(outcome)
+            }
+            _ => unavailable += requests(outcome),
+        }
+    }
+    for &reason in RefusedReason::ALL {
+        let count = registry.total(Metric::IngestRefused, reason as usize);
+        match reason {
+            RefusedReason::Overload | RefusedReason::TooManyConnections => unavailable += count,
+            _ => rejected += count,
+        }
+    }
+    let attempts = |result| registry.total_attempts(result);
+    json!({
+        "accepted": requests(Outcome::Committed),
+        "duplicate": requests(Outcome::Duplicate),
+        "quarantined": requests(Outcome::Quarantined),
+        "rejected": rejected,
+        "unavailable": unavailable,
+        "delivered": attempts(DeliveryResult::Delivered),
+        "failed_attempts": attempts(DeliveryResult::Retry) + attempts(DeliveryResult::Permanent),
+        "dead_lettered": registry.total(Metric::DispatchDeadLettered, 0),
+    })
+}
+
+fn latency(acks: &Histogram<u64>) -> Value {
+    let at = |quantile| (!acks.is_empty()).then(|| acks.value_at_quantile(quantile));
+    json!({
+        "window_ms": RecentLatency::WINDOW_MS, "count": acks.len(),
+        "p50_us": at(0.5), "p90_us": at(0.9), "p99_us": at(0.99), "p999_us": at(0.999), "max_us": at(1.0),
+    })
+}
+
+fn intake(intake: &Intake) -> Value {
+    let pending = intake.log.pending();
+    json!({
+        "state": intake.word(), "reason": intake.reason(), "breaker": intake.log.breaker().word(),
+        "topic": intake.topic.name, "pending": pending.records, "stuck": pending.stuck,
+    })
+}
+
+/// The newest backup in any store, and the error of a store whose last run failed.
+fn backup(backups: &Backups, now_ms: u64) -> Value {
+    let stores = || std::iter::once(backups).chain(backups.secondary());
+    let newest_ms = stores()
+        .filter_map(Backups::newest)
+        .map(|(_, at_ms)| at_ms)
+        .max();
+    json!({
+        "state": backups.word(now_ms),
+        "age_ms": newest_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
+        "error": stores().find_map(|store| store.runs().2.error).map(|(_, text)| text),
+    })
+}

@@ -1,0 +1,306 @@
+//! Finds the problems in a status view, each with the operator's next step. Pure.
+
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::platform::metrics::Metric;
+
+/// An undelivered hook older than this causes a warning.
+const BACKLOG_AGE_MS: u64 = 15 * 60 * 1000;
+const CERTIFICATE_WARNING_S: u64 = 14 * 24 * 3600;
+const PROBLEMS_MAX: usize = 50;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Severity {
+    /// Hooks are being refused, not delivered or not protected. The node is unhealthy.
+    Error,
+    Warning,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Problem {
+    pub severity: Severity,
+    code: &'static str,
+    message: String,
+    next_step: String,
+}
+
+#[derive(Default)]
+struct Problems(Vec<Problem>);
+
+/// The problems of the node, errors first.
+pub(super) fn find(
+    status: &Value,
+    silent_cores: usize,
+    gauge: impl Fn(Metric) -> u64,
+) -> Vec<Problem> {
+    let mut found = Problems::default();
+    found.check_store(&status["store"]);
+    found.check_intake(&status["intake"]);
+    if status["ready"] == false
+        && found
+            .0
+            .iter()
+            .all(|problem| problem.severity != Severity::Error)
+    {
+        found.error("not_ready", "The node is not ready to receive hooks.", "Check the node's log. It may be starting, stopping, or waiting for a backup or a broker.");
+    }
+    if silent_cores > 0 {
+        found.error(
+            "core_unavailable",
+            &format!("Cores that do not respond and are missing from the counts: {silent_cores}."),
+            "Check the node's log and the CPU load of the host.",
+        );
+    }
+    found.check_backup(&status["backup"]);
+    found.check_gauges(number(&status["now"]) / 1000, gauge);
+    for sink in status["sinks"].as_array().into_iter().flatten() {
+        found.check_sink(sink);
+    }
+    found.0.sort_by_key(|problem| problem.severity);
+    found.0.truncate(PROBLEMS_MAX);
+    found.0
+}
+
+impl Problems {
+    fn error(&mut self, code: &'static str, message: &str, next_step: &str) {
+        self.add(Severity::Error, code, message, next_step);
+    }
+
+    fn warning(&mut self, code: &'static str, message: &str, next_step: &str) {
+        self.add(Severity::Warning, code, message, next_step);
+    }
+
+    fn add(&mut self, severity: Severity, code: &'static str, message: &str, next_step: &str) {
+        self.0.push(Problem {
+            severity,
+            code,
+            message: message.into(),
+            next_step: next_step.into(),
+        });
+    }
+
+    fn check_store(&mut self, store: &Value) {
+        let free_space = "Free disk space, fix failing sinks, or purge dead letters.";
+        let (free, min_free) = (
+            number(&store["free_bytes"]),
+            number(&store["min_free_bytes"]),
+        );
+        match store["state"].as_str() {
+            Some("full") => self.error(
+                "store_full",
+                "Hooks are refused: the disk is full or wal.max_live_hooks is reached.",
+                free_space,
+            ),
+            Some("up") if free > 0 && free / 2 < min_free => self.warning(
+                "disk_low",
+                "Free disk space is below twice wal.min_free_bytes.",
+                free_space,
+            ),
+            Some("up") | None => {}
+            Some(state) => self.error(
+                "store_unavailable",
+                &format!("The store is {state}."),
+                "Check the node's log and the kernel log for disk errors.",
+            ),
+        }
+    }
+
+    fn check_intake(&mut self, intake: &Value) {
+        if let Some(state @ ("down" | "recovering")) = intake["state"].as_str() {
+            let reason = intake["reason"]
+                .as_str()
+                .map(|reason| format!(" ({reason})"))
+                .unwrap_or_default();
+            self.error(
+                "intake_unavailable",
+                &format!("Hooks are refused: the intake log is {state}{reason}."),
+                "Check the brokers with `ankusa doctor`.",
+            );
+        }
+        if let stuck @ 1.. = number(&intake["stuck"]) {
+            self.error(
+                "intake_stuck",
+                &format!("Hooks whose commit cannot be completed: {stuck}."),
+                "Check the node's log for the failing write or publish.",
+            );
+        }
+    }
+
+    fn check_backup(&mut self, backup: &Value) {
+        let next_step =
+            "Check the backup stores with `ankusa doctor`, then run `ankusa backup now`.";
+        if backup["state"] == "stale" {
+            self.error(
+                "backup_stale",
+                "The newest backup is older than backup.max_age_ms.",
+                next_step,
+            );
+        }
+        if let Some(error) = backup["error"].as_str() {
+            let severity = if backup["state"] == "fresh" {
+                Severity::Warning
+            } else {
+                Severity::Error
+            };
+            self.add(
+                severity,
+                "backup_failed",
+                &format!("The last backup failed: {error}"),
+                next_step,
+            );
+        }
+    }
+
+    fn check_gauges(&mut self, now_s: u64, gauge: impl Fn(Metric) -> u64) {
+        if gauge(Metric::DedupeFleetDown) > 0 {
+            self.error(
+                "fleet_dedupe_down",
+                "The Redis server for fleet dedupe is unavailable.",
+                "Check it with `ankusa doctor`.",
+            );
+        }
+        if gauge(Metric::ConfigReloadFailed) > 0 {
+            self.warning(
+                "reload_failed",
+                "The last reload failed. The previous configuration is in effect.",
+                "Run `ankusa check-config`, fix the file and reload.",
+            );
+        }
+        if let count @ 1.. = gauge(Metric::QuarantineHooks) {
+            self.warning(
+                "quarantined",
+                &format!("Hooks in quarantine: {count}."),
+                "Run `ankusa quarantine list`.",
+            );
+        }
+        if let age_ms @ BACKLOG_AGE_MS.. = gauge(Metric::OldestUndeliveredAge) {
+            self.warning(
+                "backlog_old",
+                &format!(
+                    "The oldest undelivered hook is {} minutes old.",
+                    age_ms / 60_000
+                ),
+                "Run `ankusa hook waiting`.",
+            );
+        }
+        for (metric, owner) in [
+            (Metric::IngestCertificateEnd, "ingest port"),
+            (Metric::IntakeCertificateEnd, "intake client"),
+        ] {
+            let next_step = "Replace the certificate files.";
+            match gauge(metric) {
+                0 => {}
+                end_s if end_s <= now_s => self.error(
+                    "certificate_expired",
+                    &format!("The certificate of the {owner} has expired."),
+                    next_step,
+                ),
+                end_s if end_s < now_s + CERTIFICATE_WARNING_S => self.warning(
+                    "certificate_expiring",
+                    &format!("The certificate of the {owner} expires within 14 days."),
+                    next_step,
+                ),
+                _ => {}
+            }
+        }
+    }
+
+    fn check_sink(&mut self, view: &Value) {
+        let [tenant, source, sink] =
+            ["tenant", "source", "sink"].map(|key| view[key].as_str().unwrap_or_default());
+        let mut flags = format!("--source {source} --sink {sink}");
+        if tenant != "default" {
+            flags += &format!(" --tenant {tenant}");
+        }
+        if view["paused"] == true {
+            self.warning(
+                "sink_paused",
+                &format!("Sink {source}/{sink} is paused."),
+                &format!("Run `ankusa sink resume {flags}`."),
+            );
+        } else if view["breaker"] != "closed" && !view["type"].is_null() {
+            let cause = view["last_error"]
+                .as_str()
+                .or(view["last_failure"].as_str())
+                .unwrap_or("cause unknown");
+            self.error(
+                "sink_failing",
+                &format!("Sink {source}/{sink} is failing ({cause})."),
+                &format!("Fix the sink, then run `ankusa sink retry {flags}`."),
+            );
+        }
+        if let dead @ 1.. = number(&view["dead"]) {
+            self.warning(
+                "dead_letters",
+                &format!("Dead letters of sink {source}/{sink}: {dead}."),
+                &format!("Run `ankusa dlq list {flags}`, then replay or purge them."),
+            );
+        }
+    }
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::Severity::{Error, Warning};
+    use super::*;
+
+    #[test]
+    fn each_fault_is_reported_once_with_its_severity() {
+        let sink =
+            |paused| json!({ "sinks": [{ "type": "http", "breaker": "open", "paused": paused }] });
+        for (status, code, severity) in [
+            (json!({ "ready": false }), "not_ready", Error),
+            (
+                json!({ "ready": false, "store": { "state": "full" } }),
+                "store_full",
+                Error,
+            ),
+            (
+                json!({ "store": { "state": "stalled" } }),
+                "store_unavailable",
+                Error,
+            ),
+            (
+                json!({ "store": { "state": "up", "free_bytes": 15, "min_free_bytes": 10 } }),
+                "disk_low",
+                Warning,
+            ),
+            (
+                json!({ "ready": false, "intake": { "state": "down" } }),
+                "intake_unavailable",
+                Error,
+            ),
+            (
+                json!({ "backup": { "state": "stale" } }),
+                "backup_stale",
+                Error,
+            ),
+            (
+                json!({ "backup": { "state": "none", "error": "x" } }),
+                "backup_failed",
+                Error,
+            ),
+            (
+                json!({ "backup": { "state": "fresh", "error": "x" } }),
+                "backup_failed",
+                Warning,
+            ),
+            (sink(false), "sink_failing", Error),
+            (sink(true), "sink_paused", Warning),
+        ] {
+            let found: Vec<_> = find(&status, 0, |_| 0)
+                .iter()
+                .map(|p| (p.code, p.severity))
+                .collect();
+            assert_eq!(found, [(code, severity)], "{status}");
+        }
+    }
+}

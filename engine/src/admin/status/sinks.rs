@@ -1,0 +1,128 @@
+//! The backlog and breaker of every sink.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use ankusa_wal::{Disk, Host, SinkNo};
+use serde_json::{Value, json};
+
+use crate::admin::sources::{BREAKER_WORDS, SinkLoad, kind_word};
+use crate::config::Config;
+use crate::cores::Core;
+use crate::shard::Shard;
+
+/// The most sinks in a response.
+const SINKS_MAX: usize = 1000;
+
+/// Tenant, source and sink.
+type Name = [String; 3];
+
+#[derive(Default)]
+pub(super) struct SinkRow {
+    /// `None` if the sink is no longer configured.
+    kind: Option<&'static str>,
+    load: SinkLoad,
+    waiting: u64,
+    dead: u64,
+}
+
+/// The sinks of this core's shards that are paused, have failed or have unfinished deliveries.
+pub(super) async fn active(core: &Core) -> Vec<(Name, SinkRow)> {
+    let shards = core.shards.borrow().clone();
+    let mut rows = Vec::new();
+    for shard in shards {
+        let sinks: Vec<SinkNo> = shard
+            .store
+            .state()
+            .names()
+            .iter()
+            .map(|name| name.sink)
+            .collect();
+        for sink in sinks {
+            rows.extend(active_row(&shard, sink));
+            yield_if_due(&*core.host).await;
+        }
+    }
+    rows
+}
+
+fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(Name, SinkRow)> {
+    let load = SinkLoad::of(shard, sink);
+    let state = shard.store.state();
+    let (name, counts) = (state.names().get(sink)?, state.sink_counts(sink));
+    (counts.waiting + counts.dead > 0 || load.is_paused || load.last_failure.is_some()).then(|| {
+        let name = [&name.tenant, &name.source, &name.name]
+            .map(|part| String::from_utf8_lossy(part).into_owned());
+        (
+            name,
+            SinkRow {
+                kind: None,
+                load,
+                waiting: counts.waiting,
+                dead: counts.dead,
+            },
+        )
+    })
+}
+
+/// Adds up the shards and adds the idle sinks. Returns the number of sinks and the views of those
+/// that most need attention.
+pub(super) async fn views(
+    host: &dyn Host,
+    config: &Config,
+    active: Vec<(Name, SinkRow)>,
+) -> (usize, Vec<Value>) {
+    let mut rows: BTreeMap<Name, SinkRow> = BTreeMap::new();
+    for (name, row) in active {
+        let sum = rows.entry(name).or_default();
+        sum.load.add(row.load);
+        sum.waiting += row.waiting;
+        sum.dead += row.dead;
+        yield_if_due(host).await;
+    }
+    for source in &config.sources {
+        for sink in &source.sinks {
+            let name = [&source.tenant, &source.name, &sink.name].map(String::clone);
+            rows.entry(name).or_default().kind = Some(kind_word(&sink.kind));
+        }
+        yield_if_due(host).await;
+    }
+    let mut rows: Vec<_> = rows
+        .iter()
+        .filter(|(_, row)| row.kind.is_some() || row.waiting + row.dead > 0)
+        .collect();
+    rows.sort_by_key(|(_, row)| Reverse((row.load.breaker > 0, row.dead > 0, row.load.is_paused)));
+    let mut views = Vec::new();
+    for ([tenant, source, sink], row) in rows.iter().take(SINKS_MAX) {
+        let last = row.load.last_failure.as_ref();
+        views.push(json!({
+            "tenant": tenant,
+            "source": source,
+            "sink": sink,
+            "type": row.kind,
+            "paused": row.load.is_paused,
+            "waiting": row.waiting,
+            "in_flight": row.load.in_flight,
+            "dead": row.dead,
+            "breaker": BREAKER_WORDS[usize::from(row.load.breaker)],
+            "next_probe_at": row.load.next_probe_at_ms,
+            "last_failure": last.map(|last| last.cause.to_string()),
+            "last_error": last.and_then(|last| last.error.as_ref()),
+            "last_failure_at": last.map(|last| last.at_ms),
+        }));
+        yield_if_due(host).await;
+    }
+    (rows.len(), views)
+}
+
+/// The waiting, active and dead deliveries of all sinks.
+pub(super) fn totals(active: &[(Name, SinkRow)]) -> Value {
+    let sum = |count: fn(&SinkRow) -> u64| active.iter().map(|(_, row)| count(row)).sum::<u64>();
+    json!({ "waiting": sum(|row| row.waiting), "in_flight": sum(|row| row.load.in_flight), "dead": sum(|row| row.dead) })
+}
+
+async fn yield_if_due(host: &dyn Host) {
+    if host.must_yield() {
+        host.yield_now().await;
+    }
+}

@@ -1,0 +1,159 @@
+//! Checks of this host, with the user and the limits of the calling process.
+
+use std::io;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use ankusa_wal::disk::preflight;
+
+use super::Check;
+use crate::cli::admin_client::{CallError, call, local_address};
+use crate::cli::output::text;
+use crate::config::certificate::PemFiles;
+use crate::config::{Config, Cores, Origin, WalType, cpus, descriptors, files};
+use crate::services::backup::text::{size, time};
+
+/// The WAL segments that a new shard creates.
+const INITIAL_SEGMENTS: u64 = 3;
+
+pub(super) fn limits(config: &Config) -> Vec<Check> {
+    let mut checks: Vec<_> = preflight::prepare_process()
+        .iter()
+        .map(|finding| Check::failed("host", finding))
+        .collect();
+    if matches!(config.node.cores, Cores::List(_)) {
+        checks.extend(
+            cpus::oddness(&config.node.cores, &cpus::allowed())
+                .map(|text| Check::failed("node.cores", text)),
+        );
+    }
+    checks
+        .extend(descriptors::shortage_here(config).map(|text| Check::warning("open files", text)));
+    if checks.iter().all(|check| check.result != "failed") {
+        checks.insert(
+            0,
+            Check::ok(
+                "host",
+                format!(
+                    "io_uring and locked memory are available; CPUs: {}",
+                    cpus::usable_count()
+                ),
+            ),
+        );
+    }
+    checks
+}
+
+pub(super) fn data_directory(config: &Config) -> Vec<Check> {
+    if config.wal.kind == WalType::None {
+        return Vec::new();
+    }
+    file_system(config).unwrap_or_else(|error| {
+        vec![Check::failed(
+            "data directory",
+            format!("{}: {error}", config.node.data_dir.display()),
+        )]
+    })
+}
+
+/// Examines the data directory or, before the first start, its nearest existing parent.
+fn file_system(config: &Config) -> io::Result<Vec<Check>> {
+    let dir = std::path::absolute(&config.node.data_dir)?;
+    let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(&dir);
+    // `limits` reports the faults that do not depend on the directory.
+    let found = preflight::Found {
+        io_uring: None,
+        memlock_bytes: u64::MAX,
+        ..preflight::look(existing)?
+    };
+    let is_lenient = config.wal.allow_unsafe_filesystem || config.origin == Origin::Tryout;
+    let mut checks: Vec<_> = preflight::judge(&found, 1)
+        .iter()
+        .map(|finding| match is_lenient && !finding.fatal {
+            true => Check::warning("data directory", finding),
+            false => Check::failed("data directory", finding),
+        })
+        .collect();
+    if checks.is_empty() {
+        checks.push(Check::ok(
+            "data directory",
+            format!("{} supports direct I/O", existing.display()),
+        ));
+    }
+    let stat = rustix::fs::statvfs(existing)?;
+    let (free, needed) = (
+        stat.f_bavail * stat.f_frsize,
+        needed_bytes(config, !dir.join("store.json").exists()),
+    );
+    let detail = format!("{} free; at least {} is needed", size(free), size(needed));
+    checks.push(if free < needed {
+        Check::failed("disk space", detail)
+    } else {
+        Check::ok("disk space", detail)
+    });
+    Ok(checks)
+}
+
+fn needed_bytes(config: &Config, is_new: bool) -> u64 {
+    let cores = match &config.node.cores {
+        Cores::All => cpus::usable_count() as u64,
+        Cores::Count(count) => u64::from(*count),
+        Cores::List(list) => list.len() as u64,
+    };
+    let one_segment_each =
+        cores.max(config.node.shards.map_or(0, u64::from)) * config.wal.segment_bytes;
+    config.wal.min_free_bytes.unwrap_or(2 * one_segment_each)
+        + if is_new {
+            INITIAL_SEGMENTS * one_segment_each
+        } else {
+            0
+        }
+}
+
+pub(super) fn files(config: &Config) -> Vec<Check> {
+    let mut checks: Vec<_> = files::missing(config)
+        .iter()
+        .map(|fault| Check::failed(&fault.path, &fault.text))
+        .collect();
+    if checks.is_empty() {
+        checks.push(Check::ok(
+            "files",
+            "this user can access the configured files and directories",
+        ));
+    }
+    if let Some(end_s) = config
+        .http
+        .tls
+        .as_ref()
+        .and_then(|tls| PemFiles::read(tls).ok()?.expiry_s())
+    {
+        let detail = format!("the certificate is valid until {}", time(end_s * 1000));
+        let has_expired = end_s as i64 <= jiff::Timestamp::now().as_second();
+        checks.push(if has_expired {
+            Check::failed("http.tls", detail)
+        } else {
+            Check::ok("http.tls", detail)
+        });
+    }
+    checks
+}
+
+pub(super) fn node(config: &Config) -> Vec<Check> {
+    let ingest = local_address(config.http.ip, config.http.port);
+    vec![match call(&config.admin, "GET", "/v1/status", None) {
+        Ok(status) if status["healthy"] == true => Check::ok("node", "running and healthy"),
+        Ok(status) => Check::failed("node", text(&status["problems"][0]["message"])),
+        Err(CallError::Unreachable(..)) => {
+            match TcpStream::connect_timeout(&ingest, Duration::from_secs(2)) {
+                Ok(_) => Check::failed(
+                    "node",
+                    format!(
+                        "{ingest} is in use but the admin port is closed: the node is starting, or another program has the port"
+                    ),
+                ),
+                Err(_) => Check::warning("node", "not running; its ports are free"),
+            }
+        }
+        Err(error) => Check::failed("node", error),
+    }]
+}

@@ -1,0 +1,118 @@
+//! `doctor`: checks the host and every service in the configuration. It works with or without a
+//! running node, sends no hook and changes no data.
+
+mod host;
+mod services;
+mod sinks;
+
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::output::{safe_json, table};
+use super::progress::Progress;
+use crate::config::{Config, Loaded};
+use crate::platform::exit::Exit;
+
+/// The time limit for all checks. A hung mount can block a check forever.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+type Probe = fn(&Config) -> Vec<Check>;
+
+/// Each runs on its own thread.
+const PROBES: &[(&str, Probe)] = &[
+    ("host", host::limits),
+    ("data directory", host::data_directory),
+    ("files", host::files),
+    ("node", host::node),
+    ("intake log", services::intake),
+    ("fleet dedupe", services::fleet),
+    ("backups", services::backups),
+    ("HTTP sinks", sinks::http),
+];
+
+#[derive(Serialize)]
+struct Check {
+    name: String,
+    result: &'static str,
+    detail: String,
+}
+
+impl Check {
+    fn ok(name: &str, detail: impl Display) -> Check {
+        Check {
+            name: name.into(),
+            result: "ok",
+            detail: detail.to_string(),
+        }
+    }
+
+    fn warning(name: &str, detail: impl Display) -> Check {
+        Check {
+            result: "warning",
+            ..Check::ok(name, detail)
+        }
+    }
+
+    fn failed(name: &str, detail: impl Display) -> Check {
+        Check {
+            result: "failed",
+            ..Check::ok(name, detail)
+        }
+    }
+
+    fn of(name: &str, result: Result<impl Display, impl Display>) -> Check {
+        result.map_or_else(
+            |error| Check::failed(name, error),
+            |detail| Check::ok(name, detail),
+        )
+    }
+}
+
+pub(super) fn run(loaded: Loaded, as_json: bool, out: &mut impl Write) -> io::Result<Exit> {
+    let mut checks = vec![Check::ok("configuration", "valid")];
+    checks.extend(
+        loaded
+            .warning_lines()
+            .iter()
+            .map(|line| Check::warning("configuration", line)),
+    );
+    checks.extend(run_probes(&Arc::new(loaded.config))?);
+    let is_ok = checks.iter().all(|check| check.result != "failed");
+    if as_json {
+        writeln!(
+            out,
+            "{}",
+            safe_json(&json!({ "ok": is_ok, "checks": checks }))
+        )?;
+    } else {
+        let rows = checks
+            .into_iter()
+            .map(|check| [check.result.into(), check.name, check.detail]);
+        writeln!(out, "{}", table(["RESULT", "CHECK", "DETAIL"], rows))?;
+    }
+    Ok(if is_ok { Exit::Ok } else { Exit::Failure })
+}
+
+fn run_probes(config: &Arc<Config>) -> io::Result<Vec<Check>> {
+    // Raises the limit on locked memory as `serve` does, before any probe depends on it.
+    let _ = ankusa_wal::disk::preflight::prepare_process();
+    let mut pending = Vec::new();
+    for &(name, probe) in PROBES {
+        let (config, (done, result)) = (Arc::clone(config), mpsc::channel());
+        std::thread::Builder::new().spawn(move || done.send(probe(&config)))?;
+        pending.push((name, result));
+    }
+    let (end, mut progress) = (Instant::now() + TIMEOUT, Progress::new("checking"));
+    let checks = pending.into_iter().flat_map(|(name, result)| {
+        progress.rename(&format!("checking: {name}"));
+        let checks = result.recv_timeout(end.saturating_duration_since(Instant::now()));
+        checks
+            .unwrap_or_else(|_| vec![Check::failed(name, format!("no result within {TIMEOUT:?}"))])
+    });
+    Ok(checks.collect())
+}

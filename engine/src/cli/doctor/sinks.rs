@@ -1,0 +1,113 @@
+//! Connects to each sink without sending it a request.
+
+use std::error::Error;
+use std::rc::Rc;
+use std::sync::mpsc;
+
+use ankusa_net::client::{CallError, Client, ClientConfig, Destination, Route, Scheme, TlsClient};
+use ankusa_net::dns::{Resolver, ResolverThreads};
+use futures_util::{StreamExt, stream};
+
+use super::Check;
+use crate::config::egress::Router;
+use crate::config::{Config, SinkKind, SinkUrl, UrlHost};
+use crate::platform::runtime::spawn_small;
+
+const CONNECT_TIMEOUT_MS: u64 = 5_000;
+const ADDRESSES_MAX: usize = 3;
+const CONCURRENCY: usize = 16;
+
+struct HttpTarget {
+    name: String,
+    url: SinkUrl,
+    tls: Option<TlsClient>,
+}
+
+/// Uses the DNS lookup, egress rules, proxy and TLS settings of a delivery.
+pub(super) fn http(config: &Config) -> Vec<Check> {
+    let mut targets = Vec::new();
+    for source in &config.sources {
+        for (index, sink) in source.sinks.iter().enumerate() {
+            if let SinkKind::Http(http) = &sink.kind {
+                let tls = config
+                    .delivery
+                    .of_sink(&source.name, index)
+                    .tls
+                    .map(|tls| tls.client);
+                targets.push(HttpTarget {
+                    name: format!("sink {}/{}", source.name, sink.name),
+                    url: http.url.clone(),
+                    tls,
+                });
+            }
+        }
+    }
+    if targets.is_empty() {
+        return Vec::new();
+    }
+    connect_all(config, targets).unwrap_or_else(|error| vec![Check::failed("HTTP sinks", error)])
+}
+
+fn connect_all(config: &Config, targets: Vec<HttpTarget>) -> Result<Vec<Check>, Box<dyn Error>> {
+    let (threads, tls) = (ResolverThreads::start()?, TlsClient::load(None)?);
+    let (rules, proxy) = (config.egress.clone(), config.delivery.proxy.clone());
+    let (done, result) = mpsc::channel();
+    spawn_small("doctor", move || async move {
+        let router = &Router::new(Rc::new(rules), proxy, Resolver::new(threads));
+        let client = &Client::new(ClientConfig {
+            tls: Some(tls),
+            ..ClientConfig::default()
+        });
+        let checks = stream::iter(targets).map(|target| async move {
+            let origin = target.url.origin();
+            let connected = connect(client, router, &target).await;
+            Check::of(
+                &target.name,
+                connected
+                    .map(|()| format!("{origin} accepts connections"))
+                    .map_err(|error| format!("{origin}: {error}")),
+            )
+        });
+        let _ = done.send(checks.buffered(CONCURRENCY).collect::<Vec<_>>().await);
+    })?;
+    Ok(result.recv()?)
+}
+
+async fn connect(
+    client: &Client,
+    router: &Router,
+    target: &HttpTarget,
+) -> Result<(), Box<dyn Error>> {
+    let (url, mut result) = (&target.url, Err(CallError::HostName));
+    for ip in router.addresses(url).await?.into_iter().take(ADDRESSES_MAX) {
+        let destination = Rc::new(Destination {
+            scheme: if url.https {
+                Scheme::Https
+            } else {
+                Scheme::Http
+            },
+            host: if let UrlHost::Name(name) = &url.host {
+                name.clone()
+            } else {
+                ip.to_string()
+            },
+            port: url.port,
+            ip,
+        });
+        let route = Route {
+            tls: target.tls.clone(),
+            proxy: router.proxy(&url.host, ip).await?,
+        };
+        result = client
+            .via(route)
+            .probe(&destination, CONNECT_TIMEOUT_MS)
+            .await;
+        if !matches!(
+            result,
+            Err(CallError::Connect(_) | CallError::ConnectTimeout(_))
+        ) {
+            break;
+        }
+    }
+    Ok(result?)
+}

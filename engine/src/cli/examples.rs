@@ -1,0 +1,97 @@
+//! The examples in the help pages. Each page shows those that start with its command.
+
+use clap::Command;
+
+const EXAMPLES: &[&str] = &[
+    "serve --config ankusa.yml",
+    "status",
+    "doctor --config ankusa.yml",
+    "send --source payments",
+    "send --source payments --data @event.json",
+    "hook find --source payments --key evt_1042",
+    "hook show 019b5414-7a10-7000-8c3f-5d2e9a41b7c6 --body",
+    "hook waiting --source payments",
+    "dlq list --source payments --status 5xx --since 2h",
+    "dlq purge --source payments --until 30d --dry-run",
+    "replay start --source payments --status 404 --since 2h --dry-run",
+    "replay start --id 019b5414-7a10-7000-8c3f-5d2e9a41b7c6 --wait",
+    "replay start --archive --source payments --since 2026-12-01T00:00Z --until 1d",
+    "replay list",
+    "replay show REPLAY_ID --wait",
+    "replay pause REPLAY_ID",
+    "replay resume REPLAY_ID --rate 1000",
+    "replay cancel REPLAY_ID",
+    "sink pause --source payments --sink app",
+    "sink resume --source payments --sink app",
+    "sink retry --source payments",
+    "quarantine list --source payments",
+    "quarantine release --source payments --wait",
+    "quarantine purge --reason missing_signature",
+    "wal verify --data-dir /var/lib/ankusa",
+    "wal stat --data-dir /var/lib/ankusa",
+    "wal dump --data-dir /var/lib/ankusa --shard 0 --records",
+    "wal repair --data-dir /var/lib/ankusa --shard 0",
+    "wal bench --dir /var/lib/ankusa",
+    "backup now",
+    "backup list --from secondary",
+    "backup verify --manifest 12",
+    "backup set-aside --from primary",
+    "restore --from secondary --manifest 12",
+    "recover --from earliest --dry-run",
+    "check-config --config ankusa.yml",
+    "print-config --config ankusa.yml",
+    "config-schema > ankusa.schema.json",
+    "config-reference > configuration.md",
+    "completions bash > ~/.local/share/bash-completion/completions/ankusa",
+    "version",
+];
+
+/// Adds the examples to every subcommand of `command`, whose own words are `path`.
+pub(super) fn add(command: Command, path: &str) -> Command {
+    command.mut_subcommands(|command| {
+        let path = format!("{path}{} ", command.get_name());
+        let own = EXAMPLES
+            .iter()
+            .filter(|example| format!("{example} ").starts_with(&path));
+        let help = own.fold("Examples:".to_owned(), |help, example| {
+            help + "\n  ankusa " + example
+        });
+        if command.is_hide_set() {
+            command
+        } else {
+            add(command.after_help(help), &path)
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::cli::parser;
+
+    #[test]
+    fn every_help_page_has_an_example_that_parses() {
+        fn check(command: &Command) {
+            assert!(
+                command
+                    .get_after_help()
+                    .unwrap()
+                    .to_string()
+                    .contains("\n  ankusa "),
+                "{command}"
+            );
+            command
+                .get_subcommands()
+                .filter(|command| !command.is_hide_set())
+                .for_each(check);
+        }
+        check(&parser());
+        for example in EXAMPLES {
+            let words = example.split(' ').take_while(|word| *word != ">");
+            parser()
+                .try_get_matches_from(["ankusa"].into_iter().chain(words))
+                .expect(example);
+        }
+    }
+}

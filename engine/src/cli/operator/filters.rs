@@ -1,0 +1,183 @@
+//! Arguments that several commands share.
+
+use std::io::{self, IsTerminal};
+
+use clap::Args;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::Failure;
+use crate::cli::args::{hook_id, name};
+use crate::config::parse_duration_ms;
+use crate::delivery::dispatch::dead_code::StatusFilter;
+
+#[derive(Debug, Args, Serialize)]
+pub struct Names {
+    /// Filter by tenant
+    #[arg(long, value_parser = name)]
+    tenant: Option<String>,
+    /// Filter by source
+    #[arg(long, value_parser = name)]
+    source: Option<String>,
+}
+
+#[derive(Debug, Args, Serialize)]
+pub struct HookFilter {
+    #[command(flatten)]
+    #[serde(flatten)]
+    names: Names,
+    /// Only hooks received at or after this time: an age (2h, 7d) or RFC 3339 (2026-12-01T09:00Z)
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    since: Option<u64>,
+    /// Only hooks received at or before this time
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    until: Option<u64>,
+}
+
+#[derive(Debug, Args, Serialize)]
+pub struct DeadFilter {
+    #[command(flatten)]
+    #[serde(flatten)]
+    hooks: HookFilter,
+    /// Filter by sink
+    #[arg(long, value_parser = name)]
+    sink: Option<String>,
+    /// Filter by the last failure: a status (404), a class (5xx), a cause (timeout), or unknown
+    #[arg(long, value_parser = status)]
+    status: Option<Value>,
+}
+
+#[derive(Debug, Args)]
+pub struct Page {
+    /// Maximum number of entries, 1 to 1000
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub(super) limit: u16,
+    /// Continue after an earlier page
+    #[arg(long)]
+    pub(super) cursor: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct PurgeArgs {
+    /// Only this hook; repeat it or separate ids with commas
+    #[arg(long = "id", value_name = "ID", value_delimiter = ',', value_parser = hook_id)]
+    pub(super) ids: Option<Vec<String>>,
+    /// Select everything; required if there is no filter
+    #[arg(long, conflicts_with = "ids")]
+    pub(super) all: bool,
+    /// Only count what would be deleted
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Do not ask for confirmation; required without a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl PurgeArgs {
+    /// Requires either a filter or `--all`.
+    pub(super) fn check(&self, filters: &Value) -> Result<(), Failure> {
+        let has_filter = filters
+            .as_object()
+            .into_iter()
+            .flatten()
+            .any(|(_, value)| !value.is_null());
+        match (has_filter || self.ids.is_some(), self.all) {
+            (false, false) => Err(Failure::Usage(
+                "give a filter such as --source or --id, or --all",
+            )),
+            (true, true) => Err(Failure::Usage("--all cannot be combined with a filter")),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn confirm(&self, what: &str) -> Result<(), Failure> {
+        if self.yes {
+            return Ok(());
+        }
+        if !io::stdin().is_terminal() {
+            return Err(Failure::Usage(
+                "a purge is permanent; confirm it with --yes, or count with --dry-run",
+            ));
+        }
+        eprint!("Permanently delete {what}? [y/N] ");
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        match answer.trim().to_ascii_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err(Failure::Failed("cancelled; nothing was deleted")),
+        }
+    }
+
+    /// The result of a purge as JSON and as text.
+    pub(super) fn summary(&self, count: u64, noun: &str) -> (Value, String) {
+        let (verb, purged) = if self.dry_run {
+            ("Would purge", 0)
+        } else {
+            ("Purged", count)
+        };
+        (
+            json!({ "dry_run": self.dry_run, "matched": count, "purged": purged }),
+            format!("{verb} {}.", counted(count, noun)),
+        )
+    }
+}
+
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Parses a time into milliseconds since 1970. A time without an offset is ambiguous and rejected.
+fn time(text: &str) -> Result<u64, &'static str> {
+    let millis = |at: jiff::Timestamp| u64::try_from(at.as_millisecond()).ok();
+    let age = || {
+        let age =
+            Some(text.trim_end_matches(" ago")).filter(|age| age.ends_with(char::is_alphabetic))?;
+        millis(jiff::Timestamp::now())?.checked_sub(parse_duration_ms(age)?)
+    };
+    let from_api = text.parse().ok().filter(|_| text.len() == 13);
+    from_api
+        .or_else(|| millis(text.parse().ok()?))
+        .or_else(age)
+        .ok_or(
+            "expected an age such as 90m or 7d, or a time with an offset such as 2026-12-01T09:00Z",
+        )
+}
+
+fn status(text: &str) -> Result<Value, &'static str> {
+    match StatusFilter::parse(text) {
+        Some(StatusFilter::Status(status)) => Ok(status.into()),
+        Some(filter) => Ok(filter.to_string().into()),
+        None => Err(
+            "expected an HTTP error status (404), a class (5xx), a cause (timeout, connect, tls), or unknown",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ambiguous_times_are_rejected() {
+        for text in [
+            "2026-01-01T00:00Z",
+            "2026-01-01 02:00:00+02:00",
+            "1767225600000",
+        ] {
+            assert_eq!(time(text), Ok(1_767_225_600_000), "{text}");
+        }
+        assert!(time("7d ago").is_ok() && time("7d") < time("1h30m"));
+        for text in [
+            "",
+            "5",
+            "1767225600",
+            "2026-01-01",
+            "2026-01-01T00:00",
+            "1M",
+            "-2h",
+            "99999d",
+        ] {
+            assert!(time(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! `hook find | show | waiting`.
+
+use std::io::{self, IsTerminal};
+
+use clap::Subcommand;
+use clap::builder::NonEmptyStringValueParser;
+use serde_json::{Value, json};
+
+use super::filters::Names;
+use super::{Context, Failure, Format, hook_view};
+use crate::cli::admin_client::{CallError, for_people};
+use crate::cli::args::{hook_id, name};
+use crate::cli::output::{block, date, items, last_result, path, table, text};
+use crate::cli::progress::Progress;
+
+#[derive(Debug, Subcommand)]
+pub enum HookCommand {
+    /// Show what happened to an event, given the provider's event id
+    Find {
+        /// The provider's event id, which the source uses as its dedupe key
+        #[arg(long, allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
+        key: String,
+        #[command(flatten)]
+        names: Names,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Show what happened to a hook, given its id
+    Show {
+        /// The hook id (a UUID) from the 201 response
+        #[arg(value_parser = hook_id)]
+        id: String,
+        /// Include the headers and the body
+        #[arg(long)]
+        body: bool,
+        /// Print only the body: unchanged if piped, escaped on a terminal
+        #[arg(long, conflicts_with_all = ["json", "table"])]
+        raw: bool,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// List waiting deliveries, oldest hook first, with the reason for each
+    Waiting {
+        #[command(flatten)]
+        names: Names,
+        /// Filter by sink
+        #[arg(long, value_parser = name)]
+        sink: Option<String>,
+        /// Maximum number of entries, 1 to 1000
+        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
+        limit: u16,
+        #[command(flatten)]
+        format: Format,
+    },
+}
+
+pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Result<(), Failure> {
+    match command {
+        HookCommand::Find { key, names, format } => find(context, key, &names, format),
+        HookCommand::Show { id, raw: true, .. } => raw_body(context, id),
+        HookCommand::Show {
+            id, body, format, ..
+        } => show(context, id, body, format),
+        HookCommand::Waiting {
+            names,
+            sink,
+            limit,
+            format,
+        } => {
+            let mut query = json!(names);
+            query["sink"] = json!(sink);
+            query["limit"] = json!(limit);
+            waiting(context, query, format)
+        }
+    }
+}
+
+fn find(
+    context: &mut Context<'_>,
+    key: String,
+    names: &Names,
+    format: Format,
+) -> Result<(), Failure> {
+    let mut query = json!(names);
+    query["key"] = key.into();
+    let mut progress = Progress::new("searching");
+    let found = context.call("GET", "/v1/search", &query)?;
+    progress.end();
+    let hooks: Vec<_> = items(&found["items"])
+        .iter()
+        .map(hook_view::render)
+        .collect();
+    if format.json || !hooks.is_empty() {
+        context.print(format, &found, hooks.join("\n\n"))?;
+    }
+    if found["complete"] == false {
+        eprintln!(
+            "warning: the search is incomplete: it reached a limit, or the store or archive could not be read"
+        );
+    }
+    match hooks.is_empty() {
+        true => Err(Failure::Failed(
+            "this node has no record of that key, so the outcome is unknown. The event may have gone to another node, been rejected or expired, or the source may have no dedupe setting",
+        )),
+        false => Ok(()),
+    }
+}
+
+fn history(context: &Context<'_>, id: String, body: bool) -> Result<Value, Failure> {
+    let hook = context.get(&format!("/v1/hooks/{id}/history?body={body}"))?;
+    if !hook["archive_error"].is_null() {
+        eprintln!(
+            "warning: cannot read the archive: {}",
+            text(&hook["archive_error"])
+        );
+    }
+    if items(&hook["found_in"]).is_empty() {
+        Err(Failure::NoHook(id))
+    } else {
+        Ok(hook)
+    }
+}
+
+fn show(context: &mut Context<'_>, id: String, body: bool, format: Format) -> Result<(), Failure> {
+    if format.is_key_value() {
+        match context.get(&format!("/v1/hooks/{id}?body={body}")) {
+            Err(CallError::Refused { status: 404, .. }) => {}
+            stored => return print_key_value(context, stored?),
+        }
+    }
+    let hook = history(context, id, body)?;
+    if body && hook["body_base64"].is_null() {
+        eprintln!("warning: the headers and the body are no longer available");
+    }
+    context.print(format, &hook, hook_view::render(&hook))
+}
+
+/// Prints exactly the lines that version 0.1.0 printed for a stored hook.
+fn print_key_value(context: &mut Context<'_>, mut hook: Value) -> Result<(), Failure> {
+    let deliveries = hook["deliveries"].as_array_mut().into_iter().flatten();
+    for delivery in deliveries.filter_map(Value::as_object_mut) {
+        delivery.retain(|name, _| !matches!(name.as_str(), "last_status" | "last_failure"));
+    }
+    write!(context.out, "{}", for_people(&hook))?;
+    eprintln!("note: add --table or --json to see the outcome and the sinks' responses");
+    Ok(())
+}
+
+fn raw_body(context: &mut Context<'_>, id: String) -> Result<(), Failure> {
+    let body = hook_view::body(&history(context, id, true)?);
+    let body = body.ok_or(Failure::Failed(
+        "the body is no longer available; only the archive keeps finished hooks",
+    ))?;
+    match io::stdout().is_terminal() {
+        true => writeln!(context.out, "{}", block(&body))?,
+        false => context.out.write_all(&body)?,
+    }
+    Ok(())
+}
+
+fn waiting(context: &mut Context<'_>, mut query: Value, format: Format) -> Result<(), Failure> {
+    query["details"] = json!((!format.is_key_value()).then_some(true));
+    let page = context.call("GET", "/v1/hooks", &query)?;
+    if format.is_key_value() {
+        if items(&page["items"]).is_empty() {
+            context.warn_if_unknown(&query);
+        }
+        return Ok(write!(context.out, "{}", for_people(&page))?);
+    }
+    let rows = items(&page["items"]).iter().map(|item| {
+        [
+            text(&item["id"]),
+            path(item),
+            date(&item["received_at"]),
+            text(&item["attempts"]),
+            last_result(item),
+            text(&item["waits_for"]),
+            text(&item["dedupe_key"]),
+        ]
+    });
+    let table = table(
+        [
+            "ID",
+            "SINK",
+            "RECEIVED",
+            "ATTEMPTS",
+            "FAILURE",
+            "WAITS FOR",
+            "KEY",
+        ],
+        rows,
+    );
+    context.print_list(format, &page, &query, table)
+}

@@ -1,0 +1,138 @@
+//! `quarantine list | release | purge`.
+
+use clap::builder::PossibleValuesParser;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::filters::{HookFilter, Page, PurgeArgs, counted};
+use super::replay::{self, JobArgs};
+use super::{Context, Failure, Format};
+use crate::cli::output::{date, items, number, path, table, text};
+use crate::cli::progress::Progress;
+use crate::ingest::verify::Reason;
+
+const ROUTE: &str = "/v1/quarantine";
+const NOUN: &str = "quarantined hook";
+/// Keeps the query of a DELETE within the limit of the request head.
+const IDS_PER_REQUEST: usize = 100;
+
+#[derive(Debug, Subcommand)]
+pub enum QuarantineCommand {
+    /// List quarantined hooks, newest first
+    List {
+        #[command(flatten)]
+        filter: QuarantineFilter,
+        #[command(flatten)]
+        page: Page,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Verify hooks again with the current secrets, and deliver those that pass
+    Release {
+        #[command(flatten)]
+        filter: QuarantineFilter,
+        #[command(flatten)]
+        job: JobArgs,
+    },
+    /// Permanently delete quarantined hooks
+    Purge {
+        #[command(flatten)]
+        filter: QuarantineFilter,
+        #[command(flatten)]
+        args: PurgeArgs,
+        #[command(flatten)]
+        format: Format,
+    },
+}
+
+#[derive(Debug, Args, Serialize)]
+pub struct QuarantineFilter {
+    #[command(flatten)]
+    #[serde(flatten)]
+    hooks: HookFilter,
+    /// Filter by the reason that verification failed
+    #[arg(long, value_parser = PossibleValuesParser::new(Reason::ALL.map(Reason::as_str)))]
+    reason: Option<String>,
+}
+
+pub(in crate::cli) fn run(
+    context: &mut Context<'_>,
+    command: QuarantineCommand,
+) -> Result<(), Failure> {
+    match command {
+        QuarantineCommand::List {
+            filter,
+            page,
+            format,
+        } => {
+            let page = context.list(ROUTE, json!(filter), &page)?;
+            let rows = items(&page["items"]).iter().map(|item| {
+                [
+                    text(&item["id"]),
+                    path(item),
+                    date(&item["received_at"]),
+                    text(&item["reason"]),
+                    text(&item["size"]),
+                ]
+            });
+            let table = table(["ID", "SOURCE", "RECEIVED", "REASON", "BYTES"], rows);
+            context.print_list(format, &page, &json!(filter), table)
+        }
+        QuarantineCommand::Release { filter, job } => {
+            replay::start(context, "quarantine", json!(filter), &job)
+        }
+        QuarantineCommand::Purge {
+            filter,
+            args,
+            format,
+        } => {
+            let (value, text) = args.summary(purge(context, &json!(filter), &args)?, NOUN);
+            context.print(format, &value, text)
+        }
+    }
+}
+
+/// Deletes exactly the hooks that were counted, and none that arrived during the confirmation.
+fn purge(context: &Context<'_>, filter: &Value, args: &PurgeArgs) -> Result<u64, Failure> {
+    args.check(filter)?;
+    let (mut page, mut ids) = (
+        Page {
+            limit: 1000,
+            cursor: None,
+        },
+        Vec::new(),
+    );
+    loop {
+        let response = context.list(ROUTE, filter.clone(), &page)?;
+        let listed = items(&response["items"])
+            .iter()
+            .map(|item| text(&item["id"]));
+        ids.extend(listed.filter(|id| args.ids.as_ref().is_none_or(|wanted| wanted.contains(id))));
+        page.cursor = response["next"].as_str().map(str::to_owned);
+        if page.cursor.is_none() {
+            break;
+        }
+    }
+    let total = ids.len() as u64;
+    if total == 0 {
+        context.warn_if_unknown(filter);
+    }
+    if args.dry_run || total == 0 {
+        return Ok(total);
+    }
+    args.confirm(&counted(total, NOUN))?;
+    let (mut purged, mut progress) = (0, Progress::new("purging"));
+    for batch in ids.chunks(IDS_PER_REQUEST) {
+        loop {
+            let response = context.call("DELETE", ROUTE, &json!({ "id": batch.join(",") }));
+            let response = response.map_err(|error| Failure::PartialPurge(purged, error))?;
+            purged += number(&response["deleted"]);
+            progress.show(purged, total);
+            if response["more"] != true {
+                break;
+            }
+        }
+    }
+    Ok(purged)
+}

@@ -1,0 +1,158 @@
+//! Formats text and tables for a terminal. Hook content and sink responses are untrusted, so every
+//! cell is escaped here.
+
+use std::io;
+
+use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
+use serde_json::Value;
+
+use crate::services::backup::text::time;
+
+/// Columns up to this width are never wrapped, so that ids and times can be copied.
+const UNWRAPPED_WIDTH: u16 = 36;
+/// A wrapped column gets at least this width, even if the table then overflows.
+const WRAPPED_WIDTH_MIN: u16 = 30;
+
+/// Control characters, and invisible characters that reorder text or break lines.
+fn is_unsafe(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
+}
+
+/// One line of text that a terminal displays and does not interpret.
+pub(super) fn escape(text: &str) -> String {
+    let mut line = String::new();
+    for c in text.chars() {
+        match is_unsafe(c) {
+            true => line.extend(c.escape_default()),
+            false => line.push(c),
+        }
+    }
+    line
+}
+
+/// Escaped, indented lines. Bytes that are not UTF-8 appear as `\xNN`.
+pub(super) fn block(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text += chunk.valid();
+        text += &chunk.invalid().escape_ascii().to_string();
+    }
+    text.lines()
+        .map(|line| format!("  {}", escape(line)))
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+/// Indented JSON with the same meaning, in which every unsafe character is a `\u` escape.
+pub(super) fn safe_json(value: &Value) -> String {
+    let mut text = String::new();
+    for c in format!("{value:#}").chars() {
+        match c != '\n' && is_unsafe(c) {
+            true => text += &format!("\\u{:04x}", u32::from(c)),
+            false => text.push(c),
+        }
+    }
+    text
+}
+
+/// An escaped JSON value; `-` for null.
+pub(super) fn text(value: &Value) -> String {
+    match value {
+        Value::Null => "-".into(),
+        Value::String(text) => escape(text),
+        Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(", "),
+        other => escape(&other.to_string()),
+    }
+}
+
+/// A time in milliseconds since 1970, in UTC.
+pub(super) fn date(value: &Value) -> String {
+    value.as_u64().map_or_else(|| "-".into(), time)
+}
+
+pub(super) fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or(0)
+}
+
+pub(super) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A duration in its two largest units.
+pub(super) fn duration(ms: u64) -> String {
+    match ms / 1000 {
+        s @ 0..60 => format!("{s}s"),
+        s @ 60..3600 => format!("{}m {}s", s / 60, s % 60),
+        s @ 3600..86_400 => format!("{}h {}m", s / 3600, s / 60 % 60),
+        s => format!("{}d {}h", s / 86_400, s / 3600 % 24),
+    }
+}
+
+/// `source/sink`, preceded by the tenant unless it is the default.
+pub(super) fn path(item: &Value) -> String {
+    let keys = ["tenant", "source", "sink"]
+        .into_iter()
+        .skip(usize::from(item["tenant"] == "default"));
+    keys.filter_map(|key| item[key].as_str())
+        .map(escape)
+        .collect::<Vec<_>>()
+        .join("/")
+}
+
+/// The status or cause of the last attempt, in the form that `--status` accepts.
+pub(super) fn last_result(item: &Value) -> String {
+    text(either(&item["last_status"], &item["last_failure"]))
+}
+
+pub(super) fn either<'a>(first: &'a Value, second: &'a Value) -> &'a Value {
+    if first.is_null() { second } else { first }
+}
+
+/// A table without the columns that are `-` in every row.
+pub(super) fn table<const N: usize>(
+    header: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let rows: Vec<_> = rows.into_iter().collect();
+    let columns: Vec<usize> = (0..N)
+        .filter(|&at| rows.iter().any(|row| row[at] != "-"))
+        .collect();
+    let mut table = Table::new();
+    table.set_header(columns.iter().map(|&at| header[at]));
+    table.add_rows(
+        rows.iter()
+            .map(|row| columns.iter().map(move |&at| escape(&row[at]))),
+    );
+    render(table)
+}
+
+/// Labelled values, without those that are `-`.
+pub(super) fn fields<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) -> String {
+    let rows = rows.into_iter().filter(|(_, value)| value != "-");
+    let mut table = Table::new();
+    table.add_rows(rows.map(|(label, value)| [format!("{}:", escape(label)), escape(&value)]));
+    render(table)
+}
+
+/// Wraps wide columns to fit the terminal. In a pipe, each row is one line.
+fn render(mut table: Table) -> String {
+    table.load_style(presets::NOTHING);
+    let widths = table.column_max_content_widths();
+    let mut needed = 0;
+    for (column, width) in table.column_iter_mut().zip(widths) {
+        column.set_padding((0, 2));
+        if width <= UNWRAPPED_WIDTH {
+            column.set_constraint(ColumnConstraint::ContentWidth);
+            needed += width + 2;
+        } else {
+            needed += WRAPPED_WIDTH_MIN;
+        }
+    }
+    if let Some((width, _)) = terminal_size::terminal_size_of(io::stdout()) {
+        table
+            .set_content_arrangement(ContentArrangement::Dynamic)
+            .set_width(width.0.max(needed));
+    }
+    table.trim_fmt()
+}

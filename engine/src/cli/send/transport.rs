@@ -1,0 +1,144 @@
+//! Posts one request to this host's ingest port, with the PROXY header and TLS that it requires.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{
+    ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme, StreamOwned,
+};
+
+use super::draft::Draft;
+use crate::config::Config;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
+
+/// Returns the status and body of the response. The headers of `draft` must be valid.
+pub(super) fn post(
+    config: &Config,
+    to: SocketAddr,
+    path: &str,
+    draft: &Draft,
+) -> io::Result<(u16, String)> {
+    let mut head = format!("POST {path}{} HTTP/1.1\r\n", draft.query);
+    for (name, value) in &draft.headers {
+        head += &format!("{name}: {value}\r\n");
+    }
+    head += &format!(
+        "content-length: {}\r\nconnection: close\r\n\r\n",
+        draft.body.len()
+    );
+    let request = [head.as_bytes(), &draft.body].concat();
+
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
+    let from = stream.local_addr()?.ip();
+    if config.proxy_protocol()
+        && config
+            .trusted_proxies()
+            .any(|network| network.contains(&from))
+    {
+        stream.write_all(b"PROXY UNKNOWN\r\n")?;
+    }
+    match &config.http.tls {
+        Some(tls) => exchange(
+            StreamOwned::new(tls_client(&tls.cert, to)?, stream),
+            &request,
+        ),
+        None => exchange(stream, &request),
+    }
+}
+
+fn exchange(mut stream: impl Read + Write, request: &[u8]) -> io::Result<(u16, String)> {
+    // The node can respond and close before it has read the body, so a response overrides an error.
+    let written = stream.write_all(request).and_then(|()| stream.flush());
+    let mut bytes = Vec::new();
+    let read = stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut bytes);
+    let text = String::from_utf8_lossy(&bytes);
+    let response = text.split_once("\r\n\r\n").and_then(|(head, body)| {
+        Some((
+            head.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()?,
+            body.to_owned(),
+        ))
+    });
+    response.ok_or_else(|| {
+        written
+            .and(read)
+            .err()
+            .unwrap_or_else(|| io::Error::other("no HTTP response"))
+    })
+}
+
+fn tls_client(cert_file: &Path, to: SocketAddr) -> io::Result<ClientConnection> {
+    let provider = Arc::new(crypto::aws_lc_rs::default_provider());
+    let unreadable =
+        |error| io::Error::other(format!("cannot read {}: {error}", cert_file.display()));
+    let pinned = Pinned {
+        certificate: CertificateDer::from_pem_file(cert_file).map_err(unreadable)?,
+        algorithms: provider.signature_verification_algorithms,
+    };
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?;
+    let config = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(pinned))
+        .with_no_client_auth();
+    ClientConnection::new(Arc::new(config), to.ip().into()).map_err(io::Error::other)
+}
+
+/// Accepts only the configured certificate. It names the public host, not the local address, so the
+/// usual name check would fail.
+#[derive(Debug)]
+struct Pinned {
+    certificate: CertificateDer<'static>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Pinned {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match leaf[..] == self.certificate[..] {
+            true => Ok(ServerCertVerified::assertion()),
+            false => Err(Error::General(
+                "the server's certificate differs from http.tls.cert".into(),
+            )),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls12_signature(message, cert, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls13_signature(message, cert, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

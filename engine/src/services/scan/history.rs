@@ -1,0 +1,100 @@
+//! Reads events from the history of one shard.
+
+use ankusa_wal::{Disk, HookId, Host, SinkName};
+use serde::Serialize;
+
+use crate::delivery::history::{Entry, EventKind};
+use crate::services::redrive::Wanted;
+use crate::shard::Shard;
+
+/// An event as the admin API returns it.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct EventView {
+    #[serde(skip)]
+    pub hook: HookId,
+    /// How many sinks the hook has.
+    #[serde(skip)]
+    pub sinks: u16,
+    pub id: String,
+    pub tenant: Option<String>,
+    pub source: Option<String>,
+    pub sink: Option<String>,
+    pub dedupe_key: Option<String>,
+    pub size: Option<u32>,
+    pub at: u64,
+    pub result: &'static str,
+    pub attempt: u16,
+    pub duration_ms: Option<u32>,
+    pub status: Option<u16>,
+    pub failure: Option<String>,
+    pub response: Option<String>,
+    pub error: Option<String>,
+}
+
+impl EventView {
+    fn new(entry: &Entry<'_>, name: Option<&SinkName>) -> EventView {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let event = entry.event;
+        let (result, failure) = match event.kind {
+            EventKind::Delivered => ("delivered", None),
+            EventKind::Failed(cause) => ("failed", Some(cause.to_string())),
+            EventKind::Purged => ("purged", None),
+        };
+        let (is_attempt, has_response) = (event.kind != EventKind::Purged, event.status > 0);
+        EventView {
+            hook: event.id,
+            sinks: event.sinks,
+            id: event.id.to_string(),
+            tenant: name.map(|name| text(&name.tenant)),
+            source: name.map(|name| text(&name.source)),
+            sink: name.map(|name| text(&name.name)),
+            dedupe_key: (!entry.key.is_empty()).then(|| text(entry.key)),
+            size: is_attempt.then_some(event.body_bytes),
+            at: event.at_ms,
+            result,
+            attempt: event.attempt,
+            duration_ms: is_attempt.then_some(event.duration_ms),
+            status: has_response.then_some(event.status),
+            failure,
+            response: has_response.then(|| text(entry.text)),
+            error: (!has_response && !entry.text.is_empty()).then(|| text(entry.text)),
+        }
+    }
+
+    /// Sorts by time. Within one millisecond, failed attempts precede the end of a delivery.
+    pub(crate) fn order(&self) -> (u64, bool, u16) {
+        (self.at, self.failure.is_none(), self.attempt)
+    }
+}
+
+/// The newest `limit` finished deliveries and the newest `limit` failed attempts that `select`
+/// accepts.
+pub(crate) async fn events<D: Disk>(
+    host: &dyn Host,
+    shard: &Shard<D>,
+    wanted: &Wanted,
+    limit: usize,
+    mut select: impl FnMut(&Entry<'_>) -> bool,
+) -> Vec<EventView> {
+    let rings = shard.dispatch.history().borrow().snapshot();
+    let mut found = Vec::new();
+    for ring in rings {
+        let end = found.len() + limit;
+        for chunk in ring {
+            let views = chunk.entries().filter(&mut select).filter_map(|entry| {
+                let state = shard.store.state();
+                let name = state.names().get(entry.event.sink);
+                name.map_or(wanted.is_all(), |name| wanted.is(name))
+                    .then(|| EventView::new(&entry, name))
+            });
+            found.extend(views.take(end - found.len()));
+            if found.len() == end {
+                break;
+            }
+            if host.must_yield() {
+                host.yield_now().await;
+            }
+        }
+    }
+    found
+}

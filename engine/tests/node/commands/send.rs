@@ -1,0 +1,76 @@
+//! `send` against the node's verifiers, which the provider tests check against independent vectors.
+
+use super::*;
+
+/// Valid as text, hex and base64.
+const SECRET: &str = "00112233445566778899aabbccddeeff";
+
+const PRESETS: &str = "adyen github gitlab hubspot linear mailgun meta microsoft_graph paddle shopify slack square standard_webhooks stripe svix twilio whatsapp zoom";
+
+const SCHEMES: [&str; 7] = [
+    "type: basic, username: u, password: SECRET",
+    "type: bearer, secret: SECRET",
+    "type: bearer, secret: SECRET, from: 'query:token'",
+    "type: bearer, secret: SECRET, from: 'form:token'",
+    "type: hmac, secret: SECRET, hash: sha512, signature_header: s, signed: '{header:n}{body}'",
+    "type: hmac, secret: SECRET, signature_header: s, parse: csv_pairs, timestamp_key: at, signed: '{ts}.{body_sha256}.{body_crc32}'",
+    "type: hmac, secret: SECRET, signature_from: 'json:sig', signed: '{json_lines:ankusa_test,absent}'",
+];
+
+#[test]
+fn every_shared_secret_scheme_accepts_a_test_hook() {
+    let presets = PRESETS.split(' ').map(|name| {
+        let extra = match name {
+            "meta" | "whatsapp" => ", verify_token: SECRET",
+            "square" => ", public_url: 'https://hooks.example/square', tenant: acme",
+            _ => "",
+        };
+        (
+            name.to_owned(),
+            format!("provider: {name}, secret: SECRET{extra}"),
+        )
+    });
+    let schemes = SCHEMES
+        .iter()
+        .enumerate()
+        .map(|(n, verify)| (format!("s{n}"), format!("verify: {{ {verify} }}")));
+    let sources: Vec<_> = presets.chain(schemes).collect();
+    let line =
+        |name: &str, keys: &str| format!("  {name}: {{ {keys}, sinks: [ {{ type: log }} ] }}\n");
+    let yaml = sources
+        .iter()
+        .map(|(name, keys)| line(name, keys))
+        .collect::<String>()
+        + &line("paypal", "provider: paypal, webhook_id: W");
+    let node = Node::start_as(free_port(), &[], "", &yaml.replace("SECRET", SECRET));
+
+    for (name, keys) in &sources {
+        // A file with one source loads faster.
+        node.config(&line(name, keys).replace("SECRET", SECRET));
+        expect(&node, &format!("send --source {name}"), 0, &[]);
+    }
+    node.config(&yaml.replace("SECRET", SECRET));
+    expect(&node, r#"send --source twilio --data {"a":1}"#, 0, &[]);
+    expect(&node, "send --source stripe --key evt_1", 0, &["evt_1"]);
+    expect(
+        &node,
+        r#"send --source stripe --data {"id":"evt_1"}"#,
+        0,
+        &["duplicate"],
+    );
+    expect(
+        &node,
+        "send --source mailgun --data text",
+        1,
+        &["must be JSON"],
+    );
+    expect(
+        &node,
+        "send --source github -H a:b\r\nc:d",
+        1,
+        &["control character"],
+    );
+    expect(&node, "send --source paypal", 1, &["public keys"]);
+    node.config(&line("stripe", "provider: stripe, secret: another-secret"));
+    expect(&node, "send --source stripe", 1, &["401", "no_match"]);
+}

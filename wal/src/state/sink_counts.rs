@@ -1,0 +1,37 @@
+//! Counts the unfinished deliveries of each sink. Derived from the rows and never stored.
+
+use super::State;
+use super::rows::{RowFields, RowTag};
+use crate::ids::SinkNo;
+
+/// The unfinished deliveries of one sink in one shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SinkCounts {
+    /// Deliveries that are due now or later, including those in progress.
+    pub waiting: u64,
+    /// Dead letters.
+    pub dead: u64,
+}
+
+impl State {
+    /// The unfinished deliveries of `sink`. Takes constant time.
+    pub fn sink_counts(&self, sink: SinkNo) -> SinkCounts {
+        self.by_sink
+            .get(usize::from(sink.0))
+            .copied()
+            .unwrap_or_default()
+    }
+
+    pub(super) fn count_for_sink(&mut self, row: RowFields, change: i64) {
+        let index = usize::from(row.sink.0);
+        if self.by_sink.len() <= index {
+            self.by_sink.resize(index + 1, SinkCounts::default());
+        }
+        let count = match row.tag {
+            RowTag::Due => &mut self.by_sink[index].waiting,
+            RowTag::Dead => &mut self.by_sink[index].dead,
+            RowTag::Finished => return,
+        };
+        *count = count.saturating_add_signed(change);
+    }
+}

@@ -44,26 +44,27 @@ groups:
         annotations: { summary: "The TLS certificate of {{ $labels.instance }} expires within two weeks. Renew http.tls.cert and check the log for reload errors." }
       - alert: AnkusaDeliveriesLate
         # Set the threshold to your delivery latency objective.
-        expr: ankusa_dispatch_oldest_due_age_seconds > 300
+        expr: ankusa_sink_oldest_due_age_seconds > 300
         for: 5m
         labels: { severity: ticket }
-        annotations: { summary: "a delivery of {{ $labels.instance }} has been due for {{ $value | humanizeDuration }}" }
+        annotations: { summary: "a delivery to sink {{ $labels.source_id }}/{{ $labels.sink }} on {{ $labels.instance }} has been due for {{ $value | humanizeDuration }}" }
       - alert: AnkusaHookStuck
         # Set the threshold to the longest acceptable delay. Hooks of paused sinks are included.
-        expr: ankusa_dispatch_oldest_undelivered_age_seconds > 3600
+        expr: ankusa_sink_oldest_undelivered_age_seconds > 3600
         for: 5m
         labels: { severity: ticket }
-        annotations: { summary: "a hook of {{ $labels.instance }} has not been delivered for {{ $value | humanizeDuration }}; see ankusa hook waiting" }
+        annotations: { summary: "a hook for sink {{ $labels.source_id }}/{{ $labels.sink }} on {{ $labels.instance }} has not been delivered for {{ $value | humanizeDuration }}; see ankusa hook waiting" }
       - alert: AnkusaDeadLetters
-        expr: increase(ankusa_dispatch_dead_lettered_total[15m]) > 0
+        # Fires until the dead letters are replayed or purged.
+        expr: ankusa_sink_dead_letters > 0
         labels: { severity: ticket }
-        annotations: { summary: "{{ $labels.instance }} has new dead letters; see /v1/dlq" }
+        annotations: { summary: "sink {{ $labels.source_id }}/{{ $labels.sink }} on {{ $labels.instance }} has {{ $value | humanize }} dead letters; see ankusa dlq list" }
       - alert: AnkusaBreakerOpen
         # A breaker stays open until a delivery succeeds, so the rule also requires waiting hooks.
-        expr: ankusa_dispatch_breakers_open > 0 and ankusa_queue_pending + ankusa_queue_scheduled + ankusa_queue_inflight > 0
+        expr: ankusa_sink_breaker_open == 1 and ankusa_sink_backlog > 0
         for: 10m
         labels: { severity: ticket }
-        annotations: { summary: "a sink of {{ $labels.instance }} has been failing for ten minutes; see ankusa hook waiting" }
+        annotations: { summary: "sink {{ $labels.source_id }}/{{ $labels.sink }} on {{ $labels.instance }} has been failing for ten minutes; see ankusa status" }
       - alert: AnkusaHooksUnreadable
         # Covers reads for delivery and for relocation.
         expr: increase(ankusa_dispatch_read_failures_total[15m]) > 0 or increase(ankusa_wal_read_failures_total[15m]) > 0
@@ -121,10 +122,15 @@ groups:
         labels: { severity: ticket }
         annotations: { summary: "a certificate of the intake log client of {{ $labels.instance }} expires within two weeks; renew it" }
       - alert: AnkusaVerifyFailures
-        # Lower the threshold if your sources get few hooks.
-        expr: increase(ankusa_verify_failures_total[15m]) > 100
+        # Over 10% of a source's requests and at least 3, or over 100 in 15 minutes. Lower the 3 if a source gets few hooks.
+        expr: |
+          (increase(ankusa_source_verify_failures_total[30m]) >= 3)
+            / sum without (outcome) (increase(ankusa_ingest_requests_total[30m])) > 0.1
+          or
+          (increase(ankusa_source_verify_failures_total[15m]) > 100)
+            / sum without (outcome) (increase(ankusa_ingest_requests_total[15m]))
         labels: { severity: ticket }
-        annotations: { summary: "signature verification is failing on {{ $labels.instance }}; the log gives the source and reason" }
+        annotations: { summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.source_id }} on {{ $labels.instance }} fail verification; the log gives the reason" }
       - alert: AnkusaDedupeFleetDown
         expr: avg_over_time(ankusa_dedupe_fleet_down[2m]) > 0.5
         labels: { severity: page }

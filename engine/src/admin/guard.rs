@@ -1,24 +1,89 @@
-//! Who may ask: the bearer token, and without one only who names this host by its address.
-//!
-//! Pure.
+//! Authorizes admin requests: bearer tokens, cross-site requests and DNS rebinding. Pure.
 
 use std::net::IpAddr;
 
-use ankusa_net::types::{HeaderMap, StatusCode};
+use ankusa_net::types::{HeaderMap, Request, StatusCode};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
 
 use super::reply::Refused;
-use crate::config::Secret;
+use crate::config::{Config, Secret};
 
-/// Lets a request pass, or says why not.
-pub fn check(headers: &HeaderMap, token: Option<&Secret>) -> Result<(), Refused> {
-    match token {
-        Some(token) if bears(headers, token) => Ok(()),
-        Some(_) => Err(Refused::new(StatusCode::UNAUTHORIZED, "unauthorized")
+/// What the sender of a request may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Everything.
+    Admin,
+    /// Read everything except the headers and bodies of hooks.
+    Read,
+}
+
+/// The configured tokens.
+#[derive(Clone, Copy, Default)]
+pub struct Tokens<'a> {
+    /// `admin.token`.
+    pub admin: Option<&'a Secret>,
+    /// `admin.read_token`.
+    pub read: Option<&'a Secret>,
+}
+
+impl Tokens<'_> {
+    /// The tokens of a configuration.
+    pub fn of(config: &Config) -> Tokens<'_> {
+        Tokens {
+            admin: config.admin.token.as_ref(),
+            read: config.admin_read_token.as_ref(),
+        }
+    }
+}
+
+/// Returns the sender's access if it permits the request.
+pub fn check<B>(request: &Request<B>, tokens: Tokens<'_>) -> Result<Access, Refused> {
+    let forbidden = |code, why| Err(Refused::new(StatusCode::FORBIDDEN, code).with("reason", why));
+    let is_read = matches!(request.method().as_str(), "GET" | "HEAD");
+    if is_cross_site(request.headers(), is_read) {
+        let why = "the request came from another site, or a proxy changed the Host header";
+        return forbidden("cross_site", why);
+    }
+    match authenticate(request.headers(), tokens)? {
+        Access::Read if !is_read => forbidden("read_only", "this action requires admin.token"),
+        Access::Read if asks_for_content(request.uri().query()) => {
+            forbidden("read_only", "hook headers and bodies require admin.token")
+        }
+        access => Ok(access),
+    }
+}
+
+fn authenticate(headers: &HeaderMap, tokens: Tokens<'_>) -> Result<Access, Refused> {
+    match (tokens.admin, tokens.read) {
+        (Some(token), _) if bears(headers, token) => Ok(Access::Admin),
+        (Some(_), Some(token)) if bears(headers, token) => Ok(Access::Read),
+        (Some(_), _) => Err(Refused::new(StatusCode::UNAUTHORIZED, "unauthorized")
             .header("www-authenticate", "Bearer")),
-        None if names_an_address(headers) => Ok(()),
-        None => Err(Refused::new(StatusCode::FORBIDDEN, "forbidden_host")),
+        (None, _) if names_an_address(headers) => Ok(Access::Admin),
+        (None, _) => Err(Refused::new(StatusCode::FORBIDDEN, "forbidden_host")),
+    }
+}
+
+/// Every route that returns the content of a hook does so only with `body=true`.
+fn asks_for_content(query: Option<&str>) -> bool {
+    form_urlencoded::parse(query.unwrap_or_default().as_bytes())
+        .any(|(key, value)| key == "body" && value != "false")
+}
+
+/// Whether a browser sent the request for a page of another origin. Following a link is allowed.
+///
+/// Browsers send `Sec-Fetch-Site` only to HTTPS and loopback addresses, so `Origin` is the
+/// fallback. Other clients send neither.
+fn is_cross_site(headers: &HeaderMap, is_read: bool) -> bool {
+    let get = |name: &str| Some(headers.get(name)?.to_str().unwrap_or_default());
+    match (get("sec-fetch-site"), get("origin")) {
+        (Some("same-origin" | "none"), _) | (None, None) => false,
+        (Some(_), _) => !(is_read && get("sec-fetch-dest") == Some("document")),
+        (None, Some(origin)) => match (origin.split_once("://"), get("host")) {
+            (Some((_, authority)), Some(host)) => !authority.eq_ignore_ascii_case(host),
+            _ => true,
+        },
     }
 }
 

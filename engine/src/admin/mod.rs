@@ -9,6 +9,7 @@
 mod archive;
 mod audit;
 mod backups;
+mod console;
 mod details;
 mod dlq;
 mod gather;
@@ -107,7 +108,7 @@ impl Admin {
     async fn answer(&self, request: &Request<Bytes>) -> Result<Reply, Refused> {
         let core = &self.core;
         let token = core.config.borrow().admin.token.clone();
-        guard::check(request.headers(), token.as_ref())?;
+        let access = guard::check(request, guard::Tokens::of(&core.config.borrow()))?;
         let (route, names) = routes::find(request.method().as_str(), request.uri().path())?;
         no_wal::check(&core.config.borrow(), route)?;
         let query = Query::parse(request.uri().query().unwrap_or_default(), route.query)?;
@@ -118,11 +119,12 @@ impl Admin {
             return Err(Refused::bad("unexpected_body"));
         }
         let name = |at: usize| names.get(at).copied().unwrap_or_default();
-        let is_admin = true;
+        let is_admin = access == guard::Access::Admin;
         Ok(match route.action {
             Action::Health => views::health(core),
             Action::Ready => views::ready(core).await,
             Action::Metrics => views::metrics(core).await,
+            Action::Access => views::access(access, token.is_some()),
             Action::Config => views::config(core),
             Action::Status => status::show(core, self.started_at_ms).await,
             Action::Wal => views::wal(core).await,
@@ -187,7 +189,10 @@ impl Admin {
 
 impl WebService for Admin {
     async fn call(&self, request: Request<Bytes>) -> Response<Full<Bytes>> {
-        self.answer(&request).await.unwrap_or_else(Reply::from)
+        console::with_security_headers(match console::serve(&request) {
+            Some(file) => file,
+            None => self.answer(&request).await.unwrap_or_else(Reply::from),
+        })
     }
 
     fn refusal(&self, status: StatusCode) -> Bytes {

@@ -3,11 +3,12 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::pin;
 
-use ankusa_net::types::{HeaderMap, HeaderValue, StatusCode};
+use ankusa_net::types::{Request, StatusCode};
 use ankusa_wal::TrailRow;
 use futures_lite::future::poll_once;
 use serde_json::{Value, json};
 
+use super::guard::{Access, Tokens};
 use super::input::{Query, object};
 use super::reply::Reply;
 use super::routes::{Action, ROUTES, find};
@@ -131,18 +132,76 @@ fn body_is_json_that_says_so_with_known_members_only() {
     }
 }
 
-fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
-    let mut map = HeaderMap::new();
-    for (name, value) in pairs {
-        map.append(*name, HeaderValue::from_static(value));
+fn request(line: &str, headers: &[(&str, &str)]) -> Request<()> {
+    let (method, uri) = line.split_once(' ').unwrap();
+    let mut request = Request::builder().method(method).uri(uri);
+    for (name, value) in headers {
+        request = request.header(*name, *value);
     }
-    map
+    request.body(()).unwrap()
+}
+
+#[test]
+fn read_token_cannot_act_or_read_hook_content() {
+    let (admin, read) = (Secret::from("a"), Secret::from("r"));
+    let tokens = Tokens {
+        admin: Some(&admin),
+        read: Some(&read),
+    };
+    let check = |line: &str, token: &str| {
+        guard::check(&request(line, &[("authorization", token)]), tokens).map_err(|e| e.word)
+    };
+    for route in ROUTES {
+        let line = format!("{} {}", route.method, route.path.replace(['{', '}'], ""));
+        let expected = (route.method == "GET").then_some(Access::Read);
+        assert_eq!(check(&line, "Bearer r"), expected.ok_or("read_only"));
+        assert_eq!(check(&line, "Bearer a"), Ok(Access::Admin));
+    }
+    for line in ["GET /v1/hooks/a?body=true", "HEAD /v1/hooks/a?b%6fdy=true"] {
+        assert_eq!(check(line, "Bearer r"), Err("read_only"));
+    }
+}
+
+#[test]
+fn requests_from_other_sites_are_refused_with_and_without_a_token() {
+    let token = Secret::from("a");
+    let link = [
+        ("sec-fetch-site", "cross-site"),
+        ("sec-fetch-dest", "document"),
+    ];
+    let proxied = [
+        ("sec-fetch-site", "same-origin"),
+        ("origin", "https://ops.example"),
+    ];
+    for (line, headers, is_allowed) in [
+        ("POST /", &link[..], false),
+        ("GET /", &link, true),
+        ("GET /", &link[..1], false),
+        ("POST /", &[], true),
+        ("POST /", &proxied, true),
+        ("POST /", &[("sec-fetch-site", "same-site")], false),
+        ("POST /", &[("origin", "http://localhost:4002")], true),
+        ("POST /", &[("origin", "http://localhost:3000")], false),
+        ("DELETE /", &[("origin", "null")], false),
+    ] {
+        let common = [("host", "localhost:4002"), ("authorization", "Bearer a")];
+        let request = request(line, &[headers, &common].concat());
+        for admin in [None, Some(&token)] {
+            let error = guard::check(&request, Tokens { admin, read: None }).err();
+            let expected = (!is_allowed).then_some("cross_site");
+            assert_eq!(error.map(|e| e.word), expected, "{line} {headers:?}");
+        }
+    }
 }
 
 #[test]
 fn token_is_asked_for_where_there_is_one() {
     let token = Secret::from("t0ken");
-    let check = |pairs: &[_]| guard::check(&headers(pairs), Some(&token));
+    let tokens = Tokens {
+        admin: Some(&token),
+        read: None,
+    };
+    let check = |pairs: &[_]| guard::check(&request("GET /", pairs), tokens);
     assert!(check(&[("authorization", "Bearer t0ken")]).is_ok());
     assert!(check(&[("authorization", "bearer t0ken"), ("host", "x.example")]).is_ok());
     for bad in [
@@ -169,7 +228,7 @@ fn token_is_asked_for_where_there_is_one() {
 fn without_a_token_only_an_address_or_localhost_may_be_named() {
     for host in ["127.0.0.1:4002", "localhost", "LOCALHOST:1", "[::1]:4002"] {
         assert!(
-            guard::check(&headers(&[("host", host)]), None).is_ok(),
+            guard::check(&request("GET /", &[("host", host)]), Tokens::default()).is_ok(),
             "{host}"
         );
     }
@@ -179,7 +238,8 @@ fn without_a_token_only_an_address_or_localhost_may_be_named() {
         "127.0.0.1.evil.example",
         "",
     ] {
-        let refused = guard::check(&headers(&[("host", host)]), None).unwrap_err();
+        let refused =
+            guard::check(&request("GET /", &[("host", host)]), Tokens::default()).unwrap_err();
         assert_eq!(refused.word, "forbidden_host", "{host}");
     }
 }

@@ -9,6 +9,7 @@ use ankusa_net::types::{HeaderValue, StatusCode};
 use ankusa_wal::{Disk, Host};
 use serde_json::{Value, json};
 
+use super::guard::Access;
 use super::reply::{self, Reply};
 use crate::commit::log::Intake;
 use crate::cores::Core;
@@ -69,6 +70,15 @@ pub async fn metrics(core: &Rc<Core>) -> Reply {
         core.host.yield_now().await;
     }
     reply::text(StatusCode::OK, CONTENT_TYPE, out)
+}
+
+/// `GET /v1/access`: what the caller may do.
+pub fn access(access: Access, token_required: bool) -> Reply {
+    let access = match access {
+        Access::Admin => "admin",
+        Access::Read => "read",
+    };
+    reply::ok(&json!({ "access": access, "token_required": token_required }))
 }
 
 /// `GET /v1/config`: every key in effect; hidden values are hidden since the file was read.

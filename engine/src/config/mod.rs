@@ -70,6 +70,8 @@ pub struct Config {
     pub http: HttpConfig,
     /// `admin.*`.
     pub admin: AdminConfig,
+    /// `admin.read_token`.
+    pub admin_read_token: Option<Secret>,
     /// `wal.*`.
     pub wal: WalConfig,
     /// `queue.*`.

@@ -149,9 +149,18 @@ fn listeners(c: &Config, r: &Rules<'_>) {
             )
         },
     );
-    if let Some(token) = &c.admin.token {
+    if c.admin_read_token.is_some() {
+        let keys = ["admin.read_token", "admin.token"];
+        r.check(&keys, c.admin.token.is_some(), || {
+            "requires admin.token; without it, every request has full access".into()
+        });
+        r.check(&keys, c.admin.token != c.admin_read_token, || {
+            "must differ from admin.token".into()
+        });
+    }
+    for (key, token) in c.admin_tokens() {
         let good = token.expose().iter().all(|b| (b'!'..=b'~').contains(b));
-        r.check(&["admin.token"], good, || {
+        r.check(&[key], good, || {
             "contains a character that is not valid in an Authorization header; use printable \
              ASCII without spaces"
                 .into()

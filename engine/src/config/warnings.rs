@@ -49,8 +49,8 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
     if let Some(text) = cpus::oddness(&c.node.cores, &cpus::allowed()) {
         warn("node.cores".into(), text);
     }
-    if c.admin.token.as_ref().is_some_and(|t| t.len() < 16) {
-        warn("admin.token".into(), "is shorter than 16 characters".into());
+    for (key, _) in c.admin_tokens().filter(|(_, token)| token.len() < 16) {
+        warn(key.into(), "is shorter than 16 characters".into());
     }
     if c.dedupe.scope == super::DedupeScope::Node && c.dedupe.redis_url.is_some() {
         warn(

@@ -21,7 +21,7 @@ use crate::commit::group::{Item, Remains, Verdict};
 use crate::config::Config;
 use crate::ingest::DirectDelivery;
 use crate::log_limited;
-use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric};
+use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
 
 /// Minimum time between two log lines about failed deliveries.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,6 +49,7 @@ struct DirectSink {
     source: String,
     name: String,
     plan: Plan,
+    label: SourceSinkLabel,
     state: RefCell<SinkState>,
 }
 
@@ -81,7 +82,9 @@ impl Direct {
                     source: source.name.as_bytes().into(),
                     name: sink.name.as_bytes().into(),
                 })?;
+                let names = [&source.tenant, &source.name, &sink.name].map(|name| name.as_bytes());
                 Some(DirectSink {
+                    label: self.metrics.registry().source_sink(names),
                     source: source.name.clone(),
                     name: sink.name.clone(),
                     plan,
@@ -131,6 +134,7 @@ impl Direct {
             }
         };
         self.metrics.delivery(sink.plan.label, result);
+        self.metrics.sink_delivery(sink.label, result);
         let took_us = self.host.mono_us().saturating_sub(began_us);
         self.metrics
             .observe(Metric::DispatchAttemptDuration, took_us);

@@ -58,7 +58,9 @@ pub fn dual_line(promise: &DualPromise<'_>) -> String {
 pub fn listening_line(config: &Config, ingest: SocketAddr, admin: Option<SocketAddr>) -> String {
     let line = format!("listening: hooks on {}://{ingest}", scheme(config));
     match admin {
-        Some(admin) => format!("{line}, administration on http://{admin}"),
+        Some(admin) => {
+            format!("{line}, administration on http://{admin} (web console at /console/)")
+        }
         None => line,
     }
 }

@@ -172,6 +172,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         sinks: sink_labels(&config),
         with_intake: config.intake.is_some(),
     });
+    add_labels(&registry, &config);
     if let Some(Err(error)) = certificate.map(|c| c.watch(Arc::clone(&registry))) {
         return fail(&format!(
             "cannot start the certificate reload thread: {error}"
@@ -400,6 +401,7 @@ impl Node<'_> {
         if !diff.restart.is_empty() {
             tracing::warn!("reload: these need a restart: {}", diff.restart.join(", "));
         }
+        add_labels(&self.registry, &config);
         let config = Arc::new(config);
         for core in 0..self.cores {
             let config = Arc::clone(&config);
@@ -534,10 +536,15 @@ impl Node<'_> {
 
 fn sink_labels(config: &Config) -> Vec<String> {
     let sinks = config.sources.iter().flat_map(|source| &source.sinks);
-    let mut labels: Vec<String> = sinks.map(|sink| sink.name.clone()).collect();
-    labels.sort();
-    labels.dedup();
-    labels
+    sinks.map(|sink| sink.name.clone()).collect()
+}
+
+/// Gives each source and sink of the file its own metric series.
+fn add_labels(registry: &Registry, config: &Config) {
+    for source in &config.sources {
+        let sinks = source.sinks.iter().map(|sink| sink.name.as_str());
+        registry.add_source(&source.tenant, &source.name, sinks);
+    }
 }
 
 fn fail(why: &str) -> Exit {

@@ -4,6 +4,7 @@ use ankusa_net::server::Gauges;
 use ankusa_wal::{Disk, Host, ShardId};
 
 use crate::cores::Core;
+use crate::delivery::dispatch::driver::SinkGauges;
 use crate::platform::metrics::Metric;
 use crate::shard::observe::CoreObserver;
 use crate::shard::{Shard, store_config};
@@ -14,11 +15,14 @@ impl CoreObserver {
         let m = &self.metrics;
         let mut sums = Sums::default();
         let mut deliveries = crate::delivery::dispatch::Gauges::default();
+        let mut sinks = SinkGauges::default();
         for shard in core.shards.borrow().iter() {
             sums.add(shard);
             deliveries.add(&shard.dispatch.gauges());
+            sinks.add(&shard.dispatch, &shard.store.state());
         }
         deliveries.write(m);
+        sinks.write(m);
         m.set(Metric::StoreHooks, sums.hooks);
         m.set(Metric::StoreDeliveries, sums.deliveries);
         m.set(Metric::StoreLiveBytes, sums.live_bytes);

@@ -85,8 +85,7 @@ impl CoreObserver {
         }))
     }
 
-    /// Other sources from now on (a reload): those that the first file did not name count as
-    /// `other`.
+    /// Replaces the sources on a reload.
     pub fn set_sources(&self, config: &Config) {
         *self.sources.borrow_mut() = counted(self.metrics.registry(), config);
     }
@@ -170,8 +169,9 @@ impl Observer for CoreObserver {
     }
 
     fn verify_failed(&self, source_index: usize, reason: Reason) {
-        self.metrics.inc(Metric::VerifyFailures);
         let sources = self.sources.borrow();
+        let label = sources.get(source_index).map(|source| source.label);
+        self.metrics.verify_failed(label.unwrap_or_default());
         let Some(source) = sources.get(source_index) else {
             return;
         };

@@ -21,6 +21,7 @@ mod dedupe;
 
 mod described;
 
+mod monitoring;
 mod port;
 mod providers;
 

@@ -105,6 +105,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("admin.port", 1, 65_535, Unit::Of(""), "The TCP port of the admin listener.").or("4002"),
     Key::text("admin.ip", &text::IP, "The address the admin listener binds.").or("127.0.0.1"),
     Key::secret("admin.token", "The bearer token of the admin listener; required when `admin.ip` is not a loopback address.").live(),
+    Key::secret("admin.read_token", "A second bearer token, for scraping and viewing. It cannot change anything or read hook headers and bodies. Requires `admin.token`.").live(),
 ];
 
 static NETWORK: text::Rule = text::Rule {
@@ -133,6 +134,16 @@ impl Config {
             .into_iter()
             .flatten()
             .filter_map(|text| network(text.as_str()?).ok())
+    }
+
+    /// The admin tokens that are set, with their keys.
+    pub(in crate::config) fn admin_tokens(&self) -> impl Iterator<Item = (&'static str, &Secret)> {
+        [
+            ("admin.token", &self.admin.token),
+            ("admin.read_token", &self.admin_read_token),
+        ]
+        .into_iter()
+        .filter_map(|(key, token)| Some((key, token.as_ref()?)))
     }
 
     /// `http.proxy_protocol`.

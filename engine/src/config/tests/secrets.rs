@@ -13,7 +13,7 @@ const CANARY: &str = "CANARYCANARYCANARYCANARY";
 fn everything(extra: &str) -> String {
     let secret = json!(CANARY);
     format!(
-        "admin: {{ token: {secret} }}
+        "admin: {{ token: {secret}, read_token: {CANARY}2 }}
 wal: {{ type: dual {extra} }}
 dedupe: {{ scope: fleet }}
 fleet: {{ redis_url: 'redis://:{CANARY}@host/0' }}
@@ -127,6 +127,24 @@ fn no_error_holds_the_canary() {
                 );
             }
         }
+    }
+}
+
+#[test]
+fn read_token_needs_a_different_admin_token() {
+    for (yaml, message) in [
+        ("admin: { read_token: r }", "requires admin.token"),
+        ("admin: { token: r, read_token: r }", "must differ"),
+        (
+            "admin: { token: a, read_token: r r }",
+            "contains a character",
+        ),
+    ] {
+        let error = load_text(yaml, &[]).unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("admin.read_token: {message}")),
+            "{error}"
+        );
     }
 }
 

@@ -36,13 +36,15 @@ use super::verdict::{DeadReason, Verdict};
 use crate::delivery::ReplayId;
 use crate::delivery::history::History;
 use crate::log_limited;
-use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric};
+use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
 
 mod attempt;
 mod record;
 mod scan;
+mod sink_gauges;
 mod status;
 
+pub(crate) use sink_gauges::SinkGauges;
 pub(crate) use status::Failure;
 
 /// How often attempt deadlines and open breakers are checked, while there are any.
@@ -75,6 +77,8 @@ struct Inner<B: Backlog> {
     scheduler: RefCell<Scheduler>,
     /// By sink number; `None`: gone or not known.
     plans: RefCell<Vec<Option<Plan>>>,
+    /// Cached metric labels, by sink number.
+    labels: RefCell<Vec<Option<SourceSinkLabel>>>,
     tenants: RefCell<HashMap<Box<[u8]>, TenantNo>>,
     /// The last failed attempt of each sink.
     failures: RefCell<HashMap<SinkNo, Failure>>,
@@ -114,6 +118,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 table: RefCell::new(table),
                 scheduler: RefCell::new(Scheduler::new(limits, now_ms)),
                 plans: RefCell::default(),
+                labels: RefCell::default(),
                 tenants: RefCell::default(),
                 failures: RefCell::default(),
                 history: RefCell::default(),
@@ -179,6 +184,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     /// or credentials changed is retried at once; other breakers keep their state.
     pub fn set_table(&self, table: Rc<dyn SinkTable>) {
         *self.inner.table.borrow_mut() = table;
+        self.inner.labels.borrow_mut().clear();
         for sink in self.inner.backlog.sinks() {
             self.inner.learn(sink);
         }

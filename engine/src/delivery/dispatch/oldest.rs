@@ -1,38 +1,44 @@
-//! The delivery that has waited longest since its hook's receipt, whatever it waits for: also for its
-//! next attempt, a paused sink, a breaker.
+//! Finds the oldest undelivered hook of each sink, including hooks that wait for a retry.
 //!
-//! No order of the rows says it, and keeping one would cost memory for each. So the store is looked
-//! through again and again, a slice at a time. Runs on the shard's core.
+//! An index by age would cost memory for every delivery, so the store is scanned repeatedly, one
+//! slice at a time. Runs on the shard's core.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use ankusa_wal::SinkNo;
 
 use super::backlog::Backlog;
 
-/// What has been found.
+/// The state of the scan. Times are those of receipt, in wall clock milliseconds.
 #[derive(Default)]
 pub(super) struct Oldest {
     from: Cell<u32>,
-    /// The least of the pass under way, and of the last whole one.
-    so_far_ms: Cell<Option<u64>>,
-    found_ms: Cell<Option<u64>>,
+    /// The result of the current pass, by sink number.
+    so_far_ms: RefCell<BTreeMap<u16, u64>>,
+    /// The result of the last complete pass.
+    found_ms: RefCell<BTreeMap<u16, u64>>,
 }
 
 impl Oldest {
-    /// Looks on, and says when the hook was received, wall milliseconds; `None` when all are delivered.
-    /// One slice of the store, and so late by as many calls as it has slices.
+    /// Scans one more slice. Returns the oldest time of the last complete pass, over all sinks.
     pub(super) fn look(&self, backlog: &impl Backlog) -> Option<u64> {
-        let mut least = self.so_far_ms.get();
-        let next = backlog.scan(self.from.get(), backlog.next_seq(), &mut |row, _, _| {
-            least = match (least, backlog.received_ms(row)) {
-                (Some(a), Some(b)) => Some(a.min(b)),
-                (a, b) => a.or(b),
-            };
+        let next = backlog.scan(self.from.get(), backlog.next_seq(), &mut |row, sink, _| {
+            if let Some(received_ms) = backlog.received_ms(row) {
+                let mut so_far = self.so_far_ms.borrow_mut();
+                let least = so_far.entry(sink.0).or_insert(received_ms);
+                *least = received_ms.min(*least);
+            }
         });
         self.from.set(next.unwrap_or(0));
-        self.so_far_ms.set(least);
         if next.is_none() {
-            self.found_ms.set(self.so_far_ms.take());
+            self.found_ms.replace(self.so_far_ms.take());
         }
-        self.found_ms.get()
+        self.found_ms.borrow().values().copied().min()
+    }
+
+    /// The oldest time of the last complete pass for one sink.
+    pub(super) fn of_sink(&self, sink: SinkNo) -> Option<u64> {
+        self.found_ms.borrow().get(&sink.0).copied()
     }
 }

@@ -45,6 +45,8 @@ pub enum LabelSet {
     Sources,
     /// `sink`.
     Sinks,
+    /// `source_id` and `sink`, in the combinations that are configured.
+    SourceSinks,
 }
 
 impl LabelSet {
@@ -52,15 +54,15 @@ impl LabelSet {
         match self {
             LabelSet::Words(name, _) => name,
             LabelSet::Sources => "source_id",
-            LabelSet::Sinks => "sink",
+            LabelSet::Sinks | LabelSet::SourceSinks => "sink",
         }
     }
 
-    fn count(&self, sources: usize, sinks: usize) -> usize {
+    pub(super) fn count(&self, sources: usize, sinks: usize) -> usize {
         match self {
             LabelSet::Words(_, words) => words.len(),
             LabelSet::Sources => sources,
-            LabelSet::Sinks => sinks,
+            LabelSet::Sinks | LabelSet::SourceSinks => sinks,
         }
     }
 }
@@ -214,7 +216,7 @@ macro_rules! families {
 }
 
 use Kind::{Counter, CounterPerCore, GaugeMax, GaugePerCore, GaugeSum, Histogram};
-use LabelSet::{Sinks, Sources, Words};
+use LabelSet::{Sinks, SourceSinks, Sources, Words};
 use Scale::{Micro, Milli, Whole};
 
 families! {
@@ -238,6 +240,8 @@ families! {
         "Failures to accept a connection, usually because file descriptors ran out.";
     VerifyFailures "ankusa_verify_failures_total" Counter, [], false,
         "Requests whose signature did not verify.";
+    SourceVerifyFailures "ankusa_source_verify_failures_total" Counter, [Sources], false,
+        "Requests whose signature did not verify, by source.";
     LoadShed "ankusa_load_shed_total" Counter, [], false,
         "Requests rejected because a queue was full.";
     WalCommitDuration "ankusa_wal_commit_duration_seconds" Histogram(Micro), [], false,
@@ -266,6 +270,22 @@ families! {
         "Sinks that are paused.";
     DispatchPausedHooks "ankusa_dispatch_paused_hooks" GaugeSum(Whole), [], false,
         "Deliveries that wait for a paused sink.";
+    SinkDeliveries "ankusa_sink_deliveries_total" Counter, [SourceSinks, Words("result", DeliveryResult::WORDS)], false,
+        "Delivery attempts to the sink, by result.";
+    SinkDeadLettered "ankusa_sink_dead_lettered_total" Counter, [SourceSinks], false,
+        "Deliveries of the sink that were moved to the dead-letter queue.";
+    SinkDeadLetters "ankusa_sink_dead_letters" GaugeSum(Whole), [SourceSinks], false,
+        "Dead letters of the sink.";
+    SinkBacklog "ankusa_sink_backlog" GaugeSum(Whole), [SourceSinks], false,
+        "Deliveries of the sink that are due, in progress or waiting for a retry.";
+    SinkBreakerOpen "ankusa_sink_breaker_open" GaugeMax(Whole), [SourceSinks], false,
+        "1 if the sink's breaker is not closed and the sink is not paused.";
+    SinkPaused "ankusa_sink_paused" GaugeMax(Whole), [SourceSinks], false,
+        "1 if the sink is paused.";
+    SinkOldestDueAge "ankusa_sink_oldest_due_age_seconds" GaugeMax(Milli), [SourceSinks], false,
+        "How long the sink's oldest due delivery has waited to start.";
+    SinkOldestUndeliveredAge "ankusa_sink_oldest_undelivered_age_seconds" GaugeMax(Milli), [SourceSinks], false,
+        "Age of the oldest hook in the sink's backlog.";
     QueuePending "ankusa_queue_pending" GaugeSum(Whole), [], false,
         "Deliveries that are due and have not started.";
     QueueScheduled "ankusa_queue_scheduled" GaugeSum(Whole), [], false,

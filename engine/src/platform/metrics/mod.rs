@@ -17,15 +17,17 @@ pub mod families;
 pub mod histogram;
 pub(crate) mod recent;
 
+mod labels;
 mod render;
 mod stalls;
 #[cfg(test)]
 mod tests;
 mod totals;
 
+use std::collections::HashMap;
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use ankusa_net::server::Doubt;
 
@@ -36,8 +38,9 @@ pub use families::{
 pub use render::{CONTENT_TYPE, Renderer};
 pub use stalls::StallMeter;
 
-use families::{Kind, LabelSet};
+use families::Kind;
 use histogram::BUCKETS_COUNT;
+use labels::Slots;
 
 /// Cells of 128 bytes: two cache lines, because neighbouring lines are fetched in pairs.
 const CELLS_PER_LINE: usize = 16;
@@ -75,7 +78,7 @@ pub struct MetricsConfig {
     pub cores: usize,
     /// Label values of the sources in the file.
     pub sources: Vec<String>,
-    /// Label values of the sinks in the file.
+    /// The name of each sink in the file. A name that several sources use is repeated.
     pub sinks: Vec<String>,
     /// Whether there is an intake.
     pub with_intake: bool,
@@ -89,6 +92,10 @@ pub struct SourceLabel(u32);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SinkLabel(u32);
 
+/// The `source_id` and `sink` labels of one sink.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct SourceSinkLabel(u32);
+
 /// The label of what the file does not name.
 pub const OTHER: &str = "other";
 
@@ -96,8 +103,12 @@ pub const OTHER: &str = "other";
 pub struct Registry {
     /// Where a family's cells start in a block; `None` when it is not registered.
     starts: Vec<Option<usize>>,
-    sources: Vec<String>,
-    sinks: Vec<String>,
+    sources: Slots<String>,
+    sinks: Slots<String>,
+    /// Has as many slots as `sinks`.
+    source_sinks: Slots<[String; 2]>,
+    /// By tenant, source and sink, because a managed source can have the name of a file source.
+    source_sink_labels: Mutex<HashMap<[Vec<u8>; 3], SourceSinkLabel>>,
     cores: Vec<Block>,
     node: Block,
 }
@@ -105,14 +116,13 @@ pub struct Registry {
 impl Registry {
     /// The registry of a configuration.
     pub fn new(config: MetricsConfig) -> Arc<Registry> {
+        let source_sinks = Slots::new([OTHER; 2].map(String::from), config.sinks.len());
         let with_other = |names: Vec<String>| {
-            let mut all = vec![OTHER.to_owned()];
-            for name in names {
-                if !all.contains(&name) {
-                    all.push(name);
-                }
+            let slots = Slots::new(OTHER.to_owned(), names.len());
+            for name in &names {
+                slots.insert(name);
             }
-            all
+            slots
         };
         let (sources, sinks) = (with_other(config.sources), with_other(config.sinks));
         let mut cells = 0;
@@ -131,6 +141,8 @@ impl Registry {
             starts,
             sources,
             sinks,
+            source_sinks,
+            source_sink_labels: Mutex::default(),
             cores: (0..config.cores.max(1))
                 .map(|_| Block::new(cells))
                 .collect(),
@@ -211,8 +223,8 @@ impl Registry {
     }
 }
 
-fn position(names: &[String], name: &str) -> u32 {
-    names.iter().position(|known| known == name).unwrap_or(0) as u32
+fn position(names: &Slots<String>, name: &str) -> u32 {
+    names.values().position(|known| known == name).unwrap_or(0) as u32
 }
 
 /// One core's side of the registry. Stays on its thread: its cells have one writer.
@@ -283,6 +295,31 @@ impl CoreMetrics {
         self.add_at(Metric::DispatchDeliveries, label, 1);
     }
 
+    /// Counts a delivery attempt by source and sink.
+    pub(crate) fn sink_delivery(&self, sink: SourceSinkLabel, result: DeliveryResult) {
+        let label = sink.0 as usize * DeliveryResult::WORDS.len() + result as usize;
+        self.add_at(Metric::SinkDeliveries, label, 1);
+    }
+
+    /// Counts a new dead letter, for the node and for its sink.
+    pub(crate) fn dead_lettered(&self, sink: SourceSinkLabel) {
+        self.inc(Metric::DispatchDeadLettered);
+        self.add_at(Metric::SinkDeadLettered, sink.0 as usize, 1);
+    }
+
+    /// Sets a gauge of one sink.
+    pub(crate) fn set_for_sink(&self, metric: Metric, sink: SourceSinkLabel, value: u64) {
+        if let Some(cell) = self.cell(metric, sink.0 as usize, 0) {
+            cell.store(value, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts a failed verification, for the node and for its source.
+    pub(crate) fn verify_failed(&self, source: SourceLabel) {
+        self.inc(Metric::VerifyFailures);
+        self.add_at(Metric::SourceVerifyFailures, source.0 as usize, 1);
+    }
+
     /// Records a publish to the intake log, microseconds.
     pub fn publish(&self, outcome: PublishOutcome, us: u64) {
         self.observe_at(Metric::IntakePublishDuration, outcome as usize, us);
@@ -338,15 +375,4 @@ fn bump(cell: &AtomicU64, by: u64) {
         cell.load(Ordering::Relaxed).wrapping_add(by),
         Ordering::Relaxed,
     );
-}
-
-impl LabelSet {
-    /// The label values of the dimension, in cell order.
-    fn values<'a>(&'a self, registry: &'a Registry) -> Vec<&'a str> {
-        match self {
-            LabelSet::Words(_, words) => words.to_vec(),
-            LabelSet::Sources => registry.sources.iter().map(String::as_str).collect(),
-            LabelSet::Sinks => registry.sinks.iter().map(String::as_str).collect(),
-        }
-    }
 }

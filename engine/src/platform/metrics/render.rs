@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::families::{Family, Kind, Metric, Scale};
+use super::families::{Family, Kind, LabelSet, Metric, Scale};
 use super::histogram::{BUCKETS_COUNT, upper_bound};
 use super::{Block, Registry};
 
@@ -79,10 +79,11 @@ fn write_series(
             family.name, family.help, family.name
         )?;
     }
-    let values: Vec<_> = family.labels.iter().map(|l| l.values(registry)).collect();
     for at in series {
         let cell = start + at * family.cells_each();
-        let labels = labels_of(&values, family, at);
+        let Some(labels) = labels_of(registry, family, at) else {
+            continue;
+        };
         match family.kind {
             Kind::Counter => {
                 let sum = merged(registry, cell, u64::wrapping_add);
@@ -178,19 +179,28 @@ fn write_scaled(out: &mut String, value: u64, scale: Scale) -> std::fmt::Result 
     Ok(())
 }
 
-fn labels_of(values: &[Vec<&str>], family: &Family, series: usize) -> String {
-    let mut parts = Vec::with_capacity(family.labels.len());
+/// The labels of a series; `None` if it belongs to an unused slot.
+fn labels_of(registry: &Registry, family: &Family, series: usize) -> Option<String> {
+    let mut pairs: Vec<(&str, &str)> = Vec::new();
     let mut rest = series;
-    for (label, values) in family.labels.iter().zip(values).rev() {
-        parts.push(format!(
-            "{}=\"{}\"",
-            label.name(),
-            escaped(values[rest % values.len()])
-        ));
-        rest /= values.len();
+    for label in family.labels.iter().rev() {
+        let count = label.count(registry.sources.len(), registry.sinks.len());
+        let (name, slot) = (label.name(), rest % count);
+        rest /= count;
+        match label {
+            LabelSet::Words(_, words) => pairs.push((name, words[slot])),
+            LabelSet::Sources => pairs.push((name, registry.sources.get(slot)?.as_str())),
+            LabelSet::Sinks => pairs.push((name, registry.sinks.get(slot)?.as_str())),
+            LabelSet::SourceSinks => {
+                let [source, sink] = registry.source_sinks.get(slot)?;
+                pairs.push((name, sink.as_str()));
+                pairs.push((LabelSet::Sources.name(), source.as_str()));
+            }
+        }
     }
-    parts.reverse();
-    parts.join(",")
+    let pairs = pairs.iter().rev();
+    let parts = pairs.map(|(name, value)| format!("{name}=\"{}\"", escaped(value)));
+    Some(parts.collect::<Vec<_>>().join(","))
 }
 
 fn escaped(value: &str) -> String {

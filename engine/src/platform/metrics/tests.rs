@@ -159,6 +159,25 @@ fn series_do_not_grow_with_tenants_or_traffic() {
 }
 
 #[test]
+fn only_sinks_of_the_file_get_series_and_reloads_add_a_bounded_number() {
+    let registry = Registry::new(MetricsConfig::default());
+    let core = registry.core(0).unwrap();
+    for n in 0..labels::SPARE_SLOTS + 10 {
+        let source = format!("s{n}");
+        registry.add_source("default", &source, ["app"]);
+        core.dead_lettered(registry.source_sink([b"default", source.as_bytes(), b"app"]));
+    }
+    core.dead_lettered(registry.source_sink([b"customer", b"s0", b"app"]));
+    let text = registry.render();
+    let name = "ankusa_sink_dead_lettered_total";
+    let series = text.lines().filter(|line| line.starts_with(name));
+    assert_eq!(series.count(), labels::SPARE_SLOTS + 1);
+    let value = |labels: &str| sample(&text, &format!("{name}{{{labels}}}"));
+    assert_eq!(value(r#"source_id="s0",sink="app""#), Some(1.0));
+    assert_eq!(value(r#"source_id="other",sink="other""#), Some(11.0));
+}
+
+#[test]
 fn every_name_is_well_formed_unique_and_says_its_unit() {
     let mut seen = HashSet::new();
     for metric in Metric::ALL {

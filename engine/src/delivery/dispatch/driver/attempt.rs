@@ -52,6 +52,7 @@ impl<B: Backlog + 'static> Inner<B> {
         };
         if let Some(result) = result {
             self.metrics.delivery(plan.label, result);
+            self.metrics.sink_delivery(self.label(start.sink), result);
             let took_us = self.host.mono_us().saturating_sub(began_us);
             self.record(start, &*plan.target, &bytes, outcome, took_us);
             self.metrics
@@ -134,7 +135,7 @@ impl<B: Backlog + 'static> Inner<B> {
         reason: DeadReason,
         cause: Option<Cause>,
     ) {
-        self.metrics.inc(Metric::DispatchDeadLettered);
+        self.metrics.dead_lettered(self.label(sink));
         self.write(
             row,
             sink,

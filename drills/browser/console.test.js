@@ -1,0 +1,244 @@
+// One incident, handled in the console. The steps share a node and run in order.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { startBrowser } from "./browser.js";
+import { SECRET, startSite, until } from "./site.js";
+
+const MARKUP = `<img src=x onerror=alert(1)></pre><script>alert(2)</script>`;
+const BODY = `{"note":"${MARKUP}\u202e","amount":12345678901234567890}`;
+
+const site = await startSite();
+const { browser, page, violations, screenshot } = await startBrowser(site.admin);
+const main = page.locator("main:not([aria-busy])");
+const rows = main.locator("tbody tr");
+
+/** @param {string} title */
+const card = (title) => main.locator(`section[aria-label="${title}"]`);
+/**
+ * @param {string | RegExp} text
+ * @param {import("playwright-core").Locator} [within]
+ */
+const see = (text, within = main) => until(`the text ${text}`, () => within.filter({ hasText: text }).count());
+/** @param {number} count */
+const seeRows = (count) => until(`${count} rows`, async () => (await rows.count()) === count);
+/**
+ * @param {string} name
+ * @param {number} count
+ */
+const queueHas = (name, count) =>
+  until(`${count} ${name}`, async () => (await site.get("status")).queue[name] === count);
+/** Waits until no action is running. */
+const idle = () => until("the end of the action", async () => !(await page.locator("[aria-busy]").count()));
+
+/**
+ * Activates a button by keyboard.
+ * @param {string} name
+ */
+async function press(name) {
+  await page.getByRole("button", { name, exact: true }).and(page.locator(":enabled:not([aria-busy])")).press("Enter");
+}
+
+/**
+ * Opens another page with its shortcut.
+ * @param {string} key
+ * @param {string} title
+ */
+async function open(key, title) {
+  await idle();
+  await page.keyboard.type(`g${key}`);
+  await see(title, main.locator("h1"));
+}
+
+/**
+ * Searches for a hook and opens it.
+ * @param {string} text
+ */
+async function find(text) {
+  await page.keyboard.press("/");
+  await page.keyboard.insertText(text);
+  await page.keyboard.press("Enter");
+  await see("Search", main.locator("h1"));
+  await screenshot("search");
+  await rows.locator("a").press("Enter");
+  await see("Summary");
+}
+
+/** @param {string} token */
+async function signIn(token) {
+  await page.getByLabel("Token").fill(token);
+  await press("Sign in");
+}
+
+let [hostile, binary] = ["", ""];
+
+const steps = {
+  async "the overview updates by itself"() {
+    await page.goto(`${site.admin}console/`);
+    await see("up", card("Intake log"));
+    site.consumer.rejection = MARKUP;
+    await Promise.all(Array.from({ length: 25 }, (_, n) => site.post("payments", `evt_${n}`)));
+    await queueHas("dead", 50);
+    binary = await site.post("payments", "evt_binary", Uint8Array.of(0xff, 0, 0x41));
+    hostile = await site.post("payments", MARKUP, BODY);
+    await Promise.all(["a", "b"].map((key) => site.post("github", key, `"${key}"`)));
+    await queueHas("dead", 54);
+    await see("Dead letters54");
+    await see(/Accepted \d/, card("Hooks per second"));
+    await screenshot("overview");
+  },
+
+  async "a search finds the hook, and its content stays text"() {
+    await find(MARKUP);
+    for (const title of ["Summary", "Attempts", "Headers", "Body"]) await see(MARKUP, card(title));
+    await see("HTTP 422", card("Deliveries"));
+    assert.equal(
+      await main.locator("pre").textContent(),
+      `{\n  "note": "${MARKUP}\\u{202e}",\n  "amount": 12345678901234567890\n}`,
+    );
+    assert.equal(await main.locator("img, script").count(), 0);
+    await screenshot("hook");
+    const [download] = await Promise.all([page.waitForEvent("download"), press("Download")]);
+    assert.equal(readFileSync(await download.path(), "utf8"), BODY);
+    await find(binary);
+    await see("ff 00 41", card("Body"));
+  },
+
+  async "a page of another site cannot purge"() {
+    const other = await page.context().newPage();
+    await other.goto(site.consumerUrl.href);
+    const url = `${site.admin}v1/dlq/purge`;
+    await other.setContent(`<form method="post" action="${url}" enctype="text/plain"><button>Send</button></form>`);
+    const [response] = await Promise.all([other.waitForResponse(url), other.locator("button").press("Enter")]);
+    assert.equal(response.status(), 403);
+    await other.close();
+  },
+
+  async "dead letters are paged, and a replay takes only the selected row"() {
+    await open("d", "Dead letters");
+    await seeRows(50);
+    await press("Next");
+    await seeRows(4);
+    await press("Previous");
+    await seeRows(50);
+    await rows.filter({ hasText: hostile }).filter({ hasText: "payments/app" }).locator("input").press("Space");
+    await screenshot("dead-letters");
+    site.consumer.rejection = "";
+    await press("Replay selected");
+    await idle();
+    await until("the delivery", () => site.consumer.delivered.size);
+    await queueHas("dead", 53);
+    assert.deepEqual([...site.consumer.delivered], [`/app ${hostile}`]);
+  },
+
+  async "bulk actions follow the filter and ask first"() {
+    await main.locator("[name=sink]").fill("ledger");
+    await press("Filter");
+    await seeRows(27);
+    await press("Purge all matching…");
+    await see("Purge 27 dead letters?", page.locator("dialog"));
+    await screenshot("purge");
+    await page.keyboard.press("Enter");
+    await idle();
+    await queueHas("dead", 53);
+    await rows.filter({ hasText: binary }).locator("input").press("Space");
+    await press("Purge selected…");
+    await press("Purge");
+    await seeRows(26);
+    await press("Replay all matching…");
+    await press("Replay");
+    await until("the deliveries", () => site.consumer.delivered.size === 27);
+    await queueHas("dead", 26);
+  },
+
+  async "quarantined hooks are deleted, or released once the secret is right"() {
+    await open("q", "Quarantine");
+    await rows.first().locator("input").press("Space");
+    await screenshot("quarantine");
+    await press("Delete selected…");
+    await press("Delete");
+    await seeRows(1);
+    const id = await rows.locator("a").textContent();
+    site.config.sources.github.verify.secret = SECRET;
+    await site.reload();
+    await page.getByLabel("Select all").press("Space");
+    await press("Release selected");
+    await until("the delivery", () => site.consumer.delivered.has(`/ci ${id}`));
+  },
+
+  async "a paused sink holds its hooks until it is resumed"() {
+    await open("k", "Sinks");
+    await press("Pause payments/app");
+    await see("paused", rows);
+    assert.equal(await page.locator(":focus").textContent(), "Resume");
+    await screenshot("sinks");
+    const id = await site.post("payments", "evt_held");
+    await open("w", "Waiting");
+    await see("paused sink", rows.filter({ hasText: id }));
+    await screenshot("waiting");
+    await open("s", "Sources");
+    await screenshot("sources");
+    await rows.getByText("payments", { exact: true }).press("Enter");
+    await press("Resume payments/app");
+    await until("the delivery", () => site.consumer.delivered.has(`/app ${id}`));
+  },
+
+  async "backups, jobs, activity and the audit log show what was done"() {
+    await open("b", "Backups");
+    await press("Back up now");
+    await see("Number ", card("Primary store"));
+    await screenshot("backups");
+    for (const [key, title, text] of [
+      ["r", "Replays", "1 selected hook"],
+      ["a", "Activity", "HTTP 200"],
+      ["l", "Audit log", "backup.start"],
+    ]) {
+      await open(key, title);
+      await see(text, rows);
+      await screenshot(title.split(" ")[0].toLowerCase());
+    }
+  },
+
+  async "the read-only token views, and the admin token acts"() {
+    Object.assign(site.config.admin, { token: "full-access-token", read_token: "read-access-token" });
+    await site.reload();
+    await page.reload();
+    await signIn("wrong");
+    await see("did not accept", page.locator("#toast"));
+    await screenshot("sign-in");
+    await signIn("read-access-token");
+    await see("Audit log");
+    await find(binary);
+    await see("purged", card("Deliveries"));
+    await see("require admin.token");
+    assert.equal(await main.locator("button").count(), 0);
+    await press("Sign out");
+    await signIn("full-access-token");
+    await press("Replay");
+    await until("the delivery", () => site.consumer.delivered.has(`/app ${binary}`));
+  },
+
+  async "the theme can be chosen, and a stopped node is reported"() {
+    await open("o", "Overview");
+    await site.stop();
+    const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+    const light = await background();
+    await page.locator("#theme").selectOption("dark");
+    assert.notEqual(await background(), light);
+    await see("does not respond", page.locator("#connection"));
+  },
+};
+
+test("web console", async (t) => {
+  t.after(() => Promise.all([browser.close(), site.stop()]));
+  for (const [name, step] of Object.entries(steps)) {
+    let hasPassed = false;
+    await t.test(name, async () => {
+      await step();
+      assert.deepEqual(violations, []);
+      hasPassed = true;
+    });
+    if (!hasPassed) return t.diagnostic([...violations, await page.locator("body").innerText()].join("\n"));
+  }
+});

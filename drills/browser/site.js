@@ -1,0 +1,123 @@
+// A real node in dual mode, and a consumer, on loopback.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { createHmac } from "node:crypto";
+import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
+import { setTimeout as sleep } from "node:timers/promises";
+
+export const TIMEOUT_MS = 60_000;
+export const SECRET = "the-secret-of-the-provider";
+/** Outgoing connections use 127.0.0.1, so they cannot take a port of this address. */
+const NODE_IP = "127.0.0.2";
+
+/**
+ * @param {string} what
+ * @param {() => unknown} holds
+ */
+export async function until(what, holds) {
+  const deadline = Date.now() + TIMEOUT_MS;
+  while (!(await holds())) {
+    assert(Date.now() < deadline, `timed out: ${what}`);
+    await sleep(25);
+  }
+}
+
+/**
+ * @param {import("node:http").Server} server
+ * @param {string} ip
+ */
+async function listen(server, ip) {
+  await once(server.listen(0, ip), "listening");
+  return new URL(`http://${ip}:${/** @type {import("node:net").AddressInfo} */ (server.address()).port}`);
+}
+
+export async function startSite() {
+  /** While `rejection` is set, the consumer responds with 422 and that body. */
+  const consumer = { rejection: "", delivered: /** @type {Set<string>} */ (new Set()) };
+  const server = createServer((request, response) => {
+    request.resume().on("end", () => {
+      if (request.method === "GET") return response.setHeader("content-type", "text/html").end("Another site");
+      if (!consumer.rejection) consumer.delivered.add(`${request.url} ${request.headers["x-ankusa-id"]}`);
+      response.writeHead(consumer.rejection ? 422 : 200, { connection: "close" }).end(consumer.rejection);
+    });
+  });
+  const consumerUrl = await listen(server, "127.0.0.1");
+  const probes = [createServer(), createServer()];
+  const [ingest, admin] = await Promise.all(probes.map((probe) => listen(probe, NODE_IP)));
+  await Promise.all(probes.map((probe) => once(probe.close(), "close")));
+
+  /** @param {string} name */
+  const sink = (name) => ({ name, type: "http", url: `${consumerUrl}${name}`, allow_unsigned: true });
+  const config = {
+    compat: "reference",
+    node: { name: "hooks-1", data_dir: "./data", cores: 1 },
+    http: { ip: NODE_IP, port: Number(ingest.port) },
+    admin: { ip: NODE_IP, port: Number(admin.port) },
+    wal: { type: "dual", segment_bytes: "16MiB" },
+    intake: { type: "memory", node_id: "hooks-1" },
+    backup: { enabled: true, max_age_ms: "1h", signing_key: SECRET, store: { type: "local", root: "./backup" } },
+    egress: { allow: ["127.0.0.1"], allow_http: true },
+    sources: {
+      payments: { verify: { type: "none" }, dedupe: { header: "x-event-id" }, sinks: [sink("app"), sink("ledger")] },
+      github: {
+        verify: { type: "github", secret: "an-outdated-secret" },
+        on_verify_failure: "quarantine",
+        sinks: [sink("ci")],
+      },
+    },
+  };
+  // Direct I/O needs a disk, and /tmp may be in memory.
+  const dir = mkdtempSync("target/console/node-");
+  const writeConfig = () => writeFileSync(`${dir}/ankusa.yml`, JSON.stringify(config, null, 1));
+  writeConfig();
+  const child = spawn(String(process.env.CONSOLE_BINARY), ["serve", "--config", "ankusa.yml"], { cwd: dir, env: {} });
+  const exited = once(child, "close");
+  process.on("exit", () => child.kill("SIGKILL"));
+  let log = "";
+  for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (log += text));
+  await until("the node is ready", async () => {
+    assert.equal(child.exitCode, null, log);
+    return log.includes("/console/") && (await fetch(`${admin}ready`, { method: "HEAD" })).ok;
+  });
+
+  return {
+    admin,
+    config,
+    consumer,
+    consumerUrl,
+    /** Applies changes to `config`. */
+    async reload() {
+      log = "";
+      writeConfig();
+      child.kill("SIGHUP");
+      await until("the reload", () => log.includes("configuration reloaded"));
+    },
+    /** @param {string} target */
+    async get(target) {
+      return (await fetch(`${admin}v1/${target}`, { headers: { "x-ankusa-api": "native" } })).json();
+    },
+    /**
+     * Sends a signed hook and returns its id.
+     * @param {string} source
+     * @param {string} key
+     * @param {string | Uint8Array<ArrayBuffer>} body
+     * @returns {Promise<string>}
+     */
+    async post(source, key, body = "{}") {
+      const signature = createHmac("sha256", SECRET).update(body).digest("hex");
+      const headers = { "x-event-id": key, "x-hub-signature-256": `sha256=${signature}` };
+      const response = await fetch(`${ingest}webhooks/${source}`, { method: "POST", headers, body });
+      assert(response.ok, `${response.status}\n${log}`);
+      return (await response.json()).id;
+    },
+    async stop() {
+      child.kill("SIGKILL");
+      await exited;
+      server.close().closeAllConnections();
+      rmSync(dir, { recursive: true, force: true });
+    },
+  };
+}

@@ -1,0 +1,91 @@
+// The client of the admin API. The token is kept per tab and sent as a header, never as a cookie.
+
+const TOKEN_KEY = "ankusa.token";
+const TIMEOUT_MS = 30_000;
+
+/** @type {Record<string, string>} */
+const MESSAGES = {
+  unauthorized: "The node did not accept the token.",
+  forbidden_host: "Without admin.token, open the console by IP address or as localhost.",
+  busy: "Another admin action is running. Try again.",
+  starting: "The node is still starting.",
+  unknown_source: "No source has this name.",
+  unknown_sink: "No sink has this name.",
+  too_many_replays: "Too many replay jobs are active. Wait for one to finish, or cancel it.",
+  archive_disabled: "No archive is configured.",
+};
+
+/** An error response, or status 0 for no response. */
+export class ApiError extends Error {
+  /**
+   * @param {number} status
+   * @param {string} message
+   */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/** @param {string | null} token */
+export function setToken(token) {
+  if (token) sessionStorage.setItem(TOKEN_KEY, token);
+  else sessionStorage.removeItem(TOKEN_KEY);
+}
+
+/**
+ * Encodes the values that are set, with a leading `?` if there are any.
+ * @param {Query} query
+ */
+export function queryString(query) {
+  const params = new URLSearchParams();
+  for (const [key, value] of Object.entries(query)) {
+    if (value) params.set(key, String(value));
+  }
+  return params.size ? `?${params}` : "";
+}
+
+/**
+ * Joins path segments, and refuses any that could select another route.
+ * @param {Maybe<string>[]} segments
+ */
+export function path(...segments) {
+  for (const segment of segments) {
+    if (!/^[\w-]+$/.test(segment ?? "")) throw new Error(`"${segment ?? ""}" is not a valid name or id.`);
+  }
+  return segments.join("/");
+}
+
+/**
+ * @template T
+ * @param {string} method
+ * @param {string} target relative to `/v1/`
+ * @param {object} [body]
+ * @returns {Promise<T>}
+ */
+export async function send(method, target, body) {
+  const headers = new Headers({ "x-ankusa-api": "native" });
+  const token = sessionStorage.getItem(TOKEN_KEY);
+  if (token) headers.set("authorization", `Bearer ${token}`);
+  if (body) headers.set("content-type", "application/json");
+  const options = { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT_MS) };
+  const response = await fetch(`../v1/${target}`, options).catch(() => {
+    const advice = method === "GET" ? "" : " The audit log shows whether the action ran.";
+    throw new ApiError(0, `The node does not respond.${advice}`);
+  });
+  if (response.ok) return response.json();
+  /** @type {Record<string, string | undefined>} */
+  const { error = response.statusText, key, reason, message } = await response.json().catch(() => ({}));
+  const detail = [error.replaceAll("_", " "), key, reason, message].filter(Boolean).join(": ");
+  throw new ApiError(response.status, MESSAGES[error] ?? `The request failed with ${response.status} (${detail}).`);
+}
+
+/**
+ * @template T
+ * @param {string} target relative to `/v1/`
+ * @param {Query} [query]
+ * @returns {Promise<T>}
+ */
+export function get(target, query = {}) {
+  return send("GET", target + queryString(query));
+}

@@ -1,0 +1,225 @@
+// The application shell: sign-in, routing, the status poll and keyboard shortcuts.
+
+import { ApiError, get, setToken } from "./api.js";
+import { byId, fill, h, patch } from "./dom.js";
+import { localTime, number } from "./format.js";
+import { audit } from "./pages/audit.js";
+import { backups } from "./pages/backups.js";
+import { deadLetters } from "./pages/dead-letters.js";
+import { hook } from "./pages/hook.js";
+import { activity, search, waiting } from "./pages/hooks.js";
+import { overview } from "./pages/overview.js";
+import { quarantine } from "./pages/quarantine.js";
+import { replays } from "./pages/replays.js";
+import { sinks, source, sources } from "./pages/sources.js";
+import { badge, button, field, form, heading, messageOf, navigate, notice } from "./widgets.js";
+
+const POLL_MS = 2000;
+const CHART_MS = 300_000;
+const THEME_KEY = "ankusa.theme";
+
+/**
+ * Pages with a `key` are in the menu; `g` and that key opens them.
+ * @type {{ path: string, title: string, page: Page, key?: string, count?: keyof Status["queue"] }[]}
+ */
+const ROUTES = [
+  { path: "", title: "Overview", page: overview, key: "o" },
+  { path: "sources", title: "Sources", page: sources, key: "s" },
+  { path: "sinks", title: "Sinks", page: sinks, key: "k" },
+  { path: "activity", title: "Activity", page: activity, key: "a" },
+  { path: "waiting", title: "Waiting", page: waiting, key: "w", count: "waiting" },
+  { path: "dead-letters", title: "Dead letters", page: deadLetters, key: "d", count: "dead" },
+  { path: "quarantine", title: "Quarantine", page: quarantine, key: "q", count: "quarantined" },
+  { path: "replays", title: "Replays", page: replays, key: "r" },
+  { path: "backups", title: "Backups", page: backups, key: "b" },
+  { path: "audit", title: "Audit log", page: audit, key: "l" },
+  { path: "search", title: "Search", page: search },
+  { path: "source", title: "Source", page: source },
+  { path: "hook", title: "Hook", page: hook },
+];
+/** The menu under `wal.type: none`, which stores no hooks and allows no actions. */
+const PATHS_WITHOUT_STORE = ["", "sources", "sinks"];
+
+const main = byId("page");
+const query = /** @type {HTMLInputElement} */ (byId("query"));
+/** @type {Status[]} */
+const samples = [];
+/**
+ * Undefined until the node has accepted the user.
+ * @type {{ access: Access, status: Status } | undefined}
+ */
+let session;
+let isSigningIn = false;
+let polls = 0;
+/**
+ * The live regions of the current page. Each navigation replaces the array.
+ * @type {((status: Status) => Promise<void>)[]}
+ */
+let regions = [];
+
+function currentRoute() {
+  const [path, ...rest] = location.hash.slice(2).split("?");
+  const params = Object.fromEntries(new URLSearchParams(rest.join("?")));
+  return { route: ROUTES.find((route) => route.path === path) ?? ROUTES[0], params };
+}
+
+async function showPage() {
+  if (!session) return;
+  const { access, status } = session;
+  const { route, params } = currentRoute();
+  regions = [];
+  const own = regions;
+  /** @type {Context["live"]} */
+  const live = async (render) => {
+    const region = h("div", { class: "live" }, await render(status));
+    own.push(async (latest) => patch(region, await render(latest)));
+    return region;
+  };
+  document.title = `${route.title} · ${status.instance} · ankusa`;
+  document.querySelector("dialog")?.close();
+  fill(byId("toast"), null);
+  showMenu(status);
+  main.ariaBusy = "true";
+  main.focus({ preventScroll: true });
+  const content = await route
+    .page({ params, canAct: access.access === "admin" && status.store !== null, samples, live, refresh })
+    .catch((error) => [
+      heading(route.title, null),
+      notice("bad", messageOf(error)),
+      h("p", {}, button("Retry", showPage)),
+    ]);
+  if (own !== regions) return;
+  fill(main, content);
+  main.ariaBusy = null;
+  scrollTo(0, 0);
+}
+
+/** @param {Status} status */
+function showMenu({ queue, store }) {
+  const current = currentRoute().route.path;
+  const routes = ROUTES.filter(({ key, path }) => key && (store || PATHS_WITHOUT_STORE.includes(path)));
+  const links = routes.map(({ path, title, key, count }) =>
+    h(
+      "a",
+      { href: `#/${path}`, title: `Shortcut: g, then ${key}`, "aria-current": path === current && "page" },
+      title,
+      count && queue[count] > 0 && h("span", { class: "badge" }, number(queue[count])),
+    ),
+  );
+  patch(byId("nav"), links);
+}
+
+/** @param {string} state */
+function showNode(state) {
+  if (!session) return;
+  const { access, status } = session;
+  patch(byId("node"), [
+    h("strong", {}, status.instance),
+    h("span", { class: "muted" }, `v${status.version}`),
+    badge(state),
+    access.access === "read" && badge("read-only"),
+    access.token_required && button("Sign out", showSignIn),
+  ]);
+}
+
+/** Forgets the token and the node's data, and asks for a token. */
+function showSignIn() {
+  setToken(null);
+  session = undefined;
+  isSigningIn = true;
+  polls += 1;
+  regions = [];
+  samples.length = 0;
+  for (const id of ["nav", "node", "connection", "toast"]) fill(byId(id), null);
+  byId("search").hidden = true;
+  const input = field("Token", { name: "token", type: "password", required: true, size: 30 });
+  const signIn = form(input, "Sign in", async ({ token = "" }) => {
+    if (!/^[!-~]+$/.test(token)) throw new Error("A token has only ASCII characters and no spaces.");
+    setToken(token);
+    await get("access");
+    isSigningIn = false;
+    await refresh();
+  });
+  const help = "Enter admin.token, or admin.read_token to view only.";
+  fill(main, h("div", { class: "card sign-in" }, heading("Sign in", help), signIn));
+  main.ariaBusy = null;
+  input.control?.focus();
+}
+
+/**
+ * Adds a point to the charts.
+ * @param {Status} status
+ */
+function record(status) {
+  // An action polls early, and a rate over a very short interval would be noise.
+  if (Math.abs(status.now - (samples.at(-1)?.now ?? 0)) < POLL_MS / 2) return;
+  samples.push({ ...status, sinks: [] });
+  while (Math.abs(status.now - samples[0].now) > CHART_MS) samples.shift();
+}
+
+async function refresh() {
+  if (isSigningIn) return;
+  const poll = ++polls;
+  try {
+    /** @type {Access} */
+    const access = session?.access ?? (await get("access"));
+    /** @type {Status} */
+    const status = await get("status");
+    if (poll !== polls) return;
+    const isFirst = !session;
+    session = { access, status };
+    record(status);
+    showMenu(status);
+    showNode(status.healthy ? "healthy" : "unhealthy");
+    byId("search").hidden = !status.store;
+    await (isFirst ? showPage() : Promise.all(regions.map((update) => update(status))));
+    fill(byId("connection"), null);
+  } catch (error) {
+    if (poll !== polls) return;
+    if (error instanceof ApiError && error.status === 401) return showSignIn();
+    if (error instanceof ApiError && (error.status === 0 || error.status >= 500)) showNode("unreachable");
+    const age = session ? `The last status is from ${localTime(session.status.now)}. ` : "";
+    patch(byId("connection"), notice("bad", messageOf(error), `${age}Retrying.`));
+  }
+}
+
+async function keepPolling() {
+  if (!document.hidden || !session) await refresh();
+  setTimeout(keepPolling, POLL_MS);
+}
+
+function bindShortcuts() {
+  let previous = "";
+  addEventListener("keydown", (event) => {
+    const isTyping = document.activeElement?.closest("input:not([type=checkbox]), select, dialog");
+    if (isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
+    const route = previous === "g" && ROUTES.find(({ key }) => key === event.key);
+    previous = event.key;
+    if (route) navigate(route.path, {});
+    if (event.key === "/") {
+      event.preventDefault();
+      query.focus();
+      query.select();
+    }
+  });
+}
+
+function bindTheme() {
+  const select = /** @type {HTMLSelectElement} */ (byId("theme"));
+  const { dataset } = document.documentElement;
+  dataset.theme = select.value = localStorage.getItem(THEME_KEY) ?? "system";
+  select.addEventListener("change", () => {
+    dataset.theme = select.value;
+    localStorage.setItem(THEME_KEY, select.value);
+  });
+}
+
+byId("skip").addEventListener("click", () => main.focus());
+byId("search").addEventListener("submit", (event) => {
+  event.preventDefault();
+  navigate("search", { id: query.value.trim() });
+});
+addEventListener("hashchange", showPage);
+bindShortcuts();
+bindTheme();
+keepPolling();

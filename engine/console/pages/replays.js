@@ -1,0 +1,169 @@
+// Replay jobs: starting them from any page, and the page that lists them.
+
+import { get, path, send } from "../api.js";
+import { h } from "../dom.js";
+import { describeFilter, fullName, number, plural, words } from "../format.js";
+import { PagedList, pagesOf } from "../list.js";
+import {
+  badge,
+  button,
+  card,
+  code,
+  confirmAction,
+  field,
+  form,
+  heading,
+  link,
+  row,
+  small,
+  time,
+  toast,
+} from "../widgets.js";
+
+/** How long a page follows a job that it started. */
+const FOLLOW_MS = 5000;
+const FOLLOW_POLL_MS = 100;
+
+/** @type {Record<string, { title: string, verb: string, noun: string, effect: string }>} */
+const KINDS = {
+  dlq: { title: "Dead letters", verb: "Replay", noun: "dead letter", effect: "They are sent to their sinks again." },
+  quarantine: {
+    title: "Quarantine",
+    verb: "Release",
+    noun: "hook",
+    effect: "Those that pass verification now are delivered.",
+  },
+  archive: {
+    title: "Archive",
+    verb: "Replay",
+    noun: "archived hook",
+    effect: "They are sent again even if they were delivered before.",
+  },
+};
+
+/**
+ * Selects exactly these rows: an id alone would match the hook's dead letters of every sink.
+ * @param {HookSummary[]} items
+ */
+export function selectionsOf(items) {
+  const groups = Map.groupBy(items, ({ sink }) => sink ?? undefined);
+  return [...groups].map(([sink, group]) => ({ sink, ids: group.map(({ id }) => id) }));
+}
+
+/**
+ * Starts one job per selection and reports the result, or that the jobs continue.
+ * @param {Context} context
+ * @param {string} kind
+ * @param {object[]} selections
+ */
+async function start(context, kind, selections) {
+  const deadline = performance.now() + FOLLOW_MS;
+  let [moved, skipped, isDone] = [0, 0, true];
+  for (const selection of selections) {
+    /** @type {Replay} */
+    let job = await send("POST", "replays", { kind, ...selection });
+    while (job.state === "running" && performance.now() < deadline) {
+      await new Promise((resolve) => setTimeout(resolve, FOLLOW_POLL_MS));
+      job = await get(path("replays", job.id));
+    }
+    moved += job.moved;
+    skipped += job.skipped;
+    isDone &&= job.state === "done";
+  }
+  toast(
+    [
+      `Queued ${plural(moved, KINDS[kind].noun)} for delivery${isDone ? "" : " so far"}. `,
+      skipped > 0 && `${number(skipped)} ${kind === "quarantine" ? "failed verification again" : "skipped"}. `,
+      link("replays", {}, "View jobs"),
+    ],
+    skipped ? "warn" : "good",
+  );
+  await context.refresh();
+  return true;
+}
+
+/**
+ * @param {Context} context
+ * @param {string} kind
+ * @param {HookSummary[]} items
+ */
+export function replaySelected(context, kind, items) {
+  return start(context, kind, selectionsOf(items));
+}
+
+/**
+ * Counts the matches of a filter and replays them after confirmation.
+ * @param {Context} context
+ * @param {string} kind
+ * @param {Query} filter
+ */
+export async function replayMatching(context, kind, filter) {
+  const { verb, noun, effect } = KINDS[kind];
+  /** @type {{ matched: number, skipped: number, complete: boolean }} */
+  const { matched, skipped, complete } = await send("POST", "replays", { kind, ...filter, dry_run: true });
+  if (complete && !matched) {
+    toast(
+      kind === "quarantine" && skipped ? "Every matching hook still fails verification." : "Nothing matches.",
+      "info",
+    );
+    return false;
+  }
+  const object = `${complete ? "" : "at least "}${plural(matched, noun)}`;
+  const isConfirmed = await confirmAction(verb, object, `${describeFilter(filter)} ${effect}`, "primary");
+  return isConfirmed && start(context, kind, [filter]);
+}
+
+/** @param {Context} context */
+function newReplayForm(context) {
+  const kinds = Object.entries(KINDS).map(([value, { title }]) => h("option", { value }, title));
+  const fields = [
+    h("label", {}, "From", h("select", { name: "kind" }, kinds)),
+    ["Source", "Sink", "Tenant"].map((label) => field(label, { name: label.toLowerCase() })),
+    field("Received since", { name: "since", type: "datetime-local" }),
+    field("Received until", { name: "until", type: "datetime-local" }),
+  ];
+  return form(fields, "Preview…", ({ kind, ...filter }) => {
+    for (const key of ["since", "until"]) filter[key] &&= new Date(filter[key]).toISOString();
+    return replayMatching(context, kind, filter);
+  });
+}
+
+/**
+ * @param {Context} context
+ * @param {Replay} job
+ */
+function jobActions(context, job) {
+  /**
+   * @param {string} label
+   * @param {string} state
+   */
+  const action = (label, state) =>
+    button(label, () => send("PATCH", path("replays", job.id), { state }).then(context.refresh), {
+      "aria-label": `${label} job ${job.id}`,
+    });
+  if (job.state === "running") return row(action("Pause", "paused"), action("Cancel", "cancelled"));
+  return job.state === "paused" && row(action("Resume", "running"), action("Cancel", "cancelled"));
+}
+
+/** @type {Page} */
+export async function replays(context) {
+  /** @type {PagedList<Replay>} */
+  const list = new PagedList({
+    load: pagesOf("replays"),
+    columns: [
+      ["Job", (job) => [KINDS[job.kind]?.title ?? job.kind, small(code(job.id))]],
+      ["Scope", (job) => (job.ids?.length ? plural(job.ids.length, "selected hook") : fullName(job) || "All sources")],
+      ["State", (job) => [badge(job.state), small(job.error ?? (job.reason && words(job.reason)))]],
+      ["Queued", (job) => number(job.moved)],
+      ["Skipped", (job) => number(job.skipped)],
+      ["Started", (job) => time(job.started_at)],
+      [context.canAct && "Actions", (job) => context.canAct && jobActions(context, job)],
+    ],
+    whenEmpty: "No replay jobs.",
+  });
+  return [
+    heading("Replays", "Jobs that deliver dead letters, quarantined hooks or archived hooks."),
+    context.canAct && card("New replay", newReplayForm(context)),
+    await list.showLive(context),
+  ];
+}

@@ -1,0 +1,129 @@
+// Sources and sinks, with pause, resume and retry.
+
+import { get, path, send } from "../api.js";
+import { h } from "../dom.js";
+import { fullName, number, words } from "../format.js";
+import { PagedList, pagesOf, slicePage } from "../list.js";
+import {
+  badge,
+  button,
+  card,
+  code,
+  filters,
+  heading,
+  link,
+  notice,
+  row,
+  small,
+  table,
+  time,
+  toast,
+} from "../widgets.js";
+
+/** @param {Sink} sink */
+function stateOf({ type, paused, breaker }) {
+  if (!type) return "removed";
+  if (paused) return "paused";
+  return { open: "breaker_open", half_open: "probing" }[breaker] ?? "active";
+}
+
+/**
+ * @param {Context} context
+ * @param {Sink} sink
+ */
+function sinkActions(context, sink) {
+  const name = fullName(sink);
+  /**
+   * @param {string} label
+   * @param {object} change
+   * @param {string} result
+   */
+  const action = (label, change, result) => {
+    const apply = async () => {
+      await send("PATCH", path("tenants", sink.tenant, "sources", sink.source, "sinks", sink.sink), change);
+      toast(`${result} ${name}.`);
+      await context.refresh();
+    };
+    return button(label, apply, { "aria-label": `${label} ${name}` });
+  };
+  if (sink.paused) return row(action("Resume", { paused: false }, "Resumed"));
+  return row(action("Pause", { paused: true }, "Paused"), action("Retry now", { retry_now: true }, "Retrying"));
+}
+
+/**
+ * @param {Context} context
+ * @returns {Column<Sink>[]}
+ */
+export function sinkColumns(context) {
+  /**
+   * @param {string} page
+   * @param {Sink} sink
+   * @param {Maybe<number>} count
+   */
+  const countLink = (page, { tenant, source, sink }, count) =>
+    count ? link(page, { tenant, source, sink }, number(count)) : number(count);
+  return [
+    ["Sink", fullName],
+    ["Type", (sink) => sink.type],
+    ["State", (sink) => [badge(stateOf(sink)), !!sink.next_probe_at && small(["probe at ", time(sink.next_probe_at)])]],
+    ["Waiting", (sink) => countLink("waiting", sink, sink.waiting)],
+    ["Dead", (sink) => countLink("dead-letters", sink, sink.dead)],
+    ["Last failure", (sink) => [words(sink.last_failure), small(sink.last_error), small(time(sink.last_failure_at))]],
+    [context.canAct && "Actions", (sink) => context.canAct && sink.type && sinkActions(context, sink)],
+  ];
+}
+
+/** @type {Page} */
+export async function sinks(context) {
+  const { filter, filterForm } = filters("sinks", context.params, ["name"]);
+  /** @type {Sink[]} */
+  let matches = [];
+  const list = new PagedList({
+    load: async (cursor) => slicePage(matches, cursor),
+    columns: sinkColumns(context),
+    whenEmpty: "No sinks match.",
+  });
+  const limit = await context.live(async (status) => {
+    matches = status.sinks.filter((sink) => fullName(sink).includes(filter.name ?? ""));
+    matches.sort((a, b) => fullName(a).localeCompare(fullName(b)));
+    await list.show();
+    const text = `This list has ${number(status.sinks.length)} of ${number(status.sinks_total)} sinks.`;
+    return (
+      status.sinks_total > status.sinks.length &&
+      notice("info", text, "Sinks with problems have priority. Find the others under Sources.")
+    );
+  });
+  return [heading("Sinks", "Hooks for a paused or failing sink wait on disk."), filterForm, limit, list.element];
+}
+
+/** @type {Page} */
+export async function sources({ params }) {
+  const { filter, filterForm } = filters("sources", { tenant: params.tenant || "default" }, ["tenant"]);
+  /** @type {PagedList<Source>} */
+  const list = new PagedList({
+    load: pagesOf(path("tenants", filter.tenant, "sources")),
+    columns: [
+      ["Source", ({ tenant, source }) => link("source", { tenant, source }, source)],
+      ["Path", (item) => code(item.ingest_path)],
+      ["Defined in", (item) => (item.managed ? "Admin API" : "Configuration file")],
+      ["Sinks", (item) => item.sinks.join(", ")],
+    ],
+    whenEmpty: "This tenant has no sources.",
+  });
+  return [heading("Sources", "The endpoints that providers send hooks to."), filterForm, await list.show()];
+}
+
+/** @type {Page} */
+export const source = (context) =>
+  context.live(async (status) => {
+    const names = { tenant: context.params.tenant, source: context.params.source };
+    /** @type {{ sinks: Sink[], ingest_path?: string, settings?: object }} */
+    const view = await get(path("tenants", names.tenant, "sources", names.source));
+    // Only the status counts retries and dead letters.
+    const items = view.sinks.map((sink) => status.sinks.find((other) => fullName(other) === fullName(sink)) ?? sink);
+    return [
+      heading(fullName(names), code(view.ingest_path), link("activity", names, "Recent activity")),
+      card("Sinks", table(items, sinkColumns(context), "This source has no sinks.")),
+      view.settings && card("Settings", h("pre", { tabindex: 0 }, JSON.stringify(view.settings, null, 2))),
+    ];
+  });

@@ -1,0 +1,224 @@
+// The components that pages are made of.
+
+import { queryString } from "./api.js";
+import { byId, fill, h } from "./dom.js";
+import { localTime, words } from "./format.js";
+
+/** @type {[Tone, string[]][]} */
+const TONES = [
+  ["good", ["healthy", "up", "fresh", "active", "delivered", "done", "ok", "verified"]],
+  ["info", ["waiting", "running", "read-only"]],
+  ["warn", ["paused", "probing", "recovering", "stale", "quarantined", "flagged"]],
+  ["bad", ["unhealthy", "unreachable", "down", "full", "stalled", "breaker_open", "dead", "failed"]],
+];
+
+/** @param {string} state */
+export function badge(state) {
+  const tone = TONES.find(([, states]) => states.includes(state))?.[0] ?? "muted";
+  return h("span", { class: `badge ${tone}` }, words(state));
+}
+
+/** @param {Child} text */
+export const code = (text) => text && h("code", {}, text);
+
+/** @param {Child} text */
+export const small = (text) => text && h("small", {}, text);
+
+/** @param {Child[]} children */
+export const row = (...children) => h("div", { class: "row" }, children);
+
+/** @param {Child} text */
+export const empty = (text) => h("p", { class: "empty" }, text);
+
+/** @param {Maybe<number>} ms */
+export function time(ms) {
+  return ms ? h("time", { title: new Date(ms).toISOString() }, localTime(ms)) : null;
+}
+
+/**
+ * @param {string} page
+ * @param {Query} query
+ * @param {Child} text
+ */
+export function link(page, query, text) {
+  return h("a", { href: `#/${page}${queryString(query)}` }, text);
+}
+
+/**
+ * Opens a page, or loads it again if it is open.
+ * @param {string} page
+ * @param {Query} query
+ */
+export function navigate(page, query) {
+  const hash = `#/${page}${queryString(query)}`;
+  if (location.hash === hash) dispatchEvent(new HashChangeEvent("hashchange"));
+  else location.hash = hash;
+}
+
+/**
+ * A link to a hook, above its dedupe key.
+ * @param {HookSummary} hook
+ */
+export function hookLink({ id, dedupe_key }) {
+  return [link("hook", { id }, code(id)), small(dedupe_key)];
+}
+
+/**
+ * @param {string} title
+ * @param {Child} description
+ * @param {Child[]} actions
+ */
+export function heading(title, description, ...actions) {
+  const text = h("div", {}, h("h1", {}, title), h("p", { class: "muted" }, description));
+  return h("div", { class: "row spread" }, text, row(actions));
+}
+
+/**
+ * @param {string} title
+ * @param {Child} content
+ * @param {Child} [aside] shown beside the title
+ */
+export function card(title, content, aside) {
+  const top = h("div", { class: "row spread" }, h("h2", {}, title), aside);
+  return h("section", { class: "card", "aria-label": title }, top, content);
+}
+
+/**
+ * A list of names and values. Missing values are left out.
+ * @param {Record<string, Child>} values
+ */
+export function facts(values) {
+  const entries = Object.entries(values).filter(([, value]) => value);
+  return h(
+    "dl",
+    {},
+    entries.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]),
+  );
+}
+
+/**
+ * @template T
+ * @param {T[]} items
+ * @param {Column<T>[]} columns
+ * @param {string} whenEmpty
+ */
+export function table(items, columns, whenEmpty) {
+  if (!items.length) return empty(whenEmpty);
+  const head = columns.map(([title]) => h("th", { scope: "col" }, title));
+  /** @param {T} item */
+  const cells = (item) => columns.map(([, cell]) => h("td", {}, cell(item)));
+  const rows = items.map((item) => h("tr", {}, cells(item)));
+  return h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, head)), h("tbody", {}, rows)));
+}
+
+/**
+ * @param {Tone} tone
+ * @param {Child} text
+ * @param {Child} [detail]
+ */
+export function notice(tone, text, detail) {
+  return h("div", { class: `notice ${tone}` }, h("p", {}, text), small(detail));
+}
+
+/** @param {unknown} error */
+export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
+
+/**
+ * Shows the result of an action until it is dismissed or the page changes.
+ * @param {Child} text
+ * @param {Tone} [tone]
+ */
+export function toast(text, tone = "good") {
+  const dismiss = button("Dismiss", () => fill(byId("toast"), null));
+  fill(byId("toast"), h("div", { class: `notice row ${tone}` }, h("p", {}, text), dismiss));
+}
+
+/**
+ * Runs the action of a control unless it is already running, and shows its error.
+ * @param {HTMLElement} control
+ * @param {() => unknown} action
+ */
+async function run(control, action) {
+  if (control.ariaBusy) return;
+  control.ariaBusy = "true";
+  try {
+    await action();
+  } catch (error) {
+    toast(messageOf(error), "bad");
+  } finally {
+    control.ariaBusy = null;
+  }
+}
+
+/**
+ * @param {string} label
+ * @param {() => unknown} action
+ * @param {import("./dom.js").Attributes} [attributes]
+ */
+export function button(label, action, attributes) {
+  const element = h("button", { type: "button", ...attributes }, label);
+  element.addEventListener("click", () => run(element, action));
+  return element;
+}
+
+/**
+ * @param {string} label
+ * @param {import("./dom.js").Attributes} attributes
+ */
+export function field(label, attributes) {
+  return h("label", {}, label, h("input", { autocomplete: "off", spellcheck: "false", ...attributes }));
+}
+
+/**
+ * @param {Child} fields
+ * @param {string} label of the submit button
+ * @param {(values: Record<string, string>) => unknown} action gets the fields that are not empty
+ */
+export function form(fields, label, action) {
+  const submit = h("button", {}, label);
+  const element = h("form", { class: "row" }, fields, submit);
+  element.addEventListener("submit", (event) => {
+    event.preventDefault();
+    const entries = [...new FormData(element)].map(([name, value]) => [name, String(value).trim()]);
+    run(submit, () => action(Object.fromEntries(entries.filter(([, value]) => value))));
+  });
+  return element;
+}
+
+/**
+ * A filter that is kept in the page's address. Returns its form and its current values.
+ * @param {string} page
+ * @param {Record<string, string>} params
+ * @param {string[]} names
+ */
+export function filters(page, params, names) {
+  const fields = names.map((name) => field(name[0].toUpperCase() + name.slice(1), { name, value: params[name] }));
+  return {
+    filterForm: form(fields, "Filter", (values) => navigate(page, values)),
+    filter: Object.fromEntries(names.filter((name) => params[name]).map((name) => [name, params[name]])),
+  };
+}
+
+/**
+ * Asks for confirmation in a modal dialog, with the focus on Cancel.
+ * @param {string} verb
+ * @param {string} object
+ * @param {string} consequence
+ * @param {"primary" | "bad"} style
+ * @returns {Promise<boolean>}
+ */
+export function confirmAction(verb, object, consequence, style) {
+  const title = `${verb} ${object}?`;
+  const dialog = h("dialog", { "aria-label": title }, h("h2", {}, title), h("p", {}, consequence));
+  const cancel = button("Cancel", () => dialog.close());
+  const confirm = button(verb, () => dialog.close("confirmed"), { class: style });
+  dialog.append(row(cancel, confirm));
+  document.body.append(dialog);
+  dialog.showModal();
+  return new Promise((resolve) => {
+    dialog.addEventListener("close", () => {
+      dialog.remove();
+      resolve(dialog.returnValue === "confirmed");
+    });
+  });
+}

@@ -1,0 +1,90 @@
+//! The `ankusa_sink_*` gauges, combined over the shards of a core.
+
+use super::*;
+
+/// The gauges of one label. `other` combines many sinks.
+#[derive(Clone, Copy, Default)]
+struct Values {
+    backlog: u64,
+    dead: u64,
+    is_paused: bool,
+    is_breaker_open: bool,
+    oldest_due_ms: u64,
+    oldest_undelivered_ms: u64,
+}
+
+/// The gauges of every sink of a core.
+#[derive(Default)]
+pub(crate) struct SinkGauges(HashMap<SourceSinkLabel, Values>);
+
+impl SinkGauges {
+    /// Adds the sinks of a shard.
+    pub(crate) fn add<B: Backlog + 'static>(
+        &mut self,
+        dispatch: &Dispatch<B>,
+        state: &ankusa_wal::State,
+    ) {
+        let inner = &dispatch.inner;
+        let scheduler = inner.scheduler.borrow();
+        let now_ms = inner.host.wall_ms();
+        let age_ms = |since: Option<u64>| since.map_or(0, |since| now_ms.saturating_sub(since));
+        for sink in state.names().iter().map(|name| name.sink) {
+            let counts = state.sink_counts(sink);
+            let values = self.0.entry(inner.label(sink)).or_default();
+            values.backlog += counts.waiting;
+            values.dead += counts.dead;
+            if let LaneState::Live(lane) = scheduler.sink(sink) {
+                values.is_paused |= lane.paused;
+                // A paused sink gets no probes, so its breaker cannot close.
+                values.is_breaker_open |=
+                    !lane.paused && scheduler.breaker(sink) != BreakerState::Closed;
+            }
+            if counts.waiting > 0 {
+                let age_ms = age_ms(inner.oldest.of_sink(sink));
+                values.oldest_undelivered_ms = values.oldest_undelivered_ms.max(age_ms);
+            }
+        }
+        for (sink, row) in scheduler.heads() {
+            let values = self.0.entry(inner.label(sink)).or_default();
+            let age_ms = age_ms(inner.backlog.due_since_ms(row));
+            values.oldest_due_ms = values.oldest_due_ms.max(age_ms);
+        }
+    }
+
+    /// Sets the core's cells.
+    pub(crate) fn write(&self, metrics: &CoreMetrics) {
+        for label in metrics.registry().source_sinks() {
+            let values = self.0.get(&label).copied().unwrap_or_default();
+            for (metric, value) in [
+                (Metric::SinkBacklog, values.backlog),
+                (Metric::SinkDeadLetters, values.dead),
+                (Metric::SinkPaused, values.is_paused.into()),
+                (Metric::SinkBreakerOpen, values.is_breaker_open.into()),
+                (Metric::SinkOldestDueAge, values.oldest_due_ms),
+                (
+                    Metric::SinkOldestUndeliveredAge,
+                    values.oldest_undelivered_ms,
+                ),
+            ] {
+                metrics.set_for_sink(metric, label, value);
+            }
+        }
+    }
+}
+
+impl<B: Backlog + 'static> Inner<B> {
+    /// The metric label of a sink. It is cached until the next reload.
+    pub(super) fn label(&self, sink: SinkNo) -> SourceSinkLabel {
+        let (mut labels, at) = (self.labels.borrow_mut(), usize::from(sink.0));
+        if labels.len() <= at {
+            labels.resize(at + 1, None);
+        }
+        if labels[at].is_none() {
+            labels[at] = self.backlog.sink_name(sink).map(|name| {
+                let names = [&*name.tenant, &*name.source, &*name.name];
+                self.metrics.registry().source_sink(names)
+            });
+        }
+        labels[at].unwrap_or_default()
+    }
+}

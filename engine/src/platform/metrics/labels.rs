@@ -1,0 +1,78 @@
+//! Label values that come from the configuration file.
+//!
+//! Each set has a fixed number of slots, so cells never move. A reload can fill a spare slot.
+
+use std::sync::{OnceLock, PoisonError};
+
+use super::{Registry, SourceSinkLabel};
+
+/// Sources, and sinks, that reloads can add before further ones count as `other`.
+pub(super) const SPARE_SLOTS: usize = 256;
+
+/// An append-only set of label values. Slot 0 is `other`.
+pub(super) struct Slots<T>(Box<[OnceLock<T>]>);
+
+impl<T: Clone + PartialEq> Slots<T> {
+    /// A set that contains `other` and has room for `count` values plus the spare slots.
+    pub(super) fn new(other: T, count: usize) -> Slots<T> {
+        let free = (0..count + SPARE_SLOTS).map(|_| OnceLock::new());
+        Slots([OnceLock::from(other)].into_iter().chain(free).collect())
+    }
+
+    /// The number of slots, used or not.
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn get(&self, slot: usize) -> Option<&T> {
+        self.0.get(slot)?.get()
+    }
+
+    /// The values, in slot order.
+    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
+        self.0.iter().map_while(OnceLock::get)
+    }
+
+    /// The slot of `value`, which is added if it is new. Returns 0 if the set is full.
+    pub(super) fn insert(&self, value: &T) -> u32 {
+        let holds = |slot: &OnceLock<T>| slot.get_or_init(|| value.clone()) == value;
+        self.0.iter().position(holds).unwrap_or(0) as u32
+    }
+}
+
+impl Registry {
+    /// Gives a source of the configuration file, and its sinks, their own series.
+    pub(crate) fn add_source<'a>(
+        &self,
+        tenant: &str,
+        source: &str,
+        sinks: impl IntoIterator<Item = &'a str>,
+    ) {
+        self.sources.insert(&source.to_owned());
+        for sink in sinks {
+            self.sinks.insert(&sink.to_owned());
+            let slot = self.source_sinks.insert(&[source, sink].map(String::from));
+            if slot > 0 {
+                let key = [tenant, source, sink].map(|name| name.as_bytes().to_vec());
+                self.source_sink_labels
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .insert(key, SourceSinkLabel(slot));
+            }
+        }
+    }
+
+    /// The label of the sink with this tenant, source and name; `other` if it is not in the file.
+    /// Takes a lock, so callers keep the result.
+    pub(crate) fn source_sink(&self, names: [&[u8]; 3]) -> SourceSinkLabel {
+        let key = names.map(<[u8]>::to_vec);
+        let labels = self.source_sink_labels.lock();
+        let labels = labels.unwrap_or_else(PoisonError::into_inner);
+        labels.get(&key).copied().unwrap_or_default()
+    }
+
+    /// The labels in use, `other` included.
+    pub(crate) fn source_sinks(&self) -> impl Iterator<Item = SourceSinkLabel> {
+        (0..self.source_sinks.values().count() as u32).map(SourceSinkLabel)
+    }
+}

@@ -121,6 +121,16 @@ groups:
         expr: ankusa_intake_certificate_end_timestamp_seconds > 0 and ankusa_intake_certificate_end_timestamp_seconds < time() + 1209600
         labels: { severity: ticket }
         annotations: { summary: "a certificate of the intake log client of {{ $labels.instance }} expires within two weeks; renew it" }
+      - alert: AnkusaQuarantineNotEmpty
+        expr: ankusa_quarantine_hooks > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} has {{ $value }} hooks in quarantine; release or purge them before they expire" }
+      - alert: AnkusaQuarantineRefusing
+        expr: sum by (instance, source_id) (increase(ankusa_ingest_requests_total{outcome=~"quarantine_full|quarantine_rate_limited"}[5m])) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations: { summary: "the quarantine of {{ $labels.instance }} refuses hooks of source {{ $labels.source_id }}" }
       - alert: AnkusaVerifyFailures
         # Over 10% of a source's requests and at least 3, or over 100 in 15 minutes. Lower the 3 if a source gets few hooks.
         expr: |

@@ -44,3 +44,14 @@ where
     }
     Ok(results)
 }
+
+/// Like [`every_shard`], for a closure that can fail. Returns the first error.
+pub(super) async fn try_every_shard<T, W, F>(core: &Rc<Core>, work: W) -> Result<Vec<T>, Refused>
+where
+    T: Send + 'static,
+    W: FnOnce(Rc<Core>, Rc<Shard<GlommioDisk>>) -> F + Clone + Send + 'static,
+    F: Future<Output = Result<T, Refused>> + 'static,
+{
+    let results = every_shard(core, work, |core, shard, work: W| work(core, shard));
+    results.await?.into_iter().collect()
+}

@@ -19,6 +19,7 @@ mod hooks;
 mod input;
 mod no_wal;
 mod purge;
+mod quarantine;
 mod replays;
 mod reply;
 mod routes;
@@ -134,6 +135,9 @@ impl Admin {
             Action::History => history::list(core, &query, is_admin).await?,
             Action::Search => history::search(core, &query, is_admin).await?,
             Action::Hook => hooks::show(core, name(0), &query).await?,
+            Action::QuarantineList => quarantine::list(core, &query).await?,
+            Action::QuarantineShow => quarantine::show(core, name(0), &query).await?,
+            Action::QuarantinePurge => self.purge_quarantine(request, &query).await?,
             Action::ReplayList => replays::list(core, &query).await?,
             Action::ReplayShow => replays::show(core, name(0)).await?,
             Action::SourceList => sources::list(core, name(0)),

@@ -1,38 +1,40 @@
-//! `/v1/replays…`: jobs that deliver dead letters again ([`crate::services::redrive`]).
+//! `/v1/replays`: starts, lists and controls [replay jobs](crate::services::redrive).
 //!
-//! An order goes to every core and is durable in each shard before it is reported; the audit row
-//! is written with the part of the admin core's home shard. Runs on the admin core.
+//! A change is durable in every shard before it is reported.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ankusa_net::types::{HeaderValue, StatusCode};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Disk, Host, State};
 use serde_json::{Map, Value, json};
 
-use super::audit::{Order, Trail, Who};
-use super::input::{Query, invalid, name_of};
+use super::audit::{self, Order, Trail, Who};
+use super::gather::try_every_shard;
+use super::input::{Query, invalid};
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::cores::ask;
 use crate::delivery::ReplayId;
-use crate::services::redrive::{
-    self, Filter, Part, Pause, ReplayState, Wanted, part_of, slot_for_new,
-};
+use crate::services::redrive::job::{self, Kind, Selection};
+use crate::services::redrive::{self, Filter, Part, Pause, ReplayState, Wanted, kinds, part_of};
 use crate::shard::Shard;
 
-/// Rows a second where the order does not say.
 const PER_SECOND_DEFAULT: u16 = 200;
 const PER_SECOND_MAX: u64 = 10_000;
 
-/// A part, and what its shard knows of what was asked for.
-type Told = (Part, Option<Wanted>);
+/// How long a shard may take for a write, or to count for a dry run.
+const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
+/// An audit record lists this many hook ids.
+const AUDIT_IDS_MAX: usize = 20;
 
-/// One job as its parts tell it.
-#[derive(Clone, Debug)]
+/// One job, put together from its parts.
+#[derive(Clone, Debug, Default)]
 struct Job {
-    wanted: Option<Wanted>,
+    selection: Option<Selection>,
+    error: Option<String>,
     parts: Vec<Part>,
 }
 
@@ -72,23 +74,18 @@ pub async fn start(
     who: &Who,
     body: &Map<String, Value>,
 ) -> Result<Reply, Refused> {
-    match body.get("kind").and_then(Value::as_str) {
-        Some("dlq") => {}
-        Some("quarantine" | "archive") => return Err(Refused::bad("unsupported_kind")),
-        _ => return Err(invalid("kind")),
+    let selection = Selection::parse(body).map_err(|filter| invalid(filter.0))?;
+    let per_second = per_second(body)?.unwrap_or(PER_SECOND_DEFAULT);
+    let is_dry_run = body.get("dry_run").map_or(Some(false), Value::as_bool);
+    let is_dry_run = is_dry_run.ok_or_else(|| invalid("dry_run"))?;
+    if selection.kind == Kind::Dlq {
+        check_known(core, &selection.wanted()).await?;
+    } else if kinds::replayer(core, &audit::home(core)?, selection.kind).is_none() {
+        return Err(Refused::new(StatusCode::CONFLICT, "archive_disabled"));
     }
-    let wanted = Wanted {
-        tenant: name_of(body, "tenant")?,
-        source: name_of(body, "source")?,
-        sink: name_of(body, "sink")?,
-    };
-    let per_second = match body.get("per_second") {
-        None => PER_SECOND_DEFAULT,
-        Some(value) => match value.as_u64() {
-            Some(n @ 1..=PER_SECOND_MAX) => n as u16,
-            _ => return Err(invalid("per_second")),
-        },
-    };
+    if is_dry_run {
+        return dry_run(core, selection).await;
+    }
     let now_ms = core.host.wall_ms();
     let part = Part {
         id: ReplayId::mint(now_ms, core.host.random()),
@@ -102,35 +99,30 @@ pub async fn start(
         skipped: 0,
         updated_at_ms: now_ms,
     };
-    check_known(core, &wanted).await?;
+    let detail = json!({
+        "kind": selection.kind.word(), "tenant": null, "source": null, "sink": null,
+        "per_second": per_second,
+    });
     let order = Order {
         action: "replay.start",
-        tenant: wanted.tenant.clone(),
+        tenant: selection.tenant.clone(),
         resource: format!("replays/{}", part.id),
         before: None,
-        after: json!({
-            "kind": "dlq", "tenant": wanted.tenant, "source": wanted.source,
-            "sink": wanted.sink, "per_second": per_second,
-        }),
+        after: audit_detail(&selection, detail),
     };
-    let question = move |core: Rc<Core>| -> LocalFuture<Result<(), &'static str>> {
-        let wanted = wanted.clone();
-        Box::pin(async move {
-            let shards = core.shards.borrow().clone();
-            for shard in shards {
-                begin(&*core.host, &shard, part, &wanted).await?;
-            }
-            Ok(())
-        })
-    };
+    let create = try_every_shard(core, move |_, shard| async move {
+        let batch = job::create(&shard.store.state(), shard.id.0, part, &selection);
+        let batch = batch.ok_or_else(|| Refused::new(StatusCode::CONFLICT, "too_many_replays"))?;
+        Ok(shard.commit.write_rows(batch).await?)
+    });
     let work = async {
-        let begun = match everywhere(core, question).await {
-            Ok(()) => order_parts(core, part.id, ReplayState::Running).await,
-            refused => refused,
+        let begun = match create.await {
+            Ok(_) => update(core, part.id, Some(ReplayState::Running), None).await,
+            Err(refused) => Err(refused),
         };
         if let Err(refused) = begun {
             // What was begun somewhere must not run without the rest.
-            let _ = order_parts(core, part.id, ReplayState::Cancelled).await;
+            let _ = update(core, part.id, Some(ReplayState::Cancelled), None).await;
             return Err(refused.with("id", part.id.to_string()));
         }
         Ok(())
@@ -145,7 +137,44 @@ pub async fn start(
     Ok(reply)
 }
 
-/// `PATCH /v1/replays/{id}` with `{"state": "running" | "paused" | "cancelled"}`.
+fn per_second(body: &Map<String, Value>) -> Result<Option<u16>, Refused> {
+    match body.get("per_second").map(Value::as_u64) {
+        None => Ok(None),
+        Some(Some(rate @ 1..=PER_SECOND_MAX)) => Ok(Some(rate as u16)),
+        Some(_) => Err(invalid("per_second")),
+    }
+}
+
+/// Adds the filters to the detail of an audit record.
+pub(super) fn audit_detail(selection: &Selection, mut detail: Value) -> Value {
+    for (key, mut value) in selection.filters() {
+        if let Some(ids) = value.as_array_mut() {
+            detail["id_count"] = ids.len().into();
+            ids.truncate(AUDIT_IDS_MAX);
+        }
+        detail[key] = value;
+    }
+    detail
+}
+
+async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused> {
+    let kind = selection.kind.word();
+    let counts = try_every_shard(core, move |core, shard| async move {
+        let share_us = SHARD_TIMEOUT.as_micros() as u64 / core.shards.borrow().len() as u64;
+        let count = kinds::count(&core, &shard, selection, core.host.mono_us() + share_us).await;
+        count.map_err(|e| Refused::unavailable("dry_run_failed").with("reason", e.to_string()))
+    });
+    let counts = counts.await?;
+    Ok(reply::ok(&json!({
+        "dry_run": true,
+        "kind": kind,
+        "matched": counts.iter().map(|count| count.matched).sum::<u64>(),
+        "skipped": counts.iter().map(|count| count.skipped).sum::<u64>(),
+        "complete": counts.iter().all(|count| count.is_complete),
+    })))
+}
+
+/// `PATCH /v1/replays/{id}`: sets `state`, `per_second` or both.
 pub async fn change(
     core: &Rc<Core>,
     trail: &Trail,
@@ -154,10 +183,12 @@ pub async fn change(
     body: &Map<String, Value>,
 ) -> Result<Reply, Refused> {
     let id = ReplayId::parse(id).ok_or_else(Refused::not_found)?;
+    let per_second = per_second(body)?;
     let (to, action) = match body.get("state").and_then(Value::as_str) {
-        Some("running") => (ReplayState::Running, "replay.resume"),
-        Some("paused") => (ReplayState::Paused(Pause::Operator), "replay.pause"),
-        Some("cancelled") => (ReplayState::Cancelled, "replay.cancel"),
+        Some("running") => (Some(ReplayState::Running), "replay.resume"),
+        Some("paused") => (Some(ReplayState::Paused(Pause::Operator)), "replay.pause"),
+        Some("cancelled") => (Some(ReplayState::Cancelled), "replay.cancel"),
+        None if per_second.is_some() && !body.contains_key("state") => (None, "replay.rate"),
         _ => return Err(invalid("state")),
     };
     let jobs_now = jobs(core).await?;
@@ -167,47 +198,27 @@ pub async fn change(
     }
     let order = Order {
         action,
-        tenant: job.wanted.as_ref().and_then(|w| w.tenant.clone()),
+        tenant: job.selection.as_ref().and_then(|s| s.tenant.clone()),
         resource: format!("replays/{id}"),
         before: Some(json!({ "state": job.state().word() })),
-        after: json!({ "state": to.word() }),
+        after: Value::Object(body.clone()),
     };
-    let work = order_parts(core, id, to);
+    let work = update(core, id, to, per_second);
     trail.carry_out(core, who, &order, work).await?;
     show(core, &id.to_string()).await
 }
 
-async fn order_parts(core: &Rc<Core>, id: ReplayId, to: ReplayState) -> Result<(), Refused> {
-    let question = move |core: Rc<Core>| -> LocalFuture<Result<(), &'static str>> {
-        Box::pin(async move {
-            let shards = core.shards.borrow().clone();
-            for shard in shards {
-                turn(&*core.host, &shard, id, to).await?;
-            }
-            Ok(())
-        })
-    };
-    everywhere(core, question).await
-}
-
-/// Asks every core to do something, and refuses unless all did.
-async fn everywhere<Q>(core: &Rc<Core>, question: Q) -> Result<(), Refused>
-where
-    Q: Fn(Rc<Core>) -> LocalFuture<Result<(), &'static str>> + Clone + Send + 'static,
-{
-    for answer in ask::every_core(core, 2 * ask::PATIENCE, question).await {
-        match answer {
-            Ok(Ok(())) => {}
-            Ok(Err("too_many_replays")) => {
-                return Err(Refused::new(StatusCode::CONFLICT, "too_many_replays"));
-            }
-            Ok(Err(word)) => return Err(Refused::unavailable(word)),
-            Err(e) => {
-                return Err(Refused::unavailable("core_unavailable").with("reason", e.to_string()));
-            }
-        }
-    }
-    Ok(())
+/// Sets the state and the rate of every unfinished part of a job.
+async fn update(
+    core: &Rc<Core>,
+    id: ReplayId,
+    state: Option<ReplayState>,
+    per_second: Option<u16>,
+) -> Result<(), Refused> {
+    let updated = try_every_shard(core, move |core, shard| async move {
+        update_part(&*core.host, &shard, id, state, per_second).await
+    });
+    updated.await.map(drop)
 }
 
 /// Refuses a filter that names what no shard has ever heard of, with the word for what is not there.
@@ -250,102 +261,62 @@ async fn is_known(core: &Rc<Core>, wanted: &Wanted) -> bool {
     answers.iter().any(|answer| matches!(answer, Ok(true)))
 }
 
-async fn begin<D: Disk>(
-    host: &dyn Host,
-    shard: &Shard<D>,
-    part: Part,
-    wanted: &Wanted,
-) -> Result<(), &'static str> {
-    let (slot, part) = {
-        let state = shard.store.state();
-        let counter = |no| state.meta().counter(no);
-        let slot = slot_for_new(counter).ok_or("too_many_replays")?;
-        let filter = Filter::of(wanted, state.names());
-        // What died before it began is delivered again, also where the clock was ahead then.
-        let started_at_ms = part
-            .started_at_ms
-            .max(u64::from(state.last_death_s()) * 1000);
-        let part = Part {
-            filter,
-            started_at_ms,
-            ..part
-        };
-        (slot, part)
-    };
-    let id = part.id;
-    let is_there = move |state: &State| part_of(id, |no| state.meta().counter(no)).is_some();
-    let records = vec![part.record(slot)];
-    match shard.write(host, records, is_there, ask::PATIENCE).await {
-        true => Ok(()),
-        false => Err("store_unavailable"),
-    }
-}
-
-async fn turn<D: Disk>(
+async fn update_part<D: Disk>(
     host: &dyn Host,
     shard: &Shard<D>,
     id: ReplayId,
-    to: ReplayState,
-) -> Result<(), &'static str> {
-    let found = {
-        let state = shard.store.state();
-        part_of(id, |no| state.meta().counter(no))
+    state: Option<ReplayState>,
+    per_second: Option<u16>,
+) -> Result<(), Refused> {
+    let unfinished = move |stored: &State| {
+        part_of(id, |number| stored.meta().counter(number))
+            .filter(|(_, part)| !part.state.is_ended())
     };
-    let Some((slot, part)) = found.filter(|(_, part)| !part.state.is_ended()) else {
+    let Some((slot, mut part)) = unfinished(&shard.store.state()) else {
         return Ok(());
     };
-    let record = Part { state: to, ..part }.state_record(slot, host.wall_ms());
-    let is_there = move |state: &State| {
-        let now = part_of(id, |no| state.meta().counter(no));
-        now.is_none_or(|(_, part)| part.state == to || part.state.is_ended())
+    part.state = state.unwrap_or(part.state);
+    part.per_second = per_second.unwrap_or(part.per_second);
+    let is_applied = move |stored: &State| {
+        unfinished(stored)
+            .is_none_or(|(_, now)| (now.state, now.per_second) == (part.state, part.per_second))
     };
-    match shard
-        .write(host, vec![record], is_there, ask::PATIENCE)
-        .await
-    {
+    let records = vec![part.state_record(slot, host.wall_ms())];
+    match shard.write(host, records, is_applied, SHARD_TIMEOUT).await {
         true => Ok(()),
-        false => Err("store_unavailable"),
+        false => Err(Refused::unavailable("store_unavailable")),
     }
 }
 
-/// Every job, by its id; what is told is durable.
+/// The durable state of every job, by id.
 async fn jobs(core: &Rc<Core>) -> Result<BTreeMap<u64, Job>, Refused> {
-    let question = |core: Rc<Core>| -> LocalFuture<Option<Vec<Told>>> {
-        Box::pin(async move {
-            let shards = core.shards.borrow().clone();
-            let mut found = Vec::new();
-            for shard in shards {
-                found.extend(parts(&shard));
-                if !shard.settled(&*core.host, ask::PATIENCE).await {
-                    return None;
-                }
-            }
-            Some(found)
-        })
-    };
-    let mut jobs: BTreeMap<u64, Job> = BTreeMap::new();
-    for answer in ask::every_core(core, ask::PATIENCE, question).await {
-        let parts = answer
-            .map_err(|e| Refused::unavailable("core_unavailable").with("reason", e.to_string()))?;
-        let parts = parts.ok_or_else(|| Refused::unavailable("store_unavailable"))?;
-        for (part, wanted) in parts {
-            let job = jobs.entry(part.id.0).or_insert_with(|| Job {
-                wanted: None,
-                parts: Vec::new(),
-            });
-            job.wanted = job.wanted.take().or(wanted);
-            job.parts.push(part);
+    let answers = try_every_shard(core, |core, shard| async move {
+        let parts: Vec<_> = {
+            let state = shard.store.state();
+            let parts = redrive::parts(&state).map(|(_, part)| part);
+            parts
+                .map(|part| {
+                    (
+                        part,
+                        job::selection_of(&state, &part),
+                        job::error_of(&state, part.id),
+                    )
+                })
+                .collect()
+        };
+        match shard.settled(&*core.host, SHARD_TIMEOUT).await {
+            true => Ok(parts),
+            false => Err(Refused::unavailable("store_unavailable")),
         }
+    });
+    let mut jobs: BTreeMap<u64, Job> = BTreeMap::new();
+    for (part, selection, error) in answers.await?.into_iter().flatten() {
+        let job = jobs.entry(part.id.0).or_default();
+        job.selection = job.selection.take().or(selection);
+        job.error = job.error.take().or(error);
+        job.parts.push(part);
     }
     Ok(jobs)
-}
-
-fn parts<D: Disk>(shard: &Shard<D>) -> Vec<Told> {
-    let state = shard.store.state();
-    (0..redrive::PARTS_MAX)
-        .filter_map(|slot| Part::read(slot, |no| state.meta().counter(no)))
-        .map(|part| (part, part.filter.wanted(state.names())))
-        .collect()
 }
 
 impl Job {
@@ -366,11 +337,14 @@ impl Job {
         let state = self.state();
         let sum = |count: fn(&Part) -> u64| self.parts.iter().map(count).sum::<u64>();
         let in_state = |word| self.parts.iter().filter(|p| p.state.word() == word).count();
+        // A part that has ended keeps the rate that it had then.
+        let unfinished = self.parts.iter().find(|part| !part.state.is_ended());
         let first = self.parts.first();
-        let wanted = self.wanted.clone().unwrap_or_default();
+        let updated_at = self.parts.iter().map(|part| part.updated_at_ms).max();
+        let wanted = self.selection.clone().unwrap_or_default();
         json!({
             "id": first.map(|p| p.id.to_string()),
-            "kind": "dlq",
+            "kind": wanted.kind.word(),
             "state": state.word(),
             "reason": match state {
                 ReplayState::Paused(why) => Some(why.word()),
@@ -379,9 +353,13 @@ impl Job {
             "tenant": wanted.tenant,
             "source": wanted.source,
             "sink": wanted.sink,
-            "per_second": first.map(|p| p.per_second),
+            "filter": wanted.filters(),
+            "per_second": unfinished.or(first).map(|p| p.per_second),
             "started_at": first.map(|p| p.started_at_ms),
-            "updated_at": self.parts.iter().map(|p| p.updated_at_ms).max(),
+            "updated_at": updated_at,
+            "finished_at": updated_at.filter(|_| state.is_ended()),
+            "error": self.error,
+            "scanned": sum(|p| p.moved + p.skipped),
             "moved": sum(|p| p.moved),
             "skipped": sum(|p| p.skipped),
             "shards": {

@@ -24,6 +24,9 @@ pub enum Action {
     HookHistory,
     History,
     Search,
+    QuarantineList,
+    QuarantineShow,
+    QuarantinePurge,
     ReplayList,
     ReplayStart,
     ReplayShow,
@@ -94,7 +97,26 @@ const DLQ: &[&str] = &[
 const PURGE: &[&str] = &[
     "tenant", "source", "sink", "all", "cursor", "ids", "since", "until", "status", "dry_run",
 ];
-const REPLAY: &[&str] = &["kind", "tenant", "source", "sink", "per_second"];
+const REPLAY: &[&str] = &[
+    "kind",
+    "tenant",
+    "source",
+    "sink",
+    "id",
+    "ids",
+    "since",
+    "until",
+    "reason",
+    "status",
+    "per_second",
+    "dry_run",
+];
+const QUARANTINE: &[&str] = &[
+    "tenant", "source", "reason", "id", "since", "until", "limit", "cursor",
+];
+const QUARANTINE_PURGE: &[&str] = &[
+    "tenant", "source", "reason", "id", "since", "until", "limit", "all",
+];
 const SINK: &str = "/v1/tenants/{tenant}/sources/{source}/sinks/{sink}";
 
 /// Every route.
@@ -123,13 +145,26 @@ pub const ROUTES: &[Route] = &[
         &["key", "tenant", "source"],
         Action::Search,
     ),
+    route("GET", "/v1/quarantine", QUARANTINE, Action::QuarantineList),
+    route(
+        "DELETE",
+        "/v1/quarantine",
+        QUARANTINE_PURGE,
+        Action::QuarantinePurge,
+    ),
+    route(
+        "GET",
+        "/v1/quarantine/{id}",
+        &["body"],
+        Action::QuarantineShow,
+    ),
     route("GET", "/v1/replays", PAGE, Action::ReplayList),
     order("POST", "/v1/replays", REPLAY, Action::ReplayStart),
     route("GET", "/v1/replays/{id}", &[], Action::ReplayShow),
     order(
         "PATCH",
         "/v1/replays/{id}",
-        &["state"],
+        &["state", "per_second"],
         Action::ReplayChange,
     ),
     route(

@@ -192,6 +192,7 @@ fn read_all(origin: Origin, r: &Reader<'_>) -> Config {
         http: HttpConfig::read(&r.at("http")),
         admin: AdminConfig::read(&r.at("admin")),
         admin_read_token: r.at("admin").secret("read_token"),
+        quarantine: super::QuarantineConfig::read(&r.at("quarantine")),
         queue: QueueConfig::read(&r.at("queue")),
         dedupe: DedupeConfig::read(r),
         intake: (wal.kind == WalType::Dual).then(|| IntakeConfig::read(&r.at("intake"))),

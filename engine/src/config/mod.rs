@@ -76,6 +76,8 @@ pub struct Config {
     pub wal: WalConfig,
     /// `queue.*`.
     pub queue: QueueConfig,
+    /// `quarantine.*`.
+    pub quarantine: QuarantineConfig,
     /// `dispatch.*`.
     pub dispatch: DispatchConfig,
     /// `dedupe.*` and `fleet.*`.

@@ -43,12 +43,7 @@ pub(super) fn covers(row: &NotBuilt, pattern: &str) -> bool {
 }
 
 /// The list.
-pub(super) const NOT_BUILT: &[NotBuilt] = &[
-    key("quarantine", "quarantine is not in this version yet"),
-    key("rate_limits", "rate limits are not in this version yet"),
-    word(
-        "sources.*.on_verify_failure",
-        "quarantine",
-        "quarantine is not in this version yet; use reject or accept_flag",
-    ),
-];
+pub(super) const NOT_BUILT: &[NotBuilt] = &[key(
+    "rate_limits",
+    "rate limits are not in this version yet",
+)];

@@ -14,6 +14,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
         wal::KEYS,
         dispatch::KEYS,
         dedupe::KEYS,
+        super::areas::quarantine::KEYS,
         dispatch::EGRESS_KEYS,
         super::endpoint::KEYS,
         sources::KEYS,

@@ -29,6 +29,15 @@ pub(super) fn duplicate(id: HookId) -> Response {
     )
 }
 
+/// 202, with the id that the hook keeps if it is released.
+pub(super) fn quarantined(id: HookId, reason: Reason) -> Response {
+    let reason = reason.as_str();
+    Response::json(
+        202,
+        format_args!(r#"{{"status":"quarantined","id":"{id}","reason":"{reason}"}}"#),
+    )
+}
+
 /// 200 with a provider's challenge.
 pub(super) fn challenge(text: Vec<u8>) -> Response {
     Response::new(200, Body::Bytes(Bytes::from(text))).content_type("text/plain; charset=utf-8")
@@ -105,6 +114,12 @@ pub(super) fn unavailable(outcome: Outcome, intake_retry_after_s: u64) -> Respon
         }
         Outcome::DedupeUnavailable => {
             Response::fixed(503, "{\"error\":\"dedupe_unavailable\"}").retry_after(1)
+        }
+        Outcome::QuarantineRateLimited => {
+            Response::fixed(429, r#"{"error":"quarantine_rate_limited"}"#).retry_after(1)
+        }
+        Outcome::QuarantineFull => {
+            Response::fixed(503, r#"{"error":"quarantine_full"}"#).retry_after(60)
         }
         Outcome::DedupePending => {
             Response::fixed(409, "{\"error\":\"dedupe_pending\"}").retry_after(1)
@@ -185,6 +200,7 @@ mod tests {
         let mut all = vec![
             accepted(id),
             duplicate(id),
+            quarantined(id, Reason::NoMatch),
             challenge(b"c".to_vec()),
             not_found(),
             starting(),

@@ -109,10 +109,20 @@ impl IngestItem {
 
 /// The headers that are stored. The one in which a source's own secret arrives is not, nor is what
 /// the sender's `Connection` names: `Connection` itself is not kept, so nobody could tell later.
-struct Kept<'a> {
+pub(super) struct Kept<'a> {
     head: Head<'a>,
     credential: Option<&'a str>,
     hop_by_hop: HopByHop<'a>,
+}
+
+impl<'a> Kept<'a> {
+    pub(super) fn of(request: &'a Request, source: &'a Source) -> Kept<'a> {
+        Kept {
+            head: request.head(),
+            credential: source.verifier.credential_header(),
+            hop_by_hop: HopByHop::of(request.head().headers()),
+        }
+    }
 }
 
 impl Headers for Kept<'_> {
@@ -130,11 +140,7 @@ impl Headers for Kept<'_> {
 impl Item for IngestItem {
     fn draft(&self, f: &mut dyn FnMut(&HookDraft<'_>)) {
         let head = self.request.head();
-        let headers = Kept {
-            head: self.request.head(),
-            credential: self.source.verifier.credential_header(),
-            hop_by_hop: HopByHop::of(head.headers()),
-        };
+        let headers = Kept::of(&self.request, &self.source);
         f(&HookDraft {
             id: self.id,
             received_at_ms: self.received_at_ms,

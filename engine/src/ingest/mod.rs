@@ -17,6 +17,7 @@ mod headers;
 mod item;
 mod mint;
 mod pipeline;
+pub(crate) mod quarantine;
 mod refusals;
 mod screen;
 mod sources;

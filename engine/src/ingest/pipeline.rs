@@ -1,6 +1,6 @@
 //! The pipeline itself: the handler of the ingest port.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 
 use ankusa_net::server::{Doubt, Handler, Head, HeadDecision, Refusal, Request, Response};
@@ -12,6 +12,7 @@ use super::answers;
 use super::fingerprint;
 use super::item::{Dedupe, IngestItem};
 use super::mint::Minter;
+use super::quarantine::Quarantine;
 use super::refusals;
 use super::screen::Screening;
 use super::sources::{Route, Source, SourceTable};
@@ -79,6 +80,8 @@ pub struct Ingest<D: Disk> {
     ready: ReadyProbe,
     congested: Box<dyn Fn() -> bool>,
     closing: Cell<bool>,
+    /// Without it, a request that should be quarantined gets 503.
+    pub(crate) quarantine: OnceCell<Rc<Quarantine<D>>>,
 }
 
 /// The parts of an [`Ingest`] that commits to a WAL.
@@ -141,12 +144,18 @@ impl<D: Disk> Ingest<D> {
             ready: parts.ready,
             congested: parts.congested,
             closing: Cell::new(false),
+            quarantine: OnceCell::new(),
         }
     }
 
     /// Puts new sources in place (a reload); requests in flight keep theirs.
     pub fn set_sources(&self, sources: Rc<SourceTable>) {
         *self.sources.borrow_mut() = sources;
+    }
+
+    /// The sources in effect.
+    pub(crate) fn sources(&self) -> Rc<SourceTable> {
+        Rc::clone(&self.sources.borrow())
     }
 
     /// Other limits from now on (a reload).
@@ -219,6 +228,11 @@ impl<D: Disk> Ingest<D> {
                 self.observer.verify_failed(source.index, reason);
                 Verification::Flagged
             }
+            Screening::Quarantine(reason) => {
+                self.observer.verify_failed(source.index, reason);
+                // Boxed, so that its state does not enlarge the future of every other request.
+                return Box::pin(self.hold(&request, &source, received_at_ms, reason)).await;
+            }
             Screening::Reject(reason) => {
                 self.observer.verify_failed(source.index, reason);
                 let response = answers::verification_failed(reason, source.verifier.scheme());
@@ -239,6 +253,45 @@ impl<D: Disk> Ingest<D> {
         }
         let random = self.random_for(&source, &request.body);
         let id = self.minter.mint(received_at_ms, random);
+        self.accept(
+            request,
+            source,
+            (id, received_at_ms),
+            verification,
+            started_us,
+        )
+        .await
+    }
+
+    /// Puts a request that failed verification in quarantine.
+    async fn hold(
+        &self,
+        request: &Request,
+        source: &Source,
+        received_at_ms: u64,
+        reason: Reason,
+    ) -> (Option<Outcome>, Response) {
+        let Some(quarantine) = self.quarantine.get() else {
+            return self.unavailable(Outcome::StoreUnavailable);
+        };
+        let random = self.random_for(source, &request.body);
+        let id = self.minter.mint(received_at_ms, random);
+        let stored = quarantine.store(request, source, id, received_at_ms, reason);
+        match stored.await {
+            Outcome::Quarantined => (Some(Outcome::Quarantined), answers::quarantined(id, reason)),
+            refused => self.unavailable(refused),
+        }
+    }
+
+    /// Claims the dedupe key of a new or released hook and commits the hook.
+    pub(super) async fn accept(
+        &self,
+        request: Request,
+        source: Rc<Source>,
+        (id, received_at_ms): (HookId, u64),
+        verification: Verification,
+        started_us: u64,
+    ) -> (Option<Outcome>, Response) {
         // A flagged hook has no key: whoever cannot sign must not be able to shadow who can.
         let dedupe = match verification {
             Verification::Flagged => None,

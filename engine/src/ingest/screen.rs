@@ -23,6 +23,8 @@ pub enum Screening {
     Store(Verification),
     /// Verification failed; store it as a flagged hook.
     Flag(Reason),
+    /// Verification failed; keep it in quarantine.
+    Quarantine(Reason),
     /// Verification failed; respond with 401.
     Reject(Reason),
     /// It is not a hook; send this response.
@@ -119,12 +121,11 @@ impl Source {
                 Some(Some(text)) => Screening::Respond(Box::new(answers::challenge(text))),
                 _ => Screening::Store(Verification::Verified),
             },
-            Err(Failure::Invalid(reason))
-                if self.on_verify_failure == OnVerifyFailure::AcceptFlag =>
-            {
-                Screening::Flag(reason)
-            }
-            Err(Failure::Invalid(reason)) => Screening::Reject(reason),
+            Err(Failure::Invalid(reason)) => match self.on_verify_failure {
+                OnVerifyFailure::AcceptFlag => Screening::Flag(reason),
+                OnVerifyFailure::Quarantine => Screening::Quarantine(reason),
+                OnVerifyFailure::Reject => Screening::Reject(reason),
+            },
             Err(Failure::Unavailable) => Screening::Unavailable,
         }
     }

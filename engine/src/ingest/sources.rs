@@ -139,6 +139,12 @@ impl SourceTable {
         accepted.then_some(source)
     }
 
+    /// The source with this tenant and name.
+    pub(crate) fn find(&self, tenant: &[u8], name: &[u8]) -> Option<Rc<Source>> {
+        let key = [tenant, b"/", name].concat();
+        self.by_path.get(key.as_slice()).cloned()
+    }
+
     /// Routes a path, given without its query.
     pub fn route(&self, path: &[u8]) -> Route {
         // Before the sources: without a prefix these would be the names of some.

@@ -18,6 +18,7 @@ use super::certificate::Certificate;
 use super::systemd;
 use crate::config::Config;
 use crate::config::certificate::CertificateError;
+use crate::ingest::quarantine::QuarantineLimits;
 use crate::log_limited;
 use crate::platform::runtime::{self, SpawnError};
 
@@ -37,6 +38,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct IngestPort {
     socket: ReservedPort,
     transport: Transport,
+    /// The quarantine limits that the cores share.
+    pub quarantine: std::sync::Arc<QuarantineLimits>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -97,7 +100,14 @@ impl IngestPort {
         transport.on_error = Some(log_rejected);
         let socket = ReservedPort::bind(SocketAddr::new(config.http.ip, config.http.port))
             .map_err(|error| PortError::Listen("http", error))?;
-        Ok((IngestPort { socket, transport }, certificate))
+        Ok((
+            IngestPort {
+                socket,
+                transport,
+                quarantine: Default::default(),
+            },
+            certificate,
+        ))
     }
 
     /// Starts the server of the current core.

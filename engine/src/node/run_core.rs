@@ -272,6 +272,8 @@ async fn begin(
     for shard in core.shards.borrow().iter() {
         let host = Rc::clone(&core.host) as Rc<dyn Host>;
         let shards = u64::from(start.facts.shards);
+        let jobs = crate::services::redrive::paged::supervise(Rc::clone(core), Rc::clone(shard));
+        core.host.start(TaskClass::Dispatch, jobs);
         crate::services::redrive::start(&host, Rc::clone(shard), shards, sources_of(core));
     }
     mutations::point("boot.listening");
@@ -331,6 +333,11 @@ async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<S
         ready: Box::new(move || readiness::ask(&ready_core)),
         congested: Box::new(move || port.held_back() > 0),
     }));
+    if let Some(quarantine) =
+        crate::services::quarantine::start(core, Arc::clone(&listener.quarantine))
+    {
+        ingest.quarantine.get_or_init(|| quarantine);
+    }
     let limits = http_limits(&config, core.outside.shares, core.port.cores());
     let server = listener
         .serve(Rc::clone(&ingest), limits)

@@ -6,6 +6,7 @@
 pub mod archive;
 pub mod backup;
 pub(crate) mod log_monitor;
+pub(crate) mod quarantine;
 pub(crate) mod readiness;
 pub mod recovery;
 pub mod redrive;

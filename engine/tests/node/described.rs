@@ -26,6 +26,10 @@ fn answers_are_as_they_are_described() {
             // An order.
             continue;
         }
+        if path == "/v1/quarantine/{id}" {
+            // Checked in the quarantine tests.
+            continue;
+        }
         let schema = &methods["get"]["responses"]["200"]["content"]["application/json"]["schema"];
         if schema.is_null() {
             assert_eq!(path, "/metrics");

@@ -27,6 +27,9 @@ mod providers;
 
 mod purged;
 
+mod quarantine;
+mod replays;
+
 mod said;
 
 mod signed;
@@ -163,7 +166,13 @@ fn dead_letters_are_listed_and_a_replay_delivers_them_over_a_restart() {
         (&kept["state"], &kept["source"]),
         (&json!("paused"), &json!("app"))
     );
-    assert_eq!(node.ask(&["replay", "resume", &id])["state"], "running");
+    let faster = json!({ "per_second": 1000 });
+    let (_, job) = node.order("PATCH", &format!("/v1/replays/{id}"), &faster);
+    assert_eq!(
+        (&job["state"], &job["per_second"]),
+        (&json!("paused"), &json!(1000))
+    );
+    assert_ne!(node.ask(&["replay", "resume", &id])["state"], "paused");
     node.until("done", || {
         node.get(&format!("/v1/replays/{id}")).1["state"] == "done"
     });
@@ -443,8 +452,8 @@ fn odd_requests_get_a_word_and_change_nothing() {
             "POST",
             "/v1/replays",
             Some(json!({ "kind": "archive" })),
-            400,
-            "unsupported_kind",
+            409,
+            "archive_disabled",
         ),
         (
             "POST",

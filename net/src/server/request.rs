@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use super::Response;
 use super::head::{self, Doubt, Head, ParsedHead};
-use super::limits::Limits;
 
 /// A whole request. Head and body are slices of what was received, not copies.
 pub struct Request {
@@ -20,9 +19,9 @@ pub struct Request {
 
 impl Request {
     /// The request whose head (up to and with the empty line) and body these are, for whoever
-    /// drives a handler without a connection. `None` when the server would not take the head.
+    /// drives a handler without a connection. `None` if no server would accept the head.
     pub fn of(head: Bytes, body: Bytes, peer: SocketAddr) -> Option<Request> {
-        let parsed = head::parse(&head, Limits::default().headers_max).ok()?;
+        let parsed = head::parse(&head, head::HEADERS_MAX).ok()?;
         Some(Request {
             head,
             parsed,

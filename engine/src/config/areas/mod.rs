@@ -15,6 +15,7 @@ pub mod fleet;
 pub mod http;
 pub mod intake;
 pub mod node;
+pub(super) mod quarantine;
 pub(crate) mod scheme;
 pub mod sinks;
 pub mod sources;
@@ -31,6 +32,7 @@ pub use intake::{
     SaslConfig, SaslMechanism, TlsClientConfig,
 };
 pub use node::{Cores, LogConfig, LogFormat, LogLevel, NodeConfig};
+pub use quarantine::QuarantineConfig;
 pub use scheme::CustomVerify;
 pub use sinks::{HttpSinkConfig, SinkConfig, SinkKind, SinkMethod, SinkUrl, UrlHost};
 pub use sources::{DedupeKeyFrom, OnFleetDown, OnVerifyFailure, SourceConfig, SourceDedupeConfig};

@@ -247,16 +247,11 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
 fn what_is_not_built_is_refused_in_plain_words() {
     check(
         "wal: { type: disk }\ndedupe: { scope: fleet }\nfleet: { redis_url: 'redis://x' }\nintake: { type: jetstream }\nbackup:\n  store: { type: s3, s3: { bucket: b, region: r } }\n  secondary: { type: local, root: /b }\n\nquarantine: { burst: 1 }\nrate_limits: {}\n",
-        &[
-            "f:9:13: quarantine: quarantine is not in this version yet",
-            "f:10:14: rate_limits: rate limits are not in this version yet",
-        ],
+        &["f:10:14: rate_limits: rate limits are not in this version yet"],
     );
     check(
         "sources: { a: { verify: { type: none }, on_verify_failure: quarantine, sinks: [ { type: log } ] } }",
-        &[
-            "f:1:60: sources.a.on_verify_failure: quarantine is not in this version yet; use reject or accept_flag",
-        ],
+        &[],
     );
     check(
         "wal: { type: disk }\nbackup: { enabled: true, store: { type: local, root: /b }, signing_key: k }\ndedupe: { scope: node }\n",

@@ -168,6 +168,11 @@ impl<B: Backlog + 'static> Dispatch<B> {
         self.inner.wake();
     }
 
+    /// Sets the replay id of a delivery whose hook is about to be stored.
+    pub(crate) fn set_replay_id(&self, seq: Seq, sink: SinkNo, replay: ReplayId) {
+        self.inner.replayed.note(seq, sink, replay);
+    }
+
     /// A replay made the hook's row of this sink due again: deliver it, and name the replay.
     pub fn replayed(&self, seq: Seq, sink: SinkNo, replay: ReplayId) {
         self.inner.replayed.note(seq, sink, replay);

@@ -357,9 +357,13 @@ families! {
     DedupeFleetResets "ankusa_dedupe_fleet_resets_total" Counter, [], false,
         "Times that Redis was found to have lost its keys.";
     QuarantineHooks "ankusa_quarantine_hooks" GaugeSum(Whole), [], false,
-        "Always 0: quarantine is not implemented.";
+        "Hooks in quarantine.";
     QuarantineBytes "ankusa_quarantine_bytes" GaugeSum(Whole), [], false,
-        "Always 0: quarantine is not implemented.";
+        "Stored size of the hooks in quarantine.";
+    QuarantineReleased "ankusa_quarantine_released_total" Counter, [], false,
+        "Hooks released from quarantine.";
+    QuarantineExpired "ankusa_quarantine_expired_total" Counter, [], false,
+        "Quarantined hooks deleted at the end of their retention.";
     ArchivePending "ankusa_archive_pending_hooks" GaugeSum(Whole), [], false,
         "Accepted hooks that are not archived yet.";
     ArchiveOldestPending "ankusa_archive_oldest_pending_seconds" GaugeMax(Milli), [], false,

@@ -1,25 +1,25 @@
-//! Replay of dead letters: a durable job that makes them due again.
+//! Durable, paced jobs that resend dead letters, release quarantined hooks or resend archived ones.
 //!
-//! A job has one part in every shard, so that each part is written in the same log as the rows it
-//! moves. A part is a row of numbers among the shard's counters ([`COUNTER_FIRST`] and up), which
-//! are kept for good, by checkpoints too: what it is to do, how far it is. A filter is kept as a
-//! sink number of the shard together with which parts of that sink's name must be the same.
+//! A job has one [`Part`] in every shard, so that its progress is in the same WAL as the hooks that
+//! it moves. A part holds the state, rate and counts in the shard's counters, from [`COUNTER_FIRST`].
+//! Filters and cursors that do not fit there are keyed rows; see `job`.
 //!
-//! A part moves the dead letters that died before the job began and match its filter, newest
-//! first. It needs no position: what it has moved is not dead any more, and what dies again died
-//! after its start; after a restart it walks the list again. Its counts are written right behind
-//! the rows, into the same group unless that one is full.
-//!
-//! [`Part`] and its codec are pure; [`runner`] runs on the shard's core.
+//! `runner` moves the dead letters that died before the job started, newest first. It needs no
+//! cursor: a moved delivery is no longer dead, and one that dies again is too new. `paged` runs the
+//! other kinds.
 
+pub(crate) mod job;
+pub(crate) mod kinds;
+pub(crate) mod paged;
 mod runner;
+mod selection;
 #[cfg(test)]
 mod tests;
 
 pub use runner::{Runner, start};
 
 use ankusa_wal::state::SinkNames;
-use ankusa_wal::{Counter, Record, SinkName, SinkNo};
+use ankusa_wal::{Counter, Record, SinkName, SinkNo, State};
 
 use crate::delivery::ReplayId;
 
@@ -307,6 +307,12 @@ pub fn part_of(id: ReplayId, counter: impl Fn(u16) -> u64 + Copy) -> Option<(u16
     (0..PARTS_MAX)
         .filter_map(|slot| Some((slot, Part::read(slot, counter)?)))
         .find(|(_, part)| part.id == id)
+}
+
+/// The parts of a shard, with their slots.
+pub(crate) fn parts(state: &State) -> impl Iterator<Item = (u16, Part)> {
+    let counter = |number| state.meta().counter(number);
+    (0..PARTS_MAX).filter_map(move |slot| Some((slot, Part::read(slot, counter)?)))
 }
 
 fn number(slot: u16, field: u16) -> u16 {

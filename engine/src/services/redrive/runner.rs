@@ -1,4 +1,4 @@
-//! Runs the parts of replay jobs of one shard: a slice of rows at every tick, at the job's pace.
+//! Runs the dead letter jobs of one shard: a slice of rows at every tick, at the job's pace.
 //!
 //! Invariants: at most [`SLICE_ROWS`] rows are queued at once; a row is offered to dispatch only
 //! after its record was applied; a job whose moved deliveries mostly die again pauses itself.
@@ -11,18 +11,22 @@ use std::time::Duration;
 use ankusa_wal::state::{DeadCursor, RowState};
 use ankusa_wal::{Delivery, DeliveryState, Disk, Host, Record, Seq, SinkNo, State, TaskClass};
 
-use super::{Filter, PARTS_MAX, Part, Pause, ReplayId, ReplayState};
+use super::job::{Kind, Selection, selection_of};
+use super::{Part, Pause, ReplayId, ReplayState};
 use crate::delivery::dispatch::LaneState;
 use crate::services::recovery::revive::{Reviver, Sources};
+use crate::services::scan::dead_letters::received_ms;
 use crate::shard::Shard;
 
-/// How often a part gets on.
-const TICK: Duration = Duration::from_millis(100);
+/// How often a job gets a new budget.
+pub(super) const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_SECOND: u64 = 10;
 /// Most rows moved at one tick.
 const SLICE_ROWS: usize = 256;
 /// Most dead letters looked at in one turn.
 const LOOK_ROWS: usize = 2048;
+/// Further turns per tick for a job whose filters match few dead letters.
+const EXTRA_TURNS: usize = 64;
 /// With more records than this waiting for a group, a tick is left out: the rows and the counts
 /// written behind them are to share one group.
 const QUEUED_MAX: usize = 512;
@@ -42,6 +46,13 @@ pub fn start<D: Disk>(host: &Rc<dyn Host>, shard: Rc<Shard<D>>, shards: u64, sou
             loop {
                 tick_host.sleep(TICK).await;
                 runner.tick(&shard, tick_host.wall_ms());
+                for _ in 0..EXTRA_TURNS {
+                    if !runner.is_behind() {
+                        break;
+                    }
+                    tick_host.yield_now().await;
+                    runner.advance(&shard, tick_host.wall_ms(), false);
+                }
             }
         }),
     );
@@ -49,6 +60,9 @@ pub fn start<D: Disk>(host: &Rc<dyn Host>, shard: Rc<Shard<D>>, shards: u64, sou
 
 /// What a runner remembers of a part between ticks.
 struct Walk {
+    selection: Option<Selection>,
+    /// Rows that it may still move in this tick.
+    budget: usize,
     cursor: DeadCursor,
     pace: Pace,
     moved: u64,
@@ -56,25 +70,25 @@ struct Walk {
     was_running: bool,
     /// Moved, and dispatch does not know yet.
     unannounced: Vec<(Seq, SinkNo)>,
-    watched: VecDeque<(Seq, SinkNo)>,
+    watched: Watched,
 }
 
 /// The part of a pace for the whole node that falls to one shard: what does not make up a whole letter
 /// in one tick is kept for the next.
 #[derive(Default)]
-struct Pace {
+pub(super) struct Pace {
     /// In tenths of a second and shards of a letter.
     credit: u64,
 }
 
 impl Pace {
     /// Letters that may be moved in this tick.
-    fn take(&mut self, per_second: u16, shards: u64) -> usize {
+    pub(super) fn take(&mut self, per_second: u16, shards: u64) -> usize {
         let letter = TICKS_PER_SECOND * shards;
         self.credit += u64::from(per_second);
         let whole = self.credit / letter;
         self.credit %= letter;
-        (whole as usize).min(SLICE_ROWS)
+        whole as usize
     }
 }
 
@@ -86,13 +100,19 @@ pub struct Runner {
 }
 
 /// What a slice of a walk found.
-struct Slice {
+pub(super) struct Slice {
     rows: Vec<Delivery>,
     /// Hooks whose source was missing, and is back.
     to_revive: Vec<(Seq, SinkNo)>,
-    skipped: u64,
-    cursor: DeadCursor,
-    is_end: bool,
+    pub skipped: u64,
+    pub cursor: DeadCursor,
+    pub is_end: bool,
+}
+
+impl Slice {
+    pub(super) fn moved(&self) -> usize {
+        self.rows.len() + self.to_revive.len()
+    }
 }
 
 impl Runner {
@@ -106,15 +126,18 @@ impl Runner {
         }
     }
 
-    /// Gets every part of the shard on by a slice.
+    /// Advances every running job of the shard by one slice.
     pub fn tick<D: Disk>(&mut self, shard: &Shard<D>, now_ms: u64) {
-        let parts: Vec<(u16, Part)> = {
-            let state = shard.store.state();
-            let read = |slot| Part::read(slot, |no| state.meta().counter(no));
-            (0..PARTS_MAX)
-                .filter_map(|slot| Some((slot, read(slot)?)))
-                .collect()
-        };
+        self.advance(shard, now_ms, true);
+    }
+
+    /// Whether a job stopped searching before it had used its budget for this tick.
+    fn is_behind(&self) -> bool {
+        self.walks.values().any(|walk| walk.budget > 0)
+    }
+
+    fn advance<D: Disk>(&mut self, shard: &Shard<D>, now_ms: u64, is_new_tick: bool) {
+        let parts: Vec<(u16, Part)> = super::parts(&shard.store.state()).collect();
         // Also of a job whose slot another one has by now.
         for (id, walk) in &mut self.walks {
             announce(shard, *id, walk);
@@ -128,43 +151,66 @@ impl Runner {
         for (slot, part) in parts {
             let is_running = part.state == ReplayState::Running;
             if is_running && shard.store.queued() <= QUEUED_MAX {
-                self.step(shard, slot, part, now_ms);
+                self.step(shard, slot, part, now_ms, is_new_tick);
             } else if let Some(walk) = self.walks.get_mut(&part.id) {
                 walk.was_running &= is_running;
+                walk.budget = 0;
             }
         }
     }
 
-    fn step<D: Disk>(&mut self, shard: &Shard<D>, slot: u16, mut part: Part, now_ms: u64) {
+    fn step<D: Disk>(
+        &mut self,
+        shard: &Shard<D>,
+        slot: u16,
+        mut part: Part,
+        now_ms: u64,
+        is_new_tick: bool,
+    ) {
         let walk = self.walks.entry(part.id).or_insert_with(|| Walk {
+            selection: selection_of(&shard.store.state(), &part),
+            budget: 0,
             cursor: DeadCursor::NEWEST,
             pace: Pace::default(),
             moved: part.moved,
             skipped: 0,
             was_running: true,
             unannounced: Vec::new(),
-            watched: VecDeque::new(),
+            watched: Watched::default(),
         });
+        let selection = walk.selection.as_ref();
+        if selection.is_some_and(|selection| selection.kind != Kind::Dlq) {
+            return;
+        }
+        let mut budget = std::mem::take(&mut walk.budget);
         if !walk.was_running {
             // Resumed: what died before is not held against it, and is looked at again.
             walk.was_running = true;
-            walk.watched.clear();
+            walk.watched = Watched::default();
         }
-        if keeps_dying(&shard.store.state(), &walk.watched) {
-            part.state = ReplayState::Paused(Pause::KeepsDying);
+        if walk.watched.keeps_dying(&shard.store.state()) {
             walk.was_running = false;
-            put(shard, part.state_record(slot, now_ms));
-            tracing::warn!(replay = %part.id, shard = %shard.id,
-                "replay paused: the resent hooks became dead letters again; fix the sink and \
-                 resume");
-            return;
+            return pause_dying(shard, slot, part, now_ms);
         }
-        let budget = walk.pace.take(part.per_second, self.shards);
+        if is_new_tick {
+            budget = walk.pace.take(part.per_second, self.shards).min(SLICE_ROWS);
+        }
         if budget == 0 {
             return;
         }
         let reviver = self.reviver.as_ref();
-        let slice = look(shard, &part, walk.cursor, budget, now_ms, reviver);
+        let slice = look(
+            shard,
+            selection,
+            part.started_at_ms,
+            walk.cursor,
+            budget,
+            now_ms,
+            reviver,
+        );
+        if !slice.is_end {
+            walk.budget = budget - slice.moved();
+        }
         walk.cursor = slice.cursor;
         walk.skipped += slice.skipped;
         for delivery in &slice.rows {
@@ -196,6 +242,14 @@ impl Runner {
     }
 }
 
+/// Pauses a job whose deliveries become dead letters again.
+pub(super) fn pause_dying<D: Disk>(shard: &Shard<D>, slot: u16, mut part: Part, now_ms: u64) {
+    part.state = ReplayState::Paused(Pause::KeepsDying);
+    put(shard, part.state_record(slot, now_ms));
+    tracing::warn!(replay = %part.id, shard = %shard.id,
+        "replay paused: the resent hooks became dead letters again; fix the sink and resume");
+}
+
 fn put<D: Disk>(shard: &Shard<D>, record: Record) {
     // When the queue is full the next tick writes it.
     shard.store.enqueue(record);
@@ -214,48 +268,59 @@ fn announce<D: Disk>(shard: &Shard<D>, replay: ReplayId, walk: &mut Walk) {
             Some(RowState::Dead { .. }) => walk.unannounced.push((seq, sink)),
             Some(RowState::Due { .. }) => {
                 shard.dispatch.replayed(seq, sink, replay);
-                if walk.watched.len() == WATCHED_MAX {
-                    walk.watched.pop_front();
-                }
-                walk.watched.push_back((seq, sink));
+                walk.watched.add(seq, sink);
             }
             _ => {}
         }
     }
 }
 
-/// Whether most of what has come to an end since it was moved has died again.
-fn keeps_dying(state: &State, watched: &VecDeque<(Seq, SinkNo)>) -> bool {
-    let (mut died, mut ended) = (0, 0);
-    for (seq, sink) in watched {
-        match state.row_of(*seq, *sink).map(|row| state.row(row).state) {
-            Some(RowState::Due { .. }) => {}
-            Some(RowState::Dead { .. }) => (died, ended) = (died + 1, ended + 1),
-            _ => ended += 1,
+/// The deliveries that a job has moved most recently.
+#[derive(Default)]
+pub(super) struct Watched(VecDeque<(Seq, SinkNo)>);
+
+impl Watched {
+    pub(super) fn add(&mut self, seq: Seq, sink: SinkNo) {
+        if self.0.len() == WATCHED_MAX {
+            self.0.pop_front();
         }
+        self.0.push_back((seq, sink));
     }
-    died >= DIED_MIN && died * 2 > ended
+
+    /// Whether most of those that have ended are dead letters.
+    pub(super) fn keeps_dying(&self, state: &State) -> bool {
+        let (mut died, mut ended) = (0, 0);
+        for (seq, sink) in &self.0 {
+            match state.row_of(*seq, *sink).map(|row| state.row(row).state) {
+                Some(RowState::Due { .. }) => {}
+                Some(RowState::Dead { .. }) => (died, ended) = (died + 1, ended + 1),
+                _ => ended += 1,
+            }
+        }
+        died >= DIED_MIN && died * 2 > ended
+    }
 }
 
-fn look<D: Disk>(
+/// Finds up to `budget` selected dead letters after `from`. Examines at most [`LOOK_ROWS`].
+pub(super) fn look<D: Disk>(
     shard: &Shard<D>,
-    part: &Part,
+    selection: Option<&Selection>,
+    started_at_ms: u64,
     from: DeadCursor,
     budget: usize,
     now_ms: u64,
     reviver: Option<&Reviver>,
 ) -> Slice {
     let state = shard.store.state();
-    let wanted = part.filter.wanted(state.names());
     let mut slice = Slice {
         rows: Vec::new(),
         to_revive: Vec::new(),
         skipped: 0,
         cursor: from,
-        is_end: part.filter == Filter::Nothing,
+        is_end: selection.is_none(),
     };
     for _ in 0..LOOK_ROWS {
-        if slice.is_end || slice.rows.len() + slice.to_revive.len() == budget {
+        if slice.is_end || slice.moved() == budget {
             break;
         }
         let (rows, next) = state.dead_letters(slice.cursor, 1);
@@ -265,14 +330,20 @@ fn look<D: Disk>(
         };
         slice.cursor = next;
         let row = state.row(row_id);
-        let (RowState::Dead { at_s, .. }, Some(hook)) = (row.state, state.hook(row.slot)) else {
+        let (RowState::Dead { at_s, reason }, Some(hook)) = (row.state, state.hook(row.slot))
+        else {
             continue;
         };
-        let is_wanted = match (state.names().get(row.sink), &wanted) {
-            (Some(name), Some(wanted)) => wanted.is(name),
-            _ => false,
-        };
-        if !is_wanted || u64::from(at_s) * 1000 > part.started_at_ms {
+        let is_selected =
+            selection
+                .zip(state.names().get(row.sink))
+                .is_some_and(|(wanted, name)| {
+                    wanted.has_hook(hook.id, received_ms(&hook.id.0))
+                        && wanted.has_source(&name.tenant, &name.source)
+                        && wanted.has_sink(&name.name)
+                        && wanted.has_dead_code(reason)
+                });
+        if !is_selected || u64::from(at_s) * 1000 > started_at_ms {
             continue;
         }
         let name = state.names().get(row.sink);

@@ -101,7 +101,9 @@ impl Receiver {
             .await
         {
             Screening::Store(verification) => format!("{verification:?}"),
-            Screening::Flag(reason) | Screening::Reject(reason) => reason.as_str().into(),
+            Screening::Flag(reason) | Screening::Quarantine(reason) | Screening::Reject(reason) => {
+                reason.as_str().into()
+            }
             Screening::Respond(response) => format!(
                 "{} {}",
                 response.status(),

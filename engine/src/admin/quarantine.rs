@@ -1,0 +1,221 @@
+//! `/v1/quarantine`: lists, shows and purges hooks that failed verification.
+
+use std::rc::Rc;
+
+use ankusa_net::types::{Request, StatusCode};
+use ankusa_net::web::Peer;
+use ankusa_wal::{Disk, Envelope, HookId, Host};
+use bytes::Bytes;
+use serde_json::{Map, Value, json};
+
+use super::audit::{Order, Who};
+use super::gather::try_every_shard;
+use super::input::{Query, invalid};
+use super::replays::audit_detail;
+use super::reply::{self, Refused, Reply};
+use super::{Admin, Turn, hooks};
+use crate::commit::rows::table;
+use crate::cores::Core;
+use crate::ingest::is_kept;
+use crate::ingest::quarantine::{Entry, Usage};
+use crate::services::quarantine::{self, Direction};
+use crate::services::redrive::job::{InvalidFilter, Kind, Selection};
+use crate::shard::Shard;
+
+const PURGE_LIMIT_DEFAULT: usize = 1000;
+const PURGE_LIMIT_MAX: usize = 10_000;
+
+fn selection(query: &Query<'_>) -> Result<Selection, Refused> {
+    let mut members = Map::new();
+    members.insert("kind".into(), Kind::Quarantine.word().into());
+    for key in ["tenant", "source", "reason", "since", "until"] {
+        members.extend(query.get(key).map(|value| (key.into(), value.into())));
+    }
+    if let Some(ids) = query.get("id") {
+        members.insert("ids".into(), ids.split(',').collect());
+    }
+    Selection::parse(&members)
+        .map_err(|InvalidFilter(key)| invalid(if key == "ids" { "id" } else { key }))
+}
+
+fn text(bytes: &[u8]) -> Value {
+    String::from_utf8_lossy(bytes).into()
+}
+
+fn view(id: HookId, value: &[u8]) -> Value {
+    let entry = Entry::read(&id.0, value);
+    json!({
+        "id": id.to_string(),
+        "tenant": text(entry.tenant),
+        "source": text(entry.source),
+        "received_at": entry.received_at_ms,
+        "reason": text(entry.reason),
+        "size": entry.size,
+    })
+}
+
+#[derive(Default)]
+struct Found {
+    rows: Vec<(HookId, Vec<u8>)>,
+    has_more: bool,
+    /// All quarantined hooks of the node, selected or not.
+    total: Usage,
+}
+
+/// The first `limit` selected hooks of the node that follow `cursor`.
+async fn search(
+    core: &Rc<Core>,
+    selection: Selection,
+    direction: Direction,
+    cursor: Option<HookId>,
+    limit: usize,
+) -> Result<Found, Refused> {
+    let answers = try_every_shard(core, move |core, shard| async move {
+        let rows = quarantine::scan(
+            &*core.host,
+            &shard,
+            &selection,
+            direction,
+            cursor,
+            limit + 1,
+        )
+        .await;
+        let mut usage = Usage::default();
+        usage.add_shard(&shard.store.state());
+        Ok((rows, usage))
+    });
+    let mut found = Found::default();
+    for (rows, usage) in answers.await? {
+        found.total.hooks += usage.hooks;
+        found.total.bytes += usage.bytes;
+        found.rows.extend(rows);
+        found.rows.sort_by(|a, b| match direction {
+            Direction::OldestFirst => a.0.cmp(&b.0),
+            Direction::NewestFirst => b.0.cmp(&a.0),
+        });
+        found.has_more |= found.rows.len() > limit;
+        found.rows.truncate(limit);
+        core.host.yield_now().await;
+    }
+    Ok(found)
+}
+
+/// `GET /v1/quarantine`: newest first.
+pub async fn list(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Refused> {
+    let cursor = query
+        .get("cursor")
+        .map(|text| HookId::parse(text).ok_or_else(|| invalid("cursor")))
+        .transpose()?;
+    let (selection, limit) = (selection(query)?, query.limit()?);
+    let found = search(core, selection, Direction::NewestFirst, cursor, limit).await?;
+    let next = found.rows.last().filter(|_| found.has_more);
+    let next = json!(next.map(|(id, _)| id.to_string()));
+    let items = found
+        .rows
+        .iter()
+        .map(|(id, row)| view(*id, row).to_string());
+    let items = reply::listed(&*core.host, items).await;
+    let Usage { hooks, bytes } = found.total;
+    let page = format!(r#"{{"items":[{items}],"next":{next},"total":{hooks},"bytes":{bytes}}}"#);
+    Ok(reply::text(StatusCode::OK, "application/json", page))
+}
+
+/// `GET /v1/quarantine/{id}`.
+pub async fn show(core: &Rc<Core>, id: &str, query: &Query<'_>) -> Result<Reply, Refused> {
+    let with_body = query.flag("body")?;
+    let id = HookId::parse(id).ok_or_else(Refused::not_found)?;
+    let answers = try_every_shard(core, move |_, shard| async move {
+        Ok(find(&shard, id, with_body).await)
+    });
+    let json = match answers.await?.into_iter().flatten().next() {
+        Some((view, Some(body))) => hooks::whole(&*core.host, &view, &body).await,
+        Some((view, None)) => view.to_string(),
+        None => return Err(Refused::not_found()),
+    };
+    Ok(reply::text(StatusCode::OK, "application/json", json))
+}
+
+/// The view of a quarantined hook. `with_body` adds the request, without its credentials.
+pub(super) async fn find<D: Disk>(
+    shard: &Shard<D>,
+    id: HookId,
+    with_body: bool,
+) -> Option<(Value, Option<Vec<u8>>)> {
+    let store = &shard.store;
+    let mut view = view(id, store.state().table(table::QUARANTINE).get(&id.0)?);
+    let seq = store.state().quarantined(id);
+    let Some(seq) = seq.filter(|_| with_body) else {
+        return Some((view, None));
+    };
+    let stored = store.read(seq).await;
+    let envelope = stored.as_ref().map_err(ToString::to_string);
+    let envelope =
+        match envelope.and_then(|bytes| Envelope::parse(bytes).map_err(|e| e.to_string())) {
+            Ok(envelope) => envelope,
+            Err(error) => {
+                view["read_error"] = error.into();
+                return Some((view, None));
+            }
+        };
+    view["method"] = text(envelope.method);
+    view["target"] = text(envelope.target);
+    view["content_type"] = text(envelope.content_type);
+    view["client"] = envelope.client.to_string().into();
+    let headers = envelope.headers().filter(|(name, _)| is_kept(name));
+    view["headers"] = headers
+        .map(|(name, value)| json!([text(name), text(value)]))
+        .collect();
+    Some((view, Some(envelope.body.to_vec())))
+}
+
+impl Admin {
+    /// `DELETE /v1/quarantine`: deletes the oldest selected hooks.
+    pub(super) async fn purge_quarantine(
+        &self,
+        request: &Request<Bytes>,
+        query: &Query<'_>,
+    ) -> Result<Reply, Refused> {
+        let (core, selection) = (&self.core, selection(query)?);
+        if query.flag("all")? != selection.filters().is_empty() {
+            return Err(invalid("all").with("reason", "give either filters or all=true"));
+        }
+        let limit = match query.get("limit").map(str::parse) {
+            None => PURGE_LIMIT_DEFAULT,
+            Some(Ok(limit @ 1..=PURGE_LIMIT_MAX)) => limit,
+            Some(_) => return Err(invalid("limit")),
+        };
+        if !core.is_serving() {
+            return Err(Refused::unavailable("starting"));
+        }
+        if self.is_changing.replace(true) {
+            return Err(Refused::unavailable("busy"));
+        }
+        let _turn = Turn(&self.is_changing);
+        let peer = request.extensions().get::<Peer>().map(|peer| peer.0.ip());
+        let has_token = core.config.borrow().admin.token.is_some();
+        let who = Who::of(peer, request.headers(), has_token, core.host.random());
+        let order = Order {
+            action: "quarantine.purge",
+            tenant: selection.tenant.clone(),
+            resource: "quarantine".into(),
+            before: None,
+            after: audit_detail(&selection, json!({ "limit": limit })),
+        };
+        let work = purge(core, selection, limit);
+        self.trail.carry_out(core, &who, &order, work).await
+    }
+}
+
+async fn purge(core: &Rc<Core>, selection: Selection, limit: usize) -> Result<Reply, Refused> {
+    let found = search(core, selection, Direction::OldestFirst, None, limit).await?;
+    let ids: Vec<HookId> = found.rows.iter().map(|(id, _)| *id).collect();
+    let answers = try_every_shard(core, move |_, shard| async move {
+        Ok(quarantine::delete(&shard, &ids).await?)
+    });
+    let deleted = answers.await?;
+    Ok(reply::ok(&json!({
+        "deleted": deleted.iter().map(|usage| usage.hooks).sum::<u64>(),
+        "bytes": deleted.iter().map(|usage| usage.bytes).sum::<u64>(),
+        "more": found.has_more,
+    })))
+}

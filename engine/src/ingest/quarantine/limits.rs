@@ -1,0 +1,105 @@
+//! The node-wide rate and size limits of the quarantine. Only requests that failed verification
+//! touch this shared state.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use crate::config::QuarantineConfig;
+
+/// A token bucket, stored as the time in nanoseconds at which it is full again.
+#[derive(Default)]
+pub(super) struct Bucket(AtomicU64);
+
+impl Bucket {
+    /// Takes one token, if there is one.
+    pub(super) fn take(&self, now_ns: u64, config: &QuarantineConfig) -> bool {
+        let interval_ns = 1_000_000_000 / config.rate;
+        let limit_ns = now_ns + interval_ns * config.burst;
+        // A reload can have shortened the bucket.
+        self.0.fetch_min(limit_ns, Relaxed);
+        let take =
+            |full_ns: u64| Some(full_ns.max(now_ns) + interval_ns).filter(|ns| *ns <= limit_ns);
+        self.0.fetch_update(Relaxed, Relaxed, take).is_ok()
+    }
+}
+
+/// A number of hooks and their stored size.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub hooks: u64,
+    pub bytes: u64,
+}
+
+/// The state that all cores share.
+pub(crate) struct QuarantineLimits {
+    started: Instant,
+    hooks: AtomicU64,
+    bytes: AtomicU64,
+    /// By `tenant/source`. A core locks it once per source and then keeps the bucket.
+    buckets: Mutex<HashMap<Vec<u8>, Arc<Bucket>>>,
+}
+
+impl Default for QuarantineLimits {
+    fn default() -> Self {
+        QuarantineLimits {
+            started: Instant::now(),
+            hooks: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
+            buckets: Mutex::default(),
+        }
+    }
+}
+
+impl QuarantineLimits {
+    pub(super) fn now_ns(&self) -> u64 {
+        self.started.elapsed().as_nanos() as u64
+    }
+
+    pub(super) fn bucket(&self, source: &[u8]) -> Arc<Bucket> {
+        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(buckets.entry(source.into()).or_default())
+    }
+
+    /// Counts one more hook of this size, unless that exceeds a limit.
+    pub(super) fn reserve(&self, bytes: u64, config: &QuarantineConfig) -> bool {
+        let add = |total: &AtomicU64, amount: u64, limit: u64| {
+            let add = |used: u64| Some(used + amount).filter(|sum| *sum <= limit);
+            total.fetch_update(Relaxed, Relaxed, add).is_ok()
+        };
+        if !add(&self.bytes, bytes, config.max_bytes) {
+            return false;
+        }
+        let fits = add(&self.hooks, 1, config.max_hooks);
+        if !fits {
+            self.bytes.fetch_sub(bytes, Relaxed);
+        }
+        fits
+    }
+
+    /// Replaces the share of one core in the totals.
+    pub(super) fn replace(&self, old: Usage, new: Usage) {
+        self.hooks
+            .fetch_add(new.hooks.wrapping_sub(old.hooks), Relaxed);
+        self.bytes
+            .fetch_add(new.bytes.wrapping_sub(old.bytes), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_admits_the_burst_and_then_the_rate() {
+        let config = crate::config::for_test("quarantine: { rate: 20, burst: 100 }").quarantine;
+        let bucket = Bucket::default();
+        let admitted = |second: u64| {
+            (0..1000)
+                .filter(|_| bucket.take(second * 1_000_000_000, &config))
+                .count()
+        };
+        assert_eq!([0, 1, 3, 60].map(admitted), [100, 20, 40, 100]);
+    }
+}

@@ -1,0 +1,231 @@
+//! Stores requests that failed verification, for sources with `on_verify_failure: quarantine`.
+//!
+//! A request gets 202 only when it is durable in the core's shard. At a limit, new requests are
+//! refused; nothing is evicted. Quarantined hooks claim no dedupe key and never reach the intake log.
+
+mod entry;
+mod limits;
+mod release;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_intake::{Answering, question};
+use ankusa_net::server::Request;
+use ankusa_wal::format::record::hook_len;
+use ankusa_wal::{Disk, HookExtra, HookId, Host, State, Store, TaskClass};
+use futures_lite::FutureExt;
+
+pub(crate) use entry::Entry;
+pub(crate) use limits::{QuarantineLimits, Usage};
+pub(crate) use release::NotReleased;
+
+use super::Source;
+use super::verify::Reason;
+use crate::commit::group::driver::Commit;
+use crate::commit::rows::{Batch, RowError, table};
+use crate::config::Config;
+use crate::platform::metrics::IngestOutcome as Outcome;
+
+/// While this much waits to be written on a core, further requests get 503 `overload`.
+const QUEUE_BYTES_MAX: u64 = 16 << 20;
+/// The size of a group, unless a single hook is larger.
+const GROUP_BYTES: usize = 256 << 10;
+
+struct Queued {
+    envelope: Vec<u8>,
+    entry: Vec<u8>,
+    reply: Answering<Outcome>,
+}
+
+/// The quarantine of one core.
+pub(crate) struct Quarantine<D: Disk> {
+    host: Rc<dyn Host>,
+    /// The home shard, which takes new and released hooks.
+    commit: Commit<D>,
+    /// All shards of the core.
+    stores: Vec<Store<D>>,
+    config: Box<dyn Fn() -> Arc<Config>>,
+    limits: Arc<QuarantineLimits>,
+    buckets: RefCell<HashMap<Vec<u8>, Arc<limits::Bucket>>>,
+    /// This core's share in the totals of `limits`: stored hooks and those on their way to disk.
+    counted: Cell<Usage>,
+    queue: RefCell<VecDeque<Queued>>,
+    queue_bytes: Cell<u64>,
+    is_writing: Cell<bool>,
+    /// The hooks that are being released.
+    releasing: RefCell<HashSet<HookId>>,
+}
+
+impl Usage {
+    /// Adds the quarantined hooks of a shard.
+    pub(crate) fn add_shard(&mut self, state: &State) {
+        self.hooks += state.table(table::QUARANTINE).len() as u64;
+        self.bytes += state.quarantined_bytes();
+    }
+}
+
+fn stored_bytes(envelope: &[u8]) -> u64 {
+    hook_len(&HookExtra::default(), envelope.len()) as u64
+}
+
+impl<D: Disk> Quarantine<D> {
+    pub(crate) fn new(
+        host: Rc<dyn Host>,
+        commit: Commit<D>,
+        stores: Vec<Store<D>>,
+        config: Box<dyn Fn() -> Arc<Config>>,
+        limits: Arc<QuarantineLimits>,
+    ) -> Rc<Quarantine<D>> {
+        let quarantine = Quarantine {
+            host,
+            commit,
+            stores,
+            config,
+            limits,
+            buckets: RefCell::default(),
+            counted: Cell::default(),
+            queue: RefCell::default(),
+            queue_bytes: Cell::new(0),
+            is_writing: Cell::new(false),
+            releasing: RefCell::default(),
+        };
+        quarantine.recount();
+        Rc::new(quarantine)
+    }
+
+    /// Frees the space of released and deleted hooks in the node's totals, and returns this core's
+    /// usage.
+    pub(crate) fn refresh(&self) -> Usage {
+        if !self.is_writing.get() {
+            self.recount();
+        }
+        self.counted.get()
+    }
+
+    /// Must not run while a group of this queue is in flight.
+    fn recount(&self) {
+        let mut usage = Usage {
+            hooks: self.queue.borrow().len() as u64,
+            bytes: self.queue_bytes.get(),
+        };
+        for store in &self.stores {
+            usage.add_shard(&store.state());
+        }
+        self.limits.replace(self.counted.replace(usage), usage);
+    }
+
+    /// Stores a request. The outcome is [`Outcome::Quarantined`] if it is durable.
+    pub(super) async fn store(
+        self: &Rc<Self>,
+        request: &Request,
+        source: &Source,
+        id: HookId,
+        received_at_ms: u64,
+        reason: Reason,
+    ) -> Outcome {
+        let config = (self.config)();
+        if !self
+            .bucket(source)
+            .take(self.limits.now_ns(), &config.quarantine)
+        {
+            return Outcome::QuarantineRateLimited;
+        }
+        match self.commit.admit() {
+            Err(ankusa_wal::Refusal::Full) => return Outcome::StoreFull,
+            Err(_) => return Outcome::StoreUnavailable,
+            Ok(()) if self.queue_bytes.get() >= QUEUE_BYTES_MAX => return Outcome::Overload,
+            Ok(()) => {}
+        }
+        let entry = Entry {
+            id,
+            received_at_ms,
+            size: request.body.len() as u64,
+            tenant: &source.tenant,
+            source: &source.name,
+            reason: reason.as_str().as_bytes(),
+        };
+        let envelope = entry::to_envelope(request, source, &entry);
+        if !self
+            .limits
+            .reserve(stored_bytes(&envelope), &config.quarantine)
+        {
+            return Outcome::QuarantineFull;
+        }
+        let (reply, outcome) = question();
+        self.enqueue(Queued {
+            envelope,
+            entry: entry.value(),
+            reply,
+        });
+        let timeout = async {
+            let deadline = Duration::from_millis(config.http.limits.request_deadline_ms);
+            self.host.sleep(deadline).await;
+            Ok(Outcome::StoreUnavailable)
+        };
+        outcome
+            .or(timeout)
+            .await
+            .unwrap_or(Outcome::StoreUnavailable)
+    }
+
+    fn bucket(&self, source: &Source) -> Arc<limits::Bucket> {
+        let mut buckets = self.buckets.borrow_mut();
+        let bucket = buckets.entry([&*source.tenant, &*source.name].join(&b'/'));
+        Arc::clone(bucket.or_insert_with_key(|key| self.limits.bucket(key)))
+    }
+
+    fn enqueue(self: &Rc<Self>, hook: Queued) {
+        let (counted, bytes) = (self.counted.get(), stored_bytes(&hook.envelope));
+        self.counted.set(Usage {
+            hooks: counted.hooks + 1,
+            bytes: counted.bytes + bytes,
+        });
+        self.queue_bytes.set(self.queue_bytes.get() + bytes);
+        self.queue.borrow_mut().push_back(hook);
+        if !self.is_writing.replace(true) {
+            self.host
+                .spawn(TaskClass::Commit, Box::pin(Rc::clone(self).write_queue()));
+        }
+    }
+
+    /// Writes the queue, one group at a time, so that accepted hooks keep their turn at the disk.
+    async fn write_queue(self: Rc<Self>) {
+        while let Some((batch, replies)) = self.next_group() {
+            let outcome = match self.commit.write_rows(batch).await {
+                Ok(_) => Outcome::Quarantined,
+                Err(error) => {
+                    crate::log_limited!(warn, super::refusals::LOG_INTERVAL, %error, "cannot quarantine a hook");
+                    match error {
+                        RowError::TooLarge | RowError::TableFull => Outcome::QuarantineFull,
+                        RowError::Unavailable | RowError::Upgrade(_) => Outcome::StoreUnavailable,
+                    }
+                }
+            };
+            self.recount();
+            for reply in replies {
+                reply.answer(Ok(outcome));
+            }
+        }
+        self.is_writing.set(false);
+    }
+
+    fn next_group(&self) -> Option<(Batch, Vec<Answering<Outcome>>)> {
+        let (mut batch, mut replies) = (Batch::default(), Vec::new());
+        let mut queue = self.queue.borrow_mut();
+        while let Some(hook) = queue.pop_front() {
+            if !replies.is_empty() && batch.bytes() + hook.envelope.len() > GROUP_BYTES {
+                queue.push_front(hook);
+                break;
+            }
+            self.queue_bytes
+                .set(self.queue_bytes.get() - stored_bytes(&hook.envelope));
+            batch.quarantine(hook.envelope, &hook.entry);
+            replies.push(hook.reply);
+        }
+        (!replies.is_empty()).then_some((batch, replies))
+    }
+}

@@ -1,0 +1,86 @@
+//! Verifies a quarantined hook again and commits it like a new request, under its original id.
+//!
+//! The store ends the quarantined copy in the group that holds the accepted one, so a crash cannot
+//! leave both or neither in a shard.
+
+use ankusa_wal::{Disk, Envelope};
+
+use super::entry;
+use crate::ingest::{Ingest, Screening};
+use crate::platform::metrics::IngestOutcome as Outcome;
+
+/// Why a hook stays in quarantine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NotReleased {
+    #[error("the hook does not pass verification")]
+    Unverified,
+    #[error("an earlier release of a hook has not finished yet")]
+    InProgress,
+    #[error("cannot commit a released hook: {}", .0.word())]
+    Refused(Outcome),
+}
+
+impl<D: Disk> Ingest<D> {
+    /// Verifies a quarantined hook with the current settings of its source, as of its time of
+    /// receipt. Unless `dry_run` is set, a valid hook is then committed. A duplicate of an accepted
+    /// hook also counts as released.
+    ///
+    /// # Cancel safety
+    /// Must run to completion.
+    pub(crate) async fn release(
+        &self,
+        envelope: &Envelope<'_>,
+        dry_run: bool,
+    ) -> Result<(), NotReleased> {
+        let source = self.sources().find(envelope.tenant, envelope.source);
+        let (Some(quarantine), Some(source), Some(request)) =
+            (self.quarantine.get(), source, entry::to_request(envelope))
+        else {
+            return Err(NotReleased::Unverified);
+        };
+        let (id, received_at_ms, host) = (envelope.id, envelope.received_at_ms, &*quarantine.host);
+        let screening = source.screen(&request, received_at_ms / 1000, Some(host));
+        let Screening::Store(verification) = screening.await else {
+            return Err(NotReleased::Unverified);
+        };
+        if dry_run {
+            return Ok(());
+        }
+        let is_quarantined = || {
+            let mut stores = quarantine.stores.iter();
+            stores.any(|store| store.state().quarantined(id).is_some())
+        };
+        let is_copy_durable = {
+            let state = quarantine.commit.store().state();
+            let copy = state.slot_of_id(id).and_then(|slot| state.hook(slot));
+            copy.map(|copy| copy.is_durable)
+        };
+        if is_copy_durable == Some(true) {
+            return Ok(());
+        }
+        if quarantine.commit.admit().is_err() {
+            return Err(NotReleased::Refused(Outcome::StoreUnavailable));
+        }
+        if is_copy_durable.is_some()
+            || !is_quarantined()
+            || !quarantine.releasing.borrow_mut().insert(id)
+        {
+            return Err(NotReleased::InProgress);
+        }
+        let accepted = self.accept(
+            request,
+            source,
+            (id, received_at_ms),
+            verification,
+            host.mono_us(),
+        );
+        let (outcome, _) = accepted.await;
+        quarantine.releasing.borrow_mut().remove(&id);
+        match outcome {
+            Some(Outcome::Committed | Outcome::Duplicate) => Ok(()),
+            // The local half is durable, and the reconciler completes the other one.
+            _ if !is_quarantined() => Ok(()),
+            refused => Err(NotReleased::Refused(refused.unwrap_or(Outcome::Overload))),
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The kind and filters of a replay job, as they are requested, stored and shown.
+
+use std::collections::BTreeSet;
+
+use ankusa_wal::HookId;
+use serde_json::{Map, Value, json};
+
+use super::Wanted;
+use crate::config::is_name;
+use crate::delivery::dispatch::DeadReason;
+use crate::delivery::dispatch::dead_code::StatusFilter;
+use crate::ingest::verify::Reason;
+
+const IDS_MAX: usize = 1000;
+
+/// Where a job takes its hooks from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Kind {
+    #[default]
+    Dlq,
+    Quarantine,
+    Archive,
+}
+
+impl Kind {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Kind::Dlq => "dlq",
+            Kind::Quarantine => "quarantine",
+            Kind::Archive => "archive",
+        }
+    }
+
+    fn has_reason(self, word: &str) -> bool {
+        match self {
+            Kind::Dlq => (0..=u8::MAX)
+                .filter_map(DeadReason::from_code)
+                .any(|reason| reason.word() == word),
+            Kind::Quarantine => Reason::ALL.iter().any(|reason| reason.as_str() == word),
+            Kind::Archive => false,
+        }
+    }
+}
+
+/// A member whose value is invalid, or that does not apply to the kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid value for {0}")]
+pub(crate) struct InvalidFilter(pub &'static str);
+
+/// The hooks that a job applies to. All filters that are set must match.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Selection {
+    pub kind: Kind,
+    pub tenant: Option<String>,
+    pub source: Option<String>,
+    pub sink: Option<String>,
+    pub ids: BTreeSet<HookId>,
+    /// The first and last time of receipt, in milliseconds.
+    pub since: Option<u64>,
+    pub until: Option<u64>,
+    pub reason: Option<String>,
+    /// The last failure of a dead letter.
+    pub status: Option<StatusFilter>,
+}
+
+fn member<T>(
+    members: &Map<String, Value>,
+    key: &'static str,
+    parse: impl Fn(&Value) -> Option<T>,
+) -> Result<Option<T>, InvalidFilter> {
+    let value = members.get(key);
+    value
+        .map(|value| parse(value).ok_or(InvalidFilter(key)))
+        .transpose()
+}
+
+fn name(value: &Value) -> Option<String> {
+    value
+        .as_str()
+        .filter(|text| is_name(text))
+        .map(String::from)
+}
+
+fn hook_id(value: &Value) -> Option<HookId> {
+    HookId::parse(value.as_str()?)
+}
+
+fn hook_ids(value: &Value) -> Option<BTreeSet<HookId>> {
+    let ids = value
+        .as_array()
+        .filter(|ids| (1..=IDS_MAX).contains(&ids.len()))?;
+    ids.iter().map(hook_id).collect()
+}
+
+fn status(value: &Value) -> Option<StatusFilter> {
+    match value {
+        Value::String(text) => StatusFilter::parse(text),
+        number => StatusFilter::parse(&number.as_u64()?.to_string()),
+    }
+}
+
+/// Milliseconds since 1970, or an RFC 3339 time.
+fn time_ms(value: &Value) -> Option<u64> {
+    let Some(text) = value.as_str() else {
+        return value.as_u64();
+    };
+    text.parse().ok().or_else(|| {
+        let time: jiff::Timestamp = text.parse().ok()?;
+        time.as_millisecond().try_into().ok()
+    })
+}
+
+impl Selection {
+    /// Reads the kind and the filters from a JSON object. Other members are ignored.
+    pub(crate) fn parse(members: &Map<String, Value>) -> Result<Selection, InvalidFilter> {
+        let kinds = [Kind::Dlq, Kind::Quarantine, Kind::Archive];
+        let kind = member(members, "kind", |v| {
+            kinds.into_iter().find(|kind| v == kind.word())
+        })?;
+        let kind = kind.ok_or(InvalidFilter("kind"))?;
+        let mut selection = Selection {
+            kind,
+            tenant: member(members, "tenant", name)?,
+            source: member(members, "source", name)?,
+            sink: member(members, "sink", |v| {
+                name(v).filter(|_| kind != Kind::Quarantine)
+            })?,
+            ids: member(members, "ids", hook_ids)?.unwrap_or_default(),
+            since: member(members, "since", time_ms)?,
+            until: member(members, "until", time_ms)?,
+            reason: member(members, "reason", |v| {
+                name(v).filter(|word| kind.has_reason(word))
+            })?,
+            status: member(members, "status", |v| {
+                status(v).filter(|_| kind == Kind::Dlq)
+            })?,
+        };
+        selection.ids.extend(member(members, "id", hook_id)?);
+        match (selection.since, selection.until) {
+            (Some(since), Some(until)) if since > until => Err(InvalidFilter("until")),
+            _ if selection.ids.len() > IDS_MAX => Err(InvalidFilter("ids")),
+            _ => Ok(selection),
+        }
+    }
+
+    /// The filters that are set, in the form that [`Selection::parse`] reads.
+    pub(crate) fn filters(&self) -> Map<String, Value> {
+        let ids: Vec<String> = self.ids.iter().map(HookId::to_string).collect();
+        let members = [
+            ("tenant", json!(self.tenant)),
+            ("source", json!(self.source)),
+            ("sink", json!(self.sink)),
+            ("ids", json!((!ids.is_empty()).then_some(ids))),
+            ("since", json!(self.since)),
+            ("until", json!(self.until)),
+            ("reason", json!(self.reason)),
+            ("status", json!(self.status.map(|s| s.to_string()))),
+        ];
+        let set = members.into_iter().filter(|(_, value)| !value.is_null());
+        set.map(|(key, value)| (key.into(), value)).collect()
+    }
+
+    /// The filters by name.
+    pub(crate) fn wanted(&self) -> Wanted {
+        Wanted {
+            tenant: self.tenant.clone(),
+            source: self.source.clone(),
+            sink: self.sink.clone(),
+        }
+    }
+
+    /// Whether the filters by id and time match.
+    pub(crate) fn has_hook(&self, id: HookId, time_ms: u64) -> bool {
+        (self.ids.is_empty() || self.ids.contains(&id))
+            && self.since.is_none_or(|since| since <= time_ms)
+            && self.until.is_none_or(|until| time_ms <= until)
+    }
+
+    pub(crate) fn has_source(&self, tenant: &[u8], source: &[u8]) -> bool {
+        matches(self.tenant.as_deref(), tenant) && matches(self.source.as_deref(), source)
+    }
+
+    pub(crate) fn has_sink(&self, sink: &[u8]) -> bool {
+        matches(self.sink.as_deref(), sink)
+    }
+
+    pub(crate) fn has_reason(&self, reason: &[u8]) -> bool {
+        matches(self.reason.as_deref(), reason)
+    }
+
+    /// Whether a dead letter with this stored reason code matches.
+    pub(super) fn has_dead_code(&self, code: u8) -> bool {
+        let reason = DeadReason::from_code(code).map_or("", DeadReason::word);
+        self.has_reason(reason.as_bytes()) && self.status.is_none_or(|status| status.matches(code))
+    }
+}
+
+fn matches(filter: Option<&str>, value: &[u8]) -> bool {
+    filter.is_none_or(|filter| filter.as_bytes() == value)
+}
+
+impl From<Wanted> for Selection {
+    fn from(
+        Wanted {
+            tenant,
+            source,
+            sink,
+        }: Wanted,
+    ) -> Selection {
+        Selection {
+            tenant,
+            source,
+            sink,
+            ..Selection::default()
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Hooks that fail verification: stored, listed, limited, purged and released.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Write;
+use std::net::SocketAddr;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use ankusa_harness::process;
+use aws_lc_rs::hmac;
+use serde_json::{Value, json};
+
+use super::described::agrees;
+use super::harness::*;
+use super::replays::{finish, start_job};
+
+const GENUINE: &str = "the-genuine-secret";
+const WRONG: &str = "a-mistyped-secret";
+
+fn start(sink: &Sink, mode: &str, limits: &str) -> Node {
+    let intake = match mode {
+        "dual" => "intake: { type: memory, node_id: n-1 }\n",
+        _ => "",
+    };
+    let settings = format!(
+        "wal: {{ type: {mode}, segment_bytes: 1 MiB, group_max_bytes: 256 KiB }}\n{intake}\
+         quarantine: {{ {limits} }}\n\
+         backup: {{ enabled: true, max_age_ms: 1h, signing_key: a-key-of-some-length, \
+         store: {{ type: local, root: ./backup }} }}\n"
+    );
+    let source = |name: &str, scheme: &str| {
+        format!(
+            "  {name}:\n    verify: {{ type: {scheme}, secret: {WRONG} }}\n    \
+             on_verify_failure: quarantine\n    dedupe: {{ header: X-Id }}\n    \
+             sinks: [ {{ name: out, type: http, url: 'http://{}/', allow_unsigned: true }} ]\n",
+            sink.address
+        )
+    };
+    let sources = source("signed", "stripe") + &source("token", "bearer");
+    Node::start_as(sink.address, ENV, &settings, &sources)
+}
+
+const ENV: &[(&str, &str)] = &[("ANKUSA_HTTP_MAX_BODY_BYTES", "400000")];
+
+fn edit(node: &Node, from: &str, to: &str) {
+    let text = fs::read_to_string(node.file()).unwrap();
+    assert!(text.contains(from));
+    fs::write(node.file(), text.replace(from, to)).unwrap();
+}
+
+fn restart(node: &mut Node) {
+    node.child = node.run_again_with(ENV);
+    node.until("ready", || node.get("/ready").0 == 200);
+}
+
+/// Posts a body with the credentials of both sources. Returns the status, head and JSON.
+fn send(
+    to: SocketAddr,
+    source: &str,
+    secret: &str,
+    key: Option<u32>,
+    body: &str,
+) -> (u16, String, Value) {
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_secs();
+    let signer = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+    let signature = hex::encode(hmac::sign(&signer, format!("{now}.{body}").as_bytes()));
+    let key = key
+        .map(|key| format!("x-id: {key}\r\n"))
+        .unwrap_or_default();
+    let request = format!(
+        "POST /webhooks/{source} HTTP/1.1\r\nhost: node\r\nauthorization: Bearer {secret}\r\n{key}\
+         stripe-signature: t={now},v1={signature}\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut stream = connect(to);
+    stream.write_all(request.as_bytes()).unwrap();
+    let (status, head, body) = read_whole(&mut stream).unwrap();
+    (status, head, serde_json::from_str(&body).unwrap())
+}
+
+fn hold(to: SocketAddr, source: &str, secret: &str, key: Option<u32>, body: &str) -> String {
+    let (status, _, answer) = send(to, source, secret, key, body);
+    assert_eq!(
+        (status, &answer["status"]),
+        (202, &json!("quarantined")),
+        "{answer}"
+    );
+    answer["id"].as_str().unwrap().into()
+}
+
+/// The ids in quarantine, read page by page.
+fn listed(node: &Node, filter: &str) -> BTreeSet<String> {
+    let (mut ids, mut cursor) = (Vec::<String>::new(), String::new());
+    loop {
+        let (status, page) = node.get(&format!("/v1/quarantine?limit=17{filter}{cursor}"));
+        assert_eq!(status, 200, "{page}");
+        let items = page["items"].as_array().unwrap();
+        ids.extend(items.iter().map(|item| item["id"].as_str().unwrap().into()));
+        let Some(next) = page["next"].as_str() else {
+            assert!(ids.is_sorted_by(|a, b| a > b));
+            return ids.into_iter().collect();
+        };
+        cursor = format!("&cursor={next}");
+    }
+}
+
+/// The id and body of every delivery, once only quarantined hooks are left.
+fn delivered(node: &Node, sink: &Sink) -> BTreeSet<(String, String)> {
+    node.until("all delivered", || {
+        node.get("/v1/wal").1["wal"]["deliveries"] == 0
+    });
+    let seen = sink.seen.lock().unwrap();
+    assert!(seen.iter().all(|(head, _)| !head.contains(GENUINE)));
+    seen.iter()
+        .map(|(head, body)| (id_of(head), String::from_utf8_lossy(body).into()))
+        .collect()
+}
+
+fn release_survives_a_kill(mode: &str) {
+    let sink = Sink::start(200);
+    let mut node = start(&sink, mode, "burst: 1000");
+    let to = node.ingest;
+    let client = move |client: u32| {
+        let pair = |n: u32| {
+            let source = ["signed", "token"][n as usize % 2];
+            let key = (client < 4).then_some(n);
+            // A forged hook must not take the dedupe key of the genuine one.
+            let forged = hold(to, source, "a-guess", key, "forged");
+            let body = format!("genuine {n}");
+            ((hold(to, source, GENUINE, key, &body), body), forged)
+        };
+        (client * 12..(client + 1) * 12)
+            .map(pair)
+            .collect::<Vec<_>>()
+    };
+    let clients: Vec<_> = (0..8)
+        .map(|n| std::thread::spawn(move || client(n)))
+        .collect();
+    let (genuine, forged): (BTreeSet<_>, BTreeSet<_>) = clients
+        .into_iter()
+        .flat_map(|client| client.join().unwrap())
+        .unzip();
+    node.ask(&["backup", "now"]);
+
+    edit(&node, WRONG, GENUINE);
+    node.signal("-HUP");
+    let dry_run = json!({ "kind": "quarantine", "dry_run": true });
+    node.until("the new secret", || {
+        let (_, count) = node.order("POST", "/v1/replays", &dry_run);
+        count["matched"] == genuine.len() && count["skipped"] == forged.len()
+    });
+    assert!(delivered(&node, &sink).is_empty());
+
+    let job = start_job(&node, &json!({ "kind": "quarantine", "per_second": 40 }));
+    node.until("a first release", || {
+        node.get(&job).1["moved"].as_u64() > Some(0)
+    });
+    process::kill(&mut node.child).unwrap();
+    restart(&mut node);
+    node.order("PATCH", &job, &json!({ "per_second": 10_000 }));
+    assert_eq!(finish(&node, &job)["skipped"], forged.len());
+    assert_eq!(delivered(&node, &sink), genuine);
+    assert_eq!(listed(&node, ""), forged);
+    let (_, _, retry) = send(to, "signed", GENUINE, Some(0), "genuine 0");
+    assert!(genuine.contains(&(retry["id"].as_str().unwrap().into(), "genuine 0".into())));
+
+    // The backup has all hooks in quarantine. In dual mode, the intake log has the released ones.
+    process::kill(&mut node.child).unwrap();
+    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
+    restart(&mut node);
+    if mode == "disk" {
+        let job = start_job(
+            &node,
+            &json!({ "kind": "quarantine", "per_second": 10_000 }),
+        );
+        finish(&node, &job);
+    }
+    assert_eq!(delivered(&node, &sink), genuine);
+    assert_eq!(listed(&node, ""), forged);
+}
+
+#[test]
+fn a_killed_release_delivers_every_genuine_hook_and_no_forged_one() {
+    release_survives_a_kill("disk");
+}
+
+#[test]
+fn a_killed_release_in_dual_mode_delivers_every_genuine_hook_and_no_forged_one() {
+    release_survives_a_kill("dual");
+}
+
+fn purge(node: &Node, query: &str) -> Value {
+    let (_, text) = node.call(
+        node.admin,
+        "DELETE",
+        &format!("/v1/quarantine?{query}"),
+        None,
+    );
+    serde_json::from_str(&text).unwrap()
+}
+
+#[test]
+fn limits_refuse_new_hooks_until_a_purge_frees_space() {
+    let sink = Sink::start(200);
+    let node = start(
+        &sink,
+        "disk",
+        "rate: 1, burst: 20, max_hooks: 3, max_bytes: 500000",
+    );
+    let (to, large) = (node.ingest, "x".repeat(300_000));
+    let format = || {
+        let text = fs::read(node.dir.path().join("data/store.json")).unwrap();
+        serde_json::from_slice::<Value>(&text).unwrap()["format"].clone()
+    };
+    start_job(&node, &json!({ "kind": "dlq" }));
+    assert_eq!(format(), 1);
+    let first = hold(to, "token", GENUINE, None, &large);
+    assert_eq!(format(), 2);
+    let (status, head, answer) = send(to, "token", GENUINE, None, &large);
+    assert_eq!((status, &answer["error"]), (503, &json!("quarantine_full")));
+    assert!(head.contains("retry-after: 60"));
+    let second = hold(to, "token", GENUINE, None, "hi");
+    let third = hold(to, "signed", GENUINE, None, "hi");
+    node.until("the rate limit", || {
+        send(to, "signed", GENUINE, None, "").0 == 429
+    });
+    assert_eq!(send(to, "token", GENUINE, None, "").0, 503);
+    assert_eq!(send(to, "signed", WRONG, None, "").0, 201);
+    assert_eq!(
+        listed(&node, "&source=signed&reason=no_match"),
+        [third.clone()].into()
+    );
+    assert!(listed(&node, "&until=2020-01-01T00:00:00Z").is_empty());
+
+    let (_, shown) = node.get(&format!("/v1/quarantine/{second}?body=true"));
+    assert_eq!(shown["body_base64"], "aGk=");
+    assert!(!shown.to_string().contains(GENUINE), "{shown}");
+    let (_, doc) = node.get("/openapi.json");
+    agrees(
+        &doc,
+        &doc["components"]["schemas"]["Quarantined"],
+        &shown,
+        "hook",
+    );
+
+    for (query, key) in [
+        ("", "all"),
+        ("id=", "id"),
+        ("reason=typo", "reason"),
+        ("all=true&limit=0", "limit"),
+    ] {
+        assert_eq!(purge(&node, query)["key"], key);
+    }
+    let purged = purge(&node, &format!("id={third},{first}&limit=1"));
+    assert_eq!(
+        (&purged["deleted"], &purged["more"]),
+        (&json!(1), &json!(true))
+    );
+    assert_eq!(listed(&node, ""), [second, third].into());
+    assert_eq!(
+        node.get("/v1/audit").1["items"][0]["action"],
+        "quarantine.purge"
+    );
+    node.until("the gauge", || {
+        node.metric("ankusa_quarantine_hooks") == 2.0
+            && node.metric("ankusa_quarantine_bytes") < 10_000.0
+    });
+    node.until("free space", || {
+        send(to, "token", GENUINE, None, &large).0 == 202
+    });
+}

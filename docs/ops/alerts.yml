@@ -145,6 +145,11 @@ groups:
         expr: avg_over_time(ankusa_dedupe_fleet_down[2m]) > 0.5
         labels: { severity: page }
         annotations: { summary: "{{ $labels.instance }} cannot use Redis for dedupe; the log gives the cause" }
+      - alert: AnkusaLifecycleBacklog
+        expr: ankusa_lifecycle_pending_events > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} cannot deliver its lifecycle events; the log gives the sink and cause" }
       - alert: AnkusaDedupeFleetKeysLost
         expr: increase(ankusa_dedupe_fleet_resets_total[15m]) > 0 or increase(ankusa_dedupe_fleet_dropped_total[15m]) > 0
         labels: { severity: ticket }

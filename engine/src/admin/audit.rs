@@ -70,7 +70,26 @@ pub struct Trail {
 }
 
 impl Trail {
-    /// Has `work` carry an order out once its row is durable, and writes down how that ended.
+    fn next_no(&self, state: &State) -> u64 {
+        // NOTE: rows that are queued and not applied yet are not in the state.
+        let no = self.last_no.get().max(state.meta().audit_last()) + 1;
+        self.last_no.set(no);
+        no
+    }
+
+    /// The audit record of an action that is written in the same group as its change.
+    pub fn success_record(&self, core: &Core, who: &Who, order: &Order) -> Result<Record, Refused> {
+        let no = self.next_no(&home(core)?.store.state());
+        Ok(Record::Audit(row(
+            no,
+            core.host.wall_ms(),
+            who,
+            order,
+            "ok",
+        )))
+    }
+
+    /// Records an action on disk, runs `work`, and records the result.
     ///
     /// # Cancel safety
     /// Dropping it leaves the row as `begun`, and perhaps the order half done.
@@ -83,13 +102,7 @@ impl Trail {
     ) -> Result<T, Refused> {
         let home = home(core)?;
         let at_ms = core.host.wall_ms();
-        // NOTE: rows that are queued and not applied yet are not in the state.
-        let no = self
-            .last_no
-            .get()
-            .max(home.store.state().meta().audit_last())
-            + 1;
-        self.last_no.set(no);
+        let no = self.next_no(&home.store.state());
         let row = |result| row(no, at_ms, who, order, result);
         if !write(core, &home, row(BEGUN)).await {
             return Err(Refused::unavailable("store_unavailable"));

@@ -119,6 +119,31 @@ pub fn object(
 /// what was meant.
 struct Members(Map<String, Value>);
 
+/// A JSON value without a duplicate member at any depth.
+#[derive(serde::Deserialize)]
+#[serde(untagged)]
+enum Member {
+    Text(String),
+    Object(Members),
+    List(Vec<Member>),
+    Number(serde_json::Number),
+    Bool(bool),
+    Null,
+}
+
+impl From<Member> for Value {
+    fn from(member: Member) -> Value {
+        match member {
+            Member::Text(text) => text.into(),
+            Member::Object(Members(map)) => map.into(),
+            Member::List(items) => items.into(),
+            Member::Number(number) => number.into(),
+            Member::Bool(value) => value.into(),
+            Member::Null => Value::Null,
+        }
+    }
+}
+
 impl<'de> Deserialize<'de> for Members {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Members, D::Error> {
         struct Each;
@@ -131,8 +156,8 @@ impl<'de> Deserialize<'de> for Members {
 
             fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Members, A::Error> {
                 let mut map = Map::new();
-                while let Some((name, value)) = access.next_entry::<String, Value>()? {
-                    if map.insert(name, value).is_some() {
+                while let Some((name, value)) = access.next_entry::<String, Member>()? {
+                    if map.insert(name, value.into()).is_some() {
                         return Err(A::Error::custom("duplicate JSON member"));
                     }
                 }

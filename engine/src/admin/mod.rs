@@ -17,6 +17,7 @@ mod guard;
 mod history;
 mod hooks;
 mod input;
+mod managed;
 mod no_wal;
 mod purge;
 mod quarantine;
@@ -60,6 +61,8 @@ pub struct Admin {
     started_at_ms: u64,
     trail: Trail,
     is_changing: Cell<bool>,
+    /// Held while a managed source is changed.
+    sources_lock: std::sync::Arc<futures_util::lock::Mutex<()>>,
 }
 
 /// Held while an order is carried out: one at a time.
@@ -88,6 +91,7 @@ impl Admin {
             started_at_ms: core.host.wall_ms(),
             trail: Trail::default(),
             is_changing: Cell::new(false),
+            sources_lock: Default::default(),
         });
         let core = Rc::clone(core);
         // The server's tasks run in the class of the task that starts it.
@@ -113,6 +117,9 @@ impl Admin {
         let (route, names) = routes::find(request.method().as_str(), request.uri().path())?;
         no_wal::check(&core.config.borrow(), route)?;
         let query = Query::parse(request.uri().query().unwrap_or_default(), route.query)?;
+        if let Action::SourceCreate | Action::SourceReplace | Action::SourceDelete = route.action {
+            return self.change_source(request, route, &names, &query).await;
+        }
         if !route.body.is_empty() {
             return self.order(request, route, &names, token.is_some()).await;
         }
@@ -140,7 +147,7 @@ impl Admin {
             Action::QuarantinePurge => self.purge_quarantine(request, &query).await?,
             Action::ReplayList => replays::list(core, &query).await?,
             Action::ReplayShow => replays::show(core, name(0)).await?,
-            Action::SourceList => sources::list(core, name(0)),
+            Action::SourceList => sources::list(core, name(0), &query).await?,
             Action::SourceShow => sources::show(core, name(0), name(1)).await?,
             Action::SinkShow => sources::show_sink(core, &names).await?,
             Action::Audit => audit::list(core, &query).await?,
@@ -151,6 +158,9 @@ impl Admin {
             Action::Purge
             | Action::ReplayStart
             | Action::ReplayChange
+            | Action::SourceCreate
+            | Action::SourceReplace
+            | Action::SourceDelete
             | Action::SinkChange
             | Action::BackupStart => {
                 return Err(Refused::not_found());

@@ -33,6 +33,9 @@ pub enum Action {
     ReplayChange,
     SourceList,
     SourceShow,
+    SourceCreate,
+    SourceReplace,
+    SourceDelete,
     SinkShow,
     SinkChange,
     Audit,
@@ -117,6 +120,8 @@ const QUARANTINE: &[&str] = &[
 const QUARANTINE_PURGE: &[&str] = &[
     "tenant", "source", "reason", "id", "since", "until", "limit", "all",
 ];
+const SOURCES: &str = "/v1/tenants/{tenant}/sources";
+const SOURCE: &str = "/v1/tenants/{tenant}/sources/{source}";
 const SINK: &str = "/v1/tenants/{tenant}/sources/{source}/sinks/{sink}";
 
 /// Every route.
@@ -167,18 +172,21 @@ pub const ROUTES: &[Route] = &[
         &["state", "per_second"],
         Action::ReplayChange,
     ),
-    route(
-        "GET",
-        "/v1/tenants/{tenant}/sources",
-        &[],
-        Action::SourceList,
+    route("GET", SOURCES, PAGE, Action::SourceList),
+    order(
+        "POST",
+        SOURCES,
+        super::managed::MEMBERS,
+        Action::SourceCreate,
     ),
-    route(
-        "GET",
-        "/v1/tenants/{tenant}/sources/{source}",
-        &[],
-        Action::SourceShow,
+    route("GET", SOURCE, &[], Action::SourceShow),
+    order(
+        "PUT",
+        SOURCE,
+        super::managed::MEMBERS,
+        Action::SourceReplace,
     ),
+    route("DELETE", SOURCE, &["deliveries"], Action::SourceDelete),
     route("GET", SINK, &[], Action::SinkShow),
     order("PATCH", SINK, &["paused", "retry_now"], Action::SinkChange),
     route("GET", "/v1/audit", PAGE, Action::Audit),

@@ -4,13 +4,16 @@
 //! A pause given here is not written down: it lasts until the next restart, or a reload whose file
 //! says another `paused` than it did. Runs on the admin core; every core is asked.
 
+use std::cell::LazyCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use ankusa_net::types::StatusCode;
 use ankusa_wal::host::LocalFuture;
 use serde_json::{Map, Value, json};
 
 use super::audit::{Order, Trail, Who};
-use super::input::invalid;
+use super::input::{Query, invalid};
 use super::reply::{self, Refused, Reply};
 use crate::config::{SinkKind, SourceConfig};
 use crate::cores::Core;
@@ -70,29 +73,46 @@ impl SinkLoad {
     }
 }
 
-/// `GET /v1/tenants/{t}/sources`.
-pub fn list(core: &Rc<Core>, tenant: &str) -> Reply {
-    let config = core.config.borrow();
-    let of_tenant = config.sources.iter().filter(|s| s.tenant == tenant);
-    let items: Vec<Value> = of_tenant
-        .map(|source| {
-            let sinks: Vec<&str> = source.sinks.iter().map(|s| s.name.as_str()).collect();
-            json!({ "source": source.name, "tenant": source.tenant, "sinks": sinks })
-        })
-        .collect();
-    reply::ok(&json!({ "items": items, "next": null }))
+/// `GET /v1/tenants/{t}/sources`: a page of managed sources, sorted by name. The first page starts
+/// with all sources of the file.
+pub async fn list(core: &Rc<Core>, tenant: &str, query: &Query<'_>) -> Result<Reply, Refused> {
+    let config = Arc::clone(&core.config.borrow());
+    let (limit, cursor) = (query.limit()?, query.name("cursor")?);
+    let mut managed = config
+        .managed
+        .page(tenant, cursor.as_deref().unwrap_or_default(), limit + 1);
+    let next = json!((managed.len() > limit).then(|| managed[limit - 1].name()));
+    managed.truncate(limit);
+    let settings = LazyCell::new(|| config.settings_below("sources."));
+    let in_file = config
+        .sources
+        .iter()
+        .filter(|source| cursor.is_none() && source.tenant == tenant)
+        .map(|source| config.source_view(source, None, settings[&source.name].clone()));
+    let views = in_file.chain(managed.iter().map(|source| source.view(&config)));
+    let items = reply::listed(&*core.host, views.map(|view| view.to_string())).await;
+    let page = format!(r#"{{"items":[{items}],"next":{next}}}"#);
+    Ok(reply::text(StatusCode::OK, "application/json", page))
 }
 
 /// `GET /v1/tenants/{t}/sources/{s}`: with its sinks.
 pub async fn show(core: &Rc<Core>, tenant: &str, source: &str) -> Result<Reply, Refused> {
     let source = find(core, tenant, source)?;
+    let (config, name) = (Arc::clone(&core.config.borrow()), &source.name);
+    let mut view = match config.managed.get(tenant, name) {
+        Some(managed) if config.file_source(tenant, name).is_none() => managed.view(&config),
+        _ => config.source_view(
+            &source,
+            None,
+            config.settings_below(&format!("sources.{name}.")),
+        ),
+    };
     let mut sinks = Vec::new();
     for sink in &source.sinks {
         sinks.push(sink_view(core, &source, &sink.name).await?);
     }
-    Ok(reply::ok(&json!({
-        "source": source.name, "tenant": source.tenant, "sinks": sinks,
-    })))
+    view["sinks"] = json!(sinks);
+    Ok(reply::ok(&view))
 }
 
 /// `GET …/sinks/{name}`.
@@ -165,14 +185,10 @@ fn unanswered(error: ask::NoAnswer) -> Refused {
 
 fn find(core: &Rc<Core>, tenant: &str, source: &str) -> Result<SourceConfig, Refused> {
     let config = core.config.borrow();
-    let mut sources = config.sources.iter();
-    sources
-        .find(|s| s.tenant == tenant && s.name == source)
-        .cloned()
-        .ok_or_else(|| Refused {
-            word: "unknown_source",
-            ..Refused::not_found()
-        })
+    config.find_source(tenant, source).ok_or_else(|| Refused {
+        word: "unknown_source",
+        ..Refused::not_found()
+    })
 }
 
 fn find_sink(core: &Rc<Core>, names: &[&str]) -> Result<(SourceConfig, String), Refused> {

@@ -58,6 +58,16 @@ impl Diff {
 }
 
 impl super::Config {
+    /// Every key in effect as nested JSON, without secrets.
+    pub(crate) fn to_nested_json(&self) -> Value {
+        nested(self.effective.iter(), "")
+    }
+
+    /// The keys that are set below `prefix`, which ends with a dot, as nested JSON without secrets.
+    pub(crate) fn settings_below(&self, prefix: &str) -> Value {
+        explicit(&self.effective, prefix)
+    }
+
     /// The value in effect of a key that has no struct field; null if it is unset.
     pub(super) fn effective_value(&self, path: &str) -> &Value {
         let entry = self.effective.iter().find(|entry| entry.path == path);
@@ -97,7 +107,40 @@ pub(super) fn entries(values: &Values, not_built: &[NotBuilt]) -> Vec<Entry> {
     out
 }
 
-fn below(values: &Values, pattern: &str, path: &str, out: &mut Vec<Entry>) {
+/// The entries below `prefix` that are not defaults, as nested JSON.
+pub(super) fn explicit(entries: &[Entry], prefix: &str) -> Value {
+    nested(
+        entries.iter().filter(|entry| entry.place != Place::Default),
+        prefix,
+    )
+}
+
+fn nested<'a>(entries: impl Iterator<Item = &'a Entry>, prefix: &str) -> Value {
+    let mut root = json!({});
+    for entry in entries {
+        if let Some(path) = entry.path.strip_prefix(prefix) {
+            *path.split(['.', '[']).fold(&mut root, child_mut) = entry.value.clone();
+        }
+    }
+    root
+}
+
+/// The member `name` or the item `3]` of `parent`, created if it is missing.
+fn child_mut<'a>(parent: &'a mut Value, part: &str) -> &'a mut Value {
+    let Some(Ok(index)) = part.strip_suffix(']').map(str::parse::<usize>) else {
+        return &mut parent[part];
+    };
+    let mut items = match parent.take() {
+        Value::Array(items) => items,
+        _ => Vec::new(),
+    };
+    items.resize(items.len().max(index + 1), json!({}));
+    *parent = Value::Array(items);
+    &mut parent[index]
+}
+
+/// Appends the entries of the map at `path`, whose path in the key table is `pattern`.
+pub(super) fn below(values: &Values, pattern: &str, path: &str, out: &mut Vec<Entry>) {
     let kind = match values.found.get(&join(path, "type")).map(|f| &f.data) {
         Some(Data::Text(kind)) => Some(kind.as_str()),
         _ => None,
@@ -123,7 +166,12 @@ fn below(values: &Values, pattern: &str, path: &str, out: &mut Vec<Entry>) {
             Some((_, Kind::List(..))) => {
                 if let Some(Data::List(n)) = values.found.get(&path).map(|f| &f.data) {
                     for i in 0..*n {
-                        below(values, &join(&child, "#"), &format!("{path}[{i}]"), out);
+                        below(
+                            values,
+                            &super::table::item(&child),
+                            &format!("{path}[{i}]"),
+                            out,
+                        );
                     }
                 }
             }

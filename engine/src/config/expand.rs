@@ -16,6 +16,8 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 #[derive(Clone, Default)]
 pub struct Env {
     vars: BTreeMap<String, OsString>,
+    /// Whether `${…}` is ordinary text.
+    is_literal: bool,
 }
 
 impl Env {
@@ -24,7 +26,18 @@ impl Env {
         let vars = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
             .collect();
-        Env { vars }
+        Env {
+            vars,
+            is_literal: false,
+        }
+    }
+
+    /// An environment in which nothing is expanded, for values from the admin API.
+    pub(super) fn literal() -> Env {
+        Env {
+            vars: BTreeMap::new(),
+            is_literal: true,
+        }
     }
 
     /// Exactly these.
@@ -34,6 +47,7 @@ impl Env {
                 .iter()
                 .map(|(name, value)| (name.to_string(), value.into()))
                 .collect(),
+            is_literal: false,
         }
     }
 
@@ -105,7 +119,7 @@ fn quoted(text: &str) -> String {
 
 /// Expands a scalar.
 pub(super) fn expand(text: &str, env: &Env) -> Result<Given, String> {
-    if !text.contains("${") {
+    if env.is_literal || !text.contains("${") {
         return Ok(Given::plain(text));
     }
     let mut out = String::new();

@@ -159,7 +159,9 @@ fn build_where(
         return Err(ConfigError { file, problems });
     }
     problems.extend(super::providers::expand_all(&mut root, env));
-    let values = walk(&root, env, not_built);
+    let ignored = super::compat::translate_keys(&mut root, env);
+    let mut values = walk(&root, env, not_built);
+    values.warnings.extend(ignored);
     values.problems.borrow_mut().extend(problems);
     let mut config = read_all(origin, &Reader::new(&values));
     rules::check(&config, &values);
@@ -202,6 +204,9 @@ fn read_all(origin: Origin, r: &Reader<'_>) -> Config {
         egress: EgressConfig::read(&r.at("egress")),
         sources: configs,
         endpoints,
+        managed: super::ManagedSources::read(r),
+        lifecycle: super::LifecycleConfig::read(&r.at("lifecycle"), &dispatch),
+        compat: super::Compat::read(r),
         effective: Vec::new(),
         wal,
         dispatch,

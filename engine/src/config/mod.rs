@@ -9,6 +9,7 @@
 mod areas;
 pub(crate) mod certificate;
 mod commands;
+pub(crate) mod compat;
 pub mod cpus;
 pub mod descriptors;
 mod effective;
@@ -17,6 +18,7 @@ mod expand;
 pub mod files;
 mod key;
 mod load;
+pub(crate) mod managed;
 mod no_wal;
 mod not_built;
 mod print;
@@ -38,9 +40,11 @@ mod walk;
 mod warnings;
 
 pub use areas::*;
+pub use compat::Compat;
 pub use effective::{Diff, Entry};
 pub use expand::Env;
 pub use load::{DEFAULT_FILE, FILE_VARIABLE, file_of, load, load_bytes, load_parts};
+pub use managed::ManagedSources;
 pub use problem::{At, ConfigError, Fault, Place, Problem};
 pub(crate) use quantity::parse_duration_ms;
 pub use schema::{json_schema, reference};
@@ -96,6 +100,12 @@ pub struct Config {
     pub sources: Vec<SourceConfig>,
     /// The HTTP behavior of each source, by source name.
     pub endpoints: std::collections::BTreeMap<String, EndpointConfig>,
+    /// `source_store.*`, and the sources managed over the admin API.
+    pub managed: ManagedSources,
+    /// `lifecycle.*`.
+    pub lifecycle: LifecycleConfig,
+    /// `compat`.
+    pub compat: Compat,
     /// Every key in effect, hidden values hidden.
     pub effective: Vec<Entry>,
 }

@@ -176,14 +176,14 @@ fn fill(node: &mut Node, at: At, source: &mut Entries, missing: &mut dyn FnMut(&
     }
 }
 
-fn entries(node: &mut Node) -> Option<&mut Entries> {
+pub(super) fn entries(node: &mut Node) -> Option<&mut Entries> {
     match &mut node.data {
         NodeData::Map(entries) => Some(entries),
         _ => None,
     }
 }
 
-fn find_mut<'a>(entries: &'a mut Entries, name: &str) -> Option<&'a mut Node> {
+pub(super) fn find_mut<'a>(entries: &'a mut Entries, name: &str) -> Option<&'a mut Node> {
     let entry = entries.iter_mut().find(|(key, _, _)| key == name);
     entry.map(|(_, _, node)| node)
 }

@@ -127,7 +127,7 @@ fn built(pattern: &str) -> Value {
             json!({ "anyOf": [property(&join(pattern, name)), object(pattern)] })
         }
         Kind::List(min, max) => {
-            json!({ "type": "array", "minItems": min, "maxItems": max, "items": object(&join(pattern, "#")) })
+            json!({ "type": "array", "minItems": min, "maxItems": max, "items": object(&super::table::item(pattern)) })
         }
         Kind::Opaque => json!({}),
     };

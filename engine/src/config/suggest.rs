@@ -25,6 +25,42 @@ pub(super) fn nearest<'a>(
 /// with what to say.
 pub(super) const FOREIGN: &[(&str, &str)] = &[
     ("node.roles", "every node has all roles; remove it"),
+    ("config_version", "the file has no version; remove it"),
+    ("log.banner", "there is no banner; remove it"),
+    ("egress.allow_insecure_http", "use egress.allow_http"),
+    ("egress.allow_hosts", "use egress.allow"),
+    (
+        "admin.auth",
+        "use admin.token, which is required unless admin.ip is a loopback address",
+    ),
+    (
+        "dispatch.retry.max_elapsed_ms",
+        "retries are limited by count; use dispatch.retry.max_attempts",
+    ),
+    (
+        "fleet.store",
+        "use fleet.redis_url and fleet.namespace, with dedupe.scope: fleet",
+    ),
+    ("gateway", "there is no claim-check gateway; remove it"),
+    ("listener", "use http.tls and node.drain_ms"),
+    ("metrics", "metrics are served on admin.port; remove it"),
+    ("tracing", "trace export is not supported; remove it"),
+    (
+        "sources.*.trust_url_tenant",
+        "a source belongs to one tenant; define one for each tenant, or use managed sources",
+    ),
+    (
+        "sources.*.event_type",
+        "event types are not supported; remove it",
+    ),
+    (
+        "sources.*.store_headers",
+        "is not supported; forward_headers limits the headers that sinks receive",
+    ),
+    (
+        "sources.*.sinks.#.filter",
+        "every sink receives every hook of its source; filter in the consumer",
+    ),
     ("node.instance", "use node.name"),
     ("instance", "use node.name"),
     ("data_dir", "use node.data_dir"),
@@ -56,11 +92,6 @@ pub(super) const FOREIGN: &[(&str, &str)] = &[
     ),
     ("routes", "define each route under sources"),
     ("claim_check", "large bodies are delivered whole; remove it"),
-    ("lifecycle", "lifecycle events are not in this version yet"),
-    (
-        "source_store",
-        "sources are defined in this file; remove it",
-    ),
     ("wal.segment_size", "use wal.segment_bytes"),
     ("wal.fsync", "use wal.sync"),
     (
@@ -156,6 +187,11 @@ const FOREIGN_WORDS: &[(&str, &str, &str)] = &[
         "sources.*.verify.type",
         "gitlab",
         "GitLab sends a token: replace verify with provider: gitlab and secret, or use { type: bearer, header: X-Gitlab-Token, scheme: \"\" }",
+    ),
+    (
+        "source_store.type",
+        "redis",
+        "use persistent, and send each change to every node",
     ),
     ("log.format", "pretty", "use text"),
     ("wal.sync", "fsync", "use fdatasync"),

@@ -3,6 +3,9 @@
 //! Invariants, tested: paths are unique, every default is valid, every row has a text, no two keys
 //! share an environment variable. Pure; runs anywhere.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use super::areas::{dedupe, dispatch, http, intake, node, sinks, sources, verify, wal};
 use super::key::Key;
 
@@ -21,6 +24,9 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
         verify::KEYS,
         sinks::KEYS,
         super::broker_sinks::KEYS,
+        super::managed::KEYS,
+        super::lifecycle::KEYS,
+        super::compat::KEYS,
         intake::KEYS,
         super::areas::archive::KEYS,
     ];
@@ -29,7 +35,17 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
 
 /// The row of this path.
 pub(super) fn row(pattern: &str) -> Option<&'static Key> {
-    rows().find(|key| key.path == pattern)
+    static BY_PATH: LazyLock<BTreeMap<&str, &Key>> =
+        LazyLock::new(|| rows().map(|key| (key.path, key)).collect());
+    BY_PATH.get(pattern).copied()
+}
+
+/// The path of a list's items. Lifecycle sinks share the rows of a source's sinks.
+pub(super) fn item(list: &str) -> String {
+    match list {
+        "lifecycle.sinks" => "sources.*.sinks.#".into(),
+        _ => join(list, "#"),
+    }
 }
 
 /// The path of a child.

@@ -123,7 +123,7 @@ impl<'a> Reader<'a> {
         Reader {
             values: self.values,
             path: format!("{}[{i}]", self.path),
-            pattern: table::join(&self.pattern, "#"),
+            pattern: table::item(&self.pattern),
         }
     }
 

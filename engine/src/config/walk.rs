@@ -26,7 +26,9 @@ pub(super) fn walk(root: &Node, env: &Env, not_built: &[NotBuilt]) -> Values {
         not_built,
         values: Values::default(),
     };
-    walker.variables();
+    if env.names().next().is_some() {
+        walker.variables();
+    }
     match &root.data {
         NodeData::Map(entries) => walker.map("", "", root.at, entries),
         NodeData::Null => {}
@@ -296,7 +298,7 @@ impl Walker<'_> {
             self.values.fault(path.to_string(), Place::File(at), fault);
         }
         for (i, item) in items.iter().enumerate().take(max) {
-            let (below, path) = (join(pattern, "#"), format!("{path}[{i}]"));
+            let (below, path) = (table::item(pattern), format!("{path}[{i}]"));
             match &item.data {
                 NodeData::Map(entries) => self.map(&below, &path, item.at, entries),
                 other => {

@@ -115,6 +115,13 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
             }
         }
     }
+    for (i, sink) in c.lifecycle.source.sinks.iter().enumerate() {
+        if let SinkKind::Http(http) = &sink.kind
+            && let Some(text) = closed(&http.url, &c.egress)
+        {
+            warn(format!("lifecycle.sinks[{i}].url"), text);
+        }
+    }
     for (path, place, given) in &values.published {
         out.push(Warning {
             path: path.clone(),
@@ -246,7 +253,7 @@ fn from_cluster(name: &str, env: &Env) -> bool {
 
 /// Why a sink can never be reached, as far as its URL shows. Where its name leads is seen only at
 /// the delivery.
-fn closed(url: &SinkUrl, egress: &EgressConfig) -> Option<String> {
+pub(super) fn closed(url: &SinkUrl, egress: &EgressConfig) -> Option<String> {
     let has_block = egress
         .allow
         .iter()

@@ -58,6 +58,10 @@ impl Schedulers {
 struct Draining(Rc<CoreSinks>);
 
 impl SinkTable for Draining {
+    fn is_on_demand(&self, name: &SinkName) -> bool {
+        self.0.is_on_demand(name)
+    }
+
     fn plan(&self, name: &SinkName) -> Option<Plan> {
         let plan = self.0.plan(name)?;
         Some(Plan {

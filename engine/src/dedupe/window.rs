@@ -21,8 +21,7 @@ pub(crate) struct WindowMonitor {
 
 impl WindowMonitor {
     pub(crate) fn sample(&self, desk: &Desk, config: &Config, now_ms: u64, metrics: &CoreMetrics) {
-        let sources = config.sources.iter().filter_map(|s| s.dedupe.as_ref());
-        let ttl_seconds = u64::from(sources.map(|d| d.ttl_seconds).max().unwrap_or(0));
+        let ttl_seconds = u64::from(config.longest_ttl_seconds());
         let (oldest, evicted) = desk.oldest_and_evicted();
         // Every key younger than the newest evicted one is still in the table.
         let window_seconds = evicted.map_or(ttl_seconds, |id| age_s(id, now_ms).min(ttl_seconds));

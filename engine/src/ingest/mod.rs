@@ -15,6 +15,7 @@ mod fingerprint;
 mod handshake;
 mod headers;
 mod item;
+pub(crate) mod managed;
 mod mint;
 mod pipeline;
 pub(crate) mod quarantine;

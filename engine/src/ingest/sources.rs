@@ -2,6 +2,7 @@
 //!
 //! Built once per core at boot and at every reload, then shared read-only by its requests.
 
+use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
@@ -9,6 +10,7 @@ use ankusa_wal::SinkNo;
 
 use super::certificates::{Certificates, Fetch};
 use super::endpoint::Endpoint;
+use super::managed::{Binding, ManagedTable};
 use crate::config::{Config, OnFleetDown, OnVerifyFailure, Routing, VerifyConfig};
 use crate::dedupe::KeyPlan;
 use crate::ingest::verify::Verifier;
@@ -58,7 +60,8 @@ pub struct SourceTable {
     prefix: Box<[u8]>,
     by_path: HashMap<Box<[u8]>, Rc<Source>, foldhash::fast::RandomState>,
     certificates: Rc<Certificates>,
-    /// In the order of the configuration.
+    managed: OnceCell<ManagedTable>,
+    /// The sources of the configuration file, in its order.
     pub all: Vec<Rc<Source>>,
 }
 
@@ -66,12 +69,21 @@ impl SourceTable {
     /// Builds the table. `sink_no` gives a sink's number in the home shard.
     pub fn build(
         config: &Config,
+        sink_no: impl FnMut(&[u8], &[u8], &[u8]) -> Result<SinkNo, String>,
+    ) -> Result<SourceTable, String> {
+        SourceTable::build_from(config, 0, Rc::default(), sink_no)
+    }
+
+    /// Builds a table whose sources are numbered from `first_index`.
+    pub(super) fn build_from(
+        config: &Config,
+        first_index: usize,
+        certificates: Rc<Certificates>,
         mut sink_no: impl FnMut(&[u8], &[u8], &[u8]) -> Result<SinkNo, String>,
     ) -> Result<SourceTable, String> {
         let mut by_path = HashMap::default();
         let mut all = Vec::new();
-        let certificates = Rc::default();
-        for (index, source) in config.sources.iter().enumerate() {
+        for (index, source) in (first_index..).zip(&config.sources) {
             let (tenant, name) = (source.tenant.as_bytes(), source.name.as_bytes());
             let fault = |why: String| format!("sources.{}: {why}", source.name);
             // A reload can add such a source while `archive.enabled` still waits for a restart.
@@ -117,6 +129,7 @@ impl SourceTable {
             prefix: [prefix.as_bytes(), b"/"].concat().into(),
             by_path,
             certificates,
+            managed: OnceCell::new(),
             all,
         })
     }
@@ -134,15 +147,49 @@ impl SourceTable {
         let sources =
             slashes.filter_map(|at| Some((self.by_path.get(&path[..at])?, &path[at + 1..])));
         let (source, sub_path) = sources.last()?;
-        let accepted =
-            sub_path.is_empty() || (source.endpoint.config.sub_paths && !has_dot_segment(sub_path));
-        accepted.then_some(source)
+        accepts_sub_path(source, sub_path).then_some(source)
     }
 
-    /// The source with this tenant and name.
+    /// Adds the managed sources; only the first call has an effect.
+    pub(crate) fn set_managed(&self, config: &Config, binding: Box<dyn Binding>) {
+        self.managed
+            .get_or_init(|| ManagedTable::new(config, binding, Rc::clone(&self.certificates)));
+    }
+
+    /// Makes the next request use the current revision of a managed source.
+    pub(crate) fn invalidate(&self, tenant: &str, name: &str) {
+        if let Some(managed) = self.managed.get() {
+            managed.invalidate(tenant, name);
+        }
+    }
+
+    /// A source of the file, or else a managed source.
     pub(crate) fn find(&self, tenant: &[u8], name: &[u8]) -> Option<Rc<Source>> {
         let key = [tenant, b"/", name].concat();
-        self.by_path.get(key.as_slice()).cloned()
+        let in_file = self.by_path.get(key.as_slice()).cloned();
+        in_file.or_else(|| self.managed.get()?.get(&key))
+    }
+
+    /// Routes `tenant/name`, `tenant/name/sub-path` and `tenant.name`.
+    fn route_managed(&self, path: &[u8]) -> Option<Rc<Source>> {
+        let mut segments = path.splitn(3, |byte| *byte == b'/');
+        let first = segments.next()?;
+        let Some(name) = segments.next().filter(|name| !name.is_empty()) else {
+            let dot = first.iter().position(|byte| *byte == b'.')?;
+            return self
+                .find(&first[..dot], &first[dot + 1..])
+                .filter(|_| segments.next().is_none());
+        };
+        let key = &path[..first.len() + 1 + name.len()];
+        let sub_path = segments.next().unwrap_or_default();
+        // A source of the file that refused the sub-path still hides the managed source.
+        if !sub_path.is_empty() && self.by_path.contains_key(key) {
+            return None;
+        }
+        self.managed
+            .get()?
+            .get(key)
+            .filter(|source| accepts_sub_path(source, sub_path))
     }
 
     /// Routes a path, given without its query.
@@ -154,14 +201,19 @@ impl SourceTable {
             _ => {}
         }
         if let Some(rest) = path.strip_prefix(&*self.prefix) {
-            return match self.by_path.get(rest).or_else(|| self.parent(rest)) {
-                Some(source) => Route::Source(Rc::clone(source)),
+            let in_file = self.by_path.get(rest).or_else(|| self.parent(rest));
+            return match in_file.cloned().or_else(|| self.route_managed(rest)) {
+                Some(source) => Route::Source(source),
                 None if is_source_shaped(rest) => Route::UnknownSource,
                 None => Route::NotFound,
             };
         }
         Route::NotFound
     }
+}
+
+fn accepts_sub_path(source: &Source, sub_path: &[u8]) -> bool {
+    sub_path.is_empty() || (source.endpoint.config.sub_paths && !has_dot_segment(sub_path))
 }
 
 /// Whether a consumer that appends the path to a URL could be led out of its directory.

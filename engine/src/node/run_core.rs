@@ -17,8 +17,8 @@ use futures_lite::FutureExt;
 use crate::admin::Admin;
 use crate::commit::dual::CoreLog;
 use crate::commit::dual::core_log::CoreLogParts;
+use crate::config::Config;
 use crate::config::descriptors::Shares;
-use crate::config::{Config, SourceConfig};
 use crate::cores::backups::Backups;
 use crate::cores::pins::Pins;
 use crate::cores::ready::ReadyCache;
@@ -32,7 +32,7 @@ use crate::platform::mesh::{Mesh, Port};
 use crate::platform::metrics::Registry;
 use crate::platform::runtime::CoreHost;
 use crate::services::recovery::revive::Sources;
-use crate::services::reload;
+use crate::services::{lifecycle, managed, reload};
 use crate::shard::home::HomeKeeper;
 
 use super::beats::Beats;
@@ -45,9 +45,6 @@ use crate::cores::message::{Event, Message};
 use crate::cores::outside::Outside;
 use crate::services::readiness;
 use crate::shard::observe::{CoreObserver, SWEEP};
-
-/// The time to live of a key where a source says nothing: keys of a source that is gone have it too.
-const TTL_DEFAULT_S: u32 = 259_200;
 
 /// What a core is started with.
 pub struct Start {
@@ -155,9 +152,6 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), String> {
         config.http.limits.request_deadline_ms * 1000,
         Box::new(move |to, message| send.send(to, Message::Claim(message))),
     ));
-    let ttls = config.sources.iter().filter_map(|s| s.dedupe.as_ref());
-    let longest = ttls.map(|d| d.ttl_seconds).max().unwrap_or(0);
-    desk.set_ttl_max(longest.max(TTL_DEFAULT_S));
     let direct = (!config.has_wal()).then(|| {
         let host = Rc::clone(&host) as Rc<dyn Host>;
         Rc::new(Direct::new(host, Rc::clone(&observer.metrics)))
@@ -216,6 +210,7 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), String> {
         None => open_shards(&core, &start.facts, &sinks).await?,
     };
     mutations::point("boot.opened");
+    managed::load_at_startup(&core).await;
     restore_claims(&core).await?;
     mutations::point("boot.claims_restored");
     let _ = start.events.send(Event::Opened {
@@ -276,6 +271,7 @@ async fn begin(
         core.host.start(TaskClass::Dispatch, jobs);
         crate::services::redrive::start(&host, Rc::clone(shard), shards, sources_of(core));
     }
+    lifecycle::start(core);
     mutations::point("boot.listening");
     core.is_serving.set(true);
     let _ = start.events.send(Event::Serving {
@@ -291,10 +287,8 @@ fn sources_of(core: &Rc<Core>) -> Sources {
     let core = Rc::clone(core);
     Rc::new(move |tenant, name| {
         let config = core.config.borrow();
-        let is_it = |source: &&SourceConfig| {
-            source.tenant.as_bytes() == tenant && source.name.as_bytes() == name
-        };
-        let source = config.sources.iter().find(is_it)?;
+        let source =
+            config.find_source(str::from_utf8(tenant).ok()?, str::from_utf8(name).ok()?)?;
         let sinks = source.sinks.iter();
         Some(sinks.map(|sink| sink.name.as_bytes().into()).collect())
     })
@@ -307,6 +301,9 @@ async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<S
         None => Acceptor::Wal(core.home()?.commit.clone()),
     };
     let sources = reload::source_table(core, &config)?;
+    for source in config.managed.all() {
+        managed::number_sinks(&*core.home()?, &source).map_err(|e| e.to_string())?;
+    }
     // IMPORTANT: a hook is acked only when the numbers of its sinks are durable as well. Queued
     // records ride in groups a part at a time, so a hook could overtake them.
     while let Acceptor::Wal(commit) = &commit

@@ -5,7 +5,9 @@
 
 pub mod archive;
 pub mod backup;
+pub(crate) mod lifecycle;
 pub(crate) mod log_monitor;
+pub(crate) mod managed;
 pub(crate) mod quarantine;
 pub(crate) mod readiness;
 pub mod recovery;

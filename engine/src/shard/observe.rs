@@ -56,6 +56,8 @@ pub struct CoreObserver {
     /// The core's cells.
     pub metrics: Rc<CoreMetrics>,
     sources: RefCell<Vec<Counted>>,
+    /// The index in `sources` of each managed source that has received a request.
+    managed: RefCell<BTreeMap<String, usize>>,
     last_failure_us: Cell<Option<u64>>,
     pub(crate) last_busy_us: Cell<(u64, u64)>,
     /// The latency of recently acknowledged hooks.
@@ -77,6 +79,7 @@ impl CoreObserver {
         Ok(Rc::new(CoreObserver {
             metrics: Rc::new(metrics),
             sources: RefCell::new(counted(registry, config)),
+            managed: RefCell::default(),
             last_failure_us: Cell::new(None),
             last_busy_us: Cell::new((0, 0)),
             acks: RefCell::default(),
@@ -88,6 +91,25 @@ impl CoreObserver {
     /// Replaces the sources on a reload.
     pub fn set_sources(&self, config: &Config) {
         *self.sources.borrow_mut() = counted(self.metrics.registry(), config);
+        self.managed.borrow_mut().clear();
+    }
+
+    /// The index under which the managed source `tenant/name` is counted, with the label `other`.
+    pub(crate) fn managed_index(&self, key: &str) -> usize {
+        *self
+            .managed
+            .borrow_mut()
+            .entry(key.into())
+            .or_insert_with(|| {
+                let mut sources = self.sources.borrow_mut();
+                sources.push(Counted {
+                    name: key.into(),
+                    label: SourceLabel::default(),
+                    key_missing_site: Site::new(),
+                    verify_sites: Arc::default(),
+                });
+                sources.len() - 1
+            })
     }
 
     /// A group settled so, after so long.

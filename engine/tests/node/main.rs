@@ -21,6 +21,8 @@ mod dedupe;
 
 mod described;
 
+mod managed;
+
 mod monitoring;
 mod port;
 mod providers;

@@ -136,6 +136,15 @@ impl BrokerSinkConfig {
         }
     }
 
+    /// Keeps the timeout below `outer_ms`, for a sink that was read without knowing that limit.
+    pub(in crate::config) fn limit_timeout(&mut self, outer_ms: u64) {
+        self.timeout_ms = self.timeout_ms.min(outer_ms / 10 * 9);
+        let mut hash = Context::new(&SHA256);
+        hash.update(&self.client_key.0);
+        hash.update(&self.timeout_ms.to_le_bytes());
+        self.client_key.0.copy_from_slice(hash.finish().as_ref());
+    }
+
     /// `kafka` or `jetstream`.
     pub fn type_name(&self) -> &'static str {
         match self.connection {

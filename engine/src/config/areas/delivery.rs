@@ -40,7 +40,7 @@ pub struct DeliveryOptions {
     /// `egress.brokers`.
     brokers: Vec<String>,
     /// By source name, in the order of the source's sinks.
-    sinks: HashMap<String, Vec<SinkOptions>>,
+    pub(in crate::config) sinks: HashMap<String, Vec<SinkOptions>>,
 }
 
 /// `egress.proxy`, `egress.no_proxy` and `egress.proxy_dns`.
@@ -80,11 +80,7 @@ impl DeliveryOptions {
         let sources = root.at("sources");
         for name in sources.names() {
             let list = sources.named(name).at("sinks");
-            let options = (0..list.len()).map(|i| SinkOptions {
-                tls: SinkTls::read(&list.item(i), &mut cache),
-                statuses: StatusRules::read(&list.item(i)),
-            });
-            sinks.insert(name.clone(), options.collect());
+            sinks.insert(name.clone(), SinkOptions::read_all(&list, &mut cache));
         }
         let proxy = ProxyConfig::read(&root.at("egress"));
         let brokers = root.texts("egress.brokers").unwrap_or_default();
@@ -112,6 +108,17 @@ impl DeliveryOptions {
     pub(crate) fn of_sink(&self, source: &str, index: usize) -> SinkOptions {
         let options = self.sinks.get(source).and_then(|sinks| sinks.get(index));
         options.cloned().unwrap_or_default()
+    }
+}
+
+impl SinkOptions {
+    /// The options of each sink in a list.
+    pub(in crate::config) fn read_all(list: &Reader<'_>, cache: &mut TlsCache) -> Vec<SinkOptions> {
+        let options = (0..list.len()).map(|i| SinkOptions {
+            tls: SinkTls::read(&list.item(i), cache),
+            statuses: StatusRules::read(&list.item(i)),
+        });
+        options.collect()
     }
 }
 

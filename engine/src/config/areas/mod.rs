@@ -14,6 +14,7 @@ pub(crate) mod endpoint;
 pub mod fleet;
 pub mod http;
 pub mod intake;
+pub(crate) mod lifecycle;
 pub mod node;
 pub(super) mod quarantine;
 pub(crate) mod scheme;
@@ -31,6 +32,7 @@ pub use intake::{
     BackupConfig, IntakeConfig, IntakeType, JetstreamConfig, KafkaConfig, ObjectStoreConfig,
     SaslConfig, SaslMechanism, TlsClientConfig,
 };
+pub use lifecycle::LifecycleConfig;
 pub use node::{Cores, LogConfig, LogFormat, LogLevel, NodeConfig};
 pub use quarantine::QuarantineConfig;
 pub use scheme::CustomVerify;

@@ -11,6 +11,7 @@ use super::delivery::STATUS;
 use super::dispatch::DispatchConfig;
 use super::verify::decode_whsec;
 use crate::config::Secret;
+use crate::config::compat::{self, Compat};
 use crate::config::key::{Key, Unit};
 use crate::config::problem::Fault;
 use crate::config::text;
@@ -175,7 +176,13 @@ impl SinkConfig {
 
 impl HttpSinkConfig {
     fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> HttpSinkConfig {
-        let secrets = decode_whsec(r, "secret", &r.secrets("secret"));
+        let mut secrets = r.secrets("secret");
+        if Compat::read(r) == Compat::Reference {
+            for secret in &mut secrets {
+                *secret = compat::sink_secret(secret.expose_str()).as_str().into();
+            }
+        }
+        let secrets = decode_whsec(r, "secret", &secrets);
         let allow_unsigned = r.boolean("allow_unsigned");
         if secrets.is_empty() && !allow_unsigned && !r.values.faulty(&format!("{}.secret", r.path))
         {

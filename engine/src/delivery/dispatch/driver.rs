@@ -190,10 +190,16 @@ impl<B: Backlog + 'static> Dispatch<B> {
     pub fn set_table(&self, table: Rc<dyn SinkTable>) {
         *self.inner.table.borrow_mut() = table;
         self.inner.labels.borrow_mut().clear();
-        for sink in self.inner.backlog.sinks() {
-            self.inner.learn(sink);
-        }
+        self.inner.learn_all();
         self.inner.wake();
+    }
+
+    /// Applies the current settings of one sink, if it is in use.
+    pub(crate) fn refresh(&self, sink: SinkNo) {
+        if self.inner.scheduler.borrow().sink(sink) != LaneState::Unknown {
+            self.inner.learn(sink);
+            self.inner.wake();
+        }
     }
 
     /// Other bounds from now on (reload).
@@ -290,9 +296,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
 
 async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
     let mut scan_from = Some(0);
-    for sink in inner.backlog.sinks() {
-        inner.learn(sink);
-    }
+    inner.learn_all();
     let mut timer: Option<(u64, LocalFuture<()>)> = None;
     let mut sweep_at = 0;
     while !inner.is_stopping.get() {
@@ -399,6 +403,17 @@ impl<B: Backlog + 'static> Inner<B> {
         if now > seen {
             self.metrics
                 .add(Metric::DispatchBreakerTransitions, now - seen);
+        }
+    }
+
+    /// Applies the current configuration to all sinks, except unused ones that are built on demand.
+    fn learn_all(&self) {
+        for sink in self.backlog.sinks() {
+            let is_unused = self.scheduler.borrow().sink(sink) == LaneState::Unknown;
+            let name = self.backlog.sink_name(sink).filter(|_| is_unused);
+            if !name.is_some_and(|name| self.table.borrow().is_on_demand(&name)) {
+                self.learn(sink);
+            }
         }
     }
 

@@ -70,6 +70,11 @@ pub struct Plan {
 pub trait SinkTable {
     /// The sink of this name; `None` when it is not configured any more.
     fn plan(&self, name: &SinkName) -> Option<Plan>;
+
+    /// Whether the sink's plan is built on demand, and should not be requested before it is needed.
+    fn is_on_demand(&self, _name: &SinkName) -> bool {
+        false
+    }
 }
 
 /// A shard's share of the node's limits when `shards` are at work, of `inflight` deliveries.

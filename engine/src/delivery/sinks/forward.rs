@@ -9,7 +9,7 @@
 //!
 //! Pure; runs on a shard core for every hook and every delivery.
 
-use crate::config::{SourceConfig, VerifyConfig};
+use crate::config::{Compat, SourceConfig, VerifyConfig};
 use crate::syntax::{may_never_go, same_name};
 
 /// Without it the body could not be read: it is kept as received, compressed or not.
@@ -24,6 +24,8 @@ pub struct ForwardRule {
     credential: Option<String>,
     /// `http.prefix`, needed to find the sub-path in a stored path.
     pub(super) prefix: String,
+    /// Selects the values of `x-ankusa-verification`.
+    pub(super) compat: Compat,
 }
 
 impl ForwardRule {
@@ -36,6 +38,7 @@ impl ForwardRule {
     pub fn new(source: &SourceConfig) -> ForwardRule {
         ForwardRule {
             prefix: String::new(),
+            compat: Compat::Native,
             only: source.forward_headers.clone(),
             credential: match &source.verify {
                 VerifyConfig::Bearer { header, .. } => Some(header.clone()),

@@ -42,6 +42,8 @@ impl<'a> Origin<'a> {
 
 /// The rest of `path` after `prefix[/tenant]/source`. A trailing slash alone is not a sub-path.
 fn sub_path<'a>(path: &'a [u8], prefix: &[u8], tenant: &[u8], source: &[u8]) -> Option<&'a [u8]> {
+    // Under `compat: reference`, a managed source is delivered as `tenant.name`.
+    let source = source.rsplit(|byte| *byte == b'.').next()?;
     let after_source = |rest: &'a [u8]| {
         let with_tenant = strip_segment(rest, tenant).and_then(|rest| strip_segment(rest, source));
         with_tenant.or_else(|| strip_segment(rest, source))

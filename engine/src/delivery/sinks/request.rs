@@ -15,7 +15,7 @@ use super::Delivery;
 use super::forward::ForwardRule;
 use super::origin::Origin;
 use super::stamp::Stamp;
-use crate::config::Secret;
+use crate::config::{Compat, Secret};
 use crate::dedupe::idempotency_key;
 use crate::syntax::{may_be_set, same_name};
 
@@ -79,7 +79,15 @@ pub fn request_headers(
         let _ = headers.try_insert(name.clone(), value.clone());
     }
     write_identity(&mut headers, delivery, &stamp.sha256);
-    write_origin(&mut headers, &Origin::of(hook, &forward.prefix));
+    let origin = Origin::of(hook, &forward.prefix);
+    write_origin(&mut headers, &origin);
+    if forward.compat == Compat::Reference {
+        set(
+            &mut headers,
+            "x-ankusa-verification",
+            origin.verification.as_bytes(),
+        );
+    }
     if is_signed {
         set(&mut headers, SIGNED[0], hook.id.to_string().as_bytes());
         set(&mut headers, SIGNED[1], timestamp_s.to_string().as_bytes());

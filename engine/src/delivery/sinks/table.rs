@@ -6,7 +6,7 @@
 //! Runs on a shard core.
 
 use std::cell::Cell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use thiserror::Error;
 
 use super::registry::{self, SinkKey};
 use super::{Delivery, ForwardRule, Sink, SinkContext, SinkError};
-use crate::config::{Config, RetryConfig, SinkKind};
+use crate::config::managed::ManagedSource;
+use crate::config::{Compat, Config, RetryConfig, SinkKind};
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::{
     Attempt, Cause, Outcome, Plan, RetryPolicy, SinkHealth, SinkTable, Target,
@@ -42,6 +43,12 @@ pub struct TableError {
 pub struct CoreSinks {
     /// By tenant, source and name.
     plans: HashMap<SinkKey, Plan>,
+    /// The tenant and name of each source of the file. It hides a managed source of that name.
+    file_sources: HashSet<[Box<[u8]>; 2]>,
+    /// The node's configuration without its sources. Sinks of managed sources are built from it.
+    node: Config,
+    context: SinkContext,
+    concurrency: u32,
 }
 
 impl CoreSinks {
@@ -54,10 +61,55 @@ impl CoreSinks {
         label: impl Fn(&str) -> SinkLabel,
     ) -> Result<CoreSinks, TableError> {
         registry::prune();
+        let plans = CoreSinks::plans(config, context, concurrency, label, None)?;
+        let sources = plans
+            .keys()
+            .map(|[tenant, source, _]| [tenant.clone(), source.clone()]);
+        Ok(CoreSinks {
+            file_sources: sources.collect(),
+            plans,
+            node: config.without_sources(),
+            context: context.clone(),
+            concurrency,
+        })
+    }
+
+    fn managed_source(&self, name: &SinkName) -> Option<Arc<ManagedSource>> {
+        let source = self.node.managed.get(&name.tenant, &name.source)?;
+        let is_hidden = self
+            .file_sources
+            .contains(&[name.tenant.clone(), name.source.clone()]);
+        (!is_hidden).then_some(source)
+    }
+
+    /// Builds the sinks of a managed source. Dispatch keeps the one it asked for.
+    fn managed_plans(&self, source: &ManagedSource) -> Option<HashMap<SinkKey, Plan>> {
+        let (config, tenant) = (source.to_config(&self.node), source.tenant());
+        let alias =
+            (config.compat == Compat::Reference).then(|| format!("{tenant}.{}", source.name()));
+        CoreSinks::plans(
+            &config,
+            &self.context,
+            self.concurrency,
+            |_| SinkLabel::default(),
+            alias,
+        )
+        .inspect_err(|error| tracing::error!(tenant, %error, "cannot use a managed source"))
+        .ok()
+    }
+
+    fn plans(
+        config: &Config,
+        context: &SinkContext,
+        concurrency: u32,
+        label: impl Fn(&str) -> SinkLabel,
+        source_alias: Option<String>,
+    ) -> Result<HashMap<SinkKey, Plan>, TableError> {
         let mut plans = HashMap::new();
         for source in &config.sources {
             let mut forward = ForwardRule::new(source);
             forward.prefix.clone_from(&config.http.prefix);
+            forward.compat = config.compat;
             for (index, sink) in source.sinks.iter().enumerate() {
                 let built = Sink::with_rule(forward.clone(), sink, context);
                 let mut built = built.map_err(|error| TableError {
@@ -82,6 +134,7 @@ impl CoreSinks {
                 let plan = Plan {
                     target: Rc::new(NamedSink {
                         source: source.name.clone(),
+                        source_alias: source_alias.clone(),
                         name: sink.name.clone(),
                         health: registry::health(&key),
                         fingerprint,
@@ -97,14 +150,22 @@ impl CoreSinks {
                 plans.insert(key, plan);
             }
         }
-        Ok(CoreSinks { plans })
+        Ok(plans)
     }
 }
 
 impl SinkTable for CoreSinks {
     fn plan(&self, name: &SinkName) -> Option<Plan> {
         let key = [name.tenant.clone(), name.source.clone(), name.name.clone()];
-        self.plans.get(&key).cloned()
+        let managed = || {
+            self.managed_plans(&*self.managed_source(name)?)?
+                .remove(&key)
+        };
+        self.plans.get(&key).cloned().or_else(managed)
+    }
+
+    fn is_on_demand(&self, name: &SinkName) -> bool {
+        self.managed_source(name).is_some()
     }
 }
 
@@ -124,6 +185,8 @@ fn retry_policy(config: &RetryConfig) -> RetryPolicy {
 /// A sink with its identity. Logs failed attempts with the hook id.
 struct NamedSink {
     source: String,
+    /// The source name that the consumer sees, if it differs.
+    source_alias: Option<String>,
     name: String,
     sink: Sink,
     health: Arc<SinkHealth>,
@@ -147,10 +210,13 @@ impl Target for NamedSink {
                     };
                 }
             };
-            let delivery = Delivery {
+            let mut delivery = Delivery {
                 hook,
                 replay_id: replay_id.as_deref(),
             };
+            if let Some(alias) = &self.source_alias {
+                delivery.hook.source = alias.as_bytes();
+            }
             let (outcome, error) = match &self.sink {
                 Sink::Http(http) => http.deliver_with_error(&delivery).await,
                 Sink::Broker(broker) => broker.deliver(&delivery).await,

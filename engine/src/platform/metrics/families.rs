@@ -386,6 +386,8 @@ families! {
         "Failed backups in each store.";
     LogLinesDropped "ankusa_log_lines_dropped_total" Counter, [], false,
         "Log lines dropped because standard error was not read fast enough.";
+    LifecyclePending "ankusa_lifecycle_pending_events" GaugeMax(Whole), [], false,
+        "Lifecycle events that the slowest lifecycle sink has not confirmed.";
     ConfigReloadFailed "ankusa_config_reload_failed" GaugeMax(Whole), [], false,
         "1 if the last configuration reload was refused and the old configuration is still in effect.";
     ProcessResidentMemory "ankusa_process_resident_memory_bytes" GaugeMax(Whole), [], false,

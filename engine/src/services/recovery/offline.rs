@@ -36,6 +36,7 @@ use crate::platform::exit::Exit;
 use crate::platform::logging::{LineFormat, Log};
 use crate::platform::metrics::{MetricsConfig, Registry};
 use crate::platform::runtime::{CoreHost, spawn_core};
+use crate::services::managed;
 use crate::services::takeover::{PrefixClient, Survey};
 use crate::shard::home::node_state;
 use crate::shard::observe::CoreObserver;
@@ -194,6 +195,9 @@ async fn dry(
             None => (State::new(0), Seq(1)),
         });
     }
+    if let Some((state, _)) = shards.first() {
+        managed::load(config, state);
+    }
     let today = today(config, facts, &host);
     let sleeper = Rc::clone(&host);
     let sleep = Box::new(move |time| sleeper.sleep(time));
@@ -266,6 +270,9 @@ async fn real(
         let (shard, found) = core.open_or_heal(&keeper, ShardId(number)).await?;
         shards.push(shard);
         healing.extend(found);
+    }
+    if let Some(shard) = shards.first() {
+        managed::load(config, &shard.store.state());
     }
     let mut options = asked(config, intake, request, facts.shards);
     if !healing.is_empty() {

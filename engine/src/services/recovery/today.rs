@@ -8,7 +8,7 @@ use std::rc::Rc;
 use ankusa_recovery::{SourceToday, Today};
 use ankusa_wal::{DedupeRow, Host};
 
-use crate::config::Config;
+use crate::config::{Config, ManagedSources};
 use crate::dedupe::dedupe_hash;
 
 /// Takes dedupe rows that became durable.
@@ -17,13 +17,14 @@ pub type Remember = Box<dyn Fn(&[DedupeRow])>;
 /// Tenant and name.
 type SourceName = (Box<[u8]>, Box<[u8]>);
 
-/// The sources of a configuration.
+/// The sources of the configuration file and the managed sources.
 pub struct ConfigToday {
     sources: HashMap<SourceName, SourceToday>,
+    managed: ManagedSources,
+    archive: bool,
     hash_key: [u8; 16],
     host: Rc<dyn Host>,
     remember: Remember,
-    archive: bool,
 }
 
 impl ConfigToday {
@@ -48,10 +49,11 @@ impl ConfigToday {
         });
         ConfigToday {
             sources: sources.collect(),
+            managed: config.managed.clone(),
+            archive: config.archive.enabled,
             hash_key,
             host,
             remember,
-            archive: config.archive.enabled,
         }
     }
 }
@@ -59,7 +61,17 @@ impl ConfigToday {
 impl Today for ConfigToday {
     fn source(&self, tenant: &[u8], source: &[u8]) -> Option<SourceToday> {
         // NOTE: asked once per source and shard, so that the key may be made anew.
-        self.sources.get(&(tenant.into(), source.into())).cloned()
+        let in_file = self.sources.get(&(tenant.into(), source.into())).cloned();
+        in_file.or_else(|| {
+            let source = self.managed.get(tenant, source)?;
+            Some(SourceToday {
+                sinks: source
+                    .sink_names()
+                    .map(|sink| sink.as_bytes().into())
+                    .collect(),
+                archive: self.archive,
+            })
+        })
     }
 
     fn dedupe_hash(&self, tenant: &[u8], source: &[u8], key: &[u8]) -> [u8; 16] {

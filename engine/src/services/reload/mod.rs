@@ -137,6 +137,8 @@ fn merge(old: &Config, mut new: Config, diff: &Diff) -> Config {
     new.intake.clone_from(&old.intake);
     new.archive = old.archive.with_keys_of(&new.archive);
     new.backup = old.backup.with_keys_of(&new.backup);
+    new.managed.inherit(&old.managed);
+    super::managed::warn_of_hidden_sources(&new);
     let keeps = |path: &String| diff.restart.contains(path);
     new.effective.retain(|entry| !keeps(&entry.path));
     let kept = old.effective.iter().filter(|entry| keeps(&entry.path));
@@ -177,6 +179,7 @@ pub(crate) fn source_table(core: &Rc<Core>, config: &Config) -> Result<SourceTab
         None => Ok(ankusa_wal::SinkNo(0)),
     })?;
     sources.set_fetch(core.provider_fetch(config));
+    super::managed::attach(core, config, &sources);
     Ok(sources)
 }
 

@@ -1,0 +1,278 @@
+//! `POST`, `PUT` and `DELETE` below `/v1/tenants/{t}/sources`: changes to managed sources.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_net::types::{HeaderValue, Request, StatusCode};
+use ankusa_net::web::Peer;
+use ankusa_wal::{Host, TaskClass};
+use bytes::Bytes;
+use futures_channel::oneshot;
+use futures_lite::FutureExt;
+use serde_json::{Map, Value, json};
+
+use super::Admin;
+use super::audit::{self, Order, Who};
+use super::input::{self, Query, invalid};
+use super::reply::{self, Refused, Reply};
+use super::routes::{Action, Route};
+use crate::commit::rows::Batch;
+use crate::config::Config;
+use crate::config::managed::{InvalidSource, ManagedSource};
+use crate::services::lifecycle;
+use crate::services::managed::{self, Change, ChangeError};
+
+/// The members of a request body.
+pub(super) const MEMBERS: &[&str] = &[
+    "name",
+    "provider",
+    "secret",
+    "public_key",
+    "verify_token",
+    "webhook_id",
+    "topic_arn",
+    "public_url",
+    "max_body_bytes",
+    "sub_paths",
+    "response",
+    "handshakes",
+    "verify",
+    "on_verify_failure",
+    "dedupe",
+    "forward_headers",
+    "retry",
+    "sinks",
+];
+
+/// The limit of managed sources on a node.
+const SOURCES_MAX: usize = 20_000;
+/// The timeout of a request, including the wait for earlier changes.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Admin {
+    /// Creates, replaces or deletes a source. Concurrent requests wait for each other.
+    pub(super) async fn change_source(
+        &self,
+        request: &Request<Bytes>,
+        route: &Route,
+        names: &[&str],
+        query: &Query<'_>,
+    ) -> Result<Reply, Refused> {
+        if !self.core.is_serving() {
+            return Err(Refused::unavailable("starting"));
+        }
+        let timeout = async {
+            self.core.host.sleep(TIMEOUT).await;
+            Err(Refused::unavailable("store_unavailable"))
+        };
+        self.run_change(request, route, names, query)
+            .or(timeout)
+            .await
+    }
+
+    async fn run_change(
+        &self,
+        request: &Request<Bytes>,
+        route: &Route,
+        names: &[&str],
+        query: &Query<'_>,
+    ) -> Result<Reply, Refused> {
+        let core = &self.core;
+        let lock = Arc::clone(&self.sources_lock).lock_owned().await;
+        let config = Arc::clone(&core.config.borrow());
+        if !config.managed.is_writable {
+            let message = "set source_store.type: persistent to manage sources over the API";
+            return Err(conflict("source_store_read_only", message));
+        }
+        let (name, settings) = read_body(request, route, names.get(1).copied())?;
+        let tenant = names.first().copied().unwrap_or_default();
+        let change = plan(&config, route.action, tenant, name, &settings)?;
+        let is_forced = match query.get("deliveries") {
+            None => false,
+            Some("dead_letter") => true,
+            Some(_) => return Err(invalid("deliveries")),
+        };
+        // The deliveries of a hidden source belong to the source of the file.
+        if let (Some(old), None, false) = (&change.old, &change.new, is_forced)
+            && config.file_source(tenant, &change.name).is_none()
+        {
+            let counts = managed::deliveries(core, Arc::clone(old)).await;
+            let (waiting, in_flight) = counts.map_err(ChangeError::from)?;
+            if waiting > 0 {
+                return Ok(has_deliveries(waiting, in_flight));
+            }
+        }
+        let (batch, reply) = self.records_and_reply(request, &config, &change)?;
+        // The change runs in its own task, so that it completes if the client disconnects.
+        let (done, result) = oneshot::channel();
+        let task_core = Rc::clone(core);
+        core.host.start(TaskClass::Dispatch, async move {
+            let _ = done.send(managed::apply(&task_core, change, settings, batch).await);
+            drop(lock);
+        });
+        result
+            .await
+            .map_err(|_| Refused::unavailable("store_unavailable"))??;
+        Ok(reply)
+    }
+
+    /// The audit record and lifecycle event of a change, and the response if it succeeds.
+    fn records_and_reply(
+        &self,
+        request: &Request<Bytes>,
+        config: &Config,
+        change: &Change,
+    ) -> Result<(Batch, Reply), Refused> {
+        let core = &self.core;
+        let (action, verb, status, source) = match (&change.old, &change.new) {
+            (None, Some(new)) => ("source.create", "created", StatusCode::CREATED, new),
+            (Some(_), Some(new)) => ("source.update", "updated", StatusCode::OK, new),
+            (Some(old), None) => ("source.delete", "deleted", StatusCode::NO_CONTENT, old),
+            (None, None) => return Err(Refused::not_found()),
+        };
+        let peer = request.extensions().get::<Peer>().map(|peer| peer.0.ip());
+        let who = Who::of(
+            peer,
+            request.headers(),
+            config.admin.token.is_some(),
+            core.host.random(),
+        );
+        let summary = |source: &Arc<ManagedSource>| json!({ "revision": source.revision, "sinks": source.sink_names().collect::<Vec<_>>() });
+        let order = Order {
+            action,
+            tenant: Some(change.tenant.clone()),
+            resource: format!("sources/{}", change.name),
+            before: change.old.as_ref().map(summary),
+            after: change.new.as_ref().map_or_else(|| json!({}), summary),
+        };
+        let (home, view) = (audit::home(core)?, source.view(config));
+        let event = lifecycle::source_event(
+            &*core.host,
+            config,
+            &home.store.state(),
+            verb,
+            who.actor,
+            &view,
+        )
+        .map_err(|full| {
+            Refused::unavailable("lifecycle_backlog").with("message", full.to_string())
+        })?;
+        let mut batch = Batch::default();
+        batch.record(self.trail.success_record(core, &who, &order)?);
+        if let Some(event) = event {
+            batch.record(event);
+        }
+        let mut reply = match status {
+            StatusCode::NO_CONTENT => reply::text(status, "application/json", String::new()),
+            _ => reply::json_with(status, &view),
+        };
+        let location = format!("/v1/tenants/{}/{}", change.tenant, order.resource);
+        if let (StatusCode::CREATED, Ok(location)) = (status, HeaderValue::from_str(&location)) {
+            reply.headers_mut().insert("location", location);
+        }
+        Ok((batch, reply))
+    }
+}
+
+/// The name and the settings of the source in a request.
+fn read_body(
+    request: &Request<Bytes>,
+    route: &Route,
+    name_in_path: Option<&str>,
+) -> Result<(String, Value), Refused> {
+    let content_type = request
+        .headers()
+        .get("content-type")
+        .map(HeaderValue::as_bytes);
+    let mut body = match route.action {
+        Action::SourceDelete if request.body().is_empty() => Map::new(),
+        Action::SourceDelete => return Err(Refused::bad("unexpected_body")),
+        _ => input::object(content_type, request.body(), route.body)?,
+    };
+    let name = match (input::name_of(&body, "name"), name_in_path) {
+        (Ok(Some(name)), path) if path.is_none_or(|path| path == name) => Ok(name),
+        (Ok(None), Some(path)) => Ok(path.to_owned()),
+        (_, Some(_)) => Err("must equal the name in the path"),
+        (_, None) => Err("must have 1 to 64 letters, digits, _ or -"),
+    };
+    body.shift_remove("name");
+    Ok((
+        name.map_err(|reason| InvalidSource::new("name", reason))?,
+        Value::Object(body),
+    ))
+}
+
+/// Decides whether a change is allowed.
+fn plan(
+    config: &Config,
+    action: Action,
+    tenant: &str,
+    name: String,
+    settings: &Value,
+) -> Result<Change, Refused> {
+    const IN_FILE: &str = "a source in the configuration file has this path";
+    let old = config.managed.get(tenant, &name);
+    let is_in_file = config.file_has_path(tenant, &name);
+    match (action, old.is_some()) {
+        (Action::SourceCreate, true) => {
+            Err(conflict("source_exists", "use PUT to replace the source"))
+        }
+        (Action::SourceCreate, _) if is_in_file => Err(conflict("source_exists", IN_FILE)),
+        (Action::SourceCreate, _) if config.managed.count() >= SOURCES_MAX => Err(conflict(
+            "too_many_sources",
+            format!("the limit is {SOURCES_MAX} managed sources"),
+        )),
+        (Action::SourceCreate, _) | (Action::SourceDelete, true) => Ok(()),
+        _ if is_in_file => Err(conflict("source_store_read_only", IN_FILE)),
+        (_, true) => Ok(()),
+        (_, false) => Err(Refused::new(StatusCode::NOT_FOUND, "unknown_source")),
+    }?;
+    let mut new = None;
+    if action != Action::SourceDelete {
+        let revision = old.as_ref().map_or(1, |old| old.revision + 1);
+        let source = ManagedSource::parse(tenant, &name, revision, settings)?;
+        managed::validate(&source, config)?;
+        new = Some(Arc::new(source));
+    }
+    Ok(Change {
+        tenant: tenant.into(),
+        name,
+        old,
+        new,
+    })
+}
+
+fn conflict(word: &'static str, message: impl Into<String>) -> Refused {
+    Refused::new(StatusCode::CONFLICT, word).with("message", message)
+}
+
+fn has_deliveries(waiting: u64, in_flight: u64) -> Reply {
+    let body = json!({
+        "error": "source_has_deliveries",
+        "message": "wait for the deliveries, or add ?deliveries=dead_letter",
+        "pending": waiting.saturating_sub(in_flight),
+        "inflight": in_flight,
+    });
+    reply::json_with(StatusCode::CONFLICT, &body)
+}
+
+impl From<InvalidSource> for Refused {
+    fn from(fault: InvalidSource) -> Refused {
+        Refused::bad("invalid_source")
+            .with("key", &fault.key)
+            .with("message", fault.to_string())
+    }
+}
+
+impl From<ChangeError> for Refused {
+    fn from(error: ChangeError) -> Refused {
+        match error {
+            ChangeError::TooManySinks => conflict("too_many_sinks", error.to_string()),
+            ChangeError::Store(error) => error.into(),
+            ChangeError::Core(error) => {
+                Refused::unavailable("core_unavailable").with("reason", error.to_string())
+            }
+        }
+    }
+}

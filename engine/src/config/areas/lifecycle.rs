@@ -1,0 +1,38 @@
+//! `lifecycle.sinks`: where lifecycle events are delivered. Its items have the keys of a source's sinks.
+
+use super::delivery::SinkOptions;
+use super::{DispatchConfig, SourceConfig};
+use crate::config::Config;
+use crate::config::key::Key;
+use crate::config::values::Reader;
+
+/// The source of every lifecycle event. No other source name can contain a colon.
+pub(crate) const SOURCE: &str = "ankusa:lifecycle";
+/// The tenant of every lifecycle event.
+pub(crate) const TENANT: &str = "default";
+
+pub(in crate::config) const KEYS: &[Key] = &[
+    Key::list("lifecycle.sinks", 0, 8, "The destinations of [lifecycle events](lifecycle-events.md). Each has the keys of `sources.<name>.sinks[]`.").live(),
+];
+
+/// `lifecycle.*`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LifecycleConfig {
+    /// A source that holds the sinks and receives no requests.
+    pub(crate) source: SourceConfig,
+    options: Vec<SinkOptions>,
+}
+
+impl LifecycleConfig {
+    pub(in crate::config) fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> LifecycleConfig {
+        let mut source = SourceConfig::read(r, SOURCE, dispatch);
+        source.tenant = TENANT.into();
+        let options = SinkOptions::read_all(&r.at("sinks"), &mut Default::default());
+        LifecycleConfig { source, options }
+    }
+
+    /// A copy of `node` whose only sinks are the lifecycle sinks.
+    pub(crate) fn to_config(&self, node: &Config) -> Config {
+        node.with_source(self.source.clone(), self.options.clone())
+    }
+}

@@ -1,0 +1,288 @@
+//! Validates the JSON settings of a managed source with the rules of the configuration file.
+//!
+//! Parsing does not depend on the file, so no edit of the file can invalidate a stored source.
+//! Rules that do depend on it are checked when a source is written. Pure: reads no file and no
+//! environment variable.
+
+use std::sync::LazyLock;
+
+use serde_json::{Value, json};
+
+use crate::config::delivery::SinkOptions;
+use crate::config::key::Kind;
+use crate::config::not_built::NOT_BUILT;
+use crate::config::tree::{Node, NodeData};
+use crate::config::values::{Reader, Values};
+use crate::config::{
+    At, Config, DispatchConfig, EndpointConfig, Env, RetryConfig, SinkConfig, SinkKind,
+    SourceConfig, effective, providers, table, text, walk, warnings,
+};
+
+/// The size limit of a source's settings, as compact JSON.
+const SETTINGS_BYTES_MAX: usize = 16 * 1024;
+
+/// The placeholder for a value that the source inherits from `dispatch`.
+const INHERITED: u64 = u64::MAX;
+
+/// What sources are parsed with. [`ManagedSource::resolve`] replaces the placeholders.
+static PLACEHOLDERS: LazyLock<DispatchConfig> = LazyLock::new(|| {
+    let mut dispatch = DispatchConfig::read(&Reader::new(&Values::default()).at("dispatch"));
+    dispatch.attempt_timeout_ms = INHERITED;
+    dispatch.retry.base_ms = INHERITED;
+    dispatch.retry.max_ms = INHERITED;
+    dispatch.retry.max_attempts = u32::MAX;
+    dispatch
+});
+
+/// The first fault in a source's settings. It never contains a secret.
+#[derive(Debug, thiserror::Error)]
+#[error("{key}: {reason}")]
+pub(crate) struct InvalidSource {
+    /// The path within the settings, such as `sinks[0].url`.
+    pub(crate) key: String,
+    reason: String,
+}
+
+impl InvalidSource {
+    pub(crate) fn new(key: impl Into<String>, reason: impl ToString) -> InvalidSource {
+        InvalidSource {
+            key: key.into(),
+            reason: reason.to_string(),
+        }
+    }
+}
+
+/// One revision of a managed source.
+pub(crate) struct ManagedSource {
+    /// 1 at creation, and 1 more with each update.
+    pub(crate) revision: u64,
+    source: SourceConfig,
+    inherits_jitter: bool,
+    endpoint: EndpointConfig,
+    sink_options: Vec<SinkOptions>,
+    /// JSON text, which takes far less memory than a `Value`.
+    redacted: String,
+}
+
+impl ManagedSource {
+    /// Parses `settings`, an object with the keys of `sources.<name>`.
+    pub(crate) fn parse(
+        tenant: &str,
+        name: &str,
+        revision: u64,
+        settings: &Value,
+    ) -> Result<ManagedSource, InvalidSource> {
+        if settings.to_string().len() > SETTINGS_BYTES_MAX {
+            let reason = format!("must not be larger than {SETTINGS_BYTES_MAX} bytes");
+            return Err(InvalidSource::new("settings", reason));
+        }
+        // IMPORTANT: before the settings are read, because reading opens the files that they name.
+        refuse_files(settings, "sources.*", "")?;
+        let (env, prefix) = (Env::literal(), format!("sources.{name}."));
+        let mut root = to_node(&json!({ "sources": { name: settings } }));
+        let mut problems = providers::expand_all(&mut root, &env);
+        let values = walk::walk(&root, &env, NOT_BUILT);
+        let r = Reader::new(&values).at("sources").named(name);
+        let mut source = SourceConfig::read(&r, name, &PLACEHOLDERS);
+        source.tenant = tenant.into();
+        let endpoint = EndpointConfig::read(&r, &source.verify);
+        let sink_options = SinkOptions::read_all(&r.at("sinks"), &mut Default::default());
+        problems.extend(values.problems.take());
+        if let Some(problem) = problems.first() {
+            let key = problem.path.strip_prefix(&prefix).unwrap_or("settings");
+            return Err(InvalidSource::new(key, &problem.fault));
+        }
+        // The file may omit sinks while the archive is enabled, but that can change later.
+        if source.sinks.is_empty() {
+            return Err(InvalidSource::new("sinks", "must have at least one sink"));
+        }
+        let mut entries = Vec::new();
+        effective::below(&values, &r.pattern, &r.path, &mut entries);
+        Ok(ManagedSource {
+            revision,
+            source,
+            inherits_jitter: !r.has("retry.jitter"),
+            endpoint,
+            sink_options,
+            redacted: effective::explicit(&entries, &prefix).to_string(),
+        })
+    }
+
+    /// Checks the rules that depend on the configuration file.
+    pub(crate) fn check(&self, config: &Config) -> Result<(), InvalidSource> {
+        let (body_max, body_key) = config.largest_body();
+        if self
+            .endpoint
+            .max_body_bytes
+            .is_some_and(|bytes| bytes > body_max)
+        {
+            let reason = format!("must not exceed {body_key} ({body_max} bytes)");
+            return Err(InvalidSource::new("max_body_bytes", reason));
+        }
+        let source = self.resolve(&config.dispatch);
+        let RetryConfig {
+            base_ms, max_ms, ..
+        } = source.retry;
+        if max_ms < base_ms {
+            let reason = format!("{max_ms} ms is below retry.base_ms ({base_ms} ms)");
+            return Err(InvalidSource::new("retry.max_ms", reason));
+        }
+        for (i, sink) in source.sinks.iter().enumerate() {
+            if let Some((key, reason)) = sink_fault(sink, config) {
+                return Err(InvalidSource::new(format!("sinks[{i}].{key}"), reason));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn tenant(&self) -> &str {
+        &self.source.tenant
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.source.name
+    }
+
+    pub(crate) fn sink_names(&self) -> impl Iterator<Item = &str> {
+        self.source.sinks.iter().map(|sink| sink.name.as_str())
+    }
+
+    pub(super) fn ttl_seconds(&self) -> u32 {
+        self.source
+            .dedupe
+            .as_ref()
+            .map_or(0, |dedupe| dedupe.ttl_seconds)
+    }
+
+    /// The source as the admin API and lifecycle events show it, without secrets.
+    pub(crate) fn view(&self, config: &Config) -> Value {
+        let settings = serde_json::from_str(&self.redacted).unwrap_or_default();
+        config.source_view(&self.source, Some(self.revision), settings)
+    }
+
+    /// The source with the defaults of `dispatch` filled in.
+    pub(crate) fn resolve(&self, dispatch: &DispatchConfig) -> SourceConfig {
+        let inherit = |value: &mut u64, default: u64| {
+            if *value == INHERITED {
+                *value = default;
+            }
+        };
+        let mut source = self.source.clone();
+        inherit(&mut source.retry.base_ms, dispatch.retry.base_ms);
+        inherit(&mut source.retry.max_ms, dispatch.retry.max_ms);
+        if source.retry.max_attempts == u32::MAX {
+            source.retry.max_attempts = dispatch.retry.max_attempts;
+        }
+        if self.inherits_jitter {
+            source.retry.jitter = dispatch.retry.jitter;
+        }
+        for sink in &mut source.sinks {
+            match &mut sink.kind {
+                SinkKind::Http(http) => inherit(&mut http.timeout_ms, dispatch.attempt_timeout_ms),
+                SinkKind::Broker(broker) => broker.limit_timeout(dispatch.attempt_timeout_ms),
+                SinkKind::File { .. } | SinkKind::Log => {}
+            }
+        }
+        source
+    }
+
+    /// A copy of `node` with this as its only source, so that the code for the file's sources can
+    /// build its verifier and sinks.
+    pub(crate) fn to_config(&self, node: &Config) -> Config {
+        let mut source = self.resolve(&node.dispatch);
+        for sink in &mut source.sinks {
+            // The address may have been removed from `egress.brokers` since the source was stored.
+            sink.paused = sink.paused || node.delivery.unlisted_broker(sink).is_some();
+        }
+        let mut config = node.with_source(source, self.sink_options.clone());
+        config
+            .endpoints
+            .insert(self.name().into(), self.endpoint.clone());
+        config
+    }
+}
+
+impl Config {
+    /// A source as the admin API lists it. A source of the file has no revision.
+    pub(crate) fn source_view(
+        &self,
+        source: &SourceConfig,
+        revision: Option<u64>,
+        settings: Value,
+    ) -> Value {
+        let sinks: Vec<&str> = source.sinks.iter().map(|sink| sink.name.as_str()).collect();
+        json!({
+            "source": source.name,
+            "tenant": source.tenant,
+            "sinks": sinks,
+            "managed": revision.is_some(),
+            "revision": revision,
+            "ingest_path": format!("{}/{}/{}", self.http.prefix, source.tenant, source.name),
+            "settings": settings,
+        })
+    }
+}
+
+/// The key and the reason for which the node's configuration does not allow a sink.
+fn sink_fault(sink: &SinkConfig, config: &Config) -> Option<(&'static str, String)> {
+    let timeout_ms = config.dispatch.attempt_timeout_ms;
+    match &sink.kind {
+        SinkKind::Http(http) if http.timeout_ms > timeout_ms => Some((
+            "timeout_ms",
+            format!("must not exceed dispatch.attempt_timeout_ms ({timeout_ms} ms)"),
+        )),
+        SinkKind::Http(http) => Some(("url", warnings::closed(&http.url, &config.egress)?)),
+        SinkKind::Log => None,
+        SinkKind::Broker(broker) => Some((
+            if broker.type_name() == "kafka" {
+                "brokers"
+            } else {
+                "servers"
+            },
+            format!(
+                "{} is not in egress.brokers",
+                config.delivery.unlisted_broker(sink)?
+            ),
+        )),
+        SinkKind::File { .. } => Some(("type", "is allowed only in the configuration file".into())),
+    }
+}
+
+/// Refuses every key whose value is a file path. `pattern` is the path of `value` in the key table.
+fn refuse_files(value: &Value, pattern: &str, path: &str) -> Result<(), InvalidSource> {
+    match (table::row(pattern).map(|key| key.kind), value) {
+        (Some(Kind::Text(rule) | Kind::Texts(rule)), _) if std::ptr::eq(rule, &text::PATH) => {
+            Err(InvalidSource::new(
+                path,
+                "file paths are allowed only in the configuration file",
+            ))
+        }
+        (_, Value::Object(members)) => members.iter().try_for_each(|(name, member)| {
+            refuse_files(
+                member,
+                &table::join(pattern, name),
+                &table::join(path, name),
+            )
+        }),
+        (_, Value::Array(items)) => items.iter().enumerate().try_for_each(|(i, item)| {
+            refuse_files(item, &table::item(pattern), &format!("{path}[{i}]"))
+        }),
+        (Some(Kind::Map(Some(name))), _) => refuse_files(value, &table::join(pattern, name), path),
+        _ => Ok(()),
+    }
+}
+
+fn to_node(value: &Value) -> Node {
+    let at = At::default();
+    let data = match value {
+        Value::Null => NodeData::Null,
+        Value::String(text) => NodeData::Scalar(text.clone()),
+        Value::Bool(_) | Value::Number(_) => NodeData::Scalar(value.to_string()),
+        Value::Array(items) => NodeData::List(items.iter().map(to_node).collect()),
+        Value::Object(members) => {
+            let entry = |(name, member): (&String, &Value)| (name.clone(), at, to_node(member));
+            NodeData::Map(members.iter().map(entry).collect())
+        }
+    };
+    Node { at, data }
+}

@@ -1,0 +1,194 @@
+//! The catalog of the sources that are managed over the admin API.
+//!
+//! The catalog belongs to the node: all copies of its [`Config`] share it, and a reload keeps it.
+//! Cores cache what they build from it, so a hook for a known source takes no lock.
+
+mod definition;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+pub(crate) use definition::{InvalidSource, ManagedSource};
+
+use super::delivery::SinkOptions;
+use super::key::Key;
+use super::values::Reader;
+use super::{Config, SourceConfig};
+
+pub(super) const KEYS: &[Key] = &[
+    Key::word("source_store.type", &["static", "persistent"], "`persistent` allows [managed sources](managed-sources.md) to be created, changed and deleted over the admin API. Under `static`, existing ones keep working and are read-only.").or("static").live(),
+];
+
+/// By `tenant/name`.
+type Entries = BTreeMap<String, Arc<ManagedSource>>;
+
+#[derive(Default)]
+struct Catalog {
+    entries: RwLock<Entries>,
+    /// The number of entries, readable without the lock.
+    count: AtomicUsize,
+    longest_ttl_s: AtomicU32,
+    is_loaded: AtomicBool,
+}
+
+/// `source_store.*`, and the node's managed sources.
+#[derive(Clone, Default)]
+pub struct ManagedSources {
+    pub(crate) is_writable: bool,
+    catalog: Arc<Catalog>,
+}
+
+impl PartialEq for ManagedSources {
+    fn eq(&self, other: &ManagedSources) -> bool {
+        self.is_writable == other.is_writable
+    }
+}
+
+impl std::fmt::Debug for ManagedSources {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} managed sources", self.count())
+    }
+}
+
+/// The key of a source in the catalog and in the store, and its path below `http.prefix`.
+pub(crate) fn key(tenant: &str, name: &str) -> String {
+    format!("{tenant}/{name}")
+}
+
+impl ManagedSources {
+    pub(super) fn read(root: &Reader<'_>) -> ManagedSources {
+        ManagedSources {
+            is_writable: root.text("source_store.type") == "persistent",
+            catalog: Arc::default(),
+        }
+    }
+
+    /// Takes over the catalog of the configuration that a reload replaces.
+    pub(crate) fn inherit(&mut self, old: &ManagedSources) {
+        self.catalog = Arc::clone(&old.catalog);
+    }
+
+    fn entries(&self) -> RwLockReadGuard<'_, Entries> {
+        self.catalog
+            .entries
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.catalog.count.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn get(
+        &self,
+        tenant: impl AsRef<[u8]>,
+        name: impl AsRef<[u8]>,
+    ) -> Option<Arc<ManagedSource>> {
+        if self.count() == 0 {
+            return None;
+        }
+        let tenant = str::from_utf8(tenant.as_ref()).ok()?;
+        let key = key(tenant, str::from_utf8(name.as_ref()).ok()?);
+        self.entries().get(&key).cloned()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<ManagedSource>> {
+        self.entries().values().cloned().collect()
+    }
+
+    /// Up to `limit` sources of a tenant whose names sort after `after`.
+    pub(crate) fn page(&self, tenant: &str, after: &str, limit: usize) -> Vec<Arc<ManagedSource>> {
+        self.entries()
+            .range((Bound::Excluded(key(tenant, after)), Bound::Unbounded))
+            .map(|(_, source)| Arc::clone(source))
+            .take_while(|source| source.tenant() == tenant)
+            .take(limit)
+            .collect()
+    }
+
+    /// Adds or replaces a source, or removes it if `source` is `None`.
+    pub(crate) fn set(&self, key: String, source: Option<Arc<ManagedSource>>) {
+        let catalog = &self.catalog;
+        let mut entries = catalog
+            .entries
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        match source {
+            Some(source) => {
+                catalog
+                    .longest_ttl_s
+                    .fetch_max(source.ttl_seconds(), Ordering::Relaxed);
+                entries.insert(key, source)
+            }
+            None => entries.remove(&key),
+        };
+        catalog.count.store(entries.len(), Ordering::Release);
+    }
+
+    /// Whether the stored sources have been read since the node started.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.catalog.is_loaded.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_loaded(&self) {
+        self.catalog.is_loaded.store(true, Ordering::Release);
+    }
+}
+
+impl Config {
+    /// A source of the configuration file.
+    pub(crate) fn file_source(&self, tenant: &str, name: &str) -> Option<&SourceConfig> {
+        let mut sources = self.sources.iter();
+        sources.find(|source| source.tenant == tenant && source.name == name)
+    }
+
+    /// A source of the file, or else a managed source.
+    pub(crate) fn find_source(&self, tenant: &str, name: &str) -> Option<SourceConfig> {
+        let managed = || Some(self.managed.get(tenant, name)?.resolve(&self.dispatch));
+        self.file_source(tenant, name).cloned().or_else(managed)
+    }
+
+    /// Whether a source of the file receives the requests for `tenant/name`.
+    pub(crate) fn file_has_path(&self, tenant: &str, name: &str) -> bool {
+        let is_sub_path = self.http.routing == super::Routing::Path
+            && self
+                .endpoints
+                .get(tenant)
+                .is_some_and(|endpoint| endpoint.sub_paths);
+        is_sub_path || self.file_source(tenant, name).is_some()
+    }
+
+    /// The longest dedupe TTL of the file's sources and of all managed sources since startup.
+    pub(crate) fn longest_ttl_seconds(&self) -> u32 {
+        let managed = self.managed.catalog.longest_ttl_s.load(Ordering::Relaxed);
+        let dedupes = self
+            .sources
+            .iter()
+            .filter_map(|source| source.dedupe.as_ref());
+        dedupes
+            .map(|dedupe| dedupe.ttl_seconds)
+            .fold(managed, u32::max)
+    }
+
+    /// A copy without the file's sources, which is cheap to copy again.
+    pub(crate) fn without_sources(&self) -> Config {
+        let mut config = self.clone();
+        config.sources = Vec::new();
+        config.effective = Vec::new();
+        config.endpoints.clear();
+        config.delivery.sinks = Default::default();
+        config
+    }
+
+    /// A copy with `source` as its only source.
+    pub(super) fn with_source(&self, source: SourceConfig, options: Vec<SinkOptions>) -> Config {
+        let mut config = self.without_sources();
+        config.delivery.sinks.insert(source.name.clone(), options);
+        config.sources.push(source);
+        config
+    }
+}

@@ -1,0 +1,90 @@
+//! The managed sources of one core. Each is built on its first request and then cached, so neither
+//! a change nor a reload rebuilds the others.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use ankusa_wal::SinkNo;
+
+use super::certificates::Certificates;
+use super::sources::{Source, SourceTable};
+use crate::config::{Config, managed};
+
+/// What a managed source needs from its core.
+pub(crate) trait Binding {
+    /// The source's index in the core's observer. `key` is `tenant/name`.
+    fn index(&self, key: &str) -> usize;
+    /// The number of a sink in the home shard.
+    fn sink_no(&self, tenant: &[u8], source: &[u8], sink: &[u8]) -> Option<SinkNo>;
+}
+
+pub(super) struct ManagedTable {
+    /// The node's configuration without its sources.
+    node: Config,
+    /// The largest body for which the node's buffers are sized.
+    body_bytes_max: u64,
+    binding: Box<dyn Binding>,
+    certificates: Rc<Certificates>,
+    /// By `tenant/name`.
+    built: RefCell<HashMap<Box<[u8]>, Rc<Source>, foldhash::fast::RandomState>>,
+}
+
+impl ManagedTable {
+    pub(super) fn new(
+        config: &Config,
+        binding: Box<dyn Binding>,
+        certificates: Rc<Certificates>,
+    ) -> ManagedTable {
+        ManagedTable {
+            node: config.without_sources(),
+            body_bytes_max: config.largest_body().0,
+            binding,
+            certificates,
+            built: RefCell::default(),
+        }
+    }
+
+    /// The source with the key `tenant/name`.
+    pub(super) fn get(&self, key: &[u8]) -> Option<Rc<Source>> {
+        let cached = self.built.borrow().get(key).cloned();
+        cached.or_else(|| self.build(str::from_utf8(key).ok()?))
+    }
+
+    /// Drops the cached source, so that the next request uses the catalog's current revision.
+    pub(super) fn invalidate(&self, tenant: &str, name: &str) {
+        self.built
+            .borrow_mut()
+            .remove(managed::key(tenant, name).as_bytes());
+    }
+
+    fn build(&self, key: &str) -> Option<Rc<Source>> {
+        let (tenant, name) = key.split_once('/')?;
+        let mut config = self.node.managed.get(tenant, name)?.to_config(&self.node);
+        // The file's limit may have been lowered since the source was stored.
+        if let Some(bytes) = &mut config.endpoints.get_mut(name)?.max_body_bytes {
+            *bytes = self.body_bytes_max.min(*bytes);
+        }
+        let (index, certificates) = (self.binding.index(key), Rc::clone(&self.certificates));
+        let table =
+            SourceTable::build_from(&config, index, certificates, |tenant, source, sink| {
+                let number = self.binding.sink_no(tenant, source, sink);
+                number.ok_or_else(|| "a sink is not recorded in the store".into())
+            });
+        let table = table.inspect_err(|error| {
+            let interval = std::time::Duration::from_secs(10);
+            crate::log_limited!(
+                error,
+                interval,
+                tenant,
+                error,
+                "cannot use a managed source"
+            );
+        });
+        let source = table.ok()?.all.pop()?;
+        self.built
+            .borrow_mut()
+            .insert(key.as_bytes().into(), Rc::clone(&source));
+        Some(source)
+    }
+}

@@ -211,3 +211,89 @@ fn switching_off_keeps_pending_hooks_until_they_are_written_or_expire() {
     until_wal_is_empty(&node);
     assert_eq!(jq(&node, ".id"), ids);
 }
+
+#[test]
+fn replay_selects_by_time_and_source_and_survives_a_kill() {
+    let sink = Sink::start(200);
+    let other = NO_SINKS.replace("audit", "other");
+    let mut node = start(
+        &sink,
+        DISK,
+        &format!("roll_ms: 100, {FOLDER}"),
+        &format!("{NO_SINKS}{other}"),
+    );
+    let time = |id: &String| u64::from_str_radix(&id[..13].replace('-', ""), 16).unwrap();
+    let mut ids = post_many(&node, "audit", 0..5);
+    post_many(&node, "other", 0..5);
+    ids.extend(post_many(&node, "audit", 5..40));
+    let [since, until] = [3, 36].map(|n| time(ids.iter().nth(n).unwrap()));
+    ids.retain(|id| (since..=until).contains(&time(id)));
+    until_wal_is_empty(&node);
+    let objects = shell(&node, "ls archive/*/*");
+
+    // The hooks go to a sink that did not exist when they were received.
+    let new_sink = format!(
+        "[ {{ type: http, url: 'http://{}/', allow_unsigned: true }} ]",
+        sink.address
+    );
+    edit(&node, "[]", &new_sink);
+    kill_and_restart(&mut node);
+    let request = json!({ "kind": "archive", "source": "audit", "since": since, "until": until, "per_second": 5 });
+    let (status, job) = node.order("POST", "/v1/replays", &request);
+    assert_eq!(status, 201, "{job}");
+    let id = job["id"].as_str().unwrap();
+    let path = format!("/v1/replays/{id}");
+    node.until("a delivery", || sink.hits.load(Ordering::SeqCst) > 0);
+    kill_and_restart(&mut node);
+    node.order("PATCH", &path, &json!({ "per_second": 1000 }));
+    node.until("the end of the job", || {
+        node.get(&path).1["state"] == "done"
+    });
+    until_wal_is_empty(&node);
+
+    assert_eq!(node.get(&path).1["moved"], ids.len());
+    let seen = sink.seen.lock().unwrap();
+    assert_eq!(
+        seen.iter()
+            .map(|(head, _)| id_of(head))
+            .collect::<BTreeSet<_>>(),
+        ids
+    );
+    let (head, body) = &seen[0];
+    assert!(
+        head.contains(id) && head.contains("default:audit:evt"),
+        "{head}"
+    );
+    assert!(body.starts_with(br#"{"id":"evt "#));
+    assert_eq!(shell(&node, "ls archive/*/*"), objects);
+}
+
+#[test]
+fn hook_is_archived_when_it_is_released_from_quarantine() {
+    let source = "  token: { provider: gitlab, secret: a-wrong-token, on_verify_failure: quarantine, sinks: [] }\n";
+    let mut node = start(
+        &Sink::start(200),
+        DUAL,
+        &format!("roll_ms: 100, {FOLDER}"),
+        source,
+    );
+    for (token, body) in [("a-forged-token", "bad"), ("CANARY-of-the-source", "yes")] {
+        let mut stream = connect(node.ingest);
+        write!(stream, "POST /webhooks/token HTTP/1.1\r\nhost: h\r\nx-gitlab-token: {token}\r\ncontent-length: 3\r\n\r\n{body}").unwrap();
+        assert_eq!(read_answer(&mut stream).unwrap().0, 202);
+    }
+    edit(&node, "a-wrong-token", "CANARY-of-the-source");
+    kill_and_restart(&mut node);
+    assert_eq!(
+        node.order("POST", "/v1/replays", &json!({ "kind": "quarantine" }))
+            .0,
+        201
+    );
+    node.until("an archived hook", || {
+        node.metric("ankusa_archive_hooks_total") > 0.0
+    });
+    assert_eq!(
+        jq(&node, "[.body, .verification, .headers]"),
+        [r#"["yes","verified",[]]"#.into()].into()
+    );
+}

@@ -146,6 +146,7 @@ impl Soak {
             keyed_paused: false,
             more: format!(
                 "dedupe: {{ max_keys: {keys} }}\n\
+                 history: {{ max_bytes: 128 KiB }}\n\
                  archive: {{ roll_ms: 300, store: {{ type: local, root: ./archive }} }}\n\
                  backup: {{ enabled: true, interval_ms: 10s, signing_key: only-for-a-drill, \
                  store: {{ type: local, root: ./backup }} }}"

@@ -11,6 +11,7 @@ mod layout;
 pub(crate) mod line;
 mod object;
 pub(crate) mod readers;
+mod redrive;
 pub(crate) mod search;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use ankusa_recovery::objects::BackupStore;
 
 pub(crate) use self::core_task::wait_until_flushed;
 pub use self::feeder::{Batch, Feeder, Outlet, Receipt};
+pub(crate) use self::redrive::Redrive;
 use self::writer::Writer;
 use super::backup::stores::{open_objects, prefix_of};
 use crate::config::{ArchiveConfig, Config};

@@ -96,6 +96,11 @@ impl Walk {
         Ok(Next::Nothing)
     }
 
+    /// The body size of the hook that the next step can return.
+    pub(super) fn next_body_bytes(&self) -> usize {
+        self.lines.front().map_or(0, |line| line.body.0.len())
+    }
+
     fn is_new(&mut self, id: HookId) -> bool {
         let [newer, older] = &mut self.recent;
         if newer.len() == RECENT_IDS {

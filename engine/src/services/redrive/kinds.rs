@@ -10,6 +10,7 @@ use ankusa_wal::state::DeadCursor;
 use super::job::{Kind, Page, Replayer, Selection, start_time};
 use super::{paged, runner};
 use crate::cores::Core;
+use crate::services::archive::Redrive;
 use crate::services::quarantine::Release;
 use crate::services::recovery::revive::{Reviver, Sources};
 use crate::shard::Shard;
@@ -30,7 +31,7 @@ pub(crate) fn replayer(
     let (core, shard) = (Rc::clone(core), Rc::clone(shard));
     match kind {
         Kind::Quarantine => Some(Rc::new(Release { core, shard })),
-        Kind::Archive => None,
+        Kind::Archive => Some(Rc::new(Redrive::new(core, shard)?)),
         Kind::Dlq => None,
     }
 }

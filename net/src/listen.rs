@@ -10,6 +10,7 @@ use std::os::fd::{FromRawFd, IntoRawFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use glommio::net::AcceptedTcpStream;
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// Connections the kernel completes for us before we accept them.
@@ -152,13 +153,29 @@ impl Listener {
     /// Not safe to drop while pending: a connection accepted meanwhile would be lost. End it with
     /// [`Listener::shut`] instead.
     pub(crate) async fn accept(&self) -> io::Result<glommio::net::TcpStream> {
+        self.accept_with(Some).await
+    }
+
+    /// Like [`Listener::accept`], but `assign` may take connections for another core. It is not
+    /// called for a borrowed socket.
+    pub(crate) async fn accept_with(
+        &self,
+        assign: impl Fn(AcceptedTcpStream) -> Option<AcceptedTcpStream>,
+    ) -> io::Result<glommio::net::TcpStream> {
         match &self.source {
-            Source::Owned { accepting, .. } => {
+            Source::Owned { accepting, .. } => loop {
                 let accepted = accepting.shared_accept().await.map_err(io_error)?;
-                Ok(accepted.bind_to_executor())
-            }
+                if let Some(kept) = assign(accepted) {
+                    return Ok(kept.bind_to_executor());
+                }
+                glommio::yield_if_needed().await;
+            },
             Source::Borrowed(port) => port.accept().await,
         }
+    }
+
+    pub(crate) fn is_borrowed(&self) -> bool {
+        matches!(self.source, Source::Borrowed(_))
     }
 
     /// Whether the socket was borrowed and now belongs to another server.

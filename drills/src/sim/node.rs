@@ -14,6 +14,7 @@ use ankusa_engine::config::{Config, Env, load};
 use ankusa_engine::dedupe::claims::{ClaimStore, Desk};
 use ankusa_engine::delivery::dispatch::Limits;
 use ankusa_engine::ingest::{Ingest, IngestLimits, IngestParts, Readiness, SourceTable};
+use ankusa_engine::platform::budget::Budgets;
 use ankusa_engine::platform::metrics::{MetricsConfig, Registry};
 use ankusa_engine::shard::observe::CoreObserver;
 use ankusa_engine::shard::{Shard, ShardParts};
@@ -115,6 +116,7 @@ pub enum Stage {
 
 /// One core.
 pub struct Core {
+    budgets: Arc<Budgets>,
     /// Its process.
     pub host: Rc<SimHost>,
     /// Its shards, the home shard first.
@@ -172,6 +174,7 @@ impl Node {
             sinks: vec!["first".into(), "second".into()],
             with_intake: dual.is_some(),
         });
+        let budgets = Budgets::new(disks.len());
         let cores: Vec<Rc<Core>> = (0..cores)
             .map(|index| {
                 let host = world.host();
@@ -187,6 +190,7 @@ impl Node {
                 Rc::new(Core {
                     host,
                     desk,
+                    budgets: Arc::clone(&budgets),
                     shards: RefCell::default(),
                     ingest: RefCell::default(),
                     failure: RefCell::default(),
@@ -385,7 +389,10 @@ async fn boot(
         })
         .await;
         match opened {
-            Ok(shard) => core.shards.borrow_mut().push(Rc::new(shard)),
+            Ok(open) => {
+                open.share_limits(&core.budgets, shape.store(shard).max_live_hooks);
+                core.shards.borrow_mut().push(Rc::new(open));
+            }
             Err(error) => {
                 *core.failure.borrow_mut() = Some(Failure::Open(shard, error));
                 return;

@@ -21,6 +21,7 @@ mod managed;
 mod no_wal;
 mod purge;
 mod quarantine;
+mod rate_limits;
 mod replays;
 mod reply;
 mod routes;
@@ -126,6 +127,9 @@ impl Admin {
         if !request.body().is_empty() {
             return Err(Refused::bad("unexpected_body"));
         }
+        if route.action == Action::RateLimitDelete {
+            return self.order(request, route, &names, token.is_some()).await;
+        }
         let name = |at: usize| names.get(at).copied().unwrap_or_default();
         let is_admin = access == guard::Access::Admin;
         Ok(match route.action {
@@ -150,6 +154,8 @@ impl Admin {
             Action::SourceList => sources::list(core, name(0), &query).await?,
             Action::SourceShow => sources::show(core, name(0), name(1)).await?,
             Action::SinkShow => sources::show_sink(core, &names).await?,
+            Action::RateLimitList => rate_limits::list(core, &query).await?,
+            Action::RateLimitShow => reply::ok(&rate_limits::entry(core, name(0))),
             Action::Audit => audit::list(core, &query).await?,
             Action::ArchiveSearch => archive::list(core, &query).await?,
             Action::ArchiveHook => archive::show(core, name(0), &query).await?,
@@ -162,6 +168,8 @@ impl Admin {
             | Action::SourceReplace
             | Action::SourceDelete
             | Action::SinkChange
+            | Action::RateLimitSet
+            | Action::RateLimitDelete
             | Action::BackupStart => {
                 return Err(Refused::not_found());
             }
@@ -182,7 +190,10 @@ impl Admin {
             return Err(Refused::unavailable("starting"));
         }
         let content_type = headers.get("content-type").map(|v| v.as_bytes());
-        let body = input::object(content_type, request.body(), route.body)?;
+        let body = match route.body {
+            [] => serde_json::Map::new(),
+            known => input::object(content_type, request.body(), known)?,
+        };
         let peer = request.extensions().get::<Peer>().map(|peer| peer.0.ip());
         let who = Who::of(peer, headers, has_token, core.host.random());
         if self.is_changing.replace(true) {
@@ -195,6 +206,12 @@ impl Admin {
             Action::ReplayStart => replays::start(core, &self.trail, &who, &body).await,
             Action::ReplayChange => replays::change(core, &self.trail, &who, name, &body).await,
             Action::SinkChange => sources::change_sink(core, &self.trail, &who, names, &body).await,
+            Action::RateLimitSet => {
+                rate_limits::change(core, &self.trail, &who, name, Some(&body)).await
+            }
+            Action::RateLimitDelete => {
+                rate_limits::change(core, &self.trail, &who, name, None).await
+            }
             Action::BackupStart => backups::start(core, &self.trail, &who, &body).await,
             _ => Err(Refused::not_found()),
         }

@@ -4,6 +4,7 @@
 
 use super::reply::Refused;
 use crate::config::is_name;
+use crate::config::rate_limits::RateLimit;
 use ankusa_net::types::StatusCode;
 
 /// What a route does.
@@ -38,6 +39,10 @@ pub enum Action {
     SourceDelete,
     SinkShow,
     SinkChange,
+    RateLimitList,
+    RateLimitShow,
+    RateLimitSet,
+    RateLimitDelete,
     Audit,
     ArchiveSearch,
     ArchiveHook,
@@ -123,6 +128,7 @@ const QUARANTINE_PURGE: &[&str] = &[
 const SOURCES: &str = "/v1/tenants/{tenant}/sources";
 const SOURCE: &str = "/v1/tenants/{tenant}/sources/{source}";
 const SINK: &str = "/v1/tenants/{tenant}/sources/{source}/sinks/{sink}";
+const RATE_LIMIT: &str = "/v1/tenants/{tenant}/rate-limit";
 
 /// Every route.
 pub const ROUTES: &[Route] = &[
@@ -189,6 +195,10 @@ pub const ROUTES: &[Route] = &[
     route("DELETE", SOURCE, &["deliveries"], Action::SourceDelete),
     route("GET", SINK, &[], Action::SinkShow),
     order("PATCH", SINK, &["paused", "retry_now"], Action::SinkChange),
+    route("GET", "/v1/rate-limits", PAGE, Action::RateLimitList),
+    route("GET", RATE_LIMIT, &[], Action::RateLimitShow),
+    order("PUT", RATE_LIMIT, RateLimit::FIELDS, Action::RateLimitSet),
+    route("DELETE", RATE_LIMIT, &[], Action::RateLimitDelete),
     route("GET", "/v1/audit", PAGE, Action::Audit),
     route(
         "GET",

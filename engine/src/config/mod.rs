@@ -82,6 +82,8 @@ pub struct Config {
     pub queue: QueueConfig,
     /// `quarantine.*`.
     pub quarantine: QuarantineConfig,
+    /// `rate_limits.*`.
+    pub rate_limits: rate_limits::RateLimitsConfig,
     /// `dispatch.*`.
     pub dispatch: DispatchConfig,
     /// `dedupe.*` and `fleet.*`.

@@ -43,7 +43,4 @@ pub(super) fn covers(row: &NotBuilt, pattern: &str) -> bool {
 }
 
 /// The list.
-pub(super) const NOT_BUILT: &[NotBuilt] = &[key(
-    "rate_limits",
-    "rate limits are not in this version yet",
-)];
+pub(super) const NOT_BUILT: &[NotBuilt] = &[];

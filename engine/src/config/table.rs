@@ -18,6 +18,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
         dispatch::KEYS,
         dedupe::KEYS,
         super::areas::quarantine::KEYS,
+        super::rate_limits::KEYS,
         dispatch::EGRESS_KEYS,
         super::endpoint::KEYS,
         sources::KEYS,

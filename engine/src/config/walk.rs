@@ -522,7 +522,7 @@ fn hint(pattern: &str, name: &str, known: &[&'static str], kind: Option<&str>) -
         .filter(|k| k.name() == name && !matches!(k.kind, Kind::Opaque))
         .collect();
     if elsewhere.len() > 1 && !pattern.contains('*') {
-        elsewhere.retain(|key| !key.path.contains('*'));
+        elsewhere.retain(|key| !key.path.contains('*') && !key.path.starts_with("rate_limits."));
     }
     if let [key] = elsewhere.as_slice() {
         return format!("; did you mean {}?", table::spoken(key.path));

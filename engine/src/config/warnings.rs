@@ -46,6 +46,24 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
             "no source is configured: every hook gets 404".into(),
         );
     }
+    // With managed sources, the names may exist outside the file.
+    let is_static = !c.managed.is_writable;
+    for name in c.rate_limits.tenants.keys() {
+        if is_static && !c.sources.iter().any(|source| source.tenant == *name) {
+            warn(
+                format!("rate_limits.tenants.{name}"),
+                "no source has this tenant".into(),
+            );
+        }
+    }
+    for name in c.rate_limits.sources.keys() {
+        if is_static && name != "default" && !c.endpoints.contains_key(name) {
+            warn(
+                format!("rate_limits.sources.{name}"),
+                "no source has this name".into(),
+            );
+        }
+    }
     if let Some(text) = cpus::oddness(&c.node.cores, &cpus::allowed()) {
         warn("node.cores".into(), text);
     }

@@ -14,7 +14,7 @@ pub mod outside;
 pub(crate) mod pins;
 pub(crate) mod ready;
 pub(crate) mod reload;
-mod share;
+pub(crate) mod share;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -137,8 +137,8 @@ impl Core {
     }
 }
 
-/// What the bodies being received on one core may hold: as much as what waits to be committed, and
-/// at least one body. Fixed when the listener starts.
+/// The limit on request bodies in memory: `queue.max_bytes` divided by `cores`, and at least one body.
+/// Pass 1 for servers that share the limit as a group. Fixed when the listener starts.
 pub fn body_bytes_held_max(config: &Config, cores: usize) -> u64 {
     let share = config.queue.max_bytes / cores.max(1) as u64;
     share.max(config.largest_body().0)

@@ -1,123 +1,100 @@
-//! How the shards of the node share what it may deliver at once.
-//!
-//! A shard of each core takes hooks: the homes. The others, of a time with more cores, only drain, each with
-//! one delivery at a time to a sink and together a quarter of what may be in flight; the homes have the rest.
-//! Pure.
+//! Connects a core and its shards to the limits that the whole node shares.
 
 use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
 
-use ankusa_wal::SinkName;
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::{Host, TaskClass};
 
-use crate::config::{Config, DispatchConfig};
+use crate::config::Config;
 use crate::cores::Core;
-use crate::delivery::dispatch::{self, Limits, Plan, SinkTable};
+use crate::delivery::dispatch::{self, Limits, SinkTable};
 use crate::delivery::sinks::CoreSinks;
+use crate::ingest::limits::{Limiter, RateLimits};
+use crate::platform::budget::Budgets;
+use crate::shard::Shard;
+use crate::shard::dedupe_files::DedupeFiles;
 
-/// The schedulers of the node's deliveries: one for each shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Schedulers {
-    homes: usize,
-    draining: usize,
+/// The limits that all cores share.
+pub(crate) struct NodeLimits {
+    pub budgets: Arc<Budgets>,
+    dedupe_files: Arc<DedupeFiles>,
+    rates: Arc<RateLimits>,
 }
+
+impl NodeLimits {
+    /// Returns the node's limits. The first call creates them.
+    pub fn get(config: &Config, shards: usize) -> &'static NodeLimits {
+        // A process runs one node, so process-wide state is node-wide.
+        static LIMITS: OnceLock<NodeLimits> = OnceLock::new();
+        LIMITS.get_or_init(|| {
+            let budgets = Budgets::new(shards);
+            NodeLimits {
+                dedupe_files: DedupeFiles::new(&budgets, config.dedupe.max_keys),
+                rates: RateLimits::new(Arc::clone(&budgets), &config.rate_limits),
+                budgets,
+            }
+        })
+    }
+}
+
+/// The delivery schedulers of the node: one per shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Schedulers(usize);
 
 impl Schedulers {
-    /// Those of a node.
-    pub fn new(cores: usize, shards: usize) -> Schedulers {
-        let homes = cores.max(1);
-        Schedulers {
-            homes,
-            draining: shards.saturating_sub(homes),
-        }
-    }
-
-    /// All of them.
+    /// The number of schedulers.
     pub fn count(self) -> usize {
-        self.homes + self.draining
+        self.0
     }
 
-    /// What a home may send to one sink at once, of `concurrency`.
+    /// The concurrent attempts that one scheduler may make to a sink: the node's whole limit.
     pub fn concurrency(self, concurrency: u64) -> u32 {
-        let left = concurrency.saturating_sub(self.draining as u64);
-        u32::try_from(left.div_ceil(self.homes as u64).max(1)).unwrap_or(u32::MAX)
-    }
-
-    /// What a shard may have in flight, of `inflight` deliveries.
-    fn limits(self, config: &DispatchConfig, inflight: u64, is_home: bool) -> Limits {
-        let to_drain = match self.draining {
-            0 => 0,
-            _ => inflight / 4,
-        };
-        match is_home {
-            true => dispatch::limits(config, inflight - to_drain, self.homes),
-            false => dispatch::limits(config, to_drain, self.draining),
-        }
-    }
-}
-
-/// The sinks as a shard that only drains has them.
-struct Draining(Rc<CoreSinks>);
-
-impl SinkTable for Draining {
-    fn is_on_demand(&self, name: &SinkName) -> bool {
-        self.0.is_on_demand(name)
-    }
-
-    fn plan(&self, name: &SinkName) -> Option<Plan> {
-        let plan = self.0.plan(name)?;
-        Some(Plan {
-            concurrency: 1,
-            ..plan
-        })
+        u32::try_from(concurrency).unwrap_or(u32::MAX)
     }
 }
 
 impl Core {
     /// The schedulers of the node.
     pub fn schedulers(&self) -> Schedulers {
-        Schedulers::new(self.port.cores(), self.shards_of_node)
+        Schedulers(self.port.cores().max(self.shards_of_node))
     }
 
-    /// What a shard of this core delivers to, and how much at once.
+    /// The sinks and delivery limits of a shard. They are the same for every shard.
     pub fn deliveries(
         &self,
         config: &Config,
         sinks: &Rc<CoreSinks>,
-        is_home: bool,
+        _is_home: bool,
     ) -> (Rc<dyn SinkTable>, Limits) {
-        let inflight = self.outside.shares.inflight(config);
-        let limits = self
-            .schedulers()
-            .limits(&config.dispatch, inflight, is_home);
-        let table: Rc<dyn SinkTable> = match is_home {
-            true => Rc::clone(sinks) as Rc<dyn SinkTable>,
-            false => Rc::new(Draining(Rc::clone(sinks))),
-        };
-        (table, limits)
+        let limits = dispatch::limits(&config.dispatch, self.outside.shares.inflight(config), 1);
+        (Rc::clone(sinks) as Rc<dyn SinkTable>, limits)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    /// Counts a newly opened shard in the node's limits.
+    pub(crate) fn share_limits(&self, shard: &Shard<GlommioDisk>) {
+        let limits = self.node_limits();
+        shard.share_limits(&limits.budgets, self.config.borrow().wal.max_live_hooks);
+        let host = Rc::clone(&self.host) as Rc<dyn Host>;
+        let trim = Arc::clone(&limits.dedupe_files).trim(host, shard.store.clone());
+        self.host.start(TaskClass::Maintenance, trim);
+    }
 
-    #[test]
-    fn shards_that_drain_leave_the_homes_what_is_configured() {
-        let config = Config::tryout().dispatch;
-        // Cores, shards; to one sink from a home; in flight of a home, and of one that drains.
-        for (cores, shards, to_one_sink, of_home, of_other) in [
-            (1, 1, 32, 4096, None),
-            (4, 2, 8, 1024, None),
-            (2, 16, 9, 1536, Some(74)),
-            (1, 4, 29, 3072, Some(342)),
-            (3, 40, 1, 1024, Some(28)),
-        ] {
-            let all = Schedulers::new(cores, shards);
-            assert_eq!(all.count(), cores.max(shards));
-            assert_eq!(all.concurrency(32), to_one_sink, "{all:?}");
-            let inflight = |is_home| all.limits(&config, 4096, is_home).inflight_max;
-            assert_eq!(inflight(true), of_home, "{all:?}");
-            let other = (all.draining > 0).then(|| inflight(false));
-            assert_eq!(other, of_other, "{all:?}");
+    /// The rate limits of the node.
+    pub(crate) fn rate_limits(&self) -> &'static Arc<RateLimits> {
+        &self.node_limits().rates
+    }
+
+    /// Creates the rate limiter for this core's requests.
+    pub(crate) fn limiter(&self) -> Limiter {
+        Limiter {
+            node: Arc::clone(self.rate_limits()),
+            host: Rc::clone(&self.host) as Rc<dyn Host>,
+            metrics: Rc::clone(&self.observer.metrics),
         }
+    }
+
+    fn node_limits(&self) -> &'static NodeLimits {
+        NodeLimits::get(&self.config.borrow(), self.shards_of_node)
     }
 }

@@ -4,7 +4,7 @@
 //! until every sink has confirmed it. The attempts run in their own task, so that the dedupe claim
 //! is settled even if the client disconnects. Each core has one instance.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,6 +21,7 @@ use crate::commit::group::{Item, Remains, Verdict};
 use crate::config::Config;
 use crate::ingest::DirectDelivery;
 use crate::log_limited;
+use crate::platform::budget::{Amount, Budgets, Lease, Resource};
 use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
 
 /// Minimum time between two log lines about failed deliveries.
@@ -32,8 +33,7 @@ pub(crate) struct Direct {
     host: Rc<dyn Host>,
     metrics: Rc<CoreMetrics>,
     settings: RefCell<Settings>,
-    in_flight: Cell<usize>,
-    in_flight_bytes: Cell<usize>,
+    in_flight: RefCell<Lease>,
 }
 
 #[derive(Default)]
@@ -41,8 +41,6 @@ struct Settings {
     /// By source name.
     sinks: HashMap<Box<[u8]>, Rc<[DirectSink]>>,
     timeout_us: u64,
-    in_flight_max: usize,
-    in_flight_bytes_max: usize,
 }
 
 struct DirectSink {
@@ -62,13 +60,12 @@ pub(crate) struct SinkState {
 
 impl Direct {
     /// It refuses hooks until [`Direct::configure`] is called.
-    pub(crate) fn new(host: Rc<dyn Host>, metrics: Rc<CoreMetrics>) -> Direct {
+    pub(crate) fn new(host: Rc<dyn Host>, metrics: Rc<CoreMetrics>, budgets: &Budgets) -> Direct {
         Direct {
             host,
             metrics,
             settings: RefCell::default(),
-            in_flight: Cell::new(0),
-            in_flight_bytes: Cell::new(0),
+            in_flight: RefCell::new(Lease::new(budgets.get(Resource::Deliveries))),
         }
     }
 
@@ -93,11 +90,11 @@ impl Direct {
             });
             Some((source.name.as_bytes().into(), sinks.collect::<Option<_>>()?))
         });
+        let limit = Amount::new(limits.inflight_max.into(), limits.inflight_bytes_max);
+        self.in_flight.borrow().budget().set_limit(limit);
         *self.settings.borrow_mut() = Settings {
             sinks: sinks.collect(),
             timeout_us: config.publish_timeout_ms() * 1000,
-            in_flight_max: limits.inflight_max as usize,
-            in_flight_bytes_max: limits.inflight_bytes_max as usize,
         };
     }
 
@@ -157,11 +154,6 @@ impl Direct {
 impl DirectDelivery for Direct {
     fn submit(self: Rc<Self>, item: Rc<dyn Item>, since_us: u64) -> Result<(), NotTaken> {
         let settings = self.settings.borrow();
-        if self.in_flight.get() >= settings.in_flight_max
-            || self.in_flight_bytes.get() >= settings.in_flight_bytes_max
-        {
-            return Err(NotTaken::Queue);
-        }
         let (mut hook, mut sinks) = (Vec::new(), None);
         item.draft(&mut |draft| {
             sinks = settings.sinks.get(draft.source).cloned();
@@ -171,16 +163,17 @@ impl DirectDelivery for Direct {
         // A reload may have removed the source while the request was read.
         let sinks = sinks.ok_or(NotTaken::Queue)?;
         let (bytes, deadline_us) = (hook.len() * sinks.len(), since_us + settings.timeout_us);
-        self.in_flight.update(|n| n + sinks.len());
-        self.in_flight_bytes.update(|n| n + bytes);
+        let load = Amount::new(sinks.len() as u64, bytes as u64);
+        if !self.in_flight.borrow_mut().take(load) {
+            return Err(NotTaken::Queue);
+        }
         let direct = Rc::clone(&self);
         let task = async move {
             let attempts = sinks
                 .iter()
                 .map(|sink| direct.attempt(sink, &hook, deadline_us));
             let confirmed = join_all(attempts).await;
-            direct.in_flight.update(|n| n - sinks.len());
-            direct.in_flight_bytes.update(|n| n - bytes);
+            direct.in_flight.borrow_mut().give(load);
             if confirmed.contains(&false) {
                 item.settle(NO_SEQ, Verdict::StoreUnavailable, Remains::Nothing);
             } else {

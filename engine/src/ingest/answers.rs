@@ -10,6 +10,7 @@ use ankusa_net::server::{Body, HeaderValue, Refusal, Response};
 use ankusa_wal::HookId;
 use bytes::Bytes;
 
+use super::limits::{Limited, Scope};
 use crate::ingest::verify::Reason;
 use crate::platform::metrics::IngestOutcome as Outcome;
 
@@ -90,6 +91,18 @@ pub(super) fn unknown_source() -> Response {
 pub(super) fn method_not_allowed(allow: &'static str) -> Response {
     Response::fixed(405, "{\"error\":\"method_not_allowed\"}")
         .header("Allow", HeaderValue::Static(allow))
+}
+
+/// 429.
+pub(super) fn limited(limited: Limited) -> Response {
+    let response = match limited.scope {
+        Scope::Backlog => Response::fixed(429, r#"{"error":"tenant_limit"}"#),
+        scope => Response::json(
+            429,
+            format_args!(r#"{{"error":"rate_limited","scope":"{}"}}"#, scope.word()),
+        ),
+    };
+    response.retry_after(limited.retry_after_s)
 }
 
 /// 413.
@@ -209,6 +222,14 @@ mod tests {
             unknown_source(),
             method_not_allowed("POST"),
             payload_too_large(1),
+            limited(Limited {
+                scope: Scope::Ip,
+                retry_after_s: 99,
+            }),
+            limited(Limited {
+                scope: Scope::Backlog,
+                retry_after_s: crate::ingest::limits::BACKLOG_RETRY_AFTER_S,
+            }),
         ];
         all.extend(Reason::ALL.map(|reason| verification_failed(reason, "hmac")));
         all.extend(Outcome::ALL.iter().map(|o| unavailable(*o, 7)));
@@ -225,6 +246,7 @@ mod tests {
             let after = match response.retry_after_s() {
                 None => String::new(),
                 Some(7) => "intake.retry_after_s".into(),
+                Some(99) => "1 or more".into(),
                 Some(n) => n.to_string(),
             };
             let word = word.unwrap_or("none").to_string();

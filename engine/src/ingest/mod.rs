@@ -15,6 +15,7 @@ mod fingerprint;
 mod handshake;
 mod headers;
 mod item;
+pub(crate) mod limits;
 pub(crate) mod managed;
 mod mint;
 mod pipeline;

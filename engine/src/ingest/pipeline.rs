@@ -11,6 +11,7 @@ use super::acceptor::Acceptor;
 use super::answers;
 use super::fingerprint;
 use super::item::{Dedupe, IngestItem};
+use super::limits::{Limited, Limiter};
 use super::mint::Minter;
 use super::quarantine::Quarantine;
 use super::refusals;
@@ -22,6 +23,7 @@ use crate::dedupe::claims::{ClaimStore, Claimed, KeyHash};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 use crate::dedupe::{MissingKey, dedupe_hash};
 use crate::ingest::verify::Reason;
+use crate::platform::budget::Amount;
 use crate::platform::metrics::IngestOutcome as Outcome;
 use crate::syntax::Lookup;
 
@@ -75,6 +77,7 @@ pub struct Ingest<D: Disk> {
     minter: Minter,
     hash_key: [u8; 16],
     limits: Cell<IngestLimits>,
+    limiter: OnceCell<Limiter>,
     observer: Rc<dyn Observer>,
     health_body: &'static str,
     ready: ReadyProbe,
@@ -139,6 +142,7 @@ impl<D: Disk> Ingest<D> {
             minter: Minter::new(parts.core),
             hash_key: parts.hash_key,
             limits: Cell::new(parts.limits),
+            limiter: OnceCell::new(),
             observer: parts.observer,
             health_body: parts.health_body,
             ready: parts.ready,
@@ -163,6 +167,19 @@ impl<D: Disk> Ingest<D> {
         self.limits.set(limits);
     }
 
+    /// Enables rate limits and tenant quotas. Only the first call has an effect.
+    pub(crate) fn set_limiter(&self, limiter: Limiter) {
+        self.limiter.get_or_init(|| limiter);
+    }
+
+    /// Runs a check of the limiter. Without a limiter, every check passes.
+    fn check<T: Default>(
+        &self,
+        check: impl FnOnce(&Limiter) -> Result<T, Limited>,
+    ) -> Result<T, Limited> {
+        self.limiter.get().map_or_else(|| Ok(T::default()), check)
+    }
+
     /// From now on `GET /ready` says no, so that a balancer drains the node.
     pub fn close(&self) {
         self.closing.set(true);
@@ -173,7 +190,7 @@ impl<D: Disk> Ingest<D> {
         HeadDecision::Refuse(response)
     }
 
-    /// Checks the method and the announced length of a request to a source.
+    /// Checks the method, the announced length and the client's rate limit for a request to a source.
     fn admit(&self, head: &Head<'_>, source: Rc<Source>) -> HeadDecision<Admitted> {
         let endpoint = &source.endpoint;
         let bytes_max = match head.method() {
@@ -182,9 +199,17 @@ impl<D: Disk> Ingest<D> {
             method if endpoint.has_handshake(method) => super::handshake::BODY_BYTES_MAX as u64,
             _ => return self.refuse(NOT_ALLOWED, answers::method_not_allowed(endpoint.allow())),
         };
+        let of_tenant = self.limiter.get().and_then(|l| l.body_bytes_max(&source));
+        let bytes_max = bytes_max.min(of_tenant.unwrap_or(u64::MAX));
         if head.content_length().is_some_and(|bytes| bytes > bytes_max) {
             refusals::log_too_large(&source, head.content_length(), bytes_max);
             return self.refuse("payload_too_large", answers::payload_too_large(bytes_max));
+        }
+        let announced = Amount::new(1, head.content_length().unwrap_or(0));
+        if let Err(limited) = self.check(|l| l.charge_address(&source, head.peer().ip(), announced))
+        {
+            self.observer.ended(source.index, Outcome::RateLimited, 0);
+            return HeadDecision::Refuse(answers::limited(limited));
         }
         HeadDecision::Body {
             bytes_max,
@@ -220,6 +245,13 @@ impl<D: Disk> Ingest<D> {
         source: Rc<Source>,
         started_us: u64,
     ) -> (Option<Outcome>, Response) {
+        let (ip, bytes) = (request.peer.ip(), request.body.len() as u64);
+        if request.head().content_length().is_none()
+            && let Err(limited) =
+                self.check(|l| l.charge_address(&source, ip, Amount::new(0, bytes)))
+        {
+            return (Some(Outcome::RateLimited), answers::limited(limited));
+        }
         let received_at_ms = self.host.wall_ms();
         let screening = source.screen(&request, received_at_ms / 1000, Some(&*self.host));
         let verification = match screening.await {
@@ -250,6 +282,9 @@ impl<D: Disk> Ingest<D> {
                 _ => Outcome::StoreUnavailable,
             };
             return self.unavailable(outcome);
+        }
+        if let Err(limited) = self.check(|l| l.charge(&source, ip, bytes)) {
+            return (Some(Outcome::RateLimited), answers::limited(limited));
         }
         let random = self.random_for(&source, &request.body);
         let id = self.minter.mint(received_at_ms, random);
@@ -338,6 +373,17 @@ impl<D: Disk> Ingest<D> {
             verdict: Cell::new(None),
             waker: RefCell::new(None),
         });
+        // After the claim, so that a duplicate is acknowledged even at the quota.
+        let mut reservation =
+            match self.check(|l| l.reserve(&item.source, item.request.peer.ip(), &*item)) {
+                Ok(reservation) => reservation,
+                Err(limited) => {
+                    if let Some(claim) = item.claim {
+                        self.claims.release(claim);
+                    }
+                    return (Some(Outcome::RateLimited), answers::limited(limited));
+                }
+            };
         let queued_us = self.host.mono_us();
         let submitted = self
             .commit
@@ -352,6 +398,12 @@ impl<D: Disk> Ingest<D> {
             };
             self.observer.refused(reason.word());
             return self.unavailable(Outcome::IntakeUnavailable);
+        }
+        // Without a WAL, the hook counts until the request ends.
+        if let Some(commit) = self.commit.wal()
+            && let Some(reservation) = reservation.take()
+        {
+            commit.hold_until_stored(reservation);
         }
         match item.verdict().await {
             Verdict::Committed => {

@@ -38,6 +38,7 @@ pub struct Source {
     /// Whether its hooks are archived.
     pub(crate) archive: bool,
     pub(super) endpoint: Endpoint,
+    pub(super) limits: super::limits::SourceLimits,
 }
 
 /// Where a path leads.
@@ -104,6 +105,7 @@ impl SourceTable {
                 name: name.into(),
                 verifier,
                 archive: config.archive.enabled,
+                limits: Default::default(),
                 endpoint: Endpoint::new(config, source, &certificates),
                 answers_challenge: matches!(source.verify, VerifyConfig::Slack { .. }),
                 on_verify_failure: source.on_verify_failure,

@@ -150,7 +150,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
     }
     // The threads of its client, also of one that is made later, run where this one may now.
     let spared = cpus::spared(&cpus::allowed(), &cpus);
-    crate::delivery::sinks::broker_clients::set_placement(cores, &spared);
+    crate::delivery::sinks::broker_clients::set_placement(&spared);
     let opened = cpus::within(&spared, || Intake::open(&config, cores));
     let intake = match opened {
         Ok(intake) => intake,
@@ -237,7 +237,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
             return fail(&why);
         }
     }
-    let body_bytes_held_max = crate::cores::body_bytes_held_max(&config, cores);
+    let body_bytes_held_max = crate::cores::body_bytes_held_max(&config, 1);
     let node = Node {
         config,
         body_bytes_held_max,

@@ -49,7 +49,7 @@ impl Core {
     }
 }
 
-/// A line about it.
+/// Opens a shard and returns a log line that describes it.
 async fn open_shard(
     core: &Rc<Core>,
     facts: &StoreFacts,
@@ -57,7 +57,6 @@ async fn open_shard(
     id: ShardId,
 ) -> Result<String, String> {
     let config = Arc::clone(&core.config.borrow());
-    let cores = core.port.cores();
     let dir = shard_dir(&config.node.data_dir, id);
     let fault = |why: &dyn std::fmt::Display| format!("shard {id} ({}): {why}", dir.display());
     let begun = Instant::now();
@@ -67,8 +66,8 @@ async fn open_shard(
     let shard = Shard::open(ShardParts {
         disk,
         host: Rc::clone(&core.host) as Rc<dyn Host>,
-        store: shard::store_config(&config, facts, id, cores),
-        queue: shard::queue_limits(&config, cores),
+        store: shard::store_config(&config, facts, id, 1),
+        queue: shard::queue_limits(&config, 1),
         group: shard::group_limits(&config),
         deliveries,
         sinks,
@@ -94,6 +93,7 @@ async fn open_shard(
         shard.report.frames_dropped,
         begun.elapsed().as_millis(),
     );
+    core.share_limits(&shard);
     core.shards.borrow_mut().push(Rc::new(shard));
     Ok(line)
 }

@@ -98,6 +98,7 @@ impl IngestPort {
         transport.trusted_proxies = config.trusted_proxies().collect();
         transport.proxy_protocol = config.proxy_protocol();
         transport.on_error = Some(log_rejected);
+        transport.group = Some(Default::default());
         let socket = ReservedPort::bind(SocketAddr::new(config.http.ip, config.http.port))
             .map_err(|error| PortError::Listen("http", error))?;
         Ok((

@@ -23,6 +23,7 @@ use crate::cores::backups::Backups;
 use crate::cores::pins::Pins;
 use crate::cores::ready::ReadyCache;
 use crate::cores::reload::Place;
+use crate::cores::share::NodeLimits;
 use crate::cores::{Core, Flag, body_bytes_held_max};
 use crate::dedupe::claims::{ClaimStore, Desk};
 use crate::dedupe::fleet::{Fleet, FleetClient};
@@ -154,7 +155,8 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), String> {
     ));
     let direct = (!config.has_wal()).then(|| {
         let host = Rc::clone(&host) as Rc<dyn Host>;
-        Rc::new(Direct::new(host, Rc::clone(&observer.metrics)))
+        let budgets = &NodeLimits::get(&config, cores).budgets;
+        Rc::new(Direct::new(host, Rc::clone(&observer.metrics), budgets))
     });
     let core = Rc::new(Core {
         index: start.index,
@@ -211,6 +213,9 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), String> {
     };
     mutations::point("boot.opened");
     managed::load_at_startup(&core).await;
+    if core.index == 0 {
+        crate::services::overrides::load(&core);
+    }
     restore_claims(&core).await?;
     mutations::point("boot.claims_restored");
     let _ = start.events.send(Event::Opened {
@@ -335,6 +340,7 @@ async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<S
     {
         ingest.quarantine.get_or_init(|| quarantine);
     }
+    ingest.set_limiter(core.limiter());
     let limits = http_limits(&config, core.outside.shares, core.port.cores());
     let server = listener
         .serve(Rc::clone(&ingest), limits)
@@ -346,7 +352,7 @@ async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<S
 
 fn http_limits(config: &Config, shares: Shares, cores: usize) -> Limits {
     Limits {
-        body_bytes_held_max: body_bytes_held_max(config, cores),
+        body_bytes_held_max: body_bytes_held_max(config, 1),
         ..port::limits(config, (shares.connections as usize).div_ceil(cores.max(1)))
     }
 }

@@ -1,8 +1,9 @@
-//! Process-level facilities: executors, the message mesh between cores, logging, metrics and exit
-//! codes.
+//! Process-level facilities: executors, the message mesh between cores, node-wide budgets, logging,
+//! metrics and exit codes.
 //!
 //! May import: no other module of this crate.
 
+pub mod budget;
 pub mod exit;
 pub mod logging;
 pub mod mesh;

@@ -8,6 +8,7 @@ pub mod backup;
 pub(crate) mod lifecycle;
 pub(crate) mod log_monitor;
 pub(crate) mod managed;
+pub(crate) mod overrides;
 pub(crate) mod quarantine;
 pub(crate) mod readiness;
 pub mod recovery;

@@ -3,6 +3,7 @@
 //!
 //! May import: `delivery` and the modules below it.
 
+pub(crate) mod dedupe_files;
 mod durable;
 pub mod home;
 pub mod observe;
@@ -12,6 +13,7 @@ mod tests;
 use std::cell::RefCell;
 use std::io::ErrorKind;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::data_dir::StoreFacts;
@@ -31,6 +33,7 @@ use crate::commit::group::driver::{Commit, GroupLimits, Listener};
 use crate::config::{Config, WalSync};
 use crate::dedupe::claims::{Claim, Desk, KeyHash};
 use crate::delivery::dispatch::{Dispatch, Limits, SinkTable, StoreBacklog};
+use crate::platform::budget::Budgets;
 use crate::platform::metrics::Metric;
 use crate::shard::observe::CoreObserver;
 
@@ -68,8 +71,8 @@ impl<D: Disk> Drop for Shard<D> {
     }
 }
 
-/// The settings of a shard's store, from the node's. What limits hooks and their keys is shared by the
-/// `homes`, the shards that take new hooks: one for each core. A tool that adds none has one.
+/// The settings of a shard's store. The limits on hooks and dedupe keys are divided by `homes`.
+/// Pass 1 for a shard that uses [`Shard::share_limits`].
 pub fn store_config(
     config: &Config,
     facts: &StoreFacts,
@@ -101,7 +104,7 @@ pub fn store_config(
     }
 }
 
-/// The ceilings of a shard's queue: its share of the node's.
+/// The queue limits, divided by `cores`. Pass 1 for a shard that uses [`Shard::share_limits`].
 pub fn queue_limits(config: &Config, cores: usize) -> QueueLimits {
     let cores = cores.max(1);
     QueueLimits {
@@ -188,6 +191,13 @@ impl<D: Disk> Shard<D> {
             deferred: RefCell::default(),
             listener,
         })
+    }
+
+    /// Applies the queue limits, the delivery limits and `live_hooks_max` to all shards with the same
+    /// `budgets` together. Call it directly after [`Shard::open`].
+    pub fn share_limits(&self, budgets: &Arc<Budgets>, live_hooks_max: u64) {
+        self.commit.share_limits(budgets, live_hooks_max);
+        self.dispatch.share_limits(budgets);
     }
 
     /// Bytes of its segment slots and its files of dedupe keys.

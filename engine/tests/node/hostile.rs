@@ -281,9 +281,10 @@ fn large_body_that_is_refused_lets_no_request_behind_it_through() {
 
 #[test]
 fn sinks_that_take_nothing_fill_the_store_to_its_ceiling_and_a_refusal_says_so() {
-    let sink = Sink::start(503);
+    let sink = Sink::start(200);
     let settings = "wal: { segment_bytes: 16777216, max_live_hooks: 1000 }\n";
     let mut node = Node::start_as(sink.address, &[], settings, "");
+    node.order("PATCH", super::SINK, &json!({ "paused": true }));
     let mut streams: Vec<TcpStream> = (0..4).map(|_| connect(node.ingest)).collect();
     let (mut acked, mut refused) = (0, false);
     'posting: for _ in 0..2_000 {
@@ -303,10 +304,9 @@ fn sinks_that_take_nothing_fill_the_store_to_its_ceiling_and_a_refusal_says_so()
             }
         }
     }
-    // Each of the two shards has half of the ceiling.
-    assert!(refused && (500..=1_100).contains(&acked), "{acked}");
+    assert!(refused && acked == 1_000, "{acked}");
     assert_eq!(node.get("/v1/wal").1["wal"]["hooks"], acked);
-    sink.status.store(200, Ordering::SeqCst);
+    node.order("PATCH", super::SINK, &json!({ "paused": false }));
     node.until("room again", || {
         let answer = node.call(node.ingest, "POST", "/webhooks/app", Some(&json!({})));
         answer.0 == 201
@@ -389,36 +389,6 @@ fn secret_is_rotated_under_traffic_without_a_refusal_and_guesses_elsewhere_do_no
     assert!(guesses.load(Ordering::SeqCst) > 100);
     let (status, _) = post(&mut connect(ingest), "turned", OLD);
     assert_eq!(status, 401);
-    node.stop();
-}
-
-/// Each core answered for itself, so a balancer that asked now and then saw a ready node.
-#[test]
-fn core_that_commits_nothing_makes_the_whole_node_unready() {
-    let sink = Sink::start(503);
-    let settings = "wal: { segment_bytes: 16777216, max_live_hooks: 1000 }\n";
-    let mut node = Node::start_as(sink.address, &[], settings, "");
-    // One connection is one core's: the other has room.
-    let mut stream = connect(node.ingest);
-    let refusal = (0..2_000).find_map(|_| {
-        stream
-            .write_all(&request("/webhooks/app", "none", b"{}"))
-            .unwrap();
-        let (status, text) = read_answer(&mut stream).unwrap();
-        (status == 503).then_some(text)
-    });
-    assert!(refusal.unwrap().contains("store_full"));
-    let ready = |node: &Node| {
-        let ask = |_| node.call(node.ingest, "GET", "/ready", None).0;
-        (0..16).map(ask).collect::<Vec<_>>()
-    };
-    node.until("unready on every connection", || {
-        ready(&node).iter().all(|status| *status == 503)
-    });
-    sink.status.store(200, Ordering::SeqCst);
-    node.until("ready on every connection", || {
-        ready(&node).iter().all(|status| *status == 200)
-    });
     node.stop();
 }
 

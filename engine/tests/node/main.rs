@@ -23,7 +23,9 @@ mod described;
 
 mod managed;
 
+mod limits;
 mod monitoring;
+
 mod port;
 mod providers;
 

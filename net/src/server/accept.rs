@@ -80,12 +80,16 @@ impl Server {
         listener: Listener,
         handler: Rc<H>,
         limits: Limits,
-        transport: Transport,
+        mut transport: Transport,
     ) -> Result<Server, LimitsError> {
         limits.check()?;
+        if listener.is_borrowed() {
+            transport.group = None;
+        }
         let core = Rc::new(Core::new(limits, transport));
         let listener = Rc::new(listener);
         glommio::spawn_local(sweep(Rc::clone(&core))).detach();
+        glommio::spawn_local(adopt(Rc::clone(&core), Rc::clone(&handler))).detach();
         glommio::spawn_local(accept(Rc::clone(&core), Rc::clone(&listener), handler)).detach();
         Ok(Server { core, listener })
     }
@@ -157,7 +161,7 @@ async fn accept<H: Handler>(core: Rc<Core>, listener: Rc<Listener>, handler: Rc<
         if core.is_stopping() {
             return;
         }
-        match listener.accept().await {
+        match listener.accept_with(|stream| core.assign(stream)).await {
             Ok(stream) => {
                 pause_ms = ACCEPT_PAUSE_MS.0;
                 // Evict only after the accept, when a new client is known to be waiting.
@@ -165,22 +169,7 @@ async fn accept<H: Handler>(core: Rc<Core>, listener: Rc<Listener>, handler: Rc<
                 if core.is_stopping() {
                     return;
                 }
-                match stream.peer_addr() {
-                    Ok(peer) => {
-                        let entry = core.open();
-                        let handler = Rc::clone(&handler);
-                        let peer = canonical(peer);
-                        if core.transport.has_handshake() {
-                            glommio::spawn_local(transport::run(entry, handler, stream, peer))
-                                .detach();
-                        } else {
-                            glommio::spawn_local(connection::run(entry, handler, stream, peer))
-                                .detach();
-                        }
-                    }
-                    // The client is gone already.
-                    Err(error) => tracing::debug!(%error, "accepted connection without a peer"),
-                }
+                serve(&core, &handler, stream);
             }
             Err(_) if core.is_stopping() || listener.is_handed_over() => return,
             Err(error) => {
@@ -197,6 +186,35 @@ async fn accept<H: Handler>(core: Rc<Core>, listener: Rc<Listener>, handler: Rc<
             run = 0;
             glommio::executor().yield_task_queue_now().await;
         }
+    }
+}
+
+/// Serves the connections that other servers of the group hand over.
+async fn adopt<H: Handler>(core: Rc<Core>, handler: Rc<H>) {
+    let Some(member) = &core.member else { return };
+    while let Some(streams) = poll_fn(|cx| member.poll_inbox(cx)).await {
+        for stream in streams {
+            let stream = stream.bind_to_executor();
+            if !core.is_stopping() {
+                serve(&core, &handler, stream);
+            }
+        }
+        glommio::yield_if_needed().await;
+    }
+}
+
+/// Starts the task of a connection.
+fn serve<H: Handler>(core: &Rc<Core>, handler: &Rc<H>, stream: glommio::net::TcpStream) {
+    let (entry, handler) = (core.open(), Rc::clone(handler));
+    match stream.peer_addr().map(canonical) {
+        Ok(peer) if core.transport.has_handshake() => {
+            glommio::spawn_local(transport::run(entry, handler, stream, peer)).detach();
+        }
+        Ok(peer) => {
+            glommio::spawn_local(connection::run(entry, handler, stream, peer)).detach();
+        }
+        // The client has already disconnected.
+        Err(error) => tracing::debug!(%error, "accepted connection without a peer"),
     }
 }
 

@@ -7,11 +7,15 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
+use glommio::net::AcceptedTcpStream;
 
 use super::clock::Clock;
+use super::group::Member;
 use super::{Gauges, Head, Limits, Refusal, Transport};
 
 /// Receive memory shared by the connections of a core. A read lands at its front and what came
@@ -29,6 +33,7 @@ const SILENT_BODY_MS: u64 = 1_000;
 pub(super) struct Core {
     pub(super) limits: Limits,
     pub(super) transport: Transport,
+    pub(super) member: Option<Arc<Member>>,
     /// Whether a connection may stay open after a response.
     pub(super) keep_alive: Cell<bool>,
     pub(super) clock: Clock,
@@ -41,7 +46,7 @@ pub(super) struct Core {
     /// When the last of a request must have come, once the server stops.
     pub(super) received_until_ms: Cell<u64>,
     open: Cell<usize>,
-    held: Cell<u64>,
+    held: AtomicU64,
     phase_serial: Cell<u64>,
     /// The accept loop, waiting for a connection to end.
     accepting: Cell<Option<Waker>>,
@@ -145,6 +150,7 @@ impl Core {
     pub(super) fn new(limits: Limits, transport: Transport) -> Core {
         Core {
             limits,
+            member: transport.group.as_ref().map(|group| group.join()),
             transport,
             keep_alive: Cell::new(true),
             clock: Clock::new(),
@@ -155,7 +161,7 @@ impl Core {
             stopping: Cell::new(false),
             received_until_ms: Cell::new(u64::MAX),
             open: Cell::new(0),
-            held: Cell::new(0),
+            held: AtomicU64::new(0),
             phase_serial: Cell::new(0),
             accepting: Cell::new(None),
             stopper: Cell::new(None),
@@ -164,6 +170,20 @@ impl Core {
 
     pub(super) fn is_stopping(&self) -> bool {
         self.stopping.get()
+    }
+
+    /// Returns a new connection unless it was handed to another server of the group.
+    pub(super) fn assign(&self, stream: AcceptedTcpStream) -> Option<AcceptedTcpStream> {
+        match (&self.transport.group, &self.member) {
+            (Some(group), Some(own)) => group.assign(own, stream, self.limits.connections_max),
+            _ => Some(stream),
+        }
+    }
+
+    /// The body bytes that count against the limit: the group's, or else this server's.
+    fn held(&self) -> &AtomicU64 {
+        let group = self.transport.group.as_ref();
+        group.map_or(&self.held, |group| &group.body_bytes)
     }
 
     /// The client address of a request. Headers are read only if the peer is a trusted proxy.
@@ -247,6 +267,9 @@ impl Core {
     /// No new request is begun from here on; idle connections close.
     pub(super) fn begin_stop(&self) {
         self.stopping.set(true);
+        if let Some(member) = &self.member {
+            member.leave();
+        }
         self.keep_alive.set(false);
         let drained_ms = self.clock.now_ms() + STOPPING_DRAIN_MS;
         let received_ms = self.clock.now_ms() + STOPPING_RECEIVE_MS;
@@ -267,10 +290,15 @@ impl Core {
         }
     }
 
-    /// Ready when another connection may be opened or the server stops. Asked with a client at the
-    /// door: at the ceiling some that only wait are told to close.
+    /// Ready when another connection may be opened or the server stops. Called with an accepted
+    /// connection. At the limit, it asks idle connections to close.
     pub(super) fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
-        if self.open.get() < self.limits.connections_max || self.stopping.get() {
+        // A group has already counted the new connection.
+        let with_new = self
+            .member
+            .as_deref()
+            .map_or(self.open.get() + 1, Member::connections);
+        if with_new <= self.limits.connections_max || self.stopping.get() {
             return Poll::Ready(());
         }
         self.evict();
@@ -420,11 +448,15 @@ impl Held {
     }
 
     fn add_below(&mut self, bytes: u64, most: u64) -> bool {
-        let held = self.core.held.get().saturating_add(bytes);
-        if held > most {
+        let add = |held: u64| held.checked_add(bytes).filter(|sum| *sum <= most);
+        if self
+            .core
+            .held()
+            .fetch_update(Relaxed, Relaxed, add)
+            .is_err()
+        {
             return false;
         }
-        self.core.held.set(held);
         self.core.gauges.body_bytes_held.add(bytes);
         self.bytes += bytes;
         true
@@ -432,7 +464,7 @@ impl Held {
 
     fn release(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
-        self.core.held.set(self.core.held.get() - bytes);
+        self.core.held().fetch_sub(bytes, Relaxed);
         self.core.gauges.body_bytes_held.sub(bytes);
     }
 }
@@ -450,6 +482,9 @@ impl Drop for Entry {
         slots.free.push(self.at);
         drop(slots);
         self.core.open.set(self.core.open.get() - 1);
+        if let Some(member) = &self.core.member {
+            member.connection_ended();
+        }
         self.core.gauges.connections_open.sub(1);
         if let Some(waker) = self.core.accepting.take() {
             waker.wake();

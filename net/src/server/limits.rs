@@ -32,7 +32,7 @@ pub struct Limits {
     pub drain_ms: u64,
     /// After a refusal: how much of it.
     pub drain_bytes_max: u64,
-    /// Bytes of bodies being received or handled on this core, all connections together.
+    /// Bytes of bodies being received or handled by this server, or by its whole group if it has one.
     pub body_bytes_held_max: u64,
 }
 

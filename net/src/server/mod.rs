@@ -13,6 +13,7 @@ mod clock;
 mod connection;
 mod core;
 mod gauges;
+mod group;
 pub mod head;
 mod http2;
 mod limits;
@@ -23,6 +24,7 @@ mod transport;
 
 pub use accept::{ManualClock, Server, StopReport, serve_stream};
 pub use gauges::{Counter, Gauges};
+pub use group::ServerGroup;
 pub use head::{Doubt, Head, Version};
 pub use limits::{Limits, LimitsError};
 pub use request::{Handler, HeadDecision, Refusal, Request};

@@ -28,6 +28,8 @@ pub struct Transport {
     pub proxy_protocol: bool,
     /// Called for each rejected connection. Clients control how often, so limit any logging.
     pub on_error: Option<fn(SocketAddr, &TransportError)>,
+    /// The group that the server joins. Ignored for a borrowed listener.
+    pub group: Option<std::sync::Arc<super::ServerGroup>>,
 }
 
 /// Why a connection was rejected before its first request.

@@ -12,6 +12,16 @@ use crate::disk::Disk;
 
 use super::{Generations, ROW_BYTES, file_name};
 
+/// The dedupe files of one shard, for a limit that spans shards.
+#[derive(Clone, Copy, Debug)]
+pub struct DedupeUsage {
+    /// The oldest file, if it is sealed.
+    pub oldest: Option<GenerationRef>,
+    /// Rows outside the oldest file. After an open this is too low until every file is counted,
+    /// which takes one call per file.
+    pub newer_rows: u64,
+}
+
 impl<D: Disk> Generations<D> {
     /// Bytes of the files that are there.
     pub fn disk_bytes(&self) -> u64 {
@@ -33,12 +43,27 @@ impl<D: Disk> Generations<D> {
         for is in listed.iter().rev() {
             let rows = self.rows.get(&is.number).copied().unwrap_or(0);
             if newer >= rows_max {
-                self.sealed.retain(|g| g.number != is.number);
-                self.rows.remove(&is.number);
-                self.retired.push(*is);
-                self.rows_dropped += rows;
+                self.retire(is.number);
             }
             newer += rows;
+        }
+    }
+
+    /// Leaves a sealed generation out of the listing.
+    pub(crate) fn retire(&mut self, number: u64) {
+        if let Some(at) = self.sealed.iter().position(|g| g.number == number) {
+            self.retired.push(self.sealed.remove(at));
+            self.rows_dropped += self.rows.remove(&number).unwrap_or(0);
+        }
+    }
+
+    pub(crate) async fn usage(&mut self) -> DedupeUsage {
+        let listed = self.listing();
+        self.count_one(&listed).await;
+        let newer = listed.iter().skip(1);
+        DedupeUsage {
+            oldest: self.sealed.first().copied(),
+            newer_rows: newer.filter_map(|g| self.rows.get(&g.number)).sum(),
         }
     }
 

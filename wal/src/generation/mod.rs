@@ -24,6 +24,7 @@ mod read;
 #[cfg(test)]
 mod tests;
 
+pub use ceiling::DedupeUsage;
 pub use layout::{ROW_BYTES, is_gone};
 pub use read::{GenerationDamage, GenerationFault, Rows};
 

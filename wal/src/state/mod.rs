@@ -19,6 +19,7 @@
 //! owner, never borrowed across an await), at boot and offline.
 
 mod apply;
+mod backlog;
 mod dead;
 mod finished;
 mod hooks;
@@ -40,6 +41,7 @@ mod tests;
 pub(crate) mod weight;
 mod writers;
 
+pub use backlog::Backlog;
 pub use dead::DeadCursor;
 pub use finished::SeqSet;
 pub use hooks::{HOOKS_ADMITTED_MAX, HOOKS_MAX, HookSlot};
@@ -225,6 +227,7 @@ pub struct State {
     finished: SeqSet,
     dead: DeadLog,
     live_bytes: LiveBytes,
+    backlogs: backlog::Backlogs,
     in_flight: InFlight,
     durable: Lsn,
     applied: Lsn,
@@ -269,6 +272,7 @@ impl State {
             finished: SeqSet::new(),
             dead: DeadLog::default(),
             live_bytes: LiveBytes::default(),
+            backlogs: backlog::Backlogs::default(),
             in_flight: InFlight::default(),
             durable: Lsn(0),
             applied: Lsn(0),

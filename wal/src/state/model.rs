@@ -219,6 +219,7 @@ pub(crate) fn snapshot(state: &State) -> Snapshot {
     for (sink, counts) in by_sink {
         assert_eq!(counts, state.sink_counts(sink));
     }
+    state.assert_backlogs();
     assert_eq!(live, state.segments_live().collect());
     let (listed, _) = state.dead_letters(DeadCursor::NEWEST, usize::MAX);
     assert_eq!(listed.len(), dead.len());

@@ -114,6 +114,7 @@ impl State {
             self.rows.set(row, fields);
             self.count_for_sink(fields, 1);
         }
+        self.count_backlog(slot, 1);
         self.live_bytes.add(hook.location);
         self.counts.hooks += 1;
         self.counts.rows_pending += u64::from(entry.rows);
@@ -252,9 +253,11 @@ impl State {
         };
         self.rows.set(row, new);
         self.count(new);
+        self.count_backlog(old.slot, -1);
         let entry = self.hooks.at_mut(old.slot);
         let was_open = u16::from(old.tag != RowTag::Finished);
         entry.rows_open = entry.rows_open + u16::from(tag != RowTag::Finished) - was_open;
+        self.count_backlog(old.slot, 1);
         self.end_if_done(old.slot)
     }
 
@@ -432,10 +435,12 @@ impl State {
     }
 
     fn move_hook(&mut self, slot: HookSlot, location: Location) {
+        self.count_backlog(slot, -1);
         let entry = self.hooks.at_mut(slot);
         self.live_bytes.sub(entry.location());
         entry.set_location(location);
         self.live_bytes.add(location);
+        self.count_backlog(slot, 1);
     }
 
     fn end_if_done(&mut self, slot: HookSlot) -> HookEnd {
@@ -455,6 +460,7 @@ impl State {
     }
 
     fn take_out(&mut self, slot: HookSlot) {
+        self.count_backlog(slot, -1);
         for row in self.rows(slot) {
             let fields = self.rows.get(row);
             self.uncount(fields);

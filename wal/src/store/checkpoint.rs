@@ -81,6 +81,23 @@ impl<D: Disk> Store<D> {
         inner.checkpoint().await
     }
 
+    /// Describes the dedupe files. Returns `None` once the store is closed.
+    pub async fn dedupe_usage(&self) -> Option<crate::generation::DedupeUsage> {
+        let mut taken = self.inner.take_generations().await;
+        let generations = taken.1.as_mut().filter(|_| !self.inner.is_closed.get())?;
+        Some(generations.usage().await)
+    }
+
+    /// Drops a sealed dedupe file before its rows expire. The file is deleted once no checkpoint
+    /// lists it, so this takes a checkpoint: an idle store would otherwise keep every file.
+    pub async fn drop_dedupe_file(&self, number: u64) -> Result<(), CheckpointError> {
+        match &mut self.inner.take_generations().await.1 {
+            Some(generations) if !self.inner.is_closed.get() => generations.retire(number),
+            _ => return Ok(()),
+        }
+        self.checkpoint().await.map(|_| ())
+    }
+
     /// The segments of the log, rising.
     pub fn segments(&self) -> Vec<SegmentUse> {
         self.inner.slots.borrow().segments()
@@ -310,14 +327,16 @@ impl<D: Disk> Inner<D> {
         segments
     }
 
+    /// Waits until no other task uses the generations.
+    async fn take_generations(&self) -> Taken<'_, D> {
+        let take = || self.upkeep.borrow_mut().generations.take();
+        Taken(self, Some(self.progress.until(take).await))
+    }
+
     /// Writes the dedupe rows at hand to their generation and says what is synced.
     async fn flush_dedupe(&self) -> Result<Vec<checkpoint::GenerationRef>, CheckpointError> {
         let failed = |doing| move |source| CheckpointError::Io { doing, source };
-        // Another flush may have it: wait until it is back.
-        let taken = self
-            .progress
-            .until(|| self.upkeep.borrow_mut().generations.take());
-        let mut taken = Taken(self, Some(taken.await));
+        let mut taken = self.take_generations().await;
         let Some(generations) = &mut taken.1 else {
             unreachable!("given back only when dropped");
         };

@@ -238,7 +238,6 @@ impl CoreLog {
         }
         (sums.records, sums.bytes) = self.lease.used();
         self.parts.node.set_pending(self.parts.core, &sums, probes);
-        self.lease.rest(&self.parts.node.ceilings);
     }
 
     /// The log went back: the publisher forgets the head it knew; the shards see it on their own.

@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::format::record::record_len;
@@ -13,8 +14,10 @@ pub use super::log_half::{Admitted, LogAnswer, LogHalf, NotTaken};
 use super::own::Encode;
 pub use super::own::Written;
 use super::turn::{Inner, run, sweep};
+use super::usage::Usage;
 use super::{Committer, Item, QueueLimits};
 use crate::commit::rows::Upgrade;
+use crate::platform::budget::{Budgets, Lease};
 
 /// What a shard's commit tells the rest of the core.
 pub trait Listener {
@@ -71,6 +74,7 @@ impl<D: Disk> Commit<D> {
                 store,
                 host,
                 committer: RefCell::new(Committer::new(queue)),
+                usage: RefCell::new(None),
                 own: RefCell::default(),
                 build: RefCell::new(None),
                 last_bytes: Cell::new(0),
@@ -100,7 +104,28 @@ impl<D: Disk> Commit<D> {
         if self.inner.closing.get() {
             return Err(Refusal::Closed);
         }
-        self.inner.store.admit()
+        self.inner.store.admit()?;
+        let is_full = self
+            .inner
+            .usage
+            .borrow_mut()
+            .as_mut()
+            .is_some_and(Usage::is_full);
+        if is_full { Err(Refusal::Full) } else { Ok(()) }
+    }
+
+    /// Applies the queue limits and `live_max` to all commits with the same `budgets` together.
+    pub(crate) fn share_limits(&self, budgets: &Arc<Budgets>, live_max: u64) {
+        let usage = Usage::new(budgets, &self.inner.committer.borrow(), live_max);
+        *self.inner.usage.borrow_mut() = Some(usage);
+        self.inner.update_usage();
+    }
+
+    /// Keeps `reservation` until the hook that was just submitted is in the store or is rejected.
+    pub(crate) fn hold_until_stored(&self, reservation: Lease) {
+        if let Some(last) = self.inner.committer.borrow_mut().waiting.back_mut() {
+            last.reservation = Some(reservation);
+        }
     }
 
     /// Queues a hook for the next group; its request was whole at `since_us`. It is settled exactly
@@ -116,11 +141,19 @@ impl<D: Disk> Commit<D> {
                 Some((log, log.admit(bytes, &exact).map_err(NotTaken::Intake)?))
             }
         };
-        let offered = inner
-            .committer
+        let fits = inner
+            .usage
             .borrow_mut()
-            .offer(item, since_us, admitted.is_some());
-        if offered.is_err() {
+            .as_mut()
+            .is_none_or(|usage| usage.reserve(bytes));
+        let offer = || {
+            inner
+                .committer
+                .borrow_mut()
+                .offer(item, since_us, admitted.is_some())
+        };
+        if !fits || offer().is_err() {
+            inner.update_usage();
             if let Some((log, admitted)) = admitted {
                 log.unadmit(bytes, admitted);
             }

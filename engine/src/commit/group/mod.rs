@@ -26,12 +26,14 @@ mod own;
 #[cfg(test)]
 mod tests;
 mod turn;
+mod usage;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
 
 use ankusa_wal::{LogOffset, Lsn, Outcome, Seq, mutations};
 
+use crate::platform::budget::Lease;
 pub use item::{Carried, Carry, InFlight, Item, LogOutcome, Open, Remains, Verdict};
 use join::{BUILDING, Entry, Group, Half, abandon_if_late, free, join};
 
@@ -53,6 +55,8 @@ struct Waiting {
     since_us: u64,
     /// It was admitted to the log, and will be published.
     logged: bool,
+    /// Counts the hook in its tenant's backlog until the store does.
+    reservation: Option<Lease>,
 }
 
 /// The queue and the groups in flight of one shard.
@@ -60,6 +64,8 @@ pub struct Committer {
     limits: QueueLimits,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
+    /// The backlog reservations of the group that is being built.
+    reservations: Vec<Lease>,
     groups: VecDeque<Group>,
     last_local: Lsn,
     spare: Vec<Vec<Entry>>,
@@ -76,6 +82,7 @@ impl Committer {
             limits,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
+            reservations: Vec::new(),
             groups: VecDeque::new(),
             last_local: Lsn(0),
             spare: Vec::new(),
@@ -105,6 +112,7 @@ impl Committer {
             bytes,
             since_us,
             logged,
+            reservation: None,
         });
         Ok(())
     }
@@ -172,6 +180,7 @@ impl Committer {
             return;
         };
         self.waiting_bytes -= next.bytes;
+        self.reservations.extend(next.reservation);
         let seq = encode(next.item.as_ref());
         let Some(group) = self.groups.back_mut().filter(|g| g.lsn == BUILDING) else {
             panic!("a hook is taken into a group that is being built");

@@ -15,6 +15,7 @@ use super::build::{Build, Marks};
 use super::driver::{GroupLimits, Listener};
 use super::log_half::LogHalf;
 use super::own::OwnGroups;
+use super::usage::Usage;
 use super::{Carried, Committer, Verdict};
 
 /// Records that no one waits for (delivery outcomes, marks) start a group of their own after
@@ -59,6 +60,8 @@ pub(super) struct Inner<D: Disk> {
     pub(super) store: Store<D>,
     pub(super) host: Rc<dyn Host>,
     pub(super) committer: RefCell<Committer>,
+    /// `None` if the shard does not share limits with others.
+    pub(super) usage: RefCell<Option<Usage>>,
     pub(super) own: RefCell<OwnGroups<D>>,
     /// A group of hooks that is not submitted yet.
     pub(super) build: RefCell<Option<Build<D>>>,
@@ -262,8 +265,19 @@ impl<D: Disk> Inner<D> {
         }
     }
 
-    /// What was admitted to the log and is settled for good no longer counts there.
+    /// Reports what this shard holds to the node's budgets.
+    pub(super) fn update_usage(&self) {
+        if let Some(usage) = self.usage.borrow_mut().as_mut() {
+            usage.update(
+                &mut self.committer.borrow_mut(),
+                &mut self.store.state_mut(),
+            );
+        }
+    }
+
+    /// Returns freed capacity to the node's budgets, including that of the intake log.
     fn give_back(&self) {
+        self.update_usage();
         if let Some(log) = &self.log {
             let (records, bytes) = self.committer.borrow_mut().take_freed();
             if records > 0 {
@@ -481,6 +495,7 @@ impl<D: Disk> Inner<D> {
         let lsn = self.store.submit(builder);
         mutations::point("commit.submitted");
         self.committer.borrow_mut().submitted(lsn);
+        self.update_usage();
         self.started.borrow_mut().push_back((lsn, now_us));
         self.listener.group_started(records, bytes);
         self.own.borrow_mut().others_went();

@@ -120,7 +120,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         1,
         100_000,
         Unit::Of("attempts"),
-        "Maximum concurrent attempts per sink, divided among the shards. Each shard gets at least one. Broker sinks have their own `concurrency`.",
+        "Maximum concurrent attempts per sink, over all cores. Broker sinks have their own `concurrency`.",
     )
     .or("32")
     .live(),

@@ -251,7 +251,6 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::secret("backup.secondary.s3.access_key_id", "The access key id. Unset: credentials come from the AWS environment variables or the IAM role.").live(),
     Key::secret("backup.secondary.s3.secret_access_key", "The secret access key; required with `access_key_id`.").live(),
     Key::secret("backup.signing_key", "The key that signs backup manifests; required with `backup.enabled`. Keep a copy off this host: a restore needs it."),
-    Key::opaque("rate_limits", "Rate limits per tenant, source and client."),
 ];
 
 impl IntakeConfig {

@@ -17,6 +17,7 @@ pub mod intake;
 pub(crate) mod lifecycle;
 pub mod node;
 pub(super) mod quarantine;
+pub mod rate_limits;
 pub(crate) mod scheme;
 pub mod sinks;
 pub mod sources;

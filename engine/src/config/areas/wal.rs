@@ -129,8 +129,8 @@ pub(in crate::config) const KEYS: &[Key] = &[
         1_000,
         1_000_000_000,
         Unit::Of("hooks"),
-        "Maximum undelivered hooks on the node. Above it, hooks get 503 `store_full`. Divided \
-         among the cores, with at most 33,554,432 each.",
+        "Maximum undelivered hooks on the node. Above it, hooks get 503 `store_full`. One \
+         shard holds at most 33,554,432.",
     )
     .or("20000000"),
     Key::int(

@@ -246,10 +246,6 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
 #[test]
 fn what_is_not_built_is_refused_in_plain_words() {
     check(
-        "wal: { type: disk }\ndedupe: { scope: fleet }\nfleet: { redis_url: 'redis://x' }\nintake: { type: jetstream }\nbackup:\n  store: { type: s3, s3: { bucket: b, region: r } }\n  secondary: { type: local, root: /b }\n\nquarantine: { burst: 1 }\nrate_limits: {}\n",
-        &["f:10:14: rate_limits: rate limits are not in this version yet"],
-    );
-    check(
         "sources: { a: { verify: { type: none }, on_verify_failure: quarantine, sinks: [ { type: log } ] } }",
         &[],
     );

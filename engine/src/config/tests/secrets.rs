@@ -30,7 +30,6 @@ backup:
   secondary: {{ type: s3, s3: {{ bucket: c, region: r, access_key_id: {secret}, secret_access_key: {secret} }} }}
 archive:
   store: {{ type: s3, s3: {{ bucket: d, region: r, access_key_id: {secret}, secret_access_key: {secret} }} }}
-rate_limits: {{ key: {secret} }}
 sources:
   a:
     verify: {{ type: stripe, secret: [{secret}, {secret}] }}

@@ -236,9 +236,6 @@ fn the_schema_offers_nothing_that_is_not_built() {
         at("/properties/wal/properties/type/anyOf/0/enum"),
         json!(["disk", "dual", "none"])
     );
-    for area in ["rate_limits"] {
-        assert_eq!(at(&format!("/properties/{area}/not")), json!({}));
-    }
     assert!(schema.pointer("/properties/queue/not").is_none());
 }
 

@@ -14,6 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ use super::verdict::{DeadReason, Verdict};
 use crate::delivery::ReplayId;
 use crate::delivery::history::History;
 use crate::log_limited;
+use crate::platform::budget::Budgets;
 use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
 
 mod attempt;
@@ -202,6 +204,11 @@ impl<B: Backlog + 'static> Dispatch<B> {
         }
     }
 
+    /// Applies the limits to all shards with the same `budgets` together. Call it before `start`.
+    pub(crate) fn share_limits(&self, budgets: &Arc<Budgets>) {
+        self.inner.scheduler.borrow_mut().share_limits(budgets);
+    }
+
     /// Other bounds from now on (reload).
     pub fn set_limits(&self, limits: Limits) {
         self.inner.scheduler.borrow_mut().set_limits(limits);
@@ -308,6 +315,7 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
         let mut has_more = scan_from.is_some();
         has_more |= inner.take_up();
         has_more |= inner.advance(now_ms);
+        inner.scheduler.borrow_mut().unblock(now_ms >= sweep_at);
         if now_ms >= sweep_at {
             inner.deadlines.sweep(now_ms);
             inner.scheduler.borrow_mut().sync_open_breakers(now_ms);
@@ -320,15 +328,17 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
             continue;
         }
         let mut wake_at = inner.scheduler.borrow().next_wake_ms();
-        // Free space in the store and breakers closed by other shards are found by polling.
+        // Free store space, unused budgets and breakers closed by other shards are found by polling.
         if inner.scheduler.borrow().inflight().rows > 0
             || inner.scheduler.borrow().has_open_breakers()
+            || inner.scheduler.borrow().is_blocked()
             || !inner.backlog.has_room()
         {
             wake_at = Some(wake_at.map_or(sweep_at, |at_ms| at_ms.min(sweep_at)));
         }
         inner.wait(&mut timer, wake_at).await;
     }
+    inner.scheduler.borrow_mut().cancel_reservations();
     // Deadlines go on while attempts end.
     while inner.scheduler.borrow().inflight().rows > 0 {
         inner.deadlines.sweep(inner.now_ms());
@@ -374,7 +384,7 @@ impl<B: Backlog + 'static> Inner<B> {
             *timer = Some((wake_at_ms, self.host.sleep(Duration::from_millis(left_ms))));
         }
         poll_fn(|cx| {
-            if self.is_woken.get() {
+            if self.is_woken.get() || self.scheduler.borrow().poll_granted(cx.waker()) {
                 return Poll::Ready(());
             }
             if let Some((_, sleep)) = timer
@@ -441,6 +451,9 @@ impl<B: Backlog + 'static> Inner<B> {
                 },
             }),
         };
+        if let LaneState::Live(config) = state {
+            self.scheduler.borrow_mut().share_sink(&name, config.tenant);
+        }
         let mut plans = self.plans.borrow_mut();
         if plans.len() <= usize::from(sink.0) {
             plans.resize(usize::from(sink.0) + 1, None);
@@ -545,6 +558,7 @@ impl<B: Backlog + 'static> Inner<B> {
             // IMPORTANT: an outcome for which there is no room is lost, and the scheduler has let go
             // of its row by then: nothing would deliver that hook before a restart.
             if self.is_stopping.get() || !self.backlog.has_room() {
+                self.scheduler.borrow_mut().cancel_reservations();
                 return None;
             }
             let decision = self.scheduler.borrow_mut().next(&self.backlog)?;

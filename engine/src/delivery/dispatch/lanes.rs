@@ -40,6 +40,13 @@ pub struct LaneConfig {
     pub paused: bool,
 }
 
+impl LaneConfig {
+    /// The limit on concurrent retries. Retries that hang must leave room for new hooks.
+    pub(super) fn retries_max(&self) -> u32 {
+        (self.concurrency - self.concurrency.div_ceil(4)).max(1)
+    }
+}
+
 /// What is known of a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LaneState {
@@ -92,8 +99,10 @@ pub(super) struct Lane {
     pub(super) retries_inflight: u32,
     pub(super) inflight: Load,
     pub(super) deficit: i64,
-    /// Its head did not fit its share of the bytes: waits for one of its own to end.
+    /// The next row did not fit the sink's window.
     pub(super) full: bool,
+    /// All shards together have reached the sink's limit on concurrent retries.
+    pub(super) retries_full: bool,
 }
 
 impl Lane {
@@ -107,6 +116,7 @@ impl Lane {
             inflight: Load::default(),
             deficit: 0,
             full: false,
+            retries_full: false,
         }
     }
 
@@ -151,10 +161,8 @@ impl Lane {
         if self.inflight.rows >= config.concurrency {
             return None;
         }
-        // Retries that hang must leave part of the window to new hooks.
-        let retries_max = (config.concurrency - config.concurrency.div_ceil(4)).max(1);
-        self.ready
-            .next_in_turn(self.gate.hold(), self.retries_inflight < retries_max)
+        let may_retry = !self.retries_full && self.retries_inflight < config.retries_max();
+        self.ready.next_in_turn(self.gate.hold(), may_retry)
     }
 }
 
@@ -167,6 +175,13 @@ pub(super) struct Tenant {
     live_lanes_count: u32,
     /// At its share of the window: waits for one of its own to end.
     pub(super) full: bool,
+}
+
+impl Tenant {
+    /// Whether none of the tenant's lanes waits for a turn.
+    pub(super) fn is_idle(&self) -> bool {
+        self.ring.is_empty()
+    }
 }
 
 /// Every lane and tenant of the core, and the two rings.

@@ -54,7 +54,7 @@ pub trait Target {
 pub struct Plan {
     /// Where it delivers.
     pub target: Rc<dyn Target>,
-    /// Rows in flight at once, of one shard.
+    /// Maximum concurrent attempts of all shards that share their limits.
     pub concurrency: u32,
     /// Retry settings.
     pub retry: RetryPolicy,

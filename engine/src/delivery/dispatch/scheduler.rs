@@ -29,6 +29,7 @@ use super::verdict::Verdict;
 use super::wheel::Wheel;
 
 mod gates;
+mod windows;
 
 /// What the store knows of a row, as far as a decision needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,6 +138,8 @@ pub struct Scheduler {
     /// Sinks whose breaker is not closed.
     open_breakers: Vec<SinkNo>,
     expedited: gates::Expedited,
+    /// `None` if the limits apply to this shard alone.
+    windows: Option<windows::Windows>,
     /// The last time that the caller supplied.
     now_ms: u64,
 }
@@ -155,6 +158,7 @@ impl Scheduler {
             breaker_transitions: 0,
             open_breakers: Vec::new(),
             expedited: gates::Expedited::default(),
+            windows: None,
             now_ms,
         }
     }
@@ -262,7 +266,12 @@ impl Scheduler {
     /// The next thing to do now, if there is one.
     pub fn next(&mut self, rows: &impl Rows) -> Option<Decision> {
         loop {
-            let no = self.lanes.turn()?;
+            let Some(no) = self.lanes.turn() else {
+                if let Some(windows) = &mut self.windows {
+                    windows.node.cancel();
+                }
+                return None;
+            };
             self.sync(no, self.now_ms);
             let lane = self.lanes.get_mut(no);
             let Some(queue) = lane.next_queue() else {
@@ -283,8 +292,9 @@ impl Scheduler {
                 self.lanes.charge(no, 0);
                 return Some(Decision::SinkGone(row, no));
             }
-            match self.room(no, facts.bytes) {
+            match self.room(no, queue != UNTRIED, facts.bytes) {
                 Room::Yes => return Some(Decision::Start(self.start(row, queue, facts))),
+                Room::NotForRetry => self.lanes.get_mut(no).retries_full = true,
                 Room::NotForLane => self.lanes.get_mut(no).full = true,
                 Room::NotForTenant => {
                     let tenant = self.lanes.get_mut(no).tenant();
@@ -317,6 +327,9 @@ impl Scheduler {
         } = start;
         self.links.release(row.0);
         self.inflight.remove(bytes);
+        if let Some(windows) = &mut self.windows {
+            windows.each(sink, ticket.is_retry, |lease| lease.finish(bytes.into()));
+        }
         let tenant = self.lanes.get_mut(sink).tenant();
         self.change_gate(sink, now_ms, |gate, policy| {
             gate.finish(ticket, row, outcome, policy, now_ms);
@@ -325,6 +338,7 @@ impl Scheduler {
         lane.inflight.remove(bytes);
         lane.retries_inflight -= u32::from(ticket.is_retry);
         lane.full = false;
+        lane.retries_full &= !ticket.is_retry;
         let tenant = self.lanes.tenant_mut(tenant);
         tenant.inflight.remove(bytes);
         tenant.full = false;
@@ -435,6 +449,11 @@ impl Scheduler {
         let tenant = lane.tenant();
         self.lanes.tenant_mut(tenant).inflight.add(facts.bytes);
         self.inflight.add(facts.bytes);
+        if let Some(windows) = &mut self.windows {
+            windows.each(sink, ticket.is_retry, |lease| {
+                lease.start(facts.bytes.into())
+            });
+        }
         self.breaker_transitions += u64::from(probe);
         Start {
             row,
@@ -445,45 +464,40 @@ impl Scheduler {
         }
     }
 
-    /// A lane may hold an eighth of the bytes, a tenant half of the window, when others are
-    /// there; so one slow sink or one busy tenant never takes what the others need.
-    fn room(&mut self, sink: SinkNo, bytes: u32) -> Room {
-        let Limits {
-            inflight_max,
-            inflight_bytes_max,
-            ..
-        } = self.limits;
+    /// Returns the byte limit of a sink, and the row and byte limits of a tenant. They keep one
+    /// slow sink or busy tenant from filling the window, and apply only if there are others.
+    fn isolation_limits(&self) -> (u64, (u32, u64)) {
+        let (rows, bytes) = (self.limits.inflight_max, self.limits.inflight_bytes_max);
         let (other_lanes, other_tenants) = self.lanes.is_shared();
+        let of_tenant = match other_tenants {
+            true => (rows.div_ceil(2), bytes / 2),
+            false => (u32::MAX, u64::MAX),
+        };
+        (if other_lanes { bytes / 8 } else { u64::MAX }, of_tenant)
+    }
+
+    /// Checks the limits against this shard's deliveries, then reserves the node's budgets.
+    fn room(&mut self, sink: SinkNo, is_retry: bool, bytes: u32) -> Room {
+        let (sink_bytes, (tenant_rows, tenant_bytes)) = self.isolation_limits();
+        let (node_rows, node_bytes) = (self.limits.inflight_max, self.limits.inflight_bytes_max);
         let lane = self.lanes.get_mut(sink);
-        let tenant = lane.tenant();
-        if other_lanes
-            && !lane
-                .inflight
-                .has_room(bytes, u32::MAX, inflight_bytes_max / 8)
-        {
-            return Room::NotForLane;
-        }
-        let tenant = self.lanes.tenant_mut(tenant);
-        if other_tenants
-            && !tenant
-                .inflight
-                .has_room(bytes, inflight_max.div_ceil(2), inflight_bytes_max / 2)
-        {
-            return Room::NotForTenant;
-        }
-        if self
-            .inflight
-            .has_room(bytes, inflight_max, inflight_bytes_max)
-        {
-            Room::Yes
-        } else {
+        let (of_lane, tenant) = (lane.inflight, lane.tenant());
+        let of_tenant = self.lanes.tenant_mut(tenant).inflight;
+        if !of_lane.has_room(bytes, u32::MAX, sink_bytes) {
+            Room::NotForLane
+        } else if !of_tenant.has_room(bytes, tenant_rows, tenant_bytes) {
+            Room::NotForTenant
+        } else if !self.inflight.has_room(bytes, node_rows, node_bytes) {
             Room::NotForCore
+        } else {
+            self.reserve(sink, is_retry, bytes)
         }
     }
 }
 
 enum Room {
     Yes,
+    NotForRetry,
     NotForLane,
     NotForTenant,
     NotForCore,

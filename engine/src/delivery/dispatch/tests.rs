@@ -5,6 +5,7 @@ mod consumers;
 mod driving;
 mod fairness;
 mod model;
+mod node_limits;
 mod parts;
 mod stored;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ankusa_intake::producer::{Message, SendError};
 use ankusa_wal::Host;
 
-use super::broker_clients::{Client, share_of_core};
+use super::broker_clients::Client;
 use super::{Delivery, ForwardRule, MESSAGE_VERSION, message};
 use crate::config::broker_sinks::{BrokerConnection, BrokerSinkConfig};
 use crate::dedupe::idempotency_key;
@@ -38,9 +38,9 @@ impl BrokerSink {
         }
     }
 
-    /// The limit on concurrent attempts of one core.
+    /// The limit on concurrent attempts of the node.
     pub(super) fn concurrency(&self) -> u32 {
-        share_of_core(self.config.concurrency)
+        self.config.concurrency
     }
 
     /// Makes one attempt. Returns its outcome, and the error text if it failed.

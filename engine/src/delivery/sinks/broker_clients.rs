@@ -21,16 +21,11 @@ const NAME: &str = "sink";
 // A process runs one node, so process-wide state is node-wide.
 static CLIENTS: Mutex<BTreeMap<ClientKey, Weak<Client>>> = Mutex::new(BTreeMap::new());
 static RUNNING: Semaphore = Semaphore::const_new(RUNNING_MAX);
-static PLACEMENT: OnceLock<(u32, Vec<usize>)> = OnceLock::new();
+static PLACEMENT: OnceLock<Vec<usize>> = OnceLock::new();
 
-/// Records the number of cores and the CPUs for client threads. Call it before the cores start.
-pub(crate) fn set_placement(cores: usize, cpus: &[usize]) {
-    PLACEMENT.get_or_init(|| (cores as u32, cpus.to_vec()));
-}
-
-/// One core's share of a node-wide limit.
-pub(super) fn share_of_core(limit: u32) -> u32 {
-    limit.div_ceil(PLACEMENT.get().map_or(1, |(cores, _)| *cores))
+/// Records the CPUs for client threads. Call it before the cores start.
+pub(crate) fn set_placement(cpus: &[usize]) {
+    PLACEMENT.get_or_init(|| cpus.to_vec());
 }
 
 #[derive(Default)]
@@ -89,7 +84,7 @@ fn start(config: &BrokerSinkConfig) -> io::Result<Producer> {
         .spawn(move || {
             // The thread would otherwise stay pinned to the core that started it.
             match PLACEMENT.get() {
-                Some((_, cpus)) => cpus::within(cpus, driver),
+                Some(cpus) => cpus::within(cpus, driver),
                 None => driver(),
             }
             drop(permit);

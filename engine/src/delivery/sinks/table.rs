@@ -52,7 +52,7 @@ pub struct CoreSinks {
 }
 
 impl CoreSinks {
-    /// Makes every sink of `config`, each with `concurrency` deliveries at once from one shard; `label`
+    /// Makes every sink of `config`, each with `concurrency` deliveries at once on the node; `label`
     /// gives a sink its place in the metrics.
     pub fn build(
         config: &Config,

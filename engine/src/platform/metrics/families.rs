@@ -143,6 +143,12 @@ words! {
     }
 }
 words! {
+    /// The limit that rejected a request with 429.
+    LimitScope {
+        Ip = "ip", Source = "source", Tenant = "tenant", Node = "node", Backlog = "backlog",
+    }
+}
+words! {
     /// The result of claiming a dedupe key in Redis.
     FleetClaimResult {
         Granted = "granted", Duplicate = "duplicate", Pending = "pending", Refused = "refused",
@@ -238,6 +244,10 @@ families! {
         "Expiry of the certificate in use on the ingest port, in seconds since 1970; 0 without TLS.";
     IngestAcceptFailures "ankusa_ingest_accept_failures_total" Counter, [], false,
         "Failures to accept a connection, usually because file descriptors ran out.";
+    RateLimited "ankusa_rate_limited_total" Counter, [Words("scope", LimitScope::WORDS)], false,
+        "Requests rejected by a rate limit or by a tenant's backlog quota.";
+    RateLimitEvictions "ankusa_rate_limit_evictions_total" Counter, [], false,
+        "Client addresses replaced in the rate limit table before their bucket was full.";
     VerifyFailures "ankusa_verify_failures_total" Counter, [], false,
         "Requests whose signature did not verify.";
     SourceVerifyFailures "ankusa_source_verify_failures_total" Counter, [Sources], false,

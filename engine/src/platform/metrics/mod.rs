@@ -273,6 +273,11 @@ impl CoreMetrics {
         self.add_at(Metric::IngestRefused, reason as usize, 1);
     }
 
+    /// Counts a request that got 429.
+    pub(crate) fn rate_limited(&self, scope: families::LimitScope) {
+        self.add_at(Metric::RateLimited, scope as usize, 1);
+    }
+
     /// Counts a fleet claim.
     pub(crate) fn fleet_claim(&self, result: families::FleetClaimResult) {
         self.add_at(Metric::DedupeFleetClaims, result as usize, 1);

@@ -191,6 +191,10 @@ pub fn take(core: &Rc<Core>, prepared: Prepared) {
         sinks,
     } = prepared;
     core.observer.set_sources(&config);
+    // The rate limits are node-wide, so one core applies them.
+    if core.index == 0 {
+        core.rate_limits().configure(&config.rate_limits);
+    }
     if let Some(ingest) = core.ingest.borrow().as_ref() {
         ingest.set_sources(sources);
         ingest.set_limits(ingest_limits(&config));

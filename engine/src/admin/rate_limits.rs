@@ -1,0 +1,101 @@
+//! `/v1/rate-limits` and `/v1/tenants/{tenant}/rate-limit`.
+
+use std::rc::Rc;
+
+use ankusa_net::types::StatusCode;
+use serde_json::{Map, Value, json};
+
+use super::audit::{self, Order, Trail, Who};
+use super::input::Query;
+use super::reply::{self, Refused, Reply};
+use crate::commit::rows::table;
+use crate::config::rate_limits::{InvalidLimit, RateLimit};
+use crate::cores::Core;
+use crate::services::overrides;
+
+const OVERRIDES_MAX: usize = 100_000;
+
+/// Lists the tenants that have limits of their own, by name.
+pub async fn list(core: &Core, query: &Query<'_>) -> Result<Reply, Refused> {
+    let (limit, after) = (query.limit()?, query.name("cursor")?.unwrap_or_default());
+    let names = core.rate_limits().tenants(&after, limit);
+    let next = json!(names.last().filter(|_| names.len() == limit));
+    let default = json!(
+        core.config
+            .borrow()
+            .rate_limits
+            .default
+            .map(RateLimit::to_json)
+    );
+    let entries = names.iter().map(|name| entry(core, name).to_string());
+    let tenants = reply::listed(&*core.host, entries).await;
+    let body = format!(r#"{{"default":{default},"tenants":[{tenants}],"next":{next}}}"#);
+    Ok(reply::text(StatusCode::OK, "application/json", body))
+}
+
+/// The limits in effect for a tenant, and its backlog.
+pub fn entry(core: &Core, tenant: &str) -> Value {
+    let (limit, origin) = core.rate_limits().of_tenant(tenant);
+    let backlog = core.rate_limits().backlog(tenant).used();
+    let mut entry = limit.to_json();
+    entry["tenant"] = json!(tenant);
+    entry["source"] = json!(origin);
+    entry["queue"] = json!(backlog.count);
+    entry["queue_bytes"] = json!(backlog.bytes);
+    entry
+}
+
+/// Replaces a tenant's override with `body`, or deletes it if there is no body.
+pub async fn change(
+    core: &Rc<Core>,
+    trail: &Trail,
+    who: &Who,
+    tenant: &str,
+    body: Option<&Map<String, Value>>,
+) -> Result<Reply, Refused> {
+    let limit = body.map(parse).transpose()?;
+    let home = audit::home(core)?;
+    let (exists, count) = {
+        let state = home.store.state();
+        let rows = state.table(table::LIMITS);
+        (rows.get(tenant.as_bytes()).is_some(), rows.len())
+    };
+    if !exists && limit.is_none() {
+        return Err(Refused::new(StatusCode::NOT_FOUND, "rate_limit_not_found"));
+    }
+    if !exists && count >= OVERRIDES_MAX {
+        return Err(Refused::new(StatusCode::CONFLICT, "too_many_overrides"));
+    }
+    let order = Order {
+        action: limit.map_or("rate_limit.delete", |_| "rate_limit.set"),
+        tenant: Some(tenant.into()),
+        resource: format!("tenants/{tenant}/rate-limit"),
+        before: Some(core.rate_limits().of_tenant(tenant).0.to_json()),
+        after: limit.map_or(json!({}), RateLimit::to_json),
+    };
+    let save = async { Ok(overrides::save(core, tenant, limit).await?) };
+    trail.carry_out(core, who, &order, save).await?;
+    Ok(match limit {
+        Some(_) => reply::ok(&entry(core, tenant)),
+        None => reply::text(StatusCode::NO_CONTENT, "application/json", String::new()),
+    })
+}
+
+fn parse(body: &Map<String, Value>) -> Result<RateLimit, Refused> {
+    let invalid = |key: &str, message: &str| {
+        Refused::bad("invalid_rate_limit")
+            .with("key", key)
+            .with("message", message)
+    };
+    // An empty body is more likely a mistake than a request to remove every limit.
+    if body.is_empty() {
+        return Err(invalid(
+            "rate",
+            "set at least one field; rate: null exempts the tenant",
+        ));
+    }
+    RateLimit::from_json(body).map_err(|error| {
+        let (InvalidLimit::Value(key, _) | InvalidLimit::Missing(key, _)) = &error;
+        invalid(key, &error.to_string())
+    })
+}

@@ -1,0 +1,86 @@
+//! Counts one shard's hooks in the node's budgets: the commit queue, live hooks and tenant backlogs.
+//!
+//! A hook is reserved when it is queued. After each turn of the commit, the leases are set to what
+//! the committer and the store hold. That also covers hooks from a restart, a replay or a rollback.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ankusa_wal::{SinkNo, State};
+
+use super::Committer;
+use crate::platform::budget::{Amount, Budgets, Lease, Resource};
+
+const ONE_HOOK: Amount = Amount::new(1, 0);
+
+pub(super) struct Usage {
+    budgets: Arc<Budgets>,
+    queue: Lease,
+    live: Lease,
+    /// Leases of the tenants' backlogs, by the first sink of the hooks.
+    backlogs: BTreeMap<SinkNo, Lease>,
+}
+
+impl Usage {
+    pub(super) fn new(budgets: &Arc<Budgets>, committer: &Committer, live_max: u64) -> Usage {
+        let lease = |resource, count, bytes| {
+            let budget = budgets.get(resource);
+            budget.set_limit(Amount::new(count, bytes));
+            Lease::new(budget)
+        };
+        let queue = committer.limits;
+        Usage {
+            budgets: Arc::clone(budgets),
+            queue: lease(
+                Resource::CommitQueue,
+                queue.records_max as u64,
+                queue.bytes_max as u64,
+            ),
+            live: lease(Resource::LiveHooks, live_max, u64::MAX),
+            backlogs: BTreeMap::new(),
+        }
+    }
+
+    /// Whether the node has reached its limit of live hooks.
+    pub(super) fn is_full(&mut self) -> bool {
+        let fits = self.live.take(ONE_HOOK);
+        if fits {
+            self.live.give(ONE_HOOK);
+        }
+        !fits
+    }
+
+    /// Reserves room for one hook. If it is not queued after all, call [`Usage::update`].
+    pub(super) fn reserve(&mut self, bytes: usize) -> bool {
+        self.queue.take(Amount::new(1, bytes as u64)) && self.live.take(ONE_HOOK)
+    }
+
+    pub(super) fn update(&mut self, committer: &mut Committer, state: &mut State) {
+        let waiting = committer.waiting() as u64;
+        let building = committer.building().map_or(0, |group| group.entries.len());
+        self.queue
+            .set(Amount::new(waiting, committer.waiting_bytes() as u64));
+        self.live.set(Amount::new(
+            state.live_hooks() + waiting + building as u64,
+            0,
+        ));
+        while let Some((sink, backlog)) = state.take_changed_backlog() {
+            // Only a repair can leave hooks whose sink has no name.
+            let Some(name) = state.names().get(sink) else {
+                continue;
+            };
+            let new = || {
+                Lease::new(
+                    self.budgets
+                        .get(Resource::TenantBacklog(name.tenant.clone())),
+                )
+            };
+            let lease = self.backlogs.entry(sink).or_insert_with(new);
+            lease.set(Amount::new(backlog.hooks, backlog.bytes));
+        }
+        // Last, so that a hook is never missing from its tenant's backlog.
+        if building == 0 {
+            committer.reservations.clear();
+        }
+    }
+}

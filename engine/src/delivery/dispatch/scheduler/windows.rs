@@ -1,0 +1,170 @@
+//! Applies the limits on concurrent deliveries to all shards together.
+//!
+//! A delivery reserves, in this order, the retry budget of its sink (if it is a retry), its sink's
+//! budget, its tenant's and the node's. It keeps earlier reservations while it waits for later ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::task::Waker;
+
+use ankusa_wal::{SinkName, SinkNo};
+
+use super::{BreakerState, LaneState, Room, Scheduler};
+use crate::delivery::dispatch::TenantNo;
+use crate::platform::budget::{Amount, Budgets, FairLease, Resource, Signal};
+
+struct SinkLeases {
+    tenant: TenantNo,
+    retries: FairLease,
+    attempts: FairLease,
+}
+
+/// One shard's leases of the node's delivery budgets.
+pub(super) struct Windows {
+    budgets: Arc<Budgets>,
+    signal: Arc<Signal>,
+    pub(super) node: FairLease,
+    tenants: BTreeMap<TenantNo, FairLease>,
+    sinks: BTreeMap<SinkNo, SinkLeases>,
+    /// Sinks that wait for a budget, or may hold a reservation that they have not used.
+    blocked: BTreeSet<SinkNo>,
+}
+
+impl Windows {
+    /// Calls `visit` with each lease that a delivery uses.
+    pub(super) fn each(&mut self, sink: SinkNo, is_retry: bool, visit: impl Fn(&mut FairLease)) {
+        let Some(leases) = self.sinks.get_mut(&sink) else {
+            return;
+        };
+        [&mut self.node, &mut leases.attempts]
+            .into_iter()
+            .chain(self.tenants.get_mut(&leases.tenant))
+            .chain(is_retry.then_some(&mut leases.retries))
+            .for_each(visit);
+    }
+}
+
+impl Scheduler {
+    /// Shares the limits with every scheduler that has the same `budgets`. Call it before any sink
+    /// is set.
+    pub(crate) fn share_limits(&mut self, budgets: &Arc<Budgets>) {
+        let signal = Arc::default();
+        self.windows = Some(Windows {
+            budgets: Arc::clone(budgets),
+            node: FairLease::new(budgets.get(Resource::Deliveries), &signal),
+            signal,
+            tenants: BTreeMap::new(),
+            sinks: BTreeMap::new(),
+            blocked: BTreeSet::new(),
+        });
+    }
+
+    /// Connects a sink to its budgets by name, because sink numbers differ between shards.
+    pub(crate) fn share_sink(&mut self, name: &SinkName, tenant: TenantNo) {
+        let Some(windows) = &mut self.windows else {
+            return;
+        };
+        let lease = |resource| FairLease::new(windows.budgets.get(resource), &windows.signal);
+        let key = || [name.tenant.clone(), name.source.clone(), name.name.clone()];
+        let of_tenant = || lease(Resource::TenantDeliveries(name.tenant.clone()));
+        windows.tenants.entry(tenant).or_insert_with(of_tenant);
+        windows
+            .sinks
+            .entry(name.sink)
+            .or_insert_with(|| SinkLeases {
+                tenant,
+                retries: lease(Resource::SinkRetries(key())),
+                attempts: lease(Resource::SinkDeliveries(key())),
+            });
+    }
+
+    /// Reserves the node's budgets for a delivery that fits this shard's windows.
+    pub(super) fn reserve(&mut self, sink: SinkNo, is_retry: bool, bytes: u32) -> Room {
+        let (sink_bytes_max, tenant_limit) = self.isolation_limits();
+        let lane = self.lanes.get_mut(sink);
+        let (Some(windows), LaneState::Live(config)) = (&mut self.windows, lane.state) else {
+            return Room::Yes;
+        };
+        let (Some(leases), Some(tenant)) = (
+            windows.sinks.get_mut(&sink),
+            windows.tenants.get_mut(&config.tenant),
+        ) else {
+            return Room::Yes;
+        };
+        let reserve = |lease: &mut FairLease, (rows_max, bytes_max): (u32, u64)| {
+            lease.reserve(bytes.into(), Amount::new(rows_max.into(), bytes_max))
+        };
+        // A probe may start even if hanging attempts fill the sink's window.
+        let is_probe = lane.gate.state() == BreakerState::HalfOpen;
+        let retry_limit = (config.retries_max(), u64::MAX);
+        let node_limit = (self.limits.inflight_max, self.limits.inflight_bytes_max);
+        let room = if is_retry && !is_probe && !reserve(&mut leases.retries, retry_limit) {
+            Room::NotForRetry
+        } else if !is_probe && !reserve(&mut leases.attempts, (config.concurrency, sink_bytes_max))
+        {
+            Room::NotForLane
+        } else if !reserve(tenant, tenant_limit) {
+            Room::NotForTenant
+        } else if !reserve(&mut windows.node, node_limit) {
+            Room::NotForCore
+        } else {
+            return Room::Yes;
+        };
+        windows.blocked.insert(sink);
+        room
+    }
+
+    /// Whether the caller must call [`Scheduler::unblock`] periodically.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.windows.as_ref().is_some_and(|w| !w.blocked.is_empty())
+    }
+
+    /// Whether a reservation was granted. If not, `waker` is woken when one is.
+    pub(crate) fn poll_granted(&self, waker: &Waker) -> bool {
+        self.windows.as_ref().is_some_and(|w| w.signal.poll(waker))
+    }
+
+    /// After a grant, or if `is_periodic`: lets blocked sinks try again, and cancels reservations
+    /// that are no longer needed, for example because the sink was paused.
+    pub(crate) fn unblock(&mut self, is_periodic: bool) {
+        let Some(windows) = &mut self.windows else {
+            return;
+        };
+        if !windows.signal.take() && !is_periodic {
+            return;
+        }
+        windows.blocked.retain(|sink| {
+            let Some(leases) = windows.sinks.get_mut(sink) else {
+                return false;
+            };
+            let Some(of_tenant) = windows.tenants.get_mut(&leases.tenant) else {
+                return false;
+            };
+            let tenant = self.lanes.tenant_mut(leases.tenant);
+            tenant.full = false;
+            if tenant.is_idle() {
+                of_tenant.cancel();
+            }
+            let lane = self.lanes.get_mut(*sink);
+            lane.full = false;
+            if lane.next_queue().is_none() {
+                leases.attempts.cancel();
+            }
+            if !std::mem::take(&mut lane.retries_full) && !leases.attempts.is_pending() {
+                leases.retries.cancel();
+            }
+            self.lanes.refresh(*sink);
+            leases.retries.is_pending() || leases.attempts.is_pending() || of_tenant.is_pending()
+        });
+    }
+
+    /// Cancels all reservations, because this shard cannot start deliveries.
+    pub(crate) fn cancel_reservations(&mut self) {
+        if let Some(windows) = &mut self.windows {
+            windows.node.cancel();
+            for sink in windows.blocked.clone() {
+                windows.each(sink, true, FairLease::cancel);
+            }
+        }
+    }
+}

@@ -516,13 +516,14 @@ fn odd_requests_get_a_word_and_change_nothing() {
 /// Failpoints and mutations are a cargo feature that nothing but the drills' build switches on.
 #[test]
 fn a_build_without_the_feature_has_no_failpoints_and_no_mutations() {
-    let binary = std::fs::read(env!("CARGO_BIN_EXE_ankusa")).unwrap();
     for name in [
         "ANKUSA_MUTATION",
         "ANKUSA_FAILPOINT",
         "ANKUSA_SYNC_DELAY_MS",
     ] {
-        let found = binary.windows(name.len()).any(|w| w == name.as_bytes());
-        assert_eq!(found, cfg!(feature = "mutations"), "{name}");
+        let mut grep = std::process::Command::new("grep");
+        grep.args(["-qF", name, env!("CARGO_BIN_EXE_ankusa")]);
+        let expected = if cfg!(feature = "mutations") { 0 } else { 1 };
+        assert_eq!(grep.status().unwrap().code(), Some(expected), "{name}");
     }
 }

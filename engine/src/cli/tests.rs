@@ -154,14 +154,14 @@ fn check_config_prints_a_summary_or_every_problem() {
     assert_eq!(
         text,
         format!(
-            "{f}:1:9: http.prot: unknown key; did you mean port?\n{f}:2:14: wal.type: \"1234\" is not one of disk, dual, none\n2 problems in the configuration\n"
+            "{f}:1:9: http.prot: unknown key; did you mean port?\n{f}:2:14: wal.type: 1234 is not one of disk, dual, none\n2 problems in the configuration\n"
         )
     );
     let (_, text) = printed(|out| config_commands::check(Some(&bad), &env, true, false, out));
     let value: Value = serde_json::from_str(&text).unwrap();
     assert_eq!(
         value["problems"][1],
-        json!({ "key": "wal.type", "text": "\"1234\" is not one of disk, dual, none", "line": 2, "column": 14 })
+        json!({ "key": "wal.type", "text": "1234 is not one of disk, dual, none", "line": 2, "column": 14 })
     );
 }
 

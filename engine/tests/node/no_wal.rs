@@ -103,9 +103,12 @@ fn a_silent_sink_times_out_and_an_existing_wal_is_refused() {
 fn settings_that_need_a_wal_are_refused() {
     let yaml = "wal: { type: none, publish_timeout_ms: 20s }
 backup: { enabled: true, store: { type: local, root: /b }, signing_key: k }
+archive: { store: { type: local, root: /a } }
+source_store: { type: persistent }
+lifecycle: { sinks: [{ type: log }] }
 sources:
   a: { verify: none, sinks: [{ type: log }] }
-  b: { verify: none, sinks: [{ type: file, path: f, paused: true }] }
+  b: { provider: github, secret: s, on_verify_failure: quarantine, sinks: [{ type: file, path: f, paused: true }] }
 ";
     let error = config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default())
         .unwrap_err()
@@ -113,6 +116,10 @@ sources:
     for expected in [
         "20000 ms must be less than",
         "backups cannot be used with wal.type: none",
+        "archive.store",
+        "managed sources cannot be used",
+        "lifecycle events cannot be used",
+        "quarantine cannot be used",
         "add a sink other than log",
         "a paused sink cannot be used",
     ] {

@@ -162,3 +162,51 @@ fn tls_and_access_errors_are_named_and_a_reload_repairs_them() {
     ids[..2].iter().for_each(|id| wait_delivered(&node, id));
     assert!(!node.log().contains("mistyped"));
 }
+
+#[test]
+#[ignore = "needs nats-server"]
+fn a_managed_source_reaches_only_listed_brokers() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), 1, "").unwrap();
+    set_stream(&cluster, "CREATE", 10_000);
+    let listed = cluster.urls()[0].replace("nats://", "");
+    let env = [
+        ("ANKUSA_EGRESS_BROKERS", &*listed),
+        ("ANKUSA_SOURCE_STORE_TYPE", "persistent"),
+    ];
+    let node = Node::start_as(free_port(), &env, SETTINGS, "");
+    let create = |servers: &str| {
+        let sink = json!({ "type": "jetstream", "servers": servers, "subject": "hooks.m" });
+        let source = json!({ "name": "m", "verify": { "type": "none" }, "sinks": [sink] });
+        node.order("POST", "/v1/tenants/acme/sources", &source)
+    };
+    let (status, body) = create(&format!("{listed},{}", free_port()));
+    assert!(
+        status == 400 && body.to_string().contains("egress.brokers"),
+        "{body}"
+    );
+    assert_eq!(create(&listed).0, 201);
+    let id = node.post("acme/m", &json!({}));
+    wait_delivered(&node, &id);
+    message_of(&read(["nats", &cluster.urls()[0], "s"]), &id, &json!({}));
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn without_a_wal_an_acknowledged_hook_is_in_the_stream() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), 1, "").unwrap();
+    set_stream(&cluster, "CREATE", 10_000);
+    let source = source("one", &[sink(&cluster, "subject: hooks.one")]);
+    let settings = "wal: { type: none, publish_timeout_ms: 14s }\n";
+    let mut node = Node::start_as(free_port(), &[], settings, &source);
+    let large = json!("x".repeat(20_000));
+    assert_eq!(
+        node.call(node.ingest, "POST", "/webhooks/one", Some(&large))
+            .0,
+        503
+    );
+    let id = node.post("one", &json!({}));
+    node.child.kill().unwrap();
+    message_of(&read(["nats", &cluster.urls()[0], "s"]), &id, &json!({}));
+}

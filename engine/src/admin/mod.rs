@@ -9,6 +9,7 @@
 mod archive;
 mod audit;
 mod backups;
+mod compat;
 mod console;
 mod details;
 mod dlq;
@@ -222,7 +223,9 @@ impl WebService for Admin {
     async fn call(&self, request: Request<Bytes>) -> Response<Full<Bytes>> {
         console::with_security_headers(match console::serve(&request) {
             Some(file) => file,
-            None => self.answer(&request).await.unwrap_or_else(Reply::from),
+            None => compat::answer(self, &request)
+                .await
+                .unwrap_or_else(Reply::from),
         })
     }
 

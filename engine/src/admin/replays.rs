@@ -23,7 +23,7 @@ use crate::services::redrive::{self, Filter, Part, Pause, ReplayState, Wanted, k
 use crate::shard::Shard;
 
 const PER_SECOND_DEFAULT: u16 = 200;
-const PER_SECOND_MAX: u64 = 10_000;
+pub(super) const PER_SECOND_MAX: u64 = 10_000;
 
 /// How long a shard may take for a write, or to count for a dry run.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -114,6 +114,8 @@ const REPLAY: &[&str] = &[
     "ids",
     "since",
     "until",
+    "died_since",
+    "died_until",
     "reason",
     "status",
     "per_second",

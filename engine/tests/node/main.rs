@@ -16,6 +16,7 @@ mod no_wal;
 mod dual;
 
 mod commands;
+mod compat;
 mod consumers;
 mod dedupe;
 

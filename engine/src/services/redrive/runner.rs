@@ -15,7 +15,7 @@ use super::job::{Kind, Selection, selection_of};
 use super::{Part, Pause, ReplayId, ReplayState};
 use crate::delivery::dispatch::LaneState;
 use crate::services::recovery::revive::{Reviver, Sources};
-use crate::services::scan::dead_letters::received_ms;
+use crate::services::scan::dead_letters::{died_ms, received_ms};
 use crate::shard::Shard;
 
 /// How often a job gets a new budget.
@@ -342,6 +342,7 @@ pub(super) fn look<D: Disk>(
                         && wanted.has_source(&name.tenant, &name.source)
                         && wanted.has_sink(&name.name)
                         && wanted.has_dead_code(reason)
+                        && wanted.died_period().contains(&died_ms(at_s, &hook.id.0))
                 });
         if !is_selected || u64::from(at_s) * 1000 > started_at_ms {
             continue;

@@ -58,6 +58,9 @@ pub(crate) struct Selection {
     /// The first and last time of receipt, in milliseconds.
     pub since: Option<u64>,
     pub until: Option<u64>,
+    /// The first and last time at which a delivery became a dead letter.
+    pub died_since: Option<u64>,
+    pub died_until: Option<u64>,
     pub reason: Option<String>,
     /// The last failure of a dead letter.
     pub status: Option<StatusFilter>,
@@ -118,6 +121,7 @@ impl Selection {
             kinds.into_iter().find(|kind| v == kind.word())
         })?;
         let kind = kind.ok_or(InvalidFilter("kind"))?;
+        let died_ms = |value: &Value| time_ms(value).filter(|_| kind == Kind::Dlq);
         let mut selection = Selection {
             kind,
             tenant: member(members, "tenant", name)?,
@@ -128,6 +132,8 @@ impl Selection {
             ids: member(members, "ids", hook_ids)?.unwrap_or_default(),
             since: member(members, "since", time_ms)?,
             until: member(members, "until", time_ms)?,
+            died_since: member(members, "died_since", died_ms)?,
+            died_until: member(members, "died_until", died_ms)?,
             reason: member(members, "reason", |v| {
                 name(v).filter(|word| kind.has_reason(word))
             })?,
@@ -138,6 +144,7 @@ impl Selection {
         selection.ids.extend(member(members, "id", hook_id)?);
         match (selection.since, selection.until) {
             (Some(since), Some(until)) if since > until => Err(InvalidFilter("until")),
+            _ if selection.died_period().is_empty() => Err(InvalidFilter("died_until")),
             _ if selection.ids.len() > IDS_MAX => Err(InvalidFilter("ids")),
             _ => Ok(selection),
         }
@@ -153,6 +160,8 @@ impl Selection {
             ("ids", json!((!ids.is_empty()).then_some(ids))),
             ("since", json!(self.since)),
             ("until", json!(self.until)),
+            ("died_since", json!(self.died_since)),
+            ("died_until", json!(self.died_until)),
             ("reason", json!(self.reason)),
             ("status", json!(self.status.map(|s| s.to_string()))),
         ];
@@ -174,6 +183,10 @@ impl Selection {
         (self.ids.is_empty() || self.ids.contains(&id))
             && self.since.is_none_or(|since| since <= time_ms)
             && self.until.is_none_or(|until| time_ms <= until)
+    }
+
+    pub(super) fn died_period(&self) -> std::ops::RangeInclusive<u64> {
+        self.died_since.unwrap_or(0)..=self.died_until.unwrap_or(u64::MAX)
     }
 
     pub(crate) fn has_source(&self, tenant: &[u8], source: &[u8]) -> bool {

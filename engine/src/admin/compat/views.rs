@@ -1,0 +1,161 @@
+//! Health, metrics, the audit trail and sources in the reference's form.
+
+use ankusa_net::types::StatusCode;
+use serde_json::{Value, json};
+
+use super::{Call, PAGE_MAX, bytes_of, json_of, limit, period, rename};
+use crate::admin::reply::{self, Refused, Reply};
+use crate::admin::{managed, views};
+use crate::config::compat::{RENAMED_IN_SINK, sink_secret, source_entry};
+use crate::platform::metrics::CONTENT_TYPE;
+
+/// Gauges that are also exported under the reference's name.
+const METRIC_ALIASES: [(&str, &str); 3] = [
+    (
+        "ankusa_dispatch_oldest_due_age_seconds",
+        "ankusa_queue_oldest_due_age_seconds",
+    ),
+    ("ankusa_store_free_bytes", "ankusa_disk_free_bytes"),
+    ("ankusa_quarantine_hooks", "ankusa_quarantine_entries"),
+];
+
+impl Call<'_> {
+    pub(super) async fn health(&self) -> Result<Reply, Refused> {
+        let mut health = json_of(views::health(&self.admin.core)).await;
+        health["roles"] = json!(["dispatch", "edge", "storage"]);
+        Ok(reply::ok(&health))
+    }
+
+    /// `/health` or `/ready` for a caller without the token, who does not get error texts.
+    pub(super) async fn open_probe(&self, probe: &str) -> Result<Reply, Refused> {
+        if probe == "health" {
+            return self.health().await;
+        }
+        let ready = views::ready(&self.admin.core).await;
+        Ok(reply::json_with(
+            ready.status(),
+            &json!({ "store": json_of(ready).await["store"] }),
+        ))
+    }
+
+    pub(super) async fn metrics(&self) -> Result<Reply, Refused> {
+        let native = bytes_of(self.unchanged().await?).await;
+        let native = String::from_utf8_lossy(&native);
+        let mut text = native.to_string();
+        for (name, alias) in METRIC_ALIASES {
+            let is_of_family =
+                |line: &&str| line.split([' ', '{']).take(3).any(|word| word == name);
+            text.extend(
+                native
+                    .split_inclusive('\n')
+                    .filter(is_of_family)
+                    .map(|line| line.replacen(name, alias, 1)),
+            );
+        }
+        Ok(reply::text(StatusCode::OK, CONTENT_TYPE, text))
+    }
+
+    pub(super) async fn audit(&self) -> Result<Reply, Refused> {
+        let query = self.query(&[
+            "since", "until", "actor", "action", "tenant", "limit", "cursor",
+        ])?;
+        let (limit, period) = (limit(&query, 100, PAGE_MAX)?, period(&query)?);
+        let mut page = json!({ "limit": 200, "cursor": query.get("cursor") });
+        let mut entries = Vec::new();
+        while entries.len() <= limit {
+            for mut row in self.next_page(&mut page).await? {
+                let at_ms = row["at"].as_u64().unwrap_or(0);
+                row["at"] = json!(
+                    jiff::Timestamp::from_millisecond(at_ms as i64)
+                        .unwrap_or_default()
+                        .to_string()
+                );
+                if row["action"] == "replay.start" {
+                    row["action"] = json!("replay.create");
+                }
+                let matches = |key: &str| query.get(key).is_none_or(|wanted| row[key] == wanted);
+                if period.contains(&at_ms) && ["actor", "action", "tenant"].into_iter().all(matches)
+                {
+                    entries.push(row);
+                }
+            }
+            if page["cursor"].is_null() {
+                break;
+            }
+        }
+        let next = (entries.len() > limit).then(|| entries[limit - 1]["seq"].to_string());
+        entries.truncate(limit);
+        Ok(reply::ok(
+            &json!({ "entries": entries, "next_cursor": next }),
+        ))
+    }
+
+    /// All sources of the tenant: the reference does not page this list.
+    pub(super) async fn list_sources(&self, tenant: &str) -> Result<Reply, Refused> {
+        self.query(&[])?;
+        let (mut page, mut entries) = (json!({ "limit": 200 }), Vec::new());
+        loop {
+            let views = self.next_page(&mut page).await?;
+            entries.extend(views.iter().map(|view| source_entry(view).to_string()));
+            if page["cursor"].is_null() {
+                let text = format!(
+                    r#"{{"tenant":{},"entries":[{}]}}"#,
+                    json!(tenant),
+                    entries.join(",")
+                );
+                return Ok(reply::text(StatusCode::OK, "application/json", text));
+            }
+        }
+    }
+
+    /// Shows, creates or replaces a source.
+    pub(super) async fn source(&self, method: &str) -> Result<Reply, Refused> {
+        let view = match method {
+            "GET" => json_of(self.unchanged().await?).await,
+            _ => {
+                self.native(method, self.path(), &self.source_settings()?)
+                    .await?
+            }
+        };
+        let status = if method == "POST" {
+            StatusCode::CREATED
+        } else {
+            StatusCode::OK
+        };
+        Ok(reply::json_with(status, &source_entry(&view)))
+    }
+
+    fn source_settings(&self) -> Result<Value, Refused> {
+        let mut body = self.body(&[managed::MEMBERS, &["tenant"]].concat())?;
+        // The tenant of the path takes precedence.
+        body.shift_remove("tenant");
+        if !body.contains_key("provider") {
+            body.entry("verify")
+                .or_insert_with(|| json!({ "type": "none" }));
+        }
+        for sink in body
+            .get_mut("sinks")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            rename(sink, RENAMED_IN_SINK);
+            if let Some(sink) = sink.as_object_mut() {
+                sink.shift_remove("inline_max_bytes");
+                sink.get_mut("secret")
+                    .into_iter()
+                    .for_each(translate_secret);
+            }
+        }
+        Ok(Value::Object(body))
+    }
+}
+
+fn translate_secret(secret: &mut Value) {
+    match secret {
+        Value::String(text) => *text = sink_secret(text),
+        Value::Number(number) => *secret = json!(sink_secret(&number.to_string())),
+        Value::Array(secrets) => secrets.iter_mut().for_each(translate_secret),
+        _ => {}
+    }
+}

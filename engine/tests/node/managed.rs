@@ -319,7 +319,7 @@ fn sources_and_ordered_events_survive_a_kill() {
     );
 }
 
-/// The source comes from the backup, and its hooks from the intake log.
+/// `pay` comes from the backup, `late` is newer than the backup, and the hooks come from the intake log.
 fn survives_host_loss(offline_commands: &[&str]) {
     let (sink, listener) = (Sink::start(200), Sink::start(200));
     let settings = format!(
@@ -334,6 +334,9 @@ fn survives_host_loss(offline_commands: &[&str]) {
     write(&node, "POST", SOURCES, &paused, 201);
     node.ask(&["backup", "now"]);
     let ids: Vec<_> = (0..6).map(|n| node.post("acme/pay", &json!(n))).collect();
+    paused["name"] = json!("late");
+    write(&node, "POST", SOURCES, &paused, 201);
+    let late = node.post("acme/late", &json!({}));
     kill(&mut node);
     fs::remove_dir_all(node.dir.path().join("data")).unwrap();
     for command in offline_commands {
@@ -349,11 +352,23 @@ fn survives_host_loss(offline_commands: &[&str]) {
     for id in &ids {
         delivered(&node, &sink, id);
     }
-    node.until("three events", || events(&listener).len() == 3);
-    assert_eq!(
-        events(&listener)[1].1["type"],
-        "io.ankusa.instance.restored"
+    node.until("the restore event", || {
+        events(&listener)
+            .iter()
+            .any(|(_, event)| event["type"] == "io.ankusa.instance.restored")
+    });
+    node.until("a dead letter", || {
+        node.get("/v1/dlq").1["items"][0]["id"] == late.as_str()
+    });
+    write(&node, "POST", SOURCES, &source("late", &sink), 201);
+    write(
+        &node,
+        "POST",
+        "/v1/replays",
+        &json!({ "kind": "dlq", "source": "late" }),
+        201,
     );
+    delivered(&node, &sink, &late);
 }
 
 #[test]

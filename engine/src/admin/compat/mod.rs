@@ -257,7 +257,6 @@ fn translate_error(path: &str, refused: Refused) -> Refused {
         ("wal_disabled", ["dlq" | "replays", ..]) => return role_not_enabled("dispatch"),
         ("archive_disabled", ["replays"]) => return role_not_enabled("storage"),
         ("not_found", ["replays", _]) => "replay_not_found",
-        ("not_found", ["tenants", _, "rate-limit"]) => "rate_limit_not_found",
         ("replay_ended", _) => "replay_finished",
         ("unknown_source", _) => "source_not_found",
         (word, _) => word,

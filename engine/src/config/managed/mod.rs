@@ -174,12 +174,13 @@ impl Config {
             .fold(managed, u32::max)
     }
 
-    /// A copy without the file's sources, which is cheap to copy again.
+    /// A copy without the file's sources and rate limits, which is cheap to copy again.
     pub(crate) fn without_sources(&self) -> Config {
         let mut config = self.clone();
         config.sources = Vec::new();
         config.effective = Vec::new();
         config.endpoints.clear();
+        config.rate_limits = Default::default();
         config.delivery.sinks = Default::default();
         config
     }

@@ -265,3 +265,29 @@ tests:
         exp_samples:
           - { value: 1, labels: '{alertname="AnkusaArchiveFailing",instance="a"}' }
           - { value: 1, labels: '{alertname="AnkusaArchiveBehind",instance="a"}' }
+
+  - name: lifecycle events are not delivered
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'ankusa_lifecycle_pending_events{instance="a"}', values: 1x9 0+0x19 1x120 }
+    promql_expr_test:
+      - *quiet
+      - expr: *firing
+        eval_time: 150m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnkusaLifecycleBacklog",instance="a"}' }
+
+  - name: the quarantine fills up
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'ankusa_quarantine_hooks{instance="a"}', values: 0+0x29 5x120 }
+      - { series: 'ankusa_ingest_requests_total{instance="a",source_id="payments",outcome="quarantine_full"}', values: 0+0x29 1+1x120 }
+    promql_expr_test:
+      - *quiet
+      - expr: *firing
+        eval_time: 150m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnkusaQuarantineNotEmpty",instance="a"}' }
+          - { value: 1, labels: '{alertname="AnkusaQuarantineRefusing",instance="a",source_id="payments"}' }

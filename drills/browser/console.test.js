@@ -154,7 +154,8 @@ const steps = {
 
   async "quarantined hooks are deleted, or released once the secret is right"() {
     await open("q", "Quarantine");
-    await rows.first().locator("input").press("Space");
+    await page.getByLabel("Select all").press("ArrowDown");
+    await page.keyboard.press("Space");
     await screenshot("quarantine");
     await press("Delete selected…");
     await press("Delete");

@@ -71,8 +71,18 @@ export function fill(parent, children) {
 }
 
 /**
- * Replaces only the nodes that differ, so that focus and text selection survive a poll. An unchanged button
- * keeps its old handler, so its accessible name must identify its target.
+ * Whether two nodes are the same button, even if one is running its action.
+ * @param {Node} a
+ * @param {Node} b
+ */
+function isSameButton(a, b) {
+  if (!(a instanceof HTMLButtonElement && b instanceof HTMLButtonElement)) return false;
+  return a.textContent === b.textContent && a.value === b.value;
+}
+
+/**
+ * Replaces only the nodes that differ, so that focus and text selection survive a poll. The `value` of a button
+ * in a list must identify its target, so that neither a handler nor the focus passes to another target.
  * @param {Node} parent
  * @param {Child} children
  */
@@ -83,14 +93,15 @@ export function patch(parent, children) {
     const old = before.at(index);
     if (!old) {
       parent.appendChild(next);
-    } else if (old.isEqualNode(next)) {
+    } else if (old.isEqualNode(next) || isSameButton(old, next)) {
       return;
     } else if (old.nodeName !== "BUTTON" && old.cloneNode().isEqualNode(next.cloneNode())) {
       patch(old, [...next.childNodes]);
     } else {
-      const hadFocus = old === document.activeElement;
+      const focused = document.activeElement;
       old.replaceWith(next);
-      if (hadFocus && next instanceof HTMLElement) next.focus();
+      if (old !== focused || !(next instanceof HTMLElement)) return;
+      if (focused.getAttribute("value") === next.getAttribute("value")) next.focus();
     }
   });
 }

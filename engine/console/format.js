@@ -62,6 +62,9 @@ export function fullName({ tenant, source, sink }) {
   return [tenant !== "default" && tenant, source, sink].filter(Boolean).join("/");
 }
 
+/** @type {(a: Names, b: Names) => number} */
+export const byName = (a, b) => fullName(a).localeCompare(fullName(b));
+
 /**
  * A filter as a sentence.
  * @param {Query} filter

@@ -61,6 +61,7 @@ export class PagedList {
   #position = h("span", { class: "muted" });
   #previous = button("Previous", () => this.show(this.#cursors.slice(0, -1)));
   #next = button("Next", () => this.#page.next && this.show([...this.#cursors, this.#page.next]));
+  #refresh = button("Refresh", () => this.show());
   /** @type {HTMLButtonElement[]} */
   #buttons;
   #options;
@@ -81,9 +82,9 @@ export class PagedList {
       for (const box of this.#boxes.values()) box.checked = this.#all.checked;
     });
     this.#body.addEventListener("change", () => this.#showSelection());
-    const refresh = button("Refresh", () => this.show());
-    const pager = row(this.#position, this.#previous, this.#next, refresh);
-    const toolbar = h("div", { class: "row spread" }, row(this.#buttons, this.#count), pager);
+    this.#body.addEventListener("keydown", (event) => this.#moveFocus(event));
+    const pager = row(this.#position, this.#previous, this.#next, this.#refresh);
+    const toolbar = h("div", { class: "row spread toolbar" }, row(this.#buttons, this.#count), pager);
     this.element = h("div", { class: "card" }, toolbar, this.#body);
   }
 
@@ -107,6 +108,7 @@ export class PagedList {
     this.#showSelection();
     this.#previous.disabled = !cursors.length;
     this.#next.disabled = !this.#page.next;
+    if (this.element.querySelector(":disabled:focus")) this.#refresh.focus();
     fill(this.#position, `Page ${cursors.length + 1}`);
     return this.element;
   }
@@ -129,6 +131,16 @@ export class PagedList {
       this.#boxes.set(item, h("input", { type: "checkbox", "aria-label": `Select row ${index + 1}` }));
     });
     fill(this.#body, table(items, [[this.#all, (item) => this.#boxes.get(item)], ...columns], text));
+  }
+
+  /** @param {KeyboardEvent} event */
+  #moveFocus(event) {
+    const boxes = [this.#all, ...this.#boxes.values()];
+    const at = boxes.findIndex((box) => box === event.target);
+    const to = { ArrowDown: at + 1, ArrowUp: at - 1, Home: 0, End: boxes.length - 1 }[event.key];
+    if (at < 0 || to === undefined) return;
+    event.preventDefault();
+    boxes[to]?.focus();
   }
 
   #selected() {

@@ -19,6 +19,7 @@ const DELIVERY_COLUMNS = [
   ],
   ["Attempts", (item) => number(item.attempts)],
   ["Last result", (item) => (item.last_status ? `HTTP ${item.last_status}` : words(item.last_failure))],
+  ["Due or ended", (item) => time(item.due_at ?? item.died_at ?? item.finished_at)],
 ];
 
 /** @type {Page} */

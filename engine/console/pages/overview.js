@@ -2,7 +2,7 @@
 
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { bytes, duration, number } from "../format.js";
+import { byName, bytes, duration, number } from "../format.js";
 import { badge, card, code, facts, heading, link, notice, small, table } from "../widgets.js";
 import { sinkColumns } from "./sources.js";
 
@@ -12,18 +12,21 @@ const SINKS_SHOWN = 8;
 export const overview = (context) =>
   context.live((status) => [
     heading("Overview", status.promise),
-    status.problems.map(({ severity, message, next_step }) =>
-      notice(severity === "error" ? "bad" : "warn", message, withCode(next_step)),
-    ),
+    h("div", { class: "live" }, status.problems.map(problemNotice)),
     h("div", { class: "grid tiles" }, tiles(status)),
     h("div", { class: "grid" }, charts(context.samples)),
     h("div", { class: "grid" }, durability(status)),
     card(
       "Sinks",
-      table(status.sinks.slice(0, SINKS_SHOWN), sinkColumns(context), "No sinks are configured."),
+      table(status.sinks.slice(0, SINKS_SHOWN).sort(byName), sinkColumns(context), "No sinks are configured."),
       link("sinks", {}, `View all ${number(status.sinks_total)}`),
     ),
   ]);
+
+/** @param {Status["problems"][number]} problem */
+function problemNotice({ severity, message, next_step }) {
+  return notice(severity === "error" ? "bad" : "warn", message, withCode(next_step));
+}
 
 /**
  * Shows the parts between backticks as code.

@@ -139,6 +139,7 @@ function jobActions(context, job) {
    */
   const action = (label, state) =>
     button(label, () => send("PATCH", path("replays", job.id), { state }).then(context.refresh), {
+      value: job.id,
       "aria-label": `${label} job ${job.id}`,
     });
   if (job.state === "running") return row(action("Pause", "paused"), action("Cancel", "cancelled"));

@@ -2,7 +2,7 @@
 
 import { get, path, send } from "../api.js";
 import { h } from "../dom.js";
-import { fullName, number, words } from "../format.js";
+import { byName, fullName, number, words } from "../format.js";
 import { PagedList, pagesOf, slicePage } from "../list.js";
 import {
   badge,
@@ -44,7 +44,7 @@ function sinkActions(context, sink) {
       toast(`${result} ${name}.`);
       await context.refresh();
     };
-    return button(label, apply, { "aria-label": `${label} ${name}` });
+    return button(label, apply, { value: name, "aria-label": `${label} ${name}` });
   };
   if (sink.paused) return row(action("Resume", { paused: false }, "Resumed"));
   return row(action("Pause", { paused: true }, "Paused"), action("Retry now", { retry_now: true }, "Retrying"));
@@ -85,7 +85,7 @@ export async function sinks(context) {
   });
   const limit = await context.live(async (status) => {
     matches = status.sinks.filter((sink) => fullName(sink).includes(filter.name ?? ""));
-    matches.sort((a, b) => fullName(a).localeCompare(fullName(b)));
+    matches.sort(byName);
     await list.show();
     const text = `This list has ${number(status.sinks.length)} of ${number(status.sinks_total)} sinks.`;
     return (

@@ -17,9 +17,9 @@ use serde_json::{Value, json};
 pub(super) use search::search;
 
 use super::gather::every_shard;
-use super::hooks;
 use super::input::Query;
 use super::reply::{self, Refused, Reply};
+use super::{archive, hooks};
 use crate::cores::Core;
 use crate::services::redrive::Wanted;
 use crate::services::scan::dead_letters::received_ms;
@@ -38,15 +38,41 @@ pub(super) async fn show(
 ) -> Result<Reply, Refused> {
     let id = HookId::parse(id).ok_or_else(Refused::not_found)?;
     let with_body = query.flag("body")?;
-    let (view, body) = lookup(core, id, with_body, is_admin).await?;
-    Ok(match body {
-        Some(body) => reply::text(
-            StatusCode::OK,
-            "application/json",
-            hooks::whole(&*core.host, &view, &body).await,
-        ),
-        None => reply::ok(&view),
-    })
+    let (mut view, body) = lookup(core, id, with_body, is_admin).await?;
+    let is_stored = !view["method"].is_null();
+    let text = match body {
+        Some(body) => hooks::whole(&*core.host, &view, &body).await,
+        None if is_stored || !(with_body || view["size"].is_null()) => view.to_string(),
+        None => match archive::by_id(core, id, with_body).await {
+            Ok(Some(archived)) => with_archived(view, id, archived),
+            Ok(None) => view.to_string(),
+            Err(refused) => {
+                view["archive_error"] = json!(
+                    refused
+                        .more
+                        .first()
+                        .map_or(refused.word, |(_, reason)| reason.as_str())
+                );
+                view.to_string()
+            }
+        },
+    };
+    Ok(reply::text(StatusCode::OK, "application/json", text))
+}
+
+/// Encodes the view together with the archived request.
+fn with_archived(mut view: Value, id: HookId, mut archived: Value) -> String {
+    let body = archived
+        .as_object_mut()
+        .and_then(|facts| facts.shift_remove("body_base64"));
+    add_facts(&mut view, id, "archive", archived);
+    let mut text = view.to_string();
+    // A body can be large and needs no escapes, so it bypasses the encoder.
+    if let Some(Value::String(body)) = body {
+        text.pop();
+        text.extend([r#","body_base64":""#, &body, r#""}"#]);
+    }
+    text
 }
 
 /// `GET /v1/history`: the newest events of all hooks.

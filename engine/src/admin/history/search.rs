@@ -8,6 +8,7 @@ use ankusa_wal::{HookId, Host};
 use serde_json::{Value, json};
 
 use super::{add_facts, complete_since, lookup};
+use crate::admin::archive;
 use crate::admin::gather::every_shard;
 use crate::admin::input::{Query, invalid};
 use crate::admin::replays::check_known;
@@ -28,7 +29,7 @@ const SCAN_US: u64 = 3_000_000;
 /// Matching hooks. The value holds facts from a place that [`lookup`] does not read.
 type Matches = BTreeMap<HookId, Option<(&'static str, Value)>>;
 
-/// Searches in memory first, and reads stored hooks only if that finds nothing.
+/// Searches memory, the stored hooks and the archive, and stops at the first that has a match.
 pub(in crate::admin) async fn search(
     core: &Rc<Core>,
     query: &Query<'_>,
@@ -42,6 +43,9 @@ pub(in crate::admin) async fn search(
     let mut is_complete = true;
     if matches.is_empty() {
         is_complete = in_store(core, &wanted, &key, &mut matches).await?;
+    }
+    if matches.is_empty() {
+        is_complete &= in_archive(core, &wanted, &key, &mut matches).await;
     }
     if matches.is_empty()
         && let Err(refused) = check_known(core, &wanted).await
@@ -119,6 +123,23 @@ async fn in_dedupe_table(core: &Core, wanted: &Wanted, key: &DedupeKey) -> Match
         }
     }
     matches
+}
+
+/// Returns false if there is an archive that could not be searched to its end or a match.
+async fn in_archive(core: &Core, wanted: &Wanted, key: &DedupeKey, matches: &mut Matches) -> bool {
+    let Some(source) = &wanted.source else {
+        return core.config.borrow().archive.store.is_none();
+    };
+    let key = String::from_utf8_lossy(key.as_bytes());
+    let found = match archive::by_key(core, wanted.tenant.as_deref(), source, &key).await {
+        Ok(Some(found)) => found,
+        other => return other.is_ok(),
+    };
+    for hook in found["hooks"].as_array().into_iter().flatten() {
+        let id = hook["id"].as_str().and_then(HookId::parse);
+        matches.extend(id.map(|id| (id, Some(("archive", hook.clone())))));
+    }
+    found["complete"] == true || !matches.is_empty()
 }
 
 /// Returns whether every stored hook was examined.

@@ -8,6 +8,7 @@ use crate::platform::metrics::Metric;
 /// An undelivered hook older than this causes a warning.
 const BACKLOG_AGE_MS: u64 = 15 * 60 * 1000;
 const CERTIFICATE_WARNING_S: u64 = 14 * 24 * 3600;
+const RECENT_FAILURE_MS: u64 = 60_000;
 const PROBLEMS_MAX: usize = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -56,7 +57,10 @@ pub(super) fn find(
     found.check_backup(&status["backup"]);
     found.check_gauges(number(&status["now"]) / 1000, gauge);
     for sink in status["sinks"].as_array().into_iter().flatten() {
-        found.check_sink(sink);
+        match status["mode"] == "none" {
+            true => found.check_direct_sink(sink, number(&status["now"])),
+            false => found.check_sink(sink),
+        }
     }
     found.0.sort_by_key(|problem| problem.severity);
     found.0.truncate(PROBLEMS_MAX);
@@ -185,6 +189,13 @@ impl Problems {
                 "Run `ankusa hook waiting`.",
             );
         }
+        if let age_ms @ BACKLOG_AGE_MS.. = gauge(Metric::ArchiveOldestPending) {
+            self.warning(
+                "archive_behind",
+                &format!("The archive is {} minutes behind.", age_ms / 60_000),
+                "Check the archive store with `ankusa doctor`.",
+            );
+        }
         for (metric, owner) in [
             (Metric::IngestCertificateEnd, "ingest port"),
             (Metric::IntakeCertificateEnd, "intake client"),
@@ -204,6 +215,24 @@ impl Problems {
                 ),
                 _ => {}
             }
+        }
+    }
+
+    /// Without a WAL there is no breaker, and each failure refuses a hook.
+    fn check_direct_sink(&mut self, view: &Value, now_ms: u64) {
+        if let Some(cause) = view["last_failure"].as_str()
+            && now_ms < number(&view["last_failure_at"]) + RECENT_FAILURE_MS
+        {
+            let [source, sink] =
+                ["source", "sink"].map(|key| view[key].as_str().unwrap_or_default());
+            let message = format!(
+                "Sink {source}/{sink} failed in the last minute ({cause}), so hooks were refused."
+            );
+            self.error(
+                "sink_failing",
+                &message,
+                "Check the sink with `ankusa doctor`.",
+            );
         }
     }
 

@@ -27,9 +27,28 @@ pub(super) struct SinkRow {
 }
 
 /// The sinks of this core's shards that are paused, have failed or have unfinished deliveries.
+/// Without a WAL, all sinks.
 pub(super) async fn active(core: &Core) -> Vec<(Name, SinkRow)> {
     let shards = core.shards.borrow().clone();
     let mut rows = Vec::new();
+    if let Some(direct) = &core.direct {
+        let config = std::sync::Arc::clone(&core.config.borrow());
+        for source in &config.sources {
+            rows.extend(source.sinks.iter().filter_map(|sink| {
+                let (state, mut row) = (
+                    direct.sink_state(&source.name, &sink.name)?,
+                    SinkRow::default(),
+                );
+                row.load.in_flight = state.in_flight.into();
+                row.load.last_failure = state.last_failure;
+                Some((
+                    [&source.tenant, &source.name, &sink.name].map(String::clone),
+                    row,
+                ))
+            }));
+            yield_if_due(&*core.host).await;
+        }
+    }
     for shard in shards {
         let sinks: Vec<SinkNo> = shard
             .store

@@ -32,7 +32,9 @@ const PROBES: &[(&str, Probe)] = &[
     ("intake log", services::intake),
     ("fleet dedupe", services::fleet),
     ("backups", services::backups),
+    ("archive", services::archive),
     ("HTTP sinks", sinks::http),
+    ("broker sinks", sinks::brokers),
 ];
 
 #[derive(Serialize)]

@@ -6,7 +6,7 @@ use super::Check;
 use crate::commit::log::{Adapter, Topic};
 use crate::config::{Config, DedupeScope, IntakeType, WalType};
 use crate::dedupe::fleet::Fleet;
-use crate::services::backup::stores::Stores;
+use crate::services::backup::stores::{Stores, open_objects};
 
 pub(super) fn intake(config: &Config) -> Vec<Check> {
     const NAME: &str = "intake log";
@@ -55,6 +55,21 @@ pub(super) fn fleet(config: &Config) -> Vec<Check> {
         "fleet dedupe",
         Fleet::ping(url, &config.dedupe).map(|server| format!("{server} responds")),
     )]
+}
+
+pub(super) fn archive(config: &Config) -> Vec<Check> {
+    let list = |store| {
+        let objects = open_objects(store, &config.archive.s3_prefix)?;
+        objects
+            .nodes()
+            .map(|_| format!("{} is readable", objects.describe()))
+    };
+    config
+        .archive
+        .store
+        .iter()
+        .map(|store| Check::of("archive.store", list(store)))
+        .collect()
 }
 
 pub(super) fn backups(config: &Config) -> Vec<Check> {

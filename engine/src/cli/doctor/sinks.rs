@@ -1,8 +1,12 @@
 //! Connects to each sink without sending it a request.
 
+use std::collections::BTreeSet;
 use std::error::Error;
+use std::io;
+use std::net::{TcpStream, ToSocketAddrs};
 use std::rc::Rc;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use ankusa_net::client::{CallError, Client, ClientConfig, Destination, Route, Scheme, TlsClient};
 use ankusa_net::dns::{Resolver, ResolverThreads};
@@ -21,6 +25,30 @@ struct HttpTarget {
     name: String,
     url: SinkUrl,
     tls: Option<TlsClient>,
+}
+
+/// Opens a TCP connection to each broker that a sink names.
+pub(super) fn brokers(config: &Config) -> Vec<Check> {
+    let sinks = config.sources.iter().flat_map(|source| &source.sinks);
+    let addresses: BTreeSet<&str> = sinks
+        .flat_map(|sink| match &sink.kind {
+            SinkKind::Broker(broker) => broker.addresses(),
+            _ => Vec::new(),
+        })
+        .collect();
+    let connect = |address: &str| {
+        let mut result = Err(io::Error::from(io::ErrorKind::AddrNotAvailable));
+        for to in address.to_socket_addrs()?.take(ADDRESSES_MAX) {
+            result = result.or_else(|_| {
+                TcpStream::connect_timeout(&to, Duration::from_millis(CONNECT_TIMEOUT_MS))
+            });
+        }
+        result.map(|_| "accepts TCP connections; the login and the topic were not checked")
+    };
+    addresses
+        .into_iter()
+        .map(|address| Check::of(&format!("broker {address}"), connect(address)))
+        .collect()
 }
 
 /// Uses the DNS lookup, egress rules, proxy and TLS settings of a delivery.

@@ -95,7 +95,7 @@ fn find(
     }
     if found["complete"] == false {
         eprintln!(
-            "warning: the search is incomplete: it reached a limit, or the store or archive could not be read"
+            "warning: the search is incomplete: it reached a limit, a read failed, or the archive was skipped because --source is missing"
         );
     }
     match hooks.is_empty() {

@@ -3,7 +3,7 @@
 //!
 //! | Byte | Meaning |
 //! |---|---|
-//! | 1 to 15 | A [`DeadReason`] whose last failure is unknown |
+//! | 1 to 15 | A [`DeadReason`] alone |
 //! | 16 to 135 | `permanent`, plus the index of the failure |
 //! | 136 to 255 | `attempts_exhausted`, plus the index of the failure |
 //!
@@ -29,6 +29,8 @@ const CAUSES: &[Cause] = &[
     Cause::File,
     Cause::Unsendable,
     Cause::Unreadable,
+    Cause::TooLarge,
+    Cause::Broker,
 ];
 const FIRST_STATUS: usize = 16;
 /// The registered error statuses, and those that common proxies add.
@@ -60,6 +62,9 @@ pub(super) fn reason_code(code: u8) -> u8 {
 
 /// The last failure in a stored byte.
 pub(crate) fn cause(code: u8) -> Option<Cause> {
+    if code == DeadReason::TooLarge.code() {
+        return Some(Cause::TooLarge);
+    }
     let index = usize::from(code.checked_sub(PERMANENT)? % (EXHAUSTED - PERMANENT));
     let Some(index) = index.checked_sub(FIRST_STATUS) else {
         return CAUSES.get(index).copied();

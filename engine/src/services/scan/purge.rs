@@ -10,7 +10,7 @@ use crate::delivery::history::{Event, EventKind};
 use crate::shard::Shard;
 
 /// How long the records of one slice may take to become durable.
-const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Dead letters examined between two yields.
 const SLICE: usize = 256;

@@ -16,6 +16,7 @@ use super::reply::{self, Refused, Reply};
 use super::{Admin, Turn, hooks};
 use crate::commit::rows::table;
 use crate::cores::Core;
+use crate::delivery::history::{Event, EventKind};
 use crate::ingest::is_kept;
 use crate::ingest::quarantine::{Entry, Usage};
 use crate::services::quarantine::{self, Direction};
@@ -208,9 +209,21 @@ impl Admin {
 
 async fn purge(core: &Rc<Core>, selection: Selection, limit: usize) -> Result<Reply, Refused> {
     let found = search(core, selection, Direction::OldestFirst, None, limit).await?;
-    let ids: Vec<HookId> = found.rows.iter().map(|(id, _)| *id).collect();
-    let answers = try_every_shard(core, move |_, shard| async move {
-        Ok(quarantine::delete(&shard, &ids).await?)
+    let rows = std::sync::Arc::new(found.rows);
+    let answers = try_every_shard(core, move |core, shard| async move {
+        let own: Vec<_> = rows
+            .iter()
+            .filter(|(id, _)| shard.store.state().quarantined(*id).is_some())
+            .collect();
+        let ids: Vec<HookId> = rows.iter().map(|(id, _)| *id).collect();
+        let deleted = quarantine::delete(&shard, &ids).await?;
+        let (mut history, at_ms) = (shard.dispatch.history().borrow_mut(), core.host.wall_ms());
+        for (id, row) in own {
+            let entry = Entry::read(&id.0, row);
+            let event = Event::new(*id, at_ms, EventKind::PurgedFromQuarantine);
+            history.record(event, &[], &[entry.tenant, b"/", entry.source].concat());
+        }
+        Ok(deleted)
     });
     let deleted = answers.await?;
     Ok(reply::ok(&json!({

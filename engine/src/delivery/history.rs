@@ -21,6 +21,8 @@ pub(crate) enum EventKind {
     Delivered,
     Failed(Cause),
     Purged,
+    /// The hook has no sink, and the text is `tenant/source`.
+    PurgedFromQuarantine,
 }
 
 /// One attempt or purge.
@@ -37,6 +39,23 @@ pub(crate) struct Event {
     pub status: u16,
     pub duration_ms: u32,
     pub body_bytes: u32,
+}
+
+impl Event {
+    /// An event without the details of an attempt.
+    pub(crate) fn new(id: HookId, at_ms: u64, kind: EventKind) -> Event {
+        Event {
+            id,
+            at_ms,
+            kind,
+            sink: SinkNo(0),
+            sinks: 0,
+            attempt: 0,
+            status: 0,
+            duration_ms: 0,
+            body_bytes: 0,
+        }
+    }
 }
 
 /// An event with its variable-length fields.
@@ -155,17 +174,7 @@ mod tests {
     use super::*;
 
     fn event(at_ms: u64, kind: EventKind) -> Event {
-        Event {
-            id: HookId::default(),
-            at_ms,
-            kind,
-            sink: SinkNo(0),
-            sinks: 1,
-            attempt: 1,
-            status: 0,
-            duration_ms: 0,
-            body_bytes: 0,
-        }
+        Event::new(HookId::default(), at_ms, kind)
     }
 
     #[test]

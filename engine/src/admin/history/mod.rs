@@ -19,7 +19,7 @@ pub(super) use search::search;
 use super::gather::every_shard;
 use super::input::Query;
 use super::reply::{self, Refused, Reply};
-use super::{archive, hooks};
+use super::{archive, hooks, quarantine};
 use crate::cores::Core;
 use crate::services::redrive::Wanted;
 use crate::services::scan::dead_letters::received_ms;
@@ -119,7 +119,10 @@ async fn lookup(
         (id, with_body),
         |core, shard, (id, with_body)| async move {
             // The store first: a hook that leaves it meanwhile is in the history by then.
-            let stored = hooks::find(&*core.host, &shard, id, with_body).await;
+            let stored = match hooks::find(&*core.host, &shard, id, with_body).await {
+                None => quarantine::find(&shard, id, with_body).await,
+                stored => stored,
+            };
             let any = Wanted::default();
             (
                 stored,
@@ -142,8 +145,25 @@ async fn lookup(
         .into_iter()
         .flatten()
         .max_by_key(|(facts, _)| outcome::is_unfinished(facts));
-    let body = stored.and_then(|(facts, body)| {
-        add_facts(&mut view, id, "store", facts);
+    let body = stored.and_then(|(mut facts, body)| {
+        // Only the view of a quarantined hook has a reason.
+        let reason = facts
+            .as_object_mut()
+            .and_then(|facts| facts.shift_remove("reason"));
+        add_facts(
+            &mut view,
+            id,
+            if reason.is_some() {
+                "quarantine"
+            } else {
+                "store"
+            },
+            facts,
+        );
+        if let Some(reason) = reason {
+            view["state"] = json!("quarantined");
+            view["quarantine_reason"] = reason;
+        }
         body
     });
     if let Some(event) = events.iter().max_by_key(|event| event.size) {

@@ -20,6 +20,8 @@ pub(super) fn is_unfinished(stored: &Value) -> bool {
 
 /// Completes `deliveries` and `state` in the view of a hook. `events` are sorted, oldest first.
 pub(super) fn resolve(view: &mut Value, events: &[EventView]) {
+    let (purged_from_quarantine, events): (Vec<_>, Vec<_>) =
+        events.iter().partition(|event| event.is_quarantine_purge);
     let finished =
         |sink: Option<&str>| json!({ "sink": sink, "attempts": null, "state": "finished" });
     let mut deliveries = view["deliveries"].as_array().cloned().unwrap_or_default();
@@ -37,7 +39,7 @@ pub(super) fn resolve(view: &mut Value, events: &[EventView]) {
         .fold(deliveries.len(), usize::max);
     deliveries.resize(sinks, finished(None));
     for delivery in &mut deliveries {
-        resolve_delivery(delivery, events);
+        resolve_delivery(delivery, &events);
     }
     let state = PRECEDENCE.into_iter().find(|word| {
         deliveries
@@ -45,13 +47,18 @@ pub(super) fn resolve(view: &mut Value, events: &[EventView]) {
             .any(|delivery| delivery["outcome"] == *word)
     });
     if view["state"].is_null() {
-        let is_committing = view["is_durable"] == false;
-        view["state"] = json!(state.unwrap_or(if is_committing { "waiting" } else { "unknown" }));
+        let state = match state {
+            Some(state) => state,
+            None if view["is_durable"] == false => "waiting",
+            None if !purged_from_quarantine.is_empty() => "purged",
+            None => "unknown",
+        };
+        view["state"] = json!(state);
     }
     view["deliveries"] = deliveries.into();
 }
 
-fn resolve_delivery(delivery: &mut Value, events: &[EventView]) {
+fn resolve_delivery(delivery: &mut Value, events: &[&EventView]) {
     let own = || {
         events
             .iter()

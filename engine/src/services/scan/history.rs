@@ -15,6 +15,8 @@ pub(crate) struct EventView {
     /// How many sinks the hook has.
     #[serde(skip)]
     pub sinks: u16,
+    #[serde(skip)]
+    pub is_quarantine_purge: bool,
     pub id: String,
     pub tenant: Option<String>,
     pub source: Option<String>,
@@ -38,16 +40,19 @@ impl EventView {
         let (result, failure) = match event.kind {
             EventKind::Delivered => ("delivered", None),
             EventKind::Failed(cause) => ("failed", Some(cause.to_string())),
-            EventKind::Purged => ("purged", None),
+            EventKind::Purged | EventKind::PurgedFromQuarantine => ("purged", None),
         };
-        let (is_attempt, has_response) = (event.kind != EventKind::Purged, event.status > 0);
+        let (is_attempt, has_response) = (result != "purged", event.status > 0);
         EventView {
             hook: event.id,
             sinks: event.sinks,
+            is_quarantine_purge: event.kind == EventKind::PurgedFromQuarantine,
             id: event.id.to_string(),
             tenant: name.map(|name| text(&name.tenant)),
             source: name.map(|name| text(&name.source)),
-            sink: name.map(|name| text(&name.name)),
+            sink: name
+                .map(|name| text(&name.name))
+                .filter(|name| !name.is_empty()),
             dedupe_key: (!entry.key.is_empty()).then(|| text(entry.key)),
             size: is_attempt.then_some(event.body_bytes),
             at: event.at_ms,
@@ -57,7 +62,8 @@ impl EventView {
             status: has_response.then_some(event.status),
             failure,
             response: has_response.then(|| text(entry.text)),
-            error: (!has_response && !entry.text.is_empty()).then(|| text(entry.text)),
+            error: (is_attempt && !has_response && !entry.text.is_empty())
+                .then(|| text(entry.text)),
         }
     }
 
@@ -65,6 +71,20 @@ impl EventView {
     pub(crate) fn order(&self) -> (u64, bool, u16) {
         (self.at, self.failure.is_none(), self.attempt)
     }
+}
+
+/// The source of a hook that was purged from quarantine, with an empty sink name.
+fn quarantine_source(entry: &Entry<'_>) -> Option<SinkName> {
+    if entry.event.kind != EventKind::PurgedFromQuarantine {
+        return None;
+    }
+    let mut parts = entry.text.split(|byte| *byte == b'/');
+    Some(SinkName {
+        sink: entry.event.sink,
+        tenant: parts.next()?.into(),
+        source: parts.next()?.into(),
+        name: Box::default(),
+    })
 }
 
 /// The newest `limit` finished deliveries and the newest `limit` failed attempts that `select`
@@ -83,7 +103,8 @@ pub(crate) async fn events<D: Disk>(
         for chunk in ring {
             let views = chunk.entries().filter(&mut select).filter_map(|entry| {
                 let state = shard.store.state();
-                let name = state.names().get(entry.event.sink);
+                let source = quarantine_source(&entry);
+                let name = source.as_ref().or(state.names().get(entry.event.sink));
                 name.map_or(wanted.is_all(), |name| wanted.is(name))
                     .then(|| EventView::new(&entry, name))
             });

@@ -96,15 +96,10 @@ async fn write<D: Disk>(host: &dyn Host, shard: &Shard<D>, letters: &[(Hook, Row
         let at_ms = host.wall_ms();
         for (hook, row) in letters {
             let event = Event {
-                id: hook.id,
-                at_ms,
-                kind: EventKind::Purged,
                 sink: row.sink,
                 sinks: hook.rows,
                 attempt: row.attempts,
-                status: 0,
-                duration_ms: 0,
-                body_bytes: 0,
+                ..Event::new(hook.id, at_ms, EventKind::Purged)
             };
             shard
                 .dispatch

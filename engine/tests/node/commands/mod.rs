@@ -1,6 +1,7 @@
 //! The operator commands, run against a real node.
 
 mod history;
+mod replays;
 mod send;
 
 use std::process::Output;

@@ -93,11 +93,18 @@ async fn in_memory(core: &Rc<Core>, wanted: &Wanted, key: &DedupeKey) -> Result<
 /// Looks the key up in this core's part of the dedupe table, once for each selected source.
 async fn in_dedupe_table(core: &Core, wanted: &Wanted, key: &DedupeKey) -> Matches {
     let config = Arc::clone(&core.config.borrow());
+    let managed = config.managed.all();
+    // A source that was removed can still have keys.
     let named = wanted.tenant.as_deref().zip(wanted.source.as_deref());
     let sources = config
         .sources
         .iter()
         .map(|source| (source.tenant.as_str(), source.name.as_str()))
+        .chain(
+            managed
+                .iter()
+                .map(|source| (source.tenant(), source.name())),
+        )
         .chain(named);
     let now_s = (core.host.steady_ms() / 1000) as u32;
     let mut matches = Matches::new();

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use ankusa_wal::{Disk, Host, SinkNo};
 use serde_json::{Value, json};
@@ -66,22 +67,23 @@ pub(super) async fn active(core: &Core) -> Vec<(Name, SinkRow)> {
 }
 
 fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(Name, SinkRow)> {
-    let load = SinkLoad::of(shard, sink);
+    let counts = shard.store.state().sink_counts(sink);
+    if counts.waiting + counts.dead == 0 && !shard.dispatch.has_failure_or_pause(sink) {
+        return None;
+    }
+    let row = SinkRow {
+        kind: None,
+        load: SinkLoad::of(shard, sink),
+        waiting: counts.waiting,
+        dead: counts.dead,
+    };
     let state = shard.store.state();
-    let (name, counts) = (state.names().get(sink)?, state.sink_counts(sink));
-    (counts.waiting + counts.dead > 0 || load.is_paused || load.last_failure.is_some()).then(|| {
-        let name = [&name.tenant, &name.source, &name.name]
-            .map(|part| String::from_utf8_lossy(part).into_owned());
-        (
-            name,
-            SinkRow {
-                kind: None,
-                load,
-                waiting: counts.waiting,
-                dead: counts.dead,
-            },
-        )
-    })
+    let name = state.names().get(sink)?;
+    Some((
+        [&name.tenant, &name.source, &name.name]
+            .map(|part| String::from_utf8_lossy(part).into_owned()),
+        row,
+    ))
 }
 
 /// Adds up the shards and adds the idle sinks. Returns the number of sinks and the views of those
@@ -99,10 +101,31 @@ pub(super) async fn views(
         sum.dead += row.dead;
         yield_if_due(host).await;
     }
-    for source in &config.sources {
-        for sink in &source.sinks {
-            let name = [&source.tenant, &source.name, &sink.name].map(String::clone);
-            rows.entry(name).or_default().kind = Some(kind_word(&sink.kind));
+    let managed = config.managed.all();
+    let in_file = config.sources.iter().map(|source| {
+        (
+            source.tenant.as_str(),
+            source.name.as_str(),
+            &source.sinks[..],
+        )
+    });
+    let mut omitted = 0;
+    for (tenant, source, sinks) in in_file.chain(
+        managed
+            .iter()
+            .map(|source| (source.tenant(), source.name(), source.sinks())),
+    ) {
+        for sink in sinks {
+            let is_full = rows.len() >= SINKS_MAX && !sink.paused;
+            match rows.entry([tenant, source, &sink.name].map(String::from)) {
+                Entry::Occupied(row) => row.into_mut().kind = Some(kind_word(&sink.kind)),
+                Entry::Vacant(_) if is_full => omitted += 1,
+                Entry::Vacant(idle) => {
+                    let row = idle.insert(SinkRow::default());
+                    row.kind = Some(kind_word(&sink.kind));
+                    row.load.is_paused = sink.paused;
+                }
+            }
         }
         yield_if_due(host).await;
     }
@@ -131,7 +154,7 @@ pub(super) async fn views(
         }));
         yield_if_due(host).await;
     }
-    (rows.len(), views)
+    (rows.len() + omitted, views)
 }
 
 /// The waiting, active and dead deliveries of all sinks.

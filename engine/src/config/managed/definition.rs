@@ -143,6 +143,10 @@ impl ManagedSource {
         &self.source.name
     }
 
+    pub(crate) fn sinks(&self) -> &[SinkConfig] {
+        &self.source.sinks
+    }
+
     pub(crate) fn sink_names(&self) -> impl Iterator<Item = &str> {
         self.source.sinks.iter().map(|sink| sink.name.as_str())
     }

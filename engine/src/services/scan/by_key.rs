@@ -88,10 +88,7 @@ async fn key_of(
     if let Some(key) = hook.dedupe_key {
         return DedupeKey::of_bytes(key);
     }
-    let source = config
-        .sources
-        .iter()
-        .find(|s| s.tenant == tenant && s.name == source)?;
+    let source = config.find_source(tenant, source)?;
     let plan = KeyPlan::build(&source.dedupe.as_ref()?.key).ok()?;
     plan.extract(
         |name: &str| Lookup::of(name, hook.headers()),

@@ -31,6 +31,14 @@ impl<B: Backlog + 'static> Dispatch<B> {
         self.inner.wake();
     }
 
+    /// Whether the sink has failed, or is paused now or in its configuration. Does not build the sink.
+    pub(crate) fn has_failure_or_pause(&self, sink: SinkNo) -> bool {
+        let inner = &self.inner;
+        inner.failures.borrow().contains_key(&sink)
+            || matches!(inner.scheduler.borrow().sink(sink), LaneState::Live(lane) if lane.paused)
+            || matches!(inner.plans.borrow().get(usize::from(sink.0)), Some(Some(plan)) if plan.paused)
+    }
+
     /// The sink's current status, including what other shards recorded.
     pub(crate) fn sink_status(&self, sink: SinkNo) -> SinkStatus {
         let inner = &self.inner;

@@ -213,6 +213,7 @@ fn keys_that_sound_secret_are_hidden() {
         let plain: &[&str] = &[
             "sources.*.verify.secret_decode",
             "intake.kafka.sasl.token_file",
+            "sources.*.sinks.#.sasl.token_file",
         ];
         if sounds.iter().any(|s| key.name().contains(s)) && !plain.contains(&key.path) {
             assert!(Key::hidden(key), "{}", key.path);

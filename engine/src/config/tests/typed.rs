@@ -81,7 +81,7 @@ fn typing_mistakes_are_named() {
         ("http: { <<: 1 }", "takes a map"),
         (
             "intake: { kafka: { brokers: 'SASL_SSL://a:9092' } }",
-            "intake.kafka.ssl",
+            "the ssl and sasl keys",
         ),
     ] {
         let lines = problems(text, &[]).join("\n");

@@ -218,6 +218,7 @@ byId("skip").addEventListener("click", () => main.focus());
 byId("search").addEventListener("submit", (event) => {
   event.preventDefault();
   navigate("search", { id: query.value.trim() });
+  query.value = "";
 });
 addEventListener("hashchange", showPage);
 bindShortcuts();

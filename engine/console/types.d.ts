@@ -25,7 +25,6 @@ interface Paged<T> {
   next?: string | null;
   /** False if a search did not cover everything. */
   complete?: boolean;
-  archive_error?: string;
 }
 interface Access {
   access: "admin" | "read";
@@ -154,7 +153,7 @@ interface Replay extends Names {
   state: string;
   reason: string | null;
   error?: string | null;
-  ids?: string[] | null;
+  filter: { ids?: string[]; since?: number; until?: number; status?: string | number; reason?: string };
   started_at: number;
   moved: number;
   skipped: number;

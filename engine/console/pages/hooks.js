@@ -95,7 +95,9 @@ export async function search({ params }) {
   const list = new PagedList({
     load: async () => {
       const result = await find(filter);
-      const cause = result.archive_error ?? "It reached a time or size limit. Name the source to narrow it.";
+      const cause = filter.source
+        ? "It reached a limit, or could not read the archive."
+        : "Name the source to search further.";
       fill(warning, result.complete === false && notice("warn", "The search was incomplete.", cause));
       return result;
     },

@@ -146,6 +146,17 @@ function jobActions(context, job) {
   return job.state === "paused" && row(action("Resume", "running"), action("Cancel", "cancelled"));
 }
 
+/** @param {Replay} job */
+function scopeOf(job) {
+  const { ids, since, until, status, reason } = job.filter;
+  return [
+    ids?.length ? plural(ids.length, "selected hook") : fullName(job) || "All sources",
+    small(!!since && ["since ", time(since)]),
+    small(!!until && ["until ", time(until)]),
+    small(status ? `status ${status}` : reason),
+  ];
+}
+
 /** @type {Page} */
 export async function replays(context) {
   /** @type {PagedList<Replay>} */
@@ -153,7 +164,7 @@ export async function replays(context) {
     load: pagesOf("replays"),
     columns: [
       ["Job", (job) => [KINDS[job.kind]?.title ?? job.kind, small(code(job.id))]],
-      ["Scope", (job) => (job.ids?.length ? plural(job.ids.length, "selected hook") : fullName(job) || "All sources")],
+      ["Scope", scopeOf],
       ["State", (job) => [badge(job.state), small(job.error ?? (job.reason && words(job.reason)))]],
       ["Queued", (job) => number(job.moved)],
       ["Skipped", (job) => number(job.skipped)],

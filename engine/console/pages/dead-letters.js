@@ -59,7 +59,7 @@ export async function deadLetters(context) {
       ["Attempts", (item) => number(item.attempts)],
       ["Failed", (item) => time(item.died_at)],
     ],
-    whenEmpty: "No dead letters.",
+    whenEmpty: Object.keys(filter).length ? "No dead letters match this filter." : "No dead letters.",
     actions: context.canAct ? actions : [],
   });
   const purgeAll = async () => {

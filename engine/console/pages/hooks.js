@@ -68,7 +68,7 @@ export async function waiting({ params }) {
       ["Received", (item) => time(item.received_at)],
       ["Due", (item) => time(item.due_at)],
     ],
-    whenEmpty: "No deliveries are waiting.",
+    whenEmpty: Object.keys(filter).length ? "No deliveries match this filter." : "No deliveries are waiting.",
   });
   return [heading("Waiting", `The ${ITEMS_MAX} oldest unfinished deliveries.`), filterForm, await list.show()];
 }

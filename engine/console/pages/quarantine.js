@@ -37,7 +37,7 @@ export async function quarantine(context) {
       ["Size", (item) => bytes(item.size)],
       ["Received", (item) => time(item.received_at)],
     ],
-    whenEmpty: "No quarantined hooks.",
+    whenEmpty: Object.keys(filter).length ? "No hooks match this filter." : "No quarantined hooks.",
     actions: context.canAct ? actions : [],
   });
   const label = Object.keys(filter).length ? "Release all matching…" : "Release all…";

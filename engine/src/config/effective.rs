@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 use super::areas::Cores;
 use super::key::{Data, Fallback, Key, Kind};
-use super::not_built::{NotBuilt, covers};
 use super::problem::Place;
 use super::secret::REDACTED;
 use super::table::{children, fits, join, row};
@@ -99,11 +98,9 @@ pub(super) fn diff(old: &[Entry], new: &[Entry]) -> Diff {
 }
 
 /// Every key in effect, in the order of the table.
-pub(super) fn entries(values: &Values, not_built: &[NotBuilt]) -> Vec<Entry> {
+pub(super) fn entries(values: &Values) -> Vec<Entry> {
     let mut out = Vec::new();
     below(values, "", "", &mut out);
-    // Defaults of what is not built would look like promises.
-    out.retain(|e| e.place != Place::Default || !not_built.iter().any(|n| covers(n, e.pattern)));
     out
 }
 
@@ -160,7 +157,6 @@ pub(super) fn below(values: &Values, pattern: &str, path: &str, out: &mut Vec<En
             continue;
         }
         match row(&child).map(|key| (key, key.kind)) {
-            Some((_, Kind::Opaque)) => {}
             Some((_, Kind::Map(_))) if !values.present(&path) => {}
             None | Some((_, Kind::Map(_))) => below(values, &child, &path, out),
             Some((_, Kind::List(..))) => {

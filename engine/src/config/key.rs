@@ -48,8 +48,6 @@ pub(super) enum Kind {
     Map(Option<&'static str>),
     /// A list of so many items with rows of their own.
     List(usize, usize),
-    /// Anything: a part of which nothing is built.
-    Opaque,
 }
 
 /// What holds where the key is absent.
@@ -129,9 +127,6 @@ impl Key {
     pub const fn list(path: &'static str, min: usize, max: usize, doc: &'static str) -> Key {
         Key::new(path, Kind::List(min, max), doc)
     }
-    pub const fn opaque(path: &'static str, doc: &'static str) -> Key {
-        Key::new(path, Kind::Opaque, doc)
-    }
     /// The default.
     pub const fn or(mut self, text: &'static str) -> Key {
         self.fallback = Fallback::Value(text);
@@ -164,18 +159,12 @@ impl Key {
 
     /// Whether the value is never shown.
     pub fn hidden(&self) -> bool {
-        matches!(
-            self.kind,
-            Kind::Secret | Kind::Secrets | Kind::Pairs(_) | Kind::Opaque
-        )
+        matches!(self.kind, Kind::Secret | Kind::Secrets | Kind::Pairs(_))
     }
 
     /// Whether an environment variable may set it.
     pub fn variable(&self) -> Option<String> {
-        let single = !matches!(
-            self.kind,
-            Kind::Map(_) | Kind::List(..) | Kind::Pairs(_) | Kind::Opaque
-        );
+        let single = !matches!(self.kind, Kind::Map(_) | Kind::List(..) | Kind::Pairs(_));
         (single && !self.path.contains(['*', '#']))
             .then(|| format!("ANKUSA_{}", self.path.replace('.', "_").to_uppercase()))
     }
@@ -193,7 +182,6 @@ impl Key {
             Kind::Cores => "a number of CPUs, or a list of them".to_string(),
             Kind::Map(_) => "a map".to_string(),
             Kind::List(..) => "a list".to_string(),
-            Kind::Opaque => "a map".to_string(),
         }
     }
 
@@ -290,7 +278,7 @@ impl Key {
                     Parsed::NotANumber | Parsed::Refused(_) => Err(not_valid()),
                 },
             },
-            Kind::Map(_) | Kind::List(..) | Kind::Opaque => Err(not_valid()),
+            Kind::Map(_) | Kind::List(..) => Err(not_valid()),
         }
     }
 }

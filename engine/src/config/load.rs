@@ -10,7 +10,6 @@ use super::areas::{
     IntakeConfig, LogConfig, NodeConfig, QueueConfig, SourceConfig, WalConfig, WalType,
 };
 use super::expand::Env;
-use super::not_built::{NOT_BUILT, NotBuilt};
 use super::problem::{At, ConfigError, Fault, Place, Problem};
 use super::values::Reader;
 use super::walk::walk;
@@ -85,7 +84,7 @@ fn load_checked(file: Option<&Path>, env: &Env, counts: Counts<'_>) -> Result<Lo
         None => {
             let cores = super::cpus::usable_count().min(TRYOUT_CORES_MAX);
             let text = format!("{TRYOUT}node: {{ cores: {cores} }}\n");
-            build_where(text.as_bytes(), Origin::Tryout, env, NOT_BUILT, counts)
+            build_where(text.as_bytes(), Origin::Tryout, env, counts)
         }
         Some(file) => {
             let bytes = read(file).map_err(|error| ConfigError {
@@ -97,7 +96,7 @@ fn load_checked(file: Option<&Path>, env: &Env, counts: Counts<'_>) -> Result<Lo
                 }],
             })?;
             let origin = Origin::File(file.to_path_buf());
-            build_where(&bytes, origin, env, NOT_BUILT, counts)
+            build_where(&bytes, origin, env, counts)
         }
     }
 }
@@ -108,7 +107,7 @@ fn load_checked(file: Option<&Path>, env: &Env, counts: Counts<'_>) -> Result<Lo
 /// Every problem of the configuration at once.
 pub fn load_bytes(bytes: &[u8], file: &Path, env: &Env) -> Result<Loaded, ConfigError> {
     let origin = Origin::File(file.to_path_buf());
-    build_where(bytes, origin, env, NOT_BUILT, &|_| true)
+    build_where(bytes, origin, env, &|_| true)
 }
 
 /// At most one byte more than is allowed, so that a device or a log file is refused, not read.
@@ -122,13 +121,8 @@ fn read(file: &Path) -> std::io::Result<Vec<u8>> {
 
 /// The whole way, where every problem counts.
 #[cfg(test)]
-pub(super) fn build(
-    bytes: &[u8],
-    origin: Origin,
-    env: &Env,
-    not_built: &[NotBuilt],
-) -> Result<Loaded, ConfigError> {
-    build_where(bytes, origin, env, not_built, &|_| true)
+pub(super) fn build(bytes: &[u8], origin: Origin, env: &Env) -> Result<Loaded, ConfigError> {
+    build_where(bytes, origin, env, &|_| true)
 }
 
 /// The whole way: tree, values, structs, rules.
@@ -136,7 +130,6 @@ fn build_where(
     bytes: &[u8],
     origin: Origin,
     env: &Env,
-    not_built: &[NotBuilt],
     counts: Counts<'_>,
 ) -> Result<Loaded, ConfigError> {
     let file = match &origin {
@@ -160,7 +153,7 @@ fn build_where(
     }
     problems.extend(super::providers::expand_all(&mut root, env));
     let ignored = super::compat::translate_keys(&mut root, env);
-    let mut values = walk(&root, env, not_built);
+    let mut values = walk(&root, env);
     values.warnings.extend(ignored);
     values.problems.borrow_mut().extend(problems);
     let mut config = read_all(origin, &Reader::new(&values));
@@ -173,7 +166,7 @@ fn build_where(
         return Err(ConfigError { file, problems });
     }
     let warnings = warnings::warnings(&config, &values, env);
-    config.effective = effective::entries(&values, not_built);
+    config.effective = effective::entries(&values);
     Ok(Loaded { config, warnings })
 }
 

@@ -20,7 +20,6 @@ mod key;
 mod load;
 pub(crate) mod managed;
 mod no_wal;
-mod not_built;
 mod print;
 mod problem;
 mod providers;
@@ -133,7 +132,7 @@ impl Config {
 #[cfg(test)]
 pub(crate) fn for_test(yaml: &str) -> Config {
     let origin = Origin::File("test".into());
-    match load::build(yaml.as_bytes(), origin, &Env::default(), &[]) {
+    match load::build(yaml.as_bytes(), origin, &Env::default()) {
         Ok(loaded) => loaded.config,
         Err(error) => panic!("{error}"),
     }

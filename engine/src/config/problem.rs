@@ -93,7 +93,7 @@ pub enum Fault {
     /// A `${…}` that cannot be expanded.
     #[error("{0}")]
     Expansion(String),
-    /// A value of a later version.
+    /// Never reported. Kept for compatibility.
     #[error("{0}")]
     NotBuilt(&'static str),
     /// A rule between keys.

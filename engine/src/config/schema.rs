@@ -2,14 +2,13 @@
 //!
 //! The schema helps an editor; the validator stays the judge (rules between keys are not in it).
 //! Every number may also be a text with a unit or a `${…}`, and what YAML takes for a number or a switch
-//! is a text where one is wanted. What is not built is refused here too. Pure; runs offline.
+//! is a text where one is wanted. Pure; runs offline.
 
 use std::fmt::Write as _;
 
 use serde_json::{Map, Value, json};
 
 use super::key::{Fallback, Key, Kind, Unit};
-use super::not_built::{NOT_BUILT, covers};
 use super::table::{children, join, row, rows, spoken};
 
 /// The JSON Schema, draft 2020-12.
@@ -58,16 +57,6 @@ fn object(pattern: &str) -> Value {
 }
 
 fn property(pattern: &str) -> Value {
-    let mut schema = built(pattern);
-    if let Some(row) = NOT_BUILT.iter().find(|row| covers(row, pattern)) {
-        schema["not"] = json!({});
-        schema["description"] = json!(row.says);
-    }
-    schema
-}
-
-/// As if all of it were built, but for single words.
-fn built(pattern: &str) -> Value {
     let Some(key) = row(pattern) else {
         return object(pattern);
     };
@@ -88,12 +77,7 @@ fn built(pattern: &str) -> Value {
             json!({ "anyOf": [{ "type": "boolean" }, { "type": "string", "pattern": text }] })
         }
         Kind::Word(words) => {
-            let absent = |word: &str| {
-                let mut rows = NOT_BUILT.iter();
-                rows.any(|row| row.path == pattern && row.word == Some(word))
-            };
-            let words: Vec<_> = words.iter().copied().filter(|word| !absent(word)).collect();
-            json!({ "anyOf": [{ "enum": words }, { "type": "string", "pattern": any_case(&words) }] })
+            json!({ "anyOf": [{ "enum": words }, { "type": "string", "pattern": any_case(words) }] })
         }
         Kind::Text(rule) if rule.pattern.is_empty() => json!({ "type": scalar }),
         Kind::Text(rule) => {
@@ -129,7 +113,6 @@ fn built(pattern: &str) -> Value {
         Kind::List(min, max) => {
             json!({ "type": "array", "minItems": min, "maxItems": max, "items": object(&super::table::item(pattern)) })
         }
-        Kind::Opaque => json!({}),
     };
     schema["description"] = json!(key.doc);
     if let (Fallback::Value(text), false) = (key.fallback, key.hidden()) {
@@ -178,16 +161,6 @@ pub fn reference() -> String {
             about(key)
         );
     }
-    out.push_str(
-        "\n## Not in this version yet\n\nSetting one of these is a configuration error.\n\n",
-    );
-    for row in NOT_BUILT {
-        let word = row.word.map_or(String::new(), |word| format!(": {word}"));
-        let but = row
-            .but
-            .map_or(String::new(), |but| format!(" (but `{but}`)"));
-        let _ = writeln!(out, "- `{}{word}`{but}: {}", spoken(row.path), row.says);
-    }
     out
 }
 
@@ -233,7 +206,6 @@ fn allowed(key: &Key) -> String {
         Kind::List(min, max) => format!("a list of {min} to {max}"),
         Kind::Texts(rule) => format!("a list; each {}", rule.want),
         Kind::Pairs(_) => "a map of header names to strings".into(),
-        Kind::Opaque => "–".into(),
         _ => key.range(),
     }
 }
@@ -243,9 +215,6 @@ fn about(key: &Key) -> String {
     if !key.types.is_empty() {
         let types: Vec<_> = key.types.iter().map(|t| format!("`{t}`")).collect();
         let _ = write!(text, " For {}.", types.join(", "));
-    }
-    if NOT_BUILT.iter().any(|row| covers(row, key.path)) {
-        text.push_str(" **Not implemented.**");
     }
     if key.live {
         text.push_str(" *live*");

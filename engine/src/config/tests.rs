@@ -10,7 +10,6 @@ mod table;
 mod typed;
 
 use super::load::{build, is_there};
-use super::not_built::NOT_BUILT;
 use super::*;
 
 /// The lines of every problem, without the name of the file.
@@ -22,22 +21,7 @@ fn problems(yaml: &str, env: &[(&str, &str)]) -> Vec<String> {
 }
 
 fn load_text(yaml: &str, env: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
-    build(
-        yaml.as_bytes(),
-        Origin::File("f".into()),
-        &Env::of(env),
-        NOT_BUILT,
-    )
-}
-
-/// As if everything were built.
-fn load_all_built(yaml: &str, env: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
-    build(
-        yaml.as_bytes(),
-        Origin::File("f".into()),
-        &Env::of(env),
-        &[],
-    )
+    build(yaml.as_bytes(), Origin::File("f".into()), &Env::of(env))
 }
 
 fn check(yaml: &str, expected: &[&str]) {

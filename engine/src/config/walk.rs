@@ -1,12 +1,11 @@
 //! From the tree of the file and the variables of the environment to values, by the table.
 //!
-//! Goes on after every fault, so that one run reports them all. A variable wins over the file. What
-//! is not built is refused here, from the list it is given. Runs at boot, at a reload and offline.
+//! Goes on after every fault, so that one run reports them all. A variable wins over the file.
+//! Runs at boot, at a reload and offline.
 
 use super::Warning;
 use super::expand::{Env, Given, expand};
 use super::key::{Data, Fallback, Key, Kind};
-use super::not_built::{NotBuilt, covers};
 use super::problem::{At, Fault, Place};
 use super::scalars::{NOT_A_SECRET, doubt, leave_out_optional, read};
 use super::secret::{REDACTED, Secret};
@@ -20,10 +19,9 @@ use super::values::{Found, Values};
 pub(super) const SOURCES_MAX: usize = 10_000;
 
 /// Reads everything.
-pub(super) fn walk(root: &Node, env: &Env, not_built: &[NotBuilt]) -> Values {
+pub(super) fn walk(root: &Node, env: &Env) -> Values {
     let mut walker = Walker {
         env,
-        not_built,
         values: Values::default(),
     };
     if env.names().next().is_some() {
@@ -46,7 +44,6 @@ pub(super) fn walk(root: &Node, env: &Env, not_built: &[NotBuilt]) -> Values {
 
 struct Walker<'a> {
     env: &'a Env,
-    not_built: &'a [NotBuilt],
     values: Values,
 }
 
@@ -75,9 +72,6 @@ impl Walker<'_> {
                     .fault(key.path.into(), place, Fault::Rule(why.into()));
                 continue;
             }
-            if self.refused(key.path, key.path, Some(text), &place) {
-                continue;
-            }
             let given: Vec<Given> = match key.kind {
                 Kind::Texts(_) | Kind::Cores => {
                     text.split(',').map(|t| Given::plain(t.trim())).collect()
@@ -85,27 +79,6 @@ impl Walker<'_> {
                 _ => vec![Given::plain(text)],
             };
             self.scalars(key, key.path, place, given, false);
-        }
-    }
-
-    /// Whether it is not built; says so.
-    fn refused(&mut self, pattern: &str, path: &str, value: Option<&str>, place: &Place) -> bool {
-        let value = value
-            .and_then(|text| row(pattern)?.canonical(text))
-            .or(value);
-        let hit = self.not_built.iter().find(|n| match n.word {
-            Some(word) => pattern == n.path && value == Some(word),
-            None => covers(n, pattern),
-        });
-        // The map around an accepted key is accepted, and its other keys are refused one by one.
-        let around = hit.is_some_and(|n| n.word.is_none() && n.but.is_some() && pattern == n.path);
-        match hit {
-            Some(n) if !around => {
-                self.values
-                    .fault(path.to_string(), place.clone(), Fault::NotBuilt(n.says));
-                true
-            }
-            _ => false,
         }
     }
 
@@ -120,22 +93,6 @@ impl Walker<'_> {
         );
         let known = children(pattern);
         let kind = self.kind(pattern, entries);
-        // What belongs to a type that is not built is not worth a word of its own.
-        if let Some((_, _, node)) = entries.iter().find(|(name, _, _)| name == "type") {
-            let place = Place::File(node.at);
-            let list = pattern.ends_with('#');
-            if list
-                && kind.is_some()
-                && self.refused(
-                    &join(pattern, "type"),
-                    &join(path, "type"),
-                    kind.as_deref(),
-                    &place,
-                )
-            {
-                return;
-            }
-        }
         // The other keys of an unsupported sink type would only get misleading hints.
         if let Some((_, at, node)) = entries.iter().find(|(name, _, _)| name == "type")
             && let NodeData::Scalar(word) = &node.data
@@ -228,17 +185,11 @@ impl Walker<'_> {
             };
             return self.values.fault(path.to_string(), place, fault);
         }
-        let value = match &node.data {
-            NodeData::Scalar(text) => expand(text, self.env).ok().map(|given| given.text),
-            _ => None,
-        };
-        if self.refused(pattern, path, value.as_deref(), &Place::File(node.at)) {
-            return;
-        }
         let key = row(pattern);
         // With such a character after its colon, a `key: value` line is read as a single value.
         if matches!(key.map(|k| k.kind), None | Some(Kind::Map(_)))
-            && value.is_some_and(|text| text.contains(is_invisible))
+            && let NodeData::Scalar(text) = &node.data
+            && expand(text, self.env).is_ok_and(|given| given.text.contains(is_invisible))
         {
             let fault =
                 Fault::Rule("contains a no-break or zero-width space; retype the line".into());
@@ -349,7 +300,6 @@ impl Walker<'_> {
                 self.values
                     .fault(path.into(), place, Fault::NoValue(key.want()))
             }
-            (_, Kind::Opaque) => {}
             (NodeData::Map(entries), Kind::Pairs(names)) => self.pairs(names, path, place, entries),
             (NodeData::Scalar(text), Kind::Texts(_)) => {
                 if let Some(given) = self.expand(text, path, node.at) {
@@ -526,9 +476,7 @@ fn hint(pattern: &str, name: &str, known: &[&'static str], kind: Option<&str>) -
         return format!("; did you mean {near}?");
     }
     // A key that stands at the wrong place.
-    let mut elsewhere: Vec<&Key> = table::rows()
-        .filter(|k| k.name() == name && !matches!(k.kind, Kind::Opaque))
-        .collect();
+    let mut elsewhere: Vec<&Key> = table::rows().filter(|k| k.name() == name).collect();
     if elsewhere.len() > 1 && !pattern.contains('*') {
         elsewhere.retain(|key| !key.path.contains('*') && !key.path.starts_with("rate_limits."));
     }

@@ -1,7 +1,6 @@
 //! `intake.*`, `backup.*`: the second durable home of a hook, and the copies of the store.
 //!
-//! What of it is not built yet is refused by the list of what is not built. Runs at boot and
-//! offline.
+//! Runs at boot and offline.
 
 use std::path::PathBuf;
 

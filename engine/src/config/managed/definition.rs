@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 use crate::config::delivery::SinkOptions;
 use crate::config::key::Kind;
-use crate::config::not_built::NOT_BUILT;
 use crate::config::tree::{Node, NodeData};
 use crate::config::values::{Reader, Values};
 use crate::config::{
@@ -81,7 +80,7 @@ impl ManagedSource {
         let (env, prefix) = (Env::literal(), format!("sources.{name}."));
         let mut root = to_node(&json!({ "sources": { name: settings } }));
         let mut problems = providers::expand_all(&mut root, &env);
-        let values = walk::walk(&root, &env, NOT_BUILT);
+        let values = walk::walk(&root, &env);
         let r = Reader::new(&values).at("sources").named(name);
         let mut source = SourceConfig::read(&r, name, &PLACEHOLDERS);
         source.tenant = tenant.into();

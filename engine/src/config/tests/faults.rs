@@ -244,18 +244,6 @@ fn a_missing_empty_or_undecodable_secret_is_an_error() {
 }
 
 #[test]
-fn what_is_not_built_is_refused_in_plain_words() {
-    check(
-        "sources: { a: { verify: { type: none }, on_verify_failure: quarantine, sinks: [ { type: log } ] } }",
-        &[],
-    );
-    check(
-        "wal: { type: disk }\nbackup: { enabled: true, store: { type: local, root: /b }, signing_key: k }\ndedupe: { scope: node }\n",
-        &[],
-    );
-}
-
-#[test]
 fn a_text_that_is_not_yaml_is_refused_with_its_place() {
     check(
         "",
@@ -280,7 +268,7 @@ fn a_text_that_is_not_yaml_is_refused_with_its_place() {
         &["f:1:13: the YAML tag !mine is not supported"],
     );
     let bytes = b"http: { port: 1 }\nlog: \xff\n";
-    let error = build(bytes, Origin::File("f".into()), &Env::default(), NOT_BUILT).unwrap_err();
+    let error = build(bytes, Origin::File("f".into()), &Env::default()).unwrap_err();
     assert_eq!(error.lines(), ["f:2:6: invalid UTF-8"]);
 }
 

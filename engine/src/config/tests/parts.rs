@@ -245,12 +245,12 @@ proptest! {
 
     #[test]
     fn no_text_makes_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        let _ = build(&bytes, Origin::File("f".into()), &Env::default(), &[]);
+        let _ = build(&bytes, Origin::File("f".into()), &Env::default());
     }
 
     #[test]
     fn no_yaml_like_text_makes_it_panic(text in "[a-z:\\-\\[\\]{}&*!|>'\"%@`#,? \n\t0-9$]{0,120}") {
-        let _ = build(text.as_bytes(), Origin::File("f".into()), &Env::default(), &[]);
+        let _ = build(text.as_bytes(), Origin::File("f".into()), &Env::default());
     }
 
     #[test]
@@ -259,7 +259,7 @@ proptest! {
         bytes[at] = byte;
         let end = (at + 1 + cut).min(bytes.len());
         bytes.drain(at + 1..end);
-        let _ = build(&bytes, Origin::File("f".into()), &Env::of(EXAMPLE_ENV), NOT_BUILT);
+        let _ = build(&bytes, Origin::File("f".into()), &Env::of(EXAMPLE_ENV));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Rules between keys, and warnings. What is not built is checked here as if it were.
+//! Rules between keys, and warnings.
 
 use super::*;
 
@@ -13,7 +13,7 @@ sources: {}
 fn dual(from: &str, to: &str) -> Vec<String> {
     let yaml = DUAL.replace(from, to);
     assert!(from.is_empty() || yaml != DUAL, "{from} is not in it");
-    load_all_built(&yaml, &[])
+    load_text(&yaml, &[])
         .err()
         .map(|e| e.lines())
         .unwrap_or_default()
@@ -66,7 +66,7 @@ fn dual_needs_its_log_and_its_backups() {
     let fresh = backup.replace("max_age_ms: 1h", "require_fresh: true");
     let disk = format!("{fresh}\nsources: {{}}\n");
     assert_eq!(
-        load_all_built(&disk, &[]).unwrap_err().lines(),
+        load_text(&disk, &[]).unwrap_err().lines(),
         ["f:1:9: backup.max_age_ms: is required: backup.require_fresh is true"]
     );
     assert_eq!(
@@ -127,7 +127,7 @@ fn a_memory_log_serves_loopback_only_unless_allowed() {
     let yaml = DUAL
         .replace("ip: 127.0.0.1", "ip: 0.0.0.0")
         .replace("node_id: n", "node_id: n, memory: { allow_unsafe: true }");
-    let config = load_all_built(&yaml, &[]).unwrap().config;
+    let config = load_text(&yaml, &[]).unwrap().config;
     assert_eq!(config.intake.unwrap().topic, "ankusa.intake.default");
 }
 
@@ -178,7 +178,7 @@ fn the_largest_record_holds_the_largest_body() {
 #[test]
 fn a_fleet_needs_its_redis() {
     let of = |yaml: &str| {
-        load_all_built(yaml, &[])
+        load_text(yaml, &[])
             .err()
             .map(|e| e.lines())
             .unwrap_or_default()
@@ -466,7 +466,7 @@ fn a_place_for_backups_that_are_not_taken_is_a_warning() {
 #[test]
 fn headers_that_are_never_forwarded_are_a_warning() {
     let yaml = "sources: { a: { verify: { type: none }, forward_headers: ['*', Authorization, x-a], sinks: [ { type: log } ] } }";
-    let loaded = load_all_built(yaml, &[]).unwrap_or_else(|e| panic!("{e}"));
+    let loaded = load_text(yaml, &[]).unwrap_or_else(|e| panic!("{e}"));
     let lines = loaded.warning_lines();
     let of = |part: &str| lines.iter().filter(|line| line.contains(part)).count();
     assert_eq!(of("forward_headers: lists no header"), 1, "{lines:?}");
@@ -476,7 +476,7 @@ fn headers_that_are_never_forwarded_are_a_warning() {
 #[test]
 fn what_dual_users_most_likely_do_not_mean_is_a_warning() {
     let of = |yaml: &str| {
-        load_all_built(yaml, &[])
+        load_text(yaml, &[])
             .unwrap_or_else(|e| panic!("{e}"))
             .warning_lines()
             .join("\n")
@@ -522,7 +522,7 @@ fn source_that_balancers_would_meet_is_refused_without_a_prefix() {
         ("/", "demo", true),
         ("/webhooks", "health", true),
     ] {
-        let lines = load_all_built(&yaml(prefix, name), &[])
+        let lines = load_text(&yaml(prefix, name), &[])
             .err()
             .map(|e| e.lines())
             .unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::super::key::{Key, Kind};
+use super::super::key::Key;
 use super::super::table::rows;
 use super::*;
 
@@ -48,9 +48,9 @@ sources:
 #[test]
 fn a_canary_in_every_hidden_key_is_never_printed() {
     let yaml = everything("");
-    let loaded = load_all_built(&yaml, &[]).unwrap_or_else(|e| panic!("{e}"));
+    let loaded = load_text(&yaml, &[]).unwrap_or_else(|e| panic!("{e}"));
     // Every hidden key is there, so nothing below is vacuous.
-    for key in rows().filter(|k| k.hidden() && !matches!(k.kind, Kind::Opaque)) {
+    for key in rows().filter(|k| k.hidden()) {
         let concrete = key.path.replace(".#", "[").replace('*', "");
         let name = concrete.rsplit('.').next().unwrap();
         assert!(
@@ -102,28 +102,20 @@ fn no_error_holds_the_canary() {
         everything("").replace("password: \"CANARY", "password: \t\"CANARY\u{1}"),
     ];
     for yaml in spoils {
-        for built in [&[], NOT_BUILT] {
-            let error = build(
-                yaml.as_bytes(),
-                Origin::File("f".into()),
-                &Env::default(),
-                built,
-            )
-            .err();
-            let Some(error) = error else {
-                panic!("accepted:\n{yaml}")
-            };
-            for text in [
-                error.to_string(),
-                format!("{error:?}"),
-                error.to_json().to_string(),
-            ] {
-                // The name of a variable is not a secret.
-                assert!(
-                    !text.replace("CANARY_UNSET", "").contains("CANARY"),
-                    "{text}"
-                );
-            }
+        let error = build(yaml.as_bytes(), Origin::File("f".into()), &Env::default()).err();
+        let Some(error) = error else {
+            panic!("accepted:\n{yaml}")
+        };
+        for text in [
+            error.to_string(),
+            format!("{error:?}"),
+            error.to_json().to_string(),
+        ] {
+            // The name of a variable is not a secret.
+            assert!(
+                !text.replace("CANARY_UNSET", "").contains("CANARY"),
+                "{text}"
+            );
         }
     }
 }

@@ -49,24 +49,7 @@ fn every_default_is_valid_and_every_row_has_a_text() {
 }
 
 #[test]
-fn what_is_not_built_and_what_is_foreign_is_told_from_what_is_there() {
-    for n in NOT_BUILT {
-        assert!(
-            row(n.path).is_some() || !children(n.path).is_empty(),
-            "{}",
-            n.path
-        );
-        if let (
-            Some(word),
-            Some(Key {
-                kind: Kind::Word(words),
-                ..
-            }),
-        ) = (n.word, row(n.path))
-        {
-            assert!(words.contains(&word), "{}: {word}", n.path);
-        }
-    }
+fn no_foreign_key_is_also_a_real_key() {
     for (path, _) in FOREIGN {
         assert!(
             row(path).is_none() && children(path).is_empty(),
@@ -136,7 +119,7 @@ fn every_number_is_refused_below_and_above_its_range_and_accepted_at_its_ends() 
         let path = concrete(key.path);
         let ask = |text: String| {
             out_of_range(
-                load_all_built(&document(key, serde_json::from_str(&text).unwrap()), &[]),
+                load_text(&document(key, serde_json::from_str(&text).unwrap()), &[]),
                 &path,
             )
         };
@@ -181,7 +164,7 @@ fn every_number_is_refused_below_and_above_its_range_and_accepted_at_its_ends() 
             assert!(ask(bad.to_string()).is_some(), "{path}: {bad} is accepted");
         }
         if let Some(variable) = key.variable() {
-            let result = load_all_built("sources: {}", &[(&variable, &(max + 1).to_string())]);
+            let result = load_text("sources: {}", &[(&variable, &(max + 1).to_string())]);
             let problem = out_of_range(result, key.path).unwrap();
             assert_eq!(problem.place, Place::Env(variable));
         }
@@ -194,7 +177,7 @@ fn every_switch_and_word_is_refused_when_it_is_another() {
     for key in rows().filter(|k| matches!(k.kind, Kind::Bool | Kind::Word(_))) {
         let path = concrete(key.path);
         for bad in ["perhaps", "y", "TRUE ", ""] {
-            let result = load_all_built(&document(key, json!(bad)), &[]);
+            let result = load_text(&document(key, json!(bad)), &[]);
             assert!(
                 out_of_range(result, &path).is_some(),
                 "{path}: {bad:?} is accepted"
@@ -226,17 +209,6 @@ fn every_row_is_in_the_schema() {
         let built = !at["not"].is_object();
         assert!(at["description"] == key.doc || !built, "{}", key.path);
     }
-}
-
-#[test]
-fn the_schema_offers_nothing_that_is_not_built() {
-    let schema = json_schema();
-    let at = |path: &str| schema.pointer(path).unwrap().clone();
-    assert_eq!(
-        at("/properties/wal/properties/type/anyOf/0/enum"),
-        json!(["disk", "dual", "none"])
-    );
-    assert!(schema.pointer("/properties/queue/not").is_none());
 }
 
 #[test]

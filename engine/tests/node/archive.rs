@@ -133,6 +133,20 @@ fn hooks_are_readable_with_standard_tools_and_over_the_api() {
         look_up(&node, &format!("/{}000000000000", &keyed[..24])).0,
         404
     );
+    let fixture = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/fixtures/archive-v1.ndjson.zst"
+    );
+    let hour = node.dir.path().join("archive/date=2026-12-25/hour=06");
+    fs::create_dir_all(&hour).unwrap();
+    fs::copy(
+        fixture,
+        hour.join("1798181576021-1798181576021-v1.ndjson.zst"),
+    )
+    .unwrap();
+    let old = look_up(&node, "?source=app&key=evt_1").1;
+    let id = old["hooks"][0]["id"].as_str().unwrap();
+    assert_eq!(look_up(&node, &format!("/{id}")).1["size"], 14);
     for (query, key) in [("?key=k", "source"), ("?source=a&key=k&since=x", "since")] {
         let (status, error) = look_up(&node, query);
         assert_eq!((status, &error["key"]), (400, &json!(key)));

@@ -47,7 +47,7 @@ export async function startSite() {
   const consumerUrl = await listen(server, "127.0.0.1");
   const probes = [createServer(), createServer()];
   const [ingest, admin] = await Promise.all(probes.map((probe) => listen(probe, NODE_IP)));
-  await Promise.all(probes.map((probe) => once(probe.close(), "close")));
+  await Promise.all(probes.map((probe) => new Promise((closed) => probe.close(closed))));
 
   /** @param {string} name */
   const sink = (name) => ({ name, type: "http", url: `${consumerUrl}${name}`, allow_unsigned: true });
@@ -116,7 +116,8 @@ export async function startSite() {
     async stop() {
       child.kill("SIGKILL");
       await exited;
-      server.close().closeAllConnections();
+      server.close();
+      server.closeAllConnections();
       rmSync(dir, { recursive: true, force: true });
     },
   };

@@ -9,6 +9,7 @@
 //! cache (for that: the power drills).
 
 pub mod points;
+pub mod state;
 
 use std::path::PathBuf;
 use std::sync::Arc;

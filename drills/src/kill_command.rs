@@ -36,6 +36,9 @@ pub(crate) struct KillArgs {
     /// Run only the negative controls
     #[arg(long, conflicts_with = "without_control")]
     only_controls: bool,
+    /// Run only the phase for the quarantine, jobs, managed sources, limits and the archive
+    #[arg(long, conflicts_with = "only_controls")]
+    only_state: bool,
     /// Keep the working directory
     #[arg(long)]
     keep: bool,
@@ -50,9 +53,20 @@ pub(crate) fn run(args: &KillArgs) -> Result<bool> {
         dir.path().display()
     );
     let holds = match args.dual {
+        _ if args.only_state => Ok(true),
         true => dual(args, dir.path().into()),
         false => disk(args, dir.path().into()),
     };
+    let holds = holds.and_then(|holds| {
+        if !args.only_controls {
+            let (binary, dir) = (args.binary.canonicalize()?, dir.path().join("state"));
+            println!(
+                "kill: {}",
+                kill::state::run(&binary, &dir, args.seed, args.dual)?
+            );
+        }
+        Ok(holds)
+    });
     if args.keep || !matches!(holds, Ok(true)) {
         println!("kill: kept {}", dir.keep().display());
     }

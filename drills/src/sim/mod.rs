@@ -31,6 +31,7 @@ mod log;
 mod medium;
 mod node;
 mod operations;
+mod rows;
 mod sinks;
 #[cfg(test)]
 mod tests;

@@ -147,7 +147,7 @@ impl Run {
         Ok(())
     }
 
-    fn hurt(&mut self) {
+    pub(super) fn hurt(&mut self) {
         let shard = self.rng.below(SHARDS as u64) as usize;
         let plan = faults::draw(&mut self.rng);
         self.trace
@@ -185,7 +185,7 @@ impl Run {
         }
     }
 
-    fn ask_checkpoint(&mut self) {
+    pub(super) fn ask_checkpoint(&mut self) {
         let Some(node) = &self.node else { return };
         let core = &node.cores[self.rng.below(node.cores.len() as u64) as usize];
         self.tally.checkpoints += 1;

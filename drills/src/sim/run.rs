@@ -97,6 +97,8 @@ tally! {
     checkpoints,
     /// Groups written.
     groups,
+    /// Batches of keyed rows and quarantined hooks that were committed.
+    row_batches,
     /// Hosts lost with everything on them.
     hosts_lost,
     /// Hooks that became unreadable or were lost before their commit completed.
@@ -304,6 +306,10 @@ impl Run {
             return;
         };
         judge::judge(&self.book);
+        if self.plan.seed.is_multiple_of(3) && self.plan.faults > 0 {
+            // A failure is recorded in the book.
+            let _ = self.rows();
+        }
     }
 
     /// From here on nothing is paused.

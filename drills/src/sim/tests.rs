@@ -53,6 +53,7 @@ fn seeds_keep_every_promise_and_meet_what_they_are_meant_to() {
         did.stops,
         did.fences,
         did.checkpoints,
+        did.row_batches,
     ];
     assert!(deeds.iter().all(|count| *count > 0), "{did}");
 }

@@ -176,8 +176,10 @@ impl Site<'_> {
         // Refused if the job has already ended.
         let _ = self.call("PATCH", &path, Some(json!({ "per_second": 10_000 })));
         let job = self.wait(&path, |job| job["state"] == "done")?;
+        let (done, counted) = (job[counter].as_u64(), count[expected].as_u64());
+        // A kill can archive a hook twice, and a restarted job may resend both copies.
         ensure!(
-            job[counter] == count[expected],
+            done == counted || (kind == "archive" && done > counted),
             "{job} differs from {count}"
         );
         let quarantined = self.call("GET", "/v1/quarantine", None)?["total"].take();

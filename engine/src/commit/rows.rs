@@ -28,8 +28,6 @@ pub mod table {
     pub const LIMITS: TableId = TableId(4);
     /// The delivery state of lifecycle events.
     pub const LIFECYCLE: TableId = TableId(5);
-    /// The state of the archive.
-    pub const ARCHIVE: TableId = TableId(6);
 }
 
 const KEY_BYTES_MAX: usize = 1 << 10;

@@ -24,7 +24,7 @@ fn start(sink: &Sink, mode: &str, limits: &str) -> Node {
     };
     let settings = format!(
         "wal: {{ type: {mode}, segment_bytes: 1 MiB, group_max_bytes: 256 KiB }}\n{intake}\
-         quarantine: {{ {limits} }}\n\
+         quarantine: {{ {limits} }}\nsource_store: {{ type: persistent }}\n\
          backup: {{ enabled: true, max_age_ms: 1h, signing_key: a-key-of-some-length, \
          store: {{ type: local, root: ./backup }} }}\n"
     );
@@ -271,4 +271,52 @@ fn limits_refuse_new_hooks_until_a_purge_frees_space() {
     node.until("free space", || {
         send(to, "token", GENUINE, None, &large).0 == 202
     });
+}
+
+/// `fixtures/make-store-2` describes the content. Its hooks are far older than the tolerance of
+/// their signatures.
+#[test]
+fn a_store_and_a_backup_of_format_2_open_and_their_old_hooks_are_released_or_expire() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink, "disk", "retention_days: 0");
+    edit(&node, WRONG, GENUINE);
+    let fixture = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/fixtures/store-format-2.tar.gz"
+    );
+    for members in [&["data", "backup"][..], &["backup"]] {
+        process::kill(&mut node.child).unwrap();
+        for name in ["data", "backup"] {
+            // The first backup may not exist yet.
+            let _ = fs::remove_dir_all(node.dir.path().join(name));
+        }
+        let mut tar = std::process::Command::new("tar");
+        tar.args(["-xzf", fixture])
+            .args(members)
+            .current_dir(&node.dir);
+        assert!(tar.status().unwrap().success());
+        restart(&mut node);
+        assert_eq!(node.get("/v1/tenants/acme/sources/managed").0, 200);
+        assert_eq!(node.get("/v1/tenants/acme/rate-limit").1["burst"], 9);
+        let job = &node.get("/v1/replays").1["items"][0];
+        assert_eq!(
+            (&job["filter"]["reason"], &job["skipped"]),
+            (&json!("no_match"), &json!(2))
+        );
+        let job = finish(&node, &start_job(&node, &json!({ "kind": "quarantine" })));
+        assert_eq!((&job["moved"], &job["skipped"]), (&json!(1), &json!(1)));
+        assert!(
+            delivered(&node, &sink)
+                .iter()
+                .map(|(_, body)| body)
+                .eq(["genuine"])
+        );
+    }
+    let recent = hold(node.ingest, "signed", "a-guess", None, "recent");
+    edit(&node, "retention_days: 0", "retention_days: 1");
+    node.signal("-HUP");
+    node.until("expiry", || {
+        node.metric("ankusa_quarantine_expired_total") == 1.0
+    });
+    assert_eq!(listed(&node, ""), [recent].into());
 }

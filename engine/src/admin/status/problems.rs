@@ -220,7 +220,9 @@ impl Problems {
 
     /// Without a WAL there is no breaker, and each failure refuses a hook.
     fn check_direct_sink(&mut self, view: &Value, now_ms: u64) {
-        if let Some(cause) = view["last_failure"].as_str()
+        if let Some(cause) = view["last_error"]
+            .as_str()
+            .or(view["last_failure"].as_str())
             && now_ms < number(&view["last_failure_at"]) + RECENT_FAILURE_MS
         {
             let [source, sink] =

@@ -189,7 +189,7 @@ fn read_all(origin: Origin, r: &Reader<'_>) -> Config {
         admin_read_token: r.at("admin").secret("read_token"),
         quarantine: super::QuarantineConfig::read(&r.at("quarantine")),
         queue: QueueConfig::read(&r.at("queue")),
-        rate_limits: super::rate_limits::RateLimitsConfig::read(&r.at("rate_limits")),
+        rate_limits: super::rate_limits::RateLimitsConfig::read(&r.at("rate_limits")).into(),
         dedupe: DedupeConfig::read(r),
         intake: (wal.kind == WalType::Dual).then(|| IntakeConfig::read(&r.at("intake"))),
         backup: BackupConfig::read(&r.at("backup")),

@@ -82,7 +82,7 @@ pub struct Config {
     /// `quarantine.*`.
     pub quarantine: QuarantineConfig,
     /// `rate_limits.*`.
-    pub rate_limits: rate_limits::RateLimitsConfig,
+    pub rate_limits: std::sync::Arc<rate_limits::RateLimitsConfig>,
     /// `dispatch.*`.
     pub dispatch: DispatchConfig,
     /// `dedupe.*` and `fleet.*`.

@@ -165,20 +165,20 @@ fn one_connection_to_eight_cores_uses_the_whole_of_each_limit() {
     });
     let settings =
         "wal: { segment_bytes: 16777216, max_live_hooks: 1000 }\ndispatch: { concurrency: 5 }\n";
-    let env = [("ANKUSA_NODE_CORES", "8")];
+    let env = [
+        ("ANKUSA_NODE_CORES", "8"),
+        ("ANKUSA_HTTP_LIMITS_FIRST_BYTE_TIMEOUT_MS", "5m"),
+        ("ANKUSA_HTTP_LIMITS_IDLE_TIMEOUT_MS", "5m"),
+    ];
     let mut node = Node::start_as(sink.unwrap().address(), &env, settings, "");
     let mut streams: Vec<_> = (0..8).map(|_| connect(node.ingest)).collect();
     node.until("one connection per core", || {
         (0..8)
             .all(|core| node.metric(&format!("ankusa_core_connections{{core=\"{core}\"}}")) == 1.0)
     });
-    // Idle connections time out, so connect again when the others are needed.
-    streams.clear();
 
     node.order("PATCH", SINK, &json!({ "paused": true }));
-    let mut one = connect(node.ingest);
-    assert!((0..1_000).all(|_| send(&mut one, "app", "").0 == 201));
-    streams.extend((0..7).map(|_| connect(node.ingest)).chain([one]));
+    assert!((0..1_000).all(|_| send(&mut streams[0], "app", "").0 == 201));
     for stream in &mut streams {
         assert_eq!(send(stream, "app", "").1["error"], "store_full");
     }

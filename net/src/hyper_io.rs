@@ -1,10 +1,9 @@
 //! hyper's I/O traits over any single-threaded stream. Runs on a reactor core.
 //!
-//! Reads go through a buffer on the stack, so that no uninitialised memory is handed out: one copy
-//! of at most 8 KiB. Short writes of several slices are joined into one system call, long ones go
-//! out uncopied.
+//! Reads go through a buffer of the thread, so that no uninitialised memory is handed out. Short
+//! writes of several slices are joined there into one system call; long ones go out uncopied.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -14,7 +13,12 @@ use futures_lite::io::{AsyncRead, AsyncWrite};
 use hyper::rt::ReadBufCursor;
 
 /// Buffer of one read, and the most that is joined into one write.
-const BUFFER_BYTES: usize = 8 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
+
+thread_local! {
+    /// Holds data only within one poll.
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BUFFER_BYTES]);
+}
 
 /// A stream as hyper wants it.
 pub(crate) struct HyperIo<S> {
@@ -42,12 +46,13 @@ impl<S: AsyncRead + Unpin> hyper::rt::Read for HyperIo<S> {
         cx: &mut Context<'_>,
         mut into: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut buffer = [0u8; BUFFER_BYTES];
-        let want = into.remaining().min(BUFFER_BYTES);
-        let n = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer[..want]))?;
-        into.put_slice(&buffer[..n]);
-        self.received.set(self.received.get() + n as u64);
-        Poll::Ready(Ok(()))
+        BUFFER.with_borrow_mut(|buffer| {
+            let want = into.remaining().min(BUFFER_BYTES);
+            let n = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer[..want]))?;
+            into.put_slice(&buffer[..n]);
+            self.received.set(self.received.get() + n as u64);
+            Poll::Ready(Ok(()))
+        })
     }
 }
 
@@ -83,15 +88,14 @@ impl<S: AsyncWrite + Unpin> hyper::rt::Write for HyperIo<S> {
             Some(first) if first.len() == total || total > BUFFER_BYTES => {
                 Pin::new(&mut self.stream).poll_write(cx, first)
             }
-            Some(_) => {
-                let mut joined = [0u8; BUFFER_BYTES];
+            Some(_) => BUFFER.with_borrow_mut(|joined| {
                 let mut len = 0;
                 for slice in slices {
                     joined[len..len + slice.len()].copy_from_slice(slice);
                     len += slice.len();
                 }
                 Pin::new(&mut self.stream).poll_write(cx, &joined[..len])
-            }
+            }),
             None => Poll::Ready(Ok(0)),
         }
     }

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::error::Error;
 use std::future::Future;
 use std::io;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -114,7 +115,7 @@ impl Client {
     ) -> Result<Answer, CallError> {
         let total_ms = call.total_ms;
         let answer = RefCell::new(None);
-        let end = within(total_ms, self.exchange(destination, call, &answer)).await;
+        let end = within(total_ms, pin!(self.exchange(destination, &call, &answer))).await;
         match (answer.into_inner(), end) {
             (Some(answer), _) => Ok(answer),
             (None, Some(Err(error))) => Err(error),
@@ -125,7 +126,7 @@ impl Client {
     async fn exchange(
         &self,
         destination: &Rc<Destination>,
-        call: Call,
+        call: &Call,
         answer: &RefCell<Option<Answer>>,
     ) -> Result<(), CallError> {
         let bytes_max = call.response_bytes_max;
@@ -137,7 +138,7 @@ impl Client {
                 continue;
             }
             let before = connection.received.get();
-            match send(&mut connection, destination, &call).await {
+            match send(&mut connection, destination, call).await {
                 Ok(response) => {
                     self.receive(connection, response, bytes_max, answer).await;
                     return Ok(());
@@ -150,11 +151,12 @@ impl Client {
             }
             break;
         }
-        let connecting = self.connect(destination);
+        // Boxed: the TLS handshake would make the future of every call several kilobytes larger.
+        let connecting = Box::pin(self.connect(destination));
         let connected = within(call.connect_ms, connecting).await;
         let mut connection =
             connected.unwrap_or(Err(CallError::ConnectTimeout(call.connect_ms)))?;
-        let response = send(&mut connection, destination, &call)
+        let response = send(&mut connection, destination, call)
             .await
             .map_err(|error| classify(connection.error.take().unwrap_or(error)))?;
         self.receive(connection, response, bytes_max, answer).await;

@@ -8,7 +8,10 @@
 //!
 //! Pure; runs on a shard core, in the delivery's task.
 
+use std::fmt::{Display, Write as _};
+
 use ankusa_wal::hook::Verification;
+use bytes::BytesMut;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
 
 use super::Delivery;
@@ -25,6 +28,16 @@ const AGENT: &str = concat!("ankusa/", env!("CARGO_PKG_VERSION"));
 const SIGNED: [&str; 3] = ["webhook-id", "webhook-timestamp", "webhook-signature"];
 /// The same three under their older names.
 const SIGNED_TWINS: [&str; 3] = ["svix-id", "svix-timestamp", "svix-signature"];
+
+/// Initial size of the buffer for a request's header values.
+const VALUES_BYTES: usize = 1024;
+
+/// A header name that is parsed at compile time.
+macro_rules! name {
+    ($name:expr) => {
+        const { HeaderName::from_static($name) }
+    };
+}
 
 /// What a sink adds to every request.
 pub struct OwnHeaders(Vec<(HeaderName, HeaderValue)>);
@@ -56,110 +69,127 @@ pub fn request_headers(
     timestamp_s: u64,
 ) -> HeaderMap {
     let hook = &delivery.hook;
-    let mut headers = HeaderMap::with_capacity(24);
+    let mut headers = Headers {
+        map: HeaderMap::with_capacity(24),
+        values: BytesMut::with_capacity(VALUES_BYTES),
+    };
     let is_signed = !stamp.signature.is_empty();
     for (name, value) in forward.select(hook.headers()) {
         let is = |other: &str| same_name(name, other.as_bytes());
         let shadowed = is_signed && SIGNED.iter().chain(&SIGNED_TWINS).any(|s| is(s));
         let overruled = own.0.iter().any(|(own, _)| is(own.as_str()));
         if !is(CONTENT_TYPE.as_str()) && !shadowed && !overruled {
-            append(&mut headers, name, value);
+            headers.append(name, value);
         }
     }
     let content_type = match hook.content_type {
         b"" => b"application/octet-stream",
         given => given,
     };
-    set(&mut headers, "content-type", content_type);
-    if !headers.contains_key(USER_AGENT) {
-        set(&mut headers, "user-agent", AGENT.as_bytes());
+    headers.set(name!("content-type"), content_type);
+    if !headers.map.contains_key(USER_AGENT) {
+        headers.set(name!("user-agent"), AGENT.as_bytes());
     }
     for (name, value) in &own.0 {
         // More of them than a map can hold is no request that anyone could answer.
-        let _ = headers.try_insert(name.clone(), value.clone());
+        let _ = headers.map.try_insert(name.clone(), value.clone());
     }
     write_identity(&mut headers, delivery, &stamp.sha256);
     let origin = Origin::of(hook, &forward.prefix);
     write_origin(&mut headers, &origin);
     if forward.compat == Compat::Reference {
-        set(
-            &mut headers,
-            "x-ankusa-verification",
+        headers.set(
+            name!("x-ankusa-verification"),
             origin.verification.as_bytes(),
         );
     }
     if is_signed {
-        set(&mut headers, SIGNED[0], hook.id.to_string().as_bytes());
-        set(&mut headers, SIGNED[1], timestamp_s.to_string().as_bytes());
-        set(&mut headers, SIGNED[2], stamp.signature.as_bytes());
+        headers.print(name!(SIGNED[0]), hook.id);
+        headers.print(name!(SIGNED[1]), timestamp_s);
+        headers.set(name!(SIGNED[2]), stamp.signature.as_bytes());
     }
-    headers
+    headers.map
 }
 
 /// Writes the path, query and client address of the provider's request.
-fn write_origin(headers: &mut HeaderMap, origin: &Origin<'_>) {
-    set(headers, "x-ankusa-path", origin.path);
+fn write_origin(headers: &mut Headers, origin: &Origin<'_>) {
+    headers.set(name!("x-ankusa-path"), origin.path);
     if let Some(sub_path) = origin.sub_path {
-        set(headers, "x-ankusa-sub-path", sub_path);
+        headers.set(name!("x-ankusa-sub-path"), sub_path);
     }
     if let Some(query) = origin.query {
-        set(headers, "x-ankusa-query", query);
+        headers.set(name!("x-ankusa-query"), query);
     }
-    set(
-        headers,
-        "x-ankusa-client-ip",
-        origin.client_ip.to_string().as_bytes(),
-    );
+    headers.print(name!("x-ankusa-client-ip"), origin.client_ip);
 }
 
 /// Writes the headers that identify the hook, and its verification result.
-fn write_identity(headers: &mut HeaderMap, delivery: &Delivery<'_>, sha256: &[u8; 32]) {
+fn write_identity(headers: &mut Headers, delivery: &Delivery<'_>, sha256: &[u8; 32]) {
     let hook = &delivery.hook;
     let key = idempotency_key(hook.tenant, hook.source, hook.dedupe_key, hook.id);
-    set(headers, "x-ankusa-id", hook.id.to_string().as_bytes());
-    set(headers, "x-ankusa-source", hook.source);
+    headers.print(name!("x-ankusa-id"), hook.id);
+    headers.set(name!("x-ankusa-source"), hook.source);
     if !hook.tenant.is_empty() {
-        set(headers, "x-ankusa-tenant", hook.tenant);
+        headers.set(name!("x-ankusa-tenant"), hook.tenant);
     }
-    set(headers, "x-ankusa-idempotency-key", &key);
+    headers.set(name!("x-ankusa-idempotency-key"), &key);
     if let Some(key) = hook.dedupe_key {
-        set(headers, "x-ankusa-dedupe-key", key);
+        headers.set(name!("x-ankusa-dedupe-key"), key);
     }
     if let Some(replay) = delivery.replay_id {
-        set(headers, "x-ankusa-replay-id", replay.as_bytes());
+        headers.set(name!("x-ankusa-replay-id"), replay.as_bytes());
     }
-    set(
-        headers,
-        "x-ankusa-received-at",
-        hook.received_at_ms.to_string().as_bytes(),
-    );
-    set(
-        headers,
-        "x-ankusa-body-sha256",
-        hex::encode(sha256).as_bytes(),
-    );
+    headers.print(name!("x-ankusa-received-at"), hook.received_at_ms);
+    let mut digits = [0; 64];
+    if hex::encode_to_slice(sha256, &mut digits).is_ok() {
+        headers.set(name!("x-ankusa-body-sha256"), &digits);
+    }
     let verification = match hook.verification {
         Verification::None => "none",
         Verification::Verified => "verified",
         Verification::Flagged => "flagged",
     };
-    set(headers, "x-ankusa-verification", verification.as_bytes());
+    headers.set(name!("x-ankusa-verification"), verification.as_bytes());
     if hook.verification == Verification::Flagged {
-        set(headers, "x-ankusa-verification-flagged", b"true");
+        headers.set(name!("x-ankusa-verification-flagged"), b"true");
     }
 }
 
-/// Replaces. A value that cannot be sent is left out: the ones set here are made of names, numbers
-/// and keys in their normal form, so there is none.
-fn set(headers: &mut HeaderMap, name: &'static str, value: &[u8]) {
-    if let Ok(value) = HeaderValue::from_bytes(value) {
-        let _ = headers.try_insert(HeaderName::from_static(name), value);
-    }
+/// Headers under construction. Their values share one allocation. A header that HTTP cannot carry is
+/// left out.
+struct Headers {
+    map: HeaderMap,
+    values: BytesMut,
 }
 
-/// Adds. What cannot be sent is left out.
-fn append(headers: &mut HeaderMap, name: &[u8], value: &[u8]) {
-    if let (Ok(name), Ok(value)) = (HeaderName::from_bytes(name), HeaderValue::from_bytes(value)) {
-        let _ = headers.try_append(name, value);
+impl Headers {
+    /// Replaces a header.
+    fn set(&mut self, name: HeaderName, value: &[u8]) {
+        self.values.extend_from_slice(value);
+        self.insert(name);
+    }
+
+    /// Replaces a header with the text of `value`.
+    fn print(&mut self, name: HeaderName, value: impl Display) {
+        let _ = write!(self.values, "{value}");
+        self.insert(name);
+    }
+
+    /// Adds a header after those of the same name.
+    fn append(&mut self, name: &[u8], value: &[u8]) {
+        self.values.extend_from_slice(value);
+        if let (Ok(name), Some(value)) = (HeaderName::from_bytes(name), self.take_value()) {
+            let _ = self.map.try_append(name, value);
+        }
+    }
+
+    fn insert(&mut self, name: HeaderName) {
+        if let Some(value) = self.take_value() {
+            let _ = self.map.try_insert(name, value);
+        }
+    }
+
+    fn take_value(&mut self) -> Option<HeaderValue> {
+        HeaderValue::from_maybe_shared(self.values.split().freeze()).ok()
     }
 }

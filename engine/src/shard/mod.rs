@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::generation::{GenerationDamage, GenerationFault, is_gone};
+use ankusa_wal::state::HookSlot;
 use ankusa_wal::state::{HOOKS_ADMITTED_MAX, NamesFull};
 use ankusa_wal::{
     DedupeRow, Disk, Host, OpenError, OpenReport, Outcome, Seq, ShardId, SinkNo, Store,
@@ -39,6 +40,9 @@ use crate::shard::observe::CoreObserver;
 
 /// Dedupe rows taken up before others get the core.
 const ROWS_SLICE: usize = 1024;
+
+/// Dedupe rows whose index entries are loaded into the CPU cache together.
+const PREFETCH_ROWS: usize = 64;
 
 /// A shard that is open.
 pub struct Shard<D: Disk> {
@@ -247,9 +251,12 @@ impl<D: Disk> Shard<D> {
         let Some((mut rows, newest)) = self.store.take_boot_dedupe() else {
             return Ok(());
         };
-        let restore = |rows: &[DedupeRow]| {
-            for row in rows {
-                if self.is_given_up(row) {
+        let mut last = None;
+        let mut restore = |rows: &[DedupeRow]| {
+            let prefetch =
+                |rows: &&[DedupeRow]| desk.prefetch(rows.iter().map(|row| KeyHash(row.hash)));
+            for row in rows.chunks(PREFETCH_ROWS).inspect(prefetch).flatten() {
+                if self.is_given_up(row, &mut last) {
                     continue;
                 }
                 if self.is_unconfirmed(row.seq) {
@@ -286,14 +293,19 @@ impl<D: Disk> Shard<D> {
         Ok(())
     }
 
-    /// Whether the hook of a row is neither here nor finished: a repair gave it up, and a repeat of its
-    /// sender may be all that is left of it. A replay of the intake log that brings it back brings its key.
-    fn is_given_up(&self, row: &DedupeRow) -> bool {
+    /// Whether a repair discarded the hook of a row: it is neither live nor finished. Its key must stay
+    /// free for the provider's retry or a replay of the intake log. `last` is the slot of the previous
+    /// live hook, which usually saves an index lookup.
+    fn is_given_up(&self, row: &DedupeRow, last: &mut Option<HookSlot>) -> bool {
         let state = self.store.state();
-        // Most are finished, and few ranges say so of them.
-        !(is_gone(row)
-            || state.finished().contains(row.seq)
-            || state.slot_of_seq(row.seq).is_some())
+        if is_gone(row) || state.finished().contains(row.seq) {
+            return false;
+        }
+        *last = match *last {
+            Some(last) => state.slot_behind(last, row.seq),
+            None => state.slot_of_seq(row.seq),
+        };
+        last.is_none()
     }
 
     /// Whether a hook is here and the log is not known to have it.

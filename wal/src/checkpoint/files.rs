@@ -14,6 +14,7 @@ use crate::format::FormatError;
 use crate::host::Host;
 use crate::ids::{Lsn, ShardId};
 use crate::mutations;
+use crate::open::reader::SlotReader;
 use crate::state::State;
 
 use super::block;
@@ -346,13 +347,11 @@ async fn each_block<D: Disk>(
     file: &D::File,
     loader: &mut Loader,
 ) -> Result<u64, (u64, BlockError)> {
+    let mut reader = SlotReader::of_blocks(disk, file);
     let mut pos = 0;
     loop {
-        let (buf, filled) = disk
-            .read_at(file, pos, IO_BYTES_MAX)
-            .await
-            .map_err(|e| (pos, BlockError::Io(e)))?;
-        let bytes = &buf.as_ref()[..filled];
+        let read = reader.get(pos, IO_BYTES_MAX).await;
+        let bytes = read.map_err(|e| (pos, BlockError::Io(e)))?;
         if bytes.is_empty() {
             return Ok(pos);
         }

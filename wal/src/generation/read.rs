@@ -9,6 +9,7 @@ use crate::checkpoint::block;
 use crate::disk::{BLOCK_BYTES, Disk};
 use crate::format::bytes::Take;
 use crate::format::{FormatError, bad};
+use crate::open::reader::SlotReader;
 use crate::record::DedupeRow;
 
 use super::layout::{Head, decode_head, decode_row, is_gone, kind};
@@ -42,6 +43,7 @@ pub enum GenerationFault {
 
 struct Open<D: Disk> {
     file: D::File,
+    reader: SlotReader<D>,
     pos: u64,
     number: u32,
 }
@@ -79,6 +81,7 @@ impl<D: Disk> Rows<D> {
                 match self.disk.open(&file_name(is.number)).await {
                     Ok(file) => {
                         self.open = Some(Open {
+                            reader: SlotReader::of_blocks(&self.disk, &file),
                             file,
                             pos: 0,
                             number: 0,
@@ -112,17 +115,9 @@ impl<D: Disk> Rows<D> {
         let Some(open) = &mut self.open else {
             return Ok(Vec::new());
         };
-        let (buf, filled) = self.disk.read_at(&open.file, open.pos, BLOCK_BYTES).await?;
-        let head = block::peek(&buf.as_ref()[..filled])?;
-        let (buf, filled) = if head.block_bytes() > BLOCK_BYTES {
-            self.disk
-                .read_at(&open.file, open.pos, head.block_bytes())
-                .await?
-        } else {
-            (buf, filled)
-        };
-        let opened = block::open(&buf.as_ref()[..filled], Some(is.salt), open.number)?;
-        let (head, payload) = opened;
+        let head = block::peek(open.reader.get(open.pos, BLOCK_BYTES).await?)?;
+        let bytes = open.reader.get(open.pos, head.block_bytes()).await?;
+        let (head, payload) = block::open(bytes, Some(is.salt), open.number)?;
         open.pos += head.block_bytes() as u64;
         open.number += 1;
         if head.number == 0 {
@@ -161,6 +156,7 @@ impl<D: Disk> Rows<D> {
     async fn next_file(&mut self) {
         self.left.pop();
         if let Some(open) = self.open.take() {
+            drop(open.reader);
             self.disk.close(open.file).await;
         }
     }

@@ -20,6 +20,8 @@ mod load;
 
 pub(crate) mod reader;
 
+mod read_ahead;
+
 pub(crate) mod fold;
 
 pub(crate) mod scan;

@@ -1,11 +1,15 @@
-//! Reading a slot from front to back in pieces of 1 MiB, in bounded memory.
+//! Reading a file from front to back in pieces of 1 MiB, in bounded memory.
 
 use std::io;
 
+use super::read_ahead::ReadAhead;
 use crate::disk::{BLOCK_BYTES, Disk, IO_BYTES_MAX};
 use crate::format::FormatError;
 use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::format::record::check_payload;
+
+/// Reading ahead begins after this many bytes.
+const AHEAD_AFTER_BYTES: u64 = 4 << 20;
 
 /// A window over one file.
 pub(crate) struct SlotReader<D: Disk> {
@@ -14,6 +18,9 @@ pub(crate) struct SlotReader<D: Disk> {
     len: u64,
     window: Vec<u8>,
     start: u64,
+    /// Minimum size of a read.
+    piece: usize,
+    ahead: Option<ReadAhead<D>>,
     pub(crate) bytes_read: u64,
 }
 
@@ -33,8 +40,38 @@ impl<D: Disk> SlotReader<D> {
             len: len / BLOCK_BYTES as u64 * BLOCK_BYTES as u64,
             window: Vec::new(),
             start: 0,
+            piece: IO_BYTES_MAX,
+            ahead: None,
             bytes_read: 0,
         }
+    }
+
+    /// A reader for a file of blocks that nobody writes. An unreadable sector fails only a request
+    /// that includes it.
+    pub(crate) fn of_blocks(disk: &D, file: &D::File) -> SlotReader<D> {
+        let mut reader = SlotReader::new(disk, file, u64::MAX).reading_ahead();
+        reader.piece = BLOCK_BYTES;
+        reader
+    }
+
+    /// Overlaps reads with the caller's work once the file proves long. Nobody may write the file.
+    pub(crate) fn reading_ahead(mut self) -> SlotReader<D> {
+        self.ahead = Some(ReadAhead::new(&self.disk, &self.file, self.len));
+        self
+    }
+
+    /// Reads at least `bytes` at `at`, unless the file ends first.
+    async fn read(&mut self, at: u64, bytes: usize) -> io::Result<(D::Buf, usize)> {
+        if self.bytes_read >= AHEAD_AFTER_BYTES
+            && let Some(ahead) = &mut self.ahead
+        {
+            match ahead.read(at).await {
+                Ok(read) => return Ok(read),
+                // The fault may lie beyond the requested bytes.
+                Err(_) => self.ahead = None,
+            }
+        }
+        self.disk.read_at(&self.file, at, bytes).await
     }
 
     /// Length in whole blocks.
@@ -49,19 +86,26 @@ impl<D: Disk> SlotReader<D> {
         if pos < self.start || pos > have {
             self.window.clear();
             self.start = pos;
-        } else if self.window.len() > 2 * IO_BYTES_MAX && pos - self.start > IO_BYTES_MAX as u64 {
+        } else if end > have && pos - self.start >= IO_BYTES_MAX as u64 / 2 {
+            // Just before a read, the fewest bytes have to move.
             self.window.drain(..(pos - self.start) as usize);
             self.start = pos;
         }
         while self.start + (self.window.len() as u64) < end {
             let at = self.start + self.window.len() as u64;
-            let piece = (IO_BYTES_MAX as u64).min(self.len - at) as usize;
-            let (buf, got) = self.disk.read_at(&self.file, at, piece).await?;
+            if !at.is_multiple_of(BLOCK_BYTES as u64) {
+                // The file ends within a block.
+                break;
+            }
+            let missing = ((end - at) as usize).next_multiple_of(BLOCK_BYTES);
+            let piece =
+                (missing.clamp(self.piece, IO_BYTES_MAX) as u64).min(self.len - at) as usize;
+            let (buf, got) = self.read(at, piece).await?;
+            self.window.extend_from_slice(&buf.as_ref()[..got]);
+            self.bytes_read += got as u64;
             if got == 0 {
                 break;
             }
-            self.window.extend_from_slice(&buf.as_ref()[..got]);
-            self.bytes_read += got as u64;
         }
         let from = ((pos - self.start) as usize).min(self.window.len());
         let to = ((end.max(pos) - self.start) as usize).min(self.window.len());

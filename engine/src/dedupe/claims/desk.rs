@@ -208,6 +208,13 @@ impl Desk {
         self.settle(key, now_s, message);
     }
 
+    /// Looks up keys that are about to be restored, so that their cache misses overlap.
+    pub(crate) fn prefetch(&self, keys: impl Iterator<Item = KeyHash>) {
+        let claims = self.claims.borrow();
+        let own = keys.filter(|key| key.owner(self.cores) == usize::from(self.core));
+        std::hint::black_box(own.filter_map(|key| claims.rows.get(key, 0)).count());
+    }
+
     /// Tells every core, this one included, that this core has read all its rows.
     pub fn rows_done(&self) {
         for core in 0..self.cores {

@@ -28,7 +28,7 @@ impl<D: Disk> Scan<'_, D> {
     ) -> Result<(), OpenError> {
         let failed = io_error("reading a segment");
         let file = self.disk.open(&no.file_name()).await.map_err(&failed)?;
-        let mut reader = SlotReader::new(self.disk, &file, bytes);
+        let mut reader = SlotReader::new(self.disk, &file, bytes).reading_ahead();
         self.expected = header.first_lsn;
         let next_seq = header.next_seq_at(header.first_lsn.prev());
         self.next_seq = self.next_seq.max(next_seq);

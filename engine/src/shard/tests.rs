@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod ahead;
+mod new_slot;
 mod node_limits;
 mod own_groups;
 mod shares;

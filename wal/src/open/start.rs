@@ -24,6 +24,7 @@ use crate::slots::{ListedSlot, Slot, SlotNo, SlotUse, Slots, list};
 use crate::state::State;
 use crate::store::Inner;
 use crate::store::checkpoint::Upkeep;
+use crate::store::fill::unpaced;
 use crate::store::inner::{Current, LogEnd, Writer};
 use crate::store::keeper::{create_slot, open_slot};
 use crate::writer::io::{piece, sync, write_all};
@@ -276,7 +277,7 @@ async fn choose_slot<D: Disk>(
     while found.iter().any(|slot| slot.no == no) {
         no = SlotNo(no.0 + 1);
     }
-    if let Err(error) = create_slot(disk, no, need, || host.yield_now()).await {
+    if let Err(error) = create_slot(disk, no, need, unpaced(&**host)).await {
         let _ = disk.remove(&no.temp_name()).await;
         // One made under a smaller setting takes what is there.
         let short = found

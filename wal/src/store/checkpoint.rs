@@ -26,6 +26,9 @@ use crate::slots::SlotUse;
 /// Dedupe rows held in memory before they are written to their generation.
 const DEDUPE_ROWS_MAX: usize = 1 << 16;
 
+/// Minimum log between two checkpoints that are taken only to reuse slots.
+const EARLY_LOG_BYTES: u64 = 64 << 20;
+
 /// What the maintenance of one shard holds.
 pub(crate) struct Upkeep<D: Disk> {
     pub(crate) next_number: u64,
@@ -146,15 +149,16 @@ impl<D: Disk> Drop for Taken<'_, D> {
 }
 
 impl<D: Disk> Inner<D> {
-    /// Starts a checkpoint when enough was written since the last, or when space is short and
-    /// one may free something.
+    /// Starts a checkpoint when enough was written since the last, or when it may free a slot
+    /// and either space is short or that is cheaper than a new slot.
     pub(crate) fn checkpoint_if_due(self: &Rc<Self>) {
         let since = self.writer.borrow().since_checkpoint;
         let is_long = since.0 >= self.config.checkpoint_log_bytes
             || since.1 >= self.config.checkpoint_segments;
         let is_short = self.is_short_of_space.get() || self.is_slotless.get();
         let is_rested = self.host.mono_us() >= self.upkeep.borrow().rest_until_us;
-        let is_due = is_rested && (is_long || is_short && self.has_dead_segment());
+        let wants_slot = is_short || self.is_reuse_cheaper(since.0);
+        let is_due = is_rested && (is_long || wants_slot && self.has_dead_segment());
         let has_rows = self.upkeep.borrow().dedupe_rows.len() >= DEDUPE_ROWS_MAX;
         if self.upkeep.borrow().is_running || !is_due && !has_rows {
             return;
@@ -175,6 +179,13 @@ impl<D: Disk> Inner<D> {
             inner.keeper.signal();
         };
         self.host.spawn(TaskClass::Maintenance, Box::pin(task));
+    }
+
+    /// Whether a new slot would soon be filled with zeros, while a checkpoint is small compared with
+    /// the `appended` bytes of log since the last one.
+    fn is_reuse_cheaper(&self, appended: u64) -> bool {
+        appended >= EARLY_LOG_BYTES.max(4 * self.next_checkpoint())
+            && self.slots.borrow().reusable(self.config.segment_bytes).0 < 2
     }
 
     /// Two in a row may be needed to free a slot. When they did not, or one failed, the next one waits;

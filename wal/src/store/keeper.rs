@@ -8,10 +8,11 @@ use std::io;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use super::fill::fill;
 use super::inner::Inner;
 use super::room::FILES_HELD;
 use crate::config::SyncMode;
-use crate::disk::{BLOCK_BYTES, Disk, IO_BYTES_MAX, Space, create, no_inode};
+use crate::disk::{BLOCK_BYTES, Disk, Space, create, no_inode};
 use crate::host::TaskClass;
 use crate::mutations;
 use crate::slots::{ListedSlot, Slot, SlotNo, SlotUse, list};
@@ -54,7 +55,10 @@ async fn run<D: Disk>(weak: Weak<Inner<D>>) {
                 }
             }
         }
-        inner.is_slotless.set(failed);
+        if !inner.is_slotless.replace(failed) && failed {
+            // Hooks may be waiting for this slot.
+            inner.wake_ready();
+        }
         if inner.is_list_due.get() {
             inner.use_room().await;
             if let Err(error) = inner.list_again().await {
@@ -214,7 +218,7 @@ impl<D: Disk> Inner<D> {
             // As for a new one: the rest of it would be taken from what checkpoints need.
             return Err(io::Error::from(io::ErrorKind::StorageFull));
         }
-        fill(&self.disk, file, have..wanted, || self.host.yield_now()).await?;
+        fill(&self.disk, file, have..wanted, self.fill_pace()).await?;
         self.disk.sync_data(file).await?;
         Ok(wanted)
     }
@@ -297,7 +301,7 @@ impl<D: Disk> Inner<D> {
         if !self.has_inodes(space) {
             return Err(no_inode());
         }
-        let result = create_slot(&self.disk, no, bytes, || self.host.yield_now()).await;
+        let result = create_slot(&self.disk, no, bytes, self.fill_pace()).await;
         if let Err(error) = result {
             let _ = self.disk.remove(&no.temp_name()).await;
             return Err(error);
@@ -344,11 +348,11 @@ pub(crate) async fn create_slot<D: Disk>(
     disk: &D,
     no: SlotNo,
     bytes: u64,
-    pause: impl Fn() -> crate::host::LocalFuture<()>,
+    pace: impl AsyncFnMut(u64) -> usize,
 ) -> io::Result<()> {
     let temp = no.temp_name();
     let file = create(disk, &temp).await?;
-    let filled = fill(disk, &file, 0..bytes, pause).await;
+    let filled = fill(disk, &file, 0..bytes, pace).await;
     mutations::point("slot.filled");
     // IMPORTANT: content → name → directory; a slot that has its name is whole.
     let synced = match filled {
@@ -360,31 +364,4 @@ pub(crate) async fn create_slot<D: Disk>(
     disk.rename(&temp, &no.file_name()).await?;
     mutations::point("slot.renamed");
     disk.sync_dir().await
-}
-
-async fn fill<D: Disk>(
-    disk: &D,
-    file: &D::File,
-    span: std::ops::Range<u64>,
-    pause: impl Fn() -> crate::host::LocalFuture<()>,
-) -> io::Result<()> {
-    let bytes = span.end - span.start;
-    let piece = IO_BYTES_MAX.min(usize::try_from(bytes).unwrap_or(IO_BYTES_MAX));
-    let mut zeros = disk.alloc(piece);
-    zeros.as_mut().fill(0);
-    let zeros = Rc::new(zeros);
-    let mut pos = span.start;
-    while pos < span.end {
-        if span.end - pos >= piece as u64 {
-            write_all(disk, file, Rc::clone(&zeros), pos).await?;
-        } else {
-            let rest = usize::try_from(span.end - pos).unwrap_or(piece);
-            let mut last = disk.alloc(rest);
-            last.as_mut().fill(0);
-            write_all(disk, file, Rc::new(last), pos).await?;
-        }
-        pos += piece as u64;
-        pause().await;
-    }
-    Ok(())
 }

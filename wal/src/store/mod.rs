@@ -9,6 +9,7 @@ mod submit;
 mod settle;
 
 mod fence;
+pub(crate) mod fill;
 
 pub(crate) mod keeper;
 

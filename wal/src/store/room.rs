@@ -26,7 +26,7 @@ const BYTES_LEAST: u64 = 32 << 10;
 
 impl<D: Disk> Inner<D> {
     /// About what the next checkpoint takes, and as much for dedupe rows.
-    fn next_checkpoint(&self) -> u64 {
+    pub(super) fn next_checkpoint(&self) -> u64 {
         let state = self.state.borrow();
         let live = state.live_hooks() * BYTES_PER_HOOK + state.table_bytes() as u64;
         let upkeep = self.upkeep.borrow();

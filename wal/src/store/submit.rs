@@ -49,6 +49,11 @@ pub(crate) enum Purpose {
 
 impl<D: Disk> Inner<D> {
     pub(crate) fn admit(&self) -> Result<(), Refusal> {
+        self.admit_with(false)
+    }
+
+    /// Whether a hook may be accepted. With `slot_is_coming`, a missing spare slot does not refuse it.
+    pub(super) fn admit_with(&self, slot_is_coming: bool) -> Result<(), Refusal> {
         if self.is_closed.get() {
             return Err(Refusal::Closed);
         }
@@ -62,12 +67,16 @@ impl<D: Disk> Inner<D> {
                 return Err(Refusal::Stalled);
             }
         }
-        let is_last_room = writer.current.room() <= self.kept_for_outcomes(&writer)
-            && !self.slots.borrow().has_spare();
         let is_full = self.is_short_of_space.get()
-            || is_last_room
+            || !slot_is_coming && self.is_last_room()
             || self.state.borrow().live_hooks() >= self.config.max_live_hooks;
         if is_full { Err(Refusal::Full) } else { Ok(()) }
+    }
+
+    /// Whether there is no spare slot and the rest of the segment is reserved for delivery outcomes.
+    pub(super) fn is_last_room(&self) -> bool {
+        let writer = self.writer.borrow();
+        writer.current.room() <= self.kept_for_outcomes(&writer) && !self.slots.borrow().has_spare()
     }
 
     /// What the last segment keeps for the outcomes of deliveries, which free the other slots: more of

@@ -85,6 +85,7 @@ impl<D: Disk> Commit<D> {
                 started: RefCell::default(),
                 lingering: Cell::new(false),
                 linger_over: Cell::new(false),
+                awaited_slot: Cell::new(false),
                 closing: Cell::new(false),
                 marks_due: Cell::new(false),
                 hand_over: RefCell::new(None),
@@ -104,7 +105,7 @@ impl<D: Disk> Commit<D> {
         if self.inner.closing.get() {
             return Err(Refusal::Closed);
         }
-        self.inner.store.admit()?;
+        self.inner.store.admit_queued()?;
         let is_full = self
             .inner
             .usage

@@ -74,6 +74,8 @@ pub(super) struct Inner<D: Disk> {
     pub(super) started: RefCell<VecDeque<(Lsn, u64)>>,
     pub(super) lingering: Cell<bool>,
     pub(super) linger_over: Cell<bool>,
+    /// The queued hooks have been waiting for a new slot.
+    pub(super) awaited_slot: Cell<bool>,
     pub(super) closing: Cell<bool>,
     /// The marks are to be written although nothing else is.
     pub(super) marks_due: Cell<bool>,
@@ -159,7 +161,11 @@ impl<D: Disk> Inner<D> {
             self.give_back();
             return Poll::Pending;
         }
+        let awaits_slot = self.awaits_slot(cx);
         self.give_back();
+        if awaits_slot {
+            return Poll::Pending;
+        }
         self.hold_hooks();
         let others = self.wants_group();
         let is_own = self.own.borrow().is_due(others);
@@ -188,6 +194,20 @@ impl<D: Disk> Inner<D> {
         if are_held && self.closing.get() {
             own.refuse_hooks();
         }
+    }
+
+    /// Whether the queued hooks must wait for a new slot. If it cannot be made they are refused,
+    /// because the rest of the segment is reserved for delivery outcomes.
+    fn awaits_slot(&self, cx: &mut Context<'_>) -> bool {
+        let mut committer = self.committer.borrow_mut();
+        let slot = match committer.waiting() {
+            0 => Poll::Ready(true),
+            _ => self.store.poll_slot(cx),
+        };
+        if self.awaited_slot.replace(slot.is_pending()) && slot == Poll::Ready(false) {
+            committer.refuse_waiting(Verdict::StoreUnavailable);
+        }
+        slot.is_pending()
     }
 
     fn is_handing_over(&self, cx: &mut Context<'_>) -> bool {

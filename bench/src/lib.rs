@@ -30,6 +30,7 @@ pub mod measure;
 pub mod memory;
 mod overhead;
 pub mod peers;
+mod pipeline;
 pub mod plot;
 pub mod report;
 pub mod responder;

@@ -132,7 +132,8 @@ impl NodePlan {
         self.dir.join("data").join("shard-000")
     }
 
-    fn configuration(&self, ingest: u16, admin: u16) -> String {
+    /// The YAML of one source without verification.
+    fn sources(&self) -> String {
         let (url, paused) = match self.sink {
             SinkPlan::Paused => ("http://127.0.0.1:9/in".to_owned(), true),
             SinkPlan::Http(address) => (format!("http://{address}/in"), false),
@@ -141,6 +142,13 @@ impl NodePlan {
             Some(name) => format!("    dedupe: {{ header: {name} }}\n"),
             None => String::new(),
         };
+        format!(
+            "sources:\n  demo:\n    verify: {{ type: none }}\n{dedupe}    sinks:\n      \
+             - {{ name: bench, type: http, url: \"{url}\", paused: {paused}, allow_unsigned: true }}\n"
+        )
+    }
+
+    fn configuration(&self, ingest: u16, admin: u16, rest: &str) -> String {
         let cores: Vec<String> = self.cores.iter().map(usize::to_string).collect();
         format!(
             "node:\n  name: bench\n  data_dir: {data}\n  cores: [{cores}]\n  shards: {shards}\n\
@@ -150,8 +158,7 @@ impl NodePlan {
              wal:\n  type: {mode}\n  sync: {sync}\n  groups_inflight: {inflight}\n\
              {intake}\
              egress:\n  allow_http: true\n  allow_private: true\n\
-             sources:\n  demo:\n    verify: {{ type: none }}\n{dedupe}    sinks:\n      \
-             - {{ name: bench, type: http, url: \"{url}\", paused: {paused}, allow_unsigned: true }}\n",
+             {rest}",
             data = self.dir.join("data").display(),
             cores = cores.join(", "),
             shards = self.cores.len(),
@@ -170,7 +177,12 @@ impl NodePlan {
     }
 
     /// Starts the node on what is in its directory and waits until it is ready.
-    pub fn start(&self, patience: Duration) -> Result<Node, ChildError> {
+    pub fn start(&self, timeout: Duration) -> Result<Node, ChildError> {
+        self.start_with(&self.sources(), timeout)
+    }
+
+    /// Like [`NodePlan::start`], with `yaml` for `sources` and any further top-level keys.
+    pub(crate) fn start_with(&self, yaml: &str, timeout: Duration) -> Result<Node, ChildError> {
         let io = |what: &str| {
             let what = what.to_owned();
             move |source| ChildError::Io { what, source }
@@ -178,7 +190,7 @@ impl NodePlan {
         fs::create_dir_all(&self.dir).map_err(io("creating the node's directory"))?;
         let ingest = free_address().map_err(io("finding a free port"))?;
         let admin = free_address().map_err(io("finding a free port"))?;
-        let config = self.configuration(ingest.port(), admin.port());
+        let config = self.configuration(ingest.port(), admin.port(), yaml);
         fs::write(self.dir.join(node::CONFIG_FILE), config)
             .map_err(io("writing the node's configuration"))?;
         let log = self.dir.join("node.log");
@@ -188,7 +200,7 @@ impl NodePlan {
         let begun = Instant::now();
         let core = (self.cores.len() == 1 && !self.is_floating).then(|| self.cores[0]);
         let mut child = Child::start(command, "ankusa", core)?;
-        let boot = node::wait_ready(&mut child.inner, ingest, patience, |_| false);
+        let boot = node::wait_ready(&mut child.inner, ingest, timeout, |_| false);
         let what = "ankusa".to_owned();
         match boot.map_err(io("waiting for the node"))? {
             Boot::Ready => Ok(Node {
@@ -204,7 +216,7 @@ impl NodePlan {
             }),
             Boot::Unready(state) | Boot::TimedOut(state) => Err(ChildError::NotReady {
                 what,
-                after: patience,
+                after: timeout,
                 state,
             }),
         }

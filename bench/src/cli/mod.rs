@@ -37,6 +37,10 @@ enum Command {
     /// Send load to a running server: closed loop, or open loop at a constant rate
     #[command(after_help = "Example: ankusa-bench load http://127.0.0.1:4000/webhooks/demo")]
     Load(LoadArgs),
+    /// Measure verification, dedupe, commit and delivery together, compared with nginx
+    Pipeline(crate::pipeline::PipelineArgs),
+    /// Measure this host and write one HTML page with plots
+    Report(crate::pipeline::page::ReportArgs),
     /// Measure the load generator's maximum rate against a minimal server
     Ceiling(crate::ceiling::CeilingArgs),
     /// Measure the HTTP server alone, responding 201 without storing
@@ -88,6 +92,8 @@ pub fn main() -> ExitCode {
     };
     let result = match cli.command {
         Command::Load(args) => load::run(&args),
+        Command::Pipeline(args) => crate::pipeline::run(&args),
+        Command::Report(args) => crate::pipeline::page::run(&args),
         Command::Ceiling(args) => crate::ceiling::run(&args),
         Command::Http(args) => crate::http::run(&args),
         Command::Ingest(args) => crate::ingest::run(&args),

@@ -17,7 +17,7 @@ mod goals;
 mod latency;
 mod producer;
 mod replay;
-mod rig;
+pub(crate) mod rig;
 mod throughput;
 
 use std::path::PathBuf;

@@ -4,7 +4,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{LoadPlan, LoadResult, NoProbe, Pace, Stop, run};
 
@@ -146,40 +146,32 @@ fn a_server_that_is_gone_for_good_ends_the_run() {
 
 #[test]
 fn a_request_without_an_answer_times_out() {
-    let target = server(|number, mut stream| {
-        while read_request(&mut stream) {
-            if number > 0 {
-                stream.write_all(OK).unwrap();
-            }
-        }
-    });
+    let target = server(|_, mut stream| while read_request(&mut stream) {});
     let mut plan = plan(target, 2);
-    plan.timeout = Duration::from_millis(50);
+    plan.timeout = Duration::ZERO;
     let result = run(&plan, &mut NoProbe).unwrap();
-    assert_eq!((count(&result, 0, "timeout"), result.acked.len()), (1, 1));
+    assert_eq!((count(&result, 0, "timeout"), result.reopened), (2, 2));
 }
 
 #[test]
-fn a_stalled_server_shows_in_every_request_that_was_due_meanwhile() {
-    // One connection, 1,000 requests a second, and the first answer comes after 300 ms: without
-    // omission, at least the 200 requests due in its first 200 ms waited 100 ms or longer.
-    let target = server(|_, mut stream| {
-        let mut first = true;
+fn latency_includes_the_wait_for_a_free_connection() {
+    // All requests are due within 80 µs and share one connection. The last one therefore waits at
+    // least from the server's first request to its last, however long that takes.
+    let (arrived, arrivals) = std::sync::mpsc::channel();
+    let target = server(move |_, mut stream| {
         while read_request(&mut stream) {
-            if std::mem::take(&mut first) {
-                std::thread::sleep(Duration::from_millis(300));
-            }
+            arrived.send(Instant::now()).unwrap();
             stream.write_all(OK).unwrap();
         }
     });
-    let mut plan = plan(target, 0);
+    let mut plan = plan(target, 400);
     plan.pace = Pace::Open {
-        rate: 1000.0,
+        rate: 5_000_000.0,
         ramp: Duration::ZERO,
     };
-    plan.stop = Stop::After(Duration::from_millis(400));
     let result = run(&plan, &mut NoProbe).unwrap();
     assert_eq!(result.acked.len(), 400);
-    let slow = result.acked.len() - result.acked.count_between(0, 99_000_000);
-    assert!(slow >= 200, "{slow} requests waited 100 ms");
+    let arrivals: Vec<Instant> = arrivals.try_iter().collect();
+    let longest = Duration::from_nanos(result.acked.max());
+    assert!(longest + Duration::from_micros(80) >= arrivals[399] - arrivals[0]);
 }

@@ -3,13 +3,14 @@
 //!
 //! Runs on the calling thread, pinned.
 
+use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 
-use crate::load::{LATENCY_NS_MAX, LoadResult, Outcome};
+use crate::load::{LATENCY_NS_MAX, LoadResult, Outcome, Schedule};
 use crate::measure::Round;
 use crate::sys::{self, Epoll, Interest};
 
@@ -50,7 +51,6 @@ struct Connection {
     written: usize,
     sent: Instant,
     is_greeted: bool,
-    is_open: bool,
     waits_to_write: bool,
 }
 
@@ -86,11 +86,12 @@ impl Connection {
     }
 }
 
-/// Makes one round.
+/// Runs one round: at `rate` requests per second, or else as a closed loop.
 pub(crate) fn run(
     address: SocketAddr,
     protocol: &dyn Protocol,
     round: &Round,
+    rate: Option<u32>,
 ) -> anyhow::Result<LoadResult> {
     let _pinned = sys::Pinned::to_core(round.load_core).context("pinning the load thread")?;
     let mut epoll = Epoll::new(512)?;
@@ -107,7 +108,6 @@ pub(crate) fn run(
             written: 0,
             sent: Instant::now(),
             is_greeted: false,
-            is_open: true,
             waits_to_write: false,
         };
         connection.is_greeted = connection.output.is_empty();
@@ -116,13 +116,15 @@ pub(crate) fn run(
     }
     let mut scratch = vec![0u8; 64 << 10];
     greet_all(&mut epoll, &mut connections, protocol, &mut scratch)?;
-    let mut load = Load::new(protocol, round);
-    for (index, connection) in connections.iter_mut().enumerate() {
-        load.send(connection, index, &epoll)?;
-    }
-    while connections.iter().any(|c| c.is_open) {
-        let count = epoll.wait(Some(PATIENCE))?;
-        if count == 0 {
+    sys::precise_timers();
+    let mut load = Load::new(protocol, round, rate);
+    loop {
+        let next = load.send_due(&mut connections, &epoll)?;
+        if next.is_none() && load.idle.len() == connections.len() {
+            break;
+        }
+        let count = epoll.wait(Some(next.unwrap_or(PATIENCE)))?;
+        if count == 0 && next.is_none() {
             bail!("no answer within {PATIENCE:?}");
         }
         load.turn();
@@ -134,9 +136,10 @@ pub(crate) fn run(
                 connection.waits_to_write = false;
                 epoll.modify(&connection.stream, ready.token, Interest::Read)?;
             }
-            if ready.readable && connection.is_open {
+            if ready.readable {
                 connection.fill(&mut scratch)?;
-                load.receive(connection, index, &epoll)?;
+                load.receive(connection, index)?;
+                load.send_due(&mut connections, &epoll)?;
             }
         }
     }
@@ -173,6 +176,11 @@ fn greet_all(
 struct Load<'a> {
     protocol: &'a dyn Protocol,
     body_bytes: usize,
+    idle: VecDeque<usize>,
+    schedule: Option<Schedule>,
+    /// Requests taken from the schedule.
+    scheduled: u64,
+    start: Instant,
     window_from: Instant,
     window_to: Instant,
     cpu_at_open: Option<Duration>,
@@ -182,13 +190,18 @@ struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    fn new(protocol: &'a dyn Protocol, round: &Round) -> Load<'a> {
-        let from = Instant::now() + round.warmup;
+    fn new(protocol: &'a dyn Protocol, round: &Round, rate: Option<u32>) -> Load<'a> {
+        let start = Instant::now();
+        let from = start + round.warmup;
         let mut result = LoadResult::empty();
         result.window = round.duration;
         Load {
             protocol,
             body_bytes: round.body_bytes,
+            idle: (0..round.connections).collect(),
+            schedule: rate.map(|rate| Schedule::new(rate.into(), Duration::ZERO)),
+            scheduled: 0,
+            start,
             window_from: from,
             window_to: from + round.duration,
             cpu_at_open: None,
@@ -209,17 +222,45 @@ impl<'a> Load<'a> {
         }
     }
 
-    fn send(&mut self, connection: &mut Connection, index: usize, epoll: &Epoll) -> io::Result<()> {
-        let now = Instant::now();
-        if now >= self.window_to {
-            connection.is_open = false;
-            return Ok(());
+    /// When the next request is due at a constant rate.
+    fn due(&self) -> Option<Instant> {
+        Some(self.start + self.schedule?.due(self.scheduled))
+    }
+
+    /// Sends what is due on idle connections. Returns the time until more can be sent, if known.
+    fn send_due(
+        &mut self,
+        connections: &mut [Connection],
+        epoll: &Epoll,
+    ) -> io::Result<Option<Duration>> {
+        while let Some(&index) = self.idle.front() {
+            let now = Instant::now();
+            let due = self.due().unwrap_or(now);
+            if due.max(now) >= self.window_to {
+                break;
+            }
+            if due > now {
+                return Ok(Some(due - now));
+            }
+            self.idle.pop_front();
+            self.send(&mut connections[index], index, due, epoll)?;
         }
+        Ok(None)
+    }
+
+    fn send(
+        &mut self,
+        connection: &mut Connection,
+        index: usize,
+        due: Instant,
+        epoll: &Epoll,
+    ) -> io::Result<()> {
+        self.scheduled += 1;
         self.number += 1;
         self.protocol
             .request(index, self.number, self.body_bytes, &mut connection.output);
-        connection.sent = now;
-        self.result.sent += u64::from(now >= self.window_from);
+        connection.sent = due;
+        self.result.sent += u64::from(due >= self.window_from);
         if !connection.flush()? {
             connection.waits_to_write = true;
             epoll.modify(&connection.stream, index as u64, Interest::ReadWrite)?;
@@ -227,12 +268,7 @@ impl<'a> Load<'a> {
         Ok(())
     }
 
-    fn receive(
-        &mut self,
-        connection: &mut Connection,
-        index: usize,
-        epoll: &Epoll,
-    ) -> anyhow::Result<()> {
+    fn receive(&mut self, connection: &mut Connection, index: usize) -> anyhow::Result<()> {
         let mut is_answered = false;
         while !connection.input.is_empty() {
             let bytes = match self.protocol.answer(&connection.input) {
@@ -260,7 +296,8 @@ impl<'a> Load<'a> {
         if now >= self.window_from && now < self.window_to {
             self.result.acked_in_window += 1;
         }
-        Ok(self.send(connection, index, epoll)?)
+        self.idle.push_back(index);
+        Ok(())
     }
 
     fn finish(mut self) -> LoadResult {
@@ -273,6 +310,16 @@ impl<'a> Load<'a> {
             word: String::new(),
         };
         self.result.outcomes = vec![(acked, self.result.acked.len())];
+        // Requests that were due and never sent count with the time they waited.
+        while let Some(due) = self.due().filter(|due| *due < self.window_to) {
+            self.scheduled += 1;
+            if due >= self.window_from {
+                self.result.unsent += 1;
+                self.result
+                    .acked
+                    .saturating_record(due.elapsed().as_nanos() as u64);
+            }
+        }
         self.result
     }
 }

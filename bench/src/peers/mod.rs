@@ -8,14 +8,14 @@
 //!
 //! What is compared is the durable write, not what else the products do.
 
-mod client;
+pub(crate) mod client;
 mod nats;
 mod node;
 mod postgres;
 mod redis;
-mod server;
+pub(crate) mod server;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::bail;
@@ -88,22 +88,9 @@ pub fn bench(args: &PeersArgs) -> anyhow::Result<Report> {
         * f64::from(bench.rounds)
         * args.connections.len() as f64;
     grow(&plan, bench.load_core, args.body, seconds)?;
-    let mut missing = Vec::new();
-    let mut peers = Vec::new();
-    let mut add = |name: &str, peer: anyhow::Result<Peer>| match peer {
-        Ok(peer) => peers.push(peer),
-        Err(why) => missing.push(format!("{name} is skipped: {why:#}")),
-    };
     let core = bench.server_core;
-    add(
-        "redis",
-        redis::start(&args.redis, &data.join("redis"), core),
-    );
-    add(
-        "postgresql",
-        postgres::start(args.postgres.as_deref(), &data.join("postgres"), core),
-    );
-    add("nats", nats::start(&args.nats, &data.join("nats"), core));
+    let programs = (&*args.redis, args.postgres.as_deref(), &*args.nats);
+    let (mut peers, missing) = start_all(programs, &data, core);
     let node = plan.start(READY_PATIENCE)?;
     let settings = json!({
         "connections": args.connections, "body_bytes": args.body, "rounds": bench.rounds,
@@ -132,7 +119,7 @@ pub fn bench(args: &PeersArgs) -> anyhow::Result<Report> {
             for (cell, (name, address, protocol)) in cells.iter_mut().zip(&subjects) {
                 let round = bench.round(number_of, connections, args.body);
                 let (busy, flushed) = (busy_mark(), device.as_deref().map_or(0, flushes));
-                let result = client::run(*address, *protocol, &round)?;
+                let result = client::run(*address, *protocol, &round, None)?;
                 let idle = busy.idle_since();
                 let flushed = device.as_deref().map_or(0, flushes) - flushed;
                 if result.not_acked() > 0 {
@@ -160,6 +147,27 @@ pub fn bench(args: &PeersArgs) -> anyhow::Result<Report> {
     }
     args.node.clean();
     Ok(report)
+}
+
+/// Starts the peers that are installed. Also returns a warning for each of the others.
+pub(crate) fn start_all(
+    (redis, postgres, nats): (&Path, Option<&Path>, &Path),
+    data: &Path,
+    core: usize,
+) -> (Vec<Peer>, Vec<String>) {
+    let mut missing = Vec::new();
+    let mut peers = Vec::new();
+    let mut add = |name: &str, peer: anyhow::Result<Peer>| match peer {
+        Ok(peer) => peers.push(peer),
+        Err(why) => missing.push(format!("{name} is skipped: {why:#}")),
+    };
+    add("redis", redis::start(redis, &data.join("redis"), core));
+    add(
+        "postgresql",
+        postgres::start(postgres, &data.join("postgres"), core),
+    );
+    add("nats", nats::start(nats, &data.join("nats"), core));
+    (peers, missing)
 }
 
 fn summarise(

@@ -53,6 +53,11 @@ impl Server {
         Ok(Server { child, address })
     }
 
+    /// The process id.
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.pid()
+    }
+
     /// Stops it.
     pub(crate) fn stop(&mut self) {
         self.child.stop(STOP_PATIENCE);

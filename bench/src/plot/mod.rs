@@ -1,12 +1,14 @@
-//! SVG plots: latency by percentile, throughput by connections.
+//! SVG plots of latency and throughput.
 //!
 //! Pure drawing; runs at the end of a bench.
 
 use std::path::Path;
 
 use hdrhistogram::Histogram;
+use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
 use plotters::prelude::*;
 
+const FONT: (&str, u32) = ("sans-serif", 18);
 const SIZE: (u32, u32) = (900, 540);
 const PERCENTILES: [f64; 14] = [
     0.0, 10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 98.0, 99.0, 99.5, 99.9, 99.95, 99.99, 100.0,
@@ -96,42 +98,104 @@ fn draw(
     if !(x.start < x.end && y.start < y.end) {
         return Ok(());
     }
-    let error = |e: &dyn std::fmt::Display| e.to_string();
-    let root = SVGBackend::new(path, SIZE).into_drawing_area();
-    root.fill(&WHITE).map_err(|e| error(&e))?;
-    let mut chart = ChartBuilder::on(&root)
-        .caption(title, ("sans-serif", 22))
-        .margin(16)
-        .x_label_area_size(44)
-        .y_label_area_size(80)
-        .build_cartesian_2d(x.log_scale(), y.log_scale())
-        .map_err(|e| error(&e))?;
-    chart
-        .configure_mesh()
-        .x_desc(x_name)
-        .y_desc(y_name)
-        .x_label_formatter(&|v| x_label(v))
-        .draw()
-        .map_err(|e| error(&e))?;
-    for (index, (name, points)) in lines.iter().enumerate() {
-        let colour = Palette99::pick(index).to_rgba();
+    let axes = (x.log_scale(), y.log_scale());
+    let svg = render(title, (x_name, y_name), axes, lines, x_label).map_err(|e| e.to_string())?;
+    std::fs::write(path, svg).map_err(|e| e.to_string())
+}
+
+/// A named line of points.
+pub(crate) type Line<'a> = (&'a str, Vec<(f64, f64)>);
+
+/// The largest coordinates of `lines`.
+fn extent(lines: &[Line<'_>]) -> (f64, f64) {
+    let points = lines.iter().flat_map(|(_, points)| points);
+    points.fold((1.0, 1.0), |(x, y), point| (point.0.max(x), point.1.max(y)))
+}
+
+/// The SVG of latency in milliseconds against requests per second.
+pub(crate) fn by_load(title: &str, lines: &[Line<'_>]) -> anyhow::Result<String> {
+    let (x, y) = extent(lines);
+    let axes = (0.0..x * 1.05, (0.01..y * 10.0).log_scale());
+    render(
+        title,
+        ("offered requests per second", "latency, ms"),
+        axes,
+        lines,
+        &|x| format!("{x:.0}"),
+    )
+}
+
+/// The SVG of hooks per second against cores.
+pub(crate) fn by_cores(lines: &[Line<'_>]) -> anyhow::Result<String> {
+    let (x, y) = extent(lines);
+    let whole = |x: &f64| {
+        if x.fract() == 0.0 {
+            x.to_string()
+        } else {
+            String::new()
+        }
+    };
+    let names = ("cores", "hooks accepted and delivered per second");
+    render(
+        "Throughput by cores",
+        names,
+        (0.0..x * 1.05, 0.0..y * 1.2),
+        lines,
+        &whole,
+    )
+}
+
+fn render<X, Y>(
+    title: &str,
+    (x_name, y_name): (&str, &str),
+    (x, y): (X, Y),
+    lines: &[Line<'_>],
+    x_label: &dyn Fn(&f64) -> String,
+) -> anyhow::Result<String>
+where
+    X: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>,
+    Y: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>,
+{
+    let mut svg = String::new();
+    {
+        let root = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+        root.fill(&WHITE)?;
+        let mut chart = ChartBuilder::on(&root)
+            .caption(title, ("sans-serif", 26))
+            .margin(16)
+            .x_label_area_size(50)
+            .y_label_area_size(90)
+            .build_cartesian_2d(x, y)?;
         chart
-            .draw_series(LineSeries::new(
-                points.iter().copied(),
-                colour.stroke_width(2),
-            ))
-            .map_err(|e| error(&e))?
-            .label(*name)
-            .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], colour.stroke_width(2)));
+            .configure_mesh()
+            .light_line_style(TRANSPARENT)
+            .label_style(FONT)
+            .x_desc(x_name)
+            .y_desc(y_name)
+            .x_label_formatter(&|v| x_label(v))
+            .y_label_formatter(&|v| (*v as f32).to_string())
+            .draw()?;
+        for (index, (name, points)) in lines.iter().enumerate() {
+            // The palette's third color is a yellow that is hard to see.
+            let style = Palette99::pick(index + usize::from(index >= 2))
+                .filled()
+                .stroke_width(2);
+            let marker = if points.len() < 20 { 3 } else { 0 };
+            chart
+                .draw_series(LineSeries::new(points.iter().copied(), style).point_size(marker))?
+                .label(*name)
+                .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], style));
+        }
+        chart
+            .configure_series_labels()
+            .label_font(FONT)
+            .background_style(WHITE.mix(0.8))
+            .border_style(BLACK)
+            .position(SeriesLabelPosition::UpperLeft)
+            .draw()?;
+        root.present()?;
     }
-    chart
-        .configure_series_labels()
-        .background_style(WHITE.mix(0.8))
-        .border_style(BLACK)
-        .position(SeriesLabelPosition::UpperLeft)
-        .draw()
-        .map_err(|e| error(&e))?;
-    root.present().map_err(|e| error(&e))
+    Ok(svg)
 }
 
 #[cfg(test)]

@@ -1,0 +1,121 @@
+//! The cost of optional features: nodes that differ from the default in one setting.
+
+use ankusa_harness::http::request;
+use anyhow::{Context as _, Result, ensure};
+use clap::ValueEnum;
+use serde_json::json;
+
+use super::rig::{Rig, Running, TIMEOUT, source};
+use super::{PipelineArgs, ratio, throughput};
+use crate::child::get;
+use crate::intake::rig::{BROKERS, Brokers};
+use crate::report::{Figure, Report};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Feature {
+    /// Tenant, source, address and node limits that are never reached
+    RateLimits,
+    /// No delivery history
+    NoHistory,
+    /// An archive in a directory under --data
+    Archive,
+    /// --sources managed sources, one of which gets the load
+    ManagedSources,
+    /// A Kafka sink in place of the HTTP sink; needs --kafka
+    KafkaSink,
+}
+
+pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Result<()> {
+    let brokers = args.kafka.as_deref().map(Brokers::new).transpose()?;
+    let mut topics = Vec::new();
+    let nodes = rig.setups().into_iter().map(|setup| rig.node(setup));
+    let mut subjects = nodes.collect::<Result<Vec<_>>>()?;
+    for feature in &args.features {
+        let mut setup = rig.setup(feature.to_possible_value().unwrap_or_default().get_name());
+        match feature {
+            Feature::RateLimits => {
+                let limit = json!({ "rate": 1_000_000, "burst": 1_000_000 });
+                setup.config["rate_limits"] = json!({
+                    "default": limit, "sources": { "demo": limit }, "per_ip": limit, "node": limit,
+                });
+            }
+            Feature::NoHistory => setup.config["history"] = json!({ "max_bytes": 0 }),
+            Feature::Archive => {
+                let store = json!({ "type": "local", "root": setup.plan.dir.join("archive") });
+                // A round waits for its last object, so the default interval is too long.
+                setup.config["archive"] =
+                    json!({ "enabled": true, "roll_ms": 1000, "store": store });
+            }
+            Feature::ManagedSources => {
+                setup.config["source_store"] = json!({ "type": "persistent" })
+            }
+            Feature::KafkaSink => {
+                let topic = brokers
+                    .as_ref()
+                    .context("the feature `kafka-sink` needs --kafka")?
+                    .topic("sink", 1)?;
+                let brokers: Vec<&str> = BROKERS.split(',').collect();
+                *setup.sink() = json!({ "name": "app", "type": "kafka", "brokers": brokers, "topic": topic.name });
+                topics.push(topic);
+            }
+        }
+        let mut running = rig.node(setup)?;
+        if *feature == Feature::ManagedSources {
+            let start = std::time::Instant::now();
+            create_sources(rig, &mut running, args.sources)?;
+            let name = format!("features, creating {} sources", args.sources);
+            report.figure(Figure::new(name, "s", &[start.elapsed().as_secs_f64()]));
+        }
+        subjects.push(running);
+    }
+    let all = throughput::alternate(rig, report, "features", &subjects, rig.args.bodies[0])?;
+    let (peak, series) = footprint(&subjects[0])?;
+    for (running, rounds) in subjects.iter().zip(&all).skip(1) {
+        let name = |what: &str| format!("features, {}: {what}", running.subject.name);
+        let own = footprint(running)?;
+        report.figure(ratio(name("rate over ankusa"), &rounds.rate, &all[0].rate));
+        report.figure(Figure::new(
+            name("idle after the last delivery"),
+            "s",
+            &rounds.settle_s,
+        ));
+        report.figure(Figure::new(
+            name("extra peak memory"),
+            "MiB",
+            &[own.0 - peak],
+        ));
+        report.figure(Figure::new(
+            name("extra metric series"),
+            "",
+            &[own.1 - series],
+        ));
+    }
+    Ok(())
+}
+
+/// Creates the sources through the admin API and directs the load to the first.
+fn create_sources(rig: &Rig<'_>, running: &mut Running, count: u32) -> Result<()> {
+    let mut settings = source(rig.consumer.server.address);
+    for number in 0..count {
+        settings["name"] = format!("s{number}").into();
+        let path = format!("/v1/tenants/t{}/sources", number / 100);
+        let (status, body) = request(
+            running.node()?.admin,
+            "POST",
+            &path,
+            &settings.to_string(),
+            TIMEOUT,
+        )?;
+        ensure!(status == 201, "POST {path} returned {status}: {body}");
+    }
+    running.subject.path = "/webhooks/t0/s0".to_owned();
+    Ok(())
+}
+
+/// Peak resident memory in MiB, and the number of metric series.
+fn footprint(running: &Running) -> Result<(f64, f64)> {
+    let node = running.node()?;
+    let (_, page) = get(node.admin, "/metrics")?;
+    let series = page.lines().filter(|line| !line.starts_with('#')).count();
+    Ok((node.peak_bytes() as f64 / f64::from(1 << 20), series as f64))
+}

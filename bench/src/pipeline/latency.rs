@@ -1,0 +1,174 @@
+//! Ack latency at constant rates, beside controls that show what the host itself adds: nginx, the
+//! device's sync, and both at once. A virtual machine may stall only when CPU and disk are both busy.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use hdrhistogram::Histogram;
+
+use super::ratio;
+use super::rig::{Rig, Setup, at_rate, check};
+use crate::child::IntakePlan;
+use crate::device::{self, DevicePlan};
+use crate::intake::rig::{BROKERS, Brokers};
+use crate::load::new_histogram;
+use crate::measure::{Round, Subject};
+use crate::report::{Figure, Report};
+
+/// The latencies of one subject at one rate, by round.
+pub(super) struct Series {
+    pub(super) name: String,
+    pub(super) rate: u32,
+    pub(super) rounds: Vec<Histogram<u64>>,
+}
+
+impl Series {
+    pub(super) fn new(name: &str, rate: u32) -> Series {
+        Series {
+            name: name.to_owned(),
+            rate,
+            rounds: Vec::new(),
+        }
+    }
+
+    fn ms(&self, percentile: f64) -> Vec<f64> {
+        self.rounds
+            .iter()
+            .map(|round| round.value_at_percentile(percentile) as f64 / 1e6)
+            .collect()
+    }
+
+    /// A percentile of all rounds together, in milliseconds.
+    pub(super) fn pooled_ms(&self, percentile: f64) -> f64 {
+        let mut all = new_histogram();
+        self.rounds.iter().for_each(|round| all += round);
+        all.value_at_percentile(percentile) as f64 / 1e6
+    }
+
+    pub(super) fn summarize(&self, report: &mut Report, label: &str) {
+        let name = format!("{label} {}/s, {}", self.rate, self.name);
+        let (p50, p99) = (self.ms(50.0), self.ms(99.0));
+        report.figure(Figure::new(format!("{name}: p50"), "ms", &p50));
+        report.figure(Figure::new(format!("{name}: p99"), "ms", &p99));
+        // The median hides a stall, such as a new segment, that occurs in few rounds.
+        report.figure(Figure::new(
+            format!("{name}: p99 of all rounds"),
+            "ms",
+            &[self.pooled_ms(99.0)],
+        ));
+        report.figure(ratio(format!("{name}: p99 over p50"), &p99, &p50));
+        self.rounds
+            .iter()
+            .for_each(|round| report.latencies(&name, round));
+    }
+}
+
+pub(super) fn delivering(rig: &Rig<'_>, report: &mut Report) -> Result<Vec<Series>> {
+    alternate(rig, report, "latency", rig.setups(), &rig.args.rates)
+}
+
+pub(super) fn backlog(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
+    let setups = rig.setups().into_iter().map(Setup::paused).collect();
+    let rates = &rig.args.rates;
+    alternate(rig, report, "backlog", setups, &rates[rates.len() - 1..]).map(drop)
+}
+
+pub(super) fn dual(rig: &Rig<'_>, report: &mut Report, kafka: Option<&Path>) -> Result<()> {
+    let brokers = Brokers::new(kafka.context("the part `dual` needs --kafka")?)?;
+    let mut setups: Vec<Setup> = rig.setups().into_iter().map(Setup::paused).collect();
+    let mut topics = Vec::new();
+    for setup in &mut setups {
+        let topic = brokers.topic(&format!("dual{}", topics.len()), 1)?;
+        setup.plan.intake = Some(IntakePlan::Kafka {
+            brokers: BROKERS.to_owned(),
+            topic: topic.name.clone(),
+        });
+        setup.plan.is_floating = true;
+        topics.push(topic);
+    }
+    alternate(rig, report, "dual", setups, &rig.args.rates).map(drop)
+}
+
+fn alternate(
+    rig: &Rig<'_>,
+    report: &mut Report,
+    label: &str,
+    setups: Vec<Setup>,
+    rates: &[u32],
+) -> Result<Vec<Series>> {
+    let bench = &rig.args.bench;
+    let subjects = rig.beside_proxy(setups)?;
+    let device = DevicePlan {
+        file: device::prepare(&rig.args.node.data, bench.server_core)?,
+        core: bench.server_core,
+        write_bytes: 4096,
+        depth: 1,
+        sync: device::Sync::Fdatasync,
+        warmup: Duration::from_millis(20),
+        duration: bench.duration / 5,
+    };
+    let names = subjects
+        .iter()
+        .map(|running| running.subject.name.as_str())
+        .chain(["device sync", "nginx during syncs"]);
+    let series_at = |&rate| names.clone().map(|name| Series::new(name, rate)).collect();
+    let mut by_rate: Vec<Vec<Series>> = rates.iter().map(series_at).collect();
+    for round in rig.rounds() {
+        for all in &mut by_rate {
+            for (running, series) in subjects.iter().zip(&mut *all) {
+                let name = format!("{label} {}/s, {}", series.rate, series.name);
+                let measured = at_rate(&running.subject, &round, series.rate)?;
+                check(report, &name, &measured)?;
+                running.settle()?;
+                report.row(measured.row(&name, &round));
+                series.rounds.push(measured.load.acked);
+            }
+            all[subjects.len()]
+                .rounds
+                .push(device::run(&device)?.latency);
+            let (proxy, series) = (&subjects[subjects.len() - 1], &mut all[subjects.len() + 1]);
+            series
+                .rounds
+                .push(during_syncs(&proxy.subject, round, series.rate, &device)?);
+        }
+    }
+    by_rate
+        .iter()
+        .flatten()
+        .for_each(|series| series.summarize(report, label));
+    if let [first, .., last] = &by_rate[..] {
+        for (low, high) in first.iter().zip(last).take(subjects.len()) {
+            let name = format!(
+                "{label}, {}: p50 at {}/s over {}/s",
+                low.name, high.rate, low.rate
+            );
+            report.figure(ratio(name, &high.ms(50.0), &low.ms(50.0)));
+        }
+    }
+    Ok(by_rate.into_iter().flatten().collect())
+}
+
+/// The latency of `subject` while the generator's core syncs the device without pause.
+fn during_syncs(
+    subject: &Subject,
+    round: Round,
+    rate: u32,
+    device: &DevicePlan,
+) -> Result<Histogram<u64>> {
+    let round = Round {
+        duration: device.duration,
+        ..round
+    };
+    let device = DevicePlan {
+        core: round.load_core,
+        warmup: round.warmup,
+        ..device.clone()
+    };
+    let syncs = std::thread::spawn(move || device::run(&device));
+    let measured = at_rate(subject, &round, rate);
+    syncs
+        .join()
+        .map_err(|_| anyhow!("the sync thread panicked"))??;
+    Ok(measured?.load.acked)
+}

@@ -1,0 +1,162 @@
+//! `pipeline`: the whole job on a fresh node with default settings, beside nginx as a plain proxy.
+//!
+//! Each hook has a GitHub signature and a dedupe key, is committed, and is delivered with a signature.
+//! Each part starts its own nodes and measures its subjects in alternating rounds.
+
+mod boot;
+mod dead_letters;
+mod features;
+mod latency;
+mod nginx;
+pub(crate) mod page;
+mod rig;
+mod throughput;
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::{Args, ValueEnum};
+use serde_json::json;
+
+use crate::args::{BenchArgs, NodeArgs, parse_size};
+use crate::hostfacts;
+use crate::report::{Figure, Report};
+
+use features::Feature;
+use rig::Rig;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Hooks accepted and delivered per second
+    Throughput,
+    /// Ack latency at each of --rates
+    Latency,
+    /// Ack latency at the last of --rates while the sink is paused
+    Backlog,
+    /// Ack latency in dual mode at each of --rates; needs --kafka
+    Dual,
+    /// Throughput with each of --features
+    Features,
+    /// The first page of --hooks dead letters, and ack latency while it is read
+    DeadLetters,
+    /// Startup after SIGKILL with --hooks waiting hooks and dedupe keys
+    Boot,
+}
+
+/// Options of `pipeline` and `report`.
+#[derive(Args, Debug)]
+struct CommonArgs {
+    #[command(flatten)]
+    bench: BenchArgs,
+    #[command(flatten)]
+    node: NodeArgs,
+    /// The `nginx` program
+    #[arg(long, default_value = "nginx", value_name = "FILE")]
+    nginx: PathBuf,
+    /// Connections of the load generator
+    #[arg(short, long, default_value_t = 256, value_name = "N")]
+    connections: usize,
+    /// Body sizes for throughput; all other measurements use the first
+    #[arg(long, default_value = "1024,10240", value_delimiter = ',', value_name = "BYTES", value_parser = parse_size)]
+    bodies: Vec<usize>,
+    /// Hooks per second at which latency is measured
+    #[arg(long, default_value = "1000,5000,10000", value_delimiter = ',', value_name = "PER_S", value_parser = clap::value_parser!(u32).range(1..))]
+    rates: Vec<u32>,
+    /// Another `ankusa` program to measure in the same run
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
+    /// Also measure a node with these environment variables, such as ANKUSA_WAL_SYNC=dsync; repeatable
+    #[arg(long, value_name = "NAME=VALUE,...", value_parser = parse_variant)]
+    variant: Vec<Variant>,
+}
+
+/// Options of `pipeline`.
+#[derive(Args, Debug)]
+pub(crate) struct PipelineArgs {
+    #[command(flatten)]
+    common: CommonArgs,
+    /// What to measure
+    #[arg(
+        long,
+        default_value = "throughput,latency,backlog",
+        value_delimiter = ',',
+        value_name = "PART"
+    )]
+    parts: Vec<Part>,
+    /// The subjects of the part `features`
+    #[arg(
+        long,
+        default_value = "rate-limits,no-history,archive,managed-sources",
+        value_delimiter = ',',
+        value_name = "FEATURE"
+    )]
+    features: Vec<Feature>,
+    /// Number of managed sources
+    #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    sources: u32,
+    /// Stored hooks of the parts `dead-letters` and `boot`
+    #[arg(long, default_value_t = 1_000_000, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    hooks: u64,
+    /// Path of `drills/kafka`, whose brokers must be running
+    #[arg(long, value_name = "FILE")]
+    kafka: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug)]
+struct Variant {
+    name: String,
+    env: Vec<(String, String)>,
+}
+
+fn parse_variant(text: &str) -> Result<Variant, &'static str> {
+    let pair = |pair: &str| {
+        pair.split_once('=')
+            .map(|(name, value)| (name.into(), value.into()))
+    };
+    let env: Option<_> = text.split(',').map(pair).collect();
+    Ok(Variant {
+        name: text.replace(',', " "),
+        env: env.ok_or("expected NAME=VALUE")?,
+    })
+}
+
+impl CommonArgs {
+    fn report(&self, name: &'static str) -> Report {
+        let bench = &self.bench;
+        let settings = json!({
+            "connections": self.connections, "body_bytes": self.bodies, "rates": self.rates,
+            "rounds": bench.rounds, "duration_s": bench.duration.as_secs_f64(),
+            "warmup_s": bench.warmup.as_secs_f64(), "sync": self.node.sync,
+            "groups_inflight": self.node.groups_inflight,
+        });
+        Report::new(name, hostfacts::gather(Some(&self.node.data)), settings)
+    }
+}
+
+/// Runs the command. If a part fails, the results before it are still written.
+pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
+    let rig = Rig::start(&args.common)?;
+    let mut report = args.common.report("pipeline");
+    let result = args.parts.iter().try_for_each(|part| match part {
+        Part::Throughput => throughput::run(&rig, &mut report),
+        Part::Latency => latency::delivering(&rig, &mut report).map(drop),
+        Part::Backlog => latency::backlog(&rig, &mut report),
+        Part::Dual => latency::dual(&rig, &mut report, args.kafka.as_deref()),
+        Part::Features => features::run(&rig, &mut report, args),
+        Part::DeadLetters => dead_letters::run(&rig, &mut report, args.hooks),
+        Part::Boot => boot::run(&rig, &mut report, args.hooks),
+    });
+    drop(rig);
+    match &result {
+        Ok(()) => args.common.node.clean(),
+        Err(error) => report.warn(format!("aborted: {error:#}")),
+    }
+    report.finish(&args.common.bench.out_dir("pipeline"))?;
+    result
+}
+
+/// The figure of `over / under`, computed per round.
+fn ratio(name: String, over: &[f64], under: &[f64]) -> Figure {
+    let ratios: Vec<f64> = over.iter().zip(under).map(|(a, b)| a / b).collect();
+    Figure::new(name, "", &ratios)
+}

@@ -1,0 +1,114 @@
+//! Hooks accepted and delivered per second. A round ends with the last delivery, so a backlog that
+//! builds up during the load counts against the subject.
+
+use std::time::Instant;
+
+use anyhow::Result;
+
+use super::ratio;
+use super::rig::{Rig, Running, check, closed_loop, drain, wait_for};
+use crate::child::cpu_time;
+use crate::measure::{Measured, Round, measure};
+use crate::report::{Figure, Report, number};
+
+/// The rounds of one subject.
+#[derive(Clone, Default)]
+pub(super) struct Rounds {
+    pub(super) rate: Vec<f64>,
+    cpu_us: Vec<f64>,
+    /// Seconds from the last delivery until the subject was idle.
+    pub(super) settle_s: Vec<f64>,
+}
+
+pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
+    for &body in &rig.args.bodies {
+        let subjects = rig.beside_proxy(rig.setups())?;
+        let label = format!("{body} B");
+        let all = alternate(rig, report, &label, &subjects, body)?;
+        for (running, rounds) in subjects.iter().zip(&all).skip(1) {
+            let name = format!("{label}, ankusa over {}", running.subject.name);
+            report.figure(ratio(name, &all[0].rate, &rounds.rate));
+        }
+    }
+    Ok(())
+}
+
+/// Measures the subjects in turn and reports their rates and CPU times.
+pub(super) fn alternate(
+    rig: &Rig<'_>,
+    report: &mut Report,
+    label: &str,
+    subjects: &[Running],
+    body_bytes: usize,
+) -> Result<Vec<Rounds>> {
+    let duration = rig.args.bench.warmup;
+    for running in subjects {
+        deliver(
+            rig,
+            running,
+            &Round {
+                duration,
+                body_bytes,
+                ..rig.round(0)
+            },
+        )?;
+        running.settle()?;
+    }
+    let mut all = vec![Rounds::default(); subjects.len()];
+    for round in rig.rounds() {
+        for (running, rounds) in subjects.iter().zip(&mut all) {
+            let name = format!("{label}, {}", running.subject.name);
+            let cpu = cpu_time(running.subject.pid)?;
+            let (measured, rate) = deliver(
+                rig,
+                running,
+                &Round {
+                    body_bytes,
+                    ..round
+                },
+            )?;
+            check(report, &name, &measured)?;
+            let delivered = Instant::now();
+            running.settle()?;
+            rounds.settle_s.push(delivered.elapsed().as_secs_f64());
+            let cpu = cpu_time(running.subject.pid)?.saturating_sub(cpu);
+            rounds
+                .cpu_us
+                .push(cpu.as_secs_f64() * 1e6 / measured.load.acked.len() as f64);
+            rounds.rate.push(rate);
+            let mut row = measured.row(&name, &round);
+            row.push(("delivered_per_s", number(rate)));
+            report.row(row);
+        }
+    }
+    for (running, rounds) in subjects.iter().zip(&all) {
+        let name = format!("{label}, {}", running.subject.name);
+        report.figure(Figure::new(
+            format!("{name}: delivered"),
+            "1/s",
+            &rounds.rate,
+        ));
+        report.figure(Figure::new(
+            format!("{name}: CPU"),
+            "us/hook",
+            &rounds.cpu_us,
+        ));
+    }
+    Ok(all)
+}
+
+/// Sends one round of load and waits for its deliveries. Returns their rate with the measurement.
+fn deliver(rig: &Rig<'_>, running: &Running, round: &Round) -> Result<(Measured, f64)> {
+    let before = rig.consumer.received()?;
+    let start = Instant::now();
+    let measured = measure(&running.subject, &closed_loop(&running.subject, round))?;
+    let hooks = measured.load.acked.len();
+    if running.delivers_by_http() {
+        wait_for("deliveries", || {
+            Ok(rig.consumer.received()? >= before + hooks)
+        })?;
+    } else {
+        drain(running.node()?)?;
+    }
+    Ok((measured, hooks as f64 / start.elapsed().as_secs_f64()))
+}

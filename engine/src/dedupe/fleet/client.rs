@@ -52,6 +52,11 @@ impl FleetClient {
         let send = async move {
             loop {
                 sender.has_requests.notified().await;
+                // Nothing waits for a promotion, so the ready tasks write their responses first.
+                let is_claim = |request: &Request| matches!(request, Request::Claim(..));
+                if !sender.outbox.borrow().iter().any(is_claim) {
+                    futures_lite::future::yield_now().await;
+                }
                 let (requests, reply_to) = (sender.outbox.take(), reply_to.clone());
                 submit(Batch { requests, reply_to });
             }

@@ -71,9 +71,9 @@ impl Client {
             // Retries hide leader changes. Delivery is unordered, and idempotence would limit
             // each partition to one batch in flight.
             .set("enable.idempotence", "false")
-            // Records gather while earlier requests are open, so batches need no delay.
-            .set("linger.ms", "0")
-            .set("max.in.flight.requests.per.connection", "5")
+            // A broker handles one request of a connection at a time, so few large ones are fastest.
+            .set("linger.ms", "1")
+            .set("max.in.flight.requests.per.connection", "2")
             .set("batch.num.messages", batch_max.to_string())
             // The partitioner of the Java client.
             .set("partitioner", "murmur2_random")

@@ -171,7 +171,9 @@ fn write_optional(out: &mut Vec<u8>, text: Option<&[u8]>) {
 /// A JSON string: the text when it is UTF-8, otherwise each byte as the character of its number.
 fn write_text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
+    let needs_escape = |byte: u8| matches!(byte, b'"' | b'\\' | ..=0x1F);
     match std::str::from_utf8(text) {
+        Ok(plain) if !plain.bytes().any(needs_escape) => out.extend_from_slice(text),
         Ok(text) => text.chars().for_each(|c| write_char(out, c)),
         Err(_) => text.iter().for_each(|b| write_char(out, char::from(*b))),
     }

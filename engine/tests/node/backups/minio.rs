@@ -167,9 +167,11 @@ impl Proxy {
         if fault == Fault::CutUpload && head.contains("partNumber=2") {
             return io::copy(&mut reader.take(length / 2), &mut server).map(drop);
         }
-        io::copy(&mut reader.take(length), &mut server)?;
-        let mut response = Vec::new();
-        server.read_to_end(&mut response)?;
+        let (mut body, mut response) = (Vec::new(), Vec::new());
+        reader.take(length).read_to_end(&mut body)?;
+        // MinIO rejects a write without reading its body, and then resets the connection.
+        let _ = server.write_all(&body);
+        let _ = server.read_to_end(&mut response);
         let is_conditional = header("if-match").or(header("if-none-match")).is_some();
         let status = match fault {
             Fault::Ignore(name) if header(name).is_some() => 200,

@@ -199,14 +199,16 @@ impl Bucket for S3Store {
                 _ => return Ok(false),
             },
         };
-        if self.put(&key, bytes, mode)? {
-            return Ok(true);
+        let result = self.put(&key, bytes, mode);
+        if matches!(result, Ok(true)) {
+            return result;
         }
-        // NOTE: a repeated request can conflict with its own first attempt.
+        // NOTE: an attempt whose response was lost may have written the object.
         let mut stored = vec![0; bytes.len() + 1];
         match Download::new(&self.client, key).read_at(0, &mut stored) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            length => Ok(stored[..length?] == *bytes),
+            Ok(length) if stored[..length] == *bytes => Ok(true),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => result.and(Err(error)),
+            _ => result,
         }
     }
 

@@ -43,7 +43,9 @@ fn composite_keys_survive_a_restart_and_missing_keys_are_reported() {
     let series = "ankusa_dedupe_key_missing_total{source_id=\"keyed\"}";
     assert_eq!(node.metric(series), 2.0);
     node.stop();
-    assert!(node.log().contains("the body has no such field"));
+    node.until("the log line", || {
+        node.log().contains("the body has no such field")
+    });
 
     node.child = node.run_again();
     node.until("ready", || node.get("/ready").0 == 200);

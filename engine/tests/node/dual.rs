@@ -253,7 +253,9 @@ fn ack_means_both_halves_and_everything_says_so() {
             .metric("ankusa_intake_publish_duration_seconds_count{outcome=\"ok\"}"),
         6.0
     );
-    assert!(dual.0.log().contains("AND confirmed in the intake log"));
+    dual.0.until("the log line", || {
+        dual.0.log().contains("and confirmed by the intake log")
+    });
     dual.0.stop();
     let mut in_the_log = dual.ids_in_the_log();
     let mut sent = ids;

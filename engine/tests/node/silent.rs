@@ -171,7 +171,7 @@ fn silent_clients_leave_the_log_and_the_sinks_the_files_they_need() {
     let sink = Sink::start(200);
     let mut node = node_under(&sink, "-n 500");
     const SAID: &str = "the open file limit is 500";
-    assert!(node.log().contains(SAID));
+    node.until("the log line", || node.log().contains(SAID));
     let checked = under("-n 500", "check-config", &node).output().unwrap();
     assert!(String::from_utf8(checked.stdout).unwrap().contains(SAID));
     let held = silent_clients(&node, 600);

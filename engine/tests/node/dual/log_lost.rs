@@ -51,7 +51,9 @@ fn log_that_loses_its_tail_under_a_running_node_gets_everything_again() {
         let view = dual.view();
         view["head"].as_u64() >= Some(7) && view["pending"] == 0 && watermarks() == 5
     });
-    assert!(dual.0.log().contains("the intake log lost records"));
+    dual.0.until("the log line", || {
+        dual.0.log().contains("the intake log lost records")
+    });
     ids.push(dual.accepted("after"));
     dual.0.stop();
     let in_the_log = dual.ids_in_the_log();

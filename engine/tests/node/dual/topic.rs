@@ -152,7 +152,8 @@ fn records_that_this_release_cannot_read_are_counted_and_said_at_a_boot() {
         .0
         .metric("ankusa_intake_replay_total{result=\"skipped_unknown\"}");
     assert_eq!(counted, 3.0, "the probe is our own");
-    assert!(dual.0.log().contains("were skipped: "));
+    dual.0
+        .until("the log line", || dual.0.log().contains("were skipped: "));
     dual.0.stop();
 }
 

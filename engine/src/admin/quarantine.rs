@@ -1,6 +1,7 @@
 //! `/v1/quarantine`: lists, shows and purges hooks that failed verification.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ankusa_net::types::{Request, StatusCode};
 use ankusa_net::web::Peer;
@@ -207,9 +208,31 @@ impl Admin {
     }
 }
 
+/// Refuses hooks that a release has not handled yet, because they may be valid. Admin actions run one
+/// at a time, so no release can start between this check and the purge.
+async fn check_no_release(
+    core: &Rc<Core>,
+    rows: Arc<Vec<(HookId, Vec<u8>)>>,
+) -> Result<(), Refused> {
+    let jobs = try_every_shard(core, move |core, shard| async move {
+        Ok(quarantine::pending_release(&*core.host, &shard, &rows).await)
+    });
+    let Some(id) = jobs.await?.into_iter().flatten().next() else {
+        return Ok(());
+    };
+    let reason = format!(
+        "release {id} has not handled some of these hooks yet, and they may be valid; let it \
+         finish, or cancel it with `ankusa replay cancel {id}`"
+    );
+    Err(Refused::new(StatusCode::CONFLICT, "release_in_progress")
+        .with("id", id.to_string())
+        .with("reason", reason))
+}
+
 async fn purge(core: &Rc<Core>, selection: Selection, limit: usize) -> Result<Reply, Refused> {
     let found = search(core, selection, Direction::OldestFirst, None, limit).await?;
-    let rows = std::sync::Arc::new(found.rows);
+    let rows = Arc::new(found.rows);
+    check_no_release(core, Arc::clone(&rows)).await?;
     let answers = try_every_shard(core, move |core, shard| async move {
         let own: Vec<_> = rows
             .iter()

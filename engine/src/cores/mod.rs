@@ -81,6 +81,8 @@ pub struct Core {
     pub pins: Pins,
     /// Set if the node has an archive store.
     pub(crate) archive: RefCell<Option<archive::ArchiveReaders>>,
+    /// Shared with the archive writer of this core.
+    pub(crate) archive_error: RefCell<archive::LastUploadError>,
     /// Metrics of this core. Only this core writes them.
     pub observer: Rc<CoreObserver>,
     /// The pipeline, once it serves.

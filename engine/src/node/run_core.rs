@@ -182,6 +182,7 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), String> {
         backups: start.backups.clone(),
         pins: Pins::default(),
         archive: RefCell::new(None),
+        archive_error: RefCell::default(),
         prepared: Place::default(),
         asks: Asks::default(),
         admin: RefCell::new(None),

@@ -186,6 +186,27 @@ fn archive_is_complete_after_host_loss() {
 }
 
 #[test]
+fn status_reports_failing_writes_until_one_succeeds() {
+    let node = start(
+        &Sink::start(200),
+        DISK,
+        &format!("roll_ms: 100, {FOLDER}"),
+        "",
+    );
+    let is_reported = || {
+        node.get("/v1/status").1["problems"]
+            .to_string()
+            .contains("archive_failing")
+    };
+    shell(&node, "touch archive");
+    node.post("app", &json!({}));
+    node.until("the problem", is_reported);
+    shell(&node, "rm archive");
+    until_wal_is_empty(&node);
+    assert!(!is_reported());
+}
+
+#[test]
 fn switching_off_keeps_pending_hooks_until_they_are_written_or_expire() {
     let archive = format!("roll_ms: 100, {FOLDER}");
     let mut node = start(&Sink::start(200), DISK, &archive, "");

@@ -10,6 +10,7 @@ use ankusa_harness::process;
 use aws_lc_rs::hmac;
 use serde_json::{Value, json};
 
+use super::commands::expect;
 use super::described::agrees;
 use super::harness::*;
 use super::replays::{finish, start_job};
@@ -200,6 +201,46 @@ fn purge(node: &Node, query: &str) -> Value {
         None,
     );
     serde_json::from_str(&text).unwrap()
+}
+
+#[test]
+fn a_release_blocked_by_the_quota_is_reported_and_its_hooks_cannot_be_purged() {
+    // The first released hook becomes a dead letter and fills the quota.
+    let sink = Sink::start(422);
+    let mut node = start(&sink, "disk", "");
+    for source in ["token", "token", "token", "signed"] {
+        hold(node.ingest, source, GENUINE, None, "hi");
+    }
+    node.stop();
+    edit(&node, WRONG, GENUINE);
+    edit(
+        &node,
+        "source_store:",
+        "rate_limits: { default: { max_queue: 1 } }\nsource_store:",
+    );
+    restart(&mut node);
+    let job = start_job(&node, &json!({ "kind": "quarantine", "source": "token" }));
+    let (id, cause) = (
+        job.rsplit('/').next().unwrap(),
+        "tenant default is at its max_queue",
+    );
+    node.until("the first hook", || node.get(&job).1["moved"] == 1);
+    node.until("the quota", || node.get(&job).1.to_string().contains(cause));
+    expect(&node, "replay list --table", 0, &[cause, "source token"]);
+    expect(&node, "status", 1, &["max_queue (1)", id, cause]);
+
+    let (purge_all, cancel) = (
+        "quarantine purge --all --yes",
+        format!("replay cancel {id}"),
+    );
+    expect(&node, purge_all, 1, &["409", &cancel]);
+    expect(&node, &format!("replay pause {id}"), 0, &[]);
+    assert_eq!(purge(&node, "all=true")["error"], "release_in_progress");
+    assert_eq!(listed(&node, "").len(), 3);
+    assert_eq!(purge(&node, "source=signed")["deleted"], 1);
+    expect(&node, &cancel, 0, &[]);
+    expect(&node, purge_all, 0, &[]);
+    assert!(listed(&node, "").is_empty());
 }
 
 #[test]

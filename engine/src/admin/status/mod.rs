@@ -1,9 +1,11 @@
 //! `GET /v1/status`: the health of the node in one response. It always returns 200, and its cost
 //! does not depend on the number of stored hooks. Runs on the admin core.
 
+mod blocked;
 mod problems;
 mod sinks;
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,12 +29,20 @@ pub(super) async fn show(core: &Rc<Core>, started_at_ms: u64) -> Reply {
     let reports = ask::every_core(core, CORE_TIMEOUT, |core| {
         Box::pin(async move {
             let acks = core.observer.acks.borrow().snapshot();
-            (acks, sinks::active(&core).await)
+            let archive_error = core.archive_error.borrow().get();
+            (
+                acks,
+                sinks::active(&core).await,
+                blocked::replays(&core),
+                archive_error,
+            )
         })
     });
     let (ready, reports) = futures_lite::future::zip(readiness::whole(core), reports).await;
     let silent_cores = reports.iter().filter(|report| report.is_err()).count();
-    let (acks, active): (Vec<_>, Vec<_>) = reports.into_iter().flatten().unzip();
+    let (acks, active, replays, archive_errors): (Vec<_>, Vec<_>, Vec<_>, Vec<_>) =
+        reports.into_iter().flatten().collect();
+    let replays: BTreeMap<_, _> = replays.into_iter().flatten().collect();
     let active: Vec<_> = active.into_iter().flatten().collect();
     let config = Arc::clone(&core.config.borrow());
     let registry = core.observer.metrics.registry();
@@ -41,6 +51,7 @@ pub(super) async fn show(core: &Rc<Core>, started_at_ms: u64) -> Reply {
     let mut queue = sinks::totals(&active);
     queue["quarantined"] = json!(gauge(Metric::QuarantineHooks));
     queue["oldest_age_ms"] = json!(gauge(Metric::OldestUndeliveredAge));
+    let tenants_at_quota = blocked::tenants(core, &active).await;
     let (sinks_total, sinks) = sinks::views(&*core.host, &config, active).await;
     let store = (config.wal.kind != WalType::None).then(|| {
         json!({
@@ -68,6 +79,9 @@ pub(super) async fn show(core: &Rc<Core>, started_at_ms: u64) -> Reply {
         "intake": core.intake.as_deref().map(intake),
         "backup": core.backups.is_on().then(|| backup(&core.backups, now_ms)),
         "queue": queue,
+        "tenants_at_quota": tenants_at_quota,
+        "blocked_replays": replays,
+        "archive_error": archive_errors.into_iter().flatten().next(),
         "sinks_total": sinks_total,
     });
     view["sinks"] = sinks.into();

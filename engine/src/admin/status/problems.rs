@@ -55,6 +55,7 @@ pub(super) fn find(
         );
     }
     found.check_backup(&status["backup"]);
+    found.check_blocked(status);
     found.check_gauges(number(&status["now"]) / 1000, gauge);
     for sink in status["sinks"].as_array().into_iter().flatten() {
         match status["mode"] == "none" {
@@ -157,12 +158,40 @@ impl Problems {
         }
     }
 
+    fn check_blocked(&mut self, status: &Value) {
+        for quota in status["tenants_at_quota"].as_array().into_iter().flatten() {
+            let [tenant, key] =
+                ["tenant", "key"].map(|key| quota[key].as_str().unwrap_or_default());
+            let limit = &quota["limit"];
+            self.error(
+                "tenant_at_quota",
+                &format!("Hooks are refused: tenant {tenant} is at its {key} ({limit})."),
+                "Raise the limit, fix the tenant's sinks, or replay or purge its dead letters.",
+            );
+        }
+        for (id, error) in status["blocked_replays"].as_object().into_iter().flatten() {
+            let error = error.as_str().unwrap_or_default();
+            self.warning(
+                "replay_blocked",
+                &format!("Replay {id} is blocked: {error}."),
+                &format!("The node keeps retrying it. Check it with `ankusa replay show {id}`."),
+            );
+        }
+        if let Some(error) = status["archive_error"].as_str() {
+            self.error(
+                "archive_failing",
+                &format!("Writes to the archive fail, so hooks stay in the WAL: {error}"),
+                "Check that archive.store is reachable and writable. The node keeps retrying.",
+            );
+        }
+    }
+
     fn check_gauges(&mut self, now_s: u64, gauge: impl Fn(Metric) -> u64) {
         if gauge(Metric::DedupeFleetDown) > 0 {
             self.error(
                 "fleet_dedupe_down",
-                "The Redis server for fleet dedupe is unavailable.",
-                "Check it with `ankusa doctor`.",
+                "Redis is unavailable. Hooks with a new dedupe key are refused with 503, unless their source has dedupe.on_fleet_down: node.",
+                "Check Redis with `ankusa doctor`.",
             );
         }
         if gauge(Metric::ConfigReloadFailed) > 0 {
@@ -282,6 +311,14 @@ mod tests {
 
     use super::Severity::{Error, Warning};
     use super::*;
+
+    #[test]
+    fn a_redis_outage_mentions_refused_hooks() {
+        let found = find(&json!({}), 0, |metric| {
+            matches!(metric, Metric::DedupeFleetDown).into()
+        });
+        assert!(found[0].message.contains("refused with 503"));
+    }
 
     #[test]
     fn each_fault_is_reported_once_with_its_severity() {

@@ -16,7 +16,7 @@ use crate::shard::Shard;
 const SINKS_MAX: usize = 1000;
 
 /// Tenant, source and sink.
-type Name = [String; 3];
+pub(super) type Name = [String; 3];
 
 #[derive(Default)]
 pub(super) struct SinkRow {
@@ -163,7 +163,7 @@ pub(super) fn totals(active: &[(Name, SinkRow)]) -> Value {
     json!({ "waiting": sum(|row| row.waiting), "in_flight": sum(|row| row.load.in_flight), "dead": sum(|row| row.dead) })
 }
 
-async fn yield_if_due(host: &dyn Host) {
+pub(super) async fn yield_if_due(host: &dyn Host) {
     if host.must_yield() {
         host.yield_now().await;
     }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::filters::{HookFilter, Page, PurgeArgs, counted};
 use super::replay::{self, JobArgs};
 use super::{Context, Failure, Format};
+use crate::cli::admin_client::CallError;
 use crate::cli::output::{date, items, number, path, table, text};
 use crate::cli::progress::Progress;
 use crate::ingest::verify::Reason;
@@ -126,7 +127,10 @@ fn purge(context: &Context<'_>, filter: &Value, args: &PurgeArgs) -> Result<u64,
     for batch in ids.chunks(IDS_PER_REQUEST) {
         loop {
             let response = context.call("DELETE", ROUTE, &json!({ "id": batch.join(",") }));
-            let response = response.map_err(|error| Failure::PartialPurge(purged, error))?;
+            let response = response.map_err(|error| match error {
+                CallError::Refused { status: 409, .. } if purged == 0 => Failure::Admin(error),
+                _ => Failure::PartialPurge(purged, error),
+            })?;
             purged += number(&response["deleted"]);
             progress.show(purged, total);
             if response["more"] != true {

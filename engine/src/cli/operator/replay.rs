@@ -9,7 +9,7 @@ use super::filters::{DeadFilter, counted};
 use super::{Context, Failure, Format};
 use crate::cli::admin_client::{CallError, for_people};
 use crate::cli::args::{hook_id, name};
-use crate::cli::output::{date, fields, items, number, path, table, text};
+use crate::cli::output::{date, fields, items, number, table, text};
 use crate::cli::progress::Progress;
 
 const ROUTE: &str = "/v1/replays";
@@ -241,6 +241,13 @@ fn list(context: &mut Context<'_>, format: Format) -> Result<(), Failure> {
     let page = context.get(ROUTE)?;
     let jobs = items(&page["items"]);
     if format.is_key_value() {
+        for job in jobs.iter().filter(|job| !job["error"].is_null()) {
+            eprintln!(
+                "warning: replay {}: {}",
+                text(&job["id"]),
+                text(&job["error"])
+            );
+        }
         let page =
             json!({ "items": jobs.iter().map(piped).collect::<Value>(), "next": page["next"] });
         return Ok(write!(context.out, "{}", for_people(&page))?);
@@ -254,6 +261,7 @@ fn list(context: &mut Context<'_>, format: Format) -> Result<(), Failure> {
             text(&job["moved"]),
             text(&job["skipped"]),
             selection(job),
+            text(&job["error"]),
         ]
     });
     let table = table(
@@ -265,6 +273,7 @@ fn list(context: &mut Context<'_>, format: Format) -> Result<(), Failure> {
             "QUEUED",
             "SKIPPED",
             "SELECTION",
+            "ERROR",
         ],
         rows,
     );
@@ -293,16 +302,12 @@ fn selection(job: &Value) -> String {
         .flatten()
         .filter(|(_, value)| !value.is_null());
     let parts = filters.map(|(name, value)| match name.as_str() {
-        "tenant" | "source" | "sink" => String::new(),
-        "since" | "until" => format!("{name} {}", date(value)),
-        "ids" => counted(items(value).len() as u64, "id"),
+        "since" | "until" | "died_since" | "died_until" => format!("{name} {}", date(value)),
+        "ids" if items(value).len() == 1 => format!("id {}", text(value)),
+        "ids" => format!("{} ids", items(value).len()),
         _ => format!("{name} {}", text(value)),
     });
-    let parts: Vec<_> = [path(job)]
-        .into_iter()
-        .chain(parts)
-        .filter(|part| !part.is_empty())
-        .collect();
+    let parts: Vec<_> = parts.collect();
     if parts.is_empty() {
         "all".into()
     } else {

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::filters::counted;
 use super::{Context, Failure, Format};
 use crate::cli::output::{duration, fields, items, number, path, table, text};
 use crate::services::backup::text::size;
@@ -77,7 +78,7 @@ fn summary(status: &Value) -> String {
         (
             "Node",
             format!(
-                "{} is {health} (version {}, {} mode, up {uptime})",
+                "{} is {health} (version {}, wal.type {}, up {uptime})",
                 text(&status["instance"]),
                 text(&status["version"]),
                 text(&status["mode"])
@@ -106,10 +107,7 @@ fn summary(status: &Value) -> String {
             ),
         ),
         ("Ack latency", latency(&status["ack_latency"])),
-        (
-            "Deliveries",
-            counts(&status["counters"], &["delivered", "failed_attempts"]),
-        ),
+        ("Deliveries", line("counters", deliveries)),
         ("Backlog", backlog(&status["queue"])),
     ])
 }
@@ -117,8 +115,13 @@ fn summary(status: &Value) -> String {
 fn counts(object: &Value, names: &[&str]) -> String {
     let parts = names
         .iter()
-        .map(|name| format!("{} {}", number(&object[name]), name.replace('_', " ")));
+        .map(|name| format!("{} {name}", number(&object[name])));
     parts.collect::<Vec<_>>().join(", ")
+}
+
+fn deliveries(counters: &Value) -> String {
+    let failed = counted(number(&counters["failed_attempts"]), "failed attempt");
+    format!("{} delivered, {failed}", number(&counters["delivered"]))
 }
 
 fn store(store: &Value) -> String {

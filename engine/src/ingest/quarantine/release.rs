@@ -10,12 +10,16 @@ use crate::ingest::{Ingest, Screening};
 use crate::platform::metrics::IngestOutcome as Outcome;
 
 /// Why a hook stays in quarantine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotReleased {
     #[error("the hook does not pass verification")]
     Unverified,
     #[error("an earlier release of a hook has not finished yet")]
     InProgress,
+    #[error(
+        "tenant {0} is at its max_queue or max_queue_bytes; raise the limit, or clear its waiting hooks and dead letters"
+    )]
+    Quota(String),
     #[error("cannot commit a released hook: {}", .0.word())]
     Refused(Outcome),
 }
@@ -80,6 +84,10 @@ impl<D: Disk> Ingest<D> {
             Some(Outcome::Committed | Outcome::Duplicate) => Ok(()),
             // The local half is durable, and the reconciler completes the other one.
             _ if !is_quarantined() => Ok(()),
+            // A release is exempt from every limit in `rate_limits` except the backlog quota.
+            Some(Outcome::RateLimited) => Err(NotReleased::Quota(
+                String::from_utf8_lossy(envelope.tenant).into(),
+            )),
             refused => Err(NotReleased::Refused(refused.unwrap_or(Outcome::Overload))),
         }
     }

@@ -27,6 +27,9 @@ impl Archive {
     pub(crate) fn attach(self, core: &Rc<Core>) {
         *core.archive.borrow_mut() = self.readers;
         let writer = self.writers.get(core.index / CORES_PER_WRITER).cloned();
+        if let Some(writer) = &writer {
+            core.archive_error.replace(writer.last_error.clone());
+        }
         let (host, core) = (&core.host, Rc::clone(core));
         host.start(TaskClass::Dispatch, async move {
             while !may_release(&core) {

@@ -20,6 +20,7 @@ use super::layout::{self, HOUR_MS, Period};
 use super::line::Line;
 use super::object::Builder;
 use crate::config::ArchiveConfig;
+use crate::cores::archive::LastUploadError;
 use crate::platform::metrics::{Metric, Registry};
 use crate::services::scan::dead_letters::received_ms;
 
@@ -38,6 +39,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Writer {
     batches: Sender<Batch>,
     shared: Arc<Shared>,
+    pub(super) last_error: LastUploadError,
 }
 
 #[derive(Default)]
@@ -63,8 +65,10 @@ impl Writer {
     ) -> io::Result<Writer> {
         let (uploads, queue) = mpsc::sync_channel(0);
         let (node, store, registry) = (node.to_owned(), Arc::clone(store), Arc::clone(registry));
+        let last_error = LastUploadError::default();
+        let upload_error = last_error.clone();
         spawn_pool("archive-upload", UPLOADERS, queue, move |upload: Upload| {
-            upload.store(&node, &store, &registry);
+            upload.store(&node, &store, &registry, &upload_error);
         })?;
         let (batches, queue) = mpsc::channel();
         let shared = Arc::<Shared>::default();
@@ -82,7 +86,11 @@ impl Writer {
                 tracing::error!(%error, "the archive encoder failed; hooks stay in the WAL until the node is restarted");
             }
         })?;
-        Ok(Writer { batches, shared })
+        Ok(Writer {
+            batches,
+            shared,
+            last_error,
+        })
     }
 
     /// Writes the open objects without waiting for `archive.roll_ms`.
@@ -174,16 +182,24 @@ impl Encoder {
 }
 
 impl Upload {
-    fn store(self, node: &str, store: &SharedStore, registry: &Registry) {
+    fn store(
+        self,
+        node: &str,
+        store: &SharedStore,
+        registry: &Registry,
+        last_error: &LastUploadError,
+    ) {
         let path = layout::object_path(&self.period, node, &self.bytes);
         let mut delay = RETRY_MIN;
         while let Err(error) = layout::put(&*store.get(), &path, &self.bytes) {
+            last_error.set(Some(error.to_string()));
             registry.node_add(Metric::ArchiveFailures, 0, 1);
             tracing::warn!(store = store.get().describe(), %error,
                 "cannot write to the archive; hooks stay in the WAL and the write is retried");
             thread::sleep(delay);
             delay = (delay * 2).min(RETRY_MAX);
         }
+        last_error.set(None);
         registry.node_add(Metric::ArchiveHooks, 0, self.receipts.len() as u64);
         registry.node_add(Metric::ArchiveBytes, 0, self.bytes.len() as u64);
         self.receipts.iter().for_each(Receipt::confirm_one);

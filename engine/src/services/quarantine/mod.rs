@@ -9,7 +9,7 @@ use std::time::Duration;
 use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::{Disk, HookId, Host, State, TaskClass};
 
-pub(crate) use release::Release;
+pub(crate) use release::{Release, pending_release};
 
 use crate::commit::rows::{Batch, RowError, table};
 use crate::cores::Core;
@@ -131,10 +131,7 @@ pub(crate) async fn scan<D: Disk>(
             for &(key, value) in &rows {
                 let entry = Entry::read(key, value);
                 cursor = Some(entry.id);
-                if selection.has_hook(entry.id, entry.received_at_ms)
-                    && selection.has_source(entry.tenant, entry.source)
-                    && selection.has_reason(entry.reason)
-                {
+                if is_selected(selection, &entry) {
                     found.push((entry.id, value.to_vec()));
                 }
                 if found.len() == limit {
@@ -147,6 +144,12 @@ pub(crate) async fn scan<D: Disk>(
         }
         host.yield_now().await;
     }
+}
+
+fn is_selected(selection: &Selection, entry: &Entry<'_>) -> bool {
+    selection.has_hook(entry.id, entry.received_at_ms)
+        && selection.has_source(entry.tenant, entry.source)
+        && selection.has_reason(entry.reason)
 }
 
 /// The stored size of a quarantined hook, if the shard has it.

@@ -8,18 +8,52 @@ use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, SinkNo};
 use futures_util::future::join_all;
 
-use super::{Direction, scan, stored_bytes};
+use super::{Direction, SLICE_ROWS, is_selected, scan, stored_bytes};
 use crate::commit::rows::table;
 use crate::cores::Core;
-use crate::ingest::quarantine::NotReleased;
+use crate::delivery::ReplayId;
+use crate::ingest::quarantine::{Entry, NotReleased};
 use crate::platform::metrics::Metric;
-use crate::services::redrive::job::{Page, Replayer, Step};
+use crate::services::redrive::job::{self, Kind, Page, Replayer, Step};
+use crate::services::redrive::parts;
 use crate::services::scan::dead_letters::received_ms;
 use crate::shard::Shard;
 
 /// The hooks of a step are committed concurrently. These limits bound its memory.
 const STEP_HOOKS: usize = 64;
 const STEP_BYTES: u64 = 1 << 20;
+
+/// A running or paused release that has yet to handle one of these hooks in the shard. `rows` are
+/// results of [`scan`].
+pub(crate) async fn pending_release(
+    host: &dyn Host,
+    shard: &Shard<GlommioDisk>,
+    rows: &[(HookId, Vec<u8>)],
+) -> Option<ReplayId> {
+    let unfinished: Vec<_> = parts(&shard.store.state())
+        .filter(|(_, part)| !part.state.is_ended())
+        .collect();
+    for (_, part) in unfinished {
+        let selection = job::selection_of(&shard.store.state(), &part);
+        let Some(selection) = selection.filter(|s| s.kind == Kind::Quarantine) else {
+            continue;
+        };
+        let is_pending = |(id, row): &(HookId, Vec<u8>)| {
+            let state = shard.store.state();
+            state.quarantined(*id).is_some()
+                && id.0.as_slice() > job::cursor_of(&state, part.id)
+                && received_ms(&id.0) <= part.started_at_ms
+                && is_selected(&selection, &Entry::read(&id.0, row))
+        };
+        for slice in rows.chunks(SLICE_ROWS) {
+            if slice.iter().any(is_pending) {
+                return Some(part.id);
+            }
+            host.yield_now().await;
+        }
+    }
+    None
+}
 
 /// Releases the quarantined hooks of one shard, oldest first.
 pub(crate) struct Release {

@@ -65,6 +65,14 @@ pub(crate) fn selection_of(state: &State, part: &Part) -> Option<Selection> {
     }
 }
 
+/// The cursor of a job's last committed step; empty at first.
+pub(crate) fn cursor_of(state: &State, id: ReplayId) -> &[u8] {
+    state
+        .table(table::REPLAY_CURSORS)
+        .get(&key(id))
+        .unwrap_or_default()
+}
+
 /// The error of a job's last step, if it failed.
 pub(crate) fn error_of(state: &State, id: ReplayId) -> Option<String> {
     let row = state.table(table::REPLAY_CURSORS).get(&error_key(id))?;

@@ -108,12 +108,7 @@ impl Task {
             .replayer
             .clone()
             .ok_or_else(|| format!("the {kind} is not configured"))?;
-        let cursor = store
-            .state()
-            .table(table::REPLAY_CURSORS)
-            .get(&job::key(id))
-            .unwrap_or_default()
-            .to_vec();
+        let cursor = job::cursor_of(&store.state(), id).to_vec();
         let page = Page {
             selection: Rc::clone(&self.selection),
             started_at_ms: part.started_at_ms,

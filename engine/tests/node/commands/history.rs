@@ -161,6 +161,7 @@ fn status_names_a_failing_sink_and_its_next_step_repairs_the_node() {
             "UNHEALTHY",
             "status:503",
             "1 accepted",
+            "wal.type disk",
             "1 waiting",
             "p99",
             "no backup",

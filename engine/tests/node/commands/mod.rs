@@ -29,7 +29,7 @@ fn json_of(node: &Node, line: &str) -> Value {
 /// Runs a command and checks its exit code and that its output contains `parts`. Repeats it after a
 /// 503, which a slow disk can cause.
 #[track_caller]
-fn expect(node: &Node, line: &str, code: i32, parts: &[&str]) -> String {
+pub(crate) fn expect(node: &Node, line: &str, code: i32, parts: &[&str]) -> String {
     let (status, text) = ankusa_harness::poll(PATIENCE, || {
         let output = run(node, line);
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

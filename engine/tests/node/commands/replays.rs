@@ -104,6 +104,6 @@ fn a_hook_is_followed_through_quarantine_dead_letter_replay_and_archive() {
         &node,
         "replay list --table",
         0,
-        &["quarantine", "archive", "1 id"],
+        &["quarantine", "archive", &id],
     );
 }

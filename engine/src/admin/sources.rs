@@ -144,6 +144,9 @@ pub async fn change_sink(
         (None, Some(false)) => return Err(invalid("retry_now")),
         (None, None) => return Err(invalid("paused")),
     };
+    if paused != Some(true) {
+        check_egress(core, &source, &sink)?;
+    }
     let before = sink_view(core, &source, &sink).await?;
     let order = Order {
         action,
@@ -177,6 +180,20 @@ pub async fn change_sink(
     };
     trail.carry_out(core, who, &order, work).await?;
     Ok(reply::ok(&sink_view(core, &source, &sink).await?))
+}
+
+/// Refuses a managed sink whose broker has been removed from `egress.brokers`.
+fn check_egress(core: &Core, source: &SourceConfig, sink: &str) -> Result<(), Refused> {
+    let config = core.config.borrow();
+    let sink = source.sinks.iter().find(|own| own.name == sink);
+    let Some(address) =
+        sink.and_then(|sink| config.forbidden_broker(&source.tenant, &source.name, sink))
+    else {
+        return Ok(());
+    };
+    let reason =
+        format!("{address} is not in egress.brokers; add it and reload, or change the source");
+    Err(Refused::new(StatusCode::CONFLICT, "egress_refused").with("reason", reason))
 }
 
 fn unanswered(error: ask::NoAnswer) -> Refused {

@@ -274,7 +274,11 @@ impl Problems {
         if tenant != "default" {
             flags += &format!(" --tenant {tenant}");
         }
-        if view["paused"] == true {
+        if let Some(address) = view["forbidden_broker"].as_str() {
+            self.error("sink_forbidden",
+&format!("Sink {tenant}/{source}/{sink} cannot publish: {address} is not in egress.brokers."),
+"Add the address to egress.brokers and reload, or change the source.");
+        } else if view["paused"] == true {
             self.warning(
                 "sink_paused",
                 &format!("Sink {source}/{sink} is paused."),

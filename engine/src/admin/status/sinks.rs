@@ -22,6 +22,7 @@ pub(super) type Name = [String; 3];
 pub(super) struct SinkRow {
     /// `None` if the sink is no longer configured.
     kind: Option<&'static str>,
+    forbidden_broker: Option<String>,
     load: SinkLoad,
     waiting: u64,
     dead: u64,
@@ -73,6 +74,7 @@ fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(Name, SinkRow)
     }
     let row = SinkRow {
         kind: None,
+        forbidden_broker: None,
         load: SinkLoad::of(shard, sink),
         waiting: counts.waiting,
         dead: counts.dead,
@@ -116,16 +118,23 @@ pub(super) async fn views(
             .map(|source| (source.tenant(), source.name(), source.sinks())),
     ) {
         for sink in sinks {
-            let is_full = rows.len() >= SINKS_MAX && !sink.paused;
-            match rows.entry([tenant, source, &sink.name].map(String::from)) {
-                Entry::Occupied(row) => row.into_mut().kind = Some(kind_word(&sink.kind)),
-                Entry::Vacant(_) if is_full => omitted += 1,
+            let forbidden = config.forbidden_broker(tenant, source, sink);
+            let is_paused = sink.paused || forbidden.is_some();
+            let is_full = rows.len() >= SINKS_MAX && !is_paused;
+            let row = match rows.entry([tenant, source, &sink.name].map(String::from)) {
+                Entry::Occupied(row) => row.into_mut(),
+                Entry::Vacant(_) if is_full => {
+                    omitted += 1;
+                    continue;
+                }
                 Entry::Vacant(idle) => {
                     let row = idle.insert(SinkRow::default());
-                    row.kind = Some(kind_word(&sink.kind));
-                    row.load.is_paused = sink.paused;
+                    row.load.is_paused = is_paused;
+                    row
                 }
-            }
+            };
+            row.kind = Some(kind_word(&sink.kind));
+            row.forbidden_broker = forbidden.map(String::from);
         }
         yield_if_due(host).await;
     }
@@ -133,7 +142,10 @@ pub(super) async fn views(
         .iter()
         .filter(|(_, row)| row.kind.is_some() || row.waiting + row.dead > 0)
         .collect();
-    rows.sort_by_key(|(_, row)| Reverse((row.load.breaker > 0, row.dead > 0, row.load.is_paused)));
+    rows.sort_by_key(|(_, row)| {
+        let is_failing = row.load.breaker > 0 || row.forbidden_broker.is_some();
+        Reverse((is_failing, row.dead > 0, row.load.is_paused))
+    });
     let mut views = Vec::new();
     for ([tenant, source, sink], row) in rows.iter().take(SINKS_MAX) {
         let last = row.load.last_failure.as_ref();
@@ -143,6 +155,7 @@ pub(super) async fn views(
             "sink": sink,
             "type": row.kind,
             "paused": row.load.is_paused,
+            "forbidden_broker": row.forbidden_broker,
             "waiting": row.waiting,
             "in_flight": row.load.in_flight,
             "dead": row.dead,

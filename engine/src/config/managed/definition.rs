@@ -206,6 +206,18 @@ impl ManagedSource {
 }
 
 impl Config {
+    /// The address that a sink may not publish to. `egress.brokers` applies only to managed sources.
+    pub(crate) fn forbidden_broker<'a>(
+        &self,
+        tenant: &str,
+        source: &str,
+        sink: &'a SinkConfig,
+    ) -> Option<&'a str> {
+        self.delivery
+            .unlisted_broker(sink)
+            .filter(|_| self.file_source(tenant, source).is_none())
+    }
+
     /// A source as the admin API lists it. A source of the file has no revision.
     pub(crate) fn source_view(
         &self,

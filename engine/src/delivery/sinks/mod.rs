@@ -15,6 +15,7 @@ mod answer;
 mod broker;
 pub(crate) mod broker_clients;
 mod file;
+mod forbidden;
 mod forward;
 mod http;
 mod log;

@@ -14,6 +14,7 @@ use ankusa_wal::SinkName;
 use ankusa_wal::format::Envelope;
 use thiserror::Error;
 
+use super::forbidden::Forbidden;
 use super::registry::{self, SinkKey};
 use super::{Delivery, ForwardRule, Sink, SinkContext, SinkError};
 use crate::config::managed::ManagedSource;
@@ -87,7 +88,7 @@ impl CoreSinks {
         let (config, tenant) = (source.to_config(&self.node), source.tenant());
         let alias =
             (config.compat == Compat::Reference).then(|| format!("{tenant}.{}", source.name()));
-        CoreSinks::plans(
+        let mut plans = CoreSinks::plans(
             &config,
             &self.context,
             self.concurrency,
@@ -95,7 +96,16 @@ impl CoreSinks {
             alias,
         )
         .inspect_err(|error| tracing::error!(tenant, %error, "cannot use a managed source"))
-        .ok()
+        .ok()?;
+        for sink in source.sinks() {
+            if config.delivery.unlisted_broker(sink).is_some() {
+                let plan = plans.get_mut(&key(tenant, source.name(), &sink.name))?;
+                plan.target = Rc::new(Forbidden {
+                    health: plan.target.health(),
+                });
+            }
+        }
+        Some(plans)
     }
 
     fn plans(

@@ -10,6 +10,7 @@ use ankusa_engine::config::{self, Env};
 use base64::prelude::*;
 use serde_json::{Value, json};
 
+use crate::commands::expect;
 use crate::harness::*;
 
 /// Retries quickly and never gives up.
@@ -163,4 +164,52 @@ fn sasl_extension_names_keep_their_letter_case() {
     let yaml = format!("sources:\n{}", source("a", &[keys.into()]));
     let loaded = config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default()).unwrap();
     assert!(format!("{:?}", loaded.config.sources).contains("logicalCluster"));
+}
+
+#[test]
+fn a_managed_sink_never_connects_to_a_broker_that_is_no_longer_listed() {
+    let broker = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    broker.set_nonblocking(true).unwrap();
+    let address = broker.local_addr().unwrap().to_string();
+    let env = [
+        ("ANKUSA_SOURCE_STORE_TYPE", "persistent"),
+        ("ANKUSA_LOG_LEVEL", "debug"),
+    ];
+    let node = Node::start_as(free_port(), &env, SETTINGS, "");
+    let unlisted = std::fs::read_to_string(node.file()).unwrap();
+    let listed = unlisted.replace("egress: {", &format!("egress: {{ brokers: ['{address}'],"));
+    let apply = |config: &str| {
+        let reloads = || node.log().matches("changed: egress.brokers").count();
+        let before = reloads();
+        std::fs::write(node.file(), config).unwrap();
+        node.signal("-HUP");
+        node.until("the reload", || reloads() > before);
+    };
+    apply(&listed);
+    // Resuming a sink that is configured as paused outlasts a reload.
+    let sink = json!({ "type": "jetstream", "servers": address, "subject": "m", "paused": true });
+    let source = json!({ "name": "m", "verify": { "type": "none" }, "sinks": [sink] });
+    assert_eq!(
+        node.order("POST", "/v1/tenants/acme/sources", &source).0,
+        201
+    );
+    let [resume, retry] =
+        ["resume", "retry"].map(|verb| format!("sink {verb} --tenant acme --source m"));
+    expect(&node, &resume, 0, &[]);
+
+    apply(&unlisted);
+    node.post("acme/m", &json!({}));
+    node.until("a postponed delivery", || {
+        node.log()
+            .contains("postponed: the broker is not in egress.brokers")
+    });
+    let cause = format!("{address} is not in egress.brokers");
+    for command in [&resume, &retry, "status"] {
+        expect(&node, command, 1, &[&cause]);
+    }
+    assert!(broker.accept().is_err());
+
+    apply(&listed);
+    expect(&node, &retry, 0, &[]);
+    node.until("a connection", || broker.accept().is_ok());
 }

@@ -1,0 +1,30 @@
+//! Replaces a managed sink whose broker is not in `egress.brokers`.
+//!
+//! Such a sink is also paused, but a resume over the API can outlast a reload. This target has no
+//! broker client, so it cannot publish whatever the scheduler does.
+
+use std::sync::Arc;
+
+use crate::delivery::ReplayId;
+use crate::delivery::dispatch::{Attempt, Cause, Outcome, SinkHealth, Target};
+
+const RETRY_INTERVAL_MS: u64 = 30_000;
+
+/// Postpones every delivery without using up an attempt.
+pub(super) struct Forbidden {
+    pub(super) health: Option<Arc<SinkHealth>>,
+}
+
+impl Target for Forbidden {
+    fn deliver<'a>(&'a self, _: &'a [u8], _: Option<ReplayId>) -> Attempt<'a> {
+        tracing::debug!("delivery postponed: the broker is not in egress.brokers");
+        Box::pin(std::future::ready(Outcome::NotMade {
+            cause: Cause::Egress,
+            again_ms: RETRY_INTERVAL_MS,
+        }))
+    }
+
+    fn health(&self) -> Option<Arc<SinkHealth>> {
+        self.health.clone()
+    }
+}

@@ -2,7 +2,7 @@
 
 use async_nats::jetstream::stream::{Config, DiscardPolicy, RetentionPolicy, StorageType};
 
-use super::settings::{JetstreamSettings, max_age_s};
+use super::settings::{JetstreamSettings, max_age_flag, max_age_s};
 use crate::verify::{Expected, Finding, Verified, size_requirement};
 
 /// Checks a stream and the `max_payload` of the connected server. Leaves the identity empty.
@@ -13,10 +13,12 @@ pub(super) fn judge(
     expected: Expected,
 ) -> Verified {
     let edit = |flags: &str| settings.command("edit", flags);
+    let subject = settings.subject(&settings.node);
+    let subjects = subjects_with(&stream.subjects, &subject, &settings.subject(">"));
     let recreate = || {
         format!(
             "delete the stream and run {}",
-            settings.create_command(expected)
+            settings.create_command_with(&subjects, expected)
         )
     };
     let mut findings = Vec::new();
@@ -60,13 +62,12 @@ pub(super) fn judge(
     if stream.no_ack {
         add("no_ack", &true, "false", edit("--ack"));
     }
-    let subject = settings.subject(&settings.node);
     if !stream
         .subjects
         .iter()
         .any(|filter| covers(filter, &subject))
     {
-        let command = edit(&format!("--subjects '{}'", settings.subject(">")));
+        let command = edit(&format!("--subjects '{subjects}'"));
         add(
             "subjects",
             &format!("{:?}", stream.subjects),
@@ -81,7 +82,7 @@ pub(super) fn judge(
             "max_age",
             &format!("{:?}", stream.max_age),
             &must_be,
-            edit(&format!("--max-age {age_s}s")),
+            edit(&max_age_flag(expected)),
         );
     }
     let bytes = expected.max_record_bytes;
@@ -127,6 +128,18 @@ pub(super) fn judge(
     }
 }
 
+/// The value of `--subjects`, which replaces the stream's list: the `existing` subjects, and `wildcard`
+/// unless they cover `subject`. Subjects that the wildcard covers are left out, because the server
+/// refuses overlaps.
+fn subjects_with(existing: &[String], subject: &str, wildcard: &str) -> String {
+    let mut subjects: Vec<&str> = existing.iter().map(String::as_str).collect();
+    if !subjects.iter().any(|filter| covers(filter, subject)) {
+        subjects.retain(|own| !covers(wildcard, own));
+        subjects.push(wildcard);
+    }
+    subjects.join(",")
+}
+
 /// Whether a subject filter, which may contain the wildcards `*` and `>`, matches `subject`.
 fn covers(filter: &str, subject: &str) -> bool {
     let mut tokens = subject.split('.');
@@ -142,7 +155,14 @@ fn covers(filter: &str, subject: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::covers;
+    use super::{covers, subjects_with};
+
+    #[test]
+    fn suggested_subjects_keep_the_existing_ones() {
+        let existing = ["orders.>", "a.one"].map(String::from);
+        assert_eq!(subjects_with(&existing, "a.one", "a.>"), "orders.>,a.one");
+        assert_eq!(subjects_with(&existing, "a.two", "a.>"), "orders.>,a.>");
+    }
 
     #[test]
     fn wildcards_match_whole_tokens() {

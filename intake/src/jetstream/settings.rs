@@ -67,14 +67,20 @@ pub enum OpenError {
 
 /// Length of an encoded NKey seed.
 const SEED_CHARS: usize = 58;
+/// Leaves time to replace a lost host, which the shortest allowed `max_age` may not.
+const SUGGESTED_MAX_AGE_HOURS: u64 = 48;
 
 impl JetstreamSettings {
     /// The `nats` command that creates a stream with the required settings.
     pub fn create_command(&self, expected: Expected) -> String {
+        self.create_command_with(&self.subject(">"), expected)
+    }
+
+    /// The same for a list of subjects, separated by commas.
+    pub(super) fn create_command_with(&self, subjects: &str, expected: Expected) -> String {
         let flags = format!(
-            "--subjects '{}' --storage file --replicas 3 --retention limits --discard new --max-age {}s --defaults",
-            self.subject(">"),
-            max_age_s(expected),
+            "--subjects '{subjects}' --storage file --replicas 3 --retention limits --discard new {} --defaults",
+            max_age_flag(expected),
         );
         self.command("add", &flags)
     }
@@ -141,4 +147,10 @@ impl JetstreamSettings {
 /// The shortest allowed `max_age` of the stream: twice `backup.max_age_ms`, rounded up to seconds.
 pub(super) fn max_age_s(expected: Expected) -> u64 {
     expected.backup_max_age_ms.div_ceil(500)
+}
+
+/// The `--max-age` of a suggested command.
+pub(super) fn max_age_flag(expected: Expected) -> String {
+    let required_hours = max_age_s(expected).div_ceil(3600);
+    format!("--max-age {}h", required_hours.max(SUGGESTED_MAX_AGE_HOURS))
 }

@@ -2,6 +2,7 @@
 //! running node, sends no hook and changes no data.
 
 mod host;
+mod restore;
 mod services;
 mod sinks;
 
@@ -61,6 +62,11 @@ impl Check {
     }
 
     fn failed(name: &str, detail: impl Display) -> Check {
+        let mut detail = detail.to_string();
+        // The clients pass this rustls error on only as text.
+        if detail.contains("InvalidContentType") {
+            detail += ". The server does not use TLS on this port; check the URL scheme, the port and the tls settings";
+        }
         Check {
             result: "failed",
             ..Check::ok(name, detail)
@@ -117,4 +123,19 @@ fn run_probes(config: &Arc<Config>) -> io::Result<Vec<Check>> {
             .unwrap_or_else(|_| vec![Check::failed(name, format!("no result within {TIMEOUT:?}"))])
     });
     Ok(checks.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Check;
+
+    #[test]
+    fn tls_against_a_plain_port_is_explained() {
+        let error = rustls::Error::from(rustls::InvalidMessage::InvalidContentType);
+        assert!(
+            Check::failed("sink", error)
+                .detail
+                .contains("does not use TLS")
+        );
+    }
 }

@@ -86,7 +86,7 @@ pub(super) fn backups(config: &Config) -> Vec<Check> {
         Ok(stores) => stores,
         Err(error) => return vec![Check::failed("backups", error)],
     };
-    let (_, unavailable) = stores.scan();
+    let (found, unavailable) = stores.scan();
     let checks = stores.list.iter().map(|store| {
         match unavailable.iter().find(|error| error.role == store.role) {
             Some(error) => Check::failed(store.role.key(), error),
@@ -96,5 +96,10 @@ pub(super) fn backups(config: &Config) -> Vec<Check> {
             ),
         }
     });
-    checks.collect()
+    let mut checks: Vec<_> = checks.collect();
+    // An unreadable store may have the newest backup.
+    if unavailable.is_empty() {
+        checks.extend(super::restore::check(&stores, found));
+    }
+    checks
 }

@@ -202,7 +202,7 @@ impl Choice {
 }
 
 /// Whether the fault is in the backup itself, so that another backup may work.
-fn is_damage(error: &RestoreError) -> bool {
+pub(crate) fn is_damage(error: &RestoreError) -> bool {
     match error {
         RestoreError::Backup(error) => error.is_damage(),
         RestoreError::Open { source, .. } => matches!(source, OpenError::Damaged(_)),

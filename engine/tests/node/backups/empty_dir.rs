@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Backed;
 use super::site::{DISK, DUAL, FOLDER, flip_a_bit};
@@ -23,6 +23,29 @@ fn serve_restores_the_newest_backup_in_either_mode_and_across_a_mode_switch() {
         assert_eq!(record["actor"], "ankusa serve");
         assert_eq!(record["detail"]["hooks"], restores);
     }
+}
+
+#[test]
+fn doctor_names_the_backup_to_restore_and_notices_a_wrong_key_or_node_id() {
+    let mut site = Backed::with(DUAL, FOLDER);
+    site.lose_host();
+    let config = fs::read_to_string(site.node.file()).unwrap();
+    for (from, to, result, detail) in [
+        ("", "", "ok", "restored from backup"),
+        ("a-key-of", "another-key-of", "failed", "bad_signature"),
+        ("n-1", "n-2", "warning", "Other nodes in the store: n-1"),
+    ] {
+        fs::write(site.node.file(), config.replace(from, to)).unwrap();
+        let report: Value =
+            serde_json::from_slice(&site.run(&["doctor", "--json"]).stdout).unwrap();
+        let mut checks = report["checks"].as_array().unwrap().iter();
+        let check = checks.find(|check| check["name"] == "restore").unwrap();
+        assert!(
+            check["result"] == result && check.to_string().contains(detail),
+            "{check}"
+        );
+    }
+    assert!(!site.path("data/store.json").exists());
 }
 
 #[test]

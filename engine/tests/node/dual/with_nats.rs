@@ -32,6 +32,7 @@ fn boot_names_a_missing_stream_and_a_small_max_payload() {
     let cluster = Cluster::start(dir.path(), 3, "").unwrap();
     let mut dual = Dual::launch(sink.address, &intake(&cluster));
     dual.until_reason("stream add default --subjects 'ankusa.intake.default.>'");
+    dual.until_reason("--max-age 48h");
     cluster.create_stream("default").unwrap();
     dual.until_reason("max_payload is 1048576, must be at least 10000000");
     dual.0.stop();

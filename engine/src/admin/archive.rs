@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::input::{Query, invalid};
+use super::invalid::{check_period, invalid_because};
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::services::archive::ArchiveError;
@@ -50,14 +51,16 @@ pub(super) async fn list(core: &Core, query: &Query<'_>) -> Result<Reply, Refuse
         key: query.get("key").ok_or_else(|| invalid("key"))?.into(),
     };
     let time = |key, unset: u64| {
-        query
-            .get(key)
-            .map_or(Ok(unset), |ms| ms.parse().map_err(|_| invalid(key)))
+        query.get(key).map_or(Ok(unset), |ms| {
+            ms.parse()
+                .map_err(|_| invalid_because(key, "expected milliseconds since 1970"))
+        })
     };
     let period = time("since", 0)?..=time("until", u64::MAX)?;
-    if period.is_empty() {
-        return Err(invalid("until"));
-    }
+    check_period(
+        ("since", Some(*period.start())),
+        ("until", Some(*period.end())),
+    )?;
     Ok(reply::ok(&find(core, wanted, period).await?))
 }
 

@@ -10,7 +10,7 @@ use ankusa_wal::Host;
 use serde_json::{Map, Value, json};
 
 use super::audit::{Order, Trail, Who};
-use super::input::invalid;
+use super::invalid::invalid_because;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::cores::backups::Backups;
@@ -77,7 +77,12 @@ pub async fn start(
     let note = match body.get("note") {
         None => None,
         Some(Value::String(note)) if note.len() <= NOTE_BYTES_MAX => Some(note),
-        Some(_) => return Err(invalid("note")),
+        Some(_) => {
+            return Err(invalid_because(
+                "note",
+                format!("expected text of at most {NOTE_BYTES_MAX} bytes"),
+            ));
+        }
     };
     let order = Order {
         action: "backup.start",

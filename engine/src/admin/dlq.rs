@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::gather::every_shard;
 use super::input::{Query, invalid};
+use super::invalid::check_period;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::delivery::dispatch::dead_code::StatusFilter;
@@ -75,9 +76,7 @@ pub(super) fn filter(
         get(key).map(parse).transpose()
     };
     let (since, until) = (time("since")?, time("until")?);
-    if until.is_some() && until < since {
-        return Err(invalid("until"));
-    }
+    check_period(("since", since), ("until", until))?;
     let status =
         get("status").map(|text| StatusFilter::parse(&text).ok_or_else(|| invalid("status")));
     Ok(DeadFilter {

@@ -10,6 +10,8 @@ use ankusa_net::types::StatusCode;
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::{Map, Value};
 
+pub(super) use super::invalid::invalid;
+use super::invalid::out_of_range;
 use super::reply::Refused;
 use crate::config::is_name;
 use crate::services::redrive::Wanted;
@@ -71,7 +73,7 @@ impl<'a> Query<'a> {
             None => Ok(LIMIT_DEFAULT),
             Some(text) => match text.parse() {
                 Ok(limit) if (1..=LIMIT_MAX).contains(&limit) => Ok(limit),
-                _ => Err(invalid("limit")),
+                _ => Err(out_of_range("limit", LIMIT_MAX)),
             },
         }
     }
@@ -84,11 +86,6 @@ impl<'a> Query<'a> {
             Some(_) => Err(invalid(key)),
         }
     }
-}
-
-/// A key with a value that it may not have.
-pub fn invalid(key: &str) -> Refused {
-    Refused::bad("invalid_value").with("key", key)
 }
 
 /// The JSON object of a body whose keys are among `known`.

@@ -18,6 +18,7 @@ mod guard;
 mod history;
 mod hooks;
 mod input;
+mod invalid;
 mod managed;
 mod no_wal;
 mod purge;

@@ -12,7 +12,8 @@ use serde_json::{Map, Value, json};
 use super::audit::{Order, Who};
 use super::gather::try_every_shard;
 use super::input::{Query, invalid};
-use super::replays::audit_detail;
+use super::invalid::out_of_range;
+use super::replays::{audit_detail, parse_selection};
 use super::reply::{self, Refused, Reply};
 use super::{Admin, Turn, hooks};
 use crate::commit::rows::table;
@@ -21,7 +22,7 @@ use crate::delivery::history::{Event, EventKind};
 use crate::ingest::is_kept;
 use crate::ingest::quarantine::{Entry, Usage};
 use crate::services::quarantine::{self, Direction};
-use crate::services::redrive::job::{InvalidFilter, Kind, Selection};
+use crate::services::redrive::job::{Kind, Selection};
 use crate::shard::Shard;
 
 const PURGE_LIMIT_DEFAULT: usize = 1000;
@@ -36,8 +37,7 @@ fn selection(query: &Query<'_>) -> Result<Selection, Refused> {
     if let Some(ids) = query.get("id") {
         members.insert("ids".into(), ids.split(',').collect());
     }
-    Selection::parse(&members)
-        .map_err(|InvalidFilter(key)| invalid(if key == "ids" { "id" } else { key }))
+    parse_selection(&members, |key| if key == "ids" { "id" } else { key })
 }
 
 fn text(bytes: &[u8]) -> Value {
@@ -179,12 +179,12 @@ impl Admin {
     ) -> Result<Reply, Refused> {
         let (core, selection) = (&self.core, selection(query)?);
         if query.flag("all")? != selection.filters().is_empty() {
-            return Err(invalid("all").with("reason", "give either filters or all=true"));
+            return Err(invalid("all"));
         }
         let limit = match query.get("limit").map(str::parse) {
             None => PURGE_LIMIT_DEFAULT,
             Some(Ok(limit @ 1..=PURGE_LIMIT_MAX)) => limit,
-            Some(_) => return Err(invalid("limit")),
+            Some(_) => return Err(out_of_range("limit", PURGE_LIMIT_MAX)),
         };
         if !core.is_serving() {
             return Err(Refused::unavailable("starting"));

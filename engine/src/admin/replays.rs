@@ -14,6 +14,7 @@ use serde_json::{Map, Value, json};
 use super::audit::{self, Order, Trail, Who};
 use super::gather::try_every_shard;
 use super::input::{Query, invalid};
+use super::invalid::{check_period, out_of_range};
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::cores::ask;
@@ -74,7 +75,7 @@ pub async fn start(
     who: &Who,
     body: &Map<String, Value>,
 ) -> Result<Reply, Refused> {
-    let selection = Selection::parse(body).map_err(|filter| invalid(filter.0))?;
+    let selection = parse_selection(body, |key| key)?;
     let per_second = per_second(body)?.unwrap_or(PER_SECOND_DEFAULT);
     let is_dry_run = body.get("dry_run").map_or(Some(false), Value::as_bool);
     let is_dry_run = is_dry_run.ok_or_else(|| invalid("dry_run"))?;
@@ -137,11 +138,28 @@ pub async fn start(
     Ok(reply)
 }
 
+/// Reads and checks the filters of a request. `rename` gives the client's name for a member.
+pub(super) fn parse_selection(
+    members: &Map<String, Value>,
+    rename: impl Fn(&'static str) -> &'static str,
+) -> Result<Selection, Refused> {
+    let selection = Selection::parse(members).map_err(|filter| invalid(rename(filter.0)))?;
+    check_period(
+        (rename("since"), selection.since),
+        (rename("until"), selection.until),
+    )?;
+    check_period(
+        (rename("died_since"), selection.died_since),
+        (rename("died_until"), selection.died_until),
+    )?;
+    Ok(selection)
+}
+
 fn per_second(body: &Map<String, Value>) -> Result<Option<u16>, Refused> {
     match body.get("per_second").map(Value::as_u64) {
         None => Ok(None),
         Some(Some(rate @ 1..=PER_SECOND_MAX)) => Ok(Some(rate as u16)),
-        Some(_) => Err(invalid("per_second")),
+        Some(_) => Err(out_of_range("per_second", PER_SECOND_MAX)),
     }
 }
 

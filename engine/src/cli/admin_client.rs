@@ -38,7 +38,7 @@ pub(super) enum CallError {
         status: u16,
         /// The error's word.
         word: Option<String>,
-        /// The parameter or the cause that the error names.
+        /// The parameter and the cause that the error names.
         detail: Option<String>,
     },
 }
@@ -140,7 +140,10 @@ pub(super) fn call(
             Err(CallError::Refused {
                 status,
                 word: member("error"),
-                detail: member("reason").or(member("key")),
+                detail: match (member("key"), member("reason")) {
+                    (Some(key), Some(reason)) => Some(format!("{key}: {reason}")),
+                    (key, reason) => key.or(reason),
+                },
             })
         }
     }

@@ -290,6 +290,7 @@ fn limits_refuse_new_hooks_until_a_purge_frees_space() {
     for (query, key) in [
         ("", "all"),
         ("id=", "id"),
+        ("since=1767225600", "since"),
         ("reason=typo", "reason"),
         ("all=true&limit=0", "limit"),
     ] {

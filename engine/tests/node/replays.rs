@@ -43,7 +43,8 @@ fn filters_select_the_dead_letters_that_are_counted_and_resent() {
         ("status", json!(422), 2),
         ("status", json!("4xx"), 3),
         ("status", json!("timeout"), 0),
-        ("until", json!(1000), 0),
+        ("until", json!(1_000_000_000_000_u64), 0),
+        ("since", json!(0), 3),
         ("reason", json!("permanent"), 3),
         ("reason", json!("sink_gone"), 0),
     ] {
@@ -52,12 +53,18 @@ fn filters_select_the_dead_letters_that_are_counted_and_resent() {
     for (key, value) in [
         ("ids", json!([])),
         ("id", json!(null)),
+        ("since", json!(1_767_225_600)),
+        ("kind", json!("all")),
         ("since", json!("yesterday")),
         ("reason", json!("no_match")),
         ("status", json!(200)),
         ("dry_run", json!("true")),
     ] {
-        assert_eq!(dry_run(key, &value)["key"], key, "{value}");
+        let error = dry_run(key, &value);
+        assert!(
+            error["key"] == key && error["reason"].is_string(),
+            "{value}: {error}"
+        );
     }
     assert_eq!(node.get("/v1/replays").1["items"], json!([]));
 

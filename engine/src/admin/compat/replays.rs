@@ -5,9 +5,8 @@ use serde_json::{Map, Value, json};
 
 use super::{Call, PAGE_MAX, json_of, rename};
 use crate::admin::input::invalid;
-use crate::admin::replays::PER_SECOND_MAX;
+use crate::admin::replays::{PER_SECOND_MAX, parse_selection};
 use crate::admin::reply::{self, Refused, Reply};
-use crate::services::redrive::job::Selection;
 
 const RATE_DEFAULT: u64 = 1000;
 const MEMBERS: &[&str] = &[
@@ -69,13 +68,12 @@ impl Call<'_> {
     /// Starts a job, unless an unfinished one has the same kind and filter.
     pub(super) async fn create_replay(&self) -> Result<Reply, Refused> {
         let request = self.native_request(self.body(MEMBERS)?)?;
-        let selection =
-            Selection::parse(request.as_object().unwrap_or(&Map::new())).map_err(|fault| {
-                let bound = time_bounds(&request["kind"])
-                    .into_iter()
-                    .find(|(_, native)| *native == fault.0);
-                invalid(bound.map_or(fault.0, |(name, _)| name))
-            })?;
+        let selection = parse_selection(request.as_object().unwrap_or(&Map::new()), |key| {
+            let bound = time_bounds(&request["kind"])
+                .into_iter()
+                .find(|(_, native)| *native == key);
+            bound.map_or(key, |(name, _)| name)
+        })?;
         let filter = Value::Object(selection.filters());
         let is_same = |job: &Value| {
             job["kind"] == request["kind"]

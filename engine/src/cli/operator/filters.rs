@@ -26,11 +26,11 @@ pub struct HookFilter {
     #[command(flatten)]
     #[serde(flatten)]
     names: Names,
-    /// Only hooks received at or after this time: an age (2h, 7d) or RFC 3339 (2026-12-01T09:00Z)
+    /// Only hooks received at or after this time: an age (2h, 7d), a date in UTC, or RFC 3339 (2026-12-01T09:00Z)
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<u64>,
-    /// Only hooks received at or before this time
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    /// Only hooks received at or before this time; a date includes the whole day
+    #[arg(long, value_name = "TIME", value_parser = end_time)]
     until: Option<u64>,
 }
 
@@ -126,7 +126,13 @@ pub(super) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Parses a time into milliseconds since 1970. A time without an offset is ambiguous and rejected.
+/// Like [`time`], but a date means the end of that day.
+fn end_time(text: &str) -> Result<u64, &'static str> {
+    time(&format!("{text}T23:59:59.999Z")).or_else(|_| time(text))
+}
+
+/// Parses a time into milliseconds since 1970. A date means the start of that day in UTC. A time of
+/// day without an offset is ambiguous and rejected.
 fn time(text: &str) -> Result<u64, &'static str> {
     let millis = |at: jiff::Timestamp| u64::try_from(at.as_millisecond()).ok();
     let age = || {
@@ -137,9 +143,10 @@ fn time(text: &str) -> Result<u64, &'static str> {
     let from_api = text.parse().ok().filter(|_| text.len() == 13);
     from_api
         .or_else(|| millis(text.parse().ok()?))
+        .or_else(|| millis(format!("{text}T00:00Z").parse().ok()?))
         .or_else(age)
         .ok_or(
-            "expected an age such as 90m or 7d, or a time with an offset such as 2026-12-01T09:00Z",
+            "expected an age (7d), a date (2026-12-01) or a time with an offset (2026-12-01T09:00Z)",
         )
 }
 
@@ -160,18 +167,20 @@ mod tests {
     #[test]
     fn ambiguous_times_are_rejected() {
         for text in [
+            "2026-01-01",
             "2026-01-01T00:00Z",
             "2026-01-01 02:00:00+02:00",
             "1767225600000",
         ] {
             assert_eq!(time(text), Ok(1_767_225_600_000), "{text}");
         }
+        assert_eq!(end_time("2025-12-31"), Ok(1_767_225_599_999));
+        assert_eq!(end_time("2026-01-01T00:00Z"), Ok(1_767_225_600_000));
         assert!(time("7d ago").is_ok() && time("7d") < time("1h30m"));
         for text in [
             "",
             "5",
             "1767225600",
-            "2026-01-01",
             "2026-01-01T00:00",
             "1M",
             "-2h",

@@ -31,13 +31,15 @@ impl Kind {
         }
     }
 
-    fn has_reason(self, word: &str) -> bool {
+    /// The valid values of the `reason` filter.
+    pub(crate) fn reasons(self) -> Vec<&'static str> {
         match self {
-            Kind::Dlq => (0..=u8::MAX)
-                .filter_map(DeadReason::from_code)
-                .any(|reason| reason.word() == word),
-            Kind::Quarantine => Reason::ALL.iter().any(|reason| reason.as_str() == word),
-            Kind::Archive => false,
+            Kind::Dlq => (1..=u8::MAX)
+                .map_while(DeadReason::from_code)
+                .map(DeadReason::word)
+                .collect(),
+            Kind::Quarantine => Reason::ALL.map(Reason::as_str).into(),
+            Kind::Archive => Vec::new(),
         }
     }
 }
@@ -135,19 +137,17 @@ impl Selection {
             died_since: member(members, "died_since", died_ms)?,
             died_until: member(members, "died_until", died_ms)?,
             reason: member(members, "reason", |v| {
-                name(v).filter(|word| kind.has_reason(word))
+                name(v).filter(|word| kind.reasons().contains(&word.as_str()))
             })?,
             status: member(members, "status", |v| {
                 status(v).filter(|_| kind == Kind::Dlq)
             })?,
         };
         selection.ids.extend(member(members, "id", hook_id)?);
-        match (selection.since, selection.until) {
-            (Some(since), Some(until)) if since > until => Err(InvalidFilter("until")),
-            _ if selection.died_period().is_empty() => Err(InvalidFilter("died_until")),
-            _ if selection.ids.len() > IDS_MAX => Err(InvalidFilter("ids")),
-            _ => Ok(selection),
+        if selection.ids.len() > IDS_MAX {
+            return Err(InvalidFilter("ids"));
         }
+        Ok(selection)
     }
 
     /// The filters that are set, in the form that [`Selection::parse`] reads.

@@ -99,6 +99,12 @@ fn each_outcome_is_reported_and_a_purged_hook_is_never_called_delivered() {
         0,
         &["None found", "did you mean pay?"],
     );
+    expect(
+        &node,
+        "dlq list --since 1h --until 2h",
+        1,
+        &["until: must not be earlier than since"],
+    );
     expect(&node, "dlq purge --yes", 64, &["--all"]);
     expect(&node, "dlq purge --all", 64, &["--yes"]);
     expect(&node, "dlq purge --until 1d --yes", 0, &["Purged 0"]);

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_net::types::{HeaderValue, StatusCode};
+use ankusa_wal::data_dir::STORE_FORMAT;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Disk, Host, State};
 use serde_json::{Map, Value, json};
@@ -177,6 +178,7 @@ pub(super) fn audit_detail(selection: &Selection, mut detail: Value) -> Value {
 
 async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused> {
     let kind = selection.kind.word();
+    let upgrades_store = !selection.is_by_name() && core.keeper.facts().format < STORE_FORMAT;
     let counts = try_every_shard(core, move |core, shard| async move {
         let share_us = SHARD_TIMEOUT.as_micros() as u64 / core.shards.borrow().len() as u64;
         let count = kinds::count(&core, &shard, selection, core.host.mono_us() + share_us).await;
@@ -189,6 +191,7 @@ async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused
         "matched": counts.iter().map(|count| count.matched).sum::<u64>(),
         "skipped": counts.iter().map(|count| count.skipped).sum::<u64>(),
         "complete": counts.iter().all(|count| count.is_complete),
+        "upgrades_store": upgrades_store,
     })))
 }
 

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
 
+use super::commands::expect;
 use super::harness::*;
 
 /// Starts a job and returns its path.
@@ -66,6 +67,13 @@ fn filters_select_the_dead_letters_that_are_counted_and_resent() {
             "{value}: {error}"
         );
     }
+    expect(
+        &node,
+        &format!("replay start --id {} --dry-run", ids[0]),
+        0,
+        &["format 2"],
+    );
+    assert_eq!(dry_run("source", &json!("app"))["upgrades_store"], false);
     assert_eq!(node.get("/v1/replays").1["items"], json!([]));
 
     let job = finish(
@@ -80,4 +88,5 @@ fn filters_select_the_dead_letters_that_are_counted_and_resent() {
         node.get(&format!("/v1/hooks/{}", ids[1])).0 == 404
     });
     assert_eq!(dead(), Some(2));
+    assert_eq!(dry_run("id", &json!(ids[0]))["upgrades_store"], false);
 }

@@ -6,6 +6,7 @@ pub(super) mod hook;
 mod hook_view;
 pub(super) mod quarantine;
 pub(super) mod replay;
+mod replay_checks;
 pub(super) mod sink;
 pub(super) mod status;
 

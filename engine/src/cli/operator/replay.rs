@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::filters::{DeadFilter, counted};
+use super::replay_checks::{check_match, needs_match, warn_if_skipped, warn_if_upgrade};
 use super::{Context, Failure, Format};
 use crate::cli::admin_client::{CallError, for_people};
 use crate::cli::args::{hook_id, name};
@@ -35,6 +36,9 @@ const PIPED_MEMBERS: [&str; 13] = [
 #[derive(Debug, Subcommand)]
 pub enum ReplayCommand {
     /// Start resending all dead letters, or those that match the filters
+    ///
+    /// With --id, --since, --until, --status or --archive, the replay permanently upgrades the store to
+    /// format 2, which release 0.1.0 cannot open.
     Start {
         #[command(flatten)]
         filter: Box<DeadFilter>,
@@ -144,7 +148,9 @@ pub(super) fn start(
     request["ids"] = json!(args.ids);
     request["per_second"] = json!(args.rate);
     if args.dry_run {
-        let count = count(context, request)?;
+        let count = count(context, &request)?;
+        warn_if_skipped(&count);
+        warn_if_upgrade(&count);
         let bound = if count["complete"] == false {
             "at least "
         } else {
@@ -163,23 +169,33 @@ pub(super) fn start(
             ),
         );
     }
-    let count = args
-        .wait
-        .then(|| count(context, request.clone()))
-        .transpose()?;
+    let mut total = None;
+    if args.wait || needs_match(&request) {
+        let count = count(context, &request)?;
+        if needs_match(&request) {
+            check_match(&request, &count)?;
+        }
+        warn_if_upgrade(&count);
+        total = (count["complete"] == true)
+            .then(|| number(&count["matched"]) + number(&count["skipped"]));
+    }
     let view = context.call("POST", ROUTE, &request)?;
-    let Some(count) = count else {
-        return print(context, &view, args.format);
-    };
-    let total =
-        (count["complete"] == true).then(|| number(&count["matched"]) + number(&count["skipped"]));
-    follow(context, view, total, args.format)
+    match args.wait {
+        true => follow(context, view, total, args.format),
+        false => print(context, &view, args.format),
+    }
 }
 
-fn count(context: &Context<'_>, mut request: Value) -> Result<Value, CallError> {
-    let _progress = Progress::new("counting");
+/// Makes a dry run. If nothing matches, warns of mistyped names.
+fn count(context: &Context<'_>, request: &Value) -> Result<Value, CallError> {
+    let (mut progress, mut request) = (Progress::new("counting"), request.clone());
     request["dry_run"] = json!(true);
-    context.call("POST", ROUTE, &request)
+    let count = context.call("POST", ROUTE, &request)?;
+    progress.end();
+    if count["matched"] == 0 {
+        context.warn_if_unknown(&request);
+    }
+    Ok(count)
 }
 
 /// Shows the progress of a job until it stops or reports an error.
@@ -205,6 +221,9 @@ fn follow(
     progress.end();
     print(context, &job, format)?;
     match job["state"].as_str() {
+        Some("done") if job["moved"] == 0 => Err(Failure::Failed(
+            "the replay finished without queuing a hook",
+        )),
         Some("done") => Ok(()),
         Some("running") => Err(Failure::Failed(
             "the replay reported an error; the node keeps retrying it",
@@ -219,6 +238,7 @@ fn print(context: &mut Context<'_>, job: &Value, format: Format) -> Result<(), F
     if !job["error"].is_null() {
         eprintln!("warning: {}", text(&job["error"]));
     }
+    warn_if_skipped(job);
     if format.is_key_value() {
         return Ok(write!(context.out, "{}", for_people(&piped(job)))?);
     }

@@ -110,7 +110,7 @@ pub(crate) fn create(
         batch.delete(table::REPLAY_CURSORS, key(old.id));
         batch.delete(table::REPLAY_CURSORS, error_key(old.id));
     }
-    if *selection == Selection::from(selection.wanted()) {
+    if selection.is_by_name() {
         part.filter = Filter::of(&selection.wanted(), state.names());
     } else {
         part.filter = Filter::Nothing;

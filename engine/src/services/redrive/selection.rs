@@ -178,6 +178,11 @@ impl Selection {
         }
     }
 
+    /// Whether this selects dead letters only by name. Any other job needs store format 2.
+    pub(crate) fn is_by_name(&self) -> bool {
+        *self == Selection::from(self.wanted())
+    }
+
     /// Whether the filters by id and time match.
     pub(crate) fn has_hook(&self, id: HookId, time_ms: u64) -> bool {
         (self.ids.is_empty() || self.ids.contains(&id))

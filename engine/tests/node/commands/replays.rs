@@ -51,6 +51,27 @@ fn a_hook_is_followed_through_quarantine_dead_letter_replay_and_archive() {
         0,
         &["0 hooks and skip 1"],
     );
+    expect(
+        &node,
+        "quarantine release",
+        1,
+        &["verification still fails"],
+    );
+    expect(
+        &node,
+        "quarantine release --source pya",
+        1,
+        &["did you mean pay?"],
+    );
+    expect(
+        &node,
+        &format!("replay start --id {junk} --wait"),
+        1,
+        &["not a dead letter", "--archive"],
+    );
+    expect(&node, "replay list --table", 0, &["No replays"]);
+    expect(&node, "replay start", 0, &[]);
+    expect(&node, "replay start --wait", 1, &["without queuing"]);
     node.signal("-HUP");
     node.until("the new secret", || {
         json_of(&node, "quarantine release --dry-run")["matched"] == 1

@@ -1,0 +1,65 @@
+//! Explains why a replay or release would send fewer hooks than the operator expects.
+
+use serde_json::Value;
+
+use super::Failure;
+use crate::cli::output::{items, number};
+
+/// Whether a job is refused if its dry run finds nothing to send. Scripts rely on a replay by name
+/// always starting, and a dry run of the archive misses hooks that are still being archived.
+pub(super) fn needs_match(request: &Value) -> bool {
+    let has_filter = ["ids", "since", "until", "status"]
+        .iter()
+        .any(|key| !request[key].is_null());
+    request["kind"] == "quarantine" || (request["kind"] == "dlq" && has_filter)
+}
+
+/// Fails if the dry run `count` found nothing to send, and warns if it missed some of the ids.
+pub(super) fn check_match(request: &Value, count: &Value) -> Result<(), Failure> {
+    if count["complete"] != true {
+        return Ok(());
+    }
+    let [matched, skipped] = ["matched", "skipped"].map(|key| number(&count[key]));
+    let ids = items(&request["ids"]).len() as u64;
+    if matched > 0 {
+        if matched + skipped < ids {
+            eprintln!("warning: some of the ids match nothing; check them with `ankusa hook show`");
+        }
+        return Ok(());
+    }
+    warn_if_skipped(count);
+    Err(Failure::Failed(if skipped > 0 {
+        "no job was started: every selected hook would be skipped"
+    } else if request["kind"] == "quarantine" {
+        "no job was started: no quarantined hook matches"
+    } else if ids > 0 {
+        "no job was started: the hook is not a dead letter, or another filter excludes it. To resend a delivered hook, add --archive"
+    } else {
+        "no job was started: no dead letter matches. To resend delivered hooks, add --archive"
+    }))
+}
+
+/// Gives the causes for which a job or a dry run skips hooks.
+pub(super) fn warn_if_skipped(job: &Value) {
+    let cause = match job["kind"].as_str() {
+        Some("quarantine") => {
+            "verification still fails, or the source no longer exists. If the hooks are genuine, correct the secret and reload the node"
+        }
+        Some("archive") => {
+            "the source or sink is not configured, or the hook cannot be queued again"
+        }
+        _ => "the source or sink is not configured. Add it under its old name and reload the node",
+    };
+    if let skipped @ 1.. = number(&job["skipped"]) {
+        eprintln!("warning: {skipped} skipped: {cause}");
+    }
+}
+
+pub(super) fn warn_if_upgrade(count: &Value) {
+    if count["upgrades_store"] == true {
+        eprintln!(
+            "warning: running this job permanently upgrades the store to format 2, which release \
+             0.1.0 cannot open. A replay by --tenant, --source and --sink alone does not"
+        );
+    }
+}

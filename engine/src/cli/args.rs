@@ -154,7 +154,7 @@ pub(super) enum OperatorCommand {
     /// Show the health, backlog and latency of the running node; exits with code 1 if unhealthy
     #[command(display_order = 0)]
     Status(Format),
-    /// List or purge dead letters
+    /// List or purge dead letters; `replay start` resends them
     #[command(subcommand, display_order = 2)]
     Dlq(DlqCommand),
     /// Pause, resume or retry a sink
@@ -324,6 +324,18 @@ pub(super) fn name(text: &str) -> Result<String, String> {
     } else {
         Err("expected a name of 1 to 64 letters, digits, - and _".to_string())
     }
+}
+
+/// The value of `--source`. Lists print it together with its tenant or sink.
+pub(super) fn source_name(text: &str) -> Result<String, String> {
+    let flags = match text.split('/').collect::<Vec<_>>()[..] {
+        [first, second] => {
+            format!("--tenant {first} --source {second}, or --source {first} --sink {second}")
+        }
+        [tenant, source, sink] => format!("--tenant {tenant} --source {source} --sink {sink}"),
+        _ => return name(text),
+    };
+    Err(format!("give each name separately: {flags}"))
 }
 
 /// The id of a hook.

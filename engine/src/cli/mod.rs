@@ -24,6 +24,7 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use clap::error::ContextKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 
 use self::args::OperatorCommand;
@@ -53,6 +54,12 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
         Ok(done) => done.and_then(|exit| out.flush().map(|()| exit)),
         Err(error) => {
             let _ = error.print();
+            if error
+                .get(ContextKind::InvalidSubcommand)
+                .is_some_and(|word| word.to_string() == "replay")
+            {
+                eprintln!("To resend dead letters, use `ankusa replay start`.");
+            }
             // Help and version are asked for; everything else is a mistake.
             return if error.use_stderr() {
                 Exit::Usage

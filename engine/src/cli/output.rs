@@ -100,6 +100,14 @@ pub(super) fn path(item: &Value) -> String {
         .join("/")
 }
 
+/// A suffix for an error message that suggests the most similar of the `known` names.
+pub(super) fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
+    let (distance, similar) = known
+        .map(|own| (strsim::levenshtein(own, name), own))
+        .min()?;
+    (distance <= 2).then(|| format!("; did you mean {similar}?"))
+}
+
 /// The status or cause of the last attempt, in the form that `--status` accepts.
 pub(super) fn last_result(item: &Value) -> String {
     text(either(&item["last_status"], &item["last_failure"]))

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Failure;
-use crate::cli::args::{hook_id, name};
+use crate::cli::args::{hook_id, name, source_name};
 use crate::config::parse_duration_ms;
 use crate::delivery::dispatch::dead_code::StatusFilter;
 
@@ -17,7 +17,7 @@ pub struct Names {
     #[arg(long, value_parser = name)]
     tenant: Option<String>,
     /// Filter by source
-    #[arg(long, value_parser = name)]
+    #[arg(long, value_parser = source_name)]
     source: Option<String>,
 }
 

@@ -17,7 +17,7 @@ use clap::Args;
 use serde_json::Value;
 
 use super::admin_client::{CallError, call};
-use super::output::{items, safe_json};
+use super::output::{items, safe_json, suggestion};
 use crate::config::Config;
 use crate::platform::exit::Exit;
 
@@ -187,13 +187,7 @@ impl Context<'_> {
                 && !sinks.iter().any(|sink| sink[key] == name)
             {
                 let known = sinks.iter().filter_map(|sink| sink[key].as_str());
-                let similar = known
-                    .map(|own| (strsim::levenshtein(own, name), own))
-                    .min()
-                    .filter(|(distance, _)| *distance <= 2);
-                let hint = similar
-                    .map(|(_, own)| format!("; did you mean {own}?"))
-                    .unwrap_or_default();
+                let hint = suggestion(name, known).unwrap_or_default();
                 eprintln!("warning: --{key} {name} matches no configured sink{hint}");
             }
         }

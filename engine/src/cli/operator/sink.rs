@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::{Context, Failure, Format};
-use crate::cli::args::name;
+use crate::cli::args::{name, source_name};
 use crate::cli::output::{items, path, text};
 
 #[derive(Debug, Subcommand)]
@@ -20,12 +20,12 @@ pub enum SinkCommand {
 #[derive(Debug, Args)]
 pub struct SinkArgs {
     /// The source that the sink belongs to
-    #[arg(long, value_parser = name)]
+    #[arg(long, value_parser = source_name)]
     source: String,
     /// The sink [default: the source's only sink]
     #[arg(long, value_parser = name)]
     sink: Option<String>,
-    /// The tenant [default: the source's tenant in the configuration file]
+    /// The tenant of a managed source [default: the tenant in the configuration file, or `default`]
     #[arg(long, value_parser = name)]
     tenant: Option<String>,
     #[command(flatten)]

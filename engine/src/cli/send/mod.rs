@@ -7,13 +7,14 @@ mod transport;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
+use std::path::Path;
 
 use clap::Args;
 use serde_json::{Value, json};
 
 use self::draft::{Draft, FORM_TYPE, key_fields};
 use super::admin_client::local_address;
-use super::output::{fields, safe_json, text};
+use super::output::{fields, safe_json, suggestion, text};
 use crate::config::{Config, Routing, SourceConfig};
 use crate::dedupe::KeyPlan;
 use crate::platform::exit::Exit;
@@ -31,7 +32,8 @@ pub struct SendArgs {
     /// The body: text, @FILE, or @- for standard input [default: a small test event]
     #[arg(long, short)]
     data: Option<String>,
-    /// The event id to put in the source's dedupe field [default: the one in --data, or a new one]
+    /// The event id to put in the source's dedupe field. Without it, a new id is used, except that
+    /// none is added to the body from --data
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key: Option<String>,
     /// An extra header; may be repeated
@@ -44,8 +46,8 @@ pub struct SendArgs {
 
 #[derive(Debug, thiserror::Error)]
 enum SendError {
-    #[error("the configuration file has no source {0}; pass the node's file with --config")]
-    NoSource(String),
+    #[error("the configuration file has no source {name}{}", hint.as_deref().unwrap_or("; pass the node's file with --config"))]
+    NoSource { name: String, hint: Option<String> },
     #[error(
         "this source has no shared secret to sign with. If it uses public keys, only the provider can send a test event"
     )]
@@ -81,6 +83,11 @@ impl SendArgs {
 }
 
 pub(super) fn run(config: &Config, args: &SendArgs, out: &mut impl Write) -> io::Result<Exit> {
+    if let Some(data) = args.data.as_ref().filter(|data| Path::new(data).is_file()) {
+        eprintln!(
+            "warning: the body is the text \"{data}\"; to send that file, use --data @{data}"
+        );
+    }
     let sent = match send(config, args) {
         Ok(sent) => sent,
         Err(error) => {
@@ -105,10 +112,19 @@ pub(super) fn run(config: &Config, args: &SendArgs, out: &mut impl Write) -> io:
     if sent["accepted"] == true {
         return Ok(Exit::Ok);
     }
-    eprintln!(
-        "ankusa: the hook was not accepted. If the configuration file has changed, reload the node"
-    );
+    let next_step = config.in_commands(next_step(sent["status"].as_u64()));
+    eprintln!("ankusa: the hook was not accepted. {next_step}");
     Ok(Exit::Failure)
+}
+
+fn next_step(status: Option<u64>) -> &'static str {
+    match status {
+        Some(500..) => "Run `ankusa status` to find the cause",
+        Some(429) => "A rate limit or the tenant's backlog quota is reached",
+        Some(413) => "The body exceeds max_body_bytes",
+        Some(409) => "A hook with the same key is being committed; try again",
+        _ => "If the configuration file has changed, reload the node",
+    }
 }
 
 fn send(config: &Config, args: &SendArgs) -> Result<Value, SendError> {
@@ -116,7 +132,13 @@ fn send(config: &Config, args: &SendArgs) -> Result<Value, SendError> {
         .sources
         .iter()
         .find(|source| source.name == args.source);
-    let source = source.ok_or_else(|| SendError::NoSource(args.source.clone()))?;
+    let source = source.ok_or_else(|| SendError::NoSource {
+        name: args.source.clone(),
+        hint: suggestion(
+            &args.source,
+            config.sources.iter().map(|source| source.name.as_str()),
+        ),
+    })?;
     let (to, prefix) = (
         local_address(config.http.ip, config.http.port),
         config.http.prefix.trim_end_matches('/'),

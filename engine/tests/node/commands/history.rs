@@ -105,6 +105,14 @@ fn each_outcome_is_reported_and_a_purged_hook_is_never_called_delivered() {
         1,
         &["until: must not be earlier than since"],
     );
+    expect(&node, "dlq replay", 64, &["ankusa replay start"]);
+    expect(&node, "sink pause --source p", 1, &["--tenant"]);
+    expect(
+        &node,
+        "sink pause --source acme/p",
+        64,
+        &["--tenant acme --source p"],
+    );
     expect(&node, "dlq purge --yes", 64, &["--all"]);
     expect(&node, "dlq purge --all", 64, &["--yes"]);
     expect(&node, "dlq purge --until 1d --yes", 0, &["Purged 0"]);

@@ -70,7 +70,21 @@ fn every_shared_secret_scheme_accepts_a_test_hook() {
         1,
         &["control character"],
     );
+    expect(&node, "send --source strpe", 1, &["did you mean stripe?"]);
+    expect(
+        &node,
+        "send --source github -d ankusa.yml",
+        0,
+        &["--data @ankusa.yml"],
+    );
     expect(&node, "send --source paypal", 1, &["public keys"]);
     node.config(&line("stripe", "provider: stripe, secret: another-secret"));
     expect(&node, "send --source stripe", 1, &["401", "no_match"]);
+}
+
+#[test]
+fn a_hook_that_gets_503_points_to_status() {
+    let sink = Sink::start(500);
+    let node = Node::start_as(sink.address, &[], "wal: { type: none }\n", "");
+    expect(&node, "send --source app", 1, &["503", "ankusa status"]);
 }

@@ -46,7 +46,7 @@ pub(super) fn warn_if_skipped(job: &Value) {
             "verification still fails, or the source no longer exists. If the hooks are genuine, correct the secret and reload the node"
         }
         Some("archive") => {
-            "the source or sink is not configured, or the hook cannot be queued again"
+            "the source or sink is not configured, or the hook exceeds wal.segment_bytes"
         }
         _ => "the source or sink is not configured. Add it under its old name and reload the node",
     };

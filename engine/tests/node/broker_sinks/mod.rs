@@ -179,11 +179,14 @@ fn a_managed_sink_never_connects_to_a_broker_that_is_no_longer_listed() {
     let unlisted = std::fs::read_to_string(node.file()).unwrap();
     let listed = unlisted.replace("egress: {", &format!("egress: {{ brokers: ['{address}'],"));
     let apply = |config: &str| {
-        let reloads = || node.log().matches("changed: egress.brokers").count();
-        let before = reloads();
+        let reloads = || node.log().matches("configuration reloaded").count();
         std::fs::write(node.file(), config).unwrap();
-        node.signal("-HUP");
-        node.until("the reload", || reloads() > before);
+        // A core can apply a reload after it is logged, but not after it has prepared the next one.
+        for _ in 0..2 {
+            let before = reloads();
+            node.signal("-HUP");
+            node.until("the reload", || reloads() > before);
+        }
     };
     apply(&listed);
     // Resuming a sink that is configured as paused outlasts a reload.

@@ -1,8 +1,8 @@
 //! Publishes single messages to any Kafka topic or JetStream subject, for the broker sinks.
 //!
 //! A producer uses the connection settings of the intake log adapters, but never their clients. It
-//! retries temporary failures until the `publish_timeout` of its settings. All its work runs on one
-//! thread that the caller provides. The caller also limits the number of open messages.
+//! retries temporary failures until the `publish_timeout` of its settings. Work that can block runs on
+//! one thread that the caller provides. The caller also limits the number of open messages.
 
 use std::io;
 use std::sync::Arc;
@@ -106,11 +106,23 @@ impl Producer {
         Ok((producer, Box::new(driver)))
     }
 
-    /// Publishes a message and waits for the broker's confirmation. Works on any executor.
+    /// Publishes a message and waits for the broker's confirmation. Works on any executor, whose
+    /// timer for the `publish_timeout` is `timeout`.
     ///
     /// # Cancel safety
     /// After a drop, the publish continues until its timeout.
-    pub async fn send(&self, message: Message) -> Result<(), SendError> {
+    #[cfg_attr(not(feature = "kafka"), expect(unused_variables))]
+    pub async fn send(
+        &self,
+        message: Message,
+        timeout: impl Future<Output = ()>,
+    ) -> Result<(), SendError> {
+        #[cfg(feature = "kafka")]
+        if let Client::Kafka(client) = &*self.client
+            && let Some(result) = client.try_send(&message, timeout).await
+        {
+            return result;
+        }
         let client = Arc::clone(&self.client);
         let task = self.runtime.spawn(async move {
             match &*client {

@@ -1,4 +1,4 @@
-//! The Kafka side of [`crate::producer`]. Runs on the producer's thread.
+//! The Kafka side of [`crate::producer`].
 //!
 //! A broker rejects a whole batch if the batch, or one record in it, is too large or invalid. Such
 //! records are sent again by a second client that does not batch, and only its result is permanent.
@@ -43,6 +43,25 @@ impl Client {
         }
     }
 
+    /// Sends from the calling thread, which saves two wake-ups per message. Returns `None` if the
+    /// message needs [`Client::send`]: no client is open yet, or the broker rejected its batch.
+    pub(crate) async fn try_send(
+        &self,
+        message: &Message,
+        timeout: impl Future<Output = ()>,
+    ) -> Option<Result<(), SendError>> {
+        let batched = self.batched.get()?;
+        tokio::select! {
+            biased;
+            result = produce(batched, message) => match result {
+                Err(SendError::TooLarge(_) | SendError::Invalid(_)) => None,
+                result => Some(result),
+            },
+            () = timeout => Some(Err(explain(batched, Code::MessageTimedOut))),
+        }
+    }
+
+    /// Sends a message, and opens the clients that it needs. Runs on the producer's thread.
     pub(crate) async fn send(&self, message: &Message) -> Result<(), SendError> {
         let batched = self
             .batched

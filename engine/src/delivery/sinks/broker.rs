@@ -4,6 +4,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ankusa_intake::producer::{Message, SendError};
 use ankusa_wal::Host;
@@ -92,14 +93,16 @@ impl BrokerSink {
             }
         };
         let destination = Arc::clone(&self.destination);
-        producer
-            .send(Message {
-                destination,
-                key,
-                headers,
-                value: value.into(),
-            })
-            .await
+        let message = Message {
+            destination,
+            key,
+            headers,
+            value: value.into(),
+        };
+        let timeout = self
+            .host
+            .sleep(Duration::from_millis(self.config.timeout_ms));
+        producer.send(message, timeout).await
     }
 
     /// A stream confirms and discards a message whose id it has seen, on any subject. Only retries

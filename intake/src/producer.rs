@@ -4,6 +4,7 @@
 //! retries temporary failures until the `publish_timeout` of its settings. Work that can block runs on
 //! one thread that the caller provides. The caller also limits the number of open messages.
 
+use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
@@ -16,15 +17,29 @@ use crate::jetstream::{self, JetstreamSettings};
 use crate::kafka::{self, KafkaSettings};
 
 /// A message to publish.
-pub struct Message {
+pub struct Message<'a> {
     /// The topic or subject.
     pub destination: Arc<str>,
     /// The Kafka record key. JetStream ignores it.
     pub key: Option<Vec<u8>>,
     /// Header names and values.
-    pub headers: Vec<(&'static str, Vec<u8>)>,
+    pub headers: Vec<(&'static str, Cow<'a, [u8]>)>,
     /// The payload.
     pub value: Bytes,
+}
+
+impl Message<'_> {
+    fn into_owned(self) -> Message<'static> {
+        let headers = self.headers.into_iter();
+        Message {
+            destination: self.destination,
+            key: self.key,
+            headers: headers
+                .map(|(name, value)| (name, value.into_owned().into()))
+                .collect(),
+            value: self.value,
+        }
+    }
 }
 
 /// Why a message was not confirmed. Each variant has a text for the operator.
@@ -114,7 +129,7 @@ impl Producer {
     #[cfg_attr(not(feature = "kafka"), expect(unused_variables))]
     pub async fn send(
         &self,
-        message: Message,
+        message: Message<'_>,
         timeout: impl Future<Output = ()>,
     ) -> Result<(), SendError> {
         #[cfg(feature = "kafka")]
@@ -123,7 +138,7 @@ impl Producer {
         {
             return result;
         }
-        let client = Arc::clone(&self.client);
+        let (client, message) = (Arc::clone(&self.client), message.into_owned());
         let task = self.runtime.spawn(async move {
             match &*client {
                 #[cfg(feature = "kafka")]

@@ -45,7 +45,7 @@ impl Client {
         }
     }
 
-    pub(crate) async fn send(&self, message: &Message) -> Result<(), SendError> {
+    pub(crate) async fn send(&self, message: &Message<'_>) -> Result<(), SendError> {
         let deadline = Instant::now() + self.settings.publish_timeout;
         let connection = timeout_at(deadline, self.connection()).await;
         let connection =

@@ -47,7 +47,7 @@ impl Client {
     /// message needs [`Client::send`]: no client is open yet, or the broker rejected its batch.
     pub(crate) async fn try_send(
         &self,
-        message: &Message,
+        message: &Message<'_>,
         timeout: impl Future<Output = ()>,
     ) -> Option<Result<(), SendError>> {
         let batched = self.batched.get()?;
@@ -62,7 +62,7 @@ impl Client {
     }
 
     /// Sends a message, and opens the clients that it needs. Runs on the producer's thread.
-    pub(crate) async fn send(&self, message: &Message) -> Result<(), SendError> {
+    pub(crate) async fn send(&self, message: &Message<'_>) -> Result<(), SendError> {
         let batched = self
             .batched
             .get_or_try_init(|| async { self.open(10_000) })
@@ -91,7 +91,7 @@ impl Client {
             // each partition to one batch in flight.
             .set("enable.idempotence", "false")
             // A broker handles one request of a connection at a time, so few large ones are fastest.
-            .set("linger.ms", "1")
+            .set("linger.ms", "2")
             .set("max.in.flight.requests.per.connection", "2")
             .set("batch.num.messages", batch_max.to_string())
             // The partitioner of the Java client.
@@ -122,7 +122,7 @@ impl Client {
     }
 }
 
-async fn produce(native: &Native, message: &Message) -> Result<(), SendError> {
+async fn produce(native: &Native, message: &Message<'_>) -> Result<(), SendError> {
     let result = match enqueue(native, message) {
         Ok(report) => report.await.unwrap_or(Err(Code::Fail)),
         Err(code) => Err(code),
@@ -132,13 +132,13 @@ async fn produce(native: &Native, message: &Message) -> Result<(), SendError> {
 
 fn enqueue(
     native: &Native,
-    message: &Message,
+    message: &Message<'_>,
 ) -> Result<oneshot::Receiver<Result<(), Code>>, Code> {
     let mut headers = OwnedHeaders::new_with_capacity(message.headers.len());
     for (key, value) in &message.headers {
         headers = headers.insert(Header {
             key,
-            value: Some(value),
+            value: Some(&value[..]),
         });
     }
     let (sender, report) = oneshot::channel();

@@ -2,6 +2,7 @@
 //!
 //! The message is encoded on the core and published by the thread of a shared client.
 
+use std::borrow::Cow;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +89,7 @@ impl BrokerSink {
                 (!key.is_empty()).then(|| key.as_bytes().to_vec())
             }
             (BrokerConnection::Jetstream(_), _) => {
-                headers.push(("Nats-Msg-Id", self.message_id(delivery).into_bytes()));
+                headers.push(("Nats-Msg-Id", self.message_id(delivery).into_bytes().into()));
                 None
             }
         };
@@ -119,30 +120,24 @@ impl BrokerSink {
     }
 }
 
-fn headers(delivery: &Delivery<'_>) -> Vec<(&'static str, Vec<u8>)> {
+fn headers<'a>(delivery: &Delivery<'a>) -> Vec<(&'static str, Cow<'a, [u8]>)> {
     let hook = &delivery.hook;
-    let mut headers = vec![
-        ("ankusa_id", hook.id.to_string().into_bytes()),
-        ("ankusa_source_id", hook.source.to_vec()),
-        ("ankusa_tenant_id", hook.tenant.to_vec()),
-        (
-            "ankusa_message_version",
-            MESSAGE_VERSION.to_string().into_bytes(),
-        ),
-        (
-            "ankusa_idempotency_key",
-            idempotency_key(hook.tenant, hook.source, hook.dedupe_key, hook.id),
-        ),
-        ("content_type", b"application/json".to_vec()),
-    ];
-    headers.extend(
-        hook.dedupe_key
-            .map(|key| ("ankusa_dedupe_key", key.to_vec())),
-    );
+    let key = idempotency_key(hook.tenant, hook.source, hook.dedupe_key, hook.id);
+    let version = MESSAGE_VERSION.to_string().into_bytes();
+    let mut headers = Vec::with_capacity(9);
+    headers.extend([
+        ("ankusa_id", hook.id.to_string().into_bytes().into()),
+        ("ankusa_source_id", hook.source.into()),
+        ("ankusa_tenant_id", hook.tenant.into()),
+        ("ankusa_message_version", version.into()),
+        ("ankusa_idempotency_key", key.into()),
+        ("content_type", Cow::from(b"application/json")),
+    ]);
+    headers.extend(hook.dedupe_key.map(|key| ("ankusa_dedupe_key", key.into())));
     headers.extend(
         delivery
             .replay_id
-            .map(|id| ("ankusa_replay_id", id.as_bytes().to_vec())),
+            .map(|id| ("ankusa_replay_id", id.as_bytes().into())),
     );
     headers
 }

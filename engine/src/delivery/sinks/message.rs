@@ -61,7 +61,8 @@ impl<'a> MessageWriter<'a> {
         tail_bytes: usize,
     ) -> MessageWriter<'a> {
         let hook = &delivery.hook;
-        let mut head = Vec::with_capacity(1024);
+        let rest_bytes = hook.body.len().div_ceil(3) * 4 + 2 + tail_bytes;
+        let mut head = Vec::with_capacity(1024 + rest_bytes);
         // Writing to a vector does not fail.
         let _ = write!(
             head,
@@ -92,12 +93,10 @@ impl<'a> MessageWriter<'a> {
             ",\"sha256\":\"{}\",\"body_base64\":\"",
             hex::encode(sha256)
         );
-        let body_bytes = hook.body.len().div_ceil(3) * 4;
-        let mut out = Vec::with_capacity(head.len() + body_bytes + 2 + tail_bytes);
-        out.append(&mut head);
+        head.reserve_exact(rest_bytes);
         MessageWriter {
             body: hook.body,
-            out,
+            out: head,
         }
     }
 
@@ -141,22 +140,26 @@ fn write_origin(out: &mut Vec<u8>, origin: &Origin<'_>) {
 fn write_headers(out: &mut Vec<u8>, delivery: &Delivery<'_>, forward: &ForwardRule) {
     let mut wanted: Vec<_> = forward.select(delivery.hook.headers()).collect();
     // Stable: values of one name stay in their order.
-    wanted.sort_by_cached_key(|(name, _)| name.to_ascii_lowercase());
+    wanted.sort_by(|(a, _), (b, _)| {
+        let lower = u8::to_ascii_lowercase;
+        a.iter().map(lower).cmp(b.iter().map(lower))
+    });
     out.push(b'{');
-    let mut group = wanted.as_slice();
-    while let [(name, _), ..] = group {
-        let same = group
-            .iter()
-            .take_while(|(n, _)| n.eq_ignore_ascii_case(name))
-            .count();
-        let values: Vec<&[u8]> = group[..same].iter().map(|(_, value)| *value).collect();
-        if group.len() < wanted.len() {
+    let groups = wanted.chunk_by(|(a, _), (b, _)| a.eq_ignore_ascii_case(b));
+    for (index, group) in groups.enumerate() {
+        if index > 0 {
             out.push(b',');
         }
-        write_text(out, &name.to_ascii_lowercase());
+        let name_start = out.len();
+        write_text(out, group[0].0);
+        out[name_start..].make_ascii_lowercase();
         out.push(b':');
-        write_text(out, &values.join(&b", "[..]));
-        group = &group[same..];
+        if let [(_, value)] = group {
+            write_text(out, value);
+        } else {
+            let values: Vec<&[u8]> = group.iter().map(|(_, value)| *value).collect();
+            write_text(out, &values.join(&b", "[..]));
+        }
     }
     out.push(b'}');
 }
@@ -171,11 +174,14 @@ fn write_optional(out: &mut Vec<u8>, text: Option<&[u8]>) {
 /// A JSON string: the text when it is UTF-8, otherwise each byte as the character of its number.
 fn write_text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
-    let needs_escape = |byte: u8| matches!(byte, b'"' | b'\\' | ..=0x1F);
-    match std::str::from_utf8(text) {
-        Ok(plain) if !plain.bytes().any(needs_escape) => out.extend_from_slice(text),
-        Ok(text) => text.chars().for_each(|c| write_char(out, c)),
-        Err(_) => text.iter().for_each(|b| write_char(out, char::from(*b))),
+    let is_special = |byte: u8| matches!(byte, b'"' | b'\\' | ..=0x1F | 0x80..);
+    // Unlike `any`, a fold is vectorized.
+    if !text.iter().fold(false, |any, &byte| any | is_special(byte)) {
+        out.extend_from_slice(text);
+    } else if let Ok(text) = std::str::from_utf8(text) {
+        text.chars().for_each(|c| write_char(out, c));
+    } else {
+        text.iter().for_each(|b| write_char(out, char::from(*b)));
     }
     out.push(b'"');
 }

@@ -108,11 +108,12 @@ async fn live(
     fleet: Option<Fleet>,
 ) -> Result<Option<String>, String> {
     let (core, stop) = open(&start).await?;
-    if let Some(fleet) = fleet {
-        let metrics = Rc::clone(&core.observer.metrics);
-        core.desk
-            .join_fleet(FleetClient::start(fleet, &*core.host, metrics));
-    }
+    let fleet = fleet.map(|fleet| {
+        let host = Rc::clone(&core.host) as Rc<dyn Host>;
+        let client = FleetClient::start(fleet, host, Rc::clone(&core.observer.metrics));
+        core.desk.join_fleet(Rc::clone(&client));
+        client
+    });
     let admin = match core.index {
         0 => Some(Admin::start(&core)?),
         _ => None,
@@ -135,7 +136,11 @@ async fn live(
     core.ready.draining.wait().or(stop.wait()).await;
     server.disable_keep_alive();
     stop.wait().await;
-    Ok(shut_down(&core, Some(server)).await)
+    let faults = shut_down(&core, Some(server)).await;
+    if let Some(fleet) = fleet {
+        fleet.flush();
+    }
+    Ok(faults)
 }
 
 /// Opens the core: what it owns, its shards, the claims of all cores' shards.

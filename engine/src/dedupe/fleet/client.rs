@@ -1,11 +1,13 @@
 //! One core's side of fleet dedupe: batches requests for the Redis thread and hands out its answers.
 //!
-//! A batch is whatever the ready tasks queue before the sending task gets its turn. No timer delays
-//! it, and each batch costs one cross-thread wake-up in each direction. Runs on a shard core.
+//! A batch of claims is whatever the ready tasks queue before the sending task gets its turn. No timer
+//! delays it. No request waits for a promotion or release, so under load those are sent at intervals.
+//! Runs on a shard core.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ankusa_wal::{HookId, Host, TaskClass};
 use futures_channel::oneshot;
@@ -22,43 +24,53 @@ use crate::platform::metrics::families::FleetClaimResult as Counted;
 /// Unanswered claims per core. Further claims are treated as if Redis were down.
 const WAITING_MAX: usize = 16_384;
 
+/// Minimum time between two batches of promotions and releases.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(5);
+
 /// The fleet claims of one core.
 pub(crate) struct FleetClient {
-    outbox: RefCell<Vec<Request>>,
-    has_requests: Notify,
+    claims: Outbox,
+    settlements: Outbox,
+    submit: Box<dyn Fn(Vec<Request>)>,
     waiting: RefCell<HashMap<HookId, oneshot::Sender<FleetAnswer>, foldhash::fast::RandomState>>,
     metrics: Rc<CoreMetrics>,
 }
 
 impl FleetClient {
     /// Starts the core's sending and receiving tasks.
-    pub(crate) fn start(fleet: Fleet, host: &dyn Host, metrics: Rc<CoreMetrics>) -> Rc<Self> {
+    pub(crate) fn start(fleet: Fleet, host: Rc<dyn Host>, metrics: Rc<CoreMetrics>) -> Rc<Self> {
         Self::start_with(move |batch| fleet.submit(batch), host, metrics)
     }
 
     pub(super) fn start_with(
         submit: impl Fn(Batch) + 'static,
-        host: &dyn Host,
+        host: Rc<dyn Host>,
         metrics: Rc<CoreMetrics>,
     ) -> Rc<Self> {
+        let (reply_to, mut replies) = mpsc::unbounded_channel::<Vec<(HookId, FleetAnswer)>>();
         let client = Rc::new(FleetClient {
-            outbox: RefCell::default(),
-            has_requests: Notify::new(),
+            claims: Outbox::default(),
+            settlements: Outbox::default(),
+            submit: Box::new(move |requests| {
+                let reply_to = reply_to.clone();
+                submit(Batch { requests, reply_to });
+            }),
             waiting: RefCell::default(),
             metrics,
         });
-        let (reply_to, mut replies) = mpsc::unbounded_channel::<Vec<(HookId, FleetAnswer)>>();
-        let (sender, receiver) = (Rc::clone(&client), Rc::clone(&client));
-        let send = async move {
+        let [claimer, settler, receiver] = [(); 3].map(|()| Rc::clone(&client));
+        let claim = async move {
             loop {
-                sender.has_requests.notified().await;
-                // Nothing waits for a promotion, so the ready tasks write their responses first.
-                let is_claim = |request: &Request| matches!(request, Request::Claim(..));
-                if !sender.outbox.borrow().iter().any(is_claim) {
-                    futures_lite::future::yield_now().await;
-                }
-                let (requests, reply_to) = (sender.outbox.take(), reply_to.clone());
-                submit(Batch { requests, reply_to });
+                claimer.claims.has_requests.notified().await;
+                (claimer.submit)(claimer.claims.requests.take());
+            }
+        };
+        let timer = Rc::clone(&host);
+        let settle = async move {
+            loop {
+                settler.settlements.has_requests.notified().await;
+                settler.flush();
+                timer.sleep(SETTLE_INTERVAL).await;
             }
         };
         let receive = async move {
@@ -72,7 +84,8 @@ impl FleetClient {
                 }
             }
         };
-        host.spawn(TaskClass::Ingest, Box::pin(send));
+        host.spawn(TaskClass::Ingest, Box::pin(claim));
+        host.spawn(TaskClass::Ingest, Box::pin(settle));
         host.spawn(TaskClass::Ingest, Box::pin(receive));
         client
     }
@@ -86,7 +99,7 @@ impl FleetClient {
         let answer = if has_capacity {
             let (waiter, answer) = oneshot::channel();
             self.waiting.borrow_mut().insert(id, waiter);
-            self.queue(Request::Claim(id, Digest::of(&key)));
+            self.claims.push(Request::Claim(id, Digest::of(&key)));
             answer.await.unwrap_or(FleetAnswer::Unavailable)
         } else {
             FleetAnswer::Unavailable
@@ -106,24 +119,40 @@ impl FleetClient {
 
     /// Makes other nodes answer the key with `id` for `ttl_s` seconds.
     pub(crate) fn promote(&self, id: HookId, ttl_s: u32) {
-        self.queue(Request::Promote(id, ttl_s));
+        self.settlements.push(Request::Promote(id, ttl_s));
     }
 
     /// Frees the key permanently.
     pub(crate) fn release(&self, id: HookId) {
-        self.queue(Request::Release(id));
+        self.settlements.push(Request::Release(id));
     }
 
     /// Frees the key of a stuck hook. A later promotion takes it back if it is still free.
     pub(crate) fn suspend(&self, id: HookId) {
-        self.queue(Request::Suspend(id));
+        self.settlements.push(Request::Suspend(id));
     }
 
-    fn queue(&self, request: Request) {
-        let mut outbox = self.outbox.borrow_mut();
-        if outbox.is_empty() {
+    /// Sends all queued requests now. Claims go first, because a release must follow its claim.
+    pub(crate) fn flush(&self) {
+        let mut requests = self.claims.requests.take();
+        requests.append(&mut self.settlements.requests.borrow_mut());
+        (self.submit)(requests);
+    }
+}
+
+/// Requests that wait for their sending task.
+#[derive(Default)]
+struct Outbox {
+    requests: RefCell<Vec<Request>>,
+    has_requests: Notify,
+}
+
+impl Outbox {
+    fn push(&self, request: Request) {
+        let mut requests = self.requests.borrow_mut();
+        if requests.is_empty() {
             self.has_requests.notify_one();
         }
-        outbox.push(request);
+        requests.push(request);
     }
 }

@@ -97,8 +97,8 @@ impl Protocol {
         self.started.elapsed().as_millis() as u64
     }
 
-    /// Runs `ops` in one round trip and returns the script's reply to each. After an error, any of
-    /// them may or may not have been applied.
+    /// Runs `ops` and returns the script's reply to each. After an error, any of them may or may not
+    /// have been applied.
     pub(super) async fn run(
         &self,
         connection: &Connection,
@@ -116,6 +116,12 @@ impl Protocol {
     }
 
     async fn call(&self, connection: &Connection, ops: &[Op]) -> RedisResult<Vec<Vec<u8>>> {
+        if let [op] = ops
+            && op.action == Action::Claim
+            && self.claim_if_free(connection, op).await?
+        {
+            return Ok(vec![Vec::new()]);
+        }
         match connection
             .query(&self.command("EVALSHA", self.script.get_hash(), ops))
             .await
@@ -127,18 +133,35 @@ impl Protocol {
         }
     }
 
+    /// Claims a free key with a plain `SET`, which is cheaper than the script. False if the script
+    /// must decide: the key exists, or the server is out of memory and can only report duplicates.
+    async fn claim_if_free(&self, connection: &Connection, op: &Op) -> RedisResult<bool> {
+        let mut set = redis::cmd("SET");
+        set.arg(self.key(op))
+            .arg(format!("{}{}", self.pending_prefix, op.id));
+        set.arg("NX").arg("PX").arg(self.pending_ttl_ms);
+        match connection.query(&set).await {
+            Err(error) if error.code() == Some("OOM") => Ok(false),
+            result => result,
+        }
+    }
+
+    fn key(&self, op: &Op) -> String {
+        match op.action {
+            Action::Mark => format!("{}:marker:{}", self.namespace, op.digest.0[0]),
+            _ => format!(
+                "{}:dedupe:{:032x}",
+                self.namespace,
+                u128::from_be_bytes(op.digest.0)
+            ),
+        }
+    }
+
     fn command(&self, name: &str, script: &str, ops: &[Op]) -> Cmd {
         let mut command = redis::cmd(name);
         command.arg(script).arg(ops.len());
         for op in ops {
-            command.arg(match op.action {
-                Action::Mark => format!("{}:marker:{}", self.namespace, op.digest.0[0]),
-                _ => format!(
-                    "{}:dedupe:{:032x}",
-                    self.namespace,
-                    u128::from_be_bytes(op.digest.0)
-                ),
-            });
+            command.arg(self.key(op));
         }
         command.arg(&self.pending_prefix);
         let (now_ms, mut id) = (self.now_ms(), [0; 36]);

@@ -36,7 +36,7 @@ impl Member {
     }
 
     /// A client for a simulated core. It blocks during each round trip, so no simulated time passes.
-    pub(crate) fn client(self, host: &dyn Host, metrics: Rc<CoreMetrics>) -> Rc<FleetClient> {
+    pub(crate) fn client(self, host: Rc<dyn Host>, metrics: Rc<CoreMetrics>) -> Rc<FleetClient> {
         let submit = move |batch| {
             self.fleet.submit(batch);
             assert!(self.fleet.flush(TIMEOUT));

@@ -24,7 +24,7 @@ impl Rig {
         let settings = format!("namespace: n{}, pending_ttl_ms: 600000", unique_id());
         let start = || Member::start(url, &settings).unwrap();
         self.desk
-            .join_fleet(start().client(&*self.host, Rc::clone(&self.metrics)));
+            .join_fleet(start().client(Rc::clone(&self.host) as _, Rc::clone(&self.metrics)));
         start()
     }
 
@@ -33,7 +33,8 @@ impl Rig {
         let Some(peer) = self.peer.get() else {
             return;
         };
-        self.run_ms(0);
+        // Promotions and releases are batched.
+        self.run_ms(6);
         match (answered.id, peer.peek(key)) {
             // Keys from before a crash are in the previous rig's namespace.
             (Some(_), Granted) => assert!(answered.duplicate),

@@ -203,7 +203,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         files: FileWriters::default(),
     };
     let beats = Beats::new(cores);
-    let backups = match Backups::start(&config, &home, &mesh, &registry) {
+    let backups = match cpus::within(&spared, || Backups::start(&config, &home, &mesh, &registry)) {
         Ok(backups) => backups,
         Err(why) => return fail(&why),
     };

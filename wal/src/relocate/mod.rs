@@ -81,6 +81,7 @@ pub struct Pace {
     bytes_per_s: u64,
     /// The time up to which the work done so far fills the rate.
     paid_until_us: u64,
+    burst_us: u64,
 }
 
 /// How far work may run ahead of its rate.
@@ -92,7 +93,13 @@ impl Pace {
         Pace {
             bytes_per_s: bytes_per_s.max(1),
             paid_until_us: 0,
+            burst_us: BURST_US,
         }
+    }
+
+    /// Sets how far work may run ahead of its rate.
+    pub fn with_burst(self, burst_us: u64) -> Pace {
+        Pace { burst_us, ..self }
     }
 
     /// Counts `bytes` of work; the answer is how long to wait before the next, in microseconds.
@@ -102,7 +109,7 @@ impl Pace {
         self.paid_until_us = self.paid_until_us.max(now_us).saturating_add(cost_us);
         self.paid_until_us
             .saturating_sub(now_us)
-            .saturating_sub(BURST_US)
+            .saturating_sub(self.burst_us)
     }
 }
 

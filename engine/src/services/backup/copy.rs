@@ -24,6 +24,9 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
 /// do not count. The next run reuses the objects that were completed.
 pub(super) const PIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
+/// How far a copy may run ahead of its rate. Commits wait behind the reads of a burst.
+const BURST_US: u64 = 2_000;
+
 /// Limits the copy rate until the node shuts down, and enforces [`PIN_TIMEOUT`].
 pub(super) struct Throttle<'a> {
     pace: Pace,
@@ -114,7 +117,7 @@ impl ShardFiles for PinnedFiles<'_> {
 impl Throttle<'_> {
     pub(super) fn new(bytes_per_s: u64, shared: &Shared) -> Throttle<'_> {
         Throttle {
-            pace: Pace::new(bytes_per_s),
+            pace: Pace::new(bytes_per_s).with_burst(BURST_US),
             began: Instant::now(),
             pin_deadline: Instant::now() + PIN_TIMEOUT,
             shared,

@@ -23,6 +23,9 @@ use crate::shard::home::HomeKeeper;
 
 /// The nice value of backup threads. The cores have 0.
 const NICE: i32 = 10;
+/// The time slice of backup threads. From Linux 6.12, a thread with the shorter default slice
+/// preempts them as soon as it wakes.
+const SLICE_NS: u64 = 10_000_000;
 /// The longest wait after a failed backup.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -68,7 +71,7 @@ impl RunError {
 pub(super) fn open_store(config: &Config, role: Role) -> Result<Store, SetupError> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, || {
-            be_nice();
+            lower_priority();
             Store::open(config, role)
         });
         let thread = thread.map_err(|error| SetupError::Client(role.key(), error))?;
@@ -82,16 +85,27 @@ pub(super) fn start(parts: Parts) -> std::io::Result<()> {
     std::thread::Builder::new()
         .name("backup".into())
         .spawn(move || {
-            be_nice();
+            lower_priority();
             Worker::new(parts).run();
         })
         .map(|_| ())
 }
 
-fn be_nice() {
+/// Makes the calling thread a batch thread, which does not preempt others when it wakes.
+fn lower_priority() {
+    let attributes = libc::sched_attr {
+        size: size_of::<libc::sched_attr>() as u32,
+        sched_policy: libc::SCHED_BATCH as u32,
+        sched_flags: 0,
+        sched_nice: NICE,
+        sched_priority: 0,
+        sched_runtime: SLICE_NS,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
     #[expect(unsafe_code, reason = "std does not set priorities")]
-    // SAFETY: a plain system call on numbers; 0 is the calling thread.
-    let done = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
+    // SAFETY: the call only reads the structure, which states its own size. 0 is the calling thread.
+    let done = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
     if done != 0 {
         tracing::warn!("cannot lower the priority of the backup thread");
     }

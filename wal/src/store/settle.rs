@@ -119,7 +119,7 @@ impl<D: Disk> Inner<D> {
                 writer.last_durable = Some(group);
             }
             assert_eq!(writer.durable_end.lsn, durable);
-            writer.cache.trim(durable);
+            writer.cache.trim(durable, self.state.borrow().finished());
         }
         drop(writer);
         match step {

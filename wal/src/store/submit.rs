@@ -331,7 +331,14 @@ impl<D: Disk> Inner<D> {
             writer.last_with_records = lsn;
         }
         writer.applied.push_back(applied);
-        writer.cache.push(end.segment, pos, lsn, bytes.clone());
+        // New hooks have consecutive seqs. For rewritten ones a wrong range costs only a disk read.
+        let mut seqs = group.entries.iter().filter_map(|entry| entry.seq);
+        let seqs = seqs
+            .next()
+            .map_or(0..0, |first| first.0..first.0 + 1 + seqs.count() as u64);
+        writer
+            .cache
+            .push(end.segment, pos, lsn, seqs, bytes.clone());
         writer.current.pos = end.offset;
         writer.current.is_header_due = false;
         writer.since_checkpoint.0 += total as u64;

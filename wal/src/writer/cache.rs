@@ -4,10 +4,12 @@
 //! answer for it, so that the bound may be passed by what is in flight.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 
 use crate::disk::Disk;
-use crate::ids::{Lsn, SegmentId};
+use crate::ids::{Lsn, SegmentId, Seq};
+use crate::state::SeqSet;
 
 /// The bytes of a group as it was written, frame header first.
 pub(crate) enum GroupBytes<D: Disk> {
@@ -40,6 +42,8 @@ struct Cached<D: Disk> {
     segment: SegmentId,
     offset: u64,
     lsn: Lsn,
+    /// Seqs of its hooks that are not known to be finished.
+    seqs: Range<u64>,
     bytes: GroupBytes<D>,
 }
 
@@ -64,26 +68,39 @@ impl<D: Disk> Cache<D> {
     }
 
     /// Adds the newest group.
-    pub(crate) fn push(&mut self, segment: SegmentId, offset: u64, lsn: Lsn, bytes: GroupBytes<D>) {
+    pub(crate) fn push(
+        &mut self,
+        segment: SegmentId,
+        offset: u64,
+        lsn: Lsn,
+        seqs: Range<u64>,
+        bytes: GroupBytes<D>,
+    ) {
         self.bytes += bytes.frame().len();
         self.groups.push_back(Cached {
             segment,
             offset,
             lsn,
+            seqs,
             bytes,
         });
     }
 
-    /// Drops the oldest durable groups beyond the bound.
-    pub(crate) fn trim(&mut self, durable: Lsn) {
-        while self.bytes > self.bytes_max {
-            match self.groups.front() {
-                Some(oldest) if oldest.lsn <= durable => {
-                    self.bytes -= oldest.bytes.frame().len();
-                    self.groups.pop_front();
-                }
-                _ => break,
+    /// Drops the oldest durable groups while the cache is over its limit or their hooks are finished.
+    /// A buffer that is freed early is still in the CPU cache when the next group reuses it.
+    pub(crate) fn trim(&mut self, durable: Lsn, finished: &SeqSet) {
+        while let Some(oldest) = self.groups.front_mut().filter(|group| group.lsn <= durable) {
+            if self.bytes <= self.bytes_max
+                && let Some(live) = oldest
+                    .seqs
+                    .clone()
+                    .find(|&seq| !finished.contains(Seq(seq)))
+            {
+                oldest.seqs.start = live;
+                break;
             }
+            self.bytes -= oldest.bytes.frame().len();
+            self.groups.pop_front();
         }
     }
 
@@ -107,5 +124,25 @@ impl<D: Disk> Cache<D> {
         let at = usize::try_from(offset - group.offset).ok()?;
         (group.segment == segment && at < group.bytes.frame().len())
             .then(|| (group.bytes.clone(), at))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+
+    #[test]
+    fn a_group_is_dropped_early_only_if_it_is_durable_and_all_its_hooks_are_finished() {
+        let (mut cache, mut finished) = (Cache::<SimDisk>::new(100), SeqSet::new());
+        for (lsn, seqs) in [(1, 1..4), (2, 4..5)] {
+            let bytes = GroupBytes::Large(Rc::new(vec![0; 10]), 0);
+            cache.push(SegmentId(1), lsn * 10, Lsn(lsn), seqs, bytes);
+        }
+        for (seq, bytes_left) in [(1, 20), (3, 20), (2, 10), (4, 10)] {
+            finished.insert(Seq(seq));
+            cache.trim(Lsn(1), &finished);
+            assert_eq!(cache.bytes(), bytes_left);
+        }
     }
 }

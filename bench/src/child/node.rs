@@ -176,6 +176,23 @@ impl NodePlan {
         )
     }
 
+    /// Waits until the node writes no slot or checkpoint, which would disturb the next round.
+    pub(crate) fn await_slots(&self, timeout: Duration) -> anyhow::Result<()> {
+        let (start, mut quiet_polls) = (Instant::now(), 0);
+        while quiet_polls < 5 {
+            anyhow::ensure!(start.elapsed() < timeout, "timed out waiting for new slots");
+            std::thread::sleep(Duration::from_millis(5));
+            let shards = fs::read_dir(self.dir.join("data"))?.flatten();
+            let mut files = shards
+                .flat_map(|shard| fs::read_dir(shard.path()))
+                .flatten()
+                .flatten();
+            let is_writing = files.any(|file| file.path().extension() == Some("tmp".as_ref()));
+            quiet_polls = if is_writing { 0 } else { quiet_polls + 1 };
+        }
+        Ok(())
+    }
+
     /// Starts the node on what is in its directory and waits until it is ready.
     pub fn start(&self, timeout: Duration) -> Result<Node, ChildError> {
         self.start_with(&self.sources(), timeout)

@@ -34,8 +34,7 @@ pub(super) fn bench(
     let mut pairs = Vec::new();
     for run in (2..).take(args.bench.rounds as usize) {
         fill(&node, backlog)?;
-        // Not recorded: the node is still preparing spare segments.
-        round(args, &node, CONNECTIONS, STEADY)?;
+        plan.await_slots(TIMEOUT)?;
         let without = round(args, &node, CONNECTIONS, STEADY)?;
         http::request(node.admin, "POST", "/v1/backups", "{}", TIMEOUT)?;
         pairs.push([without, round(args, &node, CONNECTIONS, STEADY)?]);

@@ -27,6 +27,8 @@ const STEADY: Pace = Pace::Open {
     rate: 2000.0,
     ramp: Duration::ZERO,
 };
+/// The time between two hooks at that load. The server sleeps between such requests.
+const PING_PAUSE: Duration = Duration::from_micros(500);
 const KEY_HEADER: &str = "x-event-id";
 
 /// Options of `overhead`.
@@ -101,10 +103,12 @@ pub(crate) fn run(args: &OverheadArgs) -> Result<()> {
                 &[(1, Pace::Closed), (64, STEADY), (256, Pace::Closed)],
             )?;
             let _pinned = Pinned::to_core(args.bench.server_core)?;
-            let pings: Result<Vec<f64>> = (0..args.bench.rounds)
-                .map(|_| ping_us(valkey.address))
-                .collect();
-            report.figure(Figure::new("Valkey PING p50", "us", &pings?));
+            for (name, pause) in [("", Duration::ZERO), (", paced", PING_PAUSE)] {
+                let pings: Result<Vec<f64>> = (0..args.bench.rounds)
+                    .map(|_| ping_us(valkey.address, pause))
+                    .collect();
+                report.figure(Figure::new(format!("Valkey PING p50{name}"), "us", &pings?));
+            }
         }
         Change::Backup { backlog } => backup::bench(args, &mut report, with, *backlog)?,
     }
@@ -125,7 +129,12 @@ fn alternate(
         plans[1].start(READY_PATIENCE)?,
     ];
     for &(count, pace) in loads {
-        let load = |node| round(args, node, count, pace);
+        let load = |node| {
+            for plan in plans {
+                plan.await_slots(READY_PATIENCE)?;
+            }
+            round(args, node, count, pace)
+        };
         let mut pairs = Vec::new();
         for _ in 0..bench.rounds {
             pairs.push([load(&nodes[0])?, load(&nodes[1])?]);
@@ -178,6 +187,11 @@ fn summarize(
             ("without", unit, side(0)),
             ("with", unit, side(1)),
             ("ratio", "", ratios),
+            (
+                "difference",
+                unit,
+                pairs.iter().map(|[a, b]| value(b) - value(a)).collect(),
+            ),
         ] {
             report.figure(Figure::new(
                 format!("{name} at {connections}, {label}"),
@@ -192,11 +206,12 @@ fn summarize(
     add("node CPU", "us/ack", |m| m.cpu_us_per_ack);
 }
 
-/// The median round trip of 1,000 PINGs.
-fn ping_us(server: SocketAddr) -> Result<f64> {
+/// The median round trip of 1,000 PINGs, each after a pause.
+fn ping_us(server: SocketAddr, pause: Duration) -> Result<f64> {
     let mut stream = ankusa_harness::http::connect(server, READY_PATIENCE)?;
     let mut times = Vec::new();
     for _ in 0..1000 {
+        std::thread::sleep(pause);
         let start = Instant::now();
         stream.write_all(b"PING\r\n")?;
         stream.read_exact(&mut [0; b"+PONG\r\n".len()])?;

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::ratio;
-use super::rig::{Rig, Setup};
+use super::rig::{Rig, Setup, TIMEOUT};
 use crate::report::{Figure, Report};
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> {
@@ -14,8 +14,8 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> 
     // The baseline writes the store, because it may be unable to read a newer format.
     let (others, writer) = (&setups[..setups.len() - 1], &setups[setups.len() - 1]);
     let node = writer.start()?;
-    rig.fill(&rig.subject(writer, &node), hooks)?;
-    writer.await_slots()?;
+    super::rig::fill(&rig.subject(writer, &node), &rig.round(1), hooks)?;
+    writer.plan.await_slots(TIMEOUT)?;
     node.kill();
     for other in others {
         let mut copy = Command::new("cp");

@@ -29,11 +29,12 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> 
         .push(("ANKUSA_LOG_LEVEL".into(), "error".into()));
     let running = rig.node(setup)?;
     let (subject, admin) = (&running.subject, running.node()?.admin);
-    rig.fill(
+    super::rig::fill(
         &Subject {
             path: "/webhooks/rejected".into(),
             ..subject.clone()
         },
+        &rig.round(1),
         hooks,
     )?;
     wait_for("dead letters", || {

@@ -69,11 +69,13 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
         subjects.push(running);
     }
     let all = throughput::alternate(rig, report, "features", &subjects, rig.args.bodies[0])?;
+    let cpu = throughput::cpu_together(rig, &subjects)?;
     let (peak, series) = footprint(&subjects[0])?;
-    for (running, rounds) in subjects.iter().zip(&all).skip(1) {
+    for ((running, rounds), own_cpu) in subjects.iter().zip(&all).zip(&cpu).skip(1) {
         let name = |what: &str| format!("features, {}: {what}", running.subject.name);
         let own = footprint(running)?;
         report.figure(ratio(name("rate over ankusa"), &rounds.rate, &all[0].rate));
+        report.figure(ratio(name("CPU over ankusa"), own_cpu, &cpu[0]));
         report.figure(Figure::new(
             name("idle after the last delivery"),
             "s",

@@ -177,20 +177,6 @@ impl<'a> Rig<'a> {
             .bench
             .round(number, self.args.connections, self.args.bodies[0])
     }
-
-    /// Sends exactly `hooks` hooks at full speed.
-    pub(super) fn fill(&self, subject: &Subject, hooks: u64) -> Result<()> {
-        let mut plan = closed_loop(subject, &self.round(1));
-        plan.stop = Stop::Count(hooks);
-        let load = measure(subject, &plan)?.load;
-        ensure!(
-            load.acked.len() == hooks,
-            "{} refused hooks: {:?}",
-            subject.name,
-            load.outcomes
-        );
-        Ok(())
-    }
 }
 
 impl Setup {
@@ -213,23 +199,8 @@ impl Setup {
             .plan
             .start_with(&yaml, TIMEOUT)
             .with_context(|| format!("starting {}", self.name))?;
-        self.await_slots()?;
+        self.plan.await_slots(TIMEOUT)?;
         Ok(node)
-    }
-
-    /// Waits until the node writes no slot or checkpoint, which would disturb the next subject.
-    pub(super) fn await_slots(&self) -> Result<()> {
-        let mut quiet_polls = 0;
-        wait_for("new slots", || {
-            let shards = std::fs::read_dir(self.plan.dir.join("data"))?.flatten();
-            let mut files = shards
-                .flat_map(|shard| std::fs::read_dir(shard.path()))
-                .flatten()
-                .flatten();
-            let is_writing = files.any(|file| file.path().extension() == Some("tmp".as_ref()));
-            quiet_polls = if is_writing { 0 } else { quiet_polls + 1 };
-            Ok(quiet_polls > 4)
-        })
     }
 }
 
@@ -266,8 +237,22 @@ impl Running {
         if setup.config["sources"]["demo"]["sinks"][0]["paused"] != true {
             drain(node)?;
         }
-        setup.await_slots()
+        setup.plan.await_slots(TIMEOUT)
     }
+}
+
+/// Sends exactly `hooks` hooks at full speed.
+pub(super) fn fill(subject: &Subject, round: &Round, hooks: u64) -> Result<()> {
+    let mut plan = closed_loop(subject, round);
+    plan.stop = Stop::Count(hooks);
+    let load = measure(subject, &plan)?.load;
+    ensure!(
+        load.acked.len() == hooks,
+        "{} refused hooks: {:?}",
+        subject.name,
+        load.outcomes
+    );
+    Ok(())
 }
 
 /// Waits until the store has no live hook.

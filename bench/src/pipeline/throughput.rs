@@ -3,13 +3,16 @@
 
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 
 use super::ratio;
-use super::rig::{Rig, Running, check, closed_loop, drain, wait_for};
+use super::rig::{Rig, Running, check, closed_loop, drain, fill, wait_for};
 use crate::child::cpu_time;
 use crate::measure::{Measured, Round, measure};
 use crate::report::{Figure, Report, number};
+
+/// Hooks per subject in [`cpu_together`], for each second of `--duration`.
+const TOGETHER_HOOKS_PER_S: f64 = 10_000.0;
 
 /// The rounds of one subject.
 #[derive(Clone, Default)]
@@ -93,6 +96,33 @@ pub(super) fn alternate(
             "us/hook",
             &rounds.cpu_us,
         ));
+    }
+    Ok(all)
+}
+
+/// Gives all subjects the same number of hooks at the same time, and returns the CPU time of each by
+/// round. Changes in the host's speed affect them equally, so small differences become visible.
+pub(super) fn cpu_together(rig: &Rig<'_>, subjects: &[Running]) -> Result<Vec<Vec<f64>>> {
+    let cpu = || subjects.iter().map(|running| cpu_time(running.subject.pid));
+    let mut all = vec![Vec::new(); subjects.len()];
+    for round in rig.rounds() {
+        let hooks = (round.duration.as_secs_f64() * TOGETHER_HOOKS_PER_S).ceil() as u64;
+        let before: Vec<_> = cpu().collect();
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = subjects
+                .iter()
+                .map(|Running { subject, .. }| scope.spawn(move || fill(subject, &round, hooks)))
+                .collect();
+            threads.into_iter().try_for_each(|thread| {
+                thread
+                    .join()
+                    .map_err(|_| anyhow!("a load thread panicked"))?
+            })
+        })?;
+        subjects.iter().try_for_each(Running::settle)?;
+        for ((rounds, after), before) in all.iter_mut().zip(cpu()).zip(before) {
+            rounds.push(after?.saturating_sub(before?).as_secs_f64());
+        }
     }
     Ok(all)
 }

@@ -257,6 +257,7 @@ fn rounds_csv(rows: &[Row]) -> String {
 fn percentiles_csv(curves: &[(String, Histogram<u64>)]) -> String {
     let mut out = "subject,percentile,latency_us\n".to_owned();
     for (name, histogram) in curves {
+        let name = name.replace(',', ";");
         for (percentile, us) in plot::percentile_points(histogram) {
             let _ = writeln!(out, "{name},{percentile},{us:.1}");
         }
@@ -276,5 +277,13 @@ mod tests {
             vec![("a", number(2.5)), ("c", number(3.0))],
         ];
         assert_eq!(rounds_csv(&rows), "a,b,c\n1.0,x;y,\n2.5,,3.0\n");
+    }
+
+    #[test]
+    fn a_comma_in_a_subject_adds_no_column() {
+        let mut histogram = crate::load::new_histogram();
+        histogram.saturating_record(1000);
+        let csv = percentiles_csv(&[("a, b".into(), histogram)]);
+        assert!(csv.contains("a; b,"), "{csv}");
     }
 }

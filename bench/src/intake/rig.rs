@@ -60,8 +60,24 @@ impl Brokers {
 
     /// Makes a topic of three replicas.
     pub fn topic(&self, what: &str, partitions: u32) -> anyhow::Result<Topic<'_>> {
+        self.topic_with(what, partitions, &[])
+    }
+
+    /// Like [`Brokers::topic`], with `KEY=VALUE` settings.
+    pub(crate) fn topic_with(
+        &self,
+        what: &str,
+        partitions: u32,
+        settings: &[&str],
+    ) -> anyhow::Result<Topic<'_>> {
         let name = format!("bench.{what}.{}", std::process::id());
-        self.call(&["topic", "create", &name, &partitions.to_string()])?;
+        self.call(
+            &[
+                &["topic", "create", &name, &partitions.to_string()],
+                settings,
+            ]
+            .concat(),
+        )?;
         Ok(Topic {
             brokers: self,
             name,

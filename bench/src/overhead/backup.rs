@@ -34,6 +34,8 @@ pub(super) fn bench(
     let mut pairs = Vec::new();
     for run in (2..).take(args.bench.rounds as usize) {
         fill(&node, backlog)?;
+        // Not recorded: the disk is still busy with the backlog.
+        round(args, &node, CONNECTIONS, STEADY)?;
         plan.await_slots(TIMEOUT)?;
         let without = round(args, &node, CONNECTIONS, STEADY)?;
         http::request(node.admin, "POST", "/v1/backups", "{}", TIMEOUT)?;

@@ -23,6 +23,8 @@ pub(super) enum Feature {
     ManagedSources,
     /// A Kafka sink in place of the HTTP sink; needs --kafka
     KafkaSink,
+    /// The same on a topic with one replica, so that one process receives the hooks
+    KafkaSinkUnreplicated,
 }
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Result<()> {
@@ -49,11 +51,15 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
             Feature::ManagedSources => {
                 setup.config["source_store"] = json!({ "type": "persistent" })
             }
-            Feature::KafkaSink => {
+            Feature::KafkaSink | Feature::KafkaSinkUnreplicated => {
+                let settings: &[&str] = match feature {
+                    Feature::KafkaSink => &[],
+                    _ => &["replicas=1", "min.insync.replicas=1"],
+                };
                 let topic = brokers
                     .as_ref()
                     .context("the feature `kafka-sink` needs --kafka")?
-                    .topic("sink", 1)?;
+                    .topic_with(&setup.name, 1, settings)?;
                 let brokers: Vec<&str> = BROKERS.split(',').collect();
                 *setup.sink() = json!({ "name": "app", "type": "kafka", "brokers": brokers, "topic": topic.name });
                 topics.push(topic);

@@ -107,6 +107,8 @@ pub(super) fn cpu_together(rig: &Rig<'_>, subjects: &[Running]) -> Result<Vec<Ve
     let mut all = vec![Vec::new(); subjects.len()];
     for round in rig.rounds() {
         let hooks = (round.duration.as_secs_f64() * TOGETHER_HOOKS_PER_S).ceil() as u64;
+        let by_http = subjects.iter().filter(|running| running.delivers_by_http());
+        let expected = rig.consumer.received()? + hooks * by_http.count() as u64;
         let before: Vec<_> = cpu().collect();
         std::thread::scope(|scope| {
             let threads: Vec<_> = subjects
@@ -119,6 +121,8 @@ pub(super) fn cpu_together(rig: &Rig<'_>, subjects: &[Running]) -> Result<Vec<Ve
                     .map_err(|_| anyhow!("a load thread panicked"))?
             })
         })?;
+        // Polling a node instead would add to its CPU time.
+        wait_for("deliveries", || Ok(rig.consumer.received()? >= expected))?;
         subjects.iter().try_for_each(Running::settle)?;
         for ((rounds, after), before) in all.iter_mut().zip(cpu()).zip(before) {
             rounds.push(after?.saturating_sub(before?).as_secs_f64());

@@ -67,7 +67,10 @@ pub async fn metrics(core: &Rc<Core>) -> Reply {
     let mut out = String::with_capacity(64 * 1024);
     let mut renderer = Renderer::new(Arc::clone(core.observer.metrics.registry()));
     while renderer.next_slice(&mut out) {
-        core.host.yield_now().await;
+        // There are hundreds of slices, and each yield waits behind all ready deliveries.
+        if core.host.must_yield() {
+            core.host.yield_now().await;
+        }
     }
     reply::text(StatusCode::OK, CONTENT_TYPE, out)
 }

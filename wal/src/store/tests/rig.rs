@@ -42,6 +42,16 @@ pub(crate) struct Rig {
     pub(crate) disk: SimDisk,
     pub(crate) store: Store<SimDisk>,
     pub(crate) report: OpenReport,
+    _process: KillOnDrop,
+}
+
+/// Ends the tasks of a store. They refer to their world, so nothing else would free either.
+struct KillOnDrop(SimWorld, std::rc::Rc<crate::sim::SimHost>);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        self.0.kill(&self.1);
+    }
 }
 
 pub(crate) fn open_image(
@@ -69,6 +79,7 @@ pub(crate) fn open_on(
         .unwrap();
     let (store, report) = opened?;
     Ok(Rig {
+        _process: KillOnDrop(world.clone(), host),
         world,
         disk,
         store,

@@ -61,8 +61,7 @@ impl<'a> MessageWriter<'a> {
         tail_bytes: usize,
     ) -> MessageWriter<'a> {
         let hook = &delivery.hook;
-        let rest_bytes = hook.body.len().div_ceil(3) * 4 + 2 + tail_bytes;
-        let mut head = Vec::with_capacity(1024 + rest_bytes);
+        let mut head = Vec::with_capacity(1024);
         // Writing to a vector does not fail.
         let _ = write!(
             head,
@@ -93,7 +92,7 @@ impl<'a> MessageWriter<'a> {
             ",\"sha256\":\"{}\",\"body_base64\":\"",
             hex::encode(sha256)
         );
-        head.reserve_exact(rest_bytes);
+        head.reserve_exact(hook.body.len().div_ceil(3) * 4 + 2 + tail_bytes);
         MessageWriter {
             body: hook.body,
             out: head,

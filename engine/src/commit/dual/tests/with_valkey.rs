@@ -33,8 +33,9 @@ impl Rig {
         let Some(peer) = self.peer.get() else {
             return;
         };
-        // Promotions and releases are batched.
-        self.run_ms(6);
+        // A promotion waits for its batch. After a refusal no time may pass, or the reconciler
+        // completes the hook.
+        self.run_ms(if answered.id.is_some() { 6 } else { 0 });
         match (answered.id, peer.peek(key)) {
             // Keys from before a crash are in the previous rig's namespace.
             (Some(_), Granted) => assert!(answered.duplicate),

@@ -71,7 +71,7 @@ pub fn may_claim(prefix: &str, found: &Owner, me: &Owner) -> Result<(), SendErro
         return Err(foreign(format!(
             "the prefix holds backups of another store of node {} (uuid {}; this store has {}). To keep \
              both sets of hooks, let this node deliver its own, stop it, empty the data directory and \
-             start it again. To give up the other store, run `ankusa backup set-aside`",
+             start it again. To continue without the other store, run `ankusa backup set-aside`",
             me.node,
             super::hex(&found.store.0),
             super::hex(&me.store.0)

@@ -205,11 +205,11 @@ impl fmt::Display for VerifyReport {
                     "nothing acked is damaged, but read errors prevent the node from starting",
                 ),
             (false, _) => f.write_str("acked data is damaged"),
-            (true, 0) => f.write_str("sound"),
+            (true, 0) => f.write_str("no damage found"),
             (true, n) => write!(
                 f,
-                "sound: nothing acked is lost. {n} of the checkpoints cannot be used; the next \
-                 start reads more of the WAL instead and writes a new one"
+                "nothing acked is lost. {n} of the checkpoints cannot be used; the next start \
+                 reads more of the WAL instead and writes a new one"
             ),
         }
     }

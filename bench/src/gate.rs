@@ -215,7 +215,7 @@ fn verdict(checks: &[Check]) -> anyhow::Result<()> {
     let mut failed = 0;
     for check in checks {
         let (word, sign) = (
-            if check.holds() { "holds" } else { "FAILS" },
+            if check.holds() { "passed" } else { "FAILED" },
             if check.at_least { ">=" } else { "<=" },
         );
         failed += usize::from(!check.holds());

@@ -52,7 +52,7 @@ pub fn controls(plan: &DualPlan, dir: &Path) -> Result<bool> {
         match is_kept {
             true => println!(
                 "kill --dual: host lost while the log was unresponsive: {verdict} {}",
-                if is_lost { "BROKEN" } else { "held" }
+                if is_lost { "FAILED" } else { "passed" }
             ),
             false => println!(
                 "kill --dual: control {name}, host lost while the log was unresponsive: {}: \

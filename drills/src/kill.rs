@@ -180,7 +180,7 @@ impl Run<'_> {
         let mut node = self.node.start(&env)?;
         if !node.wait_ready()? {
             bail!(
-                "the node did not come up:\n{}",
+                "the node did not start:\n{}",
                 log_tail(&self.node.log_file())
             );
         }
@@ -292,7 +292,7 @@ fn settle(node_plan: &NodePlan, ledger: &Ledger, sink: &Sink, allowed: usize) ->
     let mut node = node_plan.start(&[])?;
     if !node.wait_ready()? {
         bail!(
-            "the node did not come up:\n{}",
+            "the node did not start:\n{}",
             log_tail(&node_plan.log_file())
         );
     }

@@ -138,7 +138,10 @@ pub fn run(plan: &ShutdownPlan) -> Result<bool> {
             started.elapsed()
         );
     }
-    println!("power-shutdown: {}", if holds { "held" } else { "BROKEN" });
+    println!(
+        "power-shutdown: {}",
+        if holds { "passed" } else { "FAILED" }
+    );
     Ok(holds)
 }
 
@@ -207,12 +210,12 @@ impl std::fmt::Display for Report {
         let held = self.faults.is_empty();
         write!(
             f,
-            "shutdowns={} told={} came_back_from_log={} {} {}",
+            "shutdowns={} faults_reported={} recovered_from_log={} {} {}",
             self.cycles,
             self.told,
             self.came_back,
             self.verdict,
-            if held { "held" } else { "BROKEN" }
+            if held { "passed" } else { "FAILED" }
         )
     }
 }
@@ -288,7 +291,7 @@ impl Bench {
         };
         let mut node = plan.start(&env)?;
         if !node.wait_ready()? {
-            bail!("the node did not come up:\n{}", self.log());
+            bail!("the node did not start:\n{}", self.log());
         }
         Ok(node)
     }

@@ -80,7 +80,7 @@ pub(crate) fn sim(args: &SimArgs) -> Result<bool> {
     }
     tell_kinds(outcome.failed.iter().flat_map(|report| &report.violations));
     println!(
-        "sim: {} seeds, {} broken, {:.1} s, {:.1} seeds/s",
+        "sim: {} seeds, {} failed, {:.1} s, {:.1} seeds/s",
         outcome.seeds,
         outcome.failed.len(),
         outcome.took.as_secs_f64(),
@@ -142,7 +142,7 @@ fn tell_kinds<'a>(violations: impl IntoIterator<Item = &'a Violation>) {
             .iter()
             .map(|(kind, n)| format!("{kind}={n}"))
             .collect();
-        println!("sim: broken promises: {}", kinds.join(" "));
+        println!("sim: violations: {}", kinds.join(" "));
     }
 }
 

@@ -44,7 +44,7 @@ fn sums(lines: &[String]) -> Sums {
             add(&mut sums.acked, "acked");
             add(&mut recovered, "acked");
         }
-        if let Some(kinds) = line.strip_prefix("sim: broken promises: ") {
+        if let Some(kinds) = line.strip_prefix("sim: violations: ") {
             is_known = false;
             for (kind, count) in kinds.split(' ').filter_map(|kind| kind.split_once('=')) {
                 let sum = match kind {
@@ -142,11 +142,11 @@ fn deeds(lines: &[String]) -> String {
     }
 }
 
-/// `broker: NAME holds …`, or `BROKEN`.
+/// Whether the line is the result of one broker fault: `broker: NAME passed …` or `FAILED`.
 fn is_trouble_of_brokers(line: &str) -> bool {
     let rest = line.strip_prefix("broker: ");
     let word = rest.and_then(|rest| rest.split_whitespace().nth(1));
-    matches!(word, Some("holds" | "BROKEN"))
+    matches!(word, Some("passed" | "FAILED"))
 }
 
 /// The page.
@@ -338,7 +338,7 @@ fn details(out: &mut String, outcome: &Outcome) {
 
 fn word(end: &End) -> &'static str {
     match end {
-        End::Passed => "held",
+        End::Passed => "passed",
         End::Failed => "**FAILED**",
         End::LeftOut(_) => "skipped",
     }
@@ -476,7 +476,7 @@ mod tests {
     fn a_broken_simulation_says_what_was_broken_and_not_that_all_was_found() {
         let lines = lines(&[
             "sim: did sent=9 acked=3 ",
-            "sim: broken promises: Altered=1 Missing=2 Refused=4 Stuck=1",
+            "sim: violations: Altered=1 Missing=2 Refused=4 Stuck=1",
         ]);
         let expected = Sums {
             acked: 3,
@@ -516,8 +516,8 @@ mod tests {
             "power-fuse: ext4: control skip_sync caught after 1 cuts: acked=4 missing=2",
             "sim: every flush (seed 1): 1234 cases, injected 5 EIO",
             "cores: starts=4 events_at_once=80",
-            "broker: one-down             holds    12 s  accepting; 5 records",
-            "broker: two-down             BROKEN    9 s  acked",
+            "broker: one-down             passed   12 s  accepting; 5 records",
+            "broker: two-down             FAILED    9 s  acked",
             "broker: acked=1 recovered=1 missing=0",
         ]);
         assert_eq!(
@@ -543,7 +543,7 @@ mod tests {
                 "control  a   says what  caught by simulation",
                 Some(("a", true)),
             ),
-            ("x: acked=1 missing=0 held", None),
+            ("x: acked=1 missing=0 passed", None),
         ];
         for (line, expected) in cases {
             assert_eq!(control(line), expected, "{line}");

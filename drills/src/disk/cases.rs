@@ -117,7 +117,7 @@ impl fmt::Display for CaseReport {
         if self.hit_journal {
             write!(f, " (hit the journal: the file system aborted)")?;
         }
-        write!(f, " {}", if self.holds() { "held" } else { "BROKEN" })
+        write!(f, " {}", if self.holds() { "passed" } else { "FAILED" })
     }
 }
 

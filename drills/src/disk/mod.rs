@@ -37,7 +37,12 @@ pub struct DiskPlan {
     #[arg(long)]
     pub only: Option<String>,
     /// Duration of sustained faults, in milliseconds
-    #[arg(long, default_value_t = 4000)]
+    #[arg(
+        long = "fault-ms",
+        alias = "trouble-ms",
+        value_name = "MS",
+        default_value_t = 4000
+    )]
     pub trouble_ms: u64,
     /// Skip the negative control
     #[arg(long)]
@@ -86,7 +91,7 @@ pub fn run(plan: &DiskPlan) -> Result<bool> {
         }
         println!("disk: {}: took {:.1?}", fs.name(), started.elapsed());
     }
-    println!("disk: {}", if holds { "held" } else { "BROKEN" });
+    println!("disk: {}", if holds { "passed" } else { "FAILED" });
     Ok(holds)
 }
 
@@ -194,7 +199,7 @@ fn print(fs: FsKind, report: &CaseReport) {
         }
     }
     for fault in &report.faults {
-        println!("disk: {fs}:   BROKEN: {fault}");
+        println!("disk: {fs}:   FAILED: {fault}");
     }
 }
 

@@ -129,7 +129,7 @@ impl Bench {
         };
         let mut node = plan.start(&env)?;
         if !node.wait_ready()? {
-            bail!("the node did not come up:\n{}", self.log());
+            bail!("the node did not start:\n{}", self.log());
         }
         self.node = Some(node);
         Ok(())

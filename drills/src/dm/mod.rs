@@ -181,7 +181,7 @@ fn direct(plan: &DmPlan) -> Result<bool> {
         }
         println!("power-dm: {}: took {:.1?}", fs.name(), started.elapsed());
     }
-    println!("power-dm: {}", if holds { "held" } else { "BROKEN" });
+    println!("power-dm: {}", if holds { "passed" } else { "FAILED" });
     Ok(holds)
 }
 
@@ -386,7 +386,7 @@ impl Drill<'_> {
 
     fn say(&self, fs: FsKind, what: &str, verdict: &crate::oracle::Verdict) -> bool {
         let holds = verdict.holds();
-        let word = if holds { "held" } else { "BROKEN" };
+        let word = if holds { "passed" } else { "FAILED" };
         println!("power-dm: {}: {what}: {verdict} {word}", fs.name());
         for example in &verdict.examples {
             println!("power-dm: {}:   {example}", fs.name());
@@ -471,8 +471,8 @@ impl Drill<'_> {
         let hollow = report.hollow(1, ledger.acked_count());
         let word = match (mutation.is_some(), caught) {
             (false, false) if hollow.is_some() => "NOTHING PROVEN",
-            (false, false) => "held",
-            (false, true) => "BROKEN",
+            (false, false) => "passed",
+            (false, true) => "FAILED",
             (true, true) => "caught",
             (true, false) => "not seen in this history",
         };

@@ -51,7 +51,7 @@ pub struct BrokerPlan {
     #[arg(long, default_value = "drills/kafka")]
     pub kafka: PathBuf,
     /// Inject only these faults (comma-separated names)
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', value_parser = fault_name)]
     pub only: Vec<String>,
     /// Inject only the quick faults. Timings are printed but not checked, because that needs an
     /// idle machine
@@ -69,6 +69,17 @@ pub struct BrokerPlan {
     /// How long all brokers are paused, in seconds
     #[arg(long, default_value_t = 90)]
     pub paused_s: u64,
+}
+
+/// Parses a value of `--only`. The fault names of release 0.1.0 are accepted as aliases.
+fn fault_name(text: &str) -> Result<String, std::convert::Infallible> {
+    let name = match text {
+        "certificate-ended" => "certificate-expired",
+        "brokers-cert-ended" => "brokers-cert-expired",
+        "rights-taken" => "access-revoked",
+        other => other,
+    };
+    Ok(name.to_owned())
 }
 
 impl BrokerPlan {
@@ -167,11 +178,11 @@ pub fn run(plan: &BrokerPlan) -> Result<bool> {
         let took = began.elapsed().as_secs();
         match result {
             Ok((said, records)) => {
-                println!("broker: {name:20} holds   {took:3} s  {said}; {records}")
+                println!("broker: {name:20} passed  {took:3} s  {said}; {records}")
             }
             Err(error) => {
                 holds = false;
-                println!("broker: {name:20} BROKEN  {took:3} s  {error:#}");
+                println!("broker: {name:20} FAILED  {took:3} s  {error:#}");
                 let healed = drill.heal();
                 interrupt.check()?;
                 healed?;
@@ -465,5 +476,18 @@ impl Drill {
             println!("broker:   {example}");
         }
         Ok(verdict.holds() && is_clean)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{access, fault_name};
+
+    #[test]
+    fn fault_names_of_the_first_release_select_a_fault() {
+        for alias in ["certificate-ended", "brokers-cert-ended", "rights-taken"] {
+            let Ok(name) = fault_name(alias);
+            assert!(access::TROUBLES.iter().any(|(known, _)| *known == name));
+        }
     }
 }

@@ -109,7 +109,7 @@ pub fn until_ready(node: &mut Node, plan: &NodePlan) -> Result<()> {
     {
         return Ok(());
     }
-    bail!("the node did not come up:\n{}", log_tail(&plan.log_file()))
+    bail!("the node did not start:\n{}", log_tail(&plan.log_file()))
 }
 
 /// Sends every keyed hook that was not acked again, as its provider would, until it is.

@@ -187,7 +187,7 @@ impl Checker {
                     trouble = Some("unclean shutdown".to_owned());
                 }
             } else {
-                trouble = Some(format!("the node did not come up: {up:?}"));
+                trouble = Some(format!("the node did not start: {up:?}"));
             }
             let _ = node.kill();
         }

@@ -135,7 +135,7 @@ pub fn run(plan: &PowerPlan) -> Result<bool> {
             holds &= forgets("power-fuse", &rig_plan, KEYS, plan.seed)?;
         }
     }
-    println!("power-fuse: {}", if holds { "held" } else { "BROKEN" });
+    println!("power-fuse: {}", if holds { "passed" } else { "FAILED" });
     Ok(holds)
 }
 
@@ -326,7 +326,7 @@ fn print_fault(fs: &str, report: &faults::FaultReport) {
         } else {
             ""
         },
-        if report.holds() { "held" } else { "BROKEN" },
+        if report.holds() { "passed" } else { "FAILED" },
     );
     for verdict in &report.verdicts {
         println!("power-fuse: {fs}:   {verdict}");

@@ -245,7 +245,7 @@ impl Rig {
         let plan = self.node_plan();
         let mut node = plan.start(&env)?;
         if !node.wait_ready()? {
-            bail!("the node did not come up:\n{}", log_tail(&plan.log_file()));
+            bail!("the node did not start:\n{}", log_tail(&plan.log_file()));
         }
         self.node = Some(node);
         Ok(())

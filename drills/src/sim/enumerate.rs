@@ -25,7 +25,7 @@ pub const WAYS: [(&str, Fault); 7] = [
     // Longer than a shard waits before it refuses.
     ("delay", Fault::Delay(3_000_000)),
     ("hang", Fault::Hang),
-    ("error told late", Fault::Late(Fate::Kept)),
+    ("delayed error", Fault::Late(Fate::Kept)),
 ];
 
 /// What came of an enumeration.

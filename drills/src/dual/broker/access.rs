@@ -16,19 +16,19 @@ const LISTENERS: &str = "127.0.0.1:19291,127.0.0.1:19292,127.0.0.1:19293";
 /// All of them, in order.
 pub(super) const TROUBLES: &[(&str, Trouble)] = &[
     ("certificate-renewed", Drill::certificate_renewed),
-    ("certificate-ended", Drill::certificate_ended),
+    ("certificate-expired", Drill::certificate_ended),
     ("authority-unknown", Drill::authority_unknown),
-    ("brokers-cert-ended", Drill::broker_certificate_ended),
+    ("brokers-cert-expired", Drill::broker_certificate_ended),
     ("brokers-cert-foreign", Drill::broker_certificate_foreign),
     ("password-wrong", Drill::password_wrong),
-    ("rights-taken", Drill::rights_taken),
+    ("access-revoked", Drill::rights_taken),
     ("topic-missing", Drill::topic_missing),
     ("topic-missing-boot", Drill::topic_missing_at_boot),
     ("node-foreign", Drill::node_foreign),
 ];
 
 /// Those of `--short`.
-pub(super) const SHORT: &[&str] = &["certificate-ended", "rights-taken", "node-foreign"];
+pub(super) const SHORT: &[&str] = &["certificate-expired", "access-revoked", "node-foreign"];
 
 /// The `kafka` part of a node's configuration; its files are in `dir`.
 pub(super) fn kafka(dir: &Path) -> String {
@@ -157,7 +157,7 @@ impl Drill {
     }
 
     fn certificate_ended(&mut self) -> Result<String> {
-        self.certificate("ended")?;
+        self.certificate("expired")?;
         self.refused_until(&["intake.kafka.ssl"], |drill| drill.certificate("good"))
     }
 
@@ -177,7 +177,7 @@ impl Drill {
     }
 
     fn broker_certificate_ended(&mut self) -> Result<String> {
-        self.brokers_show("ended")
+        self.brokers_show("expired")
     }
 
     fn broker_certificate_foreign(&mut self) -> Result<String> {
@@ -315,9 +315,9 @@ pub(super) fn lost_logs(plan: &BrokerPlan) -> Result<bool> {
         drill.accepted(Instant::now(), PATIENCE)?;
         std::thread::sleep(Duration::from_secs(1));
         match trouble(&mut drill) {
-            Ok(said) => println!("broker: {name:20} holds          {said}"),
+            Ok(said) => println!("broker: {name:20} passed         {said}"),
             Err(error) => {
-                println!("broker: {name:20} BROKEN         {error:#}");
+                println!("broker: {name:20} FAILED         {error:#}");
                 println!("broker: kept {}", dir.keep().display());
                 return Ok(false);
             }

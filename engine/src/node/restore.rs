@@ -54,7 +54,10 @@ pub(super) fn if_empty(config: &Config, events: &Receiver<Event>) -> ControlFlow
                 tracing::info!("stopped before the restore completed; the next start repeats it");
                 return ControlFlow::Break(Exit::Ok);
             }
-            tracing::warn!("reload: the node is still starting; send the signal again");
+            tracing::warn!(
+                "reload ignored: the node is restoring or waiting for a backup store; restart it \
+                 to apply a changed configuration"
+            );
         }
     }
     systemd::extend_timeout(REPORT_INTERVAL * 4);
@@ -84,8 +87,10 @@ fn restore_with_retries(
         let mut progress = |step: &str, done, total| set_status(text::progress(step, done, total));
         match restore::run(config, &stores, request, &mut progress) {
             Err(error) if error.is_temporary() => {
-                let text =
-                    format!("{error}. The data directory is empty, so the node waits and retries");
+                let text = format!(
+                    "{error}. The data directory is empty, so the node waits and retries. \
+                     Restart it if you change the configuration"
+                );
                 if failing_since.is_none() {
                     failing_since = Some(Instant::now());
                     tracing::error!("{text}");

@@ -2,6 +2,7 @@
 
 mod empty_dir;
 pub(crate) mod minio;
+mod misconfigured;
 mod secondary;
 mod site;
 mod with_minio;

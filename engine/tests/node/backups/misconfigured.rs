@@ -11,3 +11,18 @@ fn node_that_waits_for_its_store_says_that_a_new_configuration_needs_a_restart()
     site.node.signal("-HUP");
     site.until_logged("restart it to apply a changed configuration");
 }
+
+mod with_minio {
+    use super::super::minio::{Minio, s3};
+    use super::{Backed, DISK};
+
+    #[test]
+    #[ignore = "needs minio"]
+    fn endpoint_that_includes_the_bucket_is_named() {
+        let minio = Minio::start();
+        let endpoint = format!("http://{}", minio.address);
+        let store = s3(minio.address, "one").replace(&endpoint, &format!("{endpoint}/one"));
+        let site = Backed::launch(DISK, &format!("store: {store}"));
+        site.until_logged("s3.endpoint does not include the bucket name");
+    }
+}

@@ -19,6 +19,11 @@ pub(super) enum S3Error {
     #[error("the bucket does not exist. Create it, or correct s3.bucket")]
     NoSuchBucket,
     #[error(
+        "the store treated the bucket as an object. Check that s3.endpoint does not include the \
+         bucket name or a path"
+    )]
+    NotABucket,
+    #[error(
         "the store rejected the credentials ({0}). Check s3.access_key_id and s3.secret_access_key"
     )]
     Credentials(String),

@@ -62,7 +62,12 @@ impl S3Store {
     /// Lists one directory level, across all pages.
     fn listing(&self, dir: &str) -> io::Result<ListResult> {
         let (client, dir) = (&self.client, self.key(dir));
-        client.run(client.control.list_with_delimiter(Some(&dir)))
+        let listed = client.run(client.control.list_with_delimiter(Some(&dir)));
+        // An absent prefix gives an empty listing. `NoSuchKey` means that the URL names an object.
+        listed.map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => S3Error::NotABucket.into(),
+            _ => error,
+        })
     }
 
     /// Reads the start of a small object and its version.

@@ -29,7 +29,7 @@ pub(crate) use client::FleetClient;
 pub(crate) use error::FleetError;
 
 use self::connection::Connector;
-use self::protocol::Protocol;
+use self::protocol::{Op, Protocol};
 use self::supervisor::Supervisor;
 use self::worker::{Batch, Message, Worker};
 use crate::config::{DedupeConfig, DedupeScope, OnFleetDown};
@@ -105,7 +105,7 @@ impl Fleet {
         }
     }
 
-    /// Connects, logs in and runs an empty script. Returns the server's address. Blocks.
+    /// Connects, logs in, and claims and releases an unused key. Returns the server's address. Blocks.
     pub(crate) fn ping(
         url: &crate::config::Secret,
         config: &DedupeConfig,
@@ -115,9 +115,11 @@ impl Fleet {
         let runtime = builder.enable_all().build().map_err(FleetError::Thread)?;
         let ping = async {
             let (connection, server) = connector.connect().await?;
-            connection
-                .query::<()>(redis::cmd("EVAL").arg("return 1").arg(0))
-                .await?;
+            let test = Op::test_claim(protocol::unique_id());
+            let replies = Protocol::new(config).run(&connection, &test).await?;
+            for reply in replies {
+                protocol::parse_reply(&reply)?;
+            }
             Ok::<_, FleetError>(server.to_string())
         };
         let result =

@@ -68,6 +68,11 @@ impl Op {
     pub(super) fn new(action: Action, digest: Digest, id: HookId) -> Op {
         Op { action, digest, id }
     }
+
+    /// Claims and releases an unused key. This fails whenever a real claim would fail.
+    pub(super) fn test_claim(id: HookId) -> [Op; 2] {
+        [Action::Claim, Action::Release].map(|action| Op::new(action, Digest(id.0), id))
+    }
 }
 
 /// Encodes and runs operations for one process.

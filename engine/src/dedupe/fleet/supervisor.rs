@@ -139,7 +139,7 @@ impl<'a> Supervisor<'a> {
     /// Claims and releases an unused key, and compares the markers with their previous values.
     async fn check(&self, connection: &Connection) -> Result<(), FleetError> {
         let id = unique_id();
-        let test = [Action::Claim, Action::Release].map(|action| Op::new(action, Digest(id.0), id));
+        let test = Op::test_claim(id);
         let marks = (0..MARKER_COUNT).map(|n| Op::new(Action::Mark, Digest([n; 16]), id));
         let ops: Vec<Op> = test.into_iter().chain(marks).collect();
         let mut markers = Vec::new();

@@ -9,6 +9,7 @@ use ankusa_harness::{free_address, node, poll, process};
 use super::FleetAnswer::{Duplicate, Granted, Pending, Unavailable};
 use super::ledger::Request::{Claim, Promote, Release};
 use super::testing::{Member, TIMEOUT, digest, unique_id};
+use super::{Fleet, FleetError};
 
 /// The Redis key of the dedupe key `k`. Other versions of the node compute the same.
 const KEY: &str = "ankusa:dedupe:4a16f4fb64b1cc900811b1facd38b119";
@@ -145,6 +146,26 @@ fn a_misconfiguration_stops_the_start_and_names_the_setting() {
     assert_refused(&url("app"), "password: p/w, namespace: x", "permission");
     assert_refused(&url(":other"), "mode: cluster", "check fleet.mode");
     assert_refused(&format!("{}/99", url(":other")), "", "fleet.redis_url");
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn ping_fails_whenever_a_claim_would_fail() {
+    let server = Valkey::start(ACL).unwrap();
+    let ping = |namespace: &str| {
+        let config = crate::config::for_test(&format!(
+            "dedupe: {{ scope: fleet }}\nfleet: {{ redis_url: 'redis://app@{}', password: p/w, \
+             timeout_ms: 10000, namespace: {namespace} }}",
+            server.address
+        ));
+        let url = config.dedupe.redis_url.as_ref().unwrap();
+        Fleet::ping(url, &config.dedupe)
+    };
+    ping("ankusa").unwrap();
+    assert_eq!(server.cli("DBSIZE"), "0");
+    assert!(matches!(ping("other"), Err(FleetError::Permission(_))));
+    server.cli("CONFIG SET maxmemory 1");
+    assert!(matches!(ping("ankusa"), Err(FleetError::OutOfMemory(_))));
 }
 
 #[test]

@@ -338,7 +338,7 @@ fn verify_shards(
         if as_json {
             views.push(report.to_json());
         } else {
-            writeln!(out, "shard {}:\n{report}", shard.shard)?;
+            writeln!(out, "{report}")?;
             if !is_whole {
                 writeln!(out, "the shard ends before LSN {}", shard.durable_lsn)?;
             }

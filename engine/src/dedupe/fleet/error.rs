@@ -41,7 +41,7 @@ pub(crate) enum FleetError {
     )]
     ReadOnly,
     #[error(
-        "Redis did not answer within {0:?}; check the server and the network, or raise fleet.timeout_ms"
+        "Redis did not answer within {0:?}; check the server, the network and the scheme in fleet.redis_url, or raise fleet.timeout_ms"
     )]
     Timeout(Duration),
     #[error(

@@ -97,8 +97,8 @@ impl Restored {
     pub(crate) fn warning(&self) -> Option<String> {
         (!self.skipped.is_empty()).then(|| {
             format!(
-                "the restored backup may not be the newest one. Hooks acknowledged after {} can \
-                 only be recovered from the intake log. Skipped: {}",
+                "the restored backup may not be the newest one. It lacks the hooks acknowledged \
+                 after {}; only wal.type dual recovers those, from the intake log. Skipped: {}",
                 text::time(self.plan.manifest.began_at_ms),
                 self.skipped.join("; ")
             )

@@ -325,4 +325,7 @@ fn the_metrics_page_lists_every_family() {
     for name in Metric::ALL.iter().map(|m| m.family().name) {
         assert!(page.contains(&format!("`{name}`")), "{name}");
     }
+    for outcome in IngestOutcome::WORDS {
+        assert!(page.contains(&format!("`{outcome}`")), "{outcome}");
+    }
 }

@@ -40,14 +40,14 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
         out.push(Warning { path, place, text });
     };
     secret_warnings(c, values, &mut warn);
-    if c.sources.is_empty() {
+    // With managed sources, sources and tenants may exist outside the file.
+    let is_static = !c.managed.is_writable;
+    if is_static && c.sources.is_empty() {
         warn(
             "sources".into(),
             "no source is configured: every hook gets 404".into(),
         );
     }
-    // With managed sources, the names may exist outside the file.
-    let is_static = !c.managed.is_writable;
     for name in c.rate_limits.tenants.keys() {
         if is_static && !c.sources.iter().any(|source| source.tenant == *name) {
             warn(

@@ -529,3 +529,9 @@ fn source_that_balancers_would_meet_is_refused_without_a_prefix() {
         assert_eq!(lines.is_empty(), good, "{prefix} {name}: {lines:?}");
     }
 }
+
+#[test]
+fn a_node_with_only_managed_sources_gets_no_warning() {
+    let loaded = load_text("source_store: { type: persistent }", &[]).unwrap();
+    assert_eq!(loaded.warnings, []);
+}

@@ -6,14 +6,14 @@
 use std::net::Ipv4Addr;
 
 use super::areas::{
-    EgressConfig, EgressRule, IntakeConfig, IntakeType, OnVerifyFailure, SaslMechanism, SinkKind,
-    SinkUrl, UrlHost, VerifyConfig,
+    EgressConfig, EgressRule, IntakeConfig, IntakeType, OnVerifyFailure, Routing, SaslMechanism,
+    SinkKind, SinkUrl, UrlHost, VerifyConfig,
 };
 use super::expand::Env;
 use super::load::FILE_VARIABLE;
 use super::problem::Place;
 use super::values::Values;
-use super::{Config, Secret, Warning, suggest, table};
+use super::{Compat, Config, Secret, Warning, suggest, table};
 use super::{cpus, egress};
 use crate::syntax::may_never_go;
 
@@ -97,7 +97,15 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
         ),
         None => {}
     }
+    // In the reference, `tenant_path` shares a source of the default tenant among all tenants.
+    let expects_sharing = c.compat == Compat::Reference && c.http.routing == Routing::TenantPath;
     for source in &c.sources {
+        if expects_sharing && source.tenant == "default" {
+            warn(
+                format!("sources.{}", source.name),
+                "serves only the tenant `default`, and URLs with other tenants get 404; create a managed source for each tenant".into(),
+            );
+        }
         if let Some(text) = super::areas::dedupe_key::preset_mismatch(source) {
             warn(format!("sources.{}.dedupe", source.name), text);
         }

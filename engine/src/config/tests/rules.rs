@@ -535,3 +535,21 @@ fn a_node_with_only_managed_sources_gets_no_warning() {
     let loaded = load_text("source_store: { type: persistent }", &[]).unwrap();
     assert_eq!(loaded.warnings, []);
 }
+
+#[test]
+fn a_source_that_the_reference_shares_among_tenants_is_a_warning() {
+    for (compat, routing, tenant, is_warned) in [
+        ("reference", "tenant_path", "default", true),
+        ("reference", "tenant_path", "acme", false),
+        ("reference", "path", "default", false),
+        ("native", "tenant_path", "default", false),
+    ] {
+        let yaml = format!(
+            "compat: {compat}
+http: {{ ip: 127.0.0.1, routing: {routing} }}
+sources: {{ a: {{ tenant: {tenant}, verify: none, sinks: [ {{ type: log }} ] }} }}"
+        );
+        let text = load_text(&yaml, &[]).unwrap().warning_lines().concat();
+        assert_eq!(text.contains("other tenants get 404"), is_warned, "{yaml}");
+    }
+}

@@ -114,6 +114,9 @@ pub(crate) fn translate_event(event: &mut Value) {
     {
         event["source"] = json!(format!("urn:ankusa:instance:{node}"));
     }
+    if event["type"] == "io.ankusa.instance.restored" {
+        event["subject"] = event["data"]["node"].clone();
+    }
     if event["data"]["managed"] == true {
         event["data"] = source_entry(&event["data"]);
     }
@@ -236,4 +239,20 @@ fn take(root: &mut Node, path: &str) -> Option<Node> {
         map.remove(index);
     }
     Some(taken)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_event_has_the_node_as_its_subject() {
+        let mut event = json!({
+            "type": "io.ankusa.instance.restored",
+            "source": "/ankusa/edge-1",
+            "data": { "node": "edge-1" },
+        });
+        translate_event(&mut event);
+        assert_eq!(event["subject"], "edge-1");
+    }
 }

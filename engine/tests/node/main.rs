@@ -17,6 +17,7 @@ mod dual;
 
 mod commands;
 mod compat;
+mod compat_types;
 mod consumers;
 mod dedupe;
 

@@ -87,7 +87,8 @@ impl Call<'_> {
         };
         for entry in &mut entries {
             let hook = self.hook_of(entry).await;
-            entry["size"] = hook["size"].clone();
+            // The hook may have been delivered since it was listed. Typed clients require a number.
+            entry["size"] = json!(hook["size"].as_u64().unwrap_or(0));
             entry["content_type"] = hook["content_type"].clone();
             self.translate_item(entry);
         }

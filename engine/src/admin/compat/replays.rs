@@ -164,10 +164,10 @@ impl Call<'_> {
             "filter": filter,
             "rate": job["per_second"],
             "created_at": job["started_at"],
-            // The node does not keep these.
-            "max_lag_ms": null,
-            "delivered": null,
-            "dead": null,
+            // The node does not keep these, but typed clients require numbers.
+            "max_lag_ms": 0,
+            "delivered": 0,
+            "dead": 0,
         });
         for key in [
             "id",

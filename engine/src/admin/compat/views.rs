@@ -19,6 +19,9 @@ const METRIC_ALIASES: [(&str, &str); 3] = [
     ("ankusa_quarantine_hooks", "ankusa_quarantine_entries"),
 ];
 
+/// Members that a native audit row can lack, and that typed clients require to be strings.
+const AUDIT_STRINGS: [&str; 4] = ["remote_ip", "before_hash", "after_hash", "request_id"];
+
 impl Call<'_> {
     pub(super) async fn health(&self) -> Result<Reply, Refused> {
         let mut health = json_of(views::health(&self.admin.core)).await;
@@ -72,6 +75,11 @@ impl Call<'_> {
                 );
                 if row["action"] == "replay.start" {
                     row["action"] = json!("replay.create");
+                }
+                for key in AUDIT_STRINGS {
+                    if row[key].is_null() {
+                        row[key] = json!("");
+                    }
                 }
                 let matches = |key: &str| query.get(key).is_none_or(|wanted| row[key] == wanted);
                 if period.contains(&at_ms) && ["actor", "action", "tenant"].into_iter().all(matches)

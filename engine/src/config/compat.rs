@@ -50,6 +50,8 @@ const IGNORED: &[(&str, &[&str])] = &[
     ("fleet.store.type", &["redis"]),
     ("log.banner", &[]),
     ("node.roles", &["edge", "dispatch"]),
+    // Unused with other storage types, and `storage.type: gcs` is refused.
+    ("storage.gcs", &[]),
 ];
 
 /// Which implementation's conventions the node presents.

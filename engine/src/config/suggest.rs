@@ -21,6 +21,8 @@ pub(super) fn nearest<'a>(
         .map(|(_, c)| c)
 }
 
+const NOT_SHARED: &str = "managed sources are local to a node; remove it";
+
 /// Keys that other Ankusa receivers have under another name, or that have no meaning here. Each
 /// with what to say.
 pub(super) const FOREIGN: &[(&str, &str)] = &[
@@ -42,6 +44,22 @@ pub(super) const FOREIGN: &[(&str, &str)] = &[
         "use fleet.redis_url and fleet.namespace, with dedupe.scope: fleet",
     ),
     ("gateway", "there is no claim-check gateway; remove it"),
+    ("health", "a failing sink never affects /ready; remove it"),
+    ("source_store.url", NOT_SHARED),
+    ("source_store.namespace", NOT_SHARED),
+    ("source_store.tick_ms", NOT_SHARED),
+    (
+        "archive.store.s3.sse",
+        "set the bucket's default encryption instead",
+    ),
+    (
+        "archive.store.s3.session_token",
+        "remove the credentials from the file, and set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN",
+    ),
+    (
+        "sources.*.sinks.#.ordered",
+        "deliveries are unordered; remove it",
+    ),
     ("listener", "use http.tls and node.drain_ms"),
     ("metrics", "metrics are served on admin.port; remove it"),
     ("tracing", "trace export is not supported; remove it"),
@@ -192,6 +210,11 @@ const FOREIGN_WORDS: &[(&str, &str, &str)] = &[
         "source_store.type",
         "redis",
         "use persistent, and send each change to every node",
+    ),
+    (
+        "rate_limits.scope",
+        "fleet",
+        "use node, and divide each rate by the number of nodes",
     ),
     ("log.format", "pretty", "use text"),
     ("wal.sync", "fsync", "use fdatasync"),

@@ -553,3 +553,34 @@ sources: {{ a: {{ tenant: {tenant}, verify: none, sinks: [ {{ type: log }} ] }} 
         assert_eq!(text.contains("other tenants get 404"), is_warned, "{yaml}");
     }
 }
+
+#[test]
+fn unsupported_keys_of_the_reference_get_a_hint_that_fits() {
+    for (yaml, hint) in [
+        (
+            "health: { sink_error_window_ms: 1 }",
+            "never affects /ready",
+        ),
+        ("source_store: { url: x }", "local to a node"),
+        ("rate_limits: { scope: fleet }", "the number of nodes"),
+        (
+            "storage: { type: gcs, gcs: { bucket: b } }",
+            "not one of local, s3",
+        ),
+        (
+            "storage: { type: s3, s3: { bucket: b, region: r, sse: { type: x } } }",
+            "default encryption",
+        ),
+        (
+            "storage: { type: s3, s3: { bucket: b, region: r, session_token: t } }",
+            "AWS_SESSION_TOKEN",
+        ),
+        (
+            "sources: { a: { verify: none, sinks: [ { type: log, ordered: true } ] } }",
+            "unordered",
+        ),
+    ] {
+        let lines = problems(&format!("compat: reference\n{yaml}"), &[]);
+        assert!(lines.len() == 1 && lines[0].contains(hint), "{lines:?}");
+    }
+}

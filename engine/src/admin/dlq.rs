@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::gather::every_shard;
 use super::input::{Query, invalid};
 use super::invalid::check_period;
+use super::replays::check_known;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::delivery::dispatch::dead_code::StatusFilter;
@@ -113,12 +114,15 @@ pub async fn list(core: &Rc<Core>, query: &Query<'_>, is_admin: bool) -> Result<
     }
     let next = json!(next.map(|places| places.to_string()));
     let total = json!(filter.is_by_name().then(|| totals.iter().sum::<u64>()));
-    Ok(reply::page(
-        &*core.host,
-        &items,
-        &format!(r#","next":{next},"total":{total}"#),
-    )
-    .await)
+    let mut more = format!(r#","next":{next},"total":{total}"#);
+    if items.is_empty()
+        && filter.wanted.source.is_some()
+        && let Err(refused) = check_known(core, &filter.wanted).await
+        && refused.word == "unknown_source"
+    {
+        more.push_str(r#","warning":"unknown_source""#);
+    }
+    Ok(reply::page(&*core.host, &items, &more).await)
 }
 
 fn merge(offers: Vec<Offer>, limit: usize) -> (Vec<Value>, Option<Places>) {

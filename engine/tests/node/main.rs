@@ -22,6 +22,7 @@ mod consumers;
 mod dedupe;
 
 mod described;
+mod dlq_filter;
 
 mod managed;
 

@@ -127,6 +127,13 @@ impl KafkaLog {
         self.0.throttle_ms.swap(0, Ordering::Relaxed)
     }
 
+    /// The lowest number of in-sync replicas of any partition of the topic.
+    pub fn in_sync_replicas(&self) -> Asked<u32> {
+        self.0
+            .asker
+            .ask(|admin| Ok(topic::known_layout(admin)?.in_sync))
+    }
+
     /// One core's way into a partition; its client is made on a side thread.
     pub fn publisher(&self, core: u16, partition: u32) -> Asked<KafkaPublisher> {
         let settings = Arc::clone(&self.0.settings);

@@ -31,6 +31,8 @@ pub(super) struct Layout {
     /// One entry per partition, by number: whether it has a leader.
     pub(super) has_leader: Vec<bool>,
     pub(super) replicas: u32,
+    /// The lowest number of in-sync replicas of any partition.
+    pub(super) in_sync: u32,
 }
 
 /// The topic's partitions. A topic that is not there is asked for again for a while: after it was
@@ -70,9 +72,11 @@ pub(super) fn layout(admin: &Admin, wait: Duration) -> Result<Layout, AskError> 
         }
     }
     let replicas = found.partitions().iter().map(|p| p.replicas().len());
+    let in_sync = found.partitions().iter().map(|p| p.isr().len());
     Ok(Layout {
         has_leader,
         replicas: replicas.min().unwrap_or(0) as u32,
+        in_sync: in_sync.min().unwrap_or(0) as u32,
     })
 }
 

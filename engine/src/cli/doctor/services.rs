@@ -1,5 +1,6 @@
 //! Checks the intake log, Redis and the object stores with the node's own clients and credentials.
 
+use ankusa_intake::Verified;
 use futures_lite::future::block_on;
 
 use super::Check;
@@ -8,43 +9,61 @@ use crate::config::{Config, DedupeScope, IntakeType, WalType};
 use crate::dedupe::fleet::Fleet;
 use crate::services::backup::stores::{Stores, open_objects};
 
+const INTAKE: &str = "intake log";
+
 pub(super) fn intake(config: &Config) -> Vec<Check> {
-    const NAME: &str = "intake log";
     let Some(intake) = &config.intake else {
         return Vec::new();
     };
     if intake.kind == IntakeType::Memory {
         return vec![Check::warning(
-            NAME,
+            INTAKE,
             "the test log is on this host and would be lost with it",
         )];
     }
     let topic = Topic::of(config, intake);
     let verified = Adapter::open(config, intake).and_then(|adapter| {
-        block_on(adapter.log().verify(topic.expected)).map_err(|error| topic.what_to_do(&error))
+        let verified = block_on(adapter.log().verify(topic.expected));
+        let verified = verified.map_err(|error| topic.what_to_do(&error))?;
+        Ok((verified, block_on(adapter.in_sync_replicas())))
     });
-    let verified = match verified {
-        Ok(verified) => verified,
-        Err(error) => return vec![Check::failed(NAME, error)],
+    let (verified, in_sync) = match verified {
+        Ok(found) => found,
+        Err(error) => return vec![Check::failed(INTAKE, error)],
     };
-    let mut checks = vec![Check::ok(
-        NAME,
-        format!("{} exists; replicas: {}", topic.name, verified.replicas),
-    )];
+    let mut checks = vec![replication(&topic.name, &verified, in_sync)];
     checks.extend(verified.findings.iter().map(|finding| {
         if intake.verify_topic {
-            Check::failed(NAME, finding)
+            Check::failed(INTAKE, finding)
         } else {
-            Check::warning(NAME, finding)
+            Check::warning(INTAKE, finding)
         }
     }));
     checks.extend(
         verified
             .warnings
             .iter()
-            .map(|finding| Check::warning(NAME, finding)),
+            .map(|finding| Check::warning(INTAKE, finding)),
     );
     checks
+}
+
+/// Fails if a partition has too few in-sync replicas to confirm a hook, and warns if it lacks any.
+fn replication(topic: &str, verified: &Verified, in_sync: Option<u32>) -> Check {
+    let (replicas, needed) = (verified.replicas, verified.min_insync);
+    let Some(in_sync) = in_sync.filter(|&count| count < replicas) else {
+        return Check::ok(INTAKE, format!("{topic} exists; replicas: {replicas}"));
+    };
+    let found = format!("a partition of {topic} has {in_sync} of {replicas} replicas in sync");
+    let advice = "Start the brokers that are down";
+    if in_sync < needed {
+        Check::failed(
+            INTAKE,
+            format!("{found} and needs {needed} to confirm hooks. {advice}"),
+        )
+    } else {
+        Check::warning(INTAKE, format!("{found}. {advice}"))
+    }
 }
 
 pub(super) fn fleet(config: &Config) -> Vec<Check> {
@@ -102,4 +121,27 @@ pub(super) fn backups(config: &Config) -> Vec<Check> {
         checks.extend(super::restore::check(&stores, found));
     }
     checks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_replicas_are_a_warning_until_hooks_cannot_be_confirmed() {
+        let verified = Verified {
+            replicas: 3,
+            min_insync: 2,
+            ..Verified::default()
+        };
+        for (in_sync, expected) in [
+            (None, Check::ok(INTAKE, "")),
+            (Some(3), Check::ok(INTAKE, "")),
+            (Some(2), Check::warning(INTAKE, "")),
+            (Some(1), Check::failed(INTAKE, "")),
+        ] {
+            let check = replication("hooks", &verified, in_sync);
+            assert!(check.result == expected.result, "{}", check.detail);
+        }
+    }
 }

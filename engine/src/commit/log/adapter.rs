@@ -99,6 +99,15 @@ impl Adapter {
         }
     }
 
+    /// The lowest number of in-sync replicas of any partition, if the brokers report it.
+    pub(crate) async fn in_sync_replicas(&self) -> Option<u32> {
+        match self {
+            #[cfg(feature = "kafka")]
+            Adapter::Kafka(log) => log.in_sync_replicas().await.ok(),
+            Adapter::Memory(_) | Adapter::Jetstream(_) => None,
+        }
+    }
+
     /// One core's way into a partition.
     ///
     /// # Errors

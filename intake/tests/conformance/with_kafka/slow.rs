@@ -142,6 +142,9 @@ fn one_down_confirms_and_two_down_do_not(script: &str) {
         assert_eq!(failure.class, Class::Unavailable);
         failure.reason == "NOT_ENOUGH_REPLICAS"
     });
+    eventually("one in-sync replica", || {
+        ankusa_intake::wait_for(rig.log.in_sync_replicas()).is_ok_and(|count| count == 1)
+    });
     rig.run(&["start", followers[0]]);
     rig.driver.until_confirmed();
     rig.run(&["start", followers[1]]);

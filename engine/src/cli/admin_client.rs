@@ -22,7 +22,7 @@ pub(super) enum CallError {
     /// Nobody listens there.
     #[error(
         "cannot connect to the node at {0}: {1} (check that it is running, and admin.ip and \
-         admin.port)"
+         admin.port; the port is also closed while a node restores a backup)"
     )]
     Unreachable(SocketAddr, io::Error),
     /// The connection broke.

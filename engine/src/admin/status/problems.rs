@@ -118,10 +118,16 @@ impl Problems {
                 .as_str()
                 .map(|reason| format!(" ({reason})"))
                 .unwrap_or_default();
+            // A refused recovery begins with its error code, and is not a fault of the brokers.
+            let next_step = if reason.starts_with(" (intake_") {
+                "Follow the message. docs/recovery.md explains its error code."
+            } else {
+                "Check the brokers with `ankusa doctor`."
+            };
             self.error(
                 "intake_unavailable",
                 &format!("Hooks are refused: the intake log is {state}{reason}."),
-                "Check the brokers with `ankusa doctor`.",
+                next_step,
             );
         }
         if let stuck @ 1.. = number(&intake["stuck"]) {
@@ -322,6 +328,18 @@ mod tests {
             matches!(metric, Metric::DedupeFleetDown).into()
         });
         assert!(found[0].message.contains("refused with 503"));
+    }
+
+    #[test]
+    fn a_refused_recovery_is_not_attributed_to_the_brokers() {
+        for (reason, names_brokers) in [
+            ("intake_truncated: this store needs position 3", false),
+            ("the intake log: no broker answers", true),
+        ] {
+            let status = json!({ "intake": { "state": "down", "reason": reason } });
+            let next_step = &find(&status, 0, |_| 0)[0].next_step;
+            assert_eq!(next_step.contains("brokers"), names_brokers, "{reason}");
+        }
     }
 
     #[test]

@@ -78,7 +78,7 @@ impl S3Error {
         match code {
             // IMPORTANT: any other 404, such as one from a proxy, does not prove that an object is absent.
             "NoSuchKey" => S3Error::NoSuchKey,
-            "NoSuchBucket" => S3Error::NoSuchBucket,
+            "NoSuchBucket" | "InvalidBucketName" => S3Error::NoSuchBucket,
             "InvalidRange" => S3Error::InvalidRange,
             "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" | "InvalidToken" => {
                 S3Error::Credentials(detail)

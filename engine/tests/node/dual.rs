@@ -153,6 +153,17 @@ impl Dual {
         body["id"].as_str().unwrap().to_string()
     }
 
+    /// Posts a hook and retries after each 503, as a provider does. Returns the hook's id.
+    ///
+    /// Use this after the log has lost records or the breaker has opened. The node may then refuse a
+    /// hook although `/ready` returns 200.
+    fn acknowledged(&self, key: &str) -> String {
+        let attempt = || Some(self.post(key)).filter(|answer| answer.0 != 503);
+        let (status, _, body) = self.0.until_some("an acknowledgement", attempt);
+        assert_eq!(status, 201, "{body}");
+        body["id"].as_str().unwrap().to_string()
+    }
+
     fn refused(&self, key: &str, word: &str, after_s: u64) {
         let expected = (503, Some(after_s), json!({ "error": word }));
         assert_eq!(self.post(key), expected);
@@ -232,7 +243,7 @@ fn ack_means_both_halves_and_everything_says_so() {
     });
     dual.0.until("offset at the head", || {
         let view = dual.view();
-        view["head"] == 6 && view["offset"] == 5
+        view["head"] == 6 && view["offset"] == 5 && view["pending"] == 0
     });
     let view = dual.view();
     assert_eq!(

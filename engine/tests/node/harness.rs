@@ -152,8 +152,17 @@ impl Node {
     }
 
     pub(crate) fn until(&self, what: &str, holds: impl Fn() -> bool) {
-        let held = poll(PATIENCE, || holds().then_some(()));
-        assert!(held.is_some(), "timed out: {what}\n{}", self.log());
+        self.until_some(what, || holds().then_some(()));
+    }
+
+    /// Calls `probe` until it returns a value, and returns that value.
+    pub(crate) fn until_some<T>(&self, what: &str, probe: impl FnMut() -> Option<T>) -> T {
+        poll(PATIENCE, probe).unwrap_or_else(|| panic!("timed out: {what}\n{}", self.log()))
+    }
+
+    /// Waits for a log line. A separate thread writes the log, so a line can follow its effect.
+    pub(crate) fn until_logged(&self, text: &str) {
+        self.until(text, || self.log().contains(text));
     }
 
     /// Returns the status and body, or status 0 if there was no response.

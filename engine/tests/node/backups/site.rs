@@ -87,7 +87,7 @@ impl Backed {
     }
 
     pub(super) fn until_logged(&self, text: &str) {
-        self.node.until(text, || self.node.log().contains(text));
+        self.node.until_logged(text);
     }
 
     pub(super) fn post_and_back_up(&self) -> String {

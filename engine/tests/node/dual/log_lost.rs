@@ -18,14 +18,16 @@ fn log_that_is_made_anew_under_a_running_node_gets_everything_again() {
     };
     let before = known();
     dual.log_does("recreate 1", "up");
-    ids.push(dual.accepted("after"));
-    dual.0.until("the new log has them all", || {
-        let view = dual.view();
-        view["pending"] == 0 && view["head"].as_u64() >= Some(6) && view["offset"].is_u64()
-    });
+    ids.push(dual.acknowledged("after"));
     // Else the next boot would find another log once more, and publish everything again.
     dual.0
         .until("the store knows which log it is", || known() != before);
+    // Every shard has reset its watermark by now, so these values refer to the new log.
+    dual.0.until("the new log has them all", || {
+        let view = dual.view();
+        let is_settled = view["pending"] == 0 && view["offset"].is_u64();
+        is_settled && view["head"].as_u64() >= Some(6) && watermarks(&dual) >= 6
+    });
     dual.0.stop();
     each_is_there(dual.ids_in_the_log(), ids);
 }
@@ -41,20 +43,19 @@ fn log_that_loses_its_tail_under_a_running_node_gets_everything_again() {
         .until("the head is known", || dual.view()["head"] == 5);
     let partition = partition_of("n-1", 8);
     dual.log_does(&format!("lose_from {partition} 2 1"), "up");
-    let watermarks = || -> u64 {
-        let (_, wal) = dual.0.get("/v1/wal");
-        let shards = wal["shards"].as_array().unwrap().iter();
-        shards.map(|s| s["watermark"].as_u64().unwrap()).sum()
-    };
+    // A shard that has not noticed the loss still reports its old watermark.
+    dual.0.until("a republish by both shards", || {
+        dual.0.log().matches("republished the stored hooks").count() >= 2
+    });
     // Two are left, and all five come behind them.
     dual.0.until("the log has them all again", || {
         let view = dual.view();
-        view["head"].as_u64() >= Some(7) && view["pending"] == 0 && watermarks() == 5
+        view["head"].as_u64() >= Some(7) && view["pending"] == 0 && watermarks(&dual) == 5
     });
     dual.0.until("the log line", || {
         dual.0.log().contains("the intake log lost records")
     });
-    ids.push(dual.accepted("after"));
+    ids.push(dual.acknowledged("after"));
     dual.0.stop();
     let in_the_log = dual.ids_in_the_log();
     assert!(in_the_log.len() >= 8, "{in_the_log:?}");
@@ -109,6 +110,13 @@ fn boot_that_waits_for_the_log_to_confirm_what_only_this_host_has_says_so() {
     dual.until_ready();
     dual.0.stop();
     assert!(!dual.ids_in_the_log().is_empty());
+}
+
+/// The sum of the watermarks of all shards.
+fn watermarks(dual: &Dual) -> u64 {
+    let (_, wal) = dual.0.get("/v1/wal");
+    let shards = wal["shards"].as_array().unwrap().iter();
+    shards.map(|s| s["watermark"].as_u64().unwrap()).sum()
 }
 
 /// Each of them once or more, and nothing else.

@@ -41,8 +41,7 @@ fn topic_that_turns_unsafe_stops_acknowledgements_until_it_is_repaired() {
 fn unverified_topic_is_said_in_the_start_up_line() {
     let sink = Sink::start(200);
     let mut dual = Dual::start(sink.address, &format!("{MEMORY}, verify_topic: false"));
-    let log = dual.0.log();
-    assert!(log.contains("intake topic settings UNVERIFIED"), "{log}");
+    dual.0.until_logged("intake topic settings UNVERIFIED");
     dual.0.stop();
 }
 
@@ -118,7 +117,7 @@ fn hooks_in_the_store_are_delivered_while_a_boot_waits_for_the_log() {
     assert_eq!((status, &ready["intake"]), (503, &json!("recovering")));
     dual.log_does("", "up");
     dual.until_ready();
-    dual.accepted("after");
+    dual.acknowledged("after");
     dual.0
         .until("the next one", || sink.hits.load(Ordering::SeqCst) == 6);
     dual.0.stop();
@@ -185,27 +184,29 @@ fn threads_of_the_logs_client_stay_off_the_cores() {
     dual.0.child = Dual::spawn(&dual.0.dir);
     dual.0.until("alive", || dual.0.get("/health").0 == 200);
     let tasks = format!("/proc/{}/task", dual.0.child.id());
-    let mut clients = 0;
-    for task in fs::read_dir(tasks).unwrap() {
-        let file = |name: &str| fs::read_to_string(task.as_ref().unwrap().path().join(name));
-        let (Ok(name), Ok(status)) = (file("comm"), file("status")) else {
-            continue;
-        };
-        if name.starts_with("rdk:") || name.starts_with("ankusa-kafka") {
-            clients += 1;
-            let line = status
-                .lines()
-                .find(|line| line.starts_with("Cpus_allowed_list:"));
-            let cpus = line
-                .and_then(|line| line.split_whitespace().last())
-                .unwrap();
-            assert_ne!(
-                cpus.split([',', '-']).next().unwrap(),
-                core.to_string(),
-                "{name}"
-            );
-        }
+    // A thread sets its own name once it runs.
+    let clients = dual.0.until_some("four client threads", || {
+        let threads = fs::read_dir(&tasks).unwrap().flatten().filter_map(|task| {
+            let file = |name: &str| fs::read_to_string(task.path().join(name)).ok();
+            file("comm").zip(file("status"))
+        });
+        let clients: Vec<_> = threads
+            .filter(|(name, _)| name.starts_with("rdk:") || name.starts_with("ankusa-kafka"))
+            .collect();
+        (clients.len() > 3).then_some(clients)
+    });
+    for (name, status) in clients {
+        let line = status
+            .lines()
+            .find(|line| line.starts_with("Cpus_allowed_list:"));
+        let cpus = line
+            .and_then(|line| line.split_whitespace().last())
+            .unwrap();
+        assert_ne!(
+            cpus.split([',', '-']).next().unwrap(),
+            core.to_string(),
+            "{name}"
+        );
     }
-    assert!(clients > 3, "{clients}");
     dual.0.stop();
 }

@@ -17,12 +17,6 @@ impl Dual {
                 .contains(text)
         });
     }
-
-    /// Posts until the hook is acknowledged, as a provider does, and returns its id.
-    fn acknowledged(&self, key: usize) -> Value {
-        let attempt = || Some(self.post(&key.to_string())).filter(|answer| answer.0 == 201);
-        ankusa_harness::poll(PATIENCE, attempt).unwrap().2["id"].clone()
-    }
 }
 
 #[test]
@@ -45,7 +39,9 @@ fn hooks_survive_a_move_to_jetstream_a_recreated_stream_and_host_loss() {
     let cluster = Cluster::start(dir.path(), 3, "max_payload: 10000000").unwrap();
     cluster.create_stream("default").unwrap();
     let mut dual = Dual::start(sink.address, MEMORY);
-    let mut ids: Vec<_> = (0..5).map(|key| dual.acknowledged(key)).collect();
+    let mut ids: Vec<_> = (0..5)
+        .map(|key| dual.acknowledged(&key.to_string()))
+        .collect();
     dual.0.stop();
     dual.intake(&intake(&cluster));
     dual.restart();
@@ -58,7 +54,7 @@ fn hooks_survive_a_move_to_jetstream_a_recreated_stream_and_host_loss() {
     cluster.create_stream("default").unwrap();
     dual.0
         .until("a republish by both shards", || republished() >= before + 2);
-    ids.extend((5..10).map(|key| dual.acknowledged(key)));
+    ids.extend((5..10).map(|key| dual.acknowledged(&key.to_string())));
 
     // The backups go too, so that every hook must come from the stream.
     dual.kill();
@@ -77,7 +73,7 @@ fn hooks_survive_a_move_to_jetstream_a_recreated_stream_and_host_loss() {
     dual.0
         .until("all delivered", || sink.hits.load(Ordering::SeqCst) == 10);
     assert_eq!(
-        Vec::from_iter((0..10).map(|key| dual.acknowledged(key))),
+        Vec::from_iter((0..10).map(|key| dual.acknowledged(&key.to_string()))),
         ids
     );
     dual.0.stop();

@@ -52,7 +52,7 @@ fn reload(node: &Node, old: &str, new: &str) {
     let text = fs::read_to_string(node.file()).unwrap();
     assert!(text.contains(old), "{text}");
     fs::write(node.file(), text.replace(old, new)).unwrap();
-    node.signal("-HUP");
+    node.reload();
 }
 
 #[test]

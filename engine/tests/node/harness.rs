@@ -207,6 +207,17 @@ impl Node {
         assert!(sent.success());
     }
 
+    /// Reloads the configuration file and waits until every core has applied it. The node must have
+    /// a WAL and no admin token.
+    pub(crate) fn reload(&self) {
+        let reloads = || self.log().matches("configuration reloaded").count();
+        let before = reloads();
+        self.signal("-HUP");
+        self.until("the reload", || reloads() > before);
+        // The line is logged once the change is queued for every core. This request queues behind it.
+        assert_eq!(self.get("/v1/wal").0, 200);
+    }
+
     pub(crate) fn stop(&mut self) {
         let status = process::stop(&mut self.child, PATIENCE).unwrap();
         assert!(status.success(), "{status}\n{}", self.log());

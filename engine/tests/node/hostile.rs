@@ -330,7 +330,8 @@ fn secret_is_rotated_under_traffic_without_a_refusal_and_guesses_elsewhere_do_no
     const OLD: &str = "the-old-secret-of-this-source";
     const NEW: &str = "the-new-secret-of-this-source";
     let mut node = Node::start_as(sink.address, &[], "", &sources(OLD));
-    let (ingest, secret) = (node.ingest, std::sync::Mutex::new(OLD));
+    // With a mutex, the senders could starve the thread that changes the secret.
+    let (ingest, secret) = (node.ingest, std::sync::RwLock::new(OLD));
     let (stop, sent, guesses) = (
         std::sync::atomic::AtomicBool::new(false),
         AtomicUsize::new(0),
@@ -353,7 +354,7 @@ fn secret_is_rotated_under_traffic_without_a_refusal_and_guesses_elsewhere_do_no
                 let mut stream = connect(ingest);
                 while goes_on() {
                     // Held until the answer is there: then nobody uses an older one.
-                    let now = secret.lock().unwrap();
+                    let now = secret.read().unwrap();
                     let (status, text) = post(&mut stream, "turned", *now);
                     assert_eq!(status, 201, "{now}: {text}");
                     sent.fetch_add(1, Ordering::SeqCst);
@@ -368,25 +369,22 @@ fn secret_is_rotated_under_traffic_without_a_refusal_and_guesses_elsewhere_do_no
                 }
             });
         }
-        let taken_over = |secrets: &str, reloads: usize| {
+        let taken_over = |secrets: &str| {
             node.config(&sources(secrets));
-            node.signal("-HUP");
-            node.until("taken over", || {
-                node.log().matches("reloaded; changed").count() == reloads
-            });
+            node.reload();
             let from = sent.load(Ordering::SeqCst);
             node.until("hooks go on", || sent.load(Ordering::SeqCst) > from + 50);
         };
-        taken_over(&format!("{NEW}, {OLD}"), 1);
-        *secret.lock().unwrap() = NEW;
+        taken_over(&format!("{NEW}, {OLD}"));
+        *secret.write().unwrap() = NEW;
         let from = sent.load(Ordering::SeqCst);
         node.until("the new one is used", || {
             sent.load(Ordering::SeqCst) > from + 50
         });
-        taken_over(NEW, 2);
+        taken_over(NEW);
+        node.until("100 guesses", || guesses.load(Ordering::SeqCst) > 100);
         stop.store(true, Ordering::SeqCst);
     });
-    assert!(guesses.load(Ordering::SeqCst) > 100);
     let (status, _) = post(&mut connect(ingest), "turned", OLD);
     assert_eq!(status, 401);
     node.stop();

@@ -324,19 +324,10 @@ fn reload_takes_sources_over_refuses_a_broken_file_whole_and_buries_what_has_no_
     let mut node = Node::start(sink.address);
     let more = "\x20 more:\n\x20   verify: { type: none }\n\x20   sinks: [ { name: held, type: log, paused: true } ]\n";
     node.config(more);
-    node.signal("-HUP");
-    node.until("the new source", || {
-        node.call(node.ingest, "POST", "/webhooks/more", Some(&json!({})))
-            .0
-            == 201
-    });
-    node.until("taken over on every core", || {
-        node.get("/v1/tenants/default/sources").1["items"]
-            .as_array()
-            .unwrap()
-            .len()
-            == 2
-    });
+    node.reload();
+    node.post("more", &json!({}));
+    let (_, sources) = node.get("/v1/tenants/default/sources");
+    assert_eq!(sources["items"].as_array().unwrap().len(), 2);
 
     fs::write(
         node.file(),
@@ -354,13 +345,10 @@ fn reload_takes_sources_over_refuses_a_broken_file_whole_and_buries_what_has_no_
     node.post("more", &json!({}));
 
     node.config("");
-    node.signal("-HUP");
+    node.reload();
     reload_failed(0);
-    node.until("the source is gone", || {
-        node.call(node.ingest, "POST", "/webhooks/more", Some(&json!({})))
-            .0
-            == 404
-    });
+    let (status, _) = node.call(node.ingest, "POST", "/webhooks/more", Some(&json!({})));
+    assert_eq!(status, 404);
     node.until("its rows are dead letters", || {
         let items = node.get("/v1/dlq?source=more").1["items"].clone();
         let items = items.as_array().unwrap();
@@ -381,10 +369,8 @@ fn reload_takes_sources_over_refuses_a_broken_file_whole_and_buries_what_has_no_
     assert_eq!(left["moved"], 0);
     assert!(left["skipped"].as_u64().unwrap() >= 2, "{left}");
     node.config(more);
-    node.signal("-HUP");
-    node.until("the sink is back", || {
-        node.get("/v1/tenants/default/sources/more").0 == 200
-    });
+    node.reload();
+    assert_eq!(node.get("/v1/tenants/default/sources/more").0, 200);
     assert_eq!(replay()["moved"], left["skipped"]);
     let held = "/v1/tenants/default/sources/more/sinks/held";
     node.until("they wait", || {

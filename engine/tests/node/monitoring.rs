@@ -27,16 +27,10 @@ fn metrics_name_source_and_sink_and_a_read_token_scrapes_them() {
         "  held: { verify: { type: none }, sinks: [ { name: out, type: log, paused: true } ] }\n  \
          signed: { verify: { type: github, secret: sixteen-byte-key }, sinks: [ { type: log } ] }\n",
     );
-    node.signal("-HUP");
+    node.reload();
     let held = r#"{source_id="held",sink="out"}"#;
     let scrape = || node.call(node.admin, "GET", "/metrics", None).1;
     let expect = |line: String| node.until(&line, || scrape().lines().any(|l| l == line));
-    node.until("the reload", || {
-        node.log().contains("configuration reloaded")
-    });
-    // Asks every core, so each has applied the reload afterwards.
-    let path = "/v1/tenants/default/sources/held";
-    node.until("the new source", || node.get(path).0 == 200);
 
     let id = node.post("app", &json!({}));
     node.post("held", &json!(1));

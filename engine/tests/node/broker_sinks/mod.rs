@@ -179,14 +179,8 @@ fn a_managed_sink_never_connects_to_a_broker_that_is_no_longer_listed() {
     let unlisted = std::fs::read_to_string(node.file()).unwrap();
     let listed = unlisted.replace("egress: {", &format!("egress: {{ brokers: ['{address}'],"));
     let apply = |config: &str| {
-        let reloads = || node.log().matches("configuration reloaded").count();
         std::fs::write(node.file(), config).unwrap();
-        // A core can apply a reload after it is logged, but not after it has prepared the next one.
-        for _ in 0..2 {
-            let before = reloads();
-            node.signal("-HUP");
-            node.until("the reload", || reloads() > before);
-        }
+        node.reload();
     };
     apply(&listed);
     // Resuming a sink that is configured as paused outlasts a reload.

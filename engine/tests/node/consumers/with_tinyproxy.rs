@@ -14,16 +14,9 @@ fn deliveries_use_the_proxy_and_the_egress_rules_still_apply() {
     proxy.until_listening(&node);
     tls.until_listening(&node);
     let mut current = "allow_http: true, allow_private: true".to_owned();
-    let mut revision = 0;
     let mut set_egress = |password: &str, rules: &str| {
         let next = format!("proxy: 'http://node:{password}@{}', {rules}", proxy.address);
-        // A new source shows when the reload is complete.
-        revision += 1;
-        let marker = format!("revision{revision}");
-        let text = fs::read_to_string(node.file()).unwrap() + &source(&marker, &tls.url(), "");
-        fs::write(node.file(), text).unwrap();
         reload(&node, &current, &next);
-        node.until("the reload", || view(&node, &marker)["sink"] == "out");
         current = next;
     };
     let tunnels = |target: &str| proxy.log().matches(&format!(": CONNECT {target}")).count();

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use super::{Node, SINK, Sink, binary, free_port};
+use super::{Node, SINK, Sink, binary, free_port, run_with_retries};
 
 const HOURLY: &str = "interval_ms: 3600000, max_age_ms: 7200000, require_fresh: true";
 
@@ -112,12 +112,12 @@ impl Backed {
     }
 
     fn run(&self, args: &[&str]) -> Output {
-        binary()
-            .args(args)
-            .args(["--config", "ankusa.yml"])
-            .current_dir(self.node.dir.path())
-            .output()
-            .unwrap()
+        run_with_retries(
+            binary()
+                .args(args)
+                .args(["--config", "ankusa.yml"])
+                .current_dir(self.node.dir.path()),
+        )
     }
 
     /// A command that must fail; what it said.

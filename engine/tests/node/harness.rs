@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Output};
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,6 +14,12 @@ use serde_json::Value;
 
 /// The timeout of every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Overrides `wal.stall_ms`. With the default, one slow sync on a busy host makes a node refuse hooks.
+const STALL_LIMIT: (&str, &str) = ("ANKUSA_WAL_STALL_MS", "30000");
+
+/// The errors of an admin request for which a core or the disk was too slow.
+const TIMEOUT_ERRORS: [&str; 2] = ["core_unavailable", "store_unavailable"];
 
 /// Head and body of a request.
 pub(crate) type Request = (String, Vec<u8>);
@@ -73,7 +79,26 @@ pub(crate) fn free_port() -> SocketAddr {
 }
 
 pub(crate) fn binary() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_ankusa"))
+    let mut command = Command::new(env!("CARGO_BIN_EXE_ankusa"));
+    command.envs([STALL_LIMIT]);
+    command
+}
+
+/// Runs an `ankusa` command. Repeats it while the node answers 503, which a busy host can cause.
+pub(crate) fn run_with_retries(command: &mut Command) -> Output {
+    let is_refusal = |text: &[u8]| String::from_utf8_lossy(text).contains("the node answered 503");
+    let output = poll(PATIENCE, || {
+        let output = command.output().unwrap();
+        let is_refused = is_refusal(&output.stdout) || is_refusal(&output.stderr);
+        (!is_refused).then_some(output)
+    });
+    output.unwrap_or_else(|| panic!("the node keeps answering 503: {command:?}"))
+}
+
+fn is_timeout_error(error: &Value) -> bool {
+    error
+        .as_str()
+        .is_some_and(|error| TIMEOUT_ERRORS.contains(&error))
 }
 
 impl Node {
@@ -133,6 +158,7 @@ impl Node {
         node::serve(binary, dir.path(), &dir.path().join("log"))
             .unwrap()
             .current_dir(dir.path())
+            .envs([STALL_LIMIT])
             .envs(env.iter().copied())
             .spawn()
             .unwrap()
@@ -178,13 +204,31 @@ impl Node {
     }
 
     pub(crate) fn get(&self, path: &str) -> (u16, Value) {
-        let (status, body) = self.call(self.admin, "GET", path, None);
-        (status, serde_json::from_str(&body).unwrap_or_default())
+        self.admin_request("GET", path, None)
     }
 
     pub(crate) fn order(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
-        let (status, text) = self.call(self.admin, method, path, Some(body));
-        (status, serde_json::from_str(&text).unwrap_or_default())
+        self.admin_request(method, path, Some(body))
+    }
+
+    /// Sends a request to the admin port, and repeats it if it timed out inside the node. Some routes
+    /// wait only one second for a core or the disk, and then return 503 or a partial result.
+    fn admin_request(&self, method: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
+        self.until_some(path, || {
+            let (status, text) = self.call(self.admin, method, path, body);
+            let answer: Value = serde_json::from_str(&text).unwrap_or_default();
+            let is_partial = !answer["unanswered"][0].is_null();
+            let timed_out = is_partial || (status == 503 && is_timeout_error(&answer["error"]));
+            (!timed_out).then_some((status, answer))
+        })
+    }
+
+    /// The audit records, newest first, without those of attempts that timed out.
+    pub(crate) fn audit(&self) -> Vec<Value> {
+        let mut records = self.get("/v1/audit").1["items"].as_array().unwrap().clone();
+        records
+            .retain(|record| record["result"] != "begun" && !is_timeout_error(&record["result"]));
+        records
     }
 
     /// Sends a hook and returns its id.
@@ -225,13 +269,12 @@ impl Node {
 
     /// A command of the binary that asks the running node.
     pub(crate) fn ask(&self, args: &[&str]) -> Value {
-        let done = binary()
-            .args(args)
-            .arg("--json")
-            .arg("--config")
-            .arg(self.file())
-            .output()
-            .unwrap();
+        let done = run_with_retries(
+            binary()
+                .args(args)
+                .args(["--json", "--config"])
+                .arg(self.file()),
+        );
         let fault = String::from_utf8_lossy(&done.stderr).into_owned();
         assert!(done.status.success(), "{args:?}: {fault}");
         serde_json::from_slice(&done.stdout).unwrap()

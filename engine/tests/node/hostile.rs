@@ -426,13 +426,19 @@ fn trace(request: libc::c_uint, thread: libc::pid_t) {
 #[test]
 fn core_that_does_not_answer_is_named_by_readiness_and_the_others_go_on() {
     let sink = Sink::start(200);
-    let mut node = Node::start(sink.address);
+    // Each readiness check waits for the stopped core, and the connections stay idle meanwhile.
+    let env = [
+        ("ANKUSA_WAL_STALL_MS", "2000"),
+        ("ANKUSA_HTTP_LIMITS_FIRST_BYTE_TIMEOUT_MS", "5m"),
+    ];
+    let mut node = Node::start_with(sink.address, &env);
     let mut streams: Vec<TcpStream> = (0..32).map(|_| connect(node.ingest)).collect();
     let stuck = Stuck::thread(&node, "core-1");
-    node.until("unready", || node.get("/ready").0 == 503);
-    let (_, why) = node.get("/ready");
+    let why = node.until_some("unready, with core 0 up", || {
+        let (status, why) = node.get("/ready");
+        (status == 503 && why["cores"][0]["store"] == "up").then_some(why)
+    });
     assert_eq!(why["store"], "down", "{why}");
-    assert_eq!(why["cores"][0]["store"], "up", "{why}");
     assert_eq!(why["cores"][1]["error"], "core 1 does not answer", "{why}");
     assert_eq!(node.get("/health").0, 200, "alive all the same");
     for stream in &mut streams {

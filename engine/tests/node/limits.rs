@@ -142,8 +142,8 @@ fn overrides_are_validated_and_audited_and_the_quota_holds_after_a_kill() {
     assert_eq!(shop(&node, SIGNED).0, 201);
     kill_and_restart(&mut node);
     assert_eq!(node.get(LIMIT).1["source"], "none");
-    let (_, audit) = node.get("/v1/audit");
-    let actions = [0, 1, 3, 4].map(|at| audit["items"][at]["action"].as_str().unwrap_or_default());
+    let audit = Value::from(node.audit());
+    let actions = [0, 1, 3, 4].map(|at| audit[at]["action"].as_str().unwrap_or_default());
     assert_eq!(
         actions,
         ["rate_limit.delete", "rate_limit.set", "rate_limit.set", ""]

@@ -83,10 +83,8 @@ fn paused_sink_keeps_its_hooks_and_a_resumed_one_gets_them() {
     assert_eq!((status, &view["paused"]), (200, &json!(false)));
     node.until("all delivered", || sink.hits.load(Ordering::SeqCst) == 8);
     node.until("nothing is kept", || node.get(&path).0 == 404);
-    let (_, audit) = node.get("/v1/audit");
-    let actions: Vec<&str> = audit["items"]
-        .as_array()
-        .unwrap()
+    let audit = node.audit();
+    let actions: Vec<&str> = audit
         .iter()
         .map(|row| row["action"].as_str().unwrap())
         .collect();
@@ -235,9 +233,9 @@ fn audit_row_says_what_came_of_its_order() {
         (status, &refused["error"]),
         (409, &json!("too_many_replays"))
     );
-    let (_, audit) = node.get("/v1/audit");
+    let audit = node.audit();
     let told = |at: usize| {
-        let row = &audit["items"][at];
+        let row = &audit[at];
         (
             row["action"].as_str().unwrap(),
             row["result"].as_str().unwrap(),
@@ -245,7 +243,7 @@ fn audit_row_says_what_came_of_its_order() {
     };
     assert_eq!(told(0), ("replay.start", "too_many_replays"));
     assert_eq!(told(1), ("replay.pause", "ok"));
-    assert_eq!(audit["items"].as_array().unwrap().len(), 33);
+    assert_eq!(audit.len(), 33);
     node.stop();
 }
 

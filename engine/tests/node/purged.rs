@@ -11,12 +11,13 @@ const PURGE: &str = "/v1/dlq/purge";
 fn purge(node: &Node, order: &Value) {
     let (mut now, mut purged) = (order.clone(), 0);
     loop {
-        let (status, answer) = node.order("POST", PURGE, &now);
+        let (status, text) = node.call(node.admin, "POST", PURGE, Some(&now));
         if status == 503 {
             (now, purged) = (order.clone(), 1);
             continue;
         }
-        assert_eq!(status, 200, "{answer}");
+        assert_eq!(status, 200, "{text}");
+        let answer: Value = serde_json::from_str(&text).unwrap();
         purged += answer["purged"].as_u64().unwrap();
         match &answer["next"] {
             Value::Null => {

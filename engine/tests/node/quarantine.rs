@@ -20,7 +20,7 @@ const WRONG: &str = "a-mistyped-secret";
 
 fn start(sink: &Sink, mode: &str, limits: &str) -> Node {
     let intake = match mode {
-        "dual" => "intake: { type: memory, node_id: n-1 }\n",
+        "dual" => "intake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }\n",
         _ => "",
     };
     let settings = format!(

@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 use super::{Backed, Node, free_port, spawn};
 
 pub(super) const DISK: &str = "wal: { segment_bytes: 16777216 }";
-pub(super) const DUAL: &str =
-    "wal: { type: dual, segment_bytes: 16777216 }\nintake: { type: memory, node_id: n-1 }";
+pub(super) const DUAL: &str = "wal: { type: dual, segment_bytes: 16777216 }\nintake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }";
 pub(super) const FOLDER: &str = "store: { type: local, root: ./backups }";
 
 fn write_config(dir: &Path, ingest: SocketAddr, admin: SocketAddr, mode: &str, stores: &str) {

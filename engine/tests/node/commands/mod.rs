@@ -12,13 +12,12 @@ use crate::harness::*;
 
 /// Runs a command line, split at spaces, in the node's directory.
 fn run(node: &Node, line: &str) -> Output {
-    let mut command = binary();
-    command
-        .current_dir(node.dir.path())
-        .args(line.split(' '))
-        .args(["--config", "ankusa.yml"])
-        .output()
-        .unwrap()
+    run_with_retries(
+        binary()
+            .current_dir(node.dir.path())
+            .args(line.split(' '))
+            .args(["--config", "ankusa.yml"]),
+    )
 }
 
 /// The JSON output of a command, whatever its exit code; null if there is none.
@@ -26,17 +25,12 @@ fn json_of(node: &Node, line: &str) -> Value {
     serde_json::from_slice(&run(node, &format!("{line} --json")).stdout).unwrap_or_default()
 }
 
-/// Runs a command and checks its exit code and that its output contains `parts`. Repeats it after a
-/// 503, which a slow disk can cause.
+/// Runs a command and checks its exit code and that its output contains `parts`.
 #[track_caller]
 pub(crate) fn expect(node: &Node, line: &str, code: i32, parts: &[&str]) -> String {
-    let (status, text) = ankusa_harness::poll(PATIENCE, || {
-        let output = run(node, line);
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        (!text.contains("the node answered 503")).then_some((output.status, text))
-    })
-    .unwrap();
-    assert_eq!(status.code(), Some(code), "{line}\n{text}");
+    let output = run(node, line);
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}\n{text}");
     for part in parts {
         assert!(text.contains(part), "{line}: no {part:?} in\n{text}");
     }

@@ -7,7 +7,7 @@ use super::*;
 
 /// Runs a command that must succeed, and returns its output.
 pub(super) fn run(command: &mut Command) -> String {
-    let output = command.output().unwrap();
+    let output = run_with_retries(command);
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

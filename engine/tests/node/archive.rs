@@ -264,6 +264,8 @@ fn replay_selects_by_time_and_source_and_survives_a_kill() {
     let [since, until] = [3, 36].map(|n| time(ids.iter().nth(n).unwrap()));
     ids.retain(|id| (since..=until).contains(&time(id)));
     until_wal_is_empty(&node);
+    // After a kill, hooks whose release is not on disk yet would be archived again.
+    node.stop();
     let objects = shell(&node, "ls archive/*/*");
 
     // The hooks go to a sink that did not exist when they were received.

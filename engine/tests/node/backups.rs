@@ -340,6 +340,8 @@ fn node_killed_again_and_again_while_it_is_backed_up_leaves_a_sound_backup() {
         "interval_ms: 1000, max_age_ms: 7200000",
         |_| {},
     );
+    // A kill during the first backup would leave none to verify.
+    backed.until_backed_up();
     let acked = Mutex::new(Vec::new());
     for round in 0..4u64 {
         backed.until_ready();

@@ -227,6 +227,7 @@ fn paths_that_are_nobodys_are_refused_unread_and_make_no_series() {
         text.lines().filter(|line| !line.starts_with('#')).count()
     };
     node.post("app", &json!({}));
+    node.until("delivered", || node.get("/v1/wal").1["wal"]["hooks"] == 0);
     node.call(node.ingest, "POST", "/webhooks/nobody", Some(&json!({})));
     node.call(node.ingest, "POST", "/nobody", Some(&json!({})));
     let before = series(&node);

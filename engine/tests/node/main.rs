@@ -256,7 +256,8 @@ fn replay_whose_deliveries_keep_dying_pauses_itself_and_can_be_resumed() {
     }
     let dead = |node: &Node| node.metric("ankusa_queue_dead");
     node.until("all dead", || dead(&node) == 80.0);
-    let order = json!({ "kind": "dlq", "per_second": 100 });
+    // Slow, so that ten deliveries of a shard fail long before it has resent its last one.
+    let order = json!({ "kind": "dlq", "per_second": 10 });
     let (status, job) = node.order("POST", "/v1/replays", &order);
     assert_eq!(status, 201, "{job}");
     let path = format!("/v1/replays/{}", job["id"].as_str().unwrap());
@@ -268,7 +269,11 @@ fn replay_whose_deliveries_keep_dying_pauses_itself_and_can_be_resumed() {
     assert!(paused["moved"].as_u64().unwrap() < 80, "{paused}");
 
     sink.status.store(200, Ordering::SeqCst);
-    node.order("PATCH", &path, &json!({ "state": "running" }));
+    node.order(
+        "PATCH",
+        &path,
+        &json!({ "state": "running", "per_second": 1000 }),
+    );
     node.until("done", || now(&node)["state"] == "done");
     // What died again died after the job began: it is for another one.
     node.order(

@@ -102,7 +102,7 @@ fn shards_of_one_core_share_what_one_sink_may_have() {
         let (_, view) = node.get(QUIET);
         let count = |key: &str| view[key].as_u64().unwrap_or(0);
         in_flight.set(count("in_flight"));
-        in_flight.get() > 0 && count("waiting") + in_flight.get() == HOOKS
+        in_flight.get() >= 4 && count("waiting") + in_flight.get() == HOOKS
     });
     assert_eq!(in_flight.get(), 4);
 }

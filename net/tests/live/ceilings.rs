@@ -330,10 +330,19 @@ fn a_client_that_takes_no_answers_is_cut_off() {
         let many = GOOD.repeat(1000);
         while stream.write_all(&many).is_ok() {}
     });
-    wait_for("the connection to be cut", || {
-        live.advance(1);
-        live.gauges.connections_broken.get() == 1
-    });
+    // Filling the socket buffers is slow on a busy host, so each read restarts the test's timeout.
+    let is_cut = || live.gauges.connections_broken.get() == 1;
+    while !is_cut() {
+        let bytes_read = live.gauges.bytes_in.get();
+        assert!(
+            bytes_read < 64 << 20,
+            "responses are buffered without limit"
+        );
+        wait_for("a read or the cut", || {
+            live.advance(1);
+            is_cut() || live.gauges.bytes_in.get() > bytes_read
+        });
+    }
     writer.join().unwrap();
 }
 

@@ -215,6 +215,11 @@ impl Live {
     pub fn stop(mut self) -> StopReport {
         self.begin_stop();
         // Lets connections time out whose clients have not closed them after the last response.
+        // The first second passes in large steps, because each step is slow on a busy host and the
+        // stop has a real-time limit. Later steps are small, so that longer timeouts do not expire.
+        for _ in 0..20 {
+            self.advance(50);
+        }
         while !self.has_ended() {
             self.advance(1);
         }

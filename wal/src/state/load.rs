@@ -9,8 +9,9 @@ use super::hooks::HookSlot;
 use super::table::{NewHook, hash_id, hash_seq};
 use super::{Holds, RowState, State};
 
-/// Entries that a batch indexes at once: enough for many in each table, 8 MiB.
-const BATCH_HOOKS: usize = 1 << 18;
+/// Entries that a batch indexes at once, 32 MiB. With ten million hooks, each table gets about a hundred
+/// entries while it is in the CPU cache.
+const BATCH_HOOKS: usize = 1 << 20;
 
 /// Hook entries on their way into the look-ups.
 #[derive(Default)]

@@ -115,10 +115,26 @@ impl KeyTable {
         (row.expiry_s > now_s).then_some(HookId(row.id))
     }
 
-    /// Writes `key`; an older row of it is replaced. At the ceiling the oldest row goes.
+    /// Writes `key`, replacing an older row of it. At the limit, the oldest row is evicted.
     pub fn insert(&mut self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) {
         self.sweep(now_s, SWEEP_STEP);
         self.remove(key);
+        self.append(key, id, expiry_s, now_s);
+    }
+
+    /// Writes `key` and returns true if it has no row, not even an expired one. Does not sweep, so it
+    /// is only for loading unexpired rows at startup.
+    pub(super) fn load(&mut self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) -> bool {
+        let is_it = |p| self.chunks.row(p).key == key.0;
+        let is_new = self.index.find(key.table_hash(), is_it).is_none();
+        if is_new {
+            self.append(key, id, expiry_s, now_s);
+        }
+        is_new
+    }
+
+    /// Adds a row for a key that has none.
+    fn append(&mut self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) {
         if self.index.len() >= self.keys_max {
             self.evict_oldest(now_s);
         }

@@ -58,6 +58,13 @@ const SAME_LOG: Duration = Duration::from_secs(1);
 /// When a hook that could not be read is tried again.
 const UNREADABLE_AGAIN_MS: u64 = 30_000;
 
+/// The wall clock and the monotonic clock at one moment.
+#[derive(Clone, Copy)]
+struct Clocks {
+    wall_ms: u64,
+    mono_ms: u64,
+}
+
 /// The dispatch of one shard. A clone is the same one.
 pub struct Dispatch<B: Backlog> {
     inner: Rc<Inner<B>>,
@@ -486,7 +493,16 @@ impl<B: Backlog + 'static> Inner<B> {
         }
     }
 
-    fn add(&self, row: RowId, sink: SinkNo, due_ms: u64) {
+    /// Reads both clocks. One reading serves a whole slice of rows.
+    fn clocks(&self) -> Clocks {
+        Clocks {
+            wall_ms: self.host.wall_ms(),
+            mono_ms: self.now_ms(),
+        }
+    }
+
+    /// Schedules a row that is due at the wall-clock time `due_ms`.
+    fn add(&self, row: RowId, sink: SinkNo, due_ms: u64, now: Clocks) {
         if self.scheduler.borrow().sink(sink) == LaneState::Unknown {
             self.learn(sink);
             if self.backlog.sink_name(sink).is_none() {
@@ -496,16 +512,15 @@ impl<B: Backlog + 'static> Inner<B> {
                 scheduler.set_sink(sink, LaneState::Gone);
             }
         }
-        let left_ms = due_ms.saturating_sub(self.host.wall_ms());
-        let now_ms = self.now_ms();
+        let left_ms = due_ms.saturating_sub(now.wall_ms);
         self.scheduler
             .borrow_mut()
-            .add(row, left_ms, now_ms, &self.backlog);
+            .add(row, left_ms, now.mono_ms, &self.backlog);
     }
 
     /// Takes up rows of hooks that became durable; true when some are left.
     fn take_up(&self) -> bool {
-        let mut found = Vec::new();
+        let (mut found, now) = (Vec::new(), self.clocks());
         for _ in 0..SLICE_ROWS {
             let mut ranges = self.durable.borrow_mut();
             let Some((first, last)) = ranges.front_mut() else {
@@ -521,7 +536,7 @@ impl<B: Backlog + 'static> Inner<B> {
                 found.push((row, sink, due_ms))
             });
             for (row, sink, due_ms) in found.drain(..) {
-                self.add(row, sink, due_ms);
+                self.add(row, sink, due_ms, now);
             }
         }
         for _ in 0..SLICE_ROWS {
@@ -534,7 +549,7 @@ impl<B: Backlog + 'static> Inner<B> {
                 }
             });
             for (row, sink, due_ms) in found.drain(..) {
-                self.add(row, sink, due_ms);
+                self.add(row, sink, due_ms, now);
             }
         }
         !(self.durable.borrow().is_empty() && self.moved.borrow().is_empty())

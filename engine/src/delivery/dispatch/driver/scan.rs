@@ -20,9 +20,10 @@ impl<B: Backlog + 'static> Inner<B> {
         let next = self.backlog.scan(from, end, &mut |row, sink, due_ms| {
             found.push((row, sink, due_ms));
         });
+        let now = self.clocks();
         for (row, sink, due_ms) in found {
             if !self.is_named(row) {
-                self.add(row, sink, due_ms);
+                self.add(row, sink, due_ms, now);
             }
         }
         if next.is_none() {

@@ -2,7 +2,7 @@
 //! consumer per replay. None of them is ever shared with a sink.
 //!
 //! A confirm means `acks=all`: every in-sync replica has the record, and there were at least
-//! `min.insync.replicas` of them. Kafka replicates before it fsyncs. Two requests are in flight,
+//! `min.insync.replicas` of them. Kafka replicates before it fsyncs. One request is in flight,
 //! the client neither retries nor is it idempotent, so the log may hold a record twice and out of
 //! order; its readers take that.
 //!

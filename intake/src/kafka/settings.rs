@@ -153,8 +153,9 @@ impl KafkaSettings {
     }
 
     /// A core's producer. Without linger and idempotence it confirms a group soonest and reports each
-    /// error at once with its own code. A broker handles one request of a connection at a time, so
-    /// two in flight hide the network delay and more would only queue.
+    /// error at once with its own code. A broker handles one request of a connection at a time, including
+    /// the wait for replication. A second request would queue there, while records that wait here join
+    /// one larger batch.
     pub(super) fn producer(&self, role: &str) -> ClientConfig {
         let mut config = self.common(role);
         let part = |percent: u32| {
@@ -169,7 +170,7 @@ impl KafkaSettings {
         set("enable.idempotence", "false");
         set("message.send.max.retries", "0");
         set("linger.ms", "0");
-        set("max.in.flight.requests.per.connection", "2");
+        set("max.in.flight.requests.per.connection", "1");
         // The topic's limit is one of a batch, and asked to be no more than this.
         let batch = self.max_record_bytes.clamp(1_000, 1_000_000);
         set("batch.size", &batch.to_string());

@@ -39,6 +39,7 @@ impl<B: Backlog + 'static> Inner<B> {
             }
         };
         let replay = self.replayed.of(seq, start.sink);
+        let subject = self.subject(start, &bytes);
         let outcome = self
             .deadlines
             .bound(deadline_ms, plan.target.deliver(&bytes, replay))
@@ -54,7 +55,7 @@ impl<B: Backlog + 'static> Inner<B> {
             self.metrics.delivery(plan.label, result);
             self.metrics.sink_delivery(self.label(start.sink), result);
             let took_us = self.host.mono_us().saturating_sub(began_us);
-            self.record(start, &*plan.target, &bytes, outcome, took_us);
+            self.record(start, &*plan.target, subject, outcome, took_us);
             self.metrics
                 .observe(Metric::DispatchAttemptDuration, took_us);
         }

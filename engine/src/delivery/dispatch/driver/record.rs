@@ -1,10 +1,19 @@
 //! Records the result of an attempt for operators. Runs on the shard's core.
 
+use ankusa_wal::HookId;
 use ankusa_wal::format::Envelope;
 
 use super::*;
 use crate::delivery::dispatch::Target;
 use crate::delivery::history::{Event, EventKind};
+
+/// What the history keeps of a hook.
+pub(super) struct Subject<'a> {
+    id: HookId,
+    key: &'a [u8],
+    body_bytes: u32,
+    sinks: u16,
+}
 
 impl<B: Backlog> Dispatch<B> {
     /// The shard's history. Never hold a borrow across an `await`.
@@ -14,20 +23,30 @@ impl<B: Backlog> Dispatch<B> {
 }
 
 impl<B: Backlog + 'static> Inner<B> {
+    /// Reads what the history needs, or `None` if it is disabled. Call it before the attempt, while
+    /// the hook is in the CPU cache.
+    pub(super) fn subject<'a>(&self, start: &Start, envelope: &'a [u8]) -> Option<Subject<'a>> {
+        self.history.borrow().since_ms()?;
+        let hook = Envelope::parse(envelope).ok()?;
+        Some(Subject {
+            id: hook.id,
+            key: hook.dedupe_key.unwrap_or_default(),
+            body_bytes: hook.body.len() as u32,
+            sinks: self.backlog.sink_count(start.row),
+        })
+    }
+
     /// Adds the attempt that `target` just completed to the history and to the sink's status.
     pub(super) fn record(
         &self,
         start: &Start,
         target: &dyn Target,
-        envelope: &[u8],
+        subject: Option<Subject<'_>>,
         outcome: Outcome,
         took_us: u64,
     ) {
         let (error, response) = (target.take_error(), target.take_response());
-        let mut history = self.history.borrow_mut();
-        if history.since_ms().is_some()
-            && let Ok(hook) = Envelope::parse(envelope)
-        {
+        if let Some(hook) = subject {
             let (status, text) = match &response {
                 Some((status, body)) => (*status, &body[..]),
                 None => (0, error.as_deref().unwrap_or_default().as_bytes()),
@@ -39,13 +58,13 @@ impl<B: Backlog + 'static> Inner<B> {
                     .failure()
                     .map_or(EventKind::Delivered, EventKind::Failed),
                 sink: start.sink,
-                sinks: self.backlog.sink_count(start.row),
+                sinks: hook.sinks,
                 attempt: start.attempt as u16,
                 status,
                 duration_ms: (took_us / 1000) as u32,
-                body_bytes: hook.body.len() as u32,
+                body_bytes: hook.body_bytes,
             };
-            history.record(event, hook.dedupe_key.unwrap_or_default(), text);
+            self.history.borrow_mut().record(event, hook.key, text);
         }
         if let Some(cause) = outcome.failure() {
             self.note_failure(start.sink, cause, error);

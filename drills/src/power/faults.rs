@@ -38,16 +38,23 @@ pub struct FaultReport {
 }
 
 impl FaultReport {
-    /// Whether every promise held.
+    /// Whether the device dropped writes and reported that only to the file system's journal. The
+    /// node's own sync then succeeds, so it cannot know of the loss.
+    pub(super) fn is_loss_hidden(&self) -> bool {
+        self.fault == Fault::LateError && self.hit_journal
+    }
+
+    /// Whether every guarantee was kept. After a hidden loss, hooks may be missing but not wrong.
     pub fn holds(&self) -> bool {
         let ends_well = match self.fault {
             Fault::EveryError => self.remounted,
             _ => self.recovered_alone || self.hit_journal,
         };
-        ends_well
-            && self.was_unready
-            && self.groups >= 2
-            && self.verdicts.iter().all(Verdict::holds)
+        let is_correct = |verdict: &Verdict| match self.is_loss_hidden() {
+            true => verdict.altered == 0 && verdict.invented == 0,
+            false => verdict.holds(),
+        };
+        ends_well && self.was_unready && self.groups >= 2 && self.verdicts.iter().all(is_correct)
     }
 }
 

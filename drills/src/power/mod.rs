@@ -321,7 +321,9 @@ fn print_fault(fs: &str, report: &faults::FaultReport) {
         report.recovered_alone,
         report.remounted,
         report.groups,
-        if report.hit_journal {
+        if report.is_loss_hidden() {
+            " (only the journal got the error, so missing hooks are not counted; repeating)"
+        } else if report.hit_journal {
             " (hit the journal: the file system aborted)"
         } else {
             ""

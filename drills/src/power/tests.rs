@@ -75,6 +75,33 @@ fn a_flush_covers_what_was_complete_when_it_arrived() {
 }
 
 #[test]
+fn only_a_late_error_in_the_journal_excuses_missing_hooks() {
+    for (fault, hit_journal, altered, passes) in [
+        (Fault::LateError, true, 0, true),
+        (Fault::LateError, true, 1, false),
+        (Fault::LateError, false, 0, false),
+        (Fault::FlushError, true, 0, false),
+    ] {
+        let report = super::faults::FaultReport {
+            fault,
+            once: true,
+            counts: (0, 1, 2),
+            was_unready: true,
+            recovered_alone: !hit_journal,
+            remounted: hit_journal,
+            hit_journal,
+            groups: 2,
+            verdicts: vec![crate::oracle::Verdict {
+                missing: 6,
+                altered,
+                ..Default::default()
+            }],
+        };
+        assert_eq!(report.holds(), passes, "{fault:?} {hit_journal} {altered}");
+    }
+}
+
+#[test]
 fn a_flush_error_keeps_the_writes_and_a_late_error_drops_those_of_the_log() {
     for (fault, after) in [(Fault::FlushError, 7), (Fault::LateError, 0)] {
         let mut device = device();

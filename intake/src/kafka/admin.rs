@@ -25,6 +25,7 @@ const EVENTS_MAX: usize = 10_000;
 
 const SSL: i32 = -181;
 const AUTHENTICATION: i32 = -169;
+const TRANSPORT: i32 = -195;
 const ALL_BROKERS_DOWN: i32 = -187;
 /// What the client says when a broker takes a connection and hangs up: it wanted TLS, another
 /// mechanism, or a certificate that we did not show.
@@ -33,6 +34,19 @@ const HUNG_UP: &str = "ApiVersion";
 /// A broker may say what it thinks of our certificate only after the handshake.
 fn is_tls(code: i32, text: &str) -> bool {
     code == SSL || text.contains("SSL routines")
+}
+
+/// librdkafka reports a connection that breaks or times out during a login as an authentication error.
+/// That says nothing about the credentials, so it is given the code of a transport error.
+fn cause_of(code: i32, text: &str) -> i32 {
+    let is_broken = ["Local: Broker transport failure", "Local: Timed out"]
+        .iter()
+        .any(|cause| text.contains(cause));
+    if code == AUTHENTICATION && is_broken {
+        TRANSPORT
+    } else {
+        code
+    }
 }
 
 fn worth(code: i32, text: &str) -> u8 {
@@ -101,7 +115,7 @@ impl Admin {
                         let text = text.split(" (after ").next().unwrap_or_default();
                         let text = text.to_owned();
                         tracing::debug!(code, text, "the Kafka client reports");
-                        self.note(code, text);
+                        self.note(cause_of(code, &text), text);
                     }
                     sys::RD_KAFKA_EVENT_OAUTHBEARER_TOKEN_REFRESH => {
                         let _ = token::give(self.native(), &self.settings);
@@ -204,5 +218,19 @@ pub(super) fn consumer_error(error: &KafkaError, topic: &str) -> AskError {
         Class::NotFound => AskError::NotFound(topic.to_owned()),
         Class::Permanent(PermanentAbout::Access) => AskError::Denied(failure.reason.to_owned()),
         _ => AskError::Unreachable(failure.reason.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_lost_during_a_login_is_not_a_wrong_password() {
+        let lost = "SASL SCRAM-SHA-256 mechanism handshake failed: Local: Broker transport failure";
+        let refused =
+            "SASL authentication error: Authentication failed: Invalid username or password";
+        assert_eq!(cause_of(AUTHENTICATION, lost), TRANSPORT);
+        assert_eq!(cause_of(AUTHENTICATION, refused), AUTHENTICATION);
     }
 }

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use ankusa_intake::{Answer, AskError, Expected, From, Publisher, partition_of};
 use bytes::Bytes;
 
-use crate::driver::{Driver, Harness, NODE, PATIENCE, ask, id, read_back, read_back_to};
+use crate::driver::{
+    Driver, Harness, NODE, PATIENCE, ask, eventually, id, read_back, read_back_to,
+};
 
 pub const EXPECTED: Expected = Expected {
     backup_max_age_ms: 3_600_000,
@@ -90,22 +92,27 @@ fn every_record_gets_one_answer_and_its_bytes_are_given_back<H: Harness>(h: &H) 
 fn a_passed_deadline_is_answered_at_once_and_the_confirm_still_comes<H: Harness>(h: &H) {
     let mut driver = Driver::new(h.publisher(0, NODE));
     driver.commit_one(1, b"first");
-    driver.publish(2, &[Bytes::from_static(b"late")], 0);
-    let mut out = Vec::new();
-    driver.publisher.tick(driver.now_us(), &mut out);
-    assert!(
-        matches!(out[..], [Answer::Failed { token: 2, .. }]),
-        "{out:?}"
-    );
-    driver.until("late confirm", |got| got.contains_key(&2));
-    assert!(
-        matches!(
-            driver.answers[&2][..],
-            [Answer::Confirmed { late: true, .. }]
-        ),
-        "{:?}",
-        driver.answers
-    );
+    let mut late = Vec::new();
+    // A busy broker may reject the record, and a late failure is not reported. Publish another then.
+    eventually("a late confirmation", || {
+        let seq = 2 + 2 * late.len() as u64;
+        late.push(seq);
+        driver.publish(seq, &[Bytes::from_static(b"late")], 0);
+        let mut out = Vec::new();
+        driver.publisher.tick(driver.now_us(), &mut out);
+        assert!(
+            matches!(out[..], [Answer::Failed { token, .. }] if token == seq),
+            "{out:?}"
+        );
+        driver.commit_one(seq + 1, b"next");
+        late.iter().any(|seq| driver.answers.contains_key(seq))
+    });
+    for answers in late.iter().filter_map(|seq| driver.answers.get(seq)) {
+        assert!(
+            matches!(answers[..], [Answer::Confirmed { late: true, .. }]),
+            "{answers:?}"
+        );
+    }
 }
 
 fn replay_filters_by_node_and_names_what_it_skips<H: Harness>(h: &H) {

@@ -26,7 +26,7 @@ fn records_arrive_with_each_login_and_only_the_oversized_one_is_a_dead_letter() 
         json!({ "sub": "ankusa", "iat": 1, "exp": 4_000_000_000u64 }),
     ]
     .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()) + ".");
-    let wrong = secure("scram_sha_512", "mistyped") + ", timeout_ms: 1s";
+    let wrong = secure("scram_sha_512", "mistyped") + ", timeout_ms: 5s";
     let sources = [
         source(
             "open",

@@ -41,9 +41,6 @@ use crate::shard::observe::CoreObserver;
 /// Dedupe rows taken up before others get the core.
 const ROWS_SLICE: usize = 1024;
 
-/// Dedupe rows whose index entries are loaded into the CPU cache together.
-const PREFETCH_ROWS: usize = 64;
-
 /// A shard that is open.
 pub struct Shard<D: Disk> {
     /// Its number.
@@ -251,11 +248,11 @@ impl<D: Disk> Shard<D> {
         let Some((mut rows, newest)) = self.store.take_boot_dedupe() else {
             return Ok(());
         };
+        // Keys are spread evenly over the cores, so this shard's count estimates this core's.
+        desk.begin_restore(rows.rows_max(now_s) + newest.len());
         let mut last = None;
         let mut restore = |rows: &[DedupeRow]| {
-            let prefetch =
-                |rows: &&[DedupeRow]| desk.prefetch(rows.iter().map(|row| KeyHash(row.hash)));
-            for row in rows.chunks(PREFETCH_ROWS).inspect(prefetch).flatten() {
+            for row in rows {
                 if self.is_given_up(row, &mut last) {
                     continue;
                 }
@@ -290,6 +287,7 @@ impl<D: Disk> Shard<D> {
             restore(slice);
             rest().await;
         }
+        desk.flush_restored();
         Ok(())
     }
 

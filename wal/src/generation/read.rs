@@ -12,7 +12,7 @@ use crate::format::{FormatError, bad};
 use crate::open::reader::SlotReader;
 use crate::record::DedupeRow;
 
-use super::layout::{Head, decode_head, decode_row, is_gone, kind};
+use super::layout::{Head, ROW_BYTES, decode_head, decode_row, is_gone, kind};
 use super::{GenerationConfig, file_name};
 
 /// Rows that a checkpoint lists and that are not there: their keys are unknown from here on,
@@ -66,6 +66,13 @@ impl<D: Disk> Rows<D> {
             left,
             open: None,
         }
+    }
+
+    /// An upper bound of the rows that have not expired at `now_s`, from the file sizes.
+    pub fn rows_max(&self, now_s: u64) -> usize {
+        let live = self.left.iter().filter(|file| file.last_expiry_s > now_s);
+        let bytes = live.fold(0u64, |sum, file| sum.saturating_add(file.bytes));
+        usize::try_from(bytes).unwrap_or(usize::MAX) / ROW_BYTES
     }
 
     /// The rows of the next block that have not expired at `now_s`, and those that say a key is

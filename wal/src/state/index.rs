@@ -20,6 +20,33 @@ const SPLIT_ENTRIES_MIN: usize = TABLE_ENTRIES_MAX / 16 * 15;
 /// seven for the tag.
 const DIRECTORY_SHIFT: u32 = 16;
 
+/// Groups index entries (hash, value) by their table, keeping their order within a table. With fewer
+/// entries than tables, grouping saves nothing and the order is left as it is.
+pub fn counting_sort(
+    entries: impl ExactSizeIterator<Item = (u64, u32)> + Clone,
+    tables: usize,
+    table_of: impl Fn(u64) -> usize,
+) -> Vec<(u64, u32)> {
+    if entries.len() < tables {
+        return entries.collect();
+    }
+    let mut next = vec![0u32; tables];
+    for (hash, _) in entries.clone() {
+        next[table_of(hash)] += 1;
+    }
+    let mut start = 0;
+    for count in &mut next {
+        start += std::mem::replace(count, start);
+    }
+    let mut sorted = vec![(0, 0); entries.len()];
+    for entry in entries {
+        let at = &mut next[table_of(entry.0)];
+        sorted[*at as usize] = entry;
+        *at += 1;
+    }
+    sorted
+}
+
 struct Table {
     /// How many directory bits all hashes in here share.
     depth: u32,
@@ -83,17 +110,17 @@ impl Index {
             .insert_unique(hash, slot, |&s| hash_of(s));
     }
 
-    /// Adds many slots, table by table, so that each table is in the cache while it is filled.
-    /// False when `is_same` finds an entry that has the key of a new one; then the rest is left.
+    /// Adds many slots, table by table, so that each table is in the CPU cache while it is filled.
+    /// Stops and returns false when `is_same` finds an entry with the key of a new one.
     pub(super) fn insert_all(
         &mut self,
-        entries: &mut [(u64, u32)],
+        slots: &[u32],
         is_same: impl Fn(u32, u32) -> bool,
         hash_of: impl Fn(u32) -> u64,
     ) -> bool {
-        let mask = (1usize << self.depth) - 1;
-        entries.sort_unstable_by_key(|&(hash, _)| (hash >> DIRECTORY_SHIFT) as usize & mask);
-        for &(hash, slot) in entries.iter() {
+        let entries = slots.iter().map(|&slot| (hash_of(slot), slot));
+        let table_of = |hash| self.table_number(hash);
+        for (hash, slot) in counting_sort(entries, self.tables.len(), table_of) {
             if self.find(hash, |there| is_same(there, slot)).is_some() {
                 return false;
             }
@@ -139,8 +166,9 @@ impl Index {
         // Both get the room of a full one: they will need it by the next split.
         let mut lower = HashTable::with_capacity(TABLE_ENTRIES_MAX);
         let mut upper = HashTable::with_capacity(TABLE_ENTRIES_MAX);
-        for slot in full {
-            let hash = hash_of(slot);
+        // Hashed in a loop of their own, so that the cache misses overlap.
+        let entries: Vec<_> = full.iter().map(|&slot| (hash_of(slot), slot)).collect();
+        for (hash, slot) in entries {
             let half = if is_upper(hash) {
                 &mut upper
             } else {

@@ -9,22 +9,21 @@ use super::hooks::HookSlot;
 use super::table::{NewHook, hash_id, hash_seq};
 use super::{Holds, RowState, State};
 
-/// Entries that a batch indexes at once, 32 MiB. With ten million hooks, each table gets about a hundred
-/// entries while it is in the CPU cache.
-const BATCH_HOOKS: usize = 1 << 20;
+/// Hooks that are indexed at once, which takes 40 MiB. With ten million hooks, each table gets about
+/// 250 entries while it is in the CPU cache.
+const BATCH_HOOKS: usize = 1 << 21;
 
-/// Hook entries on their way into the look-ups.
+/// Hooks that are loaded but not yet indexed.
 #[derive(Default)]
 pub(crate) struct LoadBatch {
-    seqs: Vec<(u64, u32)>,
-    ids: Vec<(u64, u32)>,
+    slots: Vec<u32>,
     sinks: Vec<SinkNo>,
 }
 
 impl LoadBatch {
     /// Whether it is time for [`State::load_index`].
     pub(crate) fn is_full(&self) -> bool {
-        self.seqs.len() >= BATCH_HOOKS
+        self.slots.len() >= BATCH_HOOKS
     }
 }
 
@@ -58,8 +57,7 @@ impl State {
         };
         let slot = self.place_hook(&hook, true);
         self.meta.next_seq = self.meta.next_seq.max(seq.next());
-        batch.seqs.push((hash_seq(&self.hasher, seq), slot.0));
-        batch.ids.push((hash_id(&self.hasher, id), slot.0));
+        batch.slots.push(slot.0);
         let fresh = (0, RowState::Due { due_ms: 0 });
         // Open rows first: a hook must not end while its finished rows are set.
         for (row, &(_, attempts, state)) in self.rows(slot).zip(rows) {
@@ -75,24 +73,22 @@ impl State {
         true
     }
 
-    /// Makes the entries of the batch findable. False when a seq came twice; then the state is
-    /// of no use.
+    /// Indexes the hooks of the batch. Returns false if a seq occurs twice; the state is then unusable.
     pub(crate) fn load_index(&mut self, batch: &mut LoadBatch) -> bool {
+        if batch.slots.is_empty() {
+            return true;
+        }
         let (hooks, hasher) = (&self.hooks, &self.hasher);
         let seq = |slot| hooks.at(HookSlot(slot)).seq();
         let is_new = self.by_seq.insert_all(
-            &mut batch.seqs,
+            &batch.slots,
             |a, b| seq(a) == seq(b),
             |slot| hash_seq(hasher, seq(slot)),
         );
         let id = |slot| hooks.at(HookSlot(slot)).id;
-        self.by_id.insert_all(
-            &mut batch.ids,
-            |_, _| false,
-            |slot| hash_id(hasher, id(slot)),
-        );
-        batch.seqs.clear();
-        batch.ids.clear();
+        self.by_id
+            .insert_all(&batch.slots, |_, _| false, |slot| hash_id(hasher, id(slot)));
+        batch.slots.clear();
         is_new
     }
 

@@ -45,6 +45,7 @@ pub use backlog::Backlog;
 pub use dead::DeadCursor;
 pub use finished::SeqSet;
 pub use hooks::{HOOKS_ADMITTED_MAX, HOOKS_MAX, HookSlot};
+pub use index::counting_sort;
 pub(crate) use keyed::Deferred;
 pub use keyed::Table;
 pub(crate) use load::LoadBatch;

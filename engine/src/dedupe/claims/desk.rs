@@ -13,6 +13,7 @@ use std::task::{Poll, Waker};
 
 use ankusa_wal::HookId;
 
+use super::loader::Loader;
 use super::{Answer, Claims, KeyHash, Reply, Ticket};
 use crate::dedupe::fleet::FleetClient;
 
@@ -81,6 +82,8 @@ pub struct Desk {
     questions: RefCell<HashMap<u64, Rc<Question>, foldhash::fast::RandomState>>,
     next_number: Cell<u64>,
     rows_done: RefCell<Vec<bool>>,
+    /// Present while keys are restored at startup.
+    loader: RefCell<Option<Loader>>,
     deadline_us: u64,
     ttl_max_s: Cell<u32>,
     pub(super) fleet: OnceCell<Rc<FleetClient>>,
@@ -103,6 +106,7 @@ impl Desk {
             questions: RefCell::default(),
             next_number: Cell::new(0),
             rows_done: RefCell::new(vec![false; cores]),
+            loader: RefCell::new(None),
             deadline_us,
             ttl_max_s: Cell::new(u32::MAX),
             fleet: OnceCell::new(),
@@ -208,11 +212,20 @@ impl Desk {
         self.settle(key, now_s, message);
     }
 
-    /// Looks up keys that are about to be restored, so that their cache misses overlap.
-    pub(crate) fn prefetch(&self, keys: impl Iterator<Item = KeyHash>) {
-        let claims = self.claims.borrow();
-        let own = keys.filter(|key| key.owner(self.cores) == usize::from(self.core));
-        std::hint::black_box(own.filter_map(|key| claims.rows.get(key, 0)).count());
+    /// Prepares for about `keys` more restored keys. From now until all cores have read their rows,
+    /// restored keys are loaded in batches.
+    pub(crate) fn begin_restore(&self, keys: usize) {
+        self.claims.borrow_mut().rows.reserve(keys);
+        if !self.has_all_rows() {
+            self.loader.borrow_mut().get_or_insert_default();
+        }
+    }
+
+    /// Loads the restored keys that are still in a batch.
+    pub(crate) fn flush_restored(&self) {
+        if let Some(loader) = &mut *self.loader.borrow_mut() {
+            loader.flush(&mut self.claims.borrow_mut());
+        }
     }
 
     /// Tells every core, this one included, that this core has read all its rows.
@@ -245,6 +258,14 @@ impl Desk {
     pub fn receive(&self, message: ClaimMessage, now_s: u32) {
         let mut replies = Vec::new();
         let mut claims = self.claims.borrow_mut();
+        if let Some(loader) = &mut *self.loader.borrow_mut() {
+            match message {
+                ClaimMessage::Row(key, id, expiry_s) => {
+                    return loader.push(&mut claims, (key, id, expiry_s), now_s);
+                }
+                _ => loader.flush(&mut claims),
+            }
+        }
         let key = match message {
             ClaimMessage::Claim(key, id, ticket) => {
                 if let Some(answer) = claims.claim(key, id, ticket, now_s) {
@@ -283,6 +304,9 @@ impl Desk {
             ClaimMessage::RowsDone(core) => {
                 if let Some(done) = self.rows_done.borrow_mut().get_mut(usize::from(core)) {
                     *done = true;
+                }
+                if self.has_all_rows() && self.loader.take().is_some() {
+                    claims.rows.shrink();
                 }
                 return;
             }

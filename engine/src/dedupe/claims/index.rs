@@ -10,6 +10,7 @@
 //! Tables shrink with what is in them, the directory does not: the largest size ever leaves less
 //! than a quarter of a byte an entry. Pure.
 
+use ankusa_wal::state::counting_sort;
 use hashbrown::HashTable;
 
 /// A table of 1,024 buckets is full with this many entries.
@@ -29,6 +30,11 @@ fn place(hash: u64) -> usize {
     // The tables use the low bits for the bucket and the top seven for the tag.
     let even = (hash >> 16) & ((1 << PLACE_BITS) - 1);
     ((even * even + (even << (PLACE_BITS + 1))) / (3 << PLACE_BITS)) as usize
+}
+
+/// The share of all hashes whose [`place`] is below `place`.
+fn share_below(place: usize) -> f64 {
+    (1.0 + 3.0 * place as f64 / f64::from(1 << PLACE_BITS)).sqrt() - 1.0
 }
 
 /// With their hashes, read in one go: each is somewhere else in memory, and so they are waited for
@@ -88,7 +94,7 @@ impl Index {
                 break;
             }
             if len >= SPLIT_ENTRIES_MIN {
-                self.split(number, hash, &hash_of);
+                self.split(number, place(hash), &hash_of);
                 number = self.table_number(hash);
             } else {
                 let want = (len + len / 8 + 1).min(TABLE_ENTRIES_MAX);
@@ -98,6 +104,17 @@ impl Index {
         let positions = &mut self.tables[number].positions;
         positions.insert_unique(hash, position, |&p| hash_of(p));
         self.len += 1;
+    }
+
+    /// Returns the positions with their hashes, ordered by table so that each table is in the CPU
+    /// cache while it is filled. Equal hashes keep their order.
+    pub(super) fn sorted_by_table(
+        &self,
+        positions: &[u32],
+        hash_of: impl Fn(u32) -> u64,
+    ) -> Vec<(u64, u32)> {
+        let entries = positions.iter().map(|&p| (hash_of(p), p));
+        counting_sort(entries, self.tables.len(), |hash| self.table_number(hash))
     }
 
     /// Takes out the position that `is_it`.
@@ -111,10 +128,7 @@ impl Index {
         let positions = &mut self.tables[number].positions;
         let (position, _) = positions.find_entry(hash, |&p| is_it(p)).ok()?.remove();
         self.len -= 1;
-        let len = positions.len();
-        if len * 3 < positions.capacity() {
-            self.rebuild(number, len + len / 3, hash_of);
-        }
+        self.shrink_table(number, hash_of);
         Some(position)
     }
 
@@ -137,15 +151,46 @@ impl Index {
         self.tables[number].positions = fresh;
     }
 
-    /// Splits the table `number`, where `hash` belongs.
-    fn split(&mut self, number: usize, hash: u64, hash_of: impl Fn(u32) -> u64) {
+    /// Splits tables until `entries` are expected to fit. Splitting a full table later costs a cache
+    /// miss for each of its entries.
+    pub(super) fn reserve(&mut self, entries: usize, hash_of: impl Fn(u32) -> u64) {
+        let mut start = 0;
+        while start < 1 << PLACE_BITS {
+            let number = self.directory[start >> (PLACE_BITS - self.depth)] as usize;
+            let end = start + (1 << (PLACE_BITS - self.tables[number].depth));
+            let expected = (share_below(end) - share_below(start)) * entries as f64;
+            if expected > TABLE_ENTRIES_MAX as f64 {
+                self.split(number, start, &hash_of);
+            } else {
+                start = end;
+            }
+        }
+    }
+
+    /// Shrinks the tables that are mostly empty because [`Index::reserve`] was given too many entries.
+    pub(super) fn shrink(&mut self, hash_of: impl Fn(u32) -> u64) {
+        for number in 0..self.tables.len() {
+            self.shrink_table(number, &hash_of);
+        }
+    }
+
+    fn shrink_table(&mut self, number: usize, hash_of: impl Fn(u32) -> u64) {
+        let positions = &self.tables[number].positions;
+        let len = positions.len();
+        if len * 3 < positions.capacity() {
+            self.rebuild(number, len + len / 3, hash_of);
+        }
+    }
+
+    /// Splits the table `number`, which contains the place `within`.
+    fn split(&mut self, number: usize, within: usize, hash_of: impl Fn(u32) -> u64) {
         let depth = self.tables[number].depth + 1;
         assert!(depth < PLACE_BITS, "equal hashes without end");
         if depth > self.depth {
             self.directory = self.directory.iter().flat_map(|&n| [n, n]).collect();
             self.depth = depth;
         }
-        let prefix = |hash| place(hash) >> (PLACE_BITS - depth);
+        let prefix = |place: usize| place >> (PLACE_BITS - depth);
         let full = std::mem::take(&mut self.tables[number].positions);
         // Both get the room of a full one: they will need it by the next split.
         let mut lower = HashTable::with_capacity(TABLE_ENTRIES_MAX);
@@ -153,7 +198,7 @@ impl Index {
         self.tables_bytes += lower.allocation_size() + upper.allocation_size();
         self.tables_bytes -= full.allocation_size();
         for (hash, position) in hashed(&full, &hash_of) {
-            let half = if prefix(hash) & 1 == 1 {
+            let half = if prefix(place(hash)) & 1 == 1 {
                 &mut upper
             } else {
                 &mut lower
@@ -161,7 +206,7 @@ impl Index {
             half.insert_unique(hash, position, |&p| hash_of(p));
         }
         let shared = self.depth - depth;
-        let first_upper = (prefix(hash) | 1) << shared;
+        let first_upper = (prefix(within) | 1) << shared;
         self.directory[first_upper..][..1 << shared].fill(self.tables.len() as u32);
         self.tables[number] = Table {
             depth,

@@ -12,6 +12,7 @@
 pub mod desk;
 mod held;
 mod index;
+mod loader;
 pub mod store;
 mod table;
 #[cfg(test)]
@@ -251,9 +252,6 @@ impl Claims {
     ///
     /// An expiry of 0 says that the key no longer stands for this hook (a repair gave it up).
     pub fn restore(&mut self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) {
-        if expiry_s > now_s && self.rows.load(key, id, expiry_s, now_s) {
-            return;
-        }
         if expiry_s == 0 && self.rows.get(key, now_s) == Some(id) {
             self.rows.remove(key);
         }

@@ -119,25 +119,56 @@ impl KeyTable {
     pub fn insert(&mut self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) {
         self.sweep(now_s, SWEEP_STEP);
         self.remove(key);
-        self.append(key, id, expiry_s, now_s);
-    }
-
-    /// Writes `key` and returns true if it has no row, not even an expired one. Does not sweep, so it
-    /// is only for loading unexpired rows at startup.
-    pub(super) fn load(&mut self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) -> bool {
-        let is_it = |p| self.chunks.row(p).key == key.0;
-        let is_new = self.index.find(key.table_hash(), is_it).is_none();
-        if is_new {
-            self.append(key, id, expiry_s, now_s);
-        }
-        is_new
-    }
-
-    /// Adds a row for a key that has none.
-    fn append(&mut self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) {
-        if self.index.len() >= self.keys_max {
+        if self.room() == 0 {
             self.evict_oldest(now_s);
         }
+        let position = self.push_row(key, id, expiry_s);
+        let hash_of = |p| self.chunks.row(p).hash();
+        self.index.insert(key.table_hash(), position, hash_of);
+    }
+
+    /// Adds unexpired rows at startup. Of two rows with the same key, the newer hook's is kept. The
+    /// rows must fit into [`KeyTable::room`].
+    pub(super) fn load_all(&mut self, rows: &[(KeyHash, HookId, u32)], now_s: u32) {
+        assert!(rows.len() <= self.room(), "a batch must not evict keys");
+        let positions: Vec<u32> = rows
+            .iter()
+            .map(|&(key, id, expiry_s)| self.push_row(key, id, expiry_s))
+            .collect();
+        let hash_of = |p| self.chunks.row(p).hash();
+        for (hash, position) in self.index.sorted_by_table(&positions, hash_of) {
+            let row = |p| self.chunks.row(p);
+            if let Some(held) = self.index.find(hash, |p| row(p).key == row(position).key) {
+                let (held, new) = (*row(held), row(position));
+                if held.expiry_s > now_s && HookId(held.id) >= HookId(new.id) {
+                    self.drop_row(position);
+                    continue;
+                }
+                self.remove(KeyHash(held.key));
+            }
+            let hash_of = |p| self.chunks.row(p).hash();
+            self.index.insert(hash, position, hash_of);
+        }
+    }
+
+    /// How many keys can be added before one is evicted.
+    pub(super) fn room(&self) -> usize {
+        self.keys_max.saturating_sub(self.len())
+    }
+
+    /// Prepares the index for about `more` additional keys.
+    pub(super) fn reserve(&mut self, more: usize) {
+        let keys = self.len().saturating_add(more).min(self.keys_max);
+        self.index.reserve(keys, |p| self.chunks.row(p).hash());
+    }
+
+    /// Frees index memory that was reserved and not needed. Only for startup: it does not yield.
+    pub(super) fn shrink(&mut self) {
+        self.index.shrink(|p| self.chunks.row(p).hash());
+    }
+
+    /// Appends a row without indexing it, and returns its position.
+    fn push_row(&mut self, key: KeyHash, id: HookId, expiry_s: u32) -> u32 {
         let last = self.order.back().copied();
         let number = match last.filter(|&n| self.chunks.has_room(n)) {
             Some(number) => number,
@@ -148,9 +179,7 @@ impl KeyTable {
             id: id.0,
             expiry_s: expiry_s.max(1),
         };
-        let position = self.chunks.push(number, row);
-        let hash_of = |p| self.chunks.row(p).hash();
-        self.index.insert(row.hash(), position, hash_of);
+        self.chunks.push(number, row)
     }
 
     fn begin_chunk(&mut self) -> u32 {
@@ -167,9 +196,13 @@ impl KeyTable {
     pub(super) fn remove(&mut self, key: KeyHash) {
         let is_it = |p| self.chunks.row(p).key == key.0;
         let hash_of = |p| self.chunks.row(p).hash();
-        let Some(position) = self.index.remove(key.table_hash(), is_it, hash_of) else {
-            return;
-        };
+        if let Some(position) = self.index.remove(key.table_hash(), is_it, hash_of) {
+            self.drop_row(position);
+        }
+    }
+
+    /// Turns a row that is not in the index into a gap.
+    fn drop_row(&mut self, position: u32) {
         let at = position as usize;
         let chunk = &mut self.chunks.0[at / CHUNK_ROWS];
         chunk.rows[at % CHUNK_ROWS].expiry_s = 0;

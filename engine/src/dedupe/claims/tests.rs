@@ -180,6 +180,24 @@ fn a_key_costs_at_most_46_bytes_at_every_size_from_100_000_to_half_a_million() {
 }
 
 #[test]
+fn a_reservation_keeps_all_keys_and_an_excessive_one_is_freed() {
+    const KEYS: u64 = 100_000;
+    for (reserved, bytes_max) in [(KEYS, 46), (8 * KEYS, 48)] {
+        let mut table = KeyTable::new(10_000_000);
+        for n in 0..KEYS {
+            if n == 5_000 {
+                table.reserve((reserved - n) as usize);
+            }
+            table.insert(wide_key(n), id(1), 10, 0);
+        }
+        table.shrink();
+        assert!((0..KEYS).all(|n| table.get(wide_key(n), 0) == Some(id(1))));
+        let bytes = table.memory_bytes() / table.len();
+        assert!(bytes <= bytes_max, "{bytes} bytes with {reserved} reserved");
+    }
+}
+
+#[test]
 fn no_insert_or_removal_moves_more_than_one_small_table_up_to_two_million_keys_and_back() {
     const KEYS: u32 = 2_000_000;
     let moved = Cell::new(0);
@@ -268,6 +286,31 @@ impl Model {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn loading_in_batches_equals_restoring_row_by_row(
+        keys_max in prop_oneof![Just(16), Just(1500), Just(KEYS as usize)],
+        // Runs of keys with one hook and expiry. 0 removes a key, and 3 has expired.
+        runs in proptest::collection::vec(
+            (0..KEYS, 1..1500u64, 0..4u8, prop_oneof![Just(0), Just(3), Just(10), Just(20)]),
+            0..12,
+        ),
+    ) {
+        let (mut batched, mut single) = (Claims::new(keys_max), Claims::new(keys_max));
+        let mut loader = loader::Loader::default();
+        for (first, count, hook, expiry_s) in runs {
+            for key in (first..KEYS.min(first + count)).map(wide_key) {
+                loader.push(&mut batched, (key, id(hook), expiry_s), 5);
+                single.restore(key, id(hook), expiry_s, 5);
+            }
+        }
+        loader.flush(&mut batched);
+        prop_assert_eq!(batched.key_count(), single.key_count());
+        prop_assert_eq!(batched.evicted_count(), single.evicted_count());
+        for (key, now_s) in (0..KEYS).map(wide_key).flat_map(|key| [(key, 5), (key, 15)]) {
+            prop_assert_eq!(batched.rows.get(key, now_s), single.rows.get(key, now_s));
+        }
+    }
 
     #[test]
     fn the_key_table_behaves_like_a_map_whose_oldest_live_key_goes_at_the_ceiling(

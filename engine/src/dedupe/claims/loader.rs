@@ -1,0 +1,42 @@
+//! Loads stored dedupe keys at startup in large batches.
+//!
+//! Indexing keys in file order costs a cache miss per key. A batch is indexed table by table instead.
+//! The result is the same as that of [`Claims::restore`] for each row in order.
+
+use ankusa_wal::HookId;
+
+use super::{Claims, KeyHash};
+
+/// Rows in a batch. A full batch takes 52 MiB while it is indexed.
+const BATCH_ROWS: usize = 1 << 20;
+
+/// Rows that were read but are not in the table yet.
+#[derive(Debug, Default)]
+pub(super) struct Loader {
+    rows: Vec<(KeyHash, HookId, u32)>,
+    now_s: u32,
+}
+
+impl Loader {
+    /// Adds a row. It takes effect by the next [`Loader::flush`] at the latest.
+    pub(super) fn push(&mut self, claims: &mut Claims, row: (KeyHash, HookId, u32), now_s: u32) {
+        let (key, id, expiry_s) = row;
+        self.now_s = now_s;
+        // A removal or an eviction depends on the rows before it.
+        if expiry_s == 0 || self.rows.len() >= claims.rows.room() {
+            self.flush(claims);
+            claims.restore(key, id, expiry_s, now_s);
+        } else if expiry_s > now_s {
+            self.rows.push(row);
+            if self.rows.len() == BATCH_ROWS {
+                self.flush(claims);
+            }
+        }
+    }
+
+    /// Moves the pending rows into the table.
+    pub(super) fn flush(&mut self, claims: &mut Claims) {
+        claims.rows.load_all(&self.rows, self.now_s);
+        self.rows.clear();
+    }
+}

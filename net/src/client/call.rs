@@ -17,7 +17,7 @@ use hyper::header::{CONTENT_LENGTH, HOST, HeaderMap, HeaderValue, TRANSFER_ENCOD
 use hyper::{Method, Request, Response, StatusCode, Uri};
 
 use super::body::Chunks;
-use super::pool::{Client, Connection, Destination, Scheme};
+use super::pool::{Client, Connection, Destination};
 
 /// How long the rest of an answer is waited for once its head is there; after that its connection is
 /// not worth the wait.
@@ -138,7 +138,7 @@ impl Client {
                 continue;
             }
             let before = connection.received.get();
-            match send(&mut connection, destination, call).await {
+            match send(&mut connection, call).await {
                 Ok(response) => {
                     self.receive(connection, response, bytes_max, answer).await;
                     return Ok(());
@@ -156,7 +156,7 @@ impl Client {
         let connected = within(call.connect_ms, connecting).await;
         let mut connection =
             connected.unwrap_or(Err(CallError::ConnectTimeout(call.connect_ms)))?;
-        let response = send(&mut connection, destination, call)
+        let response = send(&mut connection, call)
             .await
             .map_err(|error| classify(connection.error.take().unwrap_or(error)))?;
         self.receive(connection, response, bytes_max, answer).await;
@@ -222,7 +222,6 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
 
 async fn send(
     connection: &mut Connection,
-    destination: &Destination,
     call: &Call,
 ) -> Result<Response<Incoming>, hyper::Error> {
     let mut request = Request::new(call.body.clone());
@@ -236,28 +235,11 @@ async fn send(
         let none = HeaderValue::from_static("0");
         request.headers_mut().insert(CONTENT_LENGTH, none);
     }
-    if !call.headers.contains_key(HOST)
-        && let Ok(host) = HeaderValue::try_from(authority(destination))
-    {
-        request.headers_mut().insert(HOST, host);
+    if let Some(host) = &connection.host {
+        request.headers_mut().entry(HOST).or_insert(host.clone());
     }
     connection.sender.ready().await?;
     connection.sender.send_request(request).await
-}
-
-/// What `Host` says of a destination.
-fn authority(destination: &Destination) -> String {
-    let host = &destination.host;
-    let bracketed = host.contains(':') && !host.starts_with('[');
-    let host = if bracketed {
-        format!("[{host}]")
-    } else {
-        host.clone()
-    };
-    match (destination.scheme, destination.port) {
-        (Scheme::Http, 80) | (Scheme::Https, 443) => host,
-        (_, port) => format!("{host}:{port}"),
-    }
 }
 
 /// `work`, unless it takes longer than `ms`.

@@ -19,6 +19,7 @@ use futures_rustls::TlsConnector;
 use glommio::net::TcpStream;
 use glommio::timer::Timer;
 use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::HeaderValue;
 use rustls::pki_types::ServerName;
 
 use super::body::Chunks;
@@ -56,6 +57,21 @@ pub struct Destination {
     pub port: u16,
     /// The address to dial, resolved and checked by the caller.
     pub ip: IpAddr,
+}
+
+/// The value of the `Host` header for a destination.
+fn authority(destination: &Destination) -> String {
+    let host = &destination.host;
+    let bracketed = host.contains(':') && !host.starts_with('[');
+    let host = if bracketed {
+        format!("[{host}]")
+    } else {
+        host.clone()
+    };
+    match (destination.scheme, destination.port) {
+        (Scheme::Http, 80) | (Scheme::Https, 443) => host,
+        (_, port) => format!("{host}:{port}"),
+    }
 }
 
 /// Limits of one core's client.
@@ -116,6 +132,8 @@ fn bump(cell: &Cell<u64>) {
 /// A connection that can take a call.
 pub(super) struct Connection {
     pub(super) sender: SendRequest<Chunks>,
+    /// The default `Host` header, if the destination's name is a valid header value.
+    pub(super) host: Option<HeaderValue>,
     /// Bytes received on it so far.
     pub(super) received: Rc<Cell<u64>>,
     /// The error that ended the connection while no request was waiting for a response.
@@ -316,6 +334,7 @@ impl Client {
         bump(&self.inner.gauges.connections_made);
         Ok(Connection {
             sender,
+            host: HeaderValue::try_from(authority(destination)).ok(),
             received,
             place,
             error,

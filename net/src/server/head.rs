@@ -18,9 +18,6 @@ pub const HEADERS_MAX: usize = 128;
 const CONNECTION_NAMES_MAX: usize = 16;
 const CONNECTION_BYTES_MAX: usize = 512;
 
-/// Header lines kept without an allocation.
-const HEADERS_INLINE: usize = 24;
-
 /// What of a request is in doubt. The words are for clients and metrics, and stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
@@ -170,44 +167,13 @@ struct HeaderSpan {
     value: Span,
 }
 
-/// Header lines by offset; on the heap only beyond [`HEADERS_INLINE`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct HeaderSpans {
-    inline: [HeaderSpan; HEADERS_INLINE],
-    count: usize,
-    rest: Vec<HeaderSpan>,
-}
-
-impl HeaderSpans {
-    fn new() -> Self {
-        HeaderSpans {
-            inline: [HeaderSpan::default(); HEADERS_INLINE],
-            count: 0,
-            rest: Vec::new(),
-        }
-    }
-
-    fn push(&mut self, span: HeaderSpan) {
-        match self.inline.get_mut(self.count) {
-            Some(slot) => *slot = span,
-            None => self.rest.push(span),
-        }
-        self.count += 1;
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &HeaderSpan> {
-        self.inline[..self.count.min(HEADERS_INLINE)]
-            .iter()
-            .chain(&self.rest)
-    }
-}
-
 /// A parsed head, by offsets into its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParsedHead {
     method: Span,
     target: Span,
-    headers: HeaderSpans,
+    /// On the heap, because every future on the path of a request holds a copy of this struct.
+    headers: Vec<HeaderSpan>,
     /// HTTP version.
     pub version: Version,
     /// How the body is framed.
@@ -318,7 +284,7 @@ pub fn parse(head: &[u8], headers_max: usize) -> Result<ParsedHead, HeadFault> {
         Version::Http11
     };
     let target = origin_form(path.as_bytes()).ok_or(HeadFault::Malformed(Doubt::RequestLine))?;
-    let mut headers = HeaderSpans::new();
+    let mut headers = Vec::with_capacity(request.headers.len());
     let mut framing = Framing::default();
     for line in request.headers.iter() {
         framing.note(line.name.as_bytes(), line.value, version)?;

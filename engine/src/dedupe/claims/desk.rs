@@ -140,6 +140,7 @@ impl Desk {
         };
         let owner = key.owner(self.cores);
         if owner == usize::from(self.core) {
+            self.flush_restored();
             let answer = self.claims.borrow_mut().claim(key, id, ticket, now_s);
             if let Some(answer) = answer {
                 return claimed(answer, key, id);
@@ -362,6 +363,7 @@ impl Desk {
 
     /// The hook that holds `key`, if this core owns the key. Changes nothing.
     pub(crate) fn holder(&self, key: KeyHash, now_s: u32) -> Option<HookId> {
+        self.flush_restored();
         let claims = self.claims.borrow();
         claims
             .rows
@@ -535,6 +537,19 @@ mod tests {
         });
         pump(&desks, &wire);
         assert_eq!(desks[1].counts().1, 0);
+    }
+
+    #[test]
+    fn a_key_in_an_unfinished_batch_is_found() {
+        let restored = || {
+            let desk = desks(1).0.remove(0);
+            desk.begin_restore(1);
+            desk.restore(KEY, id(7), 100, 0);
+            desk
+        };
+        assert_eq!(restored().holder(KEY, 0), Some(id(7)));
+        let found = block_on(restored().claim(KEY, id(8), 0, 0));
+        assert_eq!(found, Claimed::Duplicate(id(7)));
     }
 
     #[test]

@@ -361,7 +361,7 @@ impl Desk {
         self.claims.borrow_mut().sweep(now_s, 512);
     }
 
-    /// The hook that holds `key`, if this core owns the key. Changes nothing.
+    /// The hook that holds `key`, if this core owns the key. Does not claim it.
     pub(crate) fn holder(&self, key: KeyHash, now_s: u32) -> Option<HookId> {
         self.flush_restored();
         let claims = self.claims.borrow();

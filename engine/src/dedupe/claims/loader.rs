@@ -7,7 +7,7 @@ use ankusa_wal::HookId;
 
 use super::{Claims, KeyHash};
 
-/// Rows in a batch. A full batch takes 52 MiB while it is indexed.
+/// Rows in a batch. A full batch takes 56 MiB while it is indexed.
 const BATCH_ROWS: usize = 1 << 20;
 
 /// Rows that were read but are not in the table yet.

@@ -1,0 +1,149 @@
+//! Routes a request and checks its head, before the body is read.
+
+use std::rc::Rc;
+
+use ankusa_net::server::{Handler, Head, HeadDecision, Refusal, Request, Response};
+use ankusa_wal::Disk;
+
+use super::{Admitted, Ingest, Outcome};
+use crate::ingest::arrivals::Refused;
+use crate::ingest::sources::{Route, Source};
+use crate::ingest::{answers, handshake, refusals, traffic};
+use crate::platform::budget::Amount;
+use crate::platform::metrics::added::SourceRefusal;
+
+const NOT_ALLOWED: &str = "method_not_allowed";
+
+impl<D: Disk> Ingest<D> {
+    fn refuse(&self, word: &'static str, response: Response) -> HeadDecision<Admitted> {
+        self.observer.refused(word);
+        HeadDecision::Refuse(response)
+    }
+
+    /// Checks the method, the announced length and the client's rate limit for a request to a source.
+    fn admit(&self, head: &Head<'_>, source: Rc<Source>) -> HeadDecision<Admitted> {
+        let endpoint = &source.endpoint;
+        let bytes_max = match head.method() {
+            b"POST" => endpoint.body_bytes_max(self.limits.get().body_bytes_max),
+            b"HEAD" => return HeadDecision::Refuse(answers::source_exists()),
+            method if endpoint.has_handshake(method) => handshake::BODY_BYTES_MAX as u64,
+            _ => return self.refuse(NOT_ALLOWED, answers::method_not_allowed(endpoint.allow())),
+        };
+        let of_tenant = self.limiter.get().and_then(|l| l.body_bytes_max(&source));
+        let bytes_max = bytes_max.min(of_tenant.unwrap_or(u64::MAX));
+        if head.content_length().is_some_and(|bytes| bytes > bytes_max) {
+            let node_limit = self.limits.get().body_bytes_max;
+            refusals::log_too_large(&source, head.content_length(), bytes_max, node_limit);
+            let is_plausible = traffic::is_signed(head) || !source.signs_in_headers();
+            (self.traffic).refused(&source, SourceRefusal::PayloadTooLarge, is_plausible);
+            self.sample_refusal(Refused::at_head(head, Some(&source), "payload_too_large"));
+            return self.refuse("payload_too_large", answers::payload_too_large(bytes_max));
+        }
+        let announced = Amount::new(1, head.content_length().unwrap_or(0));
+        if let Err(limited) = self.check(|l| l.charge_address(&source, head.peer().ip(), announced))
+        {
+            self.observer.ended(source.index, Outcome::RateLimited, 0);
+            (self.traffic).refused(
+                &source,
+                SourceRefusal::RateLimited,
+                traffic::is_signed(head),
+            );
+            self.sample_refusal(Refused::at_head(head, Some(&source), "rate_limited"));
+            return HeadDecision::Refuse(answers::limited(limited));
+        }
+        HeadDecision::Body {
+            bytes_max,
+            admitted: Admitted::Hook(source),
+        }
+    }
+}
+
+impl<D: Disk> Handler for Ingest<D> {
+    type Admitted = Admitted;
+
+    fn on_head(&self, head: &Head<'_>) -> HeadDecision<Admitted> {
+        let limit = self.limits.get().body_bytes_max;
+        let route = self.sources.borrow().route(head.path());
+        if matches!(route, Route::NotFound | Route::UnknownSource) {
+            refusals::log_not_found(head);
+            if (self.traffic).not_found(head, &route, &self.sources.borrow().all) {
+                self.sample_refusal(Refused {
+                    path: head.path(),
+                    ..Refused::at_head(head, None, "unknown_source")
+                });
+            }
+        }
+        let (admitted, bytes_max) = match route {
+            Route::Source(source) => return self.admit(head, source),
+            Route::NotFound => return self.refuse("not_found", answers::not_found()),
+            Route::Health | Route::Ready if !matches!(head.method(), b"GET" | b"HEAD") => {
+                return self.refuse(NOT_ALLOWED, answers::method_not_allowed("GET, HEAD"));
+            }
+            Route::Health => (Admitted::Health, 0),
+            Route::Ready => (Admitted::Ready, 0),
+            _ if head.method() != b"POST" => {
+                return self.refuse(NOT_ALLOWED, answers::method_not_allowed("POST"));
+            }
+            _ if head.content_length().is_some_and(|n| n > limit) => {
+                return self.refuse("payload_too_large", answers::payload_too_large(limit));
+            }
+            Route::UnknownSource => {
+                return self.refuse("unknown_source", answers::unknown_source());
+            }
+        };
+        HeadDecision::Body {
+            bytes_max,
+            admitted,
+        }
+    }
+
+    async fn handle(&self, request: Request, admitted: Admitted) -> Response {
+        match admitted {
+            Admitted::Hook(source) => self.hook(request, source).await,
+            Admitted::Health => Response::fixed(200, self.health_body),
+            Admitted::Ready => {
+                let readiness = (self.ready)().await;
+                let ready = readiness.ready && !self.closing.get();
+                let status = if ready { 200 } else { 503 };
+                let response = Response::json(status, format_args!("{}", readiness.body));
+                if ready {
+                    response
+                } else {
+                    response.retry_after(1)
+                }
+            }
+        }
+    }
+
+    fn body_too_large(&self, admitted: &Admitted, limit: u64) {
+        if let Admitted::Hook(source) = admitted {
+            // The head is no longer available, so assume that the provider sent the request.
+            (self.traffic).refused(source, SourceRefusal::PayloadTooLarge, true);
+            self.sample_refusal(Refused::new(Some(source), "payload_too_large", None));
+            refusals::log_too_large(source, None, limit, self.limits.get().body_bytes_max);
+        }
+    }
+
+    fn head_too_large(&self, limit: ankusa_net::internal::HeadLimit) -> Response {
+        self.observer.refused("headers_too_large");
+        refusals::head_too_large(limit)
+    }
+
+    fn refusal(&self, refusal: Refusal) -> Response {
+        match refusal {
+            Refusal::Malformed(doubt) => {
+                self.observer.refused("malformed_request");
+                self.observer.malformed(doubt);
+            }
+            Refusal::HeadTooLarge => self.observer.refused("headers_too_large"),
+            Refusal::BodyTooLarge { .. } => self.observer.refused("payload_too_large"),
+            Refusal::Timeout => {
+                self.observer.refused("request_timeout");
+                refusals::log_timeout();
+            }
+            Refusal::BodyCut => self.observer.refused("body_read_failed"),
+            Refusal::Overload => self.observer.refused("overload"),
+        }
+        answers::refusal(refusal)
+    }
+}

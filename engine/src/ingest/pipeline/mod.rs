@@ -1,0 +1,206 @@
+//! The ingest pipeline: the request handler of the ingest port. A request passes through `handler`,
+//! `screening` and `accept`.
+
+mod accept;
+mod handler;
+mod screening;
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use ankusa_net::server::{Doubt, Response};
+use ankusa_wal::{Disk, HookId, Host};
+
+use super::acceptor::Acceptor;
+use super::answers;
+use super::arrivals::Arrivals;
+use super::limits::{Limited, Limiter};
+use super::mint::Minter;
+use super::quarantine::Quarantine;
+use super::routes::RouteLog;
+use super::sources::{Source, SourceTable};
+use super::traffic::Traffic;
+use crate::commit::group::driver::Commit;
+use crate::dedupe::MissingKey;
+use crate::dedupe::claims::ClaimStore;
+use crate::ingest::verify::Reason;
+use crate::platform::metrics::IngestOutcome as Outcome;
+
+/// The pipeline's settings from the configuration.
+#[derive(Clone, Copy, Debug)]
+pub struct IngestLimits {
+    /// Size limit of a request body.
+    pub body_bytes_max: u64,
+    /// `Retry-After` of `intake_unavailable`, seconds.
+    pub intake_retry_after_s: u64,
+}
+
+/// Receives the pipeline's events, for metrics and logging.
+pub trait Observer {
+    /// A request to a source ended with `outcome`, `micros` after its body was received.
+    fn ended(&self, source_index: usize, outcome: Outcome, micros: u64);
+    /// A hook was committed, `micros` after it was queued.
+    fn committed(&self, micros: u64);
+    /// A verification failed.
+    fn verify_failed(&self, source_index: usize, reason: Reason);
+    /// A request came from outside `allow_from`. Not offered to other crates.
+    #[doc(hidden)]
+    fn address_refused(&self, source_index: usize, _client: IpAddr) {
+        self.verify_failed(source_index, Reason::NoMatch);
+    }
+    /// A request was refused before its source processed it, or because of the intake log. `reason` is the
+    /// metric label.
+    fn refused(&self, reason: &'static str);
+    /// A request was refused as malformed. `doubt` names the invalid part.
+    fn malformed(&self, doubt: Doubt);
+    /// A duplicate's body differed from that of the original hook.
+    fn mismatched(&self);
+    /// The details of a call to [`Observer::mismatched`]. Not offered to other crates.
+    #[doc(hidden)]
+    fn mismatched_at(&self, _source: &Source, _key: &[u8], _original: HookId, _now_ms: u64) {}
+    /// A request lacks the dedupe key that its source is configured with.
+    fn key_missing(&self, _source_index: usize, _reason: MissingKey) {}
+}
+
+/// The result of `GET /ready`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Readiness {
+    /// Whether the node should receive traffic.
+    pub ready: bool,
+    /// The JSON body.
+    pub body: String,
+}
+
+/// Computes the result of `GET /ready`.
+pub type ReadyProbe = Box<dyn Fn() -> ankusa_wal::host::LocalFuture<Readiness>>;
+
+/// The pipeline of one core.
+pub struct Ingest<D: Disk> {
+    pub(super) host: Rc<dyn Host>,
+    sources: RefCell<Rc<SourceTable>>,
+    claims: Rc<dyn ClaimStore>,
+    commit: Acceptor<D>,
+    pub(super) minter: Minter,
+    hash_key: [u8; 16],
+    limits: Cell<IngestLimits>,
+    limiter: OnceCell<Limiter>,
+    observer: Rc<dyn Observer>,
+    health_body: &'static str,
+    ready: ReadyProbe,
+    congested: Box<dyn Fn() -> bool>,
+    closing: Cell<bool>,
+    /// Without it, a request that should be quarantined gets 503.
+    pub(crate) quarantine: OnceCell<Rc<Quarantine<D>>>,
+    pub(crate) route_log: OnceCell<RouteLog>,
+    /// Set if the history is kept on disk.
+    pub(crate) arrivals: OnceCell<Arrivals>,
+    pub(crate) traffic: Traffic,
+}
+
+/// The parts of an [`Ingest`] that commits to a WAL.
+pub type IngestParts<D> = PipelineParts<Commit<D>>;
+
+/// The parts of an [`Ingest`].
+pub struct PipelineParts<C> {
+    /// The core's clock and task executor.
+    pub host: Rc<dyn Host>,
+    /// The sources.
+    pub sources: Rc<SourceTable>,
+    /// Where dedupe keys are claimed.
+    pub claims: Rc<dyn ClaimStore>,
+    /// What confirms a hook before it is acknowledged.
+    pub commit: C,
+    /// The core's number.
+    pub core: u8,
+    /// The store's hash key.
+    pub hash_key: [u8; 16],
+    /// The pipeline's settings.
+    pub limits: IngestLimits,
+    /// Receives events for metrics and logging.
+    pub observer: Rc<dyn Observer>,
+    /// The body of `GET /health`.
+    pub health_body: &'static str,
+    /// Computes the result of `GET /ready`.
+    pub ready: ReadyProbe,
+    /// Returns whether messages to other cores are backed up. New claims are then refused.
+    pub congested: Box<dyn Fn() -> bool>,
+}
+
+/// The route of a request whose head was accepted.
+pub enum Admitted {
+    /// A hook for this source.
+    Hook(Rc<Source>),
+    /// `GET /health`.
+    Health,
+    /// `GET /ready`.
+    Ready,
+}
+
+impl<D: Disk> Ingest<D> {
+    /// Creates the pipeline from its parts.
+    pub fn new(parts: IngestParts<D>) -> Ingest<D> {
+        Ingest::with_acceptor(parts)
+    }
+
+    /// As [`Ingest::new`], with or without a WAL.
+    pub(crate) fn with_acceptor(parts: PipelineParts<impl Into<Acceptor<D>>>) -> Ingest<D> {
+        Ingest {
+            traffic: Traffic::new(Rc::clone(&parts.host)),
+            host: parts.host,
+            sources: RefCell::new(parts.sources),
+            claims: parts.claims,
+            commit: parts.commit.into(),
+            minter: Minter::new(parts.core),
+            hash_key: parts.hash_key,
+            limits: Cell::new(parts.limits),
+            limiter: OnceCell::new(),
+            observer: parts.observer,
+            health_body: parts.health_body,
+            ready: parts.ready,
+            congested: parts.congested,
+            closing: Cell::new(false),
+            quarantine: OnceCell::new(),
+            route_log: OnceCell::new(),
+            arrivals: OnceCell::new(),
+        }
+    }
+
+    /// Replaces the sources on a reload. Requests in flight keep the source that they were routed to.
+    pub fn set_sources(&self, sources: Rc<SourceTable>) {
+        *self.sources.borrow_mut() = sources;
+    }
+
+    /// The sources in effect.
+    pub(crate) fn sources(&self) -> Rc<SourceTable> {
+        Rc::clone(&self.sources.borrow())
+    }
+
+    /// Replaces the limits on a reload.
+    pub fn set_limits(&self, limits: IngestLimits) {
+        self.limits.set(limits);
+    }
+
+    /// Enables rate limits and tenant quotas. Only the first call has an effect.
+    pub(crate) fn set_limiter(&self, limiter: Limiter) {
+        self.limiter.get_or_init(|| limiter);
+    }
+
+    /// Runs a check of the limiter. Without a limiter, every check passes.
+    fn check<T: Default>(
+        &self,
+        check: impl FnOnce(&Limiter) -> Result<T, Limited>,
+    ) -> Result<T, Limited> {
+        self.limiter.get().map_or_else(|| Ok(T::default()), check)
+    }
+
+    /// Makes `GET /ready` fail permanently, so that a load balancer drains the node.
+    pub fn close(&self) {
+        self.closing.set(true);
+    }
+
+    fn unavailable(&self, outcome: Outcome) -> (Option<Outcome>, Response) {
+        let response = answers::unavailable(outcome, self.limits.get().intake_retry_after_s);
+        (Some(outcome), response)
+    }
+}

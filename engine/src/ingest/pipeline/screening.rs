@@ -1,0 +1,160 @@
+//! Verifies a complete request, and then refuses it, quarantines it or gives it an id.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use ankusa_net::server::{Request, Response};
+use ankusa_wal::Disk;
+use ankusa_wal::hook::Verification;
+
+use super::{Ingest, Outcome};
+use crate::ingest::arrivals::Refused;
+use crate::ingest::screen::Screening;
+use crate::ingest::sources::Source;
+use crate::ingest::verify::{ADDRESS_NOT_ALLOWED, Reason};
+use crate::ingest::{answers, fingerprint};
+use crate::platform::budget::Amount;
+use crate::platform::metrics::added::SourceRefusal;
+
+impl<D: Disk> Ingest<D> {
+    pub(super) async fn hook(&self, request: Request, source: Rc<Source>) -> Response {
+        let (started_us, client) = (self.host.mono_us(), request.peer.ip());
+        let (outcome, response) = self.decide(request, Rc::clone(&source), started_us).await;
+        let micros = self.host.mono_us().saturating_sub(started_us);
+        if let Some(outcome) = outcome {
+            self.observer.ended(source.index, outcome, micros);
+            self.traffic.ended(&source, outcome, started_us);
+        }
+        match outcome {
+            Some(Outcome::Committed | Outcome::Duplicate) => source.endpoint.success(response),
+            // A failed verification is sampled with its reason.
+            None | Some(Outcome::Quarantined | Outcome::Rejected) => response,
+            Some(refusal) => {
+                self.sample_refusal(Refused::new(Some(&source), refusal.word(), Some(client)));
+                response
+            }
+        }
+    }
+
+    async fn decide(
+        &self,
+        request: Request,
+        source: Rc<Source>,
+        started_us: u64,
+    ) -> (Option<Outcome>, Response) {
+        let (ip, bytes) = (request.peer.ip(), request.body.len() as u64);
+        if request.head().content_length().is_none()
+            && let Err(limited) =
+                self.check(|l| l.charge_address(&source, ip, Amount::new(0, bytes)))
+        {
+            return (Some(Outcome::RateLimited), answers::limited(limited));
+        }
+        let received_at_ms = self.host.wall_ms();
+        let screening = source.screen(&request, received_at_ms / 1000, Some(&*self.host));
+        let verification = match screening.await {
+            Screening::Store(verification) => verification,
+            Screening::Flag(reason) => {
+                self.report_failure(&source, ip, reason);
+                Verification::Flagged
+            }
+            Screening::Quarantine(reason) => {
+                let reason = self.report_failure(&source, ip, reason);
+                // Boxed, so that its state does not enlarge the future of every other request.
+                return Box::pin(self.hold(&request, &source, received_at_ms, reason)).await;
+            }
+            Screening::Reject(reason) => {
+                let reason = self.report_failure(&source, ip, reason);
+                self.traffic.unverified(&source, reason, &request.head());
+                self.sample_refusal(Refused {
+                    body_bytes: Some(bytes),
+                    ..Refused::new(Some(&source), reason, Some(ip))
+                });
+                let (scheme, is_empty) =
+                    (source.verifier.scheme(), source.endpoint.has_empty_401());
+                let response = answers::verification_failed(reason, scheme, is_empty);
+                return (Some(Outcome::Rejected), response);
+            }
+            Screening::Respond(response) => {
+                if response.status() == 413 {
+                    self.observer.refused("payload_too_large");
+                    (self.traffic).refused(&source, SourceRefusal::PayloadTooLarge, true);
+                    self.sample_refusal(Refused::new(Some(&source), "payload_too_large", Some(ip)));
+                }
+                return (None, *response);
+            }
+            Screening::Unavailable => {
+                (self.traffic).refused(&source, SourceRefusal::ProviderUnavailable, true);
+                self.sample_refusal(Refused::new(
+                    Some(&source),
+                    "provider_unavailable",
+                    Some(ip),
+                ));
+                return (None, answers::provider_unavailable());
+            }
+        };
+        if let Err(refusal) = self.commit.admit() {
+            let outcome = match refusal {
+                ankusa_wal::Refusal::Full => Outcome::StoreFull,
+                _ => Outcome::StoreUnavailable,
+            };
+            return self.unavailable(outcome);
+        }
+        if let Err(limited) = self.check(|l| l.charge(&source, ip, bytes)) {
+            return (Some(Outcome::RateLimited), answers::limited(limited));
+        }
+        let random = self.random_for(&source, &request.body).await;
+        let id = self.minter.mint(received_at_ms, random);
+        self.accept(
+            request,
+            source,
+            (id, received_at_ms),
+            verification,
+            started_us,
+        )
+        .await
+    }
+
+    /// Reports a failed verification to the observer, and returns its label.
+    fn report_failure(&self, source: &Source, client: IpAddr, reason: Reason) -> &'static str {
+        if source.endpoint.allows(client) {
+            self.observer.verify_failed(source.index, reason);
+            return reason.as_str();
+        }
+        self.observer.address_refused(source.index, client);
+        ADDRESS_NOT_ALLOWED
+    }
+
+    /// Puts a request that failed verification in quarantine.
+    async fn hold(
+        &self,
+        request: &Request,
+        source: &Source,
+        received_at_ms: u64,
+        reason: &'static str,
+    ) -> (Option<Outcome>, Response) {
+        let Some(quarantine) = self.quarantine.get() else {
+            return self.unavailable(Outcome::StoreUnavailable);
+        };
+        // The source may have a dedupe key by the time the hook is released.
+        let random = fingerprint::random_bits(&*self.host, &request.body).await;
+        let id = self.minter.mint(received_at_ms, random);
+        let stored = quarantine.store(request, source, id, received_at_ms, reason);
+        match stored.await {
+            Outcome::Quarantined => {
+                if let Some(arrivals) = self.arrivals.get() {
+                    arrivals.quarantined(id, source, &request.body, reason);
+                }
+                (Some(Outcome::Quarantined), answers::quarantined(id, reason))
+            }
+            refused => self.unavailable(refused),
+        }
+    }
+
+    /// Random bits for an id. If the hook may have a key, they include the body's fingerprint.
+    async fn random_for(&self, source: &Source, body: &[u8]) -> u64 {
+        match source.dedupe {
+            Some(_) => fingerprint::random_bits(&*self.host, body).await,
+            None => self.host.random(),
+        }
+    }
+}

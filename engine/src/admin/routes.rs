@@ -143,7 +143,7 @@ const REPLAY: &[&str] = &[
     "per_second",
     "dry_run",
 ];
-const EVENTS: &[&str] = &[
+pub(super) const EVENTS: &[&str] = &[
     "tenant",
     "source",
     "sink",

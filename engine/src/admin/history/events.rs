@@ -12,6 +12,7 @@ use crate::admin::input::{Query, invalid};
 use crate::admin::invalid::invalid_because;
 use crate::admin::replays::parse_selection;
 use crate::admin::reply::{self, Refused, Reply};
+use crate::admin::routes::EVENTS;
 use crate::cores::Core;
 use crate::services::history::search::{Row, Search};
 use crate::services::history::{self, HistoryError, Place};
@@ -20,19 +21,8 @@ use crate::services::scan::dead_letters::received_ms;
 
 /// After this time a request returns what it has found, with a cursor.
 const TIME_LIMIT: Duration = Duration::from_secs(2);
-/// The query keys that select hooks.
-const FILTERS: [&str; 10] = [
-    "tenant",
-    "source",
-    "sink",
-    "event_type",
-    "state",
-    "status",
-    "reason",
-    "since",
-    "until",
-    "where",
-];
+/// The query keys of the route that do not select hooks.
+const PAGE_KEYS: [&str; 3] = ["archived", "limit", "cursor"];
 
 impl From<HistoryError> for Refused {
     fn from(error: HistoryError) -> Refused {
@@ -67,8 +57,9 @@ pub(in crate::admin) async fn events(
     let mut members = Map::new();
     members.insert("kind".into(), Kind::Events.word().into());
     members.extend(
-        FILTERS
+        EVENTS
             .iter()
+            .filter(|key| !PAGE_KEYS.contains(key))
             .filter_map(|key| Some((key.to_string(), query.get(key)?.into()))),
     );
     let place = if query.flag("archived")? {

@@ -1,11 +1,13 @@
 //! Small immutable objects below one prefix of the backup store. Blocking.
 
-use std::fs;
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use ankusa_recovery::backup::Folder;
 use ankusa_recovery::backup::folder::{Condition, read_small};
+use ankusa_wal::disk::flush;
 
 use super::keys::random_id;
 
@@ -88,14 +90,9 @@ impl Objects {
 
     fn link(&self, path: &str, bytes: &[u8]) -> io::Result<bool> {
         let (folder, (dir, _)) = (&self.0, path.rsplit_once('/').unwrap_or_default());
-        for dir in ["", dir] {
-            match folder.make_dir(dir) {
-                // Another node has just created it.
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-                made => made?,
-            }
-        }
         let (root, temporary) = (folder.describe(), format!("{dir}/.{}", random_id()));
+        make_dir(Path::new(&root))?;
+        make_dir(&Path::new(&root).join(dir))?;
         let linked = folder.create(&temporary).and_then(|mut file| {
             file.write(bytes)?;
             file.sync()?;
@@ -123,5 +120,35 @@ impl Objects {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(self.failed("delete", path)),
         }
+    }
+}
+
+/// Creates a directory durably, but not its parent: a missing store must not be replaced by an empty one.
+fn make_dir(path: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        made => made.and_then(|()| flush::sync_all(&File::open(path.join(".."))?)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use ankusa_recovery::backup::LocalFolder;
+
+    use super::*;
+
+    #[test]
+    fn an_object_does_not_create_a_missing_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = dir.path().join("store");
+        let objects = Objects(Box::new(LocalFolder::new(&store, "fleet")));
+        assert!(objects.create("nodes/a", b"1").is_err());
+        assert!(!store.exists());
+
+        fs::create_dir(&store).unwrap();
+        assert!(objects.create("nodes/a", b"1").unwrap());
+        assert!(!objects.create("nodes/a", b"2").unwrap());
+        assert_eq!(objects.get("nodes/a").unwrap().unwrap(), b"1");
     }
 }

@@ -41,6 +41,7 @@ tests:
       - { series: 'ankusa_source_silent{instance="b",source_id="payments"}', values: 0+0x29 1x120 }
       - { series: 'ankusa_source_silent{instance="a",source_id="other"}', values: 0+0x29 1x120 }
       - { series: 'ankusa_source_silent{instance="b",source_id="other"}', values: 0+0x150 }
+      - { series: 'ankusa_source_backfill_fault{instance="a",source_id="code",fault="failing"}', values: 1x5 0+0x23 1x120 }
     promql_expr_test:
       - *quiet
       - expr: *firing
@@ -48,6 +49,7 @@ tests:
         exp_samples:
           - { value: 1, labels: '{alertname="AnkusaSourceRefusing",instance="a",source_id="code",cause="payload_too_large"}' }
           - { value: 1, labels: '{alertname="AnkusaUnknownSource",instance="a"}' }
+          - { value: 1, labels: '{alertname="AnkusaBackfillFault",instance="a",source_id="code",fault="failing"}' }
           - { value: 1, labels: '{alertname="AnkusaSourceSilent",source_id="payments"}' }
           - { value: 1, labels: '{alertname="AnkusaSourceSilent",instance="a",source_id="other"}' }
 

@@ -230,6 +230,14 @@ groups:
         annotations:
           summary: "source {{ $labels.source_id }} has received no hook within its expect_every_ms; check the endpoint at the provider"
           runbook: "docs/operate/monitoring.md#ankusasourcesilent"
+      - alert: AnkusaBackfillFault
+        # A failed run is repeated within a minute, so a short outage of GitHub does not fire.
+        expr: ankusa_source_backfill_fault == 1
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the backfill of source {{ $labels.source_id }} on {{ $labels.instance }} may leave events missing ({{ $labels.fault }}); see ankusa status"
+          runbook: "docs/operate/monitoring.md#ankusabackfillfault"
       - alert: AnkusaDedupeFleetDown
         expr: avg_over_time(ankusa_dedupe_fleet_down[2m]) > 0.5
         labels: { severity: page }

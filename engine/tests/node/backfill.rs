@@ -188,6 +188,12 @@ fn problem(node: &Node, code: &str) -> Option<Value> {
         .cloned()
 }
 
+fn fault(node: &Node, fault: &str) -> f64 {
+    node.metric(&format!(
+        r#"ankusa_source_backfill_fault{{source_id="code",fault="{fault}"}}"#
+    ))
+}
+
 fn bodies(sink: &Sink) -> Vec<Vec<u8>> {
     sink.seen
         .lock()
@@ -266,6 +272,8 @@ fn failures_show_in_status_and_the_command_repeats_what_was_given_up() {
             .contains("--source code --since 2h"),
         "{found}"
     );
+    node.until("the gauge", || fault(&node, "gave_up") == 1.0);
+    assert_eq!(fault(&node, "failing"), 0.0);
     let began_at = view(&node)["last"]["began_at"].clone();
     node.until("the position is stored", || {
         view(&node)["last"]["began_at"] != began_at
@@ -279,6 +287,7 @@ fn failures_show_in_status_and_the_command_repeats_what_was_given_up() {
         found["message"].as_str().unwrap().contains("301"),
         "{found}"
     );
+    node.until("the gauge", || fault(&node, "failing") == 1.0);
     assert_eq!(view(&node)["given_up"], json!(["refused"]));
     expect(
         &node,
@@ -308,6 +317,9 @@ fn failures_show_in_status_and_the_command_repeats_what_was_given_up() {
             && ["backfill_gave_up", "backfill_failing"]
                 .iter()
                 .all(|code| problem(&node, code).is_none())
+    });
+    node.until("the gauges", || {
+        fault(&node, "gave_up") + fault(&node, "failing") == 0.0
     });
     assert!(!github.state().requests.concat().contains("elsewhere"));
     expect(

@@ -9,8 +9,6 @@ use crate::services::backup::text::duration;
 
 /// The failed runs in a row that make an error.
 const FAILURES_MAX: u32 = 3;
-/// How long a period that was left out is reported.
-const GAP_SHOWN_MS: u64 = 86_400_000;
 
 pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
     let ([tenant, source], now_ms) = (&worker.name, host.wall_ms());
@@ -71,9 +69,8 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
             &next_step,
         );
     }
-    if let Some([_, from_ms, to_ms]) = position.gap_ms.filter(|gap| now_ms < gap[0] + GAP_SHOWN_MS)
-    {
-        let [from, to] = [from_ms, to_ms].map(|at_ms| duration(now_ms.saturating_sub(at_ms)));
+    if let Some(gap_ms) = worker.recent_gap_ms(now_ms) {
+        let [from, to] = gap_ms.map(|at_ms| duration(now_ms.saturating_sub(at_ms)));
         let text = format!("the backfill could not examine the deliveries from {from} to {to} ago");
         add(
             Severity::Warning,

@@ -43,6 +43,11 @@ words! {
     FilterResult { Matched = "matched", Skipped = "skipped", Error = "error" }
 }
 
+words! {
+    /// Why a backfill may leave events missing.
+    BackfillFault { Failing = "failing", GaveUp = "gave_up", Gap = "gap" }
+}
+
 impl SourceRefusal {
     /// Every refusal without a cause of the same name is a failed verification.
     pub(crate) fn cause(self) -> RefusalCause {
@@ -89,6 +94,8 @@ families! {
         "1 while status reports hooks for a path that no source has.";
     SourceSilent "ankusa_source_silent" GaugeMax(Whole), [Sources], false,
         "1 if the source has received no hook for longer than its expect_every_ms.";
+    SourceBackfillFault "ankusa_source_backfill_fault" GaugeMax(Whole), [Sources, Words("fault", BackfillFault::WORDS)], false,
+        "1 while status reports this problem of the source's backfill.";
     HistoryDiskBytes "ankusa_history_disk_bytes" GaugeMax(Whole), [], false,
         "Disk space that the history uses.";
     HistoryDropped "ankusa_history_dropped_events_total" Counter, [], false,

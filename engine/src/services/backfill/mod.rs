@@ -21,6 +21,7 @@ use super::traffic::Name;
 use crate::commit::rows::{Batch, table};
 use crate::config::{Config, managed};
 use crate::cores::Core;
+use crate::platform::metrics::added::{AddedMetric, BackfillFault};
 pub(crate) use plan::GIVEN_UP_MAX;
 pub(crate) use worker::{Run, Worker};
 
@@ -76,6 +77,7 @@ impl Backfills {
 
     async fn supervise(self: Rc<Self>) {
         let (core, mut applied, mut check_us) = (&self.core, std::sync::Weak::new(), 0);
+        let mut raised = Vec::new();
         while !core.is_stopping() {
             let current = Arc::downgrade(&core.config.borrow());
             if core.is_serving() && !current.ptr_eq(&applied) {
@@ -88,7 +90,25 @@ impl Backfills {
                 self.check_readiness().await;
                 check_us = core.host.mono_us() + READY_CHECK_US;
             }
+            self.set_gauges(&mut raised);
             core.host.sleep(TICK).await;
+        }
+    }
+
+    /// `raised` holds the series that are 1.
+    fn set_gauges(&self, raised: &mut Vec<usize>) {
+        let (metrics, now_ms) = (&self.core.observer.metrics, self.core.host.wall_ms());
+        for series in raised.drain(..) {
+            metrics.set_at(AddedMetric::SourceBackfillFault, series, 0);
+        }
+        for ([_, source], worker) in self.workers.borrow().iter() {
+            let first = metrics.registry().source(source).index() * BackfillFault::ALL.len();
+            for fault in BackfillFault::ALL.iter().copied() {
+                if worker.has_fault(fault, now_ms) {
+                    raised.push(first + fault as usize);
+                    metrics.set_at(AddedMetric::SourceBackfillFault, first + fault as usize, 1);
+                }
+            }
         }
     }
 

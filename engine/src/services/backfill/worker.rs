@@ -15,6 +15,7 @@ use super::{Backfills, Name};
 use crate::commit::rows::{Batch, RowError, table};
 use crate::config::backfill::BackfillConfig;
 use crate::config::managed;
+use crate::platform::metrics::added::BackfillFault;
 
 const TICK: Duration = Duration::from_millis(250);
 /// The pages of one run. Older deliveries are left out.
@@ -23,6 +24,8 @@ const PAGES_MAX: usize = 2000;
 const RETRY_MS_MAX: u64 = 60_000;
 /// The failed events that a report lists.
 const LISTED_MAX: usize = 100;
+/// How long a period that was left out is reported.
+const GAP_SHOWN_MS: u64 = 86_400_000;
 
 /// The report of a run.
 #[derive(Clone, Debug, Default)]
@@ -86,6 +89,20 @@ impl Worker {
             .borrow()
             .as_ref()
             .is_some_and(|run| !run.has_ended)
+    }
+
+    /// The start and end of a period that a recent run could not examine.
+    pub(crate) fn recent_gap_ms(&self, now_ms: u64) -> Option<[u64; 2]> {
+        let [found_ms, from_ms, to_ms] = self.position.borrow().gap_ms?;
+        (now_ms < found_ms + GAP_SHOWN_MS).then_some([from_ms, to_ms])
+    }
+
+    pub(super) fn has_fault(&self, fault: BackfillFault, now_ms: u64) -> bool {
+        match fault {
+            BackfillFault::Failing => self.failures.get() > 0,
+            BackfillFault::GaveUp => !self.position.borrow().given_up.is_empty(),
+            BackfillFault::Gap => self.recent_gap_ms(now_ms).is_some(),
+        }
     }
 
     pub(super) async fn serve(self: Rc<Self>, node: Rc<Backfills>) {

@@ -11,6 +11,7 @@ pub mod config;
 pub mod dedupe;
 pub mod dedupe_body;
 pub mod http;
+pub mod jwt;
 pub mod manifest;
 mod memory;
 pub mod provider;
@@ -36,6 +37,8 @@ pub const TARGETS: &[Target] = &[
     target("dedupe", dedupe::check),
     target("dedupe_body", dedupe_body::check),
     target("http", http::check),
+    target("jwt", jwt::check),
+    target("key_set", jwt::check_key_set),
     target("manifest", manifest::check),
     target("proxy", proxy::check),
     target("provider", provider::check),

@@ -444,22 +444,21 @@ impl Team {
         self.until_connected()?;
         self.consumer.state().is_up = true;
         let host = self.host(up[0]);
-        until("the nodes to deliver their hooks", || {
+        let is_empty = |queues: &[&str]| {
             let status = host.get("/v1/status?scope=fleet")?;
-            let (queue, answered) = (&status["queue"], status["scope"]["answered"].as_array());
-            if queue["waiting"] == 0 && queue["dead"] != 0 {
-                let body = json!({ "kind": "dlq", "per_second": 1000 }).to_string();
-                http::request(
-                    host.admin,
-                    "POST",
-                    "/v1/replays?scope=fleet",
-                    &body,
-                    TIMEOUT,
-                )?;
-            }
+            let answered = status["scope"]["answered"].as_array();
             Ok(answered.is_some_and(|all| all.len() == up.len())
-                && queue["waiting"] == 0
-                && queue["dead"] == 0)
+                && queues.iter().all(|queue| status["queue"][queue] == 0))
+        };
+        until("the nodes to deliver their hooks", || {
+            is_empty(&["waiting"])
+        })?;
+        let body = json!({ "kind": "dlq", "per_second": 1000 }).to_string();
+        let path = "/v1/replays?scope=fleet";
+        let (status, response) = http::request(host.admin, "POST", path, &body, TIMEOUT)?;
+        ensure!(status < 300, "the replay got {status}: {response}");
+        until("one replay to deliver all dead letters", || {
+            is_empty(&["waiting", "dead"])
         })?;
         let quarantine = host
             .get("/v1/quarantine?scope=fleet&limit=1000")?

@@ -144,10 +144,17 @@ fn a_retirement_hands_over_dead_letters_and_ends_when_the_node_starts() {
     );
     assert_eq!(b.ask(&["status"])["scope"]["answered"], json!(["b"]));
 
-    run_again(&mut a);
+    let path = fleet.path("../notify");
+    a.child = a.run_again_with(&[("NOTIFY_SOCKET", path.to_str().unwrap())]);
+    a.until("ready", || a.get("/ready").0 == 200);
     let mut names = fs::read_dir(fleet.path("fleet=shared/nodes")).unwrap();
     assert!(!names.any(|entry| format!("{entry:?}").contains("retired")));
     until_state(&b, "a", "live");
+
+    // The unit does not restart the node after this exit code.
+    until_state(&a, "b", "live");
+    expect(&a, "node retire", 0, &["retired"]);
+    assert_eq!(a.child.wait().unwrap().code(), Some(79));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use super::super::commands::expect;
 use super::*;
 
 const SOURCE: &str = "/v1/tenants/acme/sources/pay";
+const LIMIT: &str = "/v1/tenants/acme/rate-limit";
 
 fn hits(sink: &Sink) -> usize {
     sink.hits.load(Ordering::SeqCst)
@@ -26,9 +27,8 @@ fn a_change_reaches_every_node_and_the_response_names_those_that_it_has_not() {
         b.order("POST", SOURCES, &source(&consumer)).1["error"],
         "source_exists"
     );
-    let limit = "/v1/tenants/acme/rate-limit";
-    assert_eq!(b.order("PUT", limit, &json!({ "max_queue": 77 })).0, 200);
-    assert!(a.get(limit).1.to_string().contains("77"));
+    assert_eq!(b.order("PUT", LIMIT, &json!({ "max_queue": 77 })).0, 200);
+    assert!(a.get(LIMIT).1.to_string().contains("77"));
     expect(&a, "sink pause --source app --sink out", 0, &[]);
     b.post("app", &json!(2));
     assert_eq!(b.get(SINK).1["paused"], true);
@@ -141,6 +141,39 @@ fn local_settings_are_imported_and_a_conflict_is_kept_until_it_is_set() {
     });
     let c = fleet.start("c", SHARED);
     c.until("the source", || c.get(SOURCE).1["revision"] == 2);
+}
+
+#[test]
+fn a_change_reaches_an_unreachable_node_through_the_store() {
+    let fleet = Fleet::new(200);
+    let a = fleet.start("a", SHARED);
+    let refuser = Sink::start(503);
+    let unreachable = format!("{SHARED}, advertise_url: 'http://{}'", refuser.address);
+    let b = fleet.start("b", &unreachable);
+    until_state(&a, "b", "live");
+    let (_, changed) = a.order("PUT", LIMIT, &json!({ "max_queue": 77 }));
+    assert_ne!(changed["not_applied"], json!([]), "{changed}");
+    b.until("the change", || b.get(LIMIT).1["max_queue"] == 77);
+}
+
+#[test]
+fn a_forked_node_rejoins_by_command_and_keeps_its_sources() {
+    let fleet = Fleet::new(200);
+    let mut a = fleet.start("a", SHARED);
+    assert_eq!(a.order("POST", SOURCES, &source(&fleet.sink)).0, 201);
+    a.stop();
+    fs::remove_dir_all(fleet.path("fleet=shared/settings")).unwrap();
+    let b = fleet.start("b", SHARED);
+    assert_eq!(b.order("PUT", LIMIT, &json!({ "max_queue": 7 })).0, 200);
+
+    run_again(&mut a);
+    until_problem(&a, "settings_forked");
+    let (_, refused) = a.order("PUT", LIMIT, &json!({ "max_queue": 8 }));
+    assert_eq!(refused["error"], "settings_forked", "{refused}");
+    expect(&a, "node rejoin", 0, &[]);
+    assert_eq!(a.get(LIMIT).1["max_queue"], 7);
+    assert_eq!(a.order("PUT", LIMIT, &json!({ "max_queue": 8 })).0, 200);
+    b.until("the source", || b.get(SOURCE).0 == 200);
 }
 
 #[test]

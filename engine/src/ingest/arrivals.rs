@@ -138,8 +138,9 @@ impl Arrivals {
             self.report_accepted(item, known.unwrap_or_default());
             return true;
         }
-        let is_small = body.len() <= SMALL_BODY_BYTES && !body.starts_with(b"\x1f\x8b");
-        (is_small || parts.iter().all(|part| matches!(part, TypePart::Header(_))))
+        // The body has left the CPU cache during the commit, so it is examined last.
+        let is_small = || body.len() <= SMALL_BODY_BYTES && !body.starts_with(b"\x1f\x8b");
+        (parts.iter().all(|part| matches!(part, TypePart::Header(_))) || is_small())
             && self
                 .read_and_report(item, routing::never_yield)
                 .now_or_never()

@@ -4,6 +4,7 @@
 //! a second, and its thread encodes and writes it.
 
 use std::collections::VecDeque;
+use std::sync::Mutex;
 
 use ankusa_wal::{HookId, Seq};
 
@@ -12,6 +13,8 @@ use crate::ingest::arrivals::{Arrival, Fate};
 
 /// The limit on items in a batch. Further ones are dropped.
 const ITEMS_MAX: usize = 1 << 18;
+/// The limit on the memory of spare batches.
+const SPARE_BYTES_MAX: usize = 4 << 20;
 /// The limit on remembered ranges of seqs.
 const RUNS_MAX: usize = 1024;
 
@@ -77,6 +80,30 @@ impl Batch {
     }
 }
 
+/// Empty batches for reuse, so that a busy core does not allocate and fault in new memory for each.
+#[derive(Default)]
+pub(crate) struct Spares(Mutex<Vec<Batch>>);
+
+impl Spares {
+    /// Keeps the memory of a written batch, up to a limit.
+    pub(crate) fn put(&self, mut batch: Batch) {
+        batch.items.clear();
+        batch.text.clear();
+        batch.dropped = 0;
+        if let Ok(mut spares) = self.0.lock() {
+            let kept_bytes: usize = spares.iter().map(Batch::memory_bytes).sum();
+            if kept_bytes + batch.memory_bytes() <= SPARE_BYTES_MAX {
+                spares.push(batch);
+            }
+        }
+    }
+
+    /// Does not wait for the lock.
+    fn get(&self) -> Option<Batch> {
+        self.0.try_lock().ok()?.pop()
+    }
+}
+
 /// The open batch of a shard.
 #[derive(Default)]
 pub(crate) struct Feed {
@@ -120,15 +147,16 @@ impl Feed {
         self.batch.push(id, Fact::Erased { at_ms }, [&[]; 4]);
     }
 
-    /// Returns the batch, unless it is empty, and starts one with room for as many items.
-    pub(crate) fn take(&mut self) -> Option<Batch> {
+    /// Returns the batch, unless it is empty. Continues with a spare one, or else with a new one that
+    /// has room for as many items.
+    pub(crate) fn take(&mut self, spares: &Spares) -> Option<Batch> {
         let (items, text) = (self.batch.items.len(), self.batch.text.len());
-        let next = || Batch {
+        let new = || Batch {
             items: Vec::with_capacity(items + items / 4),
             text: Vec::with_capacity(text + text / 4),
             dropped: 0,
         };
-        (items > 0).then(|| std::mem::replace(&mut self.batch, next()))
+        (items > 0).then(|| std::mem::replace(&mut self.batch, spares.get().unwrap_or_else(new)))
     }
 
     fn remember(&mut self, seq: Seq) {
@@ -147,5 +175,37 @@ impl Feed {
     fn knows(&self, seq: Seq) -> bool {
         let at = self.runs.partition_point(|(_, last)| *last < seq);
         self.runs.get(at).is_some_and(|(first, _)| *first <= seq)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_reused_batch_has_only_its_new_items() {
+        let (mut feed, spares) = (Feed::default(), Spares::default());
+        let mut addresses = Vec::new();
+        for key in [b"one", b"two", b"six"] {
+            let fact = Fact::Erased { at_ms: 0 };
+            feed.batch
+                .push(HookId::default(), fact, [key; 4].map(|key| &key[..]));
+            let mut batch = feed.take(&spares).unwrap();
+            assert_eq!((batch.items.len(), batch.dropped), (1, 0));
+            assert_eq!(batch.texts(&batch.items[0]), [key; 4]);
+            addresses.push(batch.items.as_ptr());
+            batch.dropped = 1;
+            spares.put(batch);
+        }
+        assert_eq!(addresses[0], addresses[2]);
+    }
+
+    #[test]
+    fn a_batch_above_the_limit_is_not_kept() {
+        let (mut batch, spares) = (Batch::default(), Spares::default());
+        batch.text.reserve(SPARE_BYTES_MAX + 1);
+        spares.put(batch);
+        assert!(spares.get().is_none());
     }
 }

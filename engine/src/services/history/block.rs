@@ -101,6 +101,8 @@ pub(super) fn recover(mut bytes: &[u8]) -> (Vec<Block>, usize) {
 /// A block under construction.
 pub(super) struct BlockBuilder {
     compressor: Compressor<'static>,
+    /// The compressor's output, which needs room for text that does not compress.
+    frame: Vec<u8>,
     pub(super) text: Vec<u8>,
     pub(super) hooks: Vec<[u32; 2]>,
 }
@@ -109,6 +111,7 @@ impl BlockBuilder {
     pub(super) fn new() -> io::Result<BlockBuilder> {
         Ok(BlockBuilder {
             compressor: compressor()?,
+            frame: Vec::new(),
             text: Vec::new(),
             hooks: Vec::new(),
         })
@@ -119,14 +122,19 @@ impl BlockBuilder {
         if self.hooks.is_empty() {
             return Ok(None);
         }
-        let frame = self.compressor.compress(&self.text);
+        self.frame.clear();
+        self.frame
+            .reserve(zstd::zstd_safe::compress_bound(self.text.len()));
+        let compressed = self
+            .compressor
+            .compress_to_buffer(&self.text, &mut self.frame);
         let (text_size, hooks) = (self.text.len(), self.hooks.clone());
         self.text.clear();
         self.hooks.clear();
+        compressed?;
         Ok(Some(Block {
             hour,
-            // A copy has no spare capacity.
-            frame: frame?.as_slice().to_vec(),
+            frame: self.frame.clone(),
             text_size,
             hooks,
         }))

@@ -43,7 +43,7 @@ use super::backup::stores::prefix_of;
 use crate::config::Config;
 use crate::cores::archive::ArchiveReaders;
 use crate::cores::{Core, ask};
-use crate::delivery::history::feed::Feed;
+use crate::delivery::history::feed::{Feed, Spares};
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 use crate::shard::Shard;
@@ -96,6 +96,7 @@ struct Shared {
     /// The blocks of the open file.
     open: Mutex<Vec<Arc<Block>>>,
     queued_bytes: AtomicUsize,
+    spares: Spares,
     /// The time of the last complete seal. No two seals have the same time.
     sealed_ms: AtomicU64,
     /// Set when another thread has added objects, so that the writer counts them.
@@ -301,7 +302,7 @@ impl History {
             .borrow_mut()
             .feed
             .as_mut()
-            .and_then(Feed::take);
+            .and_then(|feed| feed.take(&self.shared.spares));
         let Some(batch) = batch else { return };
         let named = Named::new(batch, |sink| shard.store.state().names().get(sink).cloned());
         let mut dropped = named.batch.dropped;

@@ -100,9 +100,15 @@ impl Events {
             source: b"pay"[..].into(),
             name: b"app"[..].into(),
         };
-        Named::new(self.0.feed.as_mut().unwrap().take().unwrap(), |sink| {
-            Some(name(sink))
-        })
+        Named::new(
+            self.0
+                .feed
+                .as_mut()
+                .unwrap()
+                .take(&Default::default())
+                .unwrap(),
+            |sink| Some(name(sink)),
+        )
     }
 }
 

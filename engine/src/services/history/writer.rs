@@ -128,7 +128,9 @@ impl Writer {
             let bytes = match queue.recv_timeout(TICK) {
                 Ok(Message::Batch(named)) => {
                     self.attempt(|writer| writer.append(&named));
-                    named.batch.memory_bytes()
+                    let bytes = named.batch.memory_bytes();
+                    self.shared.spares.put(named.batch);
+                    bytes
                 }
                 Ok(Message::Flush(done)) => {
                     done(true);

@@ -88,6 +88,14 @@ impl Bench {
         })
     }
 
+    /// Keeps the node's history off the disk. Its syncs flush the whole device, and would hide a
+    /// missing sync of the WAL.
+    pub fn disable_disk_history(&mut self) {
+        self.plan
+            .more
+            .insert_str(0, "history: { max_disk_bytes: 0 }\n");
+    }
+
     /// Mounts the file system.
     pub fn mount(&mut self) -> Result<()> {
         let mounted = Mounted::mount(self.fs, &self.device, &self.plan.data_dir())?;

@@ -35,6 +35,9 @@ const DEVICE_BYTES: u64 = 320 << 20;
 /// The size of the write log, which must hold all writes of mkfs, startup and load.
 const LOG_BYTES: u64 = 512 << 20;
 
+/// How long a device must have no write to count as idle.
+const IDLE_TIME: Duration = Duration::from_secs(2);
+
 /// The number of histories in which a control may be tried.
 const CONTROL_ATTEMPTS: usize = 4;
 
@@ -415,8 +418,18 @@ impl Drill<'_> {
         let flakey = Flakey::over(log_writes.path())?;
         let part = mutation.unwrap_or("logged");
         let mut bench = self.bench(part, flakey.path(), fs, mutation)?;
+        bench.disable_disk_history();
         bench.mount()?;
         bench.start(true)?;
+        // A new node still creates segment files. Their syncs would hide a missing sync of the WAL.
+        let mut last = (String::new(), Instant::now());
+        bench.wait("the device is idle", || {
+            let status = log_writes.status()?;
+            if status != last.0 {
+                last = (status, Instant::now());
+            }
+            Ok(last.1.elapsed() > IDLE_TIME)
+        })?;
         log_writes.mark(&format!("{}0", log::ACKED))?;
         // Every hook goes to the paused sink, so all of them must be found on the disk.
         bench.load(1)?;

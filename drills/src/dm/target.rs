@@ -145,6 +145,11 @@ impl LogWrites {
         Ok(LogWrites(Target::create("ankusa-drill-log", &table)?))
     }
 
+    /// The target's status line, which changes with every logged write or flush.
+    pub fn status(&self) -> Result<String> {
+        run(&["dmsetup", "status", "--noflush", &self.0.name], &[])
+    }
+
     /// Appends a mark after everything logged so far.
     pub fn mark(&self, text: &str) -> Result<()> {
         run(

@@ -15,6 +15,8 @@ use super::replace::{Loss, lose_host};
 use super::verdict::{Outcome, in_flight};
 use super::{Wal, in_directory, shared, until};
 use crate::again::ask_again;
+use crate::client::post;
+use crate::ledger::{body, number_of};
 use crate::sink::Sink;
 
 /// A node marks a key as committed in Redis after the ack. This is the time allowed for that.
@@ -256,6 +258,10 @@ impl Drill {
         let outcome = Outcome::new(&self.provider, &self.sink, &self.losses);
         let mut passed = outcome.report("fleet", self.wal, &exceptions);
 
+        if self.wal == Wal::Disk {
+            // A restore publishes a lost period that covers the whole run, so any key may be absent.
+            return Ok(self.resend_lost()? && passed);
+        }
         // Each node must know old and new keys, whichever node stored them.
         let mut rows = self.provider.ledger().rows();
         rows.retain(|event, _| !exceptions.iter().any(|(_, events)| events.contains(event)));
@@ -270,6 +276,34 @@ impl Drill {
             passed &= asked.forgotten.is_empty();
         }
         Ok(passed)
+    }
+
+    /// Resends each acked event that the sink lacks. Returns whether all of them then arrive.
+    fn resend_lost(&self) -> Result<bool> {
+        let lost = || {
+            let mut rows = self.provider.ledger().rows();
+            for hook in self.sink.delivered() {
+                number_of(&hook.body).and_then(|event| rows.remove(&event));
+            }
+            rows.retain(|_, row| row.acked().is_some());
+            rows
+        };
+        let (resent, hosts) = (lost(), &self.cluster.hosts);
+        for ((event, row), host) in resent.iter().zip(hosts.iter().cycle()) {
+            let (key, body) = (row.key.as_deref(), body(*event, row.bytes));
+            until("a resent event to be acked", || {
+                Ok(post(&mut None, host.ingest, key, &body).is_ok_and(|answer| answer.is_ack()))
+            })?;
+        }
+        for host in hosts {
+            host.until_drained()?;
+        }
+        let missing = lost().len();
+        println!(
+            "fleet: lost events: resent={} missing={missing}",
+            resent.len()
+        );
+        Ok(missing == 0)
     }
 }
 

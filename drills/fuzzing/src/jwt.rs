@@ -4,12 +4,14 @@
 //! so no input may be stored as a hook.
 
 use ankusa_engine::config::{Config, Env, load_bytes};
-use ankusa_engine::ingest::{Route, Screening, SourceTable};
-use ankusa_net::server::Request;
-use futures_lite::future::block_on;
+use ankusa_engine::ingest::Screening;
 
-const NOW_S: u64 = 1_800_000_000;
+use crate::screening;
+
 const KEYS_URL: &str = "https://issuer.invalid/keys";
+const KEY_SET: &[u8] = include_bytes!("../corpus/key_set/three_types");
+const RS256: &[u8] = include_bytes!("../corpus/jwt/rs256");
+const ES256: &[u8] = include_bytes!("../corpus/jwt/es256");
 
 thread_local! {
     static CONFIG: Config = {
@@ -21,33 +23,47 @@ thread_local! {
 
 /// The input is a token.
 pub fn check(input: &[u8]) {
-    screen(input, include_bytes!("../corpus/key_set/three_types"));
+    let screening = screen(input, KEY_SET);
+    assert!(
+        matches!(screening, None | Some(Screening::Reject(_))),
+        "a token without a valid signature was not refused"
+    );
 }
 
 /// The input is what the issuer returns as its key set.
 pub fn check_key_set(input: &[u8]) {
-    screen(include_bytes!("../corpus/jwt/rs256"), input);
-    screen(include_bytes!("../corpus/jwt/es256"), input);
+    for token in [RS256, ES256] {
+        let screening = screen(token, input);
+        assert!(
+            matches!(
+                screening,
+                Some(Screening::Reject(_) | Screening::Unavailable)
+            ),
+            "a token without a valid signature was not refused"
+        );
+    }
 }
 
-fn screen(token: &[u8], key_set: &[u8]) -> Option<()> {
+fn screen(token: &[u8], key_set: &[u8]) -> Option<Screening> {
     let start = b"POST /webhooks/s HTTP/1.1\r\nhost: h\r\nauthorization: Bearer ";
-    let head = [start, token, b"\r\n\r\n"].concat();
-    let request = Request::of(head.into(), Vec::new().into(), ([127, 0, 0, 1], 1).into())?;
-    let table =
-        CONFIG.with(|config| SourceTable::build(config, |_, _, _| Ok(ankusa_wal::SinkNo(0))));
-    let (table, key_set) = (table.expect("a valid source"), key_set.to_vec());
-    table.set_fetch(Box::new(move |url| {
+    let (head, key_set) = ([start, token, b"\r\n\r\n"].concat(), key_set.to_vec());
+    let download = move |url: &str| {
         assert_eq!(url, KEYS_URL);
-        Box::pin(std::future::ready(Ok(key_set.clone().into())))
-    }));
-    let Route::Source(source) = table.route(b"/webhooks/s") else {
-        panic!("the source has no route");
+        key_set.clone()
     };
-    let screening = block_on(source.screen(&request, NOW_S, None));
-    assert!(
-        matches!(screening, Screening::Reject(_) | Screening::Unavailable),
-        "a token without a valid signature was not refused"
-    );
-    Some(())
+    let screened = CONFIG.with(|config| screening::screen(config, (&head, &[]), download));
+    screened.map(|(_, screening)| screening)
+}
+
+#[test]
+fn the_stored_tokens_are_refused_only_for_their_signature() {
+    use ankusa_engine::ingest::verify::Reason;
+
+    for token in [RS256, ES256, include_bytes!("../corpus/jwt/eddsa")] {
+        let screening = screen(token, KEY_SET);
+        assert!(matches!(
+            screening,
+            Some(Screening::Reject(Reason::NoMatch))
+        ));
+    }
 }

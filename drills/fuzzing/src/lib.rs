@@ -18,6 +18,7 @@ pub mod provider;
 pub mod proxy;
 pub mod record;
 mod response;
+mod screening;
 pub mod signature;
 pub mod wal_frame;
 pub mod wal_open;

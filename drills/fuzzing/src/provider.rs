@@ -4,11 +4,9 @@
 //! The fuzzer has neither the secrets nor a private key, so no input may be stored as a hook.
 
 use ankusa_engine::config::{Config, Env, load_bytes};
-use ankusa_engine::ingest::{Route, Screening, SourceTable};
-use ankusa_net::server::Request;
-use futures_lite::future::block_on;
+use ankusa_engine::ingest::Screening;
 
-const NOW_S: u64 = 1_800_000_000;
+use crate::screening;
 
 const SOURCES: &str = "sources:
   adyen: { provider: adyen, secret: &secret 7c1f09be44d2a6e35b80, sinks: &sinks [{ type: log }] }
@@ -39,16 +37,9 @@ pub fn check_certificate(input: &[u8]) {
 }
 
 fn screen(input: &[u8], certificate: &[u8]) -> Option<()> {
-    let (head, body) = input.split_at(input.windows(4).position(|end| end == b"\r\n\r\n")? + 4);
-    let request = Request::of(
-        head.to_vec().into(),
-        body.to_vec().into(),
-        ([127, 0, 0, 1], 1).into(),
-    )?;
-    let table =
-        CONFIG.with(|config| SourceTable::build(config, |_, _, _| Ok(ankusa_wal::SinkNo(0))));
-    let (table, certificate) = (table.expect("valid sources"), certificate.to_vec());
-    table.set_fetch(Box::new(move |url| {
+    let request = input.split_at(input.windows(4).position(|end| end == b"\r\n\r\n")? + 4);
+    let certificate = certificate.to_vec();
+    let download = move |url: &str| {
         let host = url
             .strip_prefix("https://")
             .and_then(|rest| rest.split('/').next());
@@ -60,16 +51,14 @@ fn screen(input: &[u8], certificate: &[u8]) -> Option<()> {
         let is_sns =
             matches!(labels[..], ["sns", region, "amazonaws", "com"] if !region.starts_with("s3"));
         assert!(is_sns && !url.contains(['?', '#', '@']), "requested {url}");
-        Box::pin(std::future::ready(Ok(certificate.clone().into())))
-    }));
-    let Route::Source(source) = table.route(request.head().path()) else {
-        return None;
+        certificate.clone()
     };
-    match block_on(source.screen(&request, NOW_S, None)) {
+    let (source, screening) = CONFIG.with(|config| screening::screen(config, request, download))?;
+    match screening {
         Screening::Store(_) | Screening::Flag(_) => panic!("stored without a valid signature"),
         Screening::Respond(response) if response.status() < 300 => {
             assert!(
-                matches!(&*source.name, b"graph" | b"meta"),
+                matches!(&*source, b"graph" | b"meta"),
                 "answered an unsigned handshake"
             );
         }

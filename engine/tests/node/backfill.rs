@@ -146,7 +146,7 @@ impl GitHub {
         }));
     }
 
-    fn redeliveries(&self) -> usize {
+    pub(crate) fn redeliveries(&self) -> usize {
         self.state()
             .rows
             .iter()
@@ -328,6 +328,23 @@ fn failures_show_in_status_and_the_command_repeats_what_was_given_up() {
         1,
         &["no backfill setting"],
     );
+}
+
+#[test]
+fn a_failed_event_that_leaves_the_window_is_reported_as_a_gap() {
+    let (github, sink) = (GitHub::start("/api/v3/orgs/o/hooks/7"), Sink::start(200));
+    github.record("missed", false, 503, 7200);
+    github.state().is_misconfigured = true;
+    let settings = json!({ "organization": "o", "hook_id": 7, "token": "t", "window_ms": "180m" });
+    let node = github.node(&sink, settings, &[]);
+    assert_eq!(problem(&node, "backfill_gap"), None);
+
+    let text = std::fs::read_to_string(node.file()).unwrap();
+    std::fs::write(node.file(), text.replace("\"180m\"", "\"1h\"")).unwrap();
+    node.reload();
+    node.until_some("the gap", || problem(&node, "backfill_gap"));
+    node.until("the gauge", || fault(&node, "gap") == 1.0);
+    assert_eq!(fault(&node, "failing") + fault(&node, "gave_up"), 0.0);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use ankusa_wal::{Host, TaskClass};
 
-use super::fleet::is_leader;
+use super::fleet::{self, is_leader};
 use super::readiness;
 use super::traffic::Name;
 use crate::commit::rows::{Batch, table};
@@ -70,6 +70,9 @@ impl Backfills {
     pub(crate) async fn check_readiness(&self) -> bool {
         let is_ready = readiness::whole(&self.core).await.is_ready;
         self.is_ready.set(is_ready);
+        if let Some(fleet) = fleet::shared() {
+            fleet.registry.report_readiness(is_ready);
+        }
         self.unready_checks
             .set(self.unready_checks.get() + u64::from(!is_ready));
         is_ready

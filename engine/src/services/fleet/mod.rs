@@ -100,10 +100,14 @@ pub(crate) fn shared() -> Option<&'static Fleet> {
     get().filter(|fleet| fleet.is_shared)
 }
 
-/// Whether this node runs the jobs that only one node should run: it is the live node with the lowest
-/// id, or `fleet.shared` is not set. For a short time, two nodes can both be the leader.
+/// Whether this node runs the jobs that only one node should run: no live and ready node has a lower
+/// id, or `fleet.shared` is not set. For a short time, two ready nodes can both be the leader.
 pub(crate) fn is_leader() -> bool {
-    shared().is_none_or(|fleet| fleet.live_nodes().first() == Some(&fleet.id))
+    shared().is_none_or(|fleet| {
+        let view = fleet.registry.view();
+        let mut lower = view.iter().take_while(|(id, _)| **id < fleet.id);
+        !lower.any(|(_, node)| node.can_lead())
+    })
 }
 
 /// Starts the threads if the node has backups. They are idle until [`startup::pass`].

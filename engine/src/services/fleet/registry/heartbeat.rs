@@ -1,6 +1,7 @@
 //! The thread that writes this node's heartbeats and lists the others'.
 
 use std::collections::HashSet;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Heartbeat;
@@ -156,6 +157,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
         interval_ms: config.sharing().heartbeat.as_millis() as u64,
         sources: (place.keys.id().into(), sources),
         is_stopped,
+        is_unready: fleet.registry.is_unready.load(Ordering::Relaxed),
         partition: intake.and(fleet.node.keeper.facts().intake_partition),
         at_ms: wall_ms(),
         waiting: sinks.iter().map(|sink| sink.waiting).sum(),

@@ -11,6 +11,7 @@ pub(crate) use node::{Heartbeat, Node, NodeState, has_newer};
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,7 @@ pub(crate) struct Registry {
     listed_at: Mutex<Option<Instant>>,
     /// The number of this node's last heartbeat, and whether that was its final one.
     sent: Mutex<(u64, bool)>,
+    is_unready: AtomicBool,
     error: Mutex<Option<String>>,
     wake: Signal,
 }
@@ -45,6 +47,11 @@ impl Registry {
     /// Why the last heartbeat or listing failed.
     pub(crate) fn error(&self) -> Option<String> {
         lock(&self.error).clone()
+    }
+
+    /// Sets what the next heartbeats say about this node's readiness.
+    pub(crate) fn report_readiness(&self, is_ready: bool) {
+        self.is_unready.store(!is_ready, Ordering::Relaxed);
     }
 
     /// Lists the nodes soon.

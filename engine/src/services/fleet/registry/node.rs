@@ -24,6 +24,8 @@ pub(crate) struct Heartbeat {
     pub(crate) sources: (String, String),
     /// The node has stopped cleanly.
     pub(crate) is_stopped: bool,
+    /// The node does not accept hooks. Only a node with a backfill checks and reports this.
+    pub(crate) is_unready: bool,
     /// The partition of the intake log, in `dual` mode.
     pub(crate) partition: Option<u32>,
     pub(crate) at_ms: u64,
@@ -79,10 +81,8 @@ pub(crate) enum NodeState {
 impl Heartbeat {
     pub(super) fn digest(&self) -> String {
         let (url, version, sources) = (&self.url, &self.version, &self.sources);
-        let text = format!(
-            "{:?}",
-            (url, version, sources, self.interval_ms, self.is_stopped)
-        );
+        let state = (self.is_stopped, self.is_unready);
+        let text = format!("{:?}", (url, version, sources, self.interval_ms, state));
         hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
     }
 
@@ -118,6 +118,11 @@ impl Node {
         } else {
             NodeState::Live
         }
+    }
+
+    /// Whether the node can be the leader.
+    pub(in crate::services::fleet) fn can_lead(&self) -> bool {
+        self.state() == NodeState::Live && self.heartbeat.as_ref().is_some_and(|h| !h.is_unready)
     }
 
     /// Why an object of the node cannot be used. The heartbeats and backups of a node that has left

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use ankusa_recovery::objects::LocalStore;
 use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::internal::wait_until;
 use ankusa_wal::{Host, TaskClass};
 use futures_channel::oneshot;
 use futures_lite::FutureExt;
@@ -52,6 +53,8 @@ use crate::shard::Shard;
 const DIR: &str = "history";
 /// How often a shard hands its batch to the writer.
 const SEND_INTERVAL: Duration = Duration::from_millis(250);
+/// The WAL is slow if the writes in flight take longer than this to complete.
+const WAL_DELAY_MAX: Duration = Duration::from_millis(100);
 /// The limit on batches that wait for the writer.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// How long a query waits for the cores, and then for the writer.
@@ -97,6 +100,8 @@ struct Shared {
     open: Mutex<Vec<Arc<Block>>>,
     queued_bytes: AtomicUsize,
     spares: Spares,
+    /// Whether the open file has blocks that are not synced.
+    needs_sync: AtomicBool,
     /// The time of the last complete seal. No two seals have the same time.
     sealed_ms: AtomicU64,
     /// Set when another thread has added objects, so that the writer counts them.
@@ -172,6 +177,9 @@ pub(crate) fn attach(core: &Core, shard: &Rc<Shard<GlommioDisk>>) {
         loop {
             host.sleep(SEND_INTERVAL).await;
             history.send(&shard, &registry);
+            if history.shared.needs_sync.load(Ordering::Relaxed) {
+                history.report_wal(&shard).await;
+            }
         }
     });
 }
@@ -318,6 +326,15 @@ impl History {
                 dropped,
                 "events are missing from the history: its disk is too slow"
             );
+        }
+    }
+
+    /// Tells the writer whether the disk has time for a sync of the history.
+    async fn report_wal(&self, shard: &Shard<GlommioDisk>) {
+        let (store, applied) = (&shard.store, shard.store.applied_lsn());
+        let is_slow = !wait_until(store, WAL_DELAY_MAX, || store.durable_lsn() >= applied).await;
+        if self.reserve(writer::REQUEST_BYTES, false) {
+            let _ = self.messages.send(Message::Wal { is_slow });
         }
     }
 

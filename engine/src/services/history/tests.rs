@@ -313,6 +313,17 @@ fn a_scan_merges_late_events_and_makes_progress_after_its_deadline() {
 }
 
 #[test]
+fn the_open_file_is_not_synced_after_a_slow_wal_write() {
+    for (reports, needs_sync) in [(&[][..], true), (&[false], false), (&[true, false], true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let reports = reports.iter().map(|&is_slow| Message::Wal { is_slow });
+        let messages = std::iter::once(Message::Batch(sample())).chain(reports);
+        let shared = write(dir.path(), LIMITS, messages.collect());
+        assert_eq!(shared.needs_sync.load(Ordering::Relaxed), needs_sync);
+    }
+}
+
+#[test]
 fn damage_loses_only_its_block_and_is_never_misread() {
     let (mut events, mut frames) = (Events::new(), Vec::new());
     for ms in MIDNIGHT..MIDNIGHT + 3 {

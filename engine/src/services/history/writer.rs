@@ -28,7 +28,9 @@ pub(super) const OPEN_FILE: &str = "open-v1.ndjson.zst";
 pub(super) const REQUEST_BYTES: usize = 4096;
 const TICK: Duration = Duration::from_millis(100);
 /// With the interval of the batches, this keeps the loss in a power failure below one second.
-const SYNC_INTERVAL: Duration = Duration::from_millis(500);
+const SYNC_INTERVAL: Duration = Duration::from_millis(400);
+/// How long syncs are suspended after a slow WAL write. On a slow disk, they would delay commits further.
+const SYNC_SUSPENSION: Duration = Duration::from_secs(5);
 /// The open file is sealed at this size, or at an eighth of the limit if that is less.
 const SEAL_BYTES: u64 = 4 << 20;
 const SEAL_AGE: Duration = Duration::from_secs(600);
@@ -49,6 +51,10 @@ pub(super) type Done = Box<dyn FnOnce(bool) + Send>;
 
 pub(super) enum Message {
     Batch(Named),
+    /// A shard has just timed its WAL writes. The open file is synced only on this message.
+    Wal {
+        is_slow: bool,
+    },
     /// Answered when the earlier batches are visible to queries.
     Flush(Done),
     /// Answered when the earlier batches are in sealed objects.
@@ -69,7 +75,6 @@ pub(super) struct Writer {
     sealed_bytes: u64,
     /// The time in the name of the newest object.
     stamp_ms: u64,
-    is_synced: bool,
     is_short_of_space: bool,
     /// The last error, until a seal succeeds.
     error: Option<String>,
@@ -107,7 +112,6 @@ impl Writer {
             open_bytes: 0,
             sealed_bytes: 0,
             stamp_ms: 0,
-            is_synced: true,
             is_short_of_space: false,
             error: None,
             due: Due {
@@ -131,6 +135,10 @@ impl Writer {
                     let bytes = named.batch.memory_bytes();
                     self.shared.spares.put(named.batch);
                     bytes
+                }
+                Ok(Message::Wal { is_slow }) => {
+                    self.sync_if_due(is_slow);
+                    REQUEST_BYTES
                 }
                 Ok(Message::Flush(done)) => {
                     done(true);
@@ -204,7 +212,7 @@ impl Writer {
             lock(&self.shared.open).push(Arc::new(block));
             pacer.pause();
         })?;
-        self.is_synced = false;
+        self.shared.needs_sync.store(true, Ordering::Relaxed);
         let mut file = self.file.take().map_or_else(|| self.open_file(), Ok)?;
         file.write_all(&bytes)?;
         self.file = Some(file);
@@ -224,12 +232,19 @@ impl Writer {
         Ok(file)
     }
 
+    fn sync_if_due(&mut self, is_wal_slow: bool) {
+        let now = Instant::now();
+        if is_wal_slow {
+            self.due.sync = now + SYNC_SUSPENSION;
+        } else if now >= self.due.sync && self.shared.needs_sync.swap(false, Ordering::Relaxed) {
+            self.attempt(|writer| writer.file.as_ref().map_or(Ok(()), File::sync_data));
+            // Reports that were queued during a slow sync are out of date.
+            self.due.sync = Instant::now() + SYNC_INTERVAL;
+        }
+    }
+
     fn maintain(&mut self) {
         let now = Instant::now();
-        if !self.is_synced && now >= self.due.sync {
-            (self.is_synced, self.due.sync) = (true, now + SYNC_INTERVAL);
-            self.attempt(|writer| writer.file.as_ref().map_or(Ok(()), File::sync_data));
-        }
         let is_ripe = self.open_bytes > self.seal_bytes()
             || (self.open_bytes > 0 && now >= self.due.seal_by_age);
         if (is_ripe || self.error.is_some())

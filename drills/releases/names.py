@@ -1,12 +1,16 @@
 #!/usr/bin/env python3
-"""Records or checks the commands, flags, configuration keys, admin routes and metrics of a build.
+"""Records or checks the commands, flags, configuration keys and defaults, admin routes and metrics of a build.
 
 Usage: names.py check BIN_DIR
        names.py record BIN_DIR VERSION
+       names.py record-defaults BIN_DIR
 
 BIN_DIR holds ankusa, ankusa-bench and ankusa-drills. Each line of recorded/names.txt is a subject
 and words that belong to it, such as a command and its flags. `check` fails if the build lacks any
 of them. `record` appends those that are new.
+
+Each line of recorded/defaults.txt is a setting and its default. `check` fails if the build has
+another. `record` appends the new settings, and `record-defaults` does only that.
 """
 
 import json
@@ -28,6 +32,7 @@ Json = Any
 Names = defaultdict[str, set[str]]
 
 RECORDED = Path(__file__).parent / "recorded" / "names.txt"
+RECORDED_DEFAULTS = RECORDED.with_name("defaults.txt")
 PROGRAMS = ["ankusa", "ankusa-bench", "ankusa-drills"]
 # Commands that are offered to users, but not listed by --help.
 HIDDEN_COMMANDS = ["ankusa man"]
@@ -48,6 +53,25 @@ sources:
 """
 # The values of these labels depend on the node or on the histogram's buckets.
 VARIABLE_LABELS = {"core", "shard", "source_id", "sink", "le", "version"}
+# The parameters of the presets that take more or less than a secret. The secret is valid as hex and as base64.
+SECRET = {"secret": "0123456789abcdef" * 4}
+ED25519_KEY = {"public_key": "a6ecce7e9c8f91ecaf093419ce8200b48c2f91a4ec3e03a97260387c0fff3d96"}
+PRESET_PARAMETERS = {
+    "discord": ED25519_KEY,
+    "discord_interactions": ED25519_KEY,
+    "google_pubsub": {"audience": "audience", "service_account": "push@example.com"},
+    "meta": SECRET | {"verify_token": "only-for-listing-defaults"},
+    "paypal": {"webhook_id": "id"},
+    "sendgrid": {
+        "public_key": "MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAE4BjEIUkloG/si/ylA4LB4MPRTbqf"
+        "75iI98gkEJLmZiHyn1weWN9zeyWz1TgiorBI0rdZbjR1CFTUwx/wBT/7xA=="
+    },
+    "sns": {"topic_arn": "arn:aws:sns:us-east-1:123456789012:topic"},
+    "telnyx": {"public_key": "g2RF1dMhMu3ajin8a54g+keDjaaIZ39OmsXWelyXJpc="},
+    "whatsapp": SECRET | {"verify_token": "only-for-listing-defaults"},
+}
+# What is recorded of a preset besides its dedupe key.
+PRESET_KEYS = ["dedupe.on_mismatch", "verify.tolerance_seconds", "response.status"]
 
 
 def run(binaries: Path, words: list[str]) -> subprocess.CompletedProcess[str]:
@@ -181,6 +205,64 @@ def offered(binaries: Path) -> Names:
     return names
 
 
+def key_defaults(binaries: Path) -> dict[str, str]:
+    """The default of each key in the reference. Unlike the schema, it also describes computed defaults."""
+    reference = run(binaries, ["ankusa", "config-reference"]).stdout
+    defaults = {}
+    for key, cell in re.findall(r"^\| `([^` ]+)` \| (.*?) \| .* \| .* \|$", reference, re.MULTILINE):
+        # A number can be followed by a shorter form in parentheses.
+        literal = re.fullmatch(r"`(.*)`(?: \(.*\))?", cell)
+        description = "unset" if cell == "–" else cell.replace("\\<", "<")
+        defaults[key] = literal[1] if literal else f"({description})"
+    return defaults
+
+
+def preset_defaults(binaries: Path, presets: set[str]) -> dict[str, str]:
+    """The dedupe key and the PRESET_KEYS that each preset gives a source."""
+    sources = {
+        name: {"provider": name, **PRESET_PARAMETERS.get(name, SECRET), "sinks": [{"type": "log"}]} for name in presets
+    }
+    with tempfile.TemporaryDirectory(prefix="ankusa-names-") as directory:
+        file = Path(directory, "ankusa.yml")
+        file.write_text(json.dumps({"sources": sources}, indent=1))
+        result = run(binaries, ["ankusa", "print-config", "--json", "--config", str(file)])
+    if result.returncode != 0:
+        sys.exit(f"a preset refuses its PRESET_PARAMETERS:\n{result.stdout}{result.stderr}")
+    values = {key: item["value"] for key, item in json.loads(result.stdout)["keys"].items() if item["value"] is not None}
+    defaults = {}
+    for name in sorted(presets):
+        pattern = re.compile(rf"sources\.{name}\.dedupe\.(?:parts\[\d+\]\.)?(preset|header|json|form|body)")
+        parts = [f"{kind[1]} {value}" for key, value in values.items() if (kind := pattern.fullmatch(key))]
+        defaults[f"provider {name} dedupe"] = " + ".join(parts) or "(unset)"
+        for key in PRESET_KEYS:
+            defaults[f"provider {name} {key}"] = str(values.get(f"sources.{name}.{key}", "(unset)"))
+    return defaults
+
+
+def recorded_defaults() -> dict[str, str]:
+    lines = (line for line in RECORDED_DEFAULTS.read_text().splitlines() if line and not line.startswith("#"))
+    return {setting: value for setting, _, value in (line.partition(" = ") for line in lines)}
+
+
+def record_defaults(binaries: Path) -> None:
+    names: Names = defaultdict(set)
+    add_keys(names, json.loads(run(binaries, ["ankusa", "config-schema"]).stdout), "$")
+    presets = {word.removeprefix("provider=") for word in names["keys $.sources.*"] if word.startswith("provider=")}
+    known, current = recorded_defaults(), key_defaults(binaries) | preset_defaults(binaries, presets)
+    # A required key can gain a default without changing any working configuration.
+    new = {setting: value for setting, value in current.items() if setting not in known and value != "(required)"}
+    with RECORDED_DEFAULTS.open("a") as file:
+        file.writelines(f"{setting} = {value}\n" for setting, value in new.items())
+
+
+def changed_defaults(binaries: Path, released: dict[str, str]) -> Iterator[str]:
+    presets = {setting.split()[1] for setting in released if setting.startswith("provider ")}
+    current = key_defaults(binaries) | preset_defaults(binaries, presets)
+    for setting, value in released.items():
+        if current.get(setting) != value:
+            yield f"changed default of {setting}: released {value}, now {current.get(setting, '(no such key)')}"
+
+
 def recorded() -> Names:
     names: Names = defaultdict(set)
     for line in RECORDED.read_text().splitlines():
@@ -224,6 +306,14 @@ def check(binaries: Path) -> None:
     if lost := list(missing(binaries, released)):
         sys.exit("\n".join(f"released, but missing from this build: {name}" for name in lost))
     print(f"all {sum(1 + len(words) for words in released.values())} released names exist")
+    defaults = recorded_defaults()
+    if changed := list(changed_defaults(binaries, defaults)):
+        advice = (
+            "If a change is deliberate, edit its line in drills/releases/recorded/defaults.txt, "
+            "and describe it in docs/operate/upgrading.md."
+        )
+        sys.exit("\n".join([*changed, advice]))
+    print(f"all {len(defaults)} released defaults are unchanged")
 
 
 if __name__ == "__main__":
@@ -232,5 +322,8 @@ if __name__ == "__main__":
             check(Path(bin_dir).resolve())
         case ["record", bin_dir, release]:
             record(Path(bin_dir).resolve(), release)
+            record_defaults(Path(bin_dir).resolve())
+        case ["record-defaults", bin_dir]:
+            record_defaults(Path(bin_dir).resolve())
         case _:
             sys.exit(__doc__)

@@ -43,6 +43,7 @@ mod purged;
 
 mod quarantine;
 mod refusals;
+mod release_0_3;
 mod reload;
 mod reload_warnings;
 mod renames;

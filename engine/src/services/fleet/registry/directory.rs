@@ -191,6 +191,9 @@ fn parse(keys: &Keys, names: Vec<String>) -> BTreeMap<String, Names> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::{Value, json};
+
     use super::*;
     use crate::services::fleet::keys::for_test;
 
@@ -215,5 +218,54 @@ mod tests {
         assert_eq!(numbers(&nodes["n-1"].unverified), [8, 9]);
         assert_eq!(nodes["n-1"].rescues.last(), Some(&10));
         assert!(nodes["n-2"].beats.is_empty());
+    }
+
+    /// Asserts that `read` has every member of `stored`, with the same value.
+    fn assert_keeps(read: &Value, stored: &Value, path: &str) {
+        let members: Vec<_> = match stored {
+            Value::Object(map) => (map.iter())
+                .map(|(name, value)| (name.clone(), read.get(name), value))
+                .collect(),
+            Value::Array(items) if !items.is_empty() => (items.iter().enumerate())
+                .map(|(index, value)| (index.to_string(), read.get(index), value))
+                .collect(),
+            _ => return assert_eq!(read, stored, "{path}"),
+        };
+        for (name, read, stored) in members {
+            let path = format!("{path}/{name}");
+            let read = read.unwrap_or_else(|| panic!("{path} is not read"));
+            assert_keeps(read, stored, &path);
+        }
+    }
+
+    /// Readers ignore unknown members, so a renamed field would silently get its default.
+    #[test]
+    fn every_member_of_the_objects_of_release_0_3_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/fixtures/fleet-0.3.0.tar.gz"
+        );
+        let nodes = "backup/fleet=shared/nodes";
+        let mut tar = std::process::Command::new("tar");
+        tar.args(["-xmzf", archive, nodes]).current_dir(&dir);
+        assert!(tar.status().unwrap().success());
+
+        let keys = for_test(&["a-key-of-some-length", "an-old-key-of-some-length"]);
+        let mut kinds = BTreeSet::new();
+        for file in std::fs::read_dir(dir.path().join(nodes)).unwrap() {
+            let file = file.unwrap();
+            let name = file.file_name().into_string().unwrap();
+            let bytes = std::fs::read(file.path()).unwrap();
+            let kind = name.split(['=', '-']).nth(1).unwrap();
+            let read = match kind {
+                "heartbeat" => json!(keys.open::<Heartbeat>(&name, &bytes).unwrap()),
+                "rescue" => json!(keys.open::<Record>(&name, &bytes).unwrap()),
+                _ => json!(keys.open::<Retirement>(&name, &bytes).unwrap()),
+            };
+            assert_keeps(&read, &keys.open(&name, &bytes).unwrap(), &name);
+            kinds.insert(kind.to_owned());
+        }
+        assert_eq!(Vec::from_iter(kinds), ["heartbeat", "rescue", "retired"]);
     }
 }

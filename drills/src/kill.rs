@@ -30,6 +30,9 @@ use points::{Point, Way};
 /// The drill stops waiting after this long without a delivery.
 const STANDSTILL: Duration = Duration::from_secs(30);
 
+/// Delivery counts as finished after this long without one. Waiting lets redeliveries be counted.
+const QUIET: Duration = Duration::from_secs(2);
+
 /// How long the node may take to reach a failpoint.
 const POINT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -252,8 +255,8 @@ impl Run<'_> {
 }
 
 /// Waits until the node has killed itself. Returns false on timeout, and fails on any other exit.
-fn wait_died(node: &mut Node, patience: Duration) -> Result<bool> {
-    let end = Instant::now() + patience;
+fn wait_died(node: &mut Node, timeout: Duration) -> Result<bool> {
+    let end = Instant::now() + timeout;
     while Instant::now() < end {
         if node.has_died()? {
             return Ok(true);
@@ -302,8 +305,8 @@ fn settle(node_plan: &NodePlan, ledger: &Ledger, sink: &Sink, allowed: usize) ->
         if now != last {
             (last, since) = (now, Instant::now());
         }
-        let verdict = judge(&ledger.rows(), &sink.delivered(), allowed);
-        if verdict.missing == 0 && since.elapsed() > Duration::from_secs(2) {
+        let is_complete = || judge(&ledger.rows(), &sink.delivered(), allowed).missing == 0;
+        if since.elapsed() > QUIET && (node.is_drained() || is_complete()) {
             break;
         }
     }

@@ -41,6 +41,7 @@ pub struct NodePlan {
 pub struct Node {
     child: Child,
     address: SocketAddr,
+    admin: SocketAddr,
     log_file: PathBuf,
 }
 
@@ -85,6 +86,7 @@ impl NodePlan {
         Ok(Node {
             child,
             address: SocketAddr::from(([127, 0, 0, 1], http)),
+            admin: SocketAddr::from(([127, 0, 0, 1], admin)),
             log_file: self.log_file(),
         })
     }
@@ -162,6 +164,15 @@ impl Node {
         let json: serde_json::Value = serde_json::from_str(&body).ok()?;
         let word = json.get("store").and_then(|word| word.as_str());
         Some((status, word.unwrap_or_default().to_owned()))
+    }
+
+    /// Whether the node reports that it has nothing left to deliver. False without a complete response.
+    pub(crate) fn is_drained(&self) -> bool {
+        get(self.admin, "/v1/wal").is_ok_and(|(status, body)| {
+            let view: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
+            let pending = view["intake"]["pending"].as_u64().unwrap_or(0);
+            status == 200 && view["wal"]["deliveries"] == 0 && pending == 0
+        })
     }
 
     /// Kills the node with SIGKILL.

@@ -17,7 +17,7 @@ use super::rig::{Rig, RigPlan};
 use crate::again::ask_again;
 use crate::dual::{DUAL, came_back, dual_node, log_dir, remove};
 use crate::ledger::Sent;
-use crate::node::{NodePlan, log_tail};
+use crate::node::{Node, NodePlan, log_tail};
 use crate::oracle::{AGAIN, Verdict, judge};
 use crate::sink::Sink;
 
@@ -188,7 +188,7 @@ impl Checker {
                 let needed = needed.difference(&known).copied().collect();
                 // A node with a full disk refuses retries too, so resend keys only if it is ready.
                 asked = node.is_ready().then(|| ask_again(node.address(), sent));
-                self.drain(&sink, needed)?;
+                self.drain(&node, &sink, needed)?;
                 if log.is_some() {
                     self.came_back.set(self.came_back.get() + came_back(&plan)?);
                 }
@@ -217,10 +217,13 @@ impl Checker {
         Ok(verdict)
     }
 
-    fn drain(&self, sink: &Sink, mut needed: BTreeSet<&str>) -> Result<()> {
+    /// Waits until the `needed` hooks have arrived, or the node has nothing more to deliver.
+    fn drain(&self, node: &Node, sink: &Sink, mut needed: BTreeSet<&str>) -> Result<()> {
         let (mut seen, mut since) = (0, Instant::now());
-        let patience = |is_done| if is_done { QUIET } else { STANDSTILL };
-        while since.elapsed() < patience(needed.is_empty()) {
+        while since.elapsed() < STANDSTILL {
+            if since.elapsed() >= QUIET && (needed.is_empty() || node.is_drained()) {
+                break;
+            }
             self.interrupt.check()?;
             std::thread::sleep(Duration::from_millis(20));
             if sink.count() == seen {

@@ -14,9 +14,9 @@ use super::provider::{Attempt, Provider};
 use super::replace::{Loss, lose_host};
 use super::verdict::{Outcome, in_flight};
 use super::{Wal, in_directory, shared, until};
-use crate::again::ask_again;
+use crate::again::{Asked, ask_again};
 use crate::client::post;
-use crate::ledger::{body, number_of};
+use crate::ledger::{Answer, Ledger, Sent, body, number_of};
 use crate::sink::Sink;
 
 /// A node marks a key as committed in Redis after the ack. This is the time allowed for that.
@@ -69,6 +69,8 @@ struct Drill {
     wal: Wal,
     hooks: usize,
     losses: Vec<Loss>,
+    /// The first event that was created after the last replacement became ready.
+    first_after_restore: u64,
     redis_killed: Option<std::ops::Range<Instant>>,
 }
 
@@ -95,6 +97,7 @@ fn run_in(options: &FleetOptions, dir: &Path) -> Result<bool> {
         wal,
         hooks,
         losses: Vec::new(),
+        first_after_restore: 0,
         redis_killed: None,
     };
     let achieved = drill.provider.until_acked(hooks)?;
@@ -164,6 +167,7 @@ impl Drill {
         let host = &mut self.cluster.hosts[1];
         let printed = host.command(command)?;
         host.serve()?;
+        self.first_after_restore = self.provider.next_event();
         self.sink.resume();
         self.cluster.minio.create_bucket("primary")?;
         for host in &self.cluster.hosts {
@@ -258,52 +262,82 @@ impl Drill {
         let outcome = Outcome::new(&self.provider, &self.sink, &self.losses);
         let mut passed = outcome.report("fleet", self.wal, &exceptions);
 
-        if self.wal == Wal::Disk {
-            // A restore publishes a lost period that covers the whole run, so any key may be absent.
-            return Ok(self.resend_lost()? && passed);
-        }
-        // Each node must know old and new keys, whichever node stored them.
         let mut rows = self.provider.ledger().rows();
         rows.retain(|event, _| !exceptions.iter().any(|(_, events)| events.contains(event)));
-        for host in &self.cluster.hosts {
-            let asked = ask_again(host.ingest, &rows);
-            println!(
-                "fleet: node {}: keys_forgotten={} of {}",
-                host.id,
-                asked.forgotten.len(),
-                asked.keys
-            );
-            passed &= asked.forgotten.is_empty();
+        if self.wal == Wal::Dual {
+            return Ok(self.knows_keys("all events", &rows) && passed);
         }
-        Ok(passed)
+        // A restore publishes a lost period, which invalidates the keys of all earlier events of the run.
+        let later = rows.split_off(&self.first_after_restore);
+        passed &= self.knows_keys("events after the last restore", &later);
+        Ok(self.resend_lost(outcome.missing())? && passed)
     }
 
-    /// Resends each acked event that the sink lacks. Returns whether all of them then arrive.
-    fn resend_lost(&self) -> Result<bool> {
-        let lost = || {
-            let mut rows = self.provider.ledger().rows();
-            for hook in self.sink.delivered() {
-                number_of(&hook.body).and_then(|event| rows.remove(&event));
+    /// Whether each node knows a sample of the keys in `rows`, whichever node stored them.
+    fn knows_keys(&self, what: &str, rows: &BTreeMap<u64, Sent>) -> bool {
+        let mut passed = true;
+        for host in &self.cluster.hosts {
+            let Asked { keys, forgotten } = ask_again(host.ingest, rows);
+            println!(
+                "fleet: node {}: {what}: keys_forgotten={} of {keys}",
+                host.id,
+                forgotten.len()
+            );
+            for example in forgotten.iter().take(3) {
+                println!("fleet:   {example}");
             }
-            rows.retain(|_, row| row.acked().is_some());
-            rows
-        };
-        let (resent, hosts) = (lost(), &self.cluster.hosts);
-        for ((event, row), host) in resent.iter().zip(hosts.iter().cycle()) {
+            passed &= keys > 0 && forgotten.is_empty();
+        }
+        passed
+    }
+
+    /// Returns the acked events that the sink lacks, and the number of other events that it has only under
+    /// another hook id than an ack had. The provider repeated these after the loss.
+    fn lost(&self) -> (BTreeMap<u64, Sent>, usize) {
+        let mut ids = BTreeMap::<_, BTreeSet<String>>::new();
+        for hook in self.sink.delivered() {
+            ids.entry(number_of(&hook.body))
+                .or_default()
+                .insert(hook.id);
+        }
+        let (mut rows, mut replaced) = (self.provider.ledger().rows(), 0);
+        rows.retain(|event, row| {
+            let Some(ids) = ids.get(&Some(*event)) else {
+                return row.is_acked();
+            };
+            replaced += usize::from(row.acked_ids().any(|id| !ids.contains(id)));
+            false
+        });
+        (rows, replaced)
+    }
+
+    /// Resends each acked event that the sink lacks. Returns whether all of them then arrive and have their
+    /// keys again, and whether the oracle's count of `missing` hooks is explained.
+    fn resend_lost(&self, missing: usize) -> Result<bool> {
+        let (lost, replaced) = self.lost();
+        let (hosts, resent) = (&self.cluster.hosts, Ledger::default());
+        for ((event, row), host) in lost.iter().zip(hosts.iter().cycle()) {
             let (key, body) = (row.key.as_deref(), body(*event, row.bytes));
+            resent.sending(*event, &body, key);
             until("a resent event to be acked", || {
-                Ok(post(&mut None, host.ingest, key, &body).is_ok_and(|answer| answer.is_ack()))
+                let answer = post(&mut None, host.ingest, key, &body).ok();
+                let is_ack = answer.as_ref().is_some_and(Answer::is_ack);
+                resent.ended(*event, answer);
+                Ok(is_ack)
             })?;
         }
         for host in hosts {
             host.until_drained()?;
         }
-        let missing = lost().len();
+        let still_missing = self.lost().0.len();
+        let is_explained = missing == lost.len() + replaced;
         println!(
-            "fleet: lost events: resent={} missing={missing}",
-            resent.len()
+            "fleet: lost hooks: missing={missing} {} resent={} + delivered_with_another_id={replaced}; \
+             missing_after_resend={still_missing}",
+            if is_explained { "is" } else { "IS NOT" },
+            lost.len(),
         );
-        Ok(missing == 0)
+        Ok(self.knows_keys("resent events", &resent.rows()) && is_explained && still_missing == 0)
     }
 }
 

@@ -87,6 +87,11 @@ impl Outcome {
         verdict.holds() && lost.altered == 0 && (wal == Wal::Dual || lost.missing > 0)
     }
 
+    /// The number of events that were acked with a hook id that was not delivered.
+    pub(super) fn missing(&self) -> usize {
+        self.judge(|_| true).missing
+    }
+
     /// Judges the selected events. A delivery that belongs to no event is always included.
     fn judge(&self, selected: impl Fn(u64) -> bool) -> Verdict {
         let sent = self.sent.iter().filter(|(event, _)| selected(**event));

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ankusa_wal::data_dir::{Home, StoreFacts, shard_dir};
+use ankusa_wal::disk::flush;
 use ankusa_wal::{HookId, ShardId, State, TableId};
 use serde::{Deserialize, Serialize};
 
@@ -129,9 +130,9 @@ impl LostPeriods {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
             let mut file = File::create(&temporary)?;
             file.write_all(&serde_json::to_vec_pretty(self)?)?;
-            file.sync_all()?;
+            flush::sync_all(&file)?;
             fs::rename(&temporary, &path)?;
-            File::open(dir)?.sync_all()
+            flush::sync_all(&File::open(dir)?)
         };
         write().map_err(|source| WriteError { path, source })
     }

@@ -19,6 +19,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use ankusa_wal::disk::flush;
+
 pub(super) use read::Reader;
 
 const MAGIC: &[u8; 8] = b"ankusaml";
@@ -44,7 +46,7 @@ fn damaged(text: String) -> io::Error {
 
 /// Makes a rename or a new file durable.
 pub(super) fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    flush::sync_all(&File::open(path)?)
 }
 
 impl PartitionFile {
@@ -85,7 +87,7 @@ impl PartitionFile {
         head.extend_from_slice(&self.first.to_le_bytes());
         self.file.set_len(0)?;
         self.file.write_all_at(&head, 0)?;
-        self.file.sync_all()?;
+        flush::sync_all(&self.file)?;
         match self.path.parent() {
             Some(parent) => sync_dir(parent),
             None => Ok(()),
@@ -105,7 +107,7 @@ impl PartitionFile {
                         "truncating an incomplete record at the end of the memory log"
                     );
                     self.file.set_len(at)?;
-                    return self.file.sync_all();
+                    return flush::sync_all(&self.file);
                 }
             }
         }
@@ -185,10 +187,13 @@ impl PartitionFile {
             return Ok(());
         }
         let base = self.bytes();
-        let done = self
-            .file
-            .write_all_at(&self.buffer, base)
-            .and_then(|()| if sync { self.file.sync_data() } else { Ok(()) });
+        let done = self.file.write_all_at(&self.buffer, base).and_then(|()| {
+            if sync {
+                flush::sync_data(&self.file)
+            } else {
+                Ok(())
+            }
+        });
         if done.is_ok() {
             self.starts
                 .extend(self.buffered.iter().map(|end| base + end));
@@ -222,7 +227,7 @@ impl PartitionFile {
         file.write_all(&first.to_le_bytes())?;
         file.write_all(&kept)?;
         // IMPORTANT: the new file must be durable before it replaces the old one.
-        file.sync_all()?;
+        flush::sync_all(&file)?;
         std::fs::rename(&path, &self.path)?;
         if let Some(parent) = self.path.parent() {
             sync_dir(parent)?;
@@ -239,7 +244,7 @@ impl PartitionFile {
         let head = head.clamp(self.first, self.head());
         self.starts.truncate((head - self.first) as usize + 1);
         self.file.set_len(self.bytes())?;
-        self.file.sync_all()
+        flush::sync_all(&self.file)
     }
 
     /// Empties the file and restarts at position 0.

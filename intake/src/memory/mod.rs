@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
+use ankusa_wal::disk::flush;
 use bytes::Bytes;
 
 use self::file::{PartitionFile, sync_dir};
@@ -237,7 +238,7 @@ fn write_identity(dir: &Path, identity: &str, partitions: u32) -> io::Result<()>
     let path = dir.join("identity.new");
     let mut file = File::create(&path)?;
     writeln!(file, "ankusa memory log 1\n{identity}\n{partitions}")?;
-    file.sync_all()?;
+    flush::sync_all(&file)?;
     std::fs::rename(&path, dir.join("identity"))?;
     sync_dir(dir)
 }

@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ankusa_wal::disk::flush;
 use serde::{Deserialize, Serialize};
 
 use super::{Manifest, SendError};
@@ -77,6 +78,6 @@ impl RollbackGuard {
 
 fn save(file: &Path, finding: &Finding) -> io::Result<()> {
     fs::write(file, serde_json::to_vec(finding)?)?;
-    File::open(file)?.sync_all()?;
-    File::open(file.parent().unwrap_or(file))?.sync_all()
+    flush::sync_all(&File::open(file)?)?;
+    flush::sync_all(&File::open(file.parent().unwrap_or(file))?)
 }

@@ -16,6 +16,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use ankusa_wal::data_dir::{HomeError, Restoring, StoreFacts, StoreOrigin};
+use ankusa_wal::disk::flush;
 use ankusa_wal::{
     CloseError, Disk, Host, Incarnation, OpenError, Record, ShardId, State, Store, StoreConfig,
     TrailRow, mutations,
@@ -184,7 +185,7 @@ pub fn unpack(
             })?;
             mutations::point("restore.file_written");
         }
-        let synced = File::open(&dir).and_then(|dir| dir.sync_all());
+        let synced = File::open(&dir).and_then(|dir| flush::sync_all(&dir));
         synced.map_err(|source| io_error("syncing", &dir, source))?;
     }
     Ok(())
@@ -214,8 +215,7 @@ fn write_file(
             return Err(io_error("writing", &path, source));
         }
     }
-    out.sync_all()
-        .map_err(|source| io_error("syncing", &path, source))
+    flush::sync_all(&out).map_err(|source| io_error("syncing", &path, source))
 }
 
 fn io_error(doing: &'static str, path: &Path, source: io::Error) -> RestoreError {

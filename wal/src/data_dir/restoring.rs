@@ -15,6 +15,7 @@ use super::{
     HomeError, LOCK_FILE, RESTORE_FILE, StoreFacts, StoreOrigin, io_error, lock, make_dir,
     shard_dir, shards, sync_dir,
 };
+use crate::disk::flush;
 use crate::ids::ShardId;
 use crate::mutations;
 
@@ -105,7 +106,7 @@ impl Restoring {
         // IMPORTANT: make the marker durable before creating anything else.
         options
             .open(&mark)
-            .and_then(|file| file.sync_all())
+            .and_then(|file| flush::sync_all(&file))
             .map_err(|e| io_error("writing", &mark, e))?;
         sync_dir(dir)?;
         clear(dir)?;

@@ -20,7 +20,7 @@ use std::task::{Context, Poll, Waker};
 use memmap2::{Mmap, MmapOptions};
 
 use super::sys::{self, check_name};
-use super::{BLOCK_BYTES, DirEntry, Disk, DiskBuf, Space};
+use super::{BLOCK_BYTES, DirEntry, Disk, DiskBuf, Space, flush};
 
 /// Runs a future to completion on the current thread.
 ///
@@ -238,7 +238,7 @@ impl Disk for BlockingDisk {
     }
 
     async fn sync_data(&self, file: &BlockingFile) -> io::Result<()> {
-        file.0.sync_data()
+        flush::sync_data(&file.0)
     }
 
     async fn reopen_dsync(&self, name: &str) -> io::Result<BlockingFile> {
@@ -259,7 +259,7 @@ impl Disk for BlockingDisk {
     }
 
     async fn sync_dir(&self) -> io::Result<()> {
-        self.0.dir.sync_all()
+        flush::sync_all(&self.0.dir)
     }
 
     async fn hold(&self, name: &str, bytes: u64) -> io::Result<()> {

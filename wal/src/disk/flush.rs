@@ -65,11 +65,13 @@ pub(super) fn record_result<T>(result: io::Result<T>) -> io::Result<T> {
 
 /// Like [`File::sync_data`], but reports a failure to the store. Use it for any file that may be on the
 /// store's device.
+#[expect(clippy::disallowed_methods, reason = "the result is recorded")]
 pub fn sync_data(file: &File) -> io::Result<()> {
     record_file_result(file, file.sync_data())
 }
 
 /// Like [`File::sync_all`], but reports a failure to the store.
+#[expect(clippy::disallowed_methods, reason = "the result is recorded")]
 pub fn sync_all(file: &File) -> io::Result<()> {
     record_file_result(file, file.sync_all())
 }

@@ -320,6 +320,7 @@ impl Disk for GlommioDisk {
             glommio::timer::sleep(delay).await;
         }
         let covered = file.unsynced.covered();
+        #[expect(clippy::disallowed_methods, reason = "the result is recorded")]
         let synced = file.file.fdatasync().await.map_err(plain);
         flush::record_result(flush::confirmed(file.file.as_raw_fd(), synced))?;
         file.unsynced.synced(covered)

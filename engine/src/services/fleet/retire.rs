@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use ankusa_wal::disk::flush;
 use ankusa_wal::{Host, TaskClass};
 use serde::{Deserialize, Serialize};
 
@@ -186,8 +187,8 @@ fn try_finish(fleet: &Fleet) -> Result<bool, RetireError> {
         }
     }
     let path = mark(&fleet.config());
-    std::fs::File::create(&path)?.sync_all()?;
-    std::fs::File::open(path.parent().unwrap_or(&path))?.sync_all()?;
+    flush::sync_all(&std::fs::File::create(&path)?)?;
+    flush::sync_all(&std::fs::File::open(path.parent().unwrap_or(&path))?)?;
     write(fleet, &fleet.id, own.beat, found.numbers).map(|()| true)
 }
 

@@ -12,6 +12,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use ankusa_recovery::objects::{BackupStore, LocalStore};
+use ankusa_wal::disk::flush;
 
 use super::block::{self, BlockBuilder};
 use super::encode::Named;
@@ -237,7 +238,7 @@ impl Writer {
         if is_wal_slow {
             self.due.sync = now + SYNC_SUSPENSION;
         } else if now >= self.due.sync && self.shared.needs_sync.swap(false, Ordering::Relaxed) {
-            self.attempt(|writer| writer.file.as_ref().map_or(Ok(()), File::sync_data));
+            self.attempt(|writer| writer.file.as_ref().map_or(Ok(()), flush::sync_data));
             // Reports that were queued during a slow sync are out of date.
             self.due.sync = Instant::now() + SYNC_INTERVAL;
         }

@@ -13,6 +13,7 @@ use ankusa_intake::{Replayed, wait_for};
 use ankusa_recovery::backup::manifest::ShardEntry;
 use ankusa_recovery::backup::{CatalogError, Folder, Manifest, catalog};
 use ankusa_wal::disk::blocking::BlockingDisk;
+use ankusa_wal::disk::flush;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::internal::{envelope_of_record, segment_files};
 use ankusa_wal::open::read_only;
@@ -53,7 +54,7 @@ impl SyncedFile {
 impl Write for SyncedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.unsynced >= SYNC_BYTES {
-            self.file.sync_data()?;
+            flush::sync_data(&self.file)?;
             self.unsynced = 0;
         }
         let written = self.file.write(&bytes[..bytes.len().min(SYNC_BYTES)])?;

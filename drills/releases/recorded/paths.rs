@@ -362,3 +362,25 @@ paths!(ankusa_wal::format::row { KeyedRow TableId });
 paths!(ankusa_wal::generation { DedupeUsage });
 paths!(ankusa_wal::ids { WriterId });
 paths!(ankusa_wal::state { Backlog SinkCounts Table counting_sort });
+
+// Since 0.3.0
+paths!(ankusa_engine::claims { ClaimRouter });
+paths!(ankusa_engine::commit::dual::pending { FailureCause });
+paths!(ankusa_engine::commit::dual::quota { PendingLimits });
+paths!(ankusa_engine::commit::log { LazyPublisher });
+paths!(ankusa_engine::dedupe::claims { ClaimRouter });
+paths!(ankusa_engine::dual::pending { FailureCause });
+paths!(ankusa_engine::dual::quota { PendingLimits });
+paths!(ankusa_engine::node::ask { TIMEOUT });
+paths!(ankusa_engine::node::log { LazyPublisher });
+paths!(ankusa_engine::recover { ConfiguredSources Remember });
+paths!(ankusa_engine::recover::heal { find_damage });
+paths!(ankusa_engine::recover::local { LocalTarget });
+paths!(ankusa_engine::services::recovery { ConfiguredSources Remember });
+paths!(ankusa_engine::services::recovery::heal { find_damage });
+paths!(ankusa_engine::services::recovery::local { LocalTarget });
+paths!(ankusa_fuzzing { jwt });
+paths!(ankusa_fuzzing::jwt { check check_key_set });
+paths!(ankusa_recovery { CurrentSource CurrentSources });
+paths!(ankusa_recovery::apply { CurrentSource CurrentSources });
+paths!(ankusa_wal::disk::preflight { inspect });

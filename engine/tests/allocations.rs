@@ -1,32 +1,42 @@
-//! Limits the heap allocations that our own code makes for one hook, from the request to the delivery.
+//! Limits the heap allocations for one hook, from the request to the delivery.
 //!
 //! A node runs in this process. Hooks are sent one at a time, so every group has one hook, and the count
-//! includes the fixed cost of a group. Allocations inside glommio are left out, because they depend on
-//! the number of reactor turns. So are timers and the extra groups of delivery results, which depend on the
-//! speed of the host. Other periodic tasks add to some hooks, so the test judges the lower quartile.
+//! includes the fixed cost of a group. Every allocation of the node counts, unless an idle node makes it
+//! with the same stack, as its periodic timers and reactor turns do. Work such as a checkpoint adds to a
+//! few hooks, so the test judges the lower quartile.
 
 #![allow(clippy::unwrap_used)]
 #![expect(unsafe_code, reason = "a global allocator")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{HashMap, HashSet};
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use ankusa_harness::http::{self, Connection, Message, Server};
-use ankusa_harness::{free_address, poll};
+use ankusa_harness::{free_address, node, poll};
 use aws_lc_rs::hmac;
 
-/// The hook's shared state, and for its group: the write task, two handles of the buffer, and a list of sinks.
-const ALLOCATIONS_MAX: usize = 5;
-const BYTES_MAX: usize = 2_000;
+/// A number of allocations, and their total size.
+type Cost = [usize; 2];
 
+/// The hook's shared state, and for its group: the write task, two handles of the buffer, and a list of sinks.
+const HOOK_MAX: Cost = [5, 2_000];
+/// The timer after which delivery results get a group of their own. It restarts at most once per hook.
+const RESULT_TIMER_MAX: Cost = [2, 200];
+/// That group. The slower the host, the more hooks have one.
+const RESULT_GROUP_MAX: Cost = [3, 1_000];
+/// What glommio allocates for the tasks and I/O requests of a hook with both groups.
+const GLOMMIO_MAX: Cost = [10, 4_000];
+
+const IDLE_TIME: Duration = Duration::from_secs(1);
 const WARM_UP_HOOKS: usize = 60;
 const COUNTED_HOOKS: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(60);
+const PACKAGE_DIR: &str = env!("CARGO_MANIFEST_DIR");
 const SECRET: &str = "a-secret-for-this-test";
 
 /// The size of an allocation, and the innermost return addresses of its stack.
@@ -36,7 +46,7 @@ static IS_RECORDING: AtomicBool = AtomicBool::new(false);
 static RECORDED: Mutex<Vec<Allocation>> = Mutex::new(Vec::new());
 
 thread_local! {
-    /// Set on the test's own thread, and while an allocation is being recorded.
+    /// Set on the threads of the test and its consumer, and while an allocation is being recorded.
     static IS_EXEMPT: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -67,34 +77,45 @@ unsafe impl GlobalAlloc for Recorder {
     }
 }
 
-/// The function at `address`, if it belongs to the product or to glommio.
+/// The function at `address`, if it belongs to this workspace or to glommio.
 fn function_at(address: usize) -> Option<String> {
     let mut found = None;
     backtrace::resolve(address as *mut _, |symbol| {
-        let name = symbol
-            .name()
-            .map(|name| format!("{name:#}"))
-            .unwrap_or_default();
-        let file = symbol
-            .filename()
-            .unwrap_or("".as_ref())
-            .display()
-            .to_string();
+        let name = symbol.name().map(|name| format!("{name:#}"));
+        let name = name.unwrap_or_default();
+        let file = symbol.filename().unwrap_or("".as_ref());
         // With line tables, a name can lack its path. Without them, there is no file.
-        let is_in = |krate: &str, dir: &str| {
-            name.trim_start_matches('<').starts_with(krate) || file.contains(dir)
-        };
-        if is_in("glommio::", "/glommio-") {
+        let is_in = |krate: &str| name.trim_start_matches('<').starts_with(krate);
+        if is_in("glommio::") || file.to_string_lossy().contains("/glommio-") {
             found.get_or_insert("glommio".to_owned());
-        } else if ["engine", "net", "wal"]
-            .iter()
-            .any(|k| is_in(&format!("ankusa_{k}::"), &format!("/{k}/src/")))
-            && !file.starts_with("/rustc/")
-        {
-            found.get_or_insert(format!("{name} {file}"));
+        } else if is_in("ankusa_") || file.starts_with(PACKAGE_DIR.trim_end_matches("engine")) {
+            found.get_or_insert(format!("{name} {}", file.display()));
         }
     });
     found
+}
+
+/// The allocations of one hook. Each has its size and the functions on its stack, innermost first.
+#[derive(Debug, Default)]
+struct Counted {
+    own: Vec<(usize, Vec<String>)>,
+    glommio: Vec<(usize, Vec<String>)>,
+}
+
+impl Counted {
+    fn has_result_timer(&self) -> bool {
+        let mut functions = self.own.iter().flat_map(|(_, functions)| functions);
+        functions.any(|function| function.contains("turn") && function.contains("linger"))
+    }
+}
+
+fn is_within(allocations: &[(usize, Vec<String>)], limits: &[Cost]) -> bool {
+    let [count, bytes] = [0, 1].map(|at| limits.iter().map(|cost| cost[at]).sum::<usize>());
+    allocations.len() <= count && allocations.iter().map(|(size, _)| size).sum::<usize>() <= bytes
+}
+
+fn take_recorded() -> Vec<Allocation> {
+    std::mem::take(&mut *RECORDED.lock().unwrap())
 }
 
 #[test]
@@ -102,6 +123,7 @@ fn a_hook_needs_few_allocations() {
     IS_EXEMPT.set(true);
     let (delivered, deliveries) = mpsc::channel();
     let consumer = Server::start(Connection::KeepAlive, move |_| {
+        IS_EXEMPT.set(true);
         delivered.send(()).unwrap();
         200
     });
@@ -113,7 +135,7 @@ fn a_hook_needs_few_allocations() {
         "log": { "level": "error" },
         "http": { "ip": "127.0.0.1", "port": ingest.port() },
         "admin": { "port": admin.port() },
-        "wal": { "segment_bytes": 16 << 20, "stall_ms": 30_000 },
+        "wal": { "segment_bytes": 16 << 20 },
         "egress": { "allow": ["127.0.0.1"] },
         "sources": { "app": {
             "provider": "github",
@@ -133,10 +155,25 @@ fn a_hook_needs_few_allocations() {
     let is_ready = || matches!(http::get(ingest, "/ready"), Ok((200, _))).then_some(());
     poll(TIMEOUT, is_ready).unwrap();
 
+    IS_RECORDING.store(true, SeqCst);
+    std::thread::sleep(IDLE_TIME);
+    IS_RECORDING.store(false, SeqCst);
+    let idle: HashSet<_> = take_recorded()
+        .into_iter()
+        .map(|(_, stack)| stack)
+        .collect();
+
     let mut stream = http::connect(ingest, TIMEOUT).unwrap();
     let key = hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes());
-    let mut by_hook = Vec::new();
+    let groups = || {
+        let page = http::get(admin, "/metrics").unwrap().1;
+        node::metric(&page, "ankusa_wal_sync_duration_seconds_count", "").unwrap() as usize
+    };
+    let (mut by_hook, mut groups_before) = (Vec::new(), 0);
     for n in 0..WARM_UP_HOOKS + COUNTED_HOOKS {
+        if n == WARM_UP_HOOKS {
+            groups_before = groups();
+        }
         IS_RECORDING.store(n >= WARM_UP_HOOKS, SeqCst);
         let body = format!(r#"{{"n":{n},"text":"{}"}}"#, "x".repeat(1000));
         let request = format!(
@@ -149,31 +186,45 @@ fn a_hook_needs_few_allocations() {
         stream.write_all(request.as_bytes()).unwrap();
         assert_eq!(Message::read(&mut stream).unwrap().status(), Some(201));
         deliveries.recv_timeout(TIMEOUT).unwrap();
-        by_hook.push(std::mem::take(&mut *RECORDED.lock().unwrap()));
+        by_hook.push(take_recorded());
     }
     IS_RECORDING.store(false, SeqCst);
 
-    let mut functions = HashMap::new();
-    let mut own = |(bytes, stack): &Allocation| {
-        let (at, caller) = stack.iter().find_map(|at| {
-            let function = functions.entry(*at).or_insert_with(|| function_at(*at));
-            Some((*at, function.clone()?))
-        })?;
-        let is_left_out =
-            ["sleep", "linger"].iter().any(|name| caller.contains(name)) || caller == "glommio";
-        (!is_left_out).then_some((*bytes, caller, at))
+    let result_groups = (groups() - groups_before).saturating_sub(COUNTED_HOOKS);
+
+    let mut known = HashMap::new();
+    let mut count = |allocations: &Vec<Allocation>| {
+        let mut counted = Counted::default();
+        for (size, stack) in allocations
+            .iter()
+            .filter(|(_, stack)| !idle.contains(stack))
+        {
+            let function =
+                |at: &usize| known.entry(*at).or_insert_with(|| function_at(*at)).clone();
+            let functions: Vec<_> = stack.iter().filter_map(function).collect();
+            match functions.first().is_some_and(|first| first == "glommio") {
+                true => counted.glommio.push((*size, functions)),
+                false => counted.own.push((*size, functions)),
+            }
+        }
+        counted
     };
-    // A second group repeats the allocations of the first, so each size counts once per call site.
-    let mut by_hook: Vec<BTreeSet<_>> = by_hook[WARM_UP_HOOKS..]
-        .iter()
-        .map(|allocations| allocations.iter().filter_map(&mut own).collect())
-        .collect();
-    by_hook.sort_by_key(BTreeSet::len);
+    let mut by_hook: Vec<_> = by_hook[WARM_UP_HOOKS..].iter().map(&mut count).collect();
+    by_hook.sort_by_key(|hook| hook.own.len());
     let typical = &by_hook[COUNTED_HOOKS / 4];
-    let bytes: usize = typical.iter().map(|(bytes, ..)| bytes).sum();
-    assert!(
-        (1..=ALLOCATIONS_MAX).contains(&typical.len()) && bytes <= BYTES_MAX,
-        "{} allocations of {bytes} bytes: {typical:#?}",
-        typical.len()
-    );
+    assert!(!typical.own.is_empty(), "no allocation was recorded");
+    // The hooks that had no second group, less a margin for periodic work.
+    let with_one_group = (COUNTED_HOOKS * 4 / 5).saturating_sub(result_groups);
+    for (second_group, hooks) in [([0, 0], with_one_group), (RESULT_GROUP_MAX, COUNTED_HOOKS)] {
+        let is_cheap = |hook: &&Counted| {
+            let mut limits = vec![HOOK_MAX, second_group];
+            limits.extend(hook.has_result_timer().then_some(RESULT_TIMER_MAX));
+            is_within(&hook.own, &limits) && is_within(&hook.glommio, &[GLOMMIO_MAX])
+        };
+        let cheap = by_hook.iter().filter(is_cheap).count();
+        assert!(
+            cheap >= hooks / 4,
+            "only {cheap} of {hooks} hooks are within the limits; a typical one: {typical:#?}"
+        );
+    }
 }

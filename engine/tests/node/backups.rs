@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use super::{Node, SINK, Sink, binary, free_port, run_with_retries};
+use super::{Node, SINK, Sink, binary, free_port};
 
 const HOURLY: &str = "interval_ms: 3600000, max_age_ms: 7200000, require_fresh: true";
 
@@ -34,9 +34,9 @@ fn configure(
     let text = format!(
         "node: {{ name: tested, data_dir: ./{data}, cores: 2 }}\n\
          log: {{ format: json, level: debug }}\n\
-         http: {{ ip: 127.0.0.1, port: {} }}\n\
+         http: {{ max_body_bytes: 1 MiB, ip: 127.0.0.1, port: {} }}\n\
          admin: {{ ip: 127.0.0.1, port: {} }}\n\
-         wal: {{ segment_bytes: 16777216 }}\n\
+         wal: {{ segment_bytes: 2 MiB }}\n\
          egress: {{ allow_http: true, allow_private: true }}\n\
          backup: {{ enabled: true, {backup}, store: {{ type: local, root: ./backups }}, signing_key: \"a key for the backups\" }}\n\
          sources:\n\
@@ -112,12 +112,12 @@ impl Backed {
     }
 
     fn run(&self, args: &[&str]) -> Output {
-        run_with_retries(
-            binary()
-                .args(args)
-                .args(["--config", "ankusa.yml"])
-                .current_dir(self.node.dir.path()),
-        )
+        binary()
+            .args(args)
+            .args(["--config", "ankusa.yml"])
+            .current_dir(self.node.dir.path())
+            .output()
+            .unwrap()
     }
 
     /// Runs a command that must fail, and returns its standard error.

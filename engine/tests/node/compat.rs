@@ -63,7 +63,7 @@ fn deliveries_and_the_admin_api_have_the_shapes_of_the_reference() {
     let (sink, listener) = (Sink::start(422), Sink::start(200));
     let sinks = |to: &Sink| json!([{ "type": "http", "url": format!("http://{}/", to.address), "secret": SECRET }]);
     let settings = format!(
-        "compat: reference\nwal: {{ segment_bytes: 16MiB }}\nsource_store: {{ type: persistent }}\nlifecycle: {{ sinks: {} }}\n",
+        "compat: reference\nwal: {{ segment_bytes: 2 MiB }}\nsource_store: {{ type: persistent }}\nlifecycle: {{ sinks: {} }}\n",
         sinks(&listener)
     );
     let node = Node::start_as(sink.address, &[], &settings, "");

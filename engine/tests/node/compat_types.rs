@@ -7,7 +7,7 @@ use super::harness::*;
 #[test]
 fn replay_jobs_and_audit_entries_have_no_null_where_a_value_is_required() {
     let sink = Sink::start(422);
-    let settings = "compat: reference\nwal: { segment_bytes: 16MiB }\n";
+    let settings = "compat: reference\nwal: { segment_bytes: 2 MiB }\n";
     let node = Node::start_as(sink.address, &[], settings, "");
     node.post("app", &json!({}));
     node.until("a dead letter", || node.get("/v1/dlq").1["total"] == 1);

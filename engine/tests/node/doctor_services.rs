@@ -45,7 +45,7 @@ fn has_test_file(dir: &Path) -> bool {
 #[test]
 fn directories_are_tested_without_creating_one_or_leaving_a_file() {
     let settings = format!(
-        "wal: {{ segment_bytes: 16 MiB }}\narchive: {{ store: {{ type: local, root: archive }} }}\n\
+        "wal: {{ segment_bytes: 2 MiB }}\narchive: {{ store: {{ type: local, root: archive }} }}\n\
          backup: {{ {BACKUP}, store: {{ type: local, root: one }}, secondary: {{ type: local, root: two }} }}\n"
     );
     let node = Node::start_as(free_port(), &[], &settings, "");

@@ -39,9 +39,9 @@ fn config(ingest: SocketAddr, admin: SocketAddr, sink: SocketAddr, intake: &str)
     format!(
         "node: {{ name: tested, data_dir: ./data, cores: 2 }}\n\
          log: {{ format: json }}\n\
-         http: {{ ip: 127.0.0.1, port: {http} }}\n\
+         http: {{ max_body_bytes: 1 MiB, ip: 127.0.0.1, port: {http} }}\n\
          admin: {{ ip: 127.0.0.1, port: {admin} }}\n\
-         wal: {{ type: dual, segment_bytes: 16777216 }}\n\
+         wal: {{ type: dual, segment_bytes: 2 MiB }}\n\
          intake: {{ {intake} }}\n\
          backup: {{ enabled: true, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: ./backup }} }}\n\
          egress: {{ allow_http: true, allow_private: true }}\n\

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command, Output};
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,11 +15,8 @@ use serde_json::Value;
 /// The timeout of every wait.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Overrides `wal.stall_ms`. With the default, one slow sync on a busy host makes a node refuse hooks.
-const STALL_LIMIT: (&str, &str) = ("ANKUSA_WAL_STALL_MS", "30000");
-
-/// The errors of an admin request for which a core or the disk was too slow.
-const TIMEOUT_ERRORS: [&str; 2] = ["core_unavailable", "store_unavailable"];
+/// The segment size of a test whose bodies are small. A new node fills three segments per shard with zeros.
+const SMALL_SEGMENTS: &str = "segment_bytes: 2 MiB";
 
 /// Head and body of a request.
 pub(crate) type Request = (String, Vec<u8>);
@@ -79,26 +76,7 @@ pub(crate) fn free_port() -> SocketAddr {
 }
 
 pub(crate) fn binary() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ankusa"));
-    command.envs([STALL_LIMIT]);
-    command
-}
-
-/// Runs an `ankusa` command. Repeats it while the node answers 503, which a busy host can cause.
-pub(crate) fn run_with_retries(command: &mut Command) -> Output {
-    let is_refusal = |text: &[u8]| String::from_utf8_lossy(text).contains("the node answered 503");
-    let output = poll(WAIT_TIMEOUT, || {
-        let output = command.output().unwrap();
-        let is_refused = is_refusal(&output.stdout) || is_refusal(&output.stderr);
-        (!is_refused).then_some(output)
-    });
-    output.unwrap_or_else(|| panic!("the node keeps answering 503: {command:?}"))
-}
-
-fn is_timeout_error(error: &Value) -> bool {
-    error
-        .as_str()
-        .is_some_and(|error| TIMEOUT_ERRORS.contains(&error))
+    Command::new(env!("CARGO_BIN_EXE_ankusa"))
 }
 
 impl Node {
@@ -158,7 +136,6 @@ impl Node {
         node::serve(binary, dir.path(), &dir.path().join("log"))
             .unwrap()
             .current_dir(dir.path())
-            .envs([STALL_LIMIT])
             .envs(env.iter().copied())
             .spawn()
             .unwrap()
@@ -211,22 +188,15 @@ impl Node {
         self.admin_request(method, path, Some(body))
     }
 
-    /// Sends a request to the admin port, and repeats it if it timed out inside the node. Some routes
-    /// wait only one second for a core or the disk, and then return 503.
     fn admin_request(&self, method: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
-        self.until_some(path, || {
-            let (status, text) = self.call(self.admin, method, path, body);
-            let answer: Value = serde_json::from_str(&text).unwrap_or_default();
-            let timed_out = status == 503 && is_timeout_error(&answer["error"]);
-            (!timed_out).then_some((status, answer))
-        })
+        let (status, text) = self.call(self.admin, method, path, body);
+        (status, serde_json::from_str(&text).unwrap_or_default())
     }
 
-    /// The audit records, newest first, without those of attempts that timed out.
+    /// The audit records of finished requests, newest first.
     pub(crate) fn audit(&self) -> Vec<Value> {
         let mut records = self.get("/v1/audit").1["items"].as_array().unwrap().clone();
-        records
-            .retain(|record| record["result"] != "begun" && !is_timeout_error(&record["result"]));
+        records.retain(|record| record["result"] != "begun");
         records
     }
 
@@ -268,12 +238,12 @@ impl Node {
 
     /// Runs a command that queries the running node, and returns its JSON output.
     pub(crate) fn ask(&self, args: &[&str]) -> Value {
-        let done = run_with_retries(
-            binary()
-                .args(args)
-                .args(["--json", "--config"])
-                .arg(self.file()),
-        );
+        let done = binary()
+            .args(args)
+            .args(["--json", "--config"])
+            .arg(self.file())
+            .output()
+            .unwrap();
         let fault = String::from_utf8_lossy(&done.stderr).into_owned();
         assert!(done.status.success(), "{args:?}: {fault}");
         serde_json::from_slice(&done.stdout).unwrap()
@@ -310,9 +280,14 @@ fn write_config(
     more_sources: &str,
 ) {
     let (http, admin) = (ingest.port(), admin.port());
-    let wal = match settings {
-        "" => "wal: { segment_bytes: 16777216 }\n",
-        settings => settings,
+    let wal = match settings.contains("wal: {") {
+        true => settings.to_owned(),
+        false => format!("wal: {{ {SMALL_SEGMENTS} }}\n{settings}"),
+    };
+    // A segment must hold the largest hook.
+    let body_limit = match wal.contains(SMALL_SEGMENTS) {
+        true => ", max_body_bytes: 1 MiB",
+        false => "",
     };
     let node = match settings.starts_with("node:") {
         true => "",
@@ -321,7 +296,7 @@ fn write_config(
     let text = format!(
         "{node}\
          log: {{ format: json }}\n\
-         http: {{ ip: 127.0.0.1, port: {http} }}\n\
+         http: {{ ip: 127.0.0.1, port: {http}{body_limit} }}\n\
          admin: {{ ip: 127.0.0.1, port: {admin} }}\n\
          {wal}\
          egress: {{ allow_http: true, allow_private: true }}\n\

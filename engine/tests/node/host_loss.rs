@@ -13,7 +13,7 @@ use super::harness::*;
 use super::reload::problem;
 use super::replays::{finish, start_job};
 
-const SETTINGS: &str = "wal: { type: dual, segment_bytes: 16 MiB }
+const SETTINGS: &str = "wal: { type: dual, segment_bytes: 2 MiB }
 intake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }
 quarantine: { burst: 2000 }
 source_store: { type: persistent }
@@ -133,7 +133,7 @@ fn a_restore_warns_of_later_quarantined_hooks_unless_the_stop_was_clean() {
 fn status_asks_for_a_resend_for_a_day_after_a_restore_in_disk_mode() {
     const CODE: &str = "hooks_may_be_lost";
     let backup = SETTINGS.lines().last().unwrap();
-    let settings = format!("wal: {{ segment_bytes: 16 MiB }}\n{backup}\n");
+    let settings = format!("wal: {{ segment_bytes: 2 MiB }}\n{backup}\n");
     let mut node = Node::start_as(free_port(), &[], &settings, "");
     node.ask(&["backup", "now"]);
     assert!(problem(&node, CODE).is_null());

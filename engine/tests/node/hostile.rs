@@ -283,7 +283,7 @@ fn large_body_that_is_refused_lets_no_request_behind_it_through() {
 #[test]
 fn sinks_that_take_nothing_fill_the_store_to_its_ceiling_and_a_refusal_says_so() {
     let sink = Sink::start(200);
-    let settings = "wal: { segment_bytes: 16777216, max_live_hooks: 1000 }\n";
+    let settings = "wal: { segment_bytes: 2 MiB, max_live_hooks: 1000 }\n";
     let mut node = Node::start_as(sink.address, &[], settings, "");
     node.order("PATCH", super::SINK, &json!({ "paused": true }));
     let mut streams: Vec<TcpStream> = (0..4).map(|_| connect(node.ingest)).collect();
@@ -396,10 +396,7 @@ fn secret_is_rotated_under_traffic_without_a_refusal_and_guesses_elsewhere_do_no
 fn core_that_does_not_answer_is_named_by_readiness_and_the_others_go_on() {
     let sink = Sink::start(200);
     // Each readiness check waits for the stopped core, and the connections stay idle meanwhile.
-    let env = [
-        ("ANKUSA_WAL_STALL_MS", "2000"),
-        ("ANKUSA_HTTP_LIMITS_FIRST_BYTE_TIMEOUT_MS", "5m"),
-    ];
+    let env = [("ANKUSA_HTTP_LIMITS_FIRST_BYTE_TIMEOUT_MS", "5m")];
     let mut node = Node::start_with(sink.address, &env);
     let mut streams: Vec<TcpStream> = (0..32).map(|_| connect(node.ingest)).collect();
     let stuck = super::stopped_core::Stuck::thread(&node, "core-1");

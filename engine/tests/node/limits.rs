@@ -65,7 +65,7 @@ fn kill_and_restart(node: &mut Node) {
 #[test]
 fn rates_apply_to_all_cores_and_are_reloaded() {
     let limits = "default: { rate: 0.0001, burst: 5 }";
-    let settings = format!("wal: {{ segment_bytes: 16777216 }}\nrate_limits: {{ {limits} }}\n");
+    let settings = format!("wal: {{ segment_bytes: 2 MiB }}\nrate_limits: {{ {limits} }}\n");
     let env = [("ANKUSA_HTTP_TRUSTED_PROXIES", "127.0.0.1")];
     let node = Node::start_as(Sink::start(200).address, &env, &settings, SOURCES);
     assert!((0..8).all(|_| shop(&node, "").0 == 401));
@@ -164,7 +164,7 @@ fn one_connection_to_eight_cores_uses_the_whole_of_each_limit() {
         200
     });
     let settings =
-        "wal: { segment_bytes: 16777216, max_live_hooks: 1000 }\ndispatch: { concurrency: 5 }\n";
+        "wal: { segment_bytes: 2 MiB, max_live_hooks: 1000 }\ndispatch: { concurrency: 5 }\n";
     let env = [
         ("ANKUSA_NODE_CORES", "8"),
         ("ANKUSA_HTTP_LIMITS_FIRST_BYTE_TIMEOUT_MS", "5m"),

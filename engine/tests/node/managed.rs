@@ -9,7 +9,7 @@ use super::harness::*;
 
 const SOURCES: &str = "/v1/tenants/acme/sources";
 const PAY: &str = "/v1/tenants/acme/sources/pay";
-const SETTINGS: &str = "wal: { segment_bytes: 16MiB }\nsource_store: { type: persistent }\n";
+const SETTINGS: &str = "wal: { segment_bytes: 2 MiB }\nsource_store: { type: persistent }\n";
 
 fn http_sink(sink: &Sink) -> Value {
     json!({ "name": "out", "type": "http", "url": format!("http://{}/", sink.address), "allow_unsigned": true })

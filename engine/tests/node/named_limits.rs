@@ -18,7 +18,8 @@ fn run_within(mib: u64, command: &str, config: &str) -> (Option<i32>, String) {
     );
     let output = Command::new("sh")
         .args(["-c", &script, env!("CARGO_BIN_EXE_ankusa")])
-        .env("LARGE", "x".repeat(100_000))
+        // With the prefix, the search for placeholders in a secret ends at once.
+        .env("LARGE", format!("env:{}", "x".repeat(100_000)))
         .current_dir(dir.path())
         .output()
         .unwrap();

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::harness::*;
 
-const SETTINGS: &str = "wal: { type: none, segment_bytes: 16MiB, publish_timeout_ms: 14s }\n";
+const SETTINGS: &str = "wal: { type: none, segment_bytes: 2 MiB, publish_timeout_ms: 14s }\n";
 
 #[test]
 fn success_needs_every_sink_and_only_then_is_the_key_remembered() {

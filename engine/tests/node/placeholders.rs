@@ -11,7 +11,7 @@ use super::described::agrees;
 use super::harness::*;
 
 const SOURCES: &str = "/v1/tenants/acme/sources";
-const SETTINGS: &str = "wal: { segment_bytes: 16MiB }\nsource_store: { type: persistent }\n";
+const SETTINGS: &str = "wal: { segment_bytes: 2 MiB }\nsource_store: { type: persistent }\n";
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
 /// One per line.

@@ -69,9 +69,9 @@ fn the_port_answers_before_the_data_directory_is_open_and_resets_no_connection()
         assert!(matches!(status, 201 | 503), "{status}");
         status == 201
     });
-    // Two segments of 16 MiB for each of two shards.
+    // Two segments of 2 MiB for each of two shards.
     node.until("the threshold is exported", || {
-        node.metric("ankusa_store_min_free_bytes") == f64::from(64 << 20)
+        node.metric("ankusa_store_min_free_bytes") == f64::from(8 << 20)
     });
 }
 

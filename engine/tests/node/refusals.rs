@@ -21,7 +21,7 @@ const WRONG: &str = "authorization: Bearer the-wrong-secret\r\n";
 const SIGNED: &str = "x-hub-signature-256: sha256=00\r\n";
 
 fn start(settings: &str, sources: &str) -> Node {
-    let settings = format!("wal: {{ segment_bytes: 16777216 }}\n{settings}");
+    let settings = format!("wal: {{ segment_bytes: 2 MiB }}\n{settings}");
     Node::start_as(Sink::start(200).address, &[], &settings, sources)
 }
 

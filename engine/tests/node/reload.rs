@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::commands::expect;
 use crate::harness::*;
 
-const BACKUPS: &str = "wal: { segment_bytes: 16MiB }\nbackup: { enabled: true, \
+const BACKUPS: &str = "wal: { segment_bytes: 2 MiB }\nbackup: { enabled: true, \
     signing_key: \"${file:backup.key}\", store: { type: local, root: ./first } }\n";
 
 pub(crate) fn edit(node: &Node, from: &str, to: &str) {

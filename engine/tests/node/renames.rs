@@ -9,7 +9,7 @@ use crate::commands::expect;
 use crate::harness::*;
 use crate::reload::{edit, problem};
 
-const MANAGED: &str = "wal: { segment_bytes: 16MiB }\nsource_store: { type: persistent }\n";
+const MANAGED: &str = "wal: { segment_bytes: 2 MiB }\nsource_store: { type: persistent }\n";
 
 fn http_sink(name: &str, sink: &Sink) -> Value {
     let url = format!("http://{}/{name}", sink.address);

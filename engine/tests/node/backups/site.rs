@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 
 use super::{Backed, Node, free_port, spawn};
 
-pub(super) const DISK: &str = "wal: { segment_bytes: 16777216 }";
-pub(super) const DUAL: &str = "wal: { type: dual, segment_bytes: 16777216 }\nintake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }";
+pub(super) const DISK: &str = "wal: { segment_bytes: 2 MiB }";
+pub(super) const DUAL: &str = "wal: { type: dual, segment_bytes: 2 MiB }\nintake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }";
 pub(super) const FOLDER: &str = "store: { type: local, root: ./backups }";
 
 fn write_config(dir: &Path, ingest: SocketAddr, admin: SocketAddr, mode: &str, stores: &str) {
     let (ingest, admin) = (ingest.port(), admin.port());
     let text = format!(
         "node: {{ name: tested, data_dir: ./data, cores: 2 }}
-http: {{ ip: 127.0.0.1, port: {ingest} }}
+http: {{ max_body_bytes: 1 MiB, ip: 127.0.0.1, port: {ingest} }}
 admin: {{ ip: 127.0.0.1, port: {admin} }}
 {mode}
 backup: {{ enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, {stores} }}

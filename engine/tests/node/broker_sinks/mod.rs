@@ -14,7 +14,7 @@ use crate::commands::expect;
 use crate::harness::*;
 
 /// Retries quickly and never gives up.
-const SETTINGS: &str = "wal: { segment_bytes: 16MiB }
+const SETTINGS: &str = "wal: { segment_bytes: 2 MiB }
 dispatch: { breaker_open_ms: 1s, breaker_max_open_ms: 1s, retry: { max_ms: 1s, max_attempts: 1000 } }\n";
 
 /// A source with a sink `out0`, `out1` and so on for each set of keys.

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::*;
 
-const SETTINGS: &str = "wal: { segment_bytes: 16MiB }\narchive: { roll_ms: 100, store: { type: local, root: archive } }\n";
+const SETTINGS: &str = "wal: { segment_bytes: 2 MiB }\narchive: { roll_ms: 100, store: { type: local, root: archive } }\n";
 
 /// The source `pay`, whose sink `api` is at `sink`, and the source `signed`, which refuses everything.
 fn sources(sink: std::net::SocketAddr) -> String {

@@ -173,7 +173,7 @@ fn each_outcome_is_reported_and_a_purged_hook_is_never_called_delivered() {
 fn status_names_a_failing_sink_and_its_next_step_repairs_the_node() {
     let sink = Sink::start(503);
     let settings =
-        "wal: { segment_bytes: 16MiB }\ndispatch: { breaker_failures: 1, breaker_open_ms: 5m }\n";
+        "wal: { segment_bytes: 2 MiB }\ndispatch: { breaker_failures: 1, breaker_open_ms: 5m }\n";
     let mut node = Node::start_as(sink.address, &[], settings, "");
     let id = node.post("app", &json!({}));
     node.until("an open breaker", || {

@@ -16,12 +16,12 @@ use crate::harness::*;
 
 /// Runs a command line, split at spaces, in the node's directory.
 fn run(node: &Node, line: &str) -> Output {
-    run_with_retries(
-        binary()
-            .current_dir(node.dir.path())
-            .args(line.split(' '))
-            .args(["--config", "ankusa.yml"]),
-    )
+    binary()
+        .current_dir(node.dir.path())
+        .args(line.split(' '))
+        .args(["--config", "ankusa.yml"])
+        .output()
+        .unwrap()
 }
 
 /// The JSON output of a command, whatever its exit code; null if there is none.

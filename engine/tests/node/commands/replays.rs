@@ -7,7 +7,7 @@ use super::*;
 #[test]
 fn a_hook_is_followed_through_quarantine_dead_letter_replay_and_archive() {
     let sink = Sink::start(422);
-    let settings = "wal: { segment_bytes: 16MiB }\narchive: { roll_ms: 100, store: { type: local, root: ./archive } }\n";
+    let settings = "wal: { segment_bytes: 2 MiB }\narchive: { roll_ms: 100, store: { type: local, root: ./archive } }\n";
     let source = format!(
         "  pay:
     provider: stripe

@@ -9,7 +9,7 @@ use super::*;
 #[test]
 fn apply_is_idempotent_and_names_changed_secrets_without_their_values() {
     let sink = Sink::start(200);
-    let settings = "wal: { segment_bytes: 16MiB }\nsource_store: { type: persistent }\n";
+    let settings = "wal: { segment_bytes: 2 MiB }\nsource_store: { type: persistent }\n";
     let node = Node::start_as(sink.address, &[], settings, "");
     let write = |name: &str, text: &str| fs::write(node.dir.path().join(name), text).unwrap();
     let source = |more: &str| {

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::*;
 
-const SETTINGS: &str = "wal: { segment_bytes: 16MiB }
+const SETTINGS: &str = "wal: { segment_bytes: 2 MiB }
 source_store: { type: persistent }
 archive: { roll_ms: 100, store: { type: local, root: ./archive } }
 ";
@@ -50,12 +50,12 @@ pub(crate) fn follow_next_step(node: &Node, message: &str) -> Value {
     let screen = expect(node, "status", 0, &[message]);
     let step = screen.split_once(message).unwrap().1.split('`').nth(1);
     let arguments = step.unwrap().strip_prefix("ankusa ").unwrap();
-    let output = run_with_retries(
-        Command::new("sh")
-            .args(["-c", &format!("\"$0\" {arguments} --json")])
-            .arg(env!("CARGO_BIN_EXE_ankusa"))
-            .current_dir(node.dir.path()),
-    );
+    let output = Command::new("sh")
+        .args(["-c", &format!("\"$0\" {arguments} --json")])
+        .arg(env!("CARGO_BIN_EXE_ankusa"))
+        .current_dir(node.dir.path())
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{arguments}: {output:?}");
     serde_json::from_slice(&output.stdout).unwrap()
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::send;
 use crate::harness::*;
 
-const SETTINGS: &str = "wal: { segment_bytes: 16MiB }\nsource_store: { type: persistent }\n";
+const SETTINGS: &str = "wal: { segment_bytes: 2 MiB }\nsource_store: { type: persistent }\n";
 
 const SOURCES: &str =
     "  pay: { verify: none, tenant: acme, dedupe: { json: id }, sinks: [ { type: log } ] }

@@ -31,7 +31,7 @@ fn start(server: &Valkey, sink: &Sink) -> Node {
         )
     };
     let settings = format!(
-        "{}wal: {{ segment_bytes: 16777216 }}\ndedupe: {{ scope: fleet }}\n\
+        "{}wal: {{ segment_bytes: 2 MiB }}\ndedupe: {{ scope: fleet }}\n\
          fleet: {{ redis_url: '{}', timeout_ms: 10000 }}\n",
         new_node(),
         server.url()

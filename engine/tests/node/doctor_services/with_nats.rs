@@ -13,7 +13,7 @@ fn a_log_that_does_not_reach_back_to_the_backup_is_reported() {
     let cluster = Cluster::start(dir.path(), 3, "max_payload: 10000000").unwrap();
     cluster.create_stream("default").unwrap();
     let settings = format!(
-        "wal: {{ type: dual, segment_bytes: 16 MiB }}\n\
+        "wal: {{ type: dual, segment_bytes: 2 MiB }}\n\
          intake: {{ type: jetstream, node_id: n-1, publish_timeout_ms: 10s, jetstream: {{ url: '{}', stream: default }} }}\n\
          backup: {{ {BACKUP}, store: {{ type: local, root: backup }} }}\n",
         cluster.urls().join(",")

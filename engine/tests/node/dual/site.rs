@@ -7,7 +7,7 @@ use super::*;
 
 /// Runs a command that must succeed, and returns its output.
 pub(super) fn run(command: &mut Command) -> String {
-    let output = run_with_retries(command);
+    let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -35,8 +35,8 @@ impl Dual {
         let (ingest, admin, sink) = (free_port(), free_port(), sink.address);
         let text = config(ingest, admin, sink, intake)
             .replace("cores: 2", &format!("cores: {cores}"))
-            .replace("16777216", "1 MiB, group_max_bytes: 256 KiB")
-            .replace("\nhttp: {", "\nhttp: { max_body_bytes: 4096,");
+            .replace("2 MiB", "1 MiB, group_max_bytes: 256 KiB")
+            .replace("max_body_bytes: 1 MiB", "max_body_bytes: 4096");
         fs::write(dir.path().join("ankusa.yml"), text).unwrap();
         prepare(dir.path());
         let child = Dual::spawn(&dir);

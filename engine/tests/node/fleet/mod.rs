@@ -47,7 +47,7 @@ impl Fleet {
     fn start_with(&self, name: &str, fleet: &str, env: &[(&str, &str)]) -> Node {
         let settings = format!(
             "node: {{ name: {name}, data_dir: ./data, cores: 2 }}
-wal: {{ segment_bytes: 16 MiB }}
+wal: {{ segment_bytes: 2 MiB }}
 source_store: {{ type: persistent }}
 dispatch: {{ breaker_open_ms: 200, breaker_max_open_ms: 200, retry: {{ max_ms: 300, max_attempts: 4095 }} }}
 fleet: {{ {fleet} }}

@@ -13,7 +13,7 @@ use crate::harness::*;
 use crate::reload::edit;
 use crate::replays::{finish, start_job};
 
-const DISK: &str = "wal: { segment_bytes: 16 MiB }\n";
+const DISK: &str = "wal: { segment_bytes: 2 MiB }\n";
 const ARCHIVE: &str = "archive: { roll_ms: 100, store: { type: local, root: ./archive } }\n";
 
 /// An HTTP sink whose URL path is its name.

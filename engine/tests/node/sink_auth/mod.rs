@@ -14,7 +14,7 @@ use crate::reload::{edit, problem};
 
 /// A hook that used an attempt would be a dead letter.
 const ONE_ATTEMPT: &str =
-    "wal: { segment_bytes: 16 MiB }\ndispatch: { retry: { max_attempts: 1 } }\n";
+    "wal: { segment_bytes: 2 MiB }\ndispatch: { retry: { max_attempts: 1 } }\n";
 
 /// A sink that responds with 401 unless it finds the bearer token valid.
 struct Consumer {

@@ -8,6 +8,11 @@
 //! run, and a report contains only what that run measured. Checking correctness is left to the drills. None
 //! of this code runs inside the node.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the node runs in another process"
+)]
+
 mod args;
 pub mod bare;
 pub mod boot;

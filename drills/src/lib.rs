@@ -7,6 +7,11 @@
 //!
 //! Nothing here runs on a reactor core. The drills use ordinary threads and blocking sockets.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the node runs in another process"
+)]
+
 pub mod again;
 pub mod all;
 pub mod client;
@@ -14,7 +19,6 @@ pub mod cores;
 pub mod disk;
 pub mod dm;
 pub mod dual;
-pub mod envelope;
 pub mod fleet;
 pub mod held;
 pub mod kill;
@@ -25,5 +29,7 @@ pub mod oracle;
 pub mod power;
 pub mod rng;
 pub mod shutdown;
-pub mod sim;
 pub mod sink;
+
+pub use ankusa_sim as sim;
+pub use ankusa_sim::internal::envelope;

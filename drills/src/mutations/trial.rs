@@ -57,25 +57,14 @@ fn simulate(name: &str, from: u64, seeds: u64, dual: bool) -> Result<Noticed> {
     })
 }
 
-/// The packages and features of `drills/check`, so that nothing is rebuilt.
-const CARGO_TEST: [&str; 6] = [
-    "test",
-    "--locked",
-    "--lib",
-    "--workspace",
-    "--features",
-    "ankusa-drills/mutations,ankusa-recovery/mutations",
-];
-
 /// Checks that the test passes without the mutation, and reports whether it fails with it.
 fn test_notices(name: &str, test: &str) -> Result<Noticed> {
     let run = |mutation: &str| -> Result<bool> {
-        let output = Command::new("cargo")
-            .args(CARGO_TEST)
-            .args(["--", "--exact", test])
+        let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/cargo"))
+            .args(["test", "--tests", "--", "--exact", test])
             .env("ANKUSA_MUTATION", mutation)
             .output()
-            .context("cargo")?;
+            .context("drills/cargo")?;
         let said = String::from_utf8_lossy(&output.stdout);
         let ended = |word: &str| said.contains(&format!("test {test} ... {word}\n"));
         match (ended("ok"), ended("FAILED")) {

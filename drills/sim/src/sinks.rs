@@ -35,8 +35,7 @@ const OVERLOAD_US: u64 = 60_000_000;
 const OVERLOAD_TRIES: u32 = 10;
 
 /// The 429 responses of all runs that must not count as attempts. `Tally` is released and cannot grow.
-#[cfg(test)]
-pub(super) static OVERLOADS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
+pub static OVERLOADS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 
 /// What a sink has seen during one life of the node.
 #[derive(Default)]
@@ -170,7 +169,6 @@ impl Sinks {
             .confirmed_us
             .is_some_and(|at_us| now_us < at_us + OVERLOAD_US);
         if self.is_adaptive && is_working && tries <= OVERLOAD_TRIES {
-            #[cfg(test)]
             OVERLOADS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             self.book
                 .attempts

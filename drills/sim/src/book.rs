@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
-use crate::{envelope, ledger};
+use crate::{envelope, requests};
 
 /// A hook's id.
 pub type Id = [u8; 16];
@@ -160,7 +160,7 @@ impl Book {
     pub fn sending(&self, number: u64, body: &[u8], source: &'static str, key: Option<&str>) {
         let mut requests = self.requests.borrow_mut();
         let row = requests.entry(number).or_insert_with(|| Sent {
-            sha256: ledger::sha256(body),
+            sha256: requests::sha256(body),
             bytes: body.len(),
             source,
             key: key.map(str::to_owned),
@@ -196,18 +196,18 @@ impl Book {
             return None;
         };
         let requests = self.requests.borrow();
-        let number = ledger::number_of(hook.body);
+        let number = requests::number_of(hook.body);
         let Some((number, sent)) = number.and_then(|n| Some((n, requests.get(&n)?))) else {
             self.broken(Kind::Invented, format!("{}", Hex(&hook.id)));
             return None;
         };
         let is_same = hook.body.len() == sent.bytes
-            && ledger::sha256(hook.body) == sent.sha256
+            && requests::sha256(hook.body) == sent.sha256
             && hook.tenant == b"default"
             && hook.source == sent.source.as_bytes()
             && hook.method == b"POST"
             && hook.target == target(sent.source, number).as_bytes()
-            && hook.content_type == ledger::content_type(number).as_bytes()
+            && hook.content_type == requests::content_type(number).as_bytes()
             && hook.key == sent.key.as_deref().map(str::as_bytes)
             && is_same_headers(&hook.headers, &headers(number, sent.key.as_deref()));
         if !is_same {
@@ -243,7 +243,7 @@ pub fn target(source: &str, number: u64) -> String {
 /// The request headers that are stored with the hook.
 pub fn headers(number: u64, key: Option<&str>) -> Vec<(&'static str, String)> {
     let key = key.map(|key| ("x-key", key.to_owned()));
-    let mark = (ledger::MARK, ledger::mark(number));
+    let mark = (requests::MARK, requests::mark(number));
     key.into_iter().chain([mark]).collect()
 }
 

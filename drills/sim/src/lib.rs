@@ -8,7 +8,7 @@
 //!
 //! [`book`] records responses and deliveries. [`judge`] compares them, and shares no code with the node.
 //! [`run`] runs one seed. [`enumerate`] fails every operation in turn and cuts the power at every flush.
-//! [`crate::mutations`] checks that deliberate bugs are detected.
+//! `ankusa-drills mutations` checks that deliberate bugs are detected.
 //!
 //! Each seed has its own world on an ordinary thread. A *life* is one run of the node process, from its start
 //! to its stop or crash.
@@ -23,6 +23,7 @@ mod archive;
 mod client;
 mod damage;
 mod dual;
+mod envelope;
 mod faults;
 mod finish;
 mod lives;
@@ -30,13 +31,28 @@ mod log;
 mod medium;
 mod node;
 mod operations;
+mod requests;
 mod rows;
 mod sinks;
-#[cfg(test)]
-mod tests;
 mod trace;
 mod weather;
 mod wire;
 
 pub use book::{Kind, Violation};
 pub use run::{Plan, Report, run_seed};
+
+/// Items for the drills and for this crate's tests. They may change at any time.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::sinks::OVERLOADS;
+
+    /// An envelope parser for the oracle. It follows the documented layout and shares no code with the store.
+    pub mod envelope {
+        pub use crate::envelope::{Read, read};
+    }
+
+    /// The content of numbered test requests.
+    pub mod requests {
+        pub use crate::requests::{MARK, body, content_type, mark, number_of, sha256};
+    }
+}

@@ -2,8 +2,8 @@
 //! sweeps, enumerations and controls through the command.
 #![allow(clippy::unwrap_used)]
 
-use super::sweep::{Sweep, sweep};
-use super::*;
+use ankusa_sim::sweep::{Sweep, sweep};
+use ankusa_sim::{Plan, run_seed};
 
 #[test]
 fn the_same_seed_is_the_same_run() {
@@ -46,7 +46,7 @@ fn seeds_keep_every_promise_and_meet_what_they_are_meant_to() {
     let deeds = [
         did.duplicates,
         did.dead,
-        super::sinks::OVERLOADS.load(std::sync::atomic::Ordering::Relaxed),
+        ankusa_sim::internal::OVERLOADS.load(std::sync::atomic::Ordering::Relaxed),
         did.cuts,
         did.kills,
         did.boots_killed,
@@ -94,16 +94,16 @@ fn seeds_of_the_dual_commit_keep_every_promise_and_meet_what_they_are_meant_to()
 
 /// Tests the oracle on fixed records. It must detect each kind of violation and pass a correct run.
 mod judged {
-    use super::super::book::{Answer, Book, Delivered, Id, Kind, headers, target};
-    use super::super::judge::judge;
-    use crate::ledger;
+    use ankusa_sim::book::{Answer, Book, Delivered, Id, Kind, headers, target};
+    use ankusa_sim::internal::requests;
+    use ankusa_sim::judge::judge;
 
     const FIRST: Id = [1; 16];
     const SECOND: Id = [2; 16];
 
     fn sent(book: &Book, number: u64, key: Option<&str>, id: Id) {
         let source = if key.is_some() { "keyed" } else { "plain" };
-        book.sending(number, &ledger::body(number, 64), source, key);
+        book.sending(number, &requests::body(number, 64), source, key);
         let answer = Answer {
             status: 201,
             id: Some(id),
@@ -204,7 +204,7 @@ mod judged {
 
     #[test]
     fn every_part_of_an_envelope_is_compared_with_what_was_sent() {
-        let (body, kind) = (ledger::body(1, 64), ledger::content_type(1));
+        let (body, kind) = (requests::body(1, 64), requests::content_type(1));
         let target = target("keyed", 1);
         let sent_parts: [&[u8]; 6] = [
             b"default",

@@ -18,7 +18,7 @@ use ankusa_wal::{
 
 use super::book::Kind;
 use super::run::{Over, Run};
-use crate::ledger;
+use crate::requests;
 
 const JOURNAL: TableId = TableId(u16::MAX);
 const OPERATIONS: u8 = 48;
@@ -27,7 +27,7 @@ const OPERATIONS: u8 = 48;
 type Acked = Rc<RefCell<Vec<(ShardId, u8)>>>;
 
 fn body(n: u8) -> Vec<u8> {
-    ledger::body(n.into(), 100 + usize::from(n % 4).pow(9))
+    requests::body(n.into(), 100 + usize::from(n % 4).pow(9))
 }
 
 fn envelope_of(n: u8) -> Vec<u8> {

@@ -10,7 +10,7 @@ use ankusa_wal::sim::SimRng;
 use ankusa_wal::{Host, TaskClass};
 use bytes::Bytes;
 
-use crate::ledger;
+use crate::requests;
 
 use super::book::{Answer, Book, Hex, Id, Kind, headers, parse_id, target};
 use super::log::SimLog;
@@ -150,7 +150,7 @@ impl Client {
         source: &'static str,
         key: Option<String>,
     ) {
-        let body = ledger::body(number, bytes);
+        let body = requests::body(number, bytes);
         let headers: String = headers(number, key.as_deref())
             .iter()
             .map(|(name, value)| format!("{name}: {value}\r\n"))
@@ -159,7 +159,7 @@ impl Client {
             "POST {} HTTP/1.1\r\nhost: node\r\ncontent-type: {}\r\n{headers}\
              content-length: {}\r\n\r\n",
             target(source, number),
-            ledger::content_type(number),
+            requests::content_type(number),
             body.len(),
         );
         self.book.sending(number, &body, source, key.as_deref());

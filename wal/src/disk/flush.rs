@@ -5,6 +5,9 @@
 //! therefore counts the failed flushes on the store's device. A core treats its own sync as failed if the
 //! count has changed since it began to write.
 //!
+//! The error can reach its thread late: ext4 first aborts its journal, which needs another write. Before a
+//! core reads the count, it therefore waits for the syncs that other threads have begun.
+//!
 //! Failed flushes of other processes are not detected.
 
 use std::cell::Cell;
@@ -14,10 +17,17 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
+use super::running_syncs::RunningSyncs;
 use super::sys;
 
+/// How often a core checks whether the syncs of other threads have ended.
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
+
 static FAILED: AtomicU64 = AtomicU64::new(0);
+/// The blocking syncs on the store's device.
+static RUNNING: RunningSyncs = RunningSyncs::new();
 /// The device number of the store's file system.
 static DEVICE: AtomicU64 = AtomicU64::new(u64::MAX);
 /// Whether that file system is XFS.
@@ -67,23 +77,32 @@ pub(super) fn record_result<T>(result: io::Result<T>) -> io::Result<T> {
 /// store's device.
 #[expect(clippy::disallowed_methods, reason = "the result is recorded")]
 pub fn sync_data(file: &File) -> io::Result<()> {
-    record_file_result(file, file.sync_data())
+    sync_with(file, File::sync_data)
 }
 
 /// Like [`File::sync_all`], but reports a failure to the store.
 #[expect(clippy::disallowed_methods, reason = "the result is recorded")]
 pub fn sync_all(file: &File) -> io::Result<()> {
-    record_file_result(file, file.sync_all())
+    sync_with(file, File::sync_all)
 }
 
-fn record_file_result(file: &File, result: io::Result<()>) -> io::Result<()> {
-    let is_on_device = || {
-        file.metadata()
-            .is_ok_and(|f| f.dev() == DEVICE.load(Ordering::SeqCst))
-    };
-    match confirmed(file.as_raw_fd(), result) {
-        Err(error) if is_on_device() => record_result(Err(error)),
-        result => result,
+fn sync_with(file: &File, sync: fn(&File) -> io::Result<()>) -> io::Result<()> {
+    let sync = || confirmed(file.as_raw_fd(), sync(file));
+    // A file whose device is unknown may be on the store's.
+    if (file.metadata()).is_ok_and(|facts| facts.dev() != DEVICE.load(Ordering::SeqCst)) {
+        return sync();
+    }
+    // Commits wait for a running sync, so the data is written before it begins.
+    record_result(sys::write_back(file))?;
+    let _running = RUNNING.begin();
+    record_result(sync())
+}
+
+/// Completes when every blocking sync that is running now has recorded its result.
+pub(super) async fn others_ended() {
+    let running = RUNNING.now();
+    while !running.have_ended() {
+        glommio::timer::sleep(POLL_INTERVAL).await;
     }
 }
 

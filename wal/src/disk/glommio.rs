@@ -293,6 +293,7 @@ impl Disk for GlommioDisk {
         if file.is_dsync {
             let covered = file.unsynced.covered();
             let written = flush::record_result(flush::confirmed(file.file.as_raw_fd(), written))?;
+            flush::others_ended().await;
             file.unsynced.synced(covered)?;
             return Ok(written);
         }
@@ -323,6 +324,7 @@ impl Disk for GlommioDisk {
         #[expect(clippy::disallowed_methods, reason = "the result is recorded")]
         let synced = file.file.fdatasync().await.map_err(plain);
         flush::record_result(flush::confirmed(file.file.as_raw_fd(), synced))?;
+        flush::others_ended().await;
         file.unsynced.synced(covered)
     }
 

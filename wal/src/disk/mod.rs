@@ -20,6 +20,8 @@ pub mod rings;
 
 pub mod flush;
 
+mod running_syncs;
+
 mod side_thread;
 
 pub(crate) mod sys;

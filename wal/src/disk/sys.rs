@@ -130,6 +130,26 @@ pub(super) fn probe(fd: RawFd) -> io::Result<()> {
     Ok(())
 }
 
+/// Writes a file's dirty pages to the device and waits for them. It does not flush the device's cache.
+///
+/// IMPORTANT: a later sync does not repeat an error that this call returns.
+pub(super) fn write_back(file: &std::fs::File) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE
+        | libc::SYNC_FILE_RANGE_WRITE
+        | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    #[expect(unsafe_code, reason = "std has no sync_file_range")]
+    // SAFETY: the descriptor is open, and the call takes no pointer.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    match error.raw_os_error() {
+        // The call does not apply to this kind of file, or a seccomp profile forbids it.
+        Some(libc::ESPIPE | libc::ENOSYS | libc::EPERM) => Ok(()),
+        _ => Err(error),
+    }
+}
+
 /// The type of a file system: its magic number.
 pub(super) fn fs_magic(path: &Path) -> io::Result<u64> {
     let path = CString::new(path.as_os_str().as_bytes())

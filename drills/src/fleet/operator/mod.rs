@@ -64,6 +64,8 @@ enum Kind {
     Features,
     /// Rescue and retirement on three nodes with fleet.shared, MinIO, Valkey and JetStream
     Shared,
+    /// One fixed shared sequence in disk mode, in which a host is lost and its hooks are rescued
+    Rescue,
 }
 
 /// Runs every sequence and returns whether all passed.
@@ -78,6 +80,10 @@ pub fn run(options: &OperatorOptions) -> Result<bool> {
     }
     if runs(Kind::Shared) && !options.real_servers {
         results.extend(run_shared_sequences(options)?);
+    }
+    if options.only == Some(Kind::Rescue) {
+        let (binary, script) = (&options.binary, shared::lost_host());
+        results.push(shared::run("operator", binary, &script, |_| Ok(None))?);
     }
     let failed = results.iter().filter(|passed| !**passed).count();
     println!("operator: sequences={} failed={failed}", results.len());
@@ -101,8 +107,10 @@ fn run_feature_sequences(options: &OperatorOptions) -> Result<Vec<bool>> {
 
 /// Even seeds use `disk` mode.
 fn run_shared_sequences(options: &OperatorOptions) -> Result<Vec<bool>> {
-    let fixed = [true, false].map(|is_dual| (shared::mutual(), is_dual));
-    let fixed = fixed.into_iter().filter(|_| !options.random_only);
+    let fixed = [shared::lost_host, shared::mutual]
+        .into_iter()
+        .flat_map(|script| [(script(), true), (script(), false)])
+        .filter(|_| !options.random_only);
     let seeds = options.seed..options.seed.saturating_add(options.seeds);
     let random = seeds.map(|seed| (shared::random(seed, options.runs), !seed.is_multiple_of(2)));
     let run = |(script, is_dual): (shared::Script, bool)| {

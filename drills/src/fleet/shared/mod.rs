@@ -3,11 +3,12 @@
 //! plays seeded ones.
 
 mod consumer;
+mod copies;
 mod relay;
 mod steps;
 mod team;
 
-pub(super) use steps::{Script, acceptance, mutual, random, without_rescue};
+pub(super) use steps::{Script, acceptance, lost_host, mutual, random, without_rescue};
 
 use std::path::Path;
 

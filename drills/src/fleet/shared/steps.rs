@@ -15,6 +15,8 @@ pub(super) enum Step {
     Change(usize),
     /// Kills the node and removes its disk.
     Destroy(usize),
+    /// Destroys a node that must have undelivered hooks, and requires another node to copy all of them.
+    Lose(usize),
     Crash(usize),
     Stop(usize),
     Start(usize),
@@ -72,6 +74,22 @@ pub(in crate::fleet) fn without_rescue(hooks: u64) -> Script {
             vec![Step::Send, Step::Destroy(2)],
         )
     }
+}
+
+/// One node is retired and returns. Another is lost permanently, so only its rescue can deliver its hooks.
+pub(in crate::fleet) fn lost_host() -> Script {
+    use Step::*;
+    let steps = vec![
+        Send,
+        Forge,
+        Retire(1),
+        Trim,
+        Start(1),
+        Send,
+        Reject(2),
+        Lose(2),
+    ];
+    script("shared, lost host", 8, steps)
 }
 
 /// Two nodes rescue each other in turn, so each gets copies of ids that it has.

@@ -10,6 +10,7 @@ use aws_lc_rs::hmac;
 use serde_json::{Value, json};
 
 use super::consumer::{Consumer, REJECTED};
+use super::copies::{Event, repeats_max};
 use super::relay::Relay;
 use super::steps::{Script, Step};
 use crate::fleet::brokers::Brokers;
@@ -40,6 +41,9 @@ pub(super) struct Team {
     /// The id of each acknowledged genuine hook, by body.
     acked: BTreeMap<String, String>,
     forged: BTreeSet<String>,
+    events: Vec<Event>,
+    /// The number of hooks that were rescued in each [`Step::Lose`].
+    rescued: Vec<u64>,
 }
 
 impl Team {
@@ -95,6 +99,8 @@ impl Team {
             serial: 0,
             acked: BTreeMap::new(),
             forged: BTreeSet::new(),
+            events: Vec::new(),
+            rescued: Vec::new(),
         };
         (0..3).try_for_each(|index| team.apply(Step::Start(index)))?;
         team.write_source(0, "POST", SOURCES)?;
@@ -165,15 +171,16 @@ impl Team {
             }
             Step::Destroy(index) | Step::Crash(index) => {
                 self.prepare_loss(index)?;
+                self.set_down(index);
                 let member = &mut self.members[index];
-                member.is_up = false;
                 member.host.kill()?;
                 if step == Step::Destroy(index) {
                     member.host.lose()?;
                 }
             }
+            Step::Lose(index) => self.lose(index)?,
             Step::Stop(index) => {
-                self.members[index].is_up = false;
+                self.set_down(index);
                 self.members[index].host.stop()?;
             }
             Step::Start(index) => {
@@ -193,7 +200,7 @@ impl Team {
                 let rescuer = (0..3).find(|other| row["rescue"]["by"] == self.host(*other).id);
                 let rescuer = rescuer.context("the rescuer is unknown")?;
                 self.members[rescuer].host.kill()?;
-                self.members[rescuer].is_up = false;
+                self.set_down(rescuer);
                 self.settle()?;
                 self.apply(Step::Start(rescuer))?;
             }
@@ -202,11 +209,37 @@ impl Team {
                 let member = &mut self.members[index];
                 member.host.command("node retire --drain 0s")?;
                 member.host.until_exited()?;
-                member.is_up = false;
+                self.set_down(index);
             }
             Step::Settle => self.settle()?,
             Step::Trim => self.trim()?,
         }
+        Ok(())
+    }
+
+    fn set_down(&mut self, index: usize) {
+        self.members[index].is_up = false;
+        if self.is_automatic {
+            self.events.push(Event::Absent(index));
+        }
+    }
+
+    fn lose(&mut self, index: usize) -> Result<()> {
+        let queue = self.host(index).status()?["queue"].take();
+        let count = |name: &str| queue[name].as_u64().unwrap_or(0);
+        let undelivered = count("waiting") + count("dead");
+        ensure!(
+            count("waiting") > 0,
+            "the node has no waiting hook to lose: {queue}"
+        );
+        self.apply(Step::Destroy(index))?;
+        let row = self.until_rescued(index)?;
+        let copied = row["rescue"]["copied"].as_u64().unwrap_or(0);
+        ensure!(
+            copied >= undelivered,
+            "the node had {undelivered} undelivered hooks, but fewer were rescued: {row}"
+        );
+        self.rescued.push(copied);
         Ok(())
     }
 
@@ -287,6 +320,7 @@ impl Team {
     }
 
     fn send(&mut self, index: usize, kind: &str, count: u64) -> Result<Vec<String>> {
+        self.events.push(Event::Acked(index, count as usize));
         let send = |_| {
             self.serial += 1;
             let body = format!("{kind}-{}", self.serial);
@@ -326,7 +360,7 @@ impl Team {
     }
 
     /// In `disk` mode, the rescue of a node that has not stopped cleanly must report a possible loss.
-    fn until_rescued(&self, index: usize) -> Result<Value> {
+    fn until_rescued(&mut self, index: usize) -> Result<Value> {
         let is_over = |row: &Value| {
             matches!(row["state"].as_str(), Some("rescued" | "retired"))
                 || row["rescue"]["state"] == "incomplete"
@@ -348,10 +382,11 @@ impl Team {
             !may_have_lost || !faults.is_empty(),
             "the possible loss is not reported: {row}"
         );
+        self.events.push(Event::Rescued(index));
         Ok(row)
     }
 
-    fn settle(&self) -> Result<()> {
+    fn settle(&mut self) -> Result<()> {
         self.indexes(false)
             .into_iter()
             .try_for_each(|index| self.until_rescued(index).map(drop))
@@ -363,8 +398,10 @@ impl Team {
             .iter()
             .for_each(|relay| relay.set_cut(true));
         self.send(index, "event", self.hooks)?;
+        self.events.push(Event::Absent(index));
         let copied = self.until_rescued(index)?["rescue"]["copied"].as_u64();
         self.send(index, "event", self.hooks)?;
+        self.events.push(Event::Absent(index));
         if self.wal() == Wal::Dual {
             let has_more = |row: &Value| {
                 row["state"] == "rescued" && row["rescue"]["copied"].as_u64() > copied
@@ -483,17 +520,23 @@ impl Team {
             (state.arrivals.get(*body)).is_some_and(|ids| ids.iter().any(|other| other != *id))
         };
         let changed_ids = self.acked.iter().filter(is_changed).count();
+        let repeats = state.deliveries - state.arrivals.len();
+        let repeats_max = repeats_max(&self.events, [0, 1, 2].map(|index| up.contains(&index)));
         let mut summary = format!(
             "acked={} missing={missing} at_old_url={} forged_delivered={forged} \
-             quarantined_missing={unquarantined} changed_ids={changed_ids} repeats={}",
+             quarantined_missing={unquarantined} changed_ids={changed_ids} \
+             repeats={repeats} (at most {repeats_max})",
             self.acked.len(),
             state.at_old_url,
-            state.deliveries - state.arrivals.len()
         );
+        for copied in &self.rescued {
+            summary += &format!(" rescued_from_lost_host={copied}");
+        }
         if !self.is_automatic {
             summary += &format!(" reported_by_status={reported}");
         }
-        let faults = state.at_old_url + forged + unquarantined + changed_ids;
+        let excess = repeats.saturating_sub(repeats_max);
+        let faults = state.at_old_url + forged + unquarantined + changed_ids + excess;
         Ok((
             summary,
             faults == 0 && missing == reported && (self.is_automatic || missing > 0),

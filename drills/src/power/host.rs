@@ -53,6 +53,9 @@ impl FsKind {
                 "nodiscard,lazy_itable_init=0,lazy_journal_init=0",
                 "-J",
                 "size=16",
+                // The default for a small device has four times as many inodes to fill with zeros.
+                "-i",
+                "16384",
             ],
             FsKind::Xfs => &["mkfs.xfs", "-q", "-f", "-K"],
         }

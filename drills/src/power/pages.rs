@@ -1,6 +1,6 @@
 //! The content of a device in memory, as sparse copy-on-write pages.
 //!
-//! A page that was never written reads as zeros and takes no memory.
+//! A page that has only ever held zeros takes no memory, and is a hole in an image.
 
 use std::fs::File;
 use std::io;
@@ -11,6 +11,7 @@ use std::sync::Arc;
 pub const PAGE_BYTES: usize = 4096;
 
 const CHUNK_PAGES: usize = 256;
+const ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
 type Page = Option<Arc<[u8; PAGE_BYTES]>>;
 
@@ -65,10 +66,12 @@ impl Pages {
             if page >= self.pages {
                 return;
             }
-            let chunk = Arc::make_mut(&mut self.chunks[page / CHUNK_PAGES]);
-            let slot = &mut chunk[page % CHUNK_PAGES];
-            let to = slot.get_or_insert_with(|| Arc::new([0; PAGE_BYTES]));
-            Arc::make_mut(to)[from..from + bytes].copy_from_slice(&data[at..at + bytes]);
+            let part = &data[at..at + bytes];
+            if self.page(page).is_some() || part != &ZEROS[..bytes] {
+                let chunk = Arc::make_mut(&mut self.chunks[page / CHUNK_PAGES]);
+                let to = chunk[page % CHUNK_PAGES].get_or_insert_with(|| Arc::new(ZEROS));
+                Arc::make_mut(to)[from..from + bytes].copy_from_slice(part);
+            }
             at += bytes;
         }
     }

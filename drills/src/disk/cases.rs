@@ -9,6 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use ankusa_wal::disk::flush;
 use anyhow::{Result, bail};
 
 use crate::oracle::Verdict;
@@ -421,7 +422,7 @@ fn fill_up(rig: &Rig) -> Result<()> {
         step /= 2;
     }
     // Sync, so that a disk image taken during the fault is full too.
-    Ok(file.sync_all()?)
+    Ok(flush::sync_all(&file)?)
 }
 
 /// Forces a journal write, which is expected to fail.
@@ -429,7 +430,7 @@ fn poke(rig: &Rig) -> Result<()> {
     let path = rig.mount_dir()?.join("drill-poke");
     if let Ok(mut file) = OpenOptions::new().create(true).append(true).open(path) {
         let _ = file.write_all(b"poke");
-        let _ = file.sync_all();
+        let _ = flush::sync_all(&file);
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
+use ankusa_wal::disk::flush;
 use anyhow::{Context, Result, bail};
 
 use crate::client::{Load, LoadPlan};
@@ -168,7 +169,7 @@ impl Bench {
     pub fn takes_files(&self) -> Result<bool> {
         let mounted = self.mounted.as_ref().context("not mounted")?;
         let file = mounted.dir().join("drill-looks");
-        let made = std::fs::File::create(&file).and_then(|made| made.sync_all());
+        let made = std::fs::File::create(&file).and_then(|made| flush::sync_all(&made));
         Ok(made.and_then(|()| std::fs::remove_file(&file)).is_ok())
     }
 

@@ -6,6 +6,7 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
+use ankusa_wal::disk::flush;
 use anyhow::Result;
 
 use super::check::{Checker, expected};
@@ -188,7 +189,7 @@ fn provoke(rig: &Rig) -> Result<()> {
     // These calls are expected to fail.
     if let Ok(mut file) = OpenOptions::new().create(true).append(true).open(path) {
         let _ = file.write_all(b"poke");
-        let _ = file.sync_all();
+        let _ = flush::sync_all(&file);
     }
     Ok(())
 }

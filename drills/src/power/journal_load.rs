@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
+use ankusa_wal::disk::flush;
+
 /// Runs until it is dropped or the file system fails.
 pub(super) struct JournalLoad {
     is_stopped: Arc<AtomicBool>,
@@ -21,7 +23,9 @@ impl JournalLoad {
         let thread = std::thread::Builder::new().spawn(move || {
             // The file is sparse, so a new length changes only its inode.
             for blocks in 1.. {
-                let committed = file.set_len(blocks << 12).and_then(|()| file.sync_all());
+                let committed = file
+                    .set_len(blocks << 12)
+                    .and_then(|()| flush::sync_all(&file));
                 if committed.is_err() || stop.load(Ordering::Relaxed) {
                     break;
                 }

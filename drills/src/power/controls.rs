@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::check::Checker;
 use super::cut::{Cut, CutKind, CutOrder, Moment};
 use super::rig::{Rig, RigPlan};
-use super::{ACKED_AFTER, PowerPlan};
+use super::{ACKED_AFTER, PowerPlan, single};
 use crate::oracle::Verdict;
 use crate::rng::Rng;
 
@@ -33,6 +33,19 @@ pub fn log_lost(drill: &str, rig_plan: &RigPlan, seed: u64) -> Result<bool> {
     Ok(caught)
 }
 
+/// The control of the cuts after single hooks. The hook that had no flush must be missing.
+pub(super) fn skip_sync(rig_plan: &RigPlan) -> Result<bool> {
+    let rig_plan = RigPlan {
+        dir: rig_plan.dir.join("skip_sync"),
+        mutation: Some("skip_sync"),
+        ..rig_plan.clone()
+    };
+    let (_, verdict) = single::run(&rig_plan)?;
+    let caught = verdict.missing > 0;
+    print_result("power-fuse", &rig_plan, "skip_sync", caught, &verdict);
+    Ok(caught)
+}
+
 /// A control counts as missed after this many cuts.
 const CONTROL_CUTS: u32 = 32;
 
@@ -40,11 +53,6 @@ pub(super) fn control(plan: &PowerPlan, rig_plan: &RigPlan) -> Result<bool> {
     let mutation = rig_plan.mutation.unwrap_or_default();
     let mut rng = Rng::new(plan.seed);
     let mut rig = Rig::start(rig_plan)?;
-    // `skip_sync` never flushes, so cut at a write instead.
-    let moment = match mutation {
-        "skip_sync" => Moment::Write,
-        _ => Moment::FlushEnding,
-    };
     let checker = Checker::new(rig_plan);
     let (mut caught, mut cuts, mut last) = (false, 0, None);
     while !caught && cuts < CONTROL_CUTS {
@@ -52,7 +60,7 @@ pub(super) fn control(plan: &PowerPlan, rig_plan: &RigPlan) -> Result<bool> {
         rig.wait_acked(plan.acked.min(200))?;
         let order = CutOrder {
             kind: CutKind::None,
-            moment,
+            moment: Moment::FlushEnding,
             seed: rng.draw(),
             groups_min: 1,
             not_after: Instant::now() + Duration::from_secs(1),

@@ -167,6 +167,19 @@ struct Recording {
     done: Sender<History>,
 }
 
+/// The state of a flush that the drill delays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FlushHold {
+    /// No flush is held.
+    Off,
+    /// The next flush will be held.
+    Next,
+    /// A flush has arrived and does not end.
+    Held,
+    /// The held flush fails, and the device discards every completed write in its cache.
+    Discard,
+}
+
 /// The device.
 pub struct Device {
     stable: Pages,
@@ -182,12 +195,16 @@ pub struct Device {
     recording: Option<Recording>,
     delay: Duration,
     is_hung: bool,
+    /// Selects the writes that do not complete for now.
+    is_held: fn(&Write) -> bool,
+    flush_hold: FlushHold,
 }
 
 /// A flush in progress: the writes that it covers, and the fault that it will fail with, if any.
 pub struct Flush {
     covers: Vec<u64>,
     fault: Option<Fault>,
+    is_held: bool,
 }
 
 impl Device {
@@ -206,6 +223,8 @@ impl Device {
             recording: None,
             delay: Duration::ZERO,
             is_hung: false,
+            is_held: |_| false,
+            flush_hold: FlushHold::Off,
         }
     }
 
@@ -227,6 +246,43 @@ impl Device {
     /// Whether responses are suspended.
     pub fn is_hung(&self) -> bool {
         self.is_hung
+    }
+
+    /// Delays the completion of the writes that `is_held` selects, and releases all others.
+    pub(super) fn hold_writes(&mut self, is_held: fn(&Write) -> bool) {
+        self.is_held = is_held;
+    }
+
+    /// The writes in the cache, in order of arrival.
+    pub(super) fn unflushed(&self) -> impl Iterator<Item = &Write> {
+        self.unflushed.values()
+    }
+
+    pub(super) fn held_writes(&self) -> impl Iterator<Item = &Write> {
+        self.unflushed()
+            .filter(|write| !write.is_complete && (self.is_held)(write))
+    }
+
+    /// Calls [`Device::completed`] unless the write is held. Returns whether it did.
+    pub(super) fn try_complete(&mut self, number: u64) -> bool {
+        let is_held = self.unflushed.get(&number).is_some_and(self.is_held);
+        if !is_held {
+            self.completed(number);
+        }
+        !is_held
+    }
+
+    pub(super) fn set_flush_hold(&mut self, hold: FlushHold) {
+        self.flush_hold = hold;
+    }
+
+    pub(super) fn flush_hold(&self) -> FlushHold {
+        self.flush_hold
+    }
+
+    /// Whether `flush` must not end yet.
+    pub(super) fn holds_flush(&self, flush: &Flush) -> bool {
+        flush.is_held && self.flush_hold == FlushHold::Held
     }
 
     /// The device size in bytes.
@@ -341,25 +397,28 @@ impl Device {
             groups,
         );
         self.cut_if(Moment::FlushArrived);
-        Flush { covers, fault }
+        let is_held = self.flush_hold == FlushHold::Next;
+        if is_held {
+            self.flush_hold = FlushHold::Held;
+        }
+        Flush {
+            covers,
+            fault,
+            is_held,
+        }
     }
 
     /// Applies a flush. Call it before reporting the flush's result.
     pub fn flush_ends(&mut self, flush: &Flush) -> Result<(), DeviceFault> {
         self.cut_if(Moment::FlushEnding);
         match flush.fault {
-            Some(Fault::LateError) => {
-                for number in &flush.covers {
-                    if let Some(write) = self.unflushed.remove(number) {
-                        self.counts.writes_dropped += 1;
-                        self.dropped.push(write.data);
-                    }
-                }
-                self.current = self.stable.clone();
-                for write in self.unflushed.values() {
-                    self.current.write(write.offset, &write.data);
-                }
+            _ if flush.is_held && self.flush_hold == FlushHold::Discard => {
+                let complete = self.unflushed().filter(|write| write.is_complete);
+                let numbers: Vec<u64> = complete.map(|write| write.number).collect();
+                self.discard(&numbers);
+                self.flush_hold = FlushHold::Off;
             }
+            Some(Fault::LateError) => self.discard(&flush.covers),
             Some(_) => {}
             None => {
                 let marks = (self.marks)();
@@ -375,6 +434,20 @@ impl Device {
         }
         self.counts.flushes_failed += 1;
         Err(DeviceFault(libc::EIO))
+    }
+
+    /// Removes writes from the cache without making them stable.
+    fn discard(&mut self, numbers: &[u64]) {
+        for number in numbers {
+            if let Some(write) = self.unflushed.remove(number) {
+                self.counts.writes_dropped += 1;
+                self.dropped.push(write.data);
+            }
+        }
+        self.current = self.stable.clone();
+        for write in self.unflushed.values() {
+            self.current.write(write.offset, &write.data);
+        }
     }
 
     fn record_flush(&mut self, flush: &Flush, marks: Marks) {

@@ -1,13 +1,13 @@
 //! Serves the emulated device as one FUSE file, to back a loop device.
 //!
 //! Writes and flushes complete after a short delay, as on a real device, so that they overlap. One thread
-//! completes writes in arrival order, and another completes flushes. A flush covers the writes that were
-//! complete when it arrived. The FUSE session's thread never sleeps.
+//! completes writes in arrival order, except those that the drill holds, and another completes flushes. A
+//! flush covers the writes that were complete when it arrived. The FUSE session's thread never sleeps.
 
 use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -24,6 +24,8 @@ pub const FILE_NAME: &str = "disk";
 
 const TTL: Duration = Duration::from_secs(3600);
 const FILE: INodeNo = INodeNo(2);
+/// How often a hung or held operation checks whether it may complete.
+const POLL: Duration = Duration::from_millis(2);
 
 /// The device, shared between the daemon and the drill.
 #[derive(Clone)]
@@ -103,7 +105,7 @@ struct PendingFlush {
 /// Waits while the device is hung.
 fn wait_answering(device: &Shared) {
     while device.lock().is_hung() {
-        std::thread::sleep(Duration::from_millis(2));
+        std::thread::sleep(POLL);
     }
 }
 
@@ -118,15 +120,25 @@ fn answer_reads(device: &Shared, asked: &Receiver<PendingRead>) {
 }
 
 fn answer_writes(device: &Shared, written: &Receiver<PendingWrite>) {
-    while let Ok(write) = written.recv() {
-        std::thread::sleep(write.due.saturating_duration_since(Instant::now()));
-        wait_answering(device);
-        match write.result {
-            Ok(number) => {
-                device.lock().completed(number);
-                write.reply.written(write.bytes);
+    let mut due: Vec<PendingWrite> = Vec::new();
+    loop {
+        match written.recv_timeout(if due.is_empty() { Duration::MAX } else { POLL }) {
+            Ok(write) => {
+                std::thread::sleep(write.due.saturating_duration_since(Instant::now()));
+                due.push(write);
             }
-            Err(fault) => write.reply.error(Errno::from_i32(fault.0)),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+        wait_answering(device);
+        for write in std::mem::take(&mut due) {
+            match write.result {
+                Ok(number) if device.lock().try_complete(number) => {
+                    write.reply.written(write.bytes)
+                }
+                Ok(_) => due.push(write),
+                Err(fault) => write.reply.error(Errno::from_i32(fault.0)),
+            }
         }
     }
 }
@@ -135,6 +147,9 @@ fn answer_flushes(device: &Shared, flushed: &Receiver<PendingFlush>) {
     while let Ok(pending) = flushed.recv() {
         std::thread::sleep(pending.due.saturating_duration_since(Instant::now()));
         wait_answering(device);
+        while device.lock().holds_flush(&pending.flush) {
+            std::thread::sleep(POLL);
+        }
         let result = device.lock().flush_ends(&pending.flush);
         match result {
             Ok(()) => pending.reply.ok(),

@@ -16,10 +16,12 @@ mod dropped;
 pub mod faults;
 pub mod fuse;
 pub mod history;
+mod history_sync;
 pub mod host;
 mod journal_load;
 pub mod pages;
 pub mod rig;
+mod single;
 
 #[cfg(test)]
 mod tests;
@@ -32,7 +34,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use check::Checker;
-use controls::{KEYS, control, forgets, log_lost};
+use controls::{KEYS, control, forgets, log_lost, skip_sync};
 use cut::{CutKind, CutOrder, Moment};
 use device::Fault;
 use history::{HistoryCheck, Point};
@@ -66,7 +68,7 @@ pub struct PowerPlan {
     /// Subsets of the writes between two flushes to test
     #[arg(long, default_value_t = 20)]
     pub subsets: usize,
-    /// Skip the faults
+    /// Skip the faults under load; with --history 0, also every control except skip_sync
     #[arg(long)]
     pub without_faults: bool,
     /// Skip the negative controls
@@ -125,7 +127,12 @@ pub fn run(plan: &PowerPlan) -> Result<bool> {
         if !plan.without_controls && plan.dual {
             holds &= log_lost("power-fuse", &rig_plan, plan.seed)?;
         } else if !plan.without_controls {
-            for mutation in ["skip_sync", "skip_sync_of_two", "ack_before_sync"] {
+            holds &= skip_sync(&rig_plan)?;
+            // The other controls take many cuts.
+            if plan.without_faults && plan.history == 0 && !plan.only_controls {
+                continue;
+            }
+            for mutation in ["skip_sync_of_two", "ack_before_sync"] {
                 let rig_plan = RigPlan {
                     dir: dir.path().join(format!("{}-{mutation}", fs.name())),
                     mutation: Some(mutation),
@@ -153,6 +160,11 @@ fn on_fs(plan: &PowerPlan, rig_plan: &RigPlan) -> Result<bool> {
         let started = Instant::now();
         holds &= cuts(plan, &on("cuts"), &mut rng)?;
         println!("power-fuse: {fs}: cuts took {:.1?}", started.elapsed());
+    }
+    // In `dual` mode the intake log would restore the hook that these lose.
+    if plan.cuts > 0 && !plan.dual {
+        holds &= single::check(&on("single"))?;
+        holds &= history_sync::check(&on("history-sync"))?;
     }
     if !plan.without_faults {
         let started = Instant::now();

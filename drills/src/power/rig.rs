@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use fuser::BackgroundSession;
 
-use super::cut::{Cut, CutOrder};
-use super::device::{Device, Marks};
+use super::cut::{Cut, CutKind, CutOrder, Moment};
+use super::device::{Device, FlushHold, Marks};
 use super::fuse::{FILE_NAME, Shared, Timing, serve};
 use super::host::{FsKind, Interrupt, LoopDevice, Mounted, make_fs};
 use crate::client::{Load, LoadPlan, post};
@@ -76,6 +77,20 @@ pub struct Rig {
     trouble_since: Option<usize>,
     /// The redeliveries allowed for the kills so far.
     again: usize,
+}
+
+/// A request that runs on its own thread.
+pub(super) struct Request {
+    pub(super) body: Vec<u8>,
+    thread: JoinHandle<std::io::Result<Answer>>,
+}
+
+impl Request {
+    /// Waits until the response is in the ledger.
+    pub(super) fn wait(self) -> Result<Answer> {
+        let answer = self.thread.join();
+        Ok(answer.map_err(|_| anyhow!("the client panicked"))??)
+    }
 }
 
 impl Rig {
@@ -142,6 +157,25 @@ impl Rig {
         let answer = post(&mut None, address, None, &body);
         self.ledger.ended(number, answer.as_ref().ok().cloned());
         Ok(answer?)
+    }
+
+    /// Starts to send one hook to the paused sink's source, so that only the disk has it.
+    pub(super) fn post_keyed(&mut self) -> Result<Request> {
+        let address = self.node()?.address();
+        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        let (key, body) = (format!("key-{number}"), body(number, self.plan.body_bytes));
+        self.ledger.sending(number, &body, Some(&key));
+        let (ledger, sent) = (self.ledger.clone(), body.clone());
+        let thread = std::thread::spawn(move || {
+            let answer = post(&mut None, address, Some(&key), &sent);
+            ledger.ended(number, answer.as_ref().ok().cloned());
+            answer
+        });
+        Ok(Request { body, thread })
+    }
+
+    pub(super) fn log_file(&self) -> PathBuf {
+        self.node_plan().log_file()
     }
 
     /// Whether the file system has aborted after a failed journal write or flush. Only a remount repairs
@@ -310,7 +344,7 @@ impl Rig {
         let end = Instant::now() + most;
         while !is_so(self)? {
             self.plan.interrupt.check()?;
-            let log = self.node_plan().log_file();
+            let log = self.log_file();
             if self.node()?.has_ended()? {
                 bail!(
                     "waiting until {what}: the node exited unexpectedly\n{}",
@@ -384,6 +418,18 @@ impl Rig {
         }
     }
 
+    /// Immediately takes a cut that loses every unflushed write.
+    pub(super) fn cut_unflushed(&mut self) -> Result<Cut> {
+        let order = CutOrder {
+            kind: CutKind::None,
+            moment: Moment::Write,
+            seed: 0,
+            groups_min: 0,
+            not_after: Instant::now(),
+        };
+        self.cut(order, true)
+    }
+
     /// The first `count` deliveries to the node's own sink.
     pub fn delivered(&self, count: usize) -> Vec<Delivered> {
         let mut delivered = self.sink.delivered();
@@ -400,6 +446,8 @@ impl Drop for Rig {
             device.set_delay(Duration::ZERO);
             // IMPORTANT: a process that waits for hung I/O cannot be killed.
             device.set_hung(false);
+            device.hold_writes(|_| false);
+            device.set_flush_hold(FlushHold::Off);
         }
         let _ = self.kill_node();
         self.stop_load();

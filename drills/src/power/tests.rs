@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use super::cut::{CutKind, CutOrder, Moment, crash_image, parts};
-use super::device::{Device, Fault, FaultOrder, Marks, SECTOR_BYTES, Write};
+use super::device::{Device, Fault, FaultOrder, FlushHold, Marks, SECTOR_BYTES, Write};
 use super::faults::FaultReport;
 use super::pages::Pages;
 use crate::oracle::Verdict;
@@ -118,6 +118,26 @@ fn a_flush_error_keeps_the_writes_and_a_late_error_drops_those_of_the_log() {
         device.flush_ends(&flush).unwrap();
         assert_eq!(byte_at(&cut(&mut device, CutKind::None), 100), after);
     }
+}
+
+#[test]
+fn a_held_flush_discards_a_write_that_completed_after_it_arrived() {
+    let mut device = device();
+    device.hold_writes(Write::is_log);
+    let number = device.write(0, &group(7)).unwrap();
+    assert!(!device.try_complete(number));
+    device.set_flush_hold(FlushHold::Next);
+    let flush = device.flush_begins();
+    assert!(device.holds_flush(&flush));
+    device.hold_writes(|_| false);
+    assert!(device.try_complete(number));
+    device.set_flush_hold(FlushHold::Discard);
+    assert!(!device.holds_flush(&flush));
+    assert!(device.flush_ends(&flush).is_err());
+    assert_eq!(device.take_dropped(), [group(7)]);
+    let flush = device.flush_begins();
+    device.flush_ends(&flush).unwrap();
+    assert_eq!(byte_at(&cut(&mut device, CutKind::None), 100), 0);
 }
 
 #[test]

@@ -18,14 +18,5 @@ pub fn holds(disks: &[SimDisk], id: &[u8; 16]) -> bool {
 
 /// The offset of an id in `content`.
 pub fn find(content: &[u8], id: &[u8; 16]) -> Option<usize> {
-    // Scan for the id's last byte, because it is random and the first bytes are not.
-    let mut rest = content;
-    while let Some(at) = rest.iter().position(|byte| *byte == id[15]) {
-        let end = content.len() - rest.len() + at + 1;
-        if end >= 16 && content[end - 16..end] == *id {
-            return Some(end - 16);
-        }
-        rest = &rest[at + 1..];
-    }
-    None
+    memchr::memmem::find(content, id)
 }

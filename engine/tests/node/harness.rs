@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ankusa_harness::http::{self, Connection, Message, Server};
 use ankusa_harness::{node, poll, process};
@@ -159,7 +159,13 @@ impl Node {
     }
 
     /// Calls `probe` until it returns a value, and returns that value.
-    pub(crate) fn until_some<T>(&self, what: &str, probe: impl FnMut() -> Option<T>) -> T {
+    pub(crate) fn until_some<T>(&self, what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
+        let started = Instant::now();
+        let probe = || {
+            // Requests to a debug build are expensive, so a long wait sends fewer.
+            std::thread::sleep((started.elapsed() / 10).min(Duration::from_millis(80)));
+            probe()
+        };
         poll(WAIT_TIMEOUT, probe).unwrap_or_else(|| panic!("timed out: {what}\n{}", self.log()))
     }
 

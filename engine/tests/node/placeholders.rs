@@ -101,6 +101,7 @@ fn generated_secrets_are_not_taken_for_placeholders() {
             .wrapping_add(1);
         (state >> 56) as u8
     };
+    let mut secrets: Vec<String> = Vec::new();
     for round in 0..500 {
         let mut bytes: Vec<u8> = (0..30).map(|_| byte()).collect();
         if round % 2 == 0 {
@@ -109,14 +110,30 @@ fn generated_secrets_are_not_taken_for_placeholders() {
         }
         let printable = bytes.iter().map(|byte| char::from(b'!' + byte % 94));
         let hex = bytes.iter().map(|byte| format!("{byte:02x}"));
-        for secret in [
+        secrets.extend([
             STANDARD.encode(&bytes),
             URL_SAFE_NO_PAD.encode(&bytes),
             printable.collect(),
             hex.collect(),
-        ] {
-            assert_eq!(stripe_messages(&secret), [""; 0], "{secret}");
-        }
+        ]);
+    }
+    let names: Vec<_> = (0..50).map(|n| format!("S{n}")).collect();
+    let source = |(n, name)| {
+        format!(
+            "  s{n}: {{ provider: stripe, secret: '${{{name}}}', sinks: [ {{ type: log }} ] }}\n"
+        )
+    };
+    let yaml = format!(
+        "sources:\n{}",
+        names.iter().enumerate().map(source).collect::<String>()
+    );
+    for secrets in secrets.chunks_exact(names.len()) {
+        let pairs = names.iter().zip(secrets);
+        let pairs: Vec<_> = pairs
+            .map(|(name, secret)| (&name[..], &secret[..]))
+            .collect();
+        let loaded = load_bytes(yaml.as_bytes(), Path::new("f"), &Env::of(&pairs));
+        assert_eq!(loaded.unwrap().warning_lines(), [""; 0], "{secrets:?}");
     }
 }
 

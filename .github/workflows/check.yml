@@ -4,33 +4,47 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: check-${{ github.ref }}
+  group: check-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   check:
     # No job container: the node needs io_uring, which Docker's default seccomp profile blocks.
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 90 || 360 }}
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0
       # The oldest supported version: `rust-version` in Cargo.toml.
       - name: Install Rust
         run: |
           rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
           rustup default 1.95
-      # Without micromamba, the gate skips the parts that need MinIO or Valkey.
+      # The gate installs MinIO, Valkey and nginx with micromamba.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: drills/check
+      - name: The default gate, and the second tier for the changed files
+        if: github.event_name == 'push' || github.event_name == 'pull_request'
+        env:
+          BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+        # After a forced push, the clone lacks the previous commit. The first commit selects the whole tier.
+        run: |
+          git cat-file -e "$BASE^{commit}" || BASE=$(git rev-list --max-parents=0 HEAD | tail -n 1)
+          drills/check --changed "$BASE"
+      - name: The full gate
+        if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        run: drills/check --full
       - name: Save the logs
         if: failure()
         uses: actions/upload-artifact@v4

@@ -36,6 +36,8 @@ pub(crate) enum Fault {
     Reset,
     /// An upload without a checksum is rejected, as Amazon S3 does under Object Lock. MinIO accepts it.
     RequireChecksum,
+    /// An `If-Match` in quotes never holds, as on some versions of Ceph.
+    UnquotedEtag,
 }
 
 #[derive(Clone)]
@@ -187,6 +189,16 @@ impl Proxy {
             return write!(
                 client,
                 "HTTP/1.1 400 X\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+            );
+        }
+        if fault == Fault::UnquotedEtag
+            && head.starts_with("PUT")
+            && header("if-match").is_some_and(|tag| tag.starts_with('"'))
+        {
+            io::copy(&mut reader.take(length), &mut io::sink())?;
+            return write!(
+                client,
+                "HTTP/1.1 412 X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
             );
         }
         let mut server = TcpStream::connect(upstream)?;

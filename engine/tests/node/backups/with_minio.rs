@@ -109,10 +109,16 @@ fn misconfigured_store_is_reported_with_its_cause_and_keys_can_be_reloaded() {
     site.until_logged("ignores If-None-Match");
     proxy.set(Fault::Ignore("if-match"));
     assert_says(site.failed_backup(), "ignores If-Match");
-    for fault in [Fault::LoseResponse, Fault::Reset] {
+    for fault in [Fault::LoseResponse, Fault::Reset, Fault::UnquotedEtag] {
         proxy.set(fault);
         site.post_and_back_up();
     }
+    // Unlike a backup of a running node, this check always replaces an object.
+    let report = String::from_utf8(site.run(&["doctor"]).stdout).unwrap();
+    assert!(
+        report.contains("accepts writes, conditional writes"),
+        "{report}"
+    );
     proxy.set(Fault::None);
 
     let wrong_secret = good.replace(SECRET, "not-the-secret-of-the-user");

@@ -91,6 +91,29 @@ impl S3Store {
         }
     }
 
+    /// Replaces an object if it still has `version`. Some stores, such as Ceph, reject a matching ETag
+    /// unless it is sent without its quotes.
+    fn replace(&self, key: &Path, bytes: &[u8], version: UpdateVersion) -> io::Result<bool> {
+        if self.put(key, bytes, PutMode::Update(version.clone()))? {
+            return Ok(true);
+        }
+        let is_unchanged = self
+            .read_versioned(key)?
+            .is_some_and(|(_, now)| now == version);
+        let e_tag = version
+            .e_tag
+            .as_ref()
+            .map(|tag| tag.trim_matches('"').to_owned());
+        match is_unchanged && e_tag != version.e_tag {
+            true => self.put(
+                key,
+                bytes,
+                PutMode::Update(UpdateVersion { e_tag, ..version }),
+            ),
+            false => Ok(false),
+        }
+    }
+
     /// Returns false if the condition of `mode` does not hold, which an earlier attempt of the same
     /// call can cause.
     ///
@@ -205,14 +228,13 @@ impl Folder for S3Store {
 impl Bucket for S3Store {
     fn put_if(&self, path: &str, bytes: &[u8], condition: Condition<'_>) -> io::Result<bool> {
         let key = self.key(path);
-        let mode = match condition {
-            Condition::Absent => PutMode::Create,
+        let result = match condition {
+            Condition::Absent => self.put(&key, bytes, PutMode::Create),
             Condition::Matches(accept) => match self.read_versioned(&key)? {
-                Some((current, version)) if accept(&current) => PutMode::Update(version),
+                Some((current, version)) if accept(&current) => self.replace(&key, bytes, version),
                 _ => return Ok(false),
             },
         };
-        let result = self.put(&key, bytes, mode);
         if matches!(result, Ok(true)) {
             return result;
         }

@@ -79,7 +79,7 @@ pub(crate) fn run(args: &MutationsArgs, drill: fn(&[&str]) -> Result<bool>) -> R
 #[cfg(feature = "mutations")]
 fn in_process(args: &MutationsArgs) -> Result<bool> {
     use ankusa_drills::mutations::trial::{Noticed, try_out};
-    use ankusa_drills::mutations::{MUTATIONS, NoticedBy};
+    use ankusa_drills::mutations::{self, NoticedBy};
     use ankusa_drills::sim::enumerate::every_flush;
 
     std::panic::set_hook(Box::new(|_| {}));
@@ -97,7 +97,7 @@ fn in_process(args: &MutationsArgs) -> Result<bool> {
         all_caught &= noticed.is_caught;
     };
     let mut tried = 0;
-    for mutation in &MUTATIONS {
+    for mutation in mutations::all() {
         let is_test = matches!(mutation.noticed_by, NoticedBy::Test(_));
         let is_other = args.only.as_ref().is_some_and(|only| only != mutation.name);
         if is_other || is_test && args.without_tests {

@@ -2,6 +2,7 @@
 //! change in any release.
 
 use crate::producer::{Producer, SendError, THROTTLED};
+pub use crate::record::sinks::{SinksOf, join_sinks, split_sinks, write_sinks};
 
 /// What a broker says about the topic or subject of a sink. Each variant has a text for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,6 +21,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 pub use crate::ask::Asked;
+use crate::record::sinks::SinksOf;
 use crate::verify::{Expected, Verified};
 
 /// A hook to publish.
@@ -141,6 +142,18 @@ pub trait Publisher {
         now_us: u64,
         deadline_us: u64,
     );
+
+    /// Like [`Publisher::publish`], and names the sinks of each record. Not offered to other programs.
+    #[doc(hidden)]
+    fn publish_with_sinks(
+        &self,
+        records: &mut dyn Iterator<Item = Outgoing<'_>>,
+        _sinks: SinksOf<'_>,
+        now_us: u64,
+        deadline_us: u64,
+    ) {
+        self.publish(records, now_us, deadline_us);
+    }
 
     /// Appends a bounded number of available results to `out`, and registers the waker for more.
     /// Returns `Ready` if it appended any.
@@ -361,6 +374,13 @@ pub trait IntakeLog {
 
     /// Starts reading one node's hooks from a partition.
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay>;
+
+    /// Like [`IntakeLog::replay`], but each value must be read with `internal::split_sinks`. Not
+    /// offered to other programs.
+    #[doc(hidden)]
+    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
+        self.replay(request)
+    }
 
     /// Chooses a partition for a node that has none: [`partition_of`] with the current partition
     /// count. The caller must record it and never ask again, because the count can change.

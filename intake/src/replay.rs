@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use crate::log::{Chunk, ReplayRequest, Replayed, SkippedNewer};
-use crate::record::{Skip, parse};
+use crate::record::{Skip, parse, sinks};
 
 /// The maximum number of skipped positions listed per chunk. Further malformed records are only
 /// counted. Newer hooks are always listed, so this many of them end the chunk.
@@ -17,15 +17,18 @@ const SILENT_MAX: usize = 50_000;
 
 pub(crate) struct Chunker {
     request: ReplayRequest,
+    /// See [`crate::IntakeLog::replay_with_sinks`].
+    with_sinks: bool,
     chunk: Chunk,
     bytes: usize,
     skipped: usize,
 }
 
 impl Chunker {
-    pub(crate) fn new(request: ReplayRequest) -> Chunker {
+    pub(crate) fn new(request: ReplayRequest, with_sinks: bool) -> Chunker {
         Chunker {
             request,
+            with_sinks,
             chunk: Chunk::default(),
             bytes: 0,
             skipped: 0,
@@ -40,6 +43,12 @@ impl Chunker {
         value: Option<Bytes>,
     ) -> bool {
         self.chunk.read_below = position + 1;
+        let mut wanted = None;
+        let headers = headers.inspect(|(name, value)| {
+            if self.with_sinks && *name == sinks::NAME {
+                wanted = *value;
+            }
+        });
         let head = parse(headers, self.request.node.as_bytes());
         let hook = head.and_then(|head| match value {
             Some(value) => Ok((head, value)),
@@ -48,6 +57,10 @@ impl Chunker {
         match hook {
             Ok((head, value)) => {
                 self.bytes += value.len();
+                let value = match wanted {
+                    Some(names) => sinks::join_sinks(&value, names),
+                    None => value,
+                };
                 self.chunk.records.push(Replayed {
                     position,
                     shard: head.shard,

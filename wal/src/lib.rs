@@ -84,4 +84,9 @@ pub mod internal {
     pub use crate::open::survey::segment_files;
     pub use crate::store::read::envelope_of_record;
     pub use crate::store::wait::wait_until;
+
+    /// The size of the envelope that `bytes` begins with, if it has the version of this release.
+    pub fn envelope_len(bytes: &[u8]) -> Option<usize> {
+        crate::format::envelope::stated_len(bytes)
+    }
 }

@@ -312,7 +312,10 @@ impl SimTarget {
         let part = parts.entry(id).or_insert_with(|| {
             let host = Rc::clone(&core.host) as Rc<dyn Host>;
             let router = Rc::clone(core.desk());
-            let sources = serving_sources(&self.config, self.hash_key, Rc::clone(&host), router);
+            // As during a rollout, the recovering node's file lacks the second sink.
+            let mut config = Config::clone(&self.config);
+            (config.sources.iter_mut()).for_each(|source| source.sinks.truncate(1));
+            let sources = serving_sources(&config, self.hash_key, Rc::clone(&host), router);
             let part = Part {
                 origin: self.dual.home.borrow().origin,
                 give_up: false,

@@ -11,7 +11,7 @@ mod ask;
 mod publisher;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use ankusa_intake::{Class, Failure, PermanentAbout};
@@ -152,6 +152,8 @@ pub(super) struct Inner {
     earliest: Cell<u64>,
     head: Cell<u64>,
     records: RefCell<Vec<Stored>>,
+    /// The sinks that each hook had in its latest publish. `Stored` is released and cannot grow.
+    sinks: RefCell<BTreeMap<[u8; 16], Vec<u8>>>,
     counters: Cell<LogCounters>,
 }
 
@@ -199,6 +201,7 @@ impl SimLog {
             earliest: Cell::new(0),
             head: Cell::new(0),
             records: RefCell::default(),
+            sinks: RefCell::default(),
             counters: Cell::default(),
         }))
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{AllPlan, End, Outcome, Part};
-use crate::mutations::MUTATIONS;
+use crate::mutations;
 use crate::power::host::run;
 
 /// The totals of a drill's output.
@@ -279,7 +279,7 @@ fn controls(out: &mut String, outcomes: &[Outcome]) {
                 (1, _) => "yes".to_owned(),
                 (caught, _) => format!("yes, {caught} times"),
             };
-            let known = MUTATIONS.iter().find(|mutation| mutation.name == *name);
+            let known = mutations::all().find(|mutation| mutation.name == *name);
             let breaks = known.map_or("keeps no replicated log", |mutation| mutation.breaks);
             let _ = writeln!(out, "| {} | {breaks} | {word} |", outcome.part.name);
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::AllPlan;
-use crate::mutations::{MUTATIONS, NoticedBy};
+use crate::mutations::{self, NoticedBy};
 
 /// One drill of the report.
 pub struct Part {
@@ -217,9 +217,7 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
 
 /// The mutations that `--without-tests` leaves out.
 fn noticed_by_tests() -> String {
-    let tests = MUTATIONS
-        .iter()
-        .filter(|m| matches!(m.noticed_by, NoticedBy::Test(_)));
+    let tests = mutations::all().filter(|m| matches!(m.noticed_by, NoticedBy::Test(_)));
     let breaks: Vec<&str> = tests.map(|mutation| mutation.breaks).collect();
     format!(
         "{} that only a test detects, which needs cargo and the sources: the program {}",

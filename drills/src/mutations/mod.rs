@@ -38,7 +38,19 @@ const fn of(name: &'static str, noticed_by: NoticedBy, breaks: &'static str) -> 
     }
 }
 
-/// All mutations.
+/// Every mutation. Not offered to other programs.
+#[doc(hidden)]
+pub fn all() -> impl Iterator<Item = &'static Mutation> {
+    MUTATIONS.iter().chain(&ADDED)
+}
+
+const ADDED: [Mutation; 1] = [of(
+    "replay_ignores_wanted_sinks",
+    DualSim(200),
+    "recovers a hook only for the sinks in the current file",
+)];
+
+/// The mutations of release 0.3.0.
 pub const MUTATIONS: [Mutation; 27] = [
     of(
         "ack_before_write",
@@ -219,9 +231,9 @@ mod tests {
 
     #[test]
     fn every_mutation_of_the_code_is_in_the_table() {
-        let known: BTreeSet<String> = MUTATIONS.iter().map(|m| m.name.to_owned()).collect();
+        let known: BTreeSet<String> = all().map(|m| m.name.to_owned()).collect();
         assert_eq!(asked_in(&["wal", "intake", "recovery", "engine"]), known);
-        assert_eq!(known.len(), MUTATIONS.len(), "each once");
+        assert_eq!(known.len(), all().count(), "each once");
     }
 
     /// The store's own simulation tries only the mutations in its list.

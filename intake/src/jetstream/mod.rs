@@ -101,6 +101,17 @@ impl JetstreamLog {
         });
         asked
     }
+
+    fn start_replay(&self, request: ReplayRequest, with_sinks: bool) -> Box<dyn Replay> {
+        let (mut feed, replay) = stream(2);
+        let connection = Arc::clone(&self.connection);
+        self.runtime.spawn(async move {
+            if let Err(error) = read::replay(&connection, request, with_sinks, &mut feed).await {
+                feed.push(Err(error)).await;
+            }
+        });
+        Box::new(replay)
+    }
 }
 
 impl IntakeLog for JetstreamLog {
@@ -131,14 +142,11 @@ impl IntakeLog for JetstreamLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        let (mut feed, replay) = stream(2);
-        let connection = Arc::clone(&self.connection);
-        self.runtime.spawn(async move {
-            if let Err(error) = read::replay(&connection, request, &mut feed).await {
-                feed.push(Err(error)).await;
-            }
-        });
-        Box::new(replay)
+        self.start_replay(request, false)
+    }
+
+    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
+        self.start_replay(request, true)
     }
 
     fn assign_partition(&self, _node: &str) -> Asked<u32> {

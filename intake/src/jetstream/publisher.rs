@@ -18,6 +18,7 @@ use super::connection::header_map;
 use super::sender::{Record, Sender};
 use crate::attempts::{Attempts, Key};
 use crate::log::{Answer, Outgoing, Publisher};
+use crate::record::sinks::{self, SinksOf};
 use crate::record::{HeaderRoom, NAMES, RecordHead};
 
 /// Limits on the unsettled attempts of one core.
@@ -53,7 +54,7 @@ impl JetstreamPublisher {
         }
     }
 
-    fn headers(&self, hook: &Outgoing<'_>) -> HeaderMap {
+    fn headers(&self, hook: &Outgoing<'_>, sinks: &[u8]) -> HeaderMap {
         let node = &self.log.connection.settings.node;
         let Outgoing {
             shard,
@@ -74,7 +75,8 @@ impl JetstreamPublisher {
             source,
         };
         let mut room = HeaderRoom::default();
-        let mut headers = header_map(NAMES.into_iter().zip(head.headers(&mut room)));
+        let sinks = (!sinks.is_empty()).then_some((sinks::NAME, sinks));
+        let mut headers = header_map(NAMES.into_iter().zip(head.headers(&mut room)).chain(sinks));
         // IMPORTANT: the hook id is part of the message id. A restored store can reuse a seq, and the
         // server acknowledges a repeated message id without storing the message.
         let id = u128::from_be_bytes(id);
@@ -90,8 +92,18 @@ impl Publisher for JetstreamPublisher {
         now_us: u64,
         deadline_us: u64,
     ) {
+        self.publish_with_sinks(records, &|_, _| {}, now_us, deadline_us);
+    }
+
+    fn publish_with_sinks(
+        &self,
+        records: &mut dyn Iterator<Item = Outgoing<'_>>,
+        sinks: SinksOf<'_>,
+        now_us: u64,
+        deadline_us: u64,
+    ) {
         let mut attempts = self.attempts.borrow_mut();
-        let mut batch = Vec::new();
+        let (mut batch, mut names) = (Vec::new(), Vec::new());
         for hook in records {
             let key = attempts.add(
                 hook.token,
@@ -106,9 +118,11 @@ impl Publisher for JetstreamPublisher {
                     .rejected
                     .unbounded_send((key, Err(unavailable("queue full"))));
             } else {
+                names.clear();
+                sinks(&hook, &mut names);
                 batch.push(Record {
                     key,
-                    headers: self.headers(&hook),
+                    headers: self.headers(&hook, &names),
                     value: hook.value,
                 });
             }

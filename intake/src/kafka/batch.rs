@@ -14,11 +14,12 @@ use super::settings::{BATCH_RECORDS_MAX, KafkaSettings};
 use crate::attempts::Key;
 use crate::log::Outgoing;
 use crate::record::RecordHead;
+use crate::record::sinks::SinksOf;
 
 /// The longest time for which a request delays the next batch.
 const STALLED_US: u64 = 100_000;
-/// The approximate size of a record's key, headers and framing, without its tenant and source.
-const RECORD_OVERHEAD_BYTES: usize = 250;
+/// The approximate size of a record's key, headers and framing, without its tenant, source and sinks.
+const RECORD_OVERHEAD_BYTES: usize = 270;
 
 /// The limits beyond which a batch no longer waits.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +65,7 @@ struct Queued {
     /// Ranges of [`Batch::names`].
     tenant: Range<usize>,
     source: Range<usize>,
+    sinks: Range<usize>,
     value: Bytes,
 }
 
@@ -77,11 +79,12 @@ pub(super) struct Batch {
 
 impl Batch {
     /// Appends the record of the attempt `key`.
-    pub(super) fn push(&mut self, key: Key, record: Outgoing<'_>) {
+    pub(super) fn push(&mut self, key: Key, record: Outgoing<'_>, sinks: SinksOf<'_>) {
         let [tenant, source] = [record.tenant, record.source].map(|name| {
             self.names.extend_from_slice(name);
             self.names.len() - name.len()..self.names.len()
         });
+        sinks(&record, &mut self.names);
         self.value_bytes += record.value.len();
         self.records.push(Queued {
             key,
@@ -90,6 +93,7 @@ impl Batch {
             id: record.id,
             incarnation: record.incarnation,
             tenant,
+            sinks: source.end..self.names.len(),
             source,
             value: record.value,
         });
@@ -107,8 +111,12 @@ impl Batch {
         }
     }
 
-    /// Removes all records, and passes each to `send` with its payload.
-    pub(super) fn drain(&mut self, node: &[u8], mut send: impl FnMut(Key, RecordHead<'_>, &[u8])) {
+    /// Removes all records, and passes each to `send` with its sinks and its payload.
+    pub(super) fn drain(
+        &mut self,
+        node: &[u8],
+        mut send: impl FnMut(Key, RecordHead<'_>, &[u8], &[u8]),
+    ) {
         for record in self.records.drain(..) {
             let head = RecordHead {
                 node,
@@ -119,7 +127,7 @@ impl Batch {
                 tenant: &self.names[record.tenant],
                 source: &self.names[record.source],
             };
-            send(record.key, head, &record.value);
+            send(record.key, head, &self.names[record.sinks], &record.value);
         }
         self.names.clear();
         self.value_bytes = 0;
@@ -177,10 +185,11 @@ mod tests {
                     source: source.as_bytes(),
                     value: Bytes::from(vec![seq as u8]),
                 };
-                batch.push(Key(seq), record);
+                batch.push(Key(seq), record, &|record, out| out.extend(record.tenant));
             }
             let mut expected = (1..).zip(names);
-            batch.drain(b"node", |key, head, value| {
+            batch.drain(b"node", |key, head, sinks, value| {
+                assert_eq!(sinks, head.tenant);
                 let text = |name| str::from_utf8(name).unwrap_or_default();
                 let names = (text(head.tenant), text(head.source));
                 assert_eq!(Some((head.seq, names)), expected.next());

@@ -166,6 +166,25 @@ impl KafkaLog {
                 .map_err(|error| AskError::Unreachable(error.to_string()))
         })
     }
+
+    fn start_replay(&self, request: ReplayRequest, with_sinks: bool) -> Box<dyn Replay> {
+        let (mut feed, replay) = stream(2);
+        let bounds = self.bounds(request.partition);
+        let settings = Arc::clone(&self.0.settings);
+        // Spawn from the request thread. Threads inherit the CPU mask of their creator, and the
+        // caller is pinned to one core. If the request queue is full, the replay ends before the
+        // head, which the caller must detect.
+        drop(self.0.asker.ask(move |_| {
+            let spawned = std::thread::Builder::new()
+                .name("ankusa-replay".into())
+                .spawn(move || read::read_back(&settings, request, with_sinks, bounds, &mut feed));
+            if let Err(error) = spawned {
+                tracing::error!(%error, "cannot start the replay thread");
+            }
+            Ok(())
+        }));
+        Box::new(replay)
+    }
 }
 
 impl IntakeLog for KafkaLog {
@@ -206,22 +225,11 @@ impl IntakeLog for KafkaLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        let (mut feed, replay) = stream(2);
-        let bounds = self.bounds(request.partition);
-        let settings = Arc::clone(&self.0.settings);
-        // Spawn from the request thread. Threads inherit the CPU mask of their creator, and the
-        // caller is pinned to one core. If the request queue is full, the replay ends before the
-        // head, which the caller must detect.
-        drop(self.0.asker.ask(move |_| {
-            let spawned = std::thread::Builder::new()
-                .name("ankusa-replay".into())
-                .spawn(move || read::read_back(&settings, request, bounds, &mut feed));
-            if let Err(error) = spawned {
-                tracing::error!(%error, "cannot start the replay thread");
-            }
-            Ok(())
-        }));
-        Box::new(replay)
+        self.start_replay(request, false)
+    }
+
+    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
+        self.start_replay(request, true)
     }
 
     fn assign_partition(&self, node: &str) -> Asked<u32> {

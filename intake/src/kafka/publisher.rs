@@ -27,7 +27,8 @@ use super::raw::{FATAL, RawClient, Report, Says};
 use super::settings::KafkaSettings;
 use crate::attempts::{Attempts, DEADLINE, Key};
 use crate::log::{Answer, Class, Failure, Outgoing, Publisher, Readiness};
-use crate::record::{HeaderRoom, RecordHead};
+use crate::record::sinks::SinksOf;
+use crate::record::{HEADERS, HeaderRoom, RecordHead};
 
 /// Limits on the attempts of one core, in its batch and its client together.
 pub(super) const HELD_RECORDS_MAX: usize = 50_000;
@@ -189,14 +190,16 @@ impl KafkaPublisher {
             return;
         };
         let (mut room, mut last) = (HeaderRoom::default(), None);
-        let produce = |key: Key, head: RecordHead<'_>, value: &[u8]| {
-            let headers = head.headers(&mut room);
+        let produce = |key: Key, head: RecordHead<'_>, sinks: &[u8], value: &[u8]| {
+            let mut headers = [sinks; HEADERS + 1];
+            headers[..HEADERS].copy_from_slice(&head.headers(&mut room));
+            let headers = &headers[..HEADERS + usize::from(!sinks.is_empty())];
             #[expect(unsafe_code, reason = "the payload is not copied")]
             // SAFETY: `attempts` shares the payload, and keeps it until the report for `key` is
             // drained and settled. If the client is retired first, `attempts` moves with it into a
             // `Grave`, which waits for the reports. `Bytes` never moves or changes its data.
             let queued =
-                unsafe { client.produce(self.partition, &self.node, &headers, value, key.0) };
+                unsafe { client.produce(self.partition, &self.node, headers, value, key.0) };
             match queued {
                 Ok(()) => last = Some(key),
                 Err(code) => self.fail_unqueued(key, code),
@@ -400,6 +403,16 @@ impl Publisher for KafkaPublisher {
         now_us: u64,
         deadline_us: u64,
     ) {
+        self.publish_with_sinks(records, &|_, _| {}, now_us, deadline_us);
+    }
+
+    fn publish_with_sinks(
+        &self,
+        records: &mut dyn Iterator<Item = Outgoing<'_>>,
+        sinks: SinksOf<'_>,
+        now_us: u64,
+        deadline_us: u64,
+    ) {
         self.now_us.set(now_us);
         for out in records {
             let mut attempts = self.attempts.borrow_mut();
@@ -410,7 +423,7 @@ impl Publisher for KafkaPublisher {
             }
             let value = out.value.clone();
             let key = attempts.add(out.token, self.head.get(), now_us, deadline_us, value);
-            self.batch.borrow_mut().push(key, out);
+            self.batch.borrow_mut().push(key, out, sinks);
         }
         self.send_if_due();
     }

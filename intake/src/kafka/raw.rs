@@ -61,8 +61,8 @@ unsafe impl Send for RawClient {}
 // SAFETY: librdkafka's handles may be used from several threads concurrently.
 unsafe impl Sync for RawClient {}
 
-/// The header names as C strings, in the order of [`crate::record::NAMES`].
-const C_NAMES: [&CStr; HEADERS] = [
+/// The header names as C strings, in the order of [`crate::record::NAMES`], and then the sinks.
+const C_NAMES: [&CStr; HEADERS + 1] = [
     c"ankusa_intake_v",
     c"ankusa_intake_kind",
     c"ankusa_intake_node",
@@ -72,6 +72,7 @@ const C_NAMES: [&CStr; HEADERS] = [
     c"ankusa_intake_incarnation",
     c"ankusa_intake_tenant",
     c"ankusa_intake_source",
+    c"ankusa_intake_sinks",
 ];
 
 /// Wakes the task. It runs on a library thread under the queue's lock, so it must do nothing else.
@@ -178,7 +179,7 @@ impl RawClient {
             };
             entry(V::RD_KAFKA_VTYPE_HEADER, Union { header })
         };
-        let args: [sys::rd_kafka_vu_t; 6 + HEADERS] = std::array::from_fn(|at| match at {
+        let args: [sys::rd_kafka_vu_t; 6 + C_NAMES.len()] = std::array::from_fn(|at| match at {
             0 => entry(V::RD_KAFKA_VTYPE_RKT, Union { rkt: self.topic }),
             1 => entry(V::RD_KAFKA_VTYPE_PARTITION, Union { i32_: partition }),
             2 => entry(
@@ -198,7 +199,7 @@ impl RawClient {
             5 => entry(V::RD_KAFKA_VTYPE_MSGFLAGS, Union { i: 0 }),
             _ => header(at - 6),
         });
-        let given = args.len() - HEADERS + headers.len().min(HEADERS);
+        let given = args.len().min(6 + headers.len());
         // SAFETY: the arguments are valid for the call, which copies all of them except the
         // payload. The caller guarantees the payload's lifetime.
         unsafe {
@@ -341,11 +342,11 @@ impl Drop for RawClient {
 mod tests {
     //! Checks that the C header names match those of the record format.
     use super::C_NAMES;
-    use crate::record::NAMES;
+    use crate::record::{NAMES, sinks};
 
     #[test]
     fn the_names_are_those_of_the_record() {
-        for (c, name) in C_NAMES.iter().zip(NAMES) {
+        for (c, name) in C_NAMES.iter().zip(NAMES.into_iter().chain([sinks::NAME])) {
             assert_eq!(c.to_bytes(), name.as_bytes());
         }
     }

@@ -53,10 +53,11 @@ enum End {
 pub(super) fn read_back(
     settings: &Arc<ClientSettings>,
     request: ReplayRequest,
+    with_sinks: bool,
     bounds: Asked<Bounds>,
     feed: &mut Feed,
 ) {
-    if let Err(error) = read(settings, request, bounds, feed) {
+    if let Err(error) = read(settings, request, with_sinks, bounds, feed) {
         feed.send(Err(error));
     }
 }
@@ -64,6 +65,7 @@ pub(super) fn read_back(
 fn read(
     settings: &Arc<ClientSettings>,
     request: ReplayRequest,
+    with_sinks: bool,
     bounds: Asked<Bounds>,
     feed: &mut Feed,
 ) -> Result<(), AskError> {
@@ -73,7 +75,7 @@ fn read(
     let start = bounds.start(request.from)?;
     let topic = &settings.topic;
     let partition = request.partition as i32;
-    let mut chunker = Chunker::new(request);
+    let mut chunker = Chunker::new(request, with_sinks);
     if start >= bounds.head {
         feed.send(Ok(chunker.finish(bounds.head)));
         return Ok(());

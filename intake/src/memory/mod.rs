@@ -219,6 +219,30 @@ impl MemoryLog {
         self.shared.send([Op::Ask(Box::new(job))].into_iter());
         asked
     }
+
+    fn start_replay(&self, request: ReplayRequest, with_sinks: bool) -> Box<dyn Replay> {
+        let (mut feed, replay) = stream(2);
+        let start = self.ask({
+            let (partition, from) = (request.partition, request.from);
+            move |store| {
+                let file = store.partitions.get(partition as usize);
+                let file = file.ok_or_else(|| no_partition(partition))?;
+                let bounds = Bounds {
+                    earliest: file.first(),
+                    head: file.head(),
+                };
+                let from = bounds.start(from)?;
+                Ok((file.reader(from).map_err(broken)?, bounds.head))
+            }
+        });
+        let spawned = std::thread::Builder::new()
+            .name("ankusa-replay".into())
+            .spawn(move || read_back(request, with_sinks, start, &mut feed));
+        if let Err(error) = spawned {
+            tracing::error!(%error, "cannot start the replay thread");
+        }
+        Box::new(replay)
+    }
 }
 
 fn no_partition(partition: u32) -> AskError {
@@ -318,27 +342,11 @@ impl IntakeLog for MemoryLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        let (mut feed, replay) = stream(2);
-        let start = self.ask({
-            let (partition, from) = (request.partition, request.from);
-            move |store| {
-                let file = store.partitions.get(partition as usize);
-                let file = file.ok_or_else(|| no_partition(partition))?;
-                let bounds = Bounds {
-                    earliest: file.first(),
-                    head: file.head(),
-                };
-                let from = bounds.start(from)?;
-                Ok((file.reader(from).map_err(broken)?, bounds.head))
-            }
-        });
-        let spawned = std::thread::Builder::new()
-            .name("ankusa-replay".into())
-            .spawn(move || read_back(request, start, &mut feed));
-        if let Err(error) = spawned {
-            tracing::error!(%error, "cannot start the replay thread");
-        }
-        Box::new(replay)
+        self.start_replay(request, false)
+    }
+
+    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
+        self.start_replay(request, true)
     }
 
     fn assign_partition(&self, node: &str) -> Asked<u32> {
@@ -381,7 +389,12 @@ impl Bounds {
     }
 }
 
-fn read_back(request: ReplayRequest, start: Asked<(file::Reader, u64)>, feed: &mut Feed) {
+fn read_back(
+    request: ReplayRequest,
+    with_sinks: bool,
+    start: Asked<(file::Reader, u64)>,
+    feed: &mut Feed,
+) {
     let (mut reader, head) = match crate::ask::wait_for(start) {
         Ok(start) => start,
         Err(error) => {
@@ -389,7 +402,7 @@ fn read_back(request: ReplayRequest, start: Asked<(file::Reader, u64)>, feed: &m
             return;
         }
     };
-    let mut chunker = Chunker::new(request);
+    let mut chunker = Chunker::new(request, with_sinks);
     loop {
         match reader.next() {
             Ok(Some(stored)) => {

@@ -15,6 +15,7 @@ use super::worker::{Headers, Mailbox, Op, Record};
 use crate::ask::lock;
 use crate::attempts::Attempts;
 use crate::log::{Answer, Class, Confirm, Failure, Outgoing, Publisher};
+use crate::record::sinks::SinksOf;
 use crate::record::{HeaderRoom, RecordHead};
 
 /// Limits on the outstanding attempts of one publisher.
@@ -52,7 +53,14 @@ impl MemoryPublisher {
         }
     }
 
-    fn op(&self, out: Outgoing<'_>, room: &mut HeaderRoom, now_us: u64, deadline_us: u64) -> Op {
+    fn op(
+        &self,
+        out: Outgoing<'_>,
+        sinks: SinksOf<'_>,
+        room: &mut HeaderRoom,
+        now_us: u64,
+        deadline_us: u64,
+    ) -> Op {
         let head = RecordHead {
             node: &self.node,
             shard: out.shard,
@@ -64,7 +72,7 @@ impl MemoryPublisher {
         };
         let record = Record {
             partition: self.partition,
-            headers: Headers::of(head.headers(room)),
+            headers: Headers::of(head.headers(room), |values| sinks(&out, values)),
             value: out.value.clone(),
         };
         let floor = self.head.get();
@@ -83,6 +91,16 @@ impl Publisher for MemoryPublisher {
         now_us: u64,
         deadline_us: u64,
     ) {
+        self.publish_with_sinks(records, &|_, _| {}, now_us, deadline_us);
+    }
+
+    fn publish_with_sinks(
+        &self,
+        records: &mut dyn Iterator<Item = Outgoing<'_>>,
+        sinks: SinksOf<'_>,
+        now_us: u64,
+        deadline_us: u64,
+    ) {
         let mut room = HeaderRoom::default();
         let mut ops = Vec::new();
         for out in records {
@@ -92,7 +110,7 @@ impl Publisher for MemoryPublisher {
                 self.mailbox.waker.wake();
                 continue;
             }
-            ops.push(self.op(out, &mut room, now_us, deadline_us));
+            ops.push(self.op(out, sinks, &mut room, now_us, deadline_us));
         }
         self.log.shared.send(ops.into_iter());
     }

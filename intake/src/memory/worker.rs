@@ -18,7 +18,7 @@ use super::file::PartitionFile;
 use crate::ask::lock;
 use crate::attempts::Key;
 use crate::log::{Class, Failure};
-use crate::record::NAMES;
+use crate::record::{NAMES, sinks};
 
 /// After this long, an attempt that gets no response is failed, so that its publisher frees it.
 const BACKSTOP: Duration = Duration::from_secs(5);
@@ -39,33 +39,39 @@ pub(super) struct Record {
     pub(super) value: Bytes,
 }
 
-/// The header values in the order of [`NAMES`]. They share one allocation, because a core allocates
-/// them for every record and the log's thread frees them.
+/// The header values in the order of [`NAMES`], and then the sinks. They share one allocation, because
+/// a core allocates them for every record and the log's thread frees them.
 pub(super) struct Headers {
-    values: Box<[u8]>,
+    values: Vec<u8>,
     ends: [u32; NAMES.len()],
 }
 
 impl Headers {
-    pub(super) fn of(values: [&[u8]; NAMES.len()]) -> Headers {
+    pub(super) fn of(
+        values: [&[u8]; NAMES.len()],
+        add_sinks: impl FnOnce(&mut Vec<u8>),
+    ) -> Headers {
         let mut end = 0;
         let ends = values.map(|value| {
             end += value.len() as u32;
             end
         });
-        Headers {
-            values: values.concat().into(),
-            ends,
-        }
+        // The spare capacity holds the sinks of most sources.
+        let mut all = Vec::with_capacity(end as usize + 128);
+        values.iter().for_each(|value| all.extend_from_slice(value));
+        add_sinks(&mut all);
+        Headers { values: all, ends }
     }
 
     fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
         let mut from = 0;
-        NAMES.into_iter().zip(self.ends).map(move |(name, end)| {
+        let fixed = NAMES.into_iter().zip(self.ends).map(move |(name, end)| {
             let value = &self.values[from..end as usize];
             from = end as usize;
             (name, value)
-        })
+        });
+        let sinks = &self.values[self.ends[NAMES.len() - 1] as usize..];
+        fixed.chain((!sinks.is_empty()).then_some((sinks::NAME, sinks)))
     }
 }
 

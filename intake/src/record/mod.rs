@@ -10,12 +10,14 @@
 //! | `ankusa_intake_shard`, `_seq`, `_incarnation` | decimal |
 //! | `ankusa_intake_id` | the hook id, 36 bytes, hyphenated |
 //! | `ankusa_intake_tenant`, `_source` | for filtering and diagnosis, never authoritative |
+//! | `ankusa_intake_sinks` | optional: the sinks that wanted the hook, separated by commas |
 //!
 //! A probe has only the version, kind and node headers, and no value.
 //!
 //! [`parse`] reverses [`RecordHead::headers`], and no input makes it panic. It ignores unknown
 //! headers, so that adding one needs no new version. It never reads the value.
 
+pub(crate) mod sinks;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -25,7 +27,7 @@ use text::{parse_decimal, parse_id, write_decimal, write_id};
 /// The record version that this release writes, and the highest that it reads. Version 1 is another
 /// product's envelope.
 pub const VERSION: u32 = 2;
-/// How many headers a record carries.
+/// How many headers every hook record has.
 pub const HEADERS: usize = 9;
 /// The maximum size of a record without its value, for names of up to 64 bytes. A log counts this
 /// overhead against its size limit.

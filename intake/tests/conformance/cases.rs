@@ -37,6 +37,7 @@ cases!(
     retention_that_passed_the_start_is_an_error,
     another_log_under_the_same_name_has_another_identity_and_a_lower_position,
     a_large_record_comes_back_whole,
+    the_sinks_of_a_record_are_returned_only_on_request,
     the_partition_of_a_node_is_told_once_and_used_as_told,
     a_good_log_has_no_findings,
     a_partition_that_is_not_there_is_not_found,
@@ -68,6 +69,31 @@ fn what_was_confirmed_is_read_back_byte_for_byte_at_its_position<H: Harness>(h: 
     assert!(bounds.earliest == 0 && bounds.head >= below, "{bounds:?}");
     assert!(summary.records >= 300 && summary.read_below >= below);
     assert!(chunks.iter().all(|c| c.records.len() <= 100));
+}
+
+fn the_sinks_of_a_record_are_returned_only_on_request<H: Harness>(h: &H) {
+    let mut driver = Driver::new(h.publisher(2, NODE));
+    driver.commit_one(1, b"without");
+    driver.sinks = b"out,audit";
+    driver.commit_one(2, b"with");
+    let request = ankusa_intake::ReplayRequest {
+        node: NODE.into(),
+        partition: 2,
+        from: From::Earliest,
+        below: Some(ask(|| h.log().confirmed_head(2)).unwrap()),
+        chunk_records: 100,
+        chunk_bytes: 1 << 20,
+    };
+    let joined = ankusa_intake::internal::join_sinks(b"with", b"out,audit");
+    for (mut replay, second) in [
+        (h.log().replay(request.clone()), Bytes::from("with")),
+        (h.log().replay_with_sinks(request), joined),
+    ] {
+        let chunks = std::iter::from_fn(|| ankusa_intake::wait_for(replay.next()));
+        let records = chunks.flat_map(|chunk| chunk.unwrap().records);
+        let values: BTreeSet<_> = records.map(|record| record.value).collect();
+        assert_eq!(values, BTreeSet::from([Bytes::from("without"), second]));
+    }
 }
 
 fn every_record_gets_one_answer_and_its_bytes_are_given_back<H: Harness>(h: &H) {

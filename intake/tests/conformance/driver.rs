@@ -68,6 +68,8 @@ impl Wake for Unpark {
 
 pub struct Driver<P> {
     pub publisher: P,
+    /// The sinks that later records name.
+    pub sinks: &'static [u8],
     start: Instant,
     pub answers: BTreeMap<u64, Vec<Answer>>,
 }
@@ -76,6 +78,7 @@ impl<P: Publisher> Driver<P> {
     pub fn new(publisher: P) -> Driver<P> {
         Driver {
             publisher,
+            sinks: b"",
             start: Instant::now(),
             answers: BTreeMap::new(),
         }
@@ -98,7 +101,8 @@ impl<P: Publisher> Driver<P> {
             source: b"github",
             value: value.clone(),
         });
-        self.publisher.publish(&mut records, now, now + timeout_us);
+        let sinks = |_: &Outgoing<'_>, out: &mut Vec<u8>| out.extend(self.sinks);
+        (self.publisher).publish_with_sinks(&mut records, &sinks, now, now + timeout_us);
     }
 
     /// Polls and ticks the publisher until `enough` is true. Panics after the timeout.

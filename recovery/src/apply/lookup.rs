@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 
 use ankusa_intake::Replayed;
+use ankusa_intake::internal::split_sinks;
 use ankusa_wal::format::envelope::{ENVELOPE_VERSION, writer_of};
 use ankusa_wal::state::SeqSet;
 use ankusa_wal::{Envelope, HookId, Resequenced, Seq, State, WriterId, mutations};
@@ -57,7 +58,7 @@ impl Read<'_> {
 
 /// Parses and validates a record. The error classifies a record that must not be applied.
 pub(super) fn read(record: &Replayed) -> Result<Read<'_>, (Readable, &'static str)> {
-    let envelope = match Envelope::parse(&record.value) {
+    let envelope = match Envelope::parse(split_sinks(&record.value).0) {
         Ok(envelope) => envelope,
         Err(error) => {
             let version = record.value.first_chunk::<2>();

@@ -1,6 +1,7 @@
 //! Maps a replayed hook to the current sinks of its source, as sink numbers of the shard.
 //!
-//! A record names only its tenant and source. Their sinks are looked up once per source and run.
+//! A hook goes to the sinks that match it now, and to those that its record names. The current
+//! sinks are looked up once per source and run.
 //! The caller must write any new sink names before the first hook that uses them. Runs on a shard
 //! core and offline.
 
@@ -9,7 +10,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use ankusa_wal::state::NamesFull;
-use ankusa_wal::{DedupeRow, Envelope, Record, SinkNo, State};
+use ankusa_wal::{DedupeRow, Envelope, HookId, Record, SinkNo, State};
 
 /// The current configuration of a source, as far as a replay needs it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +33,12 @@ pub trait CurrentSources {
     #[doc(hidden)]
     fn sink_filter(&self, _tenant: &[u8], _source: &[u8]) -> Option<SinkFilter> {
         None
+    }
+
+    /// Whether the hook was erased. Not offered to other programs.
+    #[doc(hidden)]
+    fn is_erased(&self, _id: HookId) -> bool {
+        false
     }
 
     /// Whether hooks of a source that is not configured are archived.
@@ -144,6 +151,22 @@ impl Routes {
             .insert(self.key.as_slice().into(), Rc::clone(&route));
         self.last = Some(Rc::clone(&route));
         Ok(route)
+    }
+
+    /// The number of a sink of the route's source, whether or not it is configured. Dispatch turns the
+    /// deliveries to one that is not into dead letters.
+    pub(super) fn number(
+        &mut self,
+        state: &mut State,
+        route: &Route,
+        name: &[u8],
+    ) -> Result<SinkNo, NamesFull> {
+        if let Some(at) = route.names.iter().position(|own| **own == *name) {
+            return Ok(route.sinks[at]);
+        }
+        let (sink, new) = state.sink_no(&route.tenant, &route.source, name)?;
+        self.names_due.extend(new);
+        Ok(sink)
     }
 
     fn set_key(&mut self, tenant: &[u8], source: &[u8]) {

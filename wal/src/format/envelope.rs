@@ -184,6 +184,18 @@ pub(crate) fn facts_of(envelope: &[u8]) -> Result<HookFacts, FormatError> {
     Ok(facts)
 }
 
+/// The size of the envelope that `bytes` begins with, according to its fixed part. `None` if that part is
+/// incomplete or has another version.
+pub(crate) fn stated_len(bytes: &[u8]) -> Option<usize> {
+    let fixed = bytes.first_chunk::<ENVELOPE_FIXED_BYTES>()?;
+    let (lens, _) = fixed[60..WRITER_OFFSET].as_chunks();
+    let rest: usize = lens
+        .iter()
+        .map(|len| u32::from_le_bytes(*len) as usize)
+        .sum();
+    (fixed[..2] == ENVELOPE_VERSION.to_le_bytes()).then_some(ENVELOPE_FIXED_BYTES + rest)
+}
+
 fn client_bytes(ip: IpAddr) -> [u8; 16] {
     match ip {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),

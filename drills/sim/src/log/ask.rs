@@ -61,6 +61,17 @@ impl IntakeLog for SimLog {
         Box::new(SimReplay::new(self, &request))
     }
 
+    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
+        let (mut replay, sinks) = (SimReplay::new(self, &request), self.0.sinks.borrow());
+        let chunks = replay.chunks.iter_mut().flatten();
+        for record in chunks.flat_map(|chunk| &mut chunk.records) {
+            if let Some(names) = sinks.get(&record.id) {
+                record.value = ankusa_intake::internal::join_sinks(&record.value, names);
+            }
+        }
+        Box::new(replay)
+    }
+
     fn assign_partition(&self, _node: &str) -> Asked<u32> {
         self.ask(|_| 0)
     }

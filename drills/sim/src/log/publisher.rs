@@ -132,6 +132,21 @@ impl SimPublisher {
 }
 
 impl Publisher for SimPublisher {
+    fn publish_with_sinks(
+        &self,
+        records: &mut dyn Iterator<Item = Outgoing<'_>>,
+        sinks: ankusa_intake::internal::SinksOf<'_>,
+        now_us: u64,
+        deadline_us: u64,
+    ) {
+        let mut records = records.inspect(|record| {
+            let mut names = Vec::new();
+            sinks(record, &mut names);
+            self.log.0.sinks.borrow_mut().insert(record.id, names);
+        });
+        self.publish(&mut records, now_us, deadline_us);
+    }
+
     fn publish(
         &self,
         records: &mut dyn Iterator<Item = Outgoing<'_>>,

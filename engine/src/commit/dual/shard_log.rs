@@ -16,8 +16,11 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use ankusa_intake::Outgoing;
+use ankusa_intake::internal::SinksOf;
+use ankusa_intake::record::OVERHEAD_BYTES_MAX;
 use ankusa_wal::format::envelope;
-use ankusa_wal::{HookId, LogOffset, Seq, ShardId, WriterId, mutations};
+use ankusa_wal::state::RowState;
+use ankusa_wal::{HookId, LogOffset, Seq, ShardId, State, WriterId, mutations};
 use bytes::Bytes;
 
 use self::parked::Parked;
@@ -27,6 +30,7 @@ use super::node_log::PendingSums;
 use super::pending::{Entry, Kept, PendingSet, Progress};
 use super::reconciler::{Actions, Reconciler, Stuck};
 use crate::commit::group::driver::{LogAnswer, LogHalf};
+use crate::commit::group::log_half::name_sinks;
 use crate::dedupe::claims::{Held, Hold};
 use crate::platform::metrics::Half;
 
@@ -284,9 +288,8 @@ impl ShardLog {
         actions
     }
 
-    /// Starts one more publish attempt for each of these carried records. `incarnation_of` gives
-    /// the incarnation that assigned a seq.
-    pub(super) fn republish(&self, seqs: &[Seq], incarnation_of: &dyn Fn(Seq) -> u32) {
+    /// Starts one more publish attempt for each of these carried records.
+    pub(super) fn republish(&self, seqs: &[Seq], state: &State) {
         let pending = self.pending.borrow();
         let found = seqs.iter().filter_map(|seq| {
             let entry = pending.get(*seq)?;
@@ -296,10 +299,25 @@ impl ShardLog {
         drop(pending);
         let mut records = records.iter().map(|(seq, value)| {
             let (id, tenant, source) = envelope::peek(value);
-            let incarnation = incarnation_of(*seq);
+            let incarnation = state.meta().incarnation_of(*seq).unwrap_or(0);
             self.outgoing(*seq, id, incarnation, tenant, source, value.clone())
         });
-        self.hand_over(&mut records);
+        self.hand_over(&mut records, &|record, out| {
+            let (seq, pending) = (Seq(record.seq), self.pending.borrow());
+            match pending.get(seq).map(|entry| &entry.kept.sinks) {
+                Some(sinks) if !sinks.is_empty() => name_sinks(state, sinks.iter().copied(), out),
+                // The hook was read from the store.
+                _ => {
+                    let rows = state
+                        .slot_of_seq(seq)
+                        .into_iter()
+                        .flat_map(|slot| state.rows(slot));
+                    let rows = rows.map(|row| state.row(row));
+                    let unfinished = rows.filter(|row| row.state != RowState::Finished);
+                    name_sinks(state, unfinished.map(|row| row.sink), out);
+                }
+            }
+        });
         mutations::point("dual.republished");
     }
 
@@ -333,10 +351,19 @@ impl ShardLog {
         }
     }
 
-    fn hand_over(&self, records: &mut dyn Iterator<Item = Outgoing<'_>>) {
-        let now_us = self.now_us();
-        let deadline_us = now_us + self.core.node().settings().publish_timeout_us;
-        self.core.publisher().publish(records, now_us, deadline_us);
+    fn hand_over(&self, records: &mut dyn Iterator<Item = Outgoing<'_>>, sinks: SinksOf<'_>) {
+        let (now_us, settings) = (self.now_us(), self.core.node().settings());
+        // The log would permanently reject a record that its sinks make too large.
+        let if_they_fit = |record: &Outgoing<'_>, out: &mut Vec<u8>| {
+            let before = out.len();
+            sinks(record, out);
+            let bytes = record.value.len() + OVERHEAD_BYTES_MAX + out.len() - before;
+            if bytes > settings.max_record_bytes {
+                out.truncate(before);
+            }
+        };
+        let deadline_us = now_us + settings.publish_timeout_us;
+        (self.core.publisher()).publish_with_sinks(records, &if_they_fit, now_us, deadline_us);
         mutations::point("dual.published");
     }
 

@@ -82,9 +82,8 @@ impl<D: Disk> Work<D> {
         }
         self.log.renew(&actions.renew);
         if !actions.republish.is_empty() {
-            let state = self.store().state();
-            let of = |seq| state.meta().incarnation_of(seq).unwrap_or(0);
-            self.log.republish(&actions.republish, &of);
+            self.log
+                .republish(&actions.republish, &self.store().state());
         }
         if !actions.complete_local.is_empty() {
             let task = complete_local(Rc::clone(self), actions.complete_local);

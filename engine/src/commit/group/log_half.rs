@@ -6,8 +6,9 @@
 
 use std::task::{Context, Poll};
 
+use ankusa_intake::internal::{SinksOf, write_sinks};
 use ankusa_intake::{Class, Failure, PermanentAbout};
-use ankusa_wal::{HookId, LogOffset, Record, Seq, State};
+use ankusa_wal::{HookId, LogOffset, Record, Seq, SinkNo, State};
 
 use super::{Carried, InFlight, LogOutcome, Open};
 use crate::dedupe::claims::{Held, Hold};
@@ -38,6 +39,20 @@ pub trait LogHalf {
         records: &mut dyn Iterator<Item = (Seq, &[u8])>,
     ) -> LogOffset;
 
+    /// Like [`LogHalf::publish`], and names the sinks of each hook in its record. Not offered to other
+    /// programs.
+    #[doc(hidden)]
+    fn publish_with_sinks(
+        &self,
+        incarnation: u32,
+        bytes: usize,
+        copied: Vec<u8>,
+        records: &mut dyn Iterator<Item = (Seq, &[u8])>,
+        _sinks: SinksOf<'_>,
+    ) -> LogOffset {
+        self.publish(incarnation, bytes, copied, records)
+    }
+
     /// Polls for the next publish result.
     fn poll_answer(&self, cx: &mut Context<'_>) -> Poll<LogAnswer>;
 
@@ -54,6 +69,12 @@ pub trait LogHalf {
     /// The watermark and offset records to write with the next group, where they have advanced.
     /// `open` gives the bounds from the groups in flight.
     fn marks(&self, state: &State, open: Open, next_seq: Seq) -> [Option<Record>; 2];
+}
+
+/// Appends the names of `sinks` to `out`, in the form that an intake record has.
+pub(crate) fn name_sinks(state: &State, sinks: impl Iterator<Item = SinkNo>, out: &mut Vec<u8>) {
+    let names = sinks.filter_map(|sink| state.names().get(sink));
+    write_sinks(out, names.map(|name| &*name.name));
 }
 
 /// Proof that [`LogHalf::admit`] accepted a hook.

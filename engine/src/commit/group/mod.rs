@@ -23,7 +23,7 @@ mod build;
 pub mod driver;
 mod item;
 mod join;
-mod log_half;
+pub(crate) mod log_half;
 mod own;
 #[cfg(test)]
 mod tests;
@@ -211,6 +211,13 @@ impl Committer {
     /// The hook most recently added to the group that is being built.
     pub fn taken_last(&self) -> Option<&dyn Item> {
         self.building()?.entries.last()?.item.as_deref()
+    }
+
+    /// The hook with this seq in the group that is being built.
+    fn taken_at(&self, seq: Seq) -> Option<&dyn Item> {
+        let entries = &self.building()?.entries;
+        let at = entries.binary_search_by_key(&seq, |entry| entry.seq).ok()?;
+        entries[at].item.as_deref()
     }
 
     /// The first and the last seq of the group that is being built.

@@ -19,6 +19,7 @@ use super::log_half::LogHalf;
 use super::own::OwnGroups;
 use super::usage::Usage;
 use super::{Carried, Committer, Verdict};
+use crate::commit::group::log_half::name_sinks;
 
 /// Records that no request waits for, such as delivery results, get a group of their own after this
 /// delay, or as soon as [`QUEUED_RECORDS`] of them are queued.
@@ -584,7 +585,14 @@ impl<D: Disk> Inner<D> {
             .filter(|(_, (_, logged))| *logged)
             .map(|(hook, _)| hook);
         let now_us = self.host.mono_us();
-        let floor = log.publish(incarnation.unwrap_or(0), new.most, new.copied, &mut records);
+        let sinks = |record: &ankusa_intake::Outgoing<'_>, out: &mut Vec<u8>| {
+            if let Some(item) = committer.taken_at(Seq(record.seq)) {
+                let state = self.store.state();
+                item.draft(&mut |draft| name_sinks(&state, draft.extra.sinks.iter().copied(), out));
+            }
+        };
+        let incarnation = incarnation.unwrap_or(0);
+        let floor = log.publish_with_sinks(incarnation, new.most, new.copied, &mut records, &sinks);
         drop(records);
         committer.published(floor, now_us);
         true

@@ -8,6 +8,7 @@ use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use ankusa_intake::internal::SinksOf;
 use ankusa_intake::{Answer, Class, Failure, Outgoing, Publisher};
 
 const CLOSED: Failure = Failure {
@@ -58,8 +59,18 @@ impl Publisher for LazyPublisher {
         now_us: u64,
         deadline_us: u64,
     ) {
+        self.publish_with_sinks(records, &|_, _| {}, now_us, deadline_us);
+    }
+
+    fn publish_with_sinks(
+        &self,
+        records: &mut dyn Iterator<Item = Outgoing<'_>>,
+        sinks: SinksOf<'_>,
+        now_us: u64,
+        deadline_us: u64,
+    ) {
         match self.publisher.get() {
-            Some(publisher) => publisher.publish(records, now_us, deadline_us),
+            Some(publisher) => publisher.publish_with_sinks(records, sinks, now_us, deadline_us),
             None => {
                 let tokens = records.map(|record| record.token);
                 self.refused.borrow_mut().extend(tokens);

@@ -165,7 +165,7 @@ impl Watch {
                 || intake.log.overlap.is_superseded()
         };
         let writers = adopt::own_writers(core).await?;
-        let mut replay = intake.adapter.log().replay(ReplayRequest {
+        let mut replay = intake.adapter.log().replay_with_sinks(ReplayRequest {
             node: intake.node.clone(),
             partition: self.partition(),
             from: From::Position(from),

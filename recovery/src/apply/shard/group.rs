@@ -3,12 +3,14 @@
 //!
 //! There is no yield between the lookup and the write. Runs on a shard core and offline.
 
+use std::borrow::Cow;
 use std::rc::Rc;
 
 use ankusa_intake::Replayed;
+use ankusa_intake::internal::split_sinks;
 use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
-use ankusa_wal::{DedupeRow, Disk, GroupBuilder, HookExtra, Record, Resequenced, Seq};
+use ankusa_wal::{DedupeRow, Disk, GroupBuilder, HookExtra, Record, Resequenced, Seq, mutations};
 
 use super::extra_records::ends_at_s;
 use super::{AFTER_BYTES, Cells, Inner, Part, next_offset};
@@ -226,16 +228,33 @@ impl<D: Disk> Inner<D> {
         if part.filter_ms > FILTER_MS_MAX && !is_empty {
             return Err(Stop::Full);
         }
-        let sinks = route.sinks_of(&read.envelope, &*self.sources, &mut part.filter_ms);
+        let (value, wanted) = split_sinks(&record.value);
+        // An erased hook is stored without work, so that it keeps its seq and its dedupe key.
+        let is_erased = self.sources.is_erased(read.id);
+        let mut sinks = match is_erased {
+            true => Cow::Borrowed(&[][..]),
+            false => route.sinks_of(&read.envelope, &*self.sources, &mut part.filter_ms),
+        };
+        if route.is_known && !is_erased && !mutations::is("replay_ignores_wanted_sinks") {
+            for name in wanted {
+                let mut state = self.groups.store().state_mut();
+                let sink = cells.routes.number(&mut state, route, name);
+                let sink =
+                    sink.map_err(|_| Stop::Error(PortError::NamesFull(self.settings.shard)))?;
+                if !sinks.contains(&sink) {
+                    sinks.to_mut().push(sink);
+                }
+            }
+        }
         let hash = self.live_key(read);
         let extra = HookExtra {
             sinks: &sinks,
             dedupe_hash: hash,
-            archive: route.archive,
+            archive: route.archive && !is_erased,
             // The log already has the hook, so it need not be kept until the watermark passes it.
             log: false,
         };
-        let len = hook_len(&extra, record.value.len());
+        let len = hook_len(&extra, value.len());
         let max = self.groups.store().record_bytes_max();
         if len > max {
             return Err(Stop::Error(PortError::TooLarge {
@@ -261,7 +280,7 @@ impl<D: Disk> Inner<D> {
         let seq = if is_collision {
             let new = self.groups.store().next_seq();
             cells.scratch.clear();
-            cells.scratch.extend_from_slice(&record.value);
+            cells.scratch.extend_from_slice(value);
             envelope::assign(&mut cells.scratch, new, self.groups.store().writer_id());
             group.hook_again(new, &cells.scratch, &extra);
             let mark = Resequenced {
@@ -274,11 +293,11 @@ impl<D: Disk> Inner<D> {
             part.follow.push(Record::Resequenced(mark));
             new
         } else {
-            group.hook_again(read.seq, &record.value, &extra);
+            group.hook_again(read.seq, value, &extra);
             read.seq
         };
         if !route.is_known {
-            part.follow.extend(self.dead_rows(seq, &route.sinks));
+            part.follow.extend(self.dead_rows(seq, &sinks));
         }
         if row == Row::Restore {
             cells.restored.insert(seq);

@@ -49,7 +49,7 @@ impl Run<'_> {
             // Skip a gap that was accepted, for an existing store or by `allow_gap`.
             let at = next.map(|at| at.clamp(bounds.earliest, bounds.head));
             let mut reading = Reading {
-                replay: self.log.replay(ReplayRequest {
+                replay: self.log.replay_with_sinks(ReplayRequest {
                     node: self.options.node.clone(),
                     partition,
                     from: at.map_or(From::Earliest, From::Position),

@@ -5,6 +5,7 @@
 
 use std::task::{Context, Poll};
 
+use ankusa_intake::internal::SinksOf;
 use ankusa_intake::record::OVERHEAD_BYTES_MAX;
 use ankusa_wal::format::envelope;
 use ankusa_wal::{HookId, IntakeOffset, LogOffset, Record, Seq, State, Watermark, mutations};
@@ -45,6 +46,17 @@ impl LogHalf for ShardLog {
         copied: Vec<u8>,
         records: &mut dyn Iterator<Item = (Seq, &[u8])>,
     ) -> LogOffset {
+        self.publish_with_sinks(incarnation, bytes, copied, records, &|_, _| {})
+    }
+
+    fn publish_with_sinks(
+        &self,
+        incarnation: u32,
+        bytes: usize,
+        copied: Vec<u8>,
+        records: &mut dyn Iterator<Item = (Seq, &[u8])>,
+        sinks: SinksOf<'_>,
+    ) -> LogOffset {
         let floor = self.core.node().head().unwrap_or_default();
         let mut spans = self.spans.borrow_mut();
         spans.clear();
@@ -68,7 +80,7 @@ impl LogHalf for ShardLog {
             let (id, tenant, source) = envelope::peek(&buffer[from..to]);
             self.outgoing(seq, id, incarnation, tenant, source, value)
         });
-        self.hand_over(&mut records);
+        self.hand_over(&mut records, sinks);
         floor
     }
 

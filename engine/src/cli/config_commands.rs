@@ -71,6 +71,13 @@ pub(super) fn check(
             for line in loaded.summary() {
                 writeln!(out, "{line}")?;
             }
+            // Not a warning, because a single node needs no fleet, and `--strict` would fail.
+            if loaded.config.intake.is_some() && !loaded.config.sharing().is_shared {
+                writeln!(
+                    out,
+                    "note: without fleet.shared, no other node notices the loss of this one; its hooks wait until you replace or rescue it"
+                )?;
+            }
             let verdict = if passes {
                 "ok"
             } else {

@@ -49,7 +49,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: SinkCommand) -> Re
         source: Some(args.source.clone()),
         sink: args.sink.clone(),
     };
-    context.resolve_tenant(&mut names)?;
+    context.resolve_tenant_here_first(&mut names)?;
     if names.tenant.is_none() && args.sink.is_some() {
         // No tenant has this sink. With the source's tenant, the node reports the sink as unknown.
         names.sink = None;

@@ -5,7 +5,7 @@ use super::filters::counted;
 use super::requests::{Filter, Query};
 use super::{Context, Failure};
 use crate::admin::api::{Names, Tenant, Tenants};
-use crate::cli::admin_client::CallError;
+use crate::cli::admin_client::{self, CallError};
 use crate::cli::output::text;
 use crate::config::name_options;
 
@@ -29,6 +29,25 @@ impl Context<'_> {
             _ => return Err(Failure::SeveralTenants(choices(request, &tenants))),
         }
         Ok(())
+    }
+
+    /// Like [`Context::resolve_tenant`], but asks the other nodes only if this one lacks the names. A node
+    /// that does not answer then cannot delay the request.
+    pub(super) fn resolve_tenant_here_first(&self, request: &mut Names) -> Result<(), Failure> {
+        if let (None, Some(source)) = (&request.tenant, &request.source) {
+            let sink = request.sink.as_ref().map(|sink| format!("&sink={sink}"));
+            let path = format!(
+                "/v1/tenants?limit=2&source={source}{}",
+                sink.unwrap_or_default()
+            );
+            // The second request reports any error.
+            if let Ok(own) = admin_client::call::<Tenants>(self.config, "GET", &path, None)
+                && let [only] = &own.items[..]
+            {
+                request.tenant = Some(only.tenant.clone());
+            }
+        }
+        self.resolve_tenant(request)
     }
 
     /// Points out that a list covers the same name in several tenants.

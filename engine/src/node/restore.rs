@@ -15,6 +15,7 @@ use crate::platform::exit::Exit;
 use crate::services::backup::restore::{self, Choice, Request};
 use crate::services::backup::stores::Stores;
 use crate::services::backup::text;
+use crate::services::fleet::startup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -104,6 +105,7 @@ fn restore_with_retries(
     match restored {
         Some(restored) => {
             tracing::info!("{restored}");
+            startup::mark_if_handed_over(config, &restored.plan.manifest);
             if let Some(warning) = restored.warning() {
                 tracing::error!("{warning}");
             }

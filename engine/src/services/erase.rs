@@ -1,8 +1,8 @@
 //! Erases hooks: ends their deliveries, removes them from quarantine, and hides them in the history
 //! and the archive.
 //!
-//! Every step can be repeated. The marker in the archive comes first, so that no replay stores a new
-//! copy behind the step that clears the shards.
+//! Every step can be repeated. The record in the backup store and the marker in the archive come
+//! first, so that no rescue or replay stores a new copy behind the step that clears the shards.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -15,6 +15,7 @@ use ankusa_wal::state::{Holds, HookSlot, RowState};
 use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, State};
 
 use super::archive::{self, ArchiveError, readers};
+use super::fleet::{self, erasures::ErasuresError};
 use super::history::{self, HistoryError};
 use super::quarantine;
 use crate::commit::rows::RowError;
@@ -22,12 +23,15 @@ use crate::cores::{Core, ask};
 use crate::shard::Shard;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
 /// Stored hooks that are examined between two yields.
 const SLICE_HOOKS: usize = 1024;
 
 /// An erasure is incomplete and must be repeated.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EraseError {
+    #[error("cannot record the erasure in the backup store: {0}")]
+    Record(#[from] ErasuresError),
     #[error("cannot store the marker in the archive: {0}")]
     Archive(#[from] ArchiveError),
     #[error(transparent)]
@@ -49,6 +53,8 @@ pub(crate) struct Erased {
 
 /// Erases `ids`, which must be sorted.
 pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased, EraseError> {
+    // The other steps do not depend on the backup store, so its failure is returned last.
+    let recorded = record(core, Arc::clone(&ids)).await;
     let marked = Arc::clone(&ids);
     let has_markers = match readers::read(core, TIMEOUT, move |store| {
         Ok(archive::erase::mark(store, &marked)?)
@@ -59,13 +65,53 @@ pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased,
         Err(ArchiveError::Disabled) => false,
         Err(error) => return Err(error.into()),
     };
-    let own = Arc::clone(&ids);
+    let stored = remove(core, Some(Arc::clone(&ids))).await?;
+    let home = core.home().map_err(|_| RowError::Unavailable)?;
+    for id in ids.iter() {
+        (home.dispatch.history().borrow_mut()).record_erasure(*id, core.host.wall_ms());
+    }
+    match history::seal(core).await {
+        Ok(true) | Err(HistoryError::Disabled) => recorded?,
+        Ok(false) => return Err(EraseError::HistoryWrite),
+        Err(error) => return Err(error.into()),
+    }
+    Ok(Erased {
+        stored,
+        has_markers,
+    })
+}
+
+async fn record(core: &Core, ids: Arc<[HookId]>) -> Result<(), ErasuresError> {
+    let Some(fleet) = fleet::get() else {
+        return Ok(());
+    };
+    let recorded = fleet.off_core(&*core.host, RECORD_TIMEOUT, move |fleet| {
+        fleet.record_erasure(&ids)
+    });
+    recorded.await?
+}
+
+/// Durably removes the hooks with the sorted `ids`, or all hooks, from every shard. Returns those that
+/// were stored.
+pub(crate) async fn remove(
+    core: &Rc<Core>,
+    ids: Option<Arc<[HookId]>>,
+) -> Result<BTreeSet<HookId>, EraseError> {
     let answers = ask::every_core(core, TIMEOUT, move |core| {
-        let (ids, shards) = (Arc::clone(&own), core.shards.borrow().clone());
+        let (ids, shards) = (ids.clone(), core.shards.borrow().clone());
         Box::pin(async move {
             let mut stored = Vec::new();
             for shard in shards {
-                stored.extend(clear(&*core.host, &shard, &ids).await?);
+                let copies = copies(&*core.host, &shard, ids.as_deref()).await;
+                // Also without copies, because an earlier attempt may not be durable yet.
+                for copies in copies.chunks(SLICE_HOOKS).chain([&[][..]]) {
+                    clear(&*core.host, &shard, copies).await?;
+                }
+                let history = shard.dispatch.history();
+                history
+                    .borrow_mut()
+                    .forget(ids.as_deref().unwrap_or_default());
+                stored.extend(copies.into_iter().map(|(id, _)| id));
             }
             Ok::<_, RowError>(stored)
         })
@@ -74,32 +120,18 @@ pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased,
     for answer in answers.await {
         stored.extend(answer??);
     }
-    let home = core.home().map_err(|_| RowError::Unavailable)?;
-    for id in ids.iter() {
-        (home.dispatch.history().borrow_mut()).record_erasure(*id, core.host.wall_ms());
-    }
-    match history::seal(core).await {
-        Ok(true) | Err(HistoryError::Disabled) => Ok(Erased {
-            stored,
-            has_markers,
-        }),
-        Ok(false) => Err(EraseError::HistoryWrite),
-        Err(error) => Err(error.into()),
-    }
+    Ok(stored)
 }
 
-/// Durably removes the hooks from one shard, and returns those that it had.
+/// Durably removes stored hooks from one shard.
 async fn clear(
     host: &dyn Host,
     shard: &Shard<GlommioDisk>,
-    ids: &[HookId],
-) -> Result<Vec<HookId>, RowError> {
+    copies: &[(HookId, Seq)],
+) -> Result<(), RowError> {
     let is_quarantined = |id: &HookId| shard.store.state().quarantined(*id).is_some();
-    let mut stored: Vec<HookId> = ids.iter().copied().filter(is_quarantined).collect();
-    if !stored.is_empty() {
-        quarantine::delete(shard, &stored).await?;
-    }
-    let copies = copies(host, shard, ids).await;
+    let ids = copies.iter().map(|(id, _)| *id);
+    quarantine::delete(shard, &ids.filter(is_quarantined).collect::<Vec<_>>()).await?;
     let (mut records, mut due) = (Vec::new(), Vec::new());
     {
         let state = shard.store.state();
@@ -127,20 +159,18 @@ async fn clear(
     if !due.is_empty() {
         shard.dispatch.unschedule(&due);
     }
-    shard.dispatch.history().borrow_mut().forget(ids);
     let is_durable =
         is_queued && shard.settled(host, TIMEOUT).await && shard.store.stats().fences == fences;
-    stored.extend(copies.iter().map(|(id, _)| *id));
-    is_durable.then_some(stored).ok_or(RowError::Unavailable)
+    is_durable.then_some(()).ok_or(RowError::Unavailable)
 }
 
 /// Every stored copy of the hooks. The index by id has only one, but a replay can store an id twice.
-async fn copies(host: &dyn Host, shard: &Shard<GlommioDisk>, ids: &[HookId]) -> Vec<(HookId, Seq)> {
-    let mut found = Vec::new();
-    let mut from = ids
-        .iter()
-        .any(|id| shard.store.state().slot_of_id(*id).is_some())
-        .then_some(0);
+async fn copies(
+    host: &dyn Host,
+    shard: &Shard<GlommioDisk>,
+    ids: Option<&[HookId]>,
+) -> Vec<(HookId, Seq)> {
+    let (mut found, mut from) = (Vec::new(), Some(0));
     while let Some(mut at) = from.take() {
         {
             let state = shard.store.state();
@@ -150,9 +180,9 @@ async fn copies(host: &dyn Host, shard: &Shard<GlommioDisk>, ids: &[HookId]) -> 
                     Err(next) => at = next,
                     Ok(Some(slot)) => {
                         at = slot.0 + 1;
-                        let hook = state
-                            .hook(slot)
-                            .filter(|hook| ids.binary_search(&hook.id).is_ok());
+                        let hook = state.hook(slot).filter(|hook| {
+                            ids.is_none_or(|ids| ids.binary_search(&hook.id).is_ok())
+                        });
                         found.extend(hook.map(|hook| (hook.id, hook.seq)));
                     }
                 }

@@ -80,7 +80,7 @@ fn cursor(state: &State, sink: &str) -> u64 {
 }
 
 /// The number of stored events that the slowest sink has not confirmed.
-fn pending(config: &Config, state: &State) -> u64 {
+pub(crate) fn pending(config: &Config, state: &State) -> u64 {
     let last = state.meta().lifecycle_last();
     let sinks = config.lifecycle.source.sinks.iter();
     let behind = sinks.map(|sink| last.saturating_sub(cursor(state, &sink.name)));

@@ -9,6 +9,8 @@ mod moves;
 
 mod released;
 
+mod rollout;
+
 mod site;
 
 mod takeover;

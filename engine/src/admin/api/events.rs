@@ -9,7 +9,7 @@ responses! {
         pub items: Vec<Event>,
         /// The `cursor` of the next page; null at the end.
         pub next: Option<String>,
-        /// False if the time limit ended the page before it was full, or if `damaged` is not 0.
+        /// False if the time limit ended the page before it was full, or if `damaged` or `departed` is set.
         pub complete: bool,
         /// Parts of the history or the archive that could not be read and were skipped.
         pub damaged: u64,
@@ -18,6 +18,8 @@ responses! {
         pub unevaluated: u64,
         /// About the time of the oldest event on the node's disk. Null with `archived`.
         pub kept_since: Option<u64>,
+        /// With `scope=fleet`, the rescued and retired nodes whose history of the period was not searched.
+        pub departed: Vec<String>,
     }
 
     /// An accepted or quarantined hook, or a refused request.

@@ -11,6 +11,8 @@ responses! {
         pub items: Vec<FleetNode>,
         /// Why the list may be outdated.
         pub error: Option<String>,
+        /// Why this node may still hold hooks that were erased.
+        pub erasures_error: Option<String>,
         /// Null if this node has no settings log.
         pub settings: Option<SettingsLog>,
         /// Null unless this node is retiring.
@@ -55,6 +57,8 @@ responses! {
         pub paused: Option<String>,
         /// Why hooks may be missing.
         pub faults: Vec<String>,
+        /// What else may have been lost with the node. Empty once it has been accepted with `allow_gap`.
+        pub warnings: Vec<String>,
     }
 
     pub(crate) struct SettingsLog {

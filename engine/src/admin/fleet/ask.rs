@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ankusa_net::types::{HeaderValue, Request, StatusCode};
+use ankusa_wal::Host;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http_body_util::BodyExt;
@@ -14,13 +15,19 @@ use super::pages;
 use super::peer::JOB_KEY;
 use crate::admin::Admin;
 use crate::admin::reply::{self, Refused, Reply};
-use crate::admin::routes::Route;
+use crate::admin::routes::{Action, Route};
 use crate::delivery::ReplayId;
+use crate::services::archive::layout::DAY_MS;
 use crate::services::fleet::Fleet;
 use crate::services::fleet::peers::{self, Message, Peer, PeerError};
+use crate::services::fleet::registry::{Heartbeat, NodeState};
+use crate::services::redrive::job::time_ms;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Stands for the nodes that this node does not know of. It is not a valid id.
+const UNKNOWN_NODES: &str = "(unknown)";
 
 /// A request without its scope.
 #[derive(Clone, Debug)]
@@ -39,6 +46,19 @@ pub(super) struct Asker<'a> {
     pub(super) fleet: &'static Fleet,
     pub(super) request: &'a Request<Bytes>,
     pub(super) is_admin: bool,
+    /// Whether the nodes had been listed before any of them was asked.
+    pub(super) knows_peers: bool,
+    pub(super) reads_history: bool,
+}
+
+/// Whether the answer to a request depends on hooks that have been delivered.
+pub(super) fn reads_history(action: Action, body: &Map<String, Value>) -> bool {
+    match action {
+        Action::Events | Action::Search | Action::History => true,
+        Action::Hook | Action::HookHistory | Action::HookPreview => true,
+        Action::ReplayStart => body.get("kind").is_some_and(|kind| kind == "events"),
+        _ => false,
+    }
 }
 
 impl Question {
@@ -157,6 +177,61 @@ impl Asker<'_> {
         answers.collect().await
     }
 
+    /// Lists the nodes, unless that has succeeded since this node started.
+    pub(super) async fn find_peers(&mut self) {
+        if !self.fleet.registry.has_listed() {
+            let list = |fleet: &Fleet| drop(fleet.registry.refresh(fleet, false));
+            let _ = self
+                .fleet
+                .off_core(&*self.admin.core.host, LIST_TIMEOUT, list)
+                .await;
+        }
+        self.knows_peers = self.fleet.registry.has_listed();
+    }
+
+    /// Corrects which nodes count as unanswered. A node that holds nothing matters only to a request that
+    /// reads the history.
+    pub(super) fn settle(&self, mut answers: Vec<(String, Answer)>) -> Vec<(String, Answer)> {
+        for peer in self.fleet.peers() {
+            if peer.holds_nothing && !self.reads_history {
+                answers.retain(|(id, answer)| *id != peer.id || answer.is_ok());
+            }
+        }
+        if !self.knows_peers && !ankusa_wal::mutations::is("unlisted_peers_ignored") {
+            let reason = "the node that answers has not listed the others since it started; check backup.store";
+            answers.push((UNKNOWN_NODES.into(), Err(reason.into())));
+        }
+        answers
+    }
+
+    /// The nodes that have left the fleet, and that ran in the period of a search of the history.
+    fn departed(&self, search: &Question) -> Vec<String> {
+        let core = &self.admin.core;
+        let retention_ms = core
+            .config
+            .borrow()
+            .history_retention_days()
+            .saturating_mul(DAY_MS);
+        let since = search
+            .query
+            .get("since")
+            .and_then(|text| time_ms(&text.as_str().into()));
+        let since_ms = since
+            .unwrap_or(0)
+            .max(core.host.wall_ms().saturating_sub(retention_ms));
+        let view = self.fleet.registry.view();
+        let departed = view.iter().filter(|(id, node)| {
+            let ran_until = |beat: &Heartbeat| beat.at_ms.saturating_add(beat.interval_ms);
+            **id != self.fleet.id
+                && matches!(node.state(), NodeState::Rescued | NodeState::Retired)
+                && node
+                    .heartbeat
+                    .as_ref()
+                    .is_some_and(|beat| ran_until(beat) >= since_ms)
+        });
+        departed.map(|(id, _)| id.clone()).collect()
+    }
+
     /// Asks all nodes and merges their answers. `body` is the parsed body of the question.
     pub(super) async fn everywhere(
         &self,
@@ -168,16 +243,20 @@ impl Asker<'_> {
         let peers = self.fleet.peers().into_iter().map(|peer| peer.id);
         let nodes: Vec<_> = [self.fleet.id.clone()].into_iter().chain(peers).collect();
         let has_cursor = route.query.contains(&"cursor") || route.body.contains(&"cursor");
-        let (status, merged) = match rule {
+        let departed = (route.action == Action::Events).then(|| self.departed(&question));
+        let (status, mut merged) = match rule {
             Rule::Rows(_) | Rule::Totals if has_cursor => {
                 pages::next(self, rule, nodes, question, body).await?
             }
             _ => {
                 let limit = pages::limit(&question).filter(|_| route.query.contains(&"limit"));
                 let questions = nodes.into_iter().map(|id| (id, question.clone()));
-                merge::merge(rule, self.ask(questions).await, limit)
+                merge::merge(rule, self.settle(self.ask(questions).await), limit)
             }
         };
+        if let Some(departed) = departed.filter(|ids| !ids.is_empty() && status.is_success()) {
+            (merged["departed"], merged["complete"]) = (departed.into(), false.into());
+        }
         let mut reply = reply::json_with(status, &merged);
         if let (StatusCode::CREATED, Some(id)) = (status, merged["id"].as_str())
             && let Ok(place) = HeaderValue::from_str(&format!("{}/{id}", route.path))

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::admin::api::{self, NodeStatus, Problem, Scope, Severity, Unanswered, to_value};
 use crate::admin::routes::Action;
+use crate::admin::status::TRAFFIC_PROBLEMS_MAX;
 use crate::admin::traffic;
 
 /// A node's status code and JSON object, or why there is none.
@@ -338,8 +339,50 @@ fn is_about_peer(problem: &Value) -> bool {
     (problem["code"].as_str()).is_some_and(|code| code.starts_with("peer_"))
 }
 
+/// The source that a `source_silent` problem is about. Problems have no member for it.
+fn silent_source(problem: &Value) -> Option<&str> {
+    let message = problem["message"]
+        .as_str()
+        .filter(|_| problem["code"] == "source_silent")?;
+    Some(message.split_once(" has received no hook")?.0)
+}
+
+/// A load balancer can leave a node without traffic, so a silent source is only a warning if another
+/// node does not report it.
+fn lower_silence(bodies: &mut [(String, Value)]) {
+    let of_node = |(_, body): &(String, Value)| {
+        let sources = rows(body, "problems").iter().filter_map(silent_source);
+        sources.map(String::from).collect::<BTreeSet<_>>()
+    };
+    let mut silent: Vec<_> = bodies.iter().map(of_node).collect();
+    // A list at its limit may lack any source.
+    silent.retain(|sources| sources.len() < TRAFFIC_PROBLEMS_MAX);
+    for (_, body) in bodies {
+        let mut is_lowered = false;
+        for problem in body
+            .get_mut("problems")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            if silent_source(problem)
+                .is_some_and(|source| silent.iter().any(|all| !all.contains(source)))
+            {
+                (problem["severity"], is_lowered) = ("warning".into(), true);
+            }
+        }
+        if is_lowered {
+            body["healthy"] = (rows(body, "problems")
+                .iter()
+                .all(|p| p["severity"] != "error"))
+            .into();
+        }
+    }
+}
+
 /// The first node's status, with the counts, sinks and problems of all.
 fn status(mut bodies: Vec<(String, Value)>, scope: &Scope) -> Value {
+    lower_silence(&mut bodies);
     let (mut nodes, mut sinks, mut problems, mut total) =
         (Vec::new(), Vec::new(), Vec::<Value>::new(), 0);
     let is_own_error = |problem: &Value| problem["severity"] == "error" && !is_about_peer(problem);

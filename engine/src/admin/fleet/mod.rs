@@ -95,17 +95,23 @@ impl Admin {
                 false => Err(unknown_node()),
             };
         };
-        let asker = Asker {
+        let mut asker = Asker {
             admin: self,
             fleet,
             request,
             is_admin: access == Access::Admin,
+            knows_peers: false,
+            reads_history: false,
         };
+        if scope != Scope::Own || route.action == Action::SourceDelete {
+            asker.find_peers().await;
+        }
         if scope == Scope::Own || (scope != Scope::Fleet && is_own(&scope)) {
             return asker.here(route, &names, &question).await;
         }
         // Peers trust the content type that this node sends, so it must check the caller's.
         let body = read_body(request, route)?;
+        asker.reads_history = ask::reads_history(route.action, &body);
         if let Scope::Node(id) = scope {
             return asker.forward(&id, &question).await;
         }
@@ -217,10 +223,8 @@ impl Asker<'_> {
         }
         let question = Question::get("/v1/backlog");
         let peers = self.fleet.peers().into_iter();
-        for (node, answer) in self
-            .ask(peers.map(|peer| (peer.id, question.clone())))
-            .await
-        {
+        let answers = self.ask(peers.map(|peer| (peer.id, question.clone())));
+        for (node, answer) in self.settle(answers.await) {
             let backlogs = answer.ok().filter(|(status, _)| status.is_success());
             let backlogs = backlogs.and_then(|(_, body)| serde_json::from_value(body).ok());
             let is_waiting = |backlogs: api::Backlogs| {

@@ -126,6 +126,7 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
         now: core.host.wall_ms(),
         items: items.collect(),
         error: fleet.registry.error(),
+        erasures_error: fleet.erasures.error(),
         settings: settings(fleet, &core.config.borrow()),
         retirement: None,
     }
@@ -155,6 +156,10 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
         total: record.total,
         paused: record.paused.clone(),
         faults: record.faults.clone(),
+        warnings: match record.is_gap_allowed {
+            true => Vec::new(),
+            false => record.warnings.clone(),
+        },
     });
     // A node without heartbeats that has made a backup since is back in service.
     let is_back = node.beat == 0

@@ -30,6 +30,14 @@ pub(in crate::admin) fn find(nodes: &Nodes) -> Vec<Problem> {
             "Check backup.store with `ankusa doctor`.",
         ));
     }
+    if let Some(error) = &nodes.erasures_error {
+        found.push(Problem::new(
+            Severity::Warning,
+            "erasures_not_applied",
+            format!("This node cannot apply the list of erased hooks ({error}). It may deliver hooks that were erased."),
+            "Check backup.store with `ankusa doctor`. If an object is named, add its key to backup.signing_key, or delete it if it is forged.",
+        ));
+    }
     found.extend(others(nodes).flat_map(of_node));
     let differing: Vec<_> = nodes
         .items
@@ -125,6 +133,19 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
     let start = format!("Start or replace it, or run `ankusa node rescue {id}`.");
     let rescue = node.rescue.clone().unwrap_or_default();
     let (by, paused) = (rescue.by.unwrap_or_default(), rescue.paused);
+    if !rescue.warnings.is_empty() && matches!(rescue.state.as_str(), "complete" | "incomplete") {
+        add(
+            Severity::Warning,
+            "peer_rescue_warning",
+            format!(
+                "After the rescue of node {id}: {}.",
+                rescue.warnings.join("; ")
+            ),
+            format!(
+                "When that is done, run `ankusa node rescue {id} --allow-gap` to clear this warning."
+            ),
+        );
+    }
     match (node.state.as_str(), rescue.state.as_str(), paused) {
         ("retired", ..) => {}
         (_, "incomplete", _) => add(
@@ -156,9 +177,10 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
             ),
             "Follow it with `ankusa node list`.".into(),
         ),
+        ("silent", ..) if node.stopped && hooks == 0 => {}
         ("silent", ..) => {
             let silent_ms = node.silent_ms.unwrap_or(0);
-            let is_harmless = node.stopped && (hooks == 0 || silent_ms < RESTART_MS);
+            let is_harmless = node.stopped && silent_ms < RESTART_MS;
             let verb = if node.stopped { "stopped" } else { "silent" };
             add(
                 if is_harmless {

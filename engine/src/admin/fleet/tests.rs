@@ -115,3 +115,28 @@ fn a_hook_is_not_reported_absent_without_the_nodes_that_did_not_answer() {
         (404, &json!("b"))
     );
 }
+
+#[test]
+fn a_source_fails_the_status_only_if_it_is_silent_on_every_node() {
+    let silent = |sources: &[&str]| {
+        let problems = sources.iter().map(|source| {
+            let message = format!("Source {source} has received no hook on this node for 2h.");
+            json!({ "severity": "error", "code": "source_silent", "message": message })
+        });
+        json!({ "healthy": sources.is_empty(), "problems": problems.collect::<Vec<_>>() })
+    };
+    let many = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
+    for (other, is_healthy) in [
+        (&[][..], true),
+        (&["shop"], true),
+        (&["pay"], false),
+        (&many, false),
+    ] {
+        let answers = vec![
+            answer("a", 200, silent(&["pay"])),
+            answer("b", 200, silent(other)),
+        ];
+        let (_, status) = merge(Rule::Status, answers, None);
+        assert_eq!(status["healthy"], is_healthy, "{status}");
+    }
+}

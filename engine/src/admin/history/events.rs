@@ -86,6 +86,7 @@ pub(in crate::admin) async fn events(
         kept_since: history::status()
             .filter(|_| place == Place::Local)
             .map(|status| status.since_ms),
+        departed: Vec::new(),
     };
     Ok(reply::page(&*core.host, &view, page.rows.into_iter().map(event)).await)
 }

@@ -14,6 +14,8 @@ mod restart;
 mod sinks;
 mod traffic;
 
+pub(super) use traffic::PROBLEMS_MAX as TRAFFIC_PROBLEMS_MAX;
+
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;

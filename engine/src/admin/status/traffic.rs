@@ -11,7 +11,7 @@ use crate::services::traffic::{Finding, Name, Report, Silent, UnknownPath, WINDO
 const SOURCES_MAX: usize = 1000;
 const PATHS_MAX: usize = 20;
 /// The limit on each kind of problem. Anyone can cause refusals, and they must not hide other faults.
-const PROBLEMS_MAX: usize = 10;
+pub(in crate::admin) const PROBLEMS_MAX: usize = 10;
 
 /// The `refusals` member of the view. Sources with the most refusals come first.
 pub(super) fn view(report: &Report) -> Refusals {

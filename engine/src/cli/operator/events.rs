@@ -44,7 +44,7 @@ fn search(
         let is_whole = items.len() >= limit || body.next.is_none();
         if is_whole || started.elapsed() >= time {
             json["items"] = items.into();
-            json["complete"] = (is_whole && damaged == 0).into();
+            json["complete"] = (is_whole && damaged == 0 && body.departed.is_empty()).into();
             (json["damaged"], json["unevaluated"]) = (damaged.into(), unevaluated.into());
             return Response::parse(json);
         }
@@ -107,6 +107,12 @@ pub(super) fn list(
     if found.damaged > 0 {
         eprintln!(
             "warning: the search is incomplete: it skipped damaged data, which the node's log names"
+        );
+    }
+    if !found.departed.is_empty() {
+        eprintln!(
+            "warning: the search is incomplete: it lacks the history of nodes that have left the fleet ({}). If there is an archive, search again with --archived",
+            text(found.departed.join(", "))
         );
     }
     if found.unevaluated > 0 {

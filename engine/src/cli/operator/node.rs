@@ -23,7 +23,7 @@ pub(in crate::cli) enum NodeCommand {
     Rescue {
         /// The id of the other node
         id: String,
-        /// Accept that the hooks which an incomplete rescue could not read are lost
+        /// Accept the losses that the rescue reports
         #[arg(long)]
         allow_gap: bool,
         /// Return when the rescue has started
@@ -92,6 +92,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: NodeCommand) -> Re
                     counted(rescue.copied, "hook"),
                     escape(&id)
                 );
+                warn_of_losses(&nodes, &id);
             }
             context.print(format, &nodes.json, summary)
         }
@@ -116,6 +117,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: NodeCommand) -> Re
                     retire(context)?
                 }
             };
+            warn_of_losses(&nodes, &id);
             let mut summary = format!("Node {} is retired.", escape(&id));
             if let Some(Rescue {
                 by: Some(by),
@@ -211,6 +213,12 @@ fn rescue_of(nodes: &Nodes, id: &str) -> Option<Rescue> {
         .clone()
 }
 
+fn warn_of_losses(nodes: &Nodes, id: &str) {
+    for warning in rescue_of(nodes, id).unwrap_or_default().warnings {
+        eprintln!("warning: {}", escape(&warning));
+    }
+}
+
 fn start_rescue(
     context: &Context<'_>,
     id: &str,
@@ -245,7 +253,11 @@ fn await_rescue(
     loop {
         let nodes = context.get::<Nodes>(ROUTE)?;
         let rescue = rescue_of(&nodes, id);
+        let has_warnings = rescue
+            .as_ref()
+            .is_some_and(|rescue| !rescue.warnings.is_empty());
         match rescue.as_ref().map(|rescue| rescue.state.as_str()) {
+            Some("complete") if allow_gap && has_warnings => drop(start_rescue(context, id, true)?),
             Some("complete") => return Ok(nodes),
             Some("incomplete") if allow_gap => drop(start_rescue(context, id, true)?),
             Some("incomplete") => {

@@ -244,6 +244,10 @@ impl ManagedSource {
         &self.source.name
     }
 
+    pub(super) fn on_verify_failure(&self) -> &crate::config::OnVerifyFailure {
+        &self.source.on_verify_failure
+    }
+
     pub(crate) fn sinks(&self) -> &[SinkConfig] {
         &self.source.sinks
     }

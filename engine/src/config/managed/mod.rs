@@ -230,3 +230,13 @@ impl Config {
         config
     }
 }
+
+impl crate::config::Config {
+    /// Whether any source quarantines the hooks that fail verification.
+    pub(crate) fn may_quarantine(&self) -> bool {
+        let managed = self.managed.all();
+        let in_file = self.sources.iter().map(|source| &source.on_verify_failure);
+        let mut actions = in_file.chain(managed.iter().map(|source| source.on_verify_failure()));
+        actions.any(|action| *action == crate::config::OnVerifyFailure::Quarantine)
+    }
+}

@@ -1,10 +1,12 @@
 //! What nodes share through the primary backup store: their [`settings`], the [`registry`] of nodes,
-//! and the [`rescue`] of a node's hooks. [`peers`] carries admin requests between nodes.
+//! their [`erasures`], and the [`rescue`] of a node's hooks.
+//! [`peers`] carries admin requests between nodes.
 //!
 //! Nothing here is on a hook's path. Requests to the store block, so they run on the fleet's own
 //! threads, which reach the cores through the mesh. An unavailable store or peer stops neither ingest
 //! nor delivery. `docs/internals/fleet.md` describes the objects.
 
+pub(crate) mod erasures;
 mod keys;
 mod objects;
 pub(crate) mod peers;
@@ -83,6 +85,7 @@ pub(crate) struct Fleet {
     current: Mutex<(Arc<Config>, Arc<Place>)>,
     pub(crate) settings: Option<settings::Service>,
     pub(crate) registry: registry::Registry,
+    pub(crate) erasures: erasures::Service,
     pub(crate) rescues: rescue::Service,
     pub(crate) peers: peers::Peers,
     startup: startup::Gate,
@@ -128,6 +131,7 @@ pub(crate) fn start(config: &Arc<Config>, node: NodeParts) -> Result<(), StartEr
         current: Mutex::new((Arc::clone(config), Arc::new(place))),
         settings: service,
         registry: registry::Registry::default(),
+        erasures: erasures::Service::default(),
         rescues: rescue::Service::default(),
         peers: peers::Peers::new(config)?,
         startup: startup::Gate::default(),
@@ -138,6 +142,7 @@ pub(crate) fn start(config: &Arc<Config>, node: NodeParts) -> Result<(), StartEr
     spawn("fleet-requests", move || {
         inbox.into_iter().for_each(|request| request(fleet));
     })?;
+    spawn("fleet-erasures", move || erasures::run(fleet))?;
     spawn("fleet-rescue", move || rescue::run(fleet))?;
     if let Some(inbox) = settings {
         spawn("fleet-settings", move || settings::run(fleet, &inbox))?;
@@ -176,6 +181,7 @@ impl Fleet {
             }
         }
         *lock(&self.current) = (Arc::clone(config), place);
+        self.erasures.wake();
     }
 
     /// Fails if the store is a directory that is missing, or that has lost this node's backups.

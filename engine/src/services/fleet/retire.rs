@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::objects::StoreError;
 use super::registry::directory::Directory;
-use super::registry::{self, NodeState};
+use super::registry::{self, NodeState, Unfinished};
 use super::rescue::record::{BackupId, Record, Stage};
 use super::{Fleet, lock};
 use crate::config::Config;
@@ -112,8 +112,9 @@ pub(crate) fn begin(core: &Rc<Core>, fleet: &'static Fleet, drain: Duration) {
         .await;
         let end = Instant::now() + drain;
         while Instant::now() < end {
+            let is_idle = Unfinished::of_core(&core).is_empty();
             match backlog::of_node(&core).await {
-                Ok(sinks) if sinks.iter().all(|sink| sink.waiting == 0) => break,
+                Ok(sinks) if is_idle && sinks.iter().all(|sink| sink.waiting == 0) => break,
                 _ => core.host.sleep(POLL_INTERVAL).await,
             }
         }
@@ -167,9 +168,11 @@ fn try_finish(fleet: &Fleet) -> Result<bool, RetireError> {
     let backup = backup.ok_or(RetireError::NoFinalBackup)?;
     let view = fleet.registry.refresh(fleet, false)?;
     let own = view.get(&fleet.id).cloned().unwrap_or_default();
-    if backup.manifest.hooks() > 0 {
+    // The rescue's record names the work that no node takes over.
+    let has_work = (own.heartbeat.as_ref()).is_some_and(|heartbeat| !heartbeat.holds_nothing());
+    if backup.manifest.hooks() > 0 || (has_work && fleet.live_nodes().len() > 1) {
         let record = own.rescue.clone().unwrap_or_default();
-        let is_current = record.cursor.backup == Some(BackupId::of(&backup));
+        let is_current = record.cursor.backup == Some(BackupId::of(&backup.manifest));
         match record.stage {
             Stage::Complete if is_current && record.faults.is_empty() => {}
             Stage::Complete if is_current => {
@@ -186,9 +189,7 @@ fn try_finish(fleet: &Fleet) -> Result<bool, RetireError> {
             }
         }
     }
-    let path = mark(&fleet.config());
-    flush::sync_all(&std::fs::File::create(&path)?)?;
-    flush::sync_all(&std::fs::File::open(path.parent().unwrap_or(&path))?)?;
+    write_mark(&fleet.config())?;
     write(fleet, &fleet.id, own.beat, found.numbers).map(|()| true)
 }
 
@@ -220,6 +221,11 @@ fn write(
 
 fn mark(config: &Config) -> PathBuf {
     config.node.data_dir.join(MARK_FILE)
+}
+
+pub(super) fn write_mark(config: &Config) -> io::Result<()> {
+    flush::sync_all(&std::fs::File::create(mark(config))?)?;
+    flush::sync_all(&std::fs::File::open(&config.node.data_dir)?)
 }
 
 pub(super) fn is_marked(config: &Config) -> bool {

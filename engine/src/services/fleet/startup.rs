@@ -1,22 +1,24 @@
-//! The steps between opening the shards and serving: apply the settings log, find out which hooks
-//! other nodes have taken over, and end a retirement.
+//! The steps between opening the shards and serving: apply the settings log and the erasures, find out
+//! which hooks other nodes have taken over, and end a retirement.
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use ankusa_recovery::backup::Manifest;
 use ankusa_recovery::boot::History;
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::{Host, TaskClass};
 
 use super::place::Place;
 use super::registry::directory::Directory;
-use super::rescue::record::Stage;
+use super::rescue::record::{BackupId, Stage};
 use super::settings::{self, Freshness};
 use super::{Fleet, lock, retire, within};
 use crate::config::Config;
 use crate::cores::{Core, ask};
+use crate::services::erase;
 use crate::services::recovery::revive;
 
 /// How long startup waits for an unavailable store.
@@ -42,6 +44,8 @@ pub(super) struct Gate {
 #[derive(Clone, Debug, Default)]
 struct Cover {
     is_retired: bool,
+    /// The backup that was rescued without a fault.
+    backup: Option<BackupId>,
     /// The log's identity, a partition, and the position below which its records were rescued.
     rescued: Vec<(String, u32, u64)>,
 }
@@ -121,7 +125,17 @@ async fn lead(core: &Rc<Core>, fleet: &'static Fleet) {
             *lock(&fleet.startup.cover) = read.await.ok().flatten().unwrap_or_default();
         }
     };
-    futures_lite::future::zip(settings, cover).await;
+    let erasures = async {
+        // Otherwise the store has every erasure already.
+        if fleet.is_shared || core.intake.is_some() || facts.origin == StoreOrigin::Restored {
+            let was_tried = || fleet.erasures.was_tried();
+            let _ = within(host, STORE_TIMEOUT, until(host, was_tried)).await;
+        }
+    };
+    futures_util::future::join3(settings, cover, erasures).await;
+    if retire::is_marked(&config) {
+        remove_handed_over(core, fleet).await;
+    }
     if pauses.is_held() && config.managed.count() > 0 {
         tracing::warn!(
             "deliveries of managed sources are held until the settings log has been read"
@@ -130,6 +144,33 @@ async fn lead(core: &Rc<Core>, fleet: &'static Fleet) {
     if core.intake.is_none() {
         end_retirement(core).await;
     }
+}
+
+/// Removes the hooks of a retired node, which another node has taken over and may have delivered or
+/// purged since. The store has accepted none since it was marked. If the backup store has lost the
+/// retirement, it may also have lost the rescuer's copies, so the hooks stay.
+async fn remove_handed_over(core: &Rc<Core>, fleet: &'static Fleet) {
+    loop {
+        let read = fleet.off_core(&*core.host, STORE_TIMEOUT, |fleet| {
+            read_cover(&fleet.place())
+        });
+        match read.await {
+            Ok(Some(cover)) if !cover.is_retired => break,
+            Ok(Some(_)) => match erase::remove(core, None).await {
+                Ok(removed) => {
+                    let hooks = removed.len();
+                    tracing::info!(hooks, "removed the hooks that another node has taken over");
+                    break;
+                }
+                Err(error) => {
+                    tracing::warn!("cannot remove the hooks that were taken over: {error}")
+                }
+            },
+            _ => fleet.set_waits_for(Some("this node was retired and cannot read that mark yet")),
+        }
+        core.host.sleep(RETRY_DELAY).await;
+    }
+    fleet.set_waits_for(None);
 }
 
 async fn until(host: &dyn Host, is_done: impl Fn() -> bool) {
@@ -172,6 +213,7 @@ fn read_cover(place: &Place) -> Option<Cover> {
         cover.rescued = ranges
             .map(|r| (log.clone(), r.partition, r.below))
             .collect();
+        cover.backup = record.cursor.backup;
     }
     Some(cover)
 }
@@ -180,6 +222,23 @@ impl Cover {
     fn add_to(self, mut history: History) -> History {
         (history.is_retired, history.rescued) = (self.is_retired, self.rescued);
         history
+    }
+}
+
+/// Marks a store that was just restored from `restored` as retired, if other nodes have every hook of
+/// that backup. In doubt it does nothing, and the hooks are delivered again. Blocking.
+pub(crate) fn mark_if_handed_over(config: &Config, restored: &Manifest) {
+    let is_handed_over = || {
+        let place = Place::open(config).ok()?;
+        let backup = place.backups(place.node(), &[]).ok()?.newest?;
+        let (cover, id) = (read_cover(&place)?, BackupId::of(&backup.manifest));
+        let is_same = backup.is_final() && id == BackupId::of(restored);
+        Some(is_same && cover.is_retired && cover.backup == Some(id))
+    };
+    if is_handed_over() == Some(true)
+        && let Err(error) = retire::write_mark(config)
+    {
+        tracing::warn!(%error, "cannot mark the store as retired; its hooks are delivered again");
     }
 }
 

@@ -34,6 +34,8 @@ pub(super) struct Reader<'a> {
     open: Vec<Arc<Block>>,
     /// The markers of the hours that were listed. Only the archive has any.
     erased: HashSet<HookId>,
+    /// The sorted erasures in the backup store, which this node may have missed.
+    recorded: Arc<[HookId]>,
     pacer: Pacer,
     /// The number of parts that could not be read.
     pub(super) damaged: u64,
@@ -130,6 +132,7 @@ impl<'a> Reader<'a> {
             prefix: "",
             open,
             erased: HashSet::new(),
+            recorded: crate::services::fleet::erasures::ids(),
             pacer: Pacer::new(),
             damaged: 0,
         }
@@ -140,6 +143,10 @@ impl<'a> Reader<'a> {
             prefix: HISTORY_PREFIX,
             ..Reader::local(store, Vec::new())
         }
+    }
+
+    fn is_erased(&self, id: HookId) -> bool {
+        self.erased.contains(&id) || self.recorded.binary_search(&id).is_ok()
     }
 
     /// The hooks among `ids` that the history has. It stops at the deadline, after the newest hour.
@@ -186,7 +193,7 @@ impl<'a> Reader<'a> {
                 break;
             }
         }
-        for id in ids.iter().filter(|id| self.erased.contains(id)) {
+        for id in ids.iter().filter(|id| self.is_erased(**id)) {
             found
                 .entry(*id)
                 .or_insert_with(|| Trace::new(*id))
@@ -275,7 +282,7 @@ impl<'a> Reader<'a> {
                 .map_or(floor, |ms| first_id(ms + 1).max(floor));
             while let Some(id) = lines.peek().map(|(id, _)| *id).filter(|id| *id >= complete) {
                 let trace = self.pop_hook(id, &mut lines);
-                let is_erased = trace.erased_at.is_some() || self.erased.contains(&id);
+                let is_erased = trace.erased_at.is_some() || self.is_erased(id);
                 if (!is_erased && each(trace).is_break()) || Instant::now() >= deadline {
                     let is_last = lines.is_empty() && complete == floor && !has_dropped;
                     return Ok(if is_last { Pass::End } else { Pass::Stop(id) });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ankusa_recovery::internal::SinkFilter;
 use ankusa_recovery::{CurrentSource, CurrentSources};
-use ankusa_wal::{DedupeRow, Host};
+use ankusa_wal::{DedupeRow, HookId, Host};
 
 use crate::config::routing::RoutingConfig;
 use crate::config::{Config, ManagedSources};
@@ -114,6 +114,10 @@ impl CurrentSources for ConfiguredSources {
 
     fn dedupe_hash(&self, tenant: &[u8], source: &[u8], key: &[u8]) -> [u8; 16] {
         dedupe_hash(&self.hash_key, tenant, source, key)
+    }
+
+    fn is_erased(&self, id: HookId) -> bool {
+        crate::services::fleet::get().is_some_and(|fleet| fleet.erasures.contains(id))
     }
 
     fn archives_unknown_sources(&self) -> bool {

@@ -142,7 +142,7 @@ fn status(value: &Value) -> Option<StatusFilter> {
 }
 
 /// Milliseconds since 1970, or an RFC 3339 time.
-fn time_ms(value: &Value) -> Option<u64> {
+pub(crate) fn time_ms(value: &Value) -> Option<u64> {
     let Some(text) = value.as_str() else {
         return value.as_u64();
     };

@@ -3,6 +3,7 @@
 mod backfill;
 mod events;
 mod rescue;
+mod returning;
 mod settings;
 mod view;
 

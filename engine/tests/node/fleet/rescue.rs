@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::super::commands::expect;
 use super::*;
 
-fn delivered(sink: &Sink) -> BTreeSet<String> {
+pub(super) fn delivered(sink: &Sink) -> BTreeSet<String> {
     sink.seen
         .lock()
         .unwrap()
@@ -72,9 +72,18 @@ fn a_rescue_pauses_at_half_of_a_limit_and_reports_what_may_be_lost() {
     let mut a = fleet.start("a", SHARED);
     let ids: BTreeSet<_> = (0..30).map(|n| a.post("app", &json!(n))).collect();
     let rescues = "shared: true, heartbeat_ms: 200, rescue_after_ms: 1s";
-    a.ask(&["backup", "now"]);
     let [b, c] =
         [("b", rescues), ("c", SHARED)].map(|(name, settings)| fleet.start(name, settings));
+    let other_tenant = format!(
+        "  shop: {{ tenant: acme, verify: {{ type: none }}, sinks: [ {{ type: http, url: \"http://{}/\", allow_unsigned: true }} ] }}\n  signed:",
+        fleet.sink.address
+    );
+    for node in [&a, &b] {
+        edit(node, "  signed:", &other_tenant);
+        node.reload();
+    }
+    (0..20).for_each(|n| drop(a.post("shop", &json!(n))));
+    a.ask(&["backup", "now"]);
     assert_eq!(
         b.order(
             "PUT",
@@ -85,8 +94,8 @@ fn a_rescue_pauses_at_half_of_a_limit_and_reports_what_may_be_lost() {
         200
     );
     remove_host(&mut a);
-    assert!(until_problem(&c, "peer_rescue_paused").contains("max_queue"));
-    assert_eq!(queue(&b)["waiting"], 10);
+    assert!(until_problem(&c, "peer_rescue_paused").contains("of tenant default"));
+    assert_eq!(queue(&b)["waiting"], 10 + 20);
     b.post("app", &json!("still accepted"));
 
     fleet.sink.status.store(200, Ordering::SeqCst);

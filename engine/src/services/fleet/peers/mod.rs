@@ -19,7 +19,7 @@ use futures_util::StreamExt;
 
 use self::auth::{Clock, Nonces};
 use super::keys::random_id;
-use super::registry::NodeState;
+use super::registry::{Heartbeat, NodeState};
 use super::{Fleet, lock, within};
 use crate::config::{Config, UrlHost, parse_url};
 use crate::cores::Core;
@@ -72,6 +72,8 @@ pub(crate) struct Peers {
 pub(crate) struct Peer {
     pub(crate) id: String,
     url: String,
+    /// It has stopped cleanly and empty, so nothing but its history is missing while it does not answer.
+    pub(crate) holds_nothing: bool,
 }
 
 impl Peers {
@@ -115,6 +117,7 @@ impl Fleet {
         let peer = |(id, node): (&String, &super::registry::Node)| Peer {
             id: id.clone(),
             url: (node.heartbeat.as_ref()).map_or_else(String::new, |beat| beat.url.clone()),
+            holds_nothing: (node.heartbeat.as_ref()).is_some_and(Heartbeat::holds_nothing),
         };
         peers.map(peer).collect()
     }
@@ -237,7 +240,8 @@ pub(crate) async fn synchronize(core: &Core, fleet: &Fleet) -> Vec<String> {
     };
     let calls = fleet.peers().into_iter().map(|peer| async move {
         let answer = peer.call(core, fleet, true, message, SYNC_TIMEOUT).await;
-        (!answer.is_ok_and(|(status, _)| status.is_success())).then_some(peer.id)
+        let is_applied = answer.map_or(peer.holds_nothing, |(status, _)| status.is_success());
+        (!is_applied).then_some(peer.id)
     });
     let failed: Vec<_> = futures_util::stream::iter(calls)
         .buffered(CONCURRENCY)
@@ -254,8 +258,12 @@ pub(super) async fn answers(core: &Core, fleet: &Fleet, id: &str, url: &str) -> 
         body: b"",
     };
     let (id, url) = (id.into(), url.into());
-    let answer = Peer { id, url }
-        .call(core, fleet, false, message, SYNC_TIMEOUT)
-        .await;
+    let answer = Peer {
+        id,
+        url,
+        holds_nothing: false,
+    }
+    .call(core, fleet, false, message, SYNC_TIMEOUT)
+    .await;
     answer.is_ok_and(|(status, _)| status.is_success())
 }

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::Heartbeat;
 use super::directory::Directory;
+use super::{Heartbeat, Unfinished};
 use crate::dedupe::fleet::wall_ms;
 use crate::platform::metrics::Metric;
 use crate::platform::metrics::added::AddedMetric;
@@ -145,10 +145,15 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
             );
             let quarantined = registry.total(Metric::QuarantineHooks, 0);
             let not_backed_up = registry.total(AddedMetric::QuarantineNotBackedUp, 0);
-            Some((sinks.ok()?, quarantined, not_backed_up))
+            Some((
+                sinks.ok()?,
+                quarantined,
+                not_backed_up,
+                Unfinished::of_core(&core),
+            ))
         })
     });
-    let (sinks, quarantined, quarantined_not_backed_up) = counts.ok()??;
+    let (sinks, quarantined, quarantined_not_backed_up, unfinished) = counts.ok()??;
     let (config, place, intake) = (fleet.config(), fleet.place(), fleet.node.intake.as_ref());
     let sources = place.keys.tag(&[b"sources", &config.sources_fingerprint()]);
     Some(Heartbeat {
@@ -164,6 +169,8 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
         dead: sinks.iter().map(|sink| sink.dead).sum(),
         quarantined,
         quarantined_not_backed_up,
+        may_quarantine: Some(config.may_quarantine()),
+        unfinished: Some(unfinished),
         backup: fleet.node.backups.newest(),
         log_retention_ms: intake.and_then(|intake| intake.adapter.retention_ms()),
     })

@@ -4,10 +4,12 @@
 pub(super) mod directory;
 mod heartbeat;
 mod node;
+mod unfinished;
 
 pub(super) use heartbeat::run;
 pub(crate) use heartbeat::stop;
 pub(crate) use node::{Heartbeat, Node, NodeState, has_newer};
+pub(crate) use unfinished::Unfinished;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,6 +35,7 @@ pub(crate) struct Registry {
     listed_at: Mutex<Option<Instant>>,
     /// The number of this node's last heartbeat, and whether that was its final one.
     sent: Mutex<(u64, bool)>,
+    has_listed: AtomicBool,
     is_unready: AtomicBool,
     error: Mutex<Option<String>>,
     wake: Signal,
@@ -42,6 +45,11 @@ impl Registry {
     /// The nodes as of the last listing.
     pub(crate) fn view(&self) -> Arc<View> {
         Arc::clone(&lock(&self.view))
+    }
+
+    /// Whether any listing has succeeded. Until then, the view lacks the other nodes.
+    pub(crate) fn has_listed(&self) -> bool {
+        self.has_listed.load(Ordering::SeqCst)
     }
 
     /// Why the last heartbeat or listing failed.
@@ -95,6 +103,7 @@ impl Registry {
         }
         *listed_at = Some(now);
         *lock(&self.view) = Arc::new(view);
+        self.has_listed.store(true, Ordering::SeqCst);
         Ok(listing.remove(&fleet.id).unwrap_or_default())
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+use super::Unfinished;
 use crate::services::fleet::rescue::record::{Record, Stage};
 use crate::services::fleet::retire::Retirement;
 
@@ -33,6 +34,9 @@ pub(crate) struct Heartbeat {
     pub(crate) dead: u64,
     pub(crate) quarantined: u64,
     pub(crate) quarantined_not_backed_up: u64,
+    /// Whether a source quarantines hooks. `None` in release 0.3.0, like `unfinished`.
+    pub(crate) may_quarantine: Option<bool>,
+    pub(crate) unfinished: Option<Unfinished>,
     /// The number of the newest backup in the primary store, and when it began.
     pub(crate) backup: Option<(u64, u64)>,
     pub(crate) log_retention_ms: Option<u64>,
@@ -88,6 +92,12 @@ impl Heartbeat {
 
     pub(crate) fn hooks(&self) -> u64 {
         self.waiting + self.dead + self.quarantined
+    }
+
+    /// Whether the node has stopped cleanly, without hooks or other work.
+    pub(crate) fn holds_nothing(&self) -> bool {
+        let is_idle = self.unfinished.as_ref().is_none_or(Unfinished::is_empty);
+        self.is_stopped && self.hooks() == 0 && is_idle
     }
 
     /// Whether both nodes would compute the same signature for equal sources, and did not.

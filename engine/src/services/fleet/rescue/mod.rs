@@ -4,6 +4,7 @@
 //! that still runs causes repeated deliveries and nothing else. For the same reason the lease only
 //! saves work: two nodes that both think they have it lose no hook.
 
+mod held;
 mod pass;
 pub(crate) mod record;
 mod scratch;
@@ -43,7 +44,7 @@ pub(crate) enum RescueError {
     #[error("the scratch files need {}, which is more than half of the free disk space", size(*.0))]
     Space(u64),
     #[error("the rescuer is at half of {0}")]
-    Limit(&'static str),
+    Limit(store::Limit),
     #[error("cannot store a hook: {0}")]
     Wal(#[from] RowError),
     #[error("the store has reached its limit of sink names")]
@@ -130,7 +131,7 @@ impl<'a> Lease<'a> {
     }
 }
 
-/// Makes this node rescue `id`. With `allow_gap`, accepts the faults of a rescue that has ended.
+/// Makes this node rescue `id`. With `allow_gap`, accepts the faults and warnings of a rescue that has ended.
 /// Blocking.
 pub(crate) fn request(fleet: &Fleet, id: &str, allow_gap: bool) -> Result<(), RescueError> {
     if id == fleet.id {

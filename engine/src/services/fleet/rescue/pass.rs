@@ -3,20 +3,25 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ankusa_intake::internal::split_sinks;
 use ankusa_intake::{AskError, Bounds, From, IntakeLog, ReplayRequest, Replayed, wait_for};
 use ankusa_recovery::CurrentSources;
 use ankusa_recovery::internal::{is_in_state, why_unreadable};
 use ankusa_wal::state::{Holds, RowState};
-use ankusa_wal::{Envelope, Seq, TableId};
+use ankusa_wal::{Envelope, Seq, TableId, mutations};
 
-use super::record::{self, BackupFacts, LogFacts, Range, Step};
+use super::held::Held;
+use super::record::{self, BackupFacts, LogFacts, Range, Record, Step};
 use super::scratch::{self, BackupShard, Scratch};
 use super::store::Copy;
 use super::writer::Writer;
 use super::{Lease, RescueError};
 use crate::commit::log::Intake;
 use crate::config::Config;
+use crate::services::backup::text::time;
+use crate::services::fleet::erasures::ErasuresError;
 use crate::services::fleet::place::Backup;
+use crate::services::fleet::registry::{Heartbeat, Unfinished};
 use crate::services::lost_periods::{self, Loss};
 use crate::services::recovery::NO_SOURCE;
 use crate::services::recovery::current_sources::ConfiguredSources;
@@ -28,8 +33,13 @@ const CHUNK_BYTES: usize = 1 << 20;
 const SHARDS_MAX: u16 = 1024;
 
 /// Runs the pass to its end. If a backup turns out to be damaged, the one before it is used.
-pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
+pub(super) fn run(lease: &mut Lease<'static>) -> Result<(), RescueError> {
     let (fleet, mut rejected, mut faults) = (lease.fleet, Vec::new(), Vec::new());
+    match fleet.load_erasures_of(&lease.id) {
+        Err(ErasuresError::Store(error)) => return Err(error.into()),
+        Err(error) => tracing::warn!(node = lease.id, "the rescue may copy erased hooks: {error}"),
+        Ok(()) => {}
+    }
     loop {
         let (place, view) = (fleet.place(), fleet.registry.refresh(fleet, false)?);
         let node = view.get(&lease.id).cloned().unwrap_or_default();
@@ -46,15 +56,14 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
         }
         let unusable = found.invalid.iter().chain(&faults);
         unusable.for_each(|why| record.add_fault(format!("a newer backup cannot be used: {why}")));
-        if let Some(heartbeat) = node.heartbeat.filter(|h| h.quarantined_not_backed_up > 0)
-            && backup.as_ref().is_none_or(|backup| {
-                !backup.is_final() && backup.manifest.began_at_ms < heartbeat.at_ms
-            })
-        {
-            let count = heartbeat.quarantined_not_backed_up;
-            record.add_fault(format!("{count} quarantined hooks were in no backup"));
-        }
-        match (copy_all(lease, backup.as_ref(), intake), &backup) {
+        let heartbeat = node.heartbeat.unwrap_or_default();
+        add_quarantine_loss(record, &heartbeat, backup.as_ref(), &fleet.config());
+        let is_later = (backup.as_ref()).is_none_or(|b| b.manifest.began_at_ms < heartbeat.at_ms);
+        let unfinished = heartbeat.unfinished.filter(|_| is_later);
+        match (
+            copy_all(lease, backup.as_ref(), intake, unfinished),
+            &backup,
+        ) {
             (Err(RescueError::Unusable(why)), Some(backup)) => {
                 let (store, number) = (backup.store, backup.manifest.number);
                 // The node may have deleted this backup after making a newer one.
@@ -66,6 +75,34 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
             }
             (result, _) => return result,
         }
+    }
+}
+
+/// Quarantined hooks are not in the intake log, so those after the backup are lost. A heartbeat counts
+/// only the ones before it.
+fn add_quarantine_loss(
+    record: &mut Record,
+    heartbeat: &Heartbeat,
+    backup: Option<&Backup>,
+    config: &Config,
+) {
+    if backup.is_some_and(Backup::is_final) || mutations::is("rescue_hides_quarantine") {
+        return;
+    }
+    let backup_ms = backup.map(|backup| backup.manifest.began_at_ms);
+    let since = backup_ms.map_or_else(|| "at any time".into(), |ms| format!("since {}", time(ms)));
+    let count = heartbeat.quarantined_not_backed_up;
+    if count > 0 && backup_ms.is_none_or(|ms| ms < heartbeat.at_ms) {
+        record.add_fault(format!(
+            "at least {count} hooks that were quarantined {since} were in no backup"
+        ));
+    } else if heartbeat
+        .may_quarantine
+        .unwrap_or_else(|| config.may_quarantine())
+    {
+        record.add_warning(format!(
+            "any hooks that were quarantined {since} are lost, and their provider must resend the genuine ones"
+        ));
     }
 }
 
@@ -85,10 +122,12 @@ fn log_facts(intake: &Intake, backup: Option<&BackupFacts>) -> Result<LogFacts, 
     })
 }
 
+/// `unfinished` is from a heartbeat that is newer than the backup.
 fn copy_all(
-    lease: &mut Lease<'_>,
+    lease: &mut Lease<'static>,
     backup: Option<&Backup>,
     intake: Option<&Intake>,
+    mut unfinished: Option<Unfinished>,
 ) -> Result<(), RescueError> {
     let (fleet, cursor) = (lease.fleet, lease.record.cursor.clone());
     let (config, from) = (fleet.config(), cursor.next.unwrap_or_default());
@@ -115,19 +154,30 @@ fn copy_all(
     let entries = backup.iter().flat_map(|backup| &backup.manifest.shards);
     let shards = entries.clone().map(|entry| entry.shard);
     let shards: BTreeSet<u16> = shards.chain(scratch.shards()).collect();
-    let (id, mut writer) = (lease.id.clone(), Writer::new(lease));
+    let id = lease.id.clone();
+    let mut writer = Writer::new(lease, scratch, Held::read(fleet)?);
     for shard in shards.into_iter().filter(|shard| *shard >= from.shard) {
         let mut stored = None;
         if let Some((backup, entry)) = backup.zip(entries.clone().find(|e| e.shard == shard)) {
             let folder = fleet.place().folder(backup.store, &id);
-            stored = Some(scratch.load(&config, &*folder, &backup.manifest, entry)?);
+            let loaded = writer
+                .scratch
+                .load(&config, &*folder, &backup.manifest, entry)?;
+            if shard == 0 {
+                unfinished.get_or_insert_with(|| Unfinished::of(&config, &loaded.state));
+            }
+            stored = Some(loaded);
         }
         let damaged = match &mut stored {
             Some(stored) => copy_backup(&mut writer, stored, shard, from)?,
             None => Vec::new(),
         };
         let mut router = Router::of(fleet.config());
-        for read in scratch.records(shard).map_err(RescueError::Scratch)? {
+        for read in writer
+            .scratch
+            .records(shard)
+            .map_err(RescueError::Scratch)?
+        {
             let (partition, record) = read.map_err(RescueError::Scratch)?;
             if (stored.as_ref()).is_some_and(|s| is_in_state(&s.state, &record, &damaged)) {
                 continue;
@@ -139,6 +189,9 @@ fn copy_all(
                 writer.add(step(partition, &record), copy)?;
             }
         }
+    }
+    for warning in unfinished.iter().flat_map(Unfinished::warnings) {
+        writer.add_warning(warning);
     }
     if writer.has_faults() {
         // Otherwise Redis would make all nodes drop the events that the providers send again.
@@ -169,7 +222,7 @@ pub(super) fn read_range(
     if range.from >= range.below {
         return Ok(());
     }
-    let mut replay = log.replay(ReplayRequest {
+    let mut replay = log.replay_with_sinks(ReplayRequest {
         node: node.into(),
         partition: range.partition,
         from: From::Position(range.from),
@@ -193,7 +246,7 @@ pub(super) fn read_range(
 
 /// Saves the records of a range that are not before `from`, and returns the number of all.
 fn spool(
-    lease: &mut Lease<'_>,
+    lease: &mut Lease<'static>,
     log: &dyn IntakeLog,
     range: Range,
     from: Step,
@@ -225,7 +278,7 @@ fn spool(
 
 /// Copies the live hooks of a shard. Returns the seqs of those that are damaged.
 fn copy_backup(
-    writer: &mut Writer<'_, '_>,
+    writer: &mut Writer<'_>,
     stored: &mut BackupShard,
     shard: u16,
     from: Step,
@@ -294,16 +347,23 @@ impl Router {
     }
 
     fn copy(&self, record: &Replayed) -> Option<Copy> {
-        let hook = Envelope::parse(&record.value).ok()?;
+        let (envelope, wanted) = split_sinks(&record.value);
+        let hook = Envelope::parse(envelope).ok()?;
         let source = self.sources.source(hook.tenant, hook.source);
+        let is_known = source.is_some() && !mutations::is("rescue_ignores_wanted_sinks");
         let mut sinks = source.map_or_else(|| vec![NO_SOURCE.into()], |source| source.sinks);
         if let Some(filter) = self.sources.sink_filter(hook.tenant, hook.source) {
             let skipped = filter(&hook);
             sinks.retain(|sink| !skipped.contains(sink));
         }
+        for name in wanted.filter(|_| is_known).map(Box::from) {
+            if !sinks.contains(&name) {
+                sinks.push(name);
+            }
+        }
         let due = |sink| (sink, 0, RowState::Due { due_ms: 0 });
         Some(Copy {
-            envelope: record.value.to_vec(),
+            envelope: envelope.to_vec(),
             deliveries: sinks.into_iter().map(due).collect(),
             needs_archive: self.config.archive.enabled,
             quarantine: None,

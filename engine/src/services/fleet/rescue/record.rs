@@ -4,6 +4,7 @@
 //! live hooks by seq, then its records by partition and position.
 
 use ankusa_intake::Bounds;
+use ankusa_recovery::backup::Manifest;
 use serde::{Deserialize, Serialize};
 
 use crate::services::backup::text::time;
@@ -45,7 +46,10 @@ pub(crate) struct Record {
     pub(crate) total: u64,
     /// Why hooks may be missing.
     pub(crate) faults: Vec<String>,
-    /// The operator has accepted the faults.
+    /// What else may have been lost with the node. Unlike a fault, this leaves the rescue complete.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
+    /// The operator has accepted the faults and warnings.
     pub(crate) is_gap_allowed: bool,
     /// Why the holder makes no progress.
     pub(crate) paused: Option<String>,
@@ -110,11 +114,11 @@ pub(super) struct LogFacts {
 }
 
 impl BackupId {
-    pub(in crate::services::fleet) fn of(backup: &Backup) -> BackupId {
+    pub(in crate::services::fleet) fn of(manifest: &Manifest) -> BackupId {
         BackupId {
-            writer: backup.manifest.writer.clone(),
-            number: backup.manifest.number,
-            began_at_ms: backup.manifest.began_at_ms,
+            writer: manifest.writer.clone(),
+            number: manifest.number,
+            began_at_ms: manifest.began_at_ms,
         }
     }
 }
@@ -122,7 +126,7 @@ impl BackupId {
 impl BackupFacts {
     pub(super) fn of(backup: &Backup) -> BackupFacts {
         BackupFacts {
-            id: BackupId::of(backup),
+            id: BackupId::of(&backup.manifest),
             is_final: backup.is_final(),
             is_dual: backup.is_dual(),
             log: backup.manifest.store.intake_log.clone(),
@@ -147,13 +151,23 @@ pub(super) fn partitions(backup: Option<&BackupFacts>, identity: &str, count: u3
     }
 }
 
+/// Returns whether `text` was new.
+fn add_new(list: &mut Vec<String>, text: String) -> bool {
+    let is_new = !list.contains(&text);
+    if is_new {
+        list.truncate(FAULTS_MAX - 1);
+        list.push(text);
+    }
+    is_new
+}
+
 impl Record {
     pub(super) fn add_fault(&mut self, fault: String) {
-        if !self.faults.contains(&fault) {
-            self.is_gap_allowed = false;
-            self.faults.truncate(FAULTS_MAX - 1);
-            self.faults.push(fault);
-        }
+        self.is_gap_allowed &= !add_new(&mut self.faults, fault);
+    }
+
+    pub(super) fn add_warning(&mut self, warning: String) {
+        self.is_gap_allowed &= !add_new(&mut self.warnings, warning);
     }
 
     /// Continues the unfinished pass if its backup and log are still the node's. Otherwise begins one,
@@ -166,6 +180,7 @@ impl Record {
             && self.cursor.log == identity.cloned().unwrap_or_default();
         if !is_same {
             (self.faults, self.copied, self.cursor) = (Vec::new(), 0, Cursor::default());
+            self.warnings.clear();
         }
         if self.cursor.next.is_none() {
             let done = std::mem::take(&mut self.cursor.ranges);

@@ -4,6 +4,7 @@
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -36,6 +37,8 @@ pub(super) struct Scratch {
     reserved: u64,
     /// The log records of each shard.
     spools: BTreeMap<u16, BufWriter<SyncedFile>>,
+    /// The envelopes of deferred hooks, and their total size.
+    deferred: (SyncedFile, u64),
 }
 
 /// A file that is synced in small steps. A large writeback would delay the syncs of the WAL.
@@ -46,7 +49,13 @@ struct SyncedFile {
 
 impl SyncedFile {
     fn create(path: &Path) -> io::Result<SyncedFile> {
-        let file = File::create(path)?;
+        let mut options = File::options();
+        let file = options
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(path)?;
         Ok(SyncedFile { file, unsynced: 0 })
     }
 }
@@ -86,7 +95,9 @@ impl Scratch {
         let dir = config.node.data_dir.join(DIR);
         let created = DirBuilder::new().mode(0o700).create(&dir);
         created.map_err(RescueError::Scratch)?;
+        let deferred = SyncedFile::create(&dir.join("deferred")).map_err(RescueError::Scratch)?;
         Ok(Scratch {
+            deferred: (deferred, 0),
             dir,
             min_free_bytes,
             written: 0,
@@ -129,6 +140,25 @@ impl Scratch {
             parts.into_iter().try_for_each(|part| spool.write_all(part))
         };
         write().map_err(RescueError::Scratch)
+    }
+
+    /// Saves the envelope of a hook that cannot be stored yet, and returns its place.
+    pub(super) fn defer(&mut self, envelope: &[u8]) -> Result<Range<u64>, RescueError> {
+        self.take(envelope.len() as u64)?;
+        let (file, end) = &mut self.deferred;
+        file.write_all(envelope).map_err(RescueError::Scratch)?;
+        *end += envelope.len() as u64;
+        Ok(*end - envelope.len() as u64..*end)
+    }
+
+    pub(super) fn read_deferred(&self, place: &Range<u64>) -> Result<Vec<u8>, RescueError> {
+        let mut envelope = vec![0; (place.end - place.start) as usize];
+        let read = self
+            .deferred
+            .0
+            .file
+            .read_exact_at(&mut envelope, place.start);
+        read.map(|()| envelope).map_err(RescueError::Scratch)
     }
 
     /// The shards that have log records.

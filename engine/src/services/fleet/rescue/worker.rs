@@ -16,6 +16,9 @@ const STEP_HEARTBEATS: u32 = 3;
 /// How often the watched position of a complete rescue is stored, in heartbeats.
 const SAVE_HEARTBEATS: u32 = 60;
 
+/// How often a node that has stopped cleanly is watched, in steps.
+const STOPPED_STEPS: u32 = 20;
+
 /// What this node does about another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Duty {
@@ -141,7 +144,14 @@ fn round(
             Duty::Watch => watch(&mut lease, node, memory),
         };
         if result.is_err() || duty == Duty::Watch {
-            memory.next_at = Some(Instant::now() + step);
+            // A node that has stopped cleanly almost always returns with a heartbeat, which needs no watch.
+            let is_stopped = node.heartbeat.as_ref().is_some_and(|beat| beat.is_stopped);
+            let steps = if is_stopped && result.is_ok() {
+                STOPPED_STEPS
+            } else {
+                1
+            };
+            memory.next_at = Some(Instant::now() + step * steps);
         }
         let is_saved = lease.number != node.rescue_number;
         conclude(&mut lease, result);
@@ -154,7 +164,7 @@ fn round(
 }
 
 /// Reports how a duty has ended.
-fn conclude(lease: &mut Lease<'_>, result: Result<(), RescueError>) {
+fn conclude(lease: &mut Lease<'static>, result: Result<(), RescueError>) {
     let (fleet, node) = (lease.fleet, lease.id.clone());
     let old = lock(&fleet.rescues.activity).remove(&node);
     match result {
@@ -181,7 +191,7 @@ fn conclude(lease: &mut Lease<'_>, result: Result<(), RescueError>) {
     }
 }
 
-fn rescue(lease: &mut Lease<'_>, node: &Node) -> Result<(), RescueError> {
+fn rescue(lease: &mut Lease<'static>, node: &Node) -> Result<(), RescueError> {
     let fleet = lease.fleet;
     let is_ours = |record: &Record| record.stage == Stage::Running && record.holder == fleet.id;
     // Records of the log get the sinks that their source has now.
@@ -216,7 +226,7 @@ fn rescue(lease: &mut Lease<'_>, node: &Node) -> Result<(), RescueError> {
 
 fn probe(
     fleet: &'static Fleet,
-    lease: &mut Lease<'_>,
+    lease: &mut Lease<'static>,
     node: &Node,
     memory: &mut Memory,
     is_due: bool,
@@ -249,7 +259,7 @@ fn probe(
     rescue(lease, node)
 }
 
-fn watch(lease: &mut Lease<'_>, node: &Node, memory: &mut Memory) -> Result<(), RescueError> {
+fn watch(lease: &mut Lease<'static>, node: &Node, memory: &mut Memory) -> Result<(), RescueError> {
     let (fleet, record) = (lease.fleet, &mut lease.record);
     let mark = memory.mark.get_or_insert_with(|| Mark {
         at: Instant::now(),

@@ -1,11 +1,18 @@
 //! Hands copies to the cores at a limited rate, and advances the stored cursor once a backup of this
 //! node has them. Blocking.
+//!
+//! A hook that the limit of its tenant or of the quarantine keeps out is *deferred* to the end, so that
+//! it delays no other tenant. The cursor does not pass a deferred hook.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::held::Held;
 use super::record::{Stage, Step};
-use super::store::{self, Copy};
+use super::scratch::Scratch;
+use super::store::{self, Copy, Limit, Written};
 use super::{Lease, RescueError};
 use crate::services::fleet::registry::NodeState;
 
@@ -22,9 +29,17 @@ struct Progress {
     copied: u64,
 }
 
-pub(super) struct Writer<'a, 'b> {
-    lease: &'a mut Lease<'b>,
+pub(super) struct Writer<'a> {
+    lease: &'a mut Lease<'static>,
+    pub(super) scratch: Scratch,
+    held: Held,
     group: Vec<Copy>,
+    /// Each copy's envelope is at the given place of `scratch`.
+    deferred: BTreeMap<Limit, VecDeque<(Copy, Range<u64>)>>,
+    /// The limit at which deferred hooks are waiting.
+    blocked: Option<Limit>,
+    /// Includes the hooks after a deferred one.
+    copied: u64,
     /// Includes the hooks in `group`.
     queued: Progress,
     /// What is durable on this node.
@@ -36,8 +51,8 @@ pub(super) struct Writer<'a, 'b> {
     core: usize,
 }
 
-impl<'a, 'b> Writer<'a, 'b> {
-    pub(super) fn new(lease: &'a mut Lease<'b>) -> Writer<'a, 'b> {
+impl<'a> Writer<'a> {
+    pub(super) fn new(lease: &'a mut Lease<'static>, scratch: Scratch, held: Held) -> Writer<'a> {
         let progress = Progress {
             next: lease.record.cursor.next.unwrap_or_default(),
             copied: lease.record.copied,
@@ -45,7 +60,12 @@ impl<'a, 'b> Writer<'a, 'b> {
         Writer {
             backup_at: Instant::now() + lease.fleet.sharing().heartbeat * SAVE_HEARTBEATS,
             lease,
+            scratch,
+            held,
             group: Vec::new(),
+            deferred: BTreeMap::new(),
+            blocked: None,
+            copied: progress.copied,
             queued: progress,
             stored: progress,
             backup: None,
@@ -58,22 +78,30 @@ impl<'a, 'b> Writer<'a, 'b> {
         self.lease.record.add_fault(fault);
     }
 
+    pub(super) fn add_warning(&mut self, warning: String) {
+        self.lease.record.add_warning(warning);
+    }
+
     pub(super) fn has_faults(&self) -> bool {
         !self.lease.record.faults.is_empty()
     }
 
-    pub(super) fn add(&mut self, step: Step, copy: Copy) -> Result<(), RescueError> {
-        if copy.deliveries.is_empty() && !copy.needs_archive && copy.quarantine.is_none() {
+    pub(super) fn add(&mut self, step: Step, mut copy: Copy) -> Result<(), RescueError> {
+        if copy.is_empty() {
             return Ok(());
         }
-        let per_second = self.lease.fleet.config().sharing().rescue_per_second;
-        let bytes: usize = self.group.iter().map(|copy| copy.envelope.len()).sum();
-        if self.group.len() >= GROUP_HOOKS.min(per_second.div_ceil(10) as usize)
-            || bytes + copy.envelope.len() > GROUP_BYTES
-        {
+        // IMPORTANT: the hook still counts as copied, because this node's own copy may be in no backup.
+        self.held.subtract_from(&mut copy);
+        if self.is_full(&self.group, copy.envelope.len()) {
             self.flush()?;
         }
-        self.group.push(copy);
+        match copy
+            .limit()
+            .filter(|limit| self.deferred.contains_key(limit))
+        {
+            Some(limit) => self.defer(limit, copy)?,
+            None => self.group.push(copy),
+        }
         self.queued = Progress {
             next: Step {
                 at: step.at + 1,
@@ -84,27 +112,89 @@ impl<'a, 'b> Writer<'a, 'b> {
         Ok(())
     }
 
-    /// Writes the group. An error of the store only pauses the rescue, so that no work is repeated.
+    fn is_full(&self, group: &[Copy], next_bytes: usize) -> bool {
+        let per_second = self.lease.fleet.config().sharing().rescue_per_second;
+        let bytes: usize = group.iter().map(|copy| copy.envelope.len()).sum();
+        let is_large = !group.is_empty() && bytes + next_bytes > GROUP_BYTES;
+        is_large || group.len() >= GROUP_HOOKS.min(per_second.div_ceil(10) as usize)
+    }
+
+    fn defer(&mut self, limit: Limit, mut copy: Copy) -> Result<(), RescueError> {
+        let place = self.scratch.defer(&std::mem::take(&mut copy.envelope))?;
+        self.deferred
+            .entry(limit)
+            .or_default()
+            .push_back((copy, place));
+        Ok(())
+    }
+
     fn flush(&mut self) -> Result<(), RescueError> {
-        let (fleet, mut done) = (self.lease.fleet, 0);
         let copies: Arc<[Copy]> = std::mem::take(&mut self.group).into();
+        for at in self.write(&copies)? {
+            let limit = copies[at].limit().unwrap_or(Limit::Node);
+            self.defer(limit, copies[at].clone())?;
+        }
+        if self.deferred.is_empty() {
+            self.stored = self.queued;
+        }
+        Ok(())
+    }
+
+    /// Writes a group, and returns the indexes of the copies to defer. An error of the store only pauses
+    /// the rescue, so that no work is repeated.
+    fn write(&mut self, copies: &Arc<[Copy]>) -> Result<Vec<usize>, RescueError> {
+        let (fleet, mut done, mut deferred) = (self.lease.fleet, 0, Vec::new());
         while done < copies.len() {
             std::thread::sleep(self.write_at.saturating_duration_since(Instant::now()));
-            let (began, copies) = (Instant::now(), Arc::clone(&copies));
+            let (began, copies) = (Instant::now(), Arc::clone(copies));
             self.core = (self.core + 1) % fleet.node.cores;
             let written = fleet.on_core_at(self.core, Duration::MAX, move |core| {
-                Box::pin(store::write(core, copies, done))
+                Box::pin(store::write(core, fleet, copies, done))
             });
-            let (count, paused) = match written? {
-                Ok((count, limit)) => (count, limit.map(RescueError::Limit)),
-                Err(error) => (0, Some(error)),
+            let (written, cause) = match written? {
+                Ok(written) => (written, RescueError::Limit(Limit::Node)),
+                Err(error) => (Written::default(), error),
             };
-            done += count;
-            let pace = Duration::from_secs(count as u64) / fleet.sharing().rescue_per_second as u32;
+            let count = written.stored + written.deferred.len();
+            (done, self.copied) = (done + count, self.copied + written.stored as u64);
+            deferred.extend(written.deferred);
+            let per_second = fleet.sharing().rescue_per_second as u32;
+            let pace = Duration::from_secs(written.stored as u64) / per_second;
             self.write_at = began + if count > 0 { pace } else { POLL_INTERVAL };
-            self.poll(paused.filter(|_| count == 0).map(|why| why.to_string()))?;
+            self.poll((count == 0).then(|| cause.to_string()))?;
         }
-        self.stored = self.queued;
+        Ok(deferred)
+    }
+
+    /// Tries one group for each limit that has deferred hooks.
+    fn retry_deferred(&mut self) -> Result<(), RescueError> {
+        let (copied, mut blocked) = (self.copied, None);
+        for (limit, mut queue) in std::mem::take(&mut self.deferred) {
+            let mut group = Vec::new();
+            for (copy, place) in &queue {
+                if self.is_full(&group, (place.end - place.start) as usize) {
+                    break;
+                }
+                let envelope = self.scratch.read_deferred(place)?;
+                group.push(Copy {
+                    envelope,
+                    ..copy.clone()
+                });
+            }
+            // The copies have one limit, so those after a deferred one are deferred too.
+            let stored = group.len() - self.write(&group.into())?.len();
+            queue.drain(..stored);
+            if stored == 0 {
+                blocked.get_or_insert_with(|| limit.clone());
+            }
+            if !queue.is_empty() {
+                self.deferred.insert(limit, queue);
+            }
+        }
+        self.blocked = blocked;
+        if self.copied == copied {
+            std::thread::sleep(POLL_INTERVAL);
+        }
         Ok(())
     }
 
@@ -132,6 +222,10 @@ impl<'a, 'b> Writer<'a, 'b> {
             (record.cursor.next, record.copied) = (Some(progress.next), progress.copied);
             is_changed = true;
         }
+        paused = paused.or(self
+            .blocked
+            .clone()
+            .map(|limit| RescueError::Limit(limit).to_string()));
         if let Some((_, error)) = last.error {
             paused = paused.or(Some(format!("this node's backup fails: {error}")));
         }
@@ -142,7 +236,7 @@ impl<'a, 'b> Writer<'a, 'b> {
                 self.backup = fleet.node.backups.now().map(|run| (run, self.stored));
             }
         }
-        (fleet.rescues).report(&self.lease.id, self.stored.copied, paused.clone());
+        (fleet.rescues).report(&self.lease.id, self.copied, paused.clone());
         if is_changed {
             self.lease.record.paused = paused;
             match self.lease.save() {
@@ -160,6 +254,10 @@ impl<'a, 'b> Writer<'a, 'b> {
     /// Waits until a backup has every copy, and marks the rescue complete.
     pub(super) fn finish(mut self) -> Result<(), RescueError> {
         self.flush()?;
+        while !self.deferred.is_empty() {
+            self.retry_deferred()?;
+        }
+        self.stored = self.queued;
         (self.backup, self.backup_at) = (None, Instant::now());
         while !self.is_saved() {
             self.poll(None)?;

@@ -1,0 +1,106 @@
+//! Hooks that a replacement or a rescuer reads from the intake log, with another file than the lost node.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use super::*;
+use crate::commands::expect;
+use crate::reload::problem;
+
+const OUT: &str = "{ name: out, ";
+const QUARANTINING: &str = "  signed: { verify: { type: github, secret: sixteen-byte-key }, \
+                            on_verify_failure: quarantine, sinks: [ { type: log } ] }\n";
+
+fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
+    let mut cp = std::process::Command::new("cp");
+    assert!(cp.arg("-aT").args([from, to]).status().unwrap().success());
+}
+
+/// Node n-1 has a second sink. After its last backup it accepts three hooks, erases one of them, and is
+/// lost. Then `successor` starts with a file that lacks that sink, and whose first sink matches no hook.
+fn lose_host(sink: &Sink, successor: &str) -> (Dual, Vec<String>) {
+    let mut dual = Dual::start(sink.address, MEMORY);
+    let (text, dir) = (
+        fs::read_to_string(dual.0.file()).unwrap(),
+        dual.0.dir.path().to_owned(),
+    );
+    let audit = format!(
+        "{{ name: audit, type: http, url: \"http://{}/\", allow_unsigned: true }}, {OUT}",
+        sink.address
+    );
+    fs::write(dual.0.file(), text.replace(OUT, &audit)).unwrap();
+    dual.0.reload();
+    dual.0.ask(&["backup", "now"]);
+    dual.kill();
+    copy_dir(&dir.join("backup"), &dir.join("saved"));
+    dual.restart();
+    let mut ids: Vec<_> = ["a", "b", "c"].map(|key| dual.accepted(key)).into();
+    dual.0.ask(&["hook", "erase", &ids.remove(1), "--yes"]);
+    dual.kill();
+
+    // The backups since then are discarded.
+    copy_dir(
+        &dir.join("backup/n-1/erasures"),
+        &dir.join("saved/n-1/erasures"),
+    );
+    for lost in ["data", "backup"] {
+        fs::remove_dir_all(dir.join(lost)).unwrap();
+    }
+    fs::rename(dir.join("saved"), dir.join("backup")).unwrap();
+    let text = text.replace(OUT, &format!("{OUT}when: body.n == 7, "));
+    let text = text + "    on_no_match: discard\n" + QUARANTINING;
+    fs::write(dual.0.file(), text.replace("n-1", successor)).unwrap();
+    sink.status.store(200, Ordering::SeqCst);
+    sink.seen.lock().unwrap().clear();
+    dual.restart();
+    (dual, ids)
+}
+
+fn assert_each_sink_has(dual: &Dual, sink: &Sink, ids: &[String]) {
+    let queue = || dual.0.get("/v1/status").1["queue"].clone();
+    dual.0.until("the dead letters", || {
+        queue()["dead"] == 2 && queue()["waiting"] == 0
+    });
+    let page = dual.0.get("/v1/dlq").1;
+    let describe = |row: &Value| json!([row["id"], row["sink"], row["reason"]]).to_string();
+    let dead: BTreeSet<_> = page["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(describe)
+        .collect();
+    let expected = ids
+        .iter()
+        .map(|id| json!([id, "audit", "sink_gone"]).to_string());
+    assert_eq!(dead, expected.collect());
+    let seen = sink.seen.lock().unwrap();
+    let delivered: BTreeSet<_> = seen.iter().map(|(head, _)| id_of(head)).collect();
+    assert_eq!(delivered, ids.iter().cloned().collect());
+}
+
+#[test]
+fn a_replacement_serves_the_sinks_that_wanted_a_hook_unless_it_was_erased() {
+    let sink = Sink::start(503);
+    let (dual, ids) = lose_host(&sink, "n-1");
+    assert_each_sink_has(&dual, &sink, &ids);
+    expect(
+        &dual.0,
+        "check-config",
+        0,
+        &["no other node notices the loss"],
+    );
+}
+
+#[test]
+fn a_rescuer_serves_the_sinks_that_wanted_a_hook_and_warns_of_the_quarantine() {
+    let sink = Sink::start(503);
+    let (dual, ids) = lose_host(&sink, "n-2");
+    expect(&dual.0, "node rescue n-1", 0, &["quarantined since 2"]);
+    assert_each_sink_has(&dual, &sink, &ids);
+    assert_eq!(
+        problem(&dual.0, "peer_rescue_warning")["severity"],
+        "warning"
+    );
+    expect(&dual.0, "node rescue n-1 --allow-gap", 0, &[]);
+    assert!(problem(&dual.0, "peer_rescue_warning").is_null());
+}

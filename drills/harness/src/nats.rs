@@ -43,6 +43,10 @@ impl Cluster {
             }
             fs::write(dir.join(format!("n{n}.conf")), format!("{text}{config}\n"))?;
             cluster.servers.push(cluster.spawn(n)?);
+            // Servers of version 2.10 that connect to each other at the same moment can fail to form a cluster.
+            if n + 1 < count {
+                poll(TIMEOUT, || std::net::TcpStream::connect(listen).ok());
+            }
         }
         Ok(cluster)
     }

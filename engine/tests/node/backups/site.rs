@@ -14,9 +14,11 @@ pub(super) const FOLDER: &str = "store: { type: local, root: ./backups }";
 
 fn write_config(dir: &Path, ingest: SocketAddr, admin: SocketAddr, mode: &str, stores: &str) {
     let (ingest, admin) = (ingest.port(), admin.port());
+    // A segment must hold the largest hook.
+    let body_mib = if mode.contains("16 MiB") { 8 } else { 1 };
     let text = format!(
         "node: {{ name: tested, data_dir: ./data, cores: 2 }}
-http: {{ max_body_bytes: 1 MiB, ip: 127.0.0.1, port: {ingest} }}
+http: {{ max_body_bytes: {body_mib} MiB, ip: 127.0.0.1, port: {ingest} }}
 admin: {{ ip: 127.0.0.1, port: {admin} }}
 {mode}
 backup: {{ enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, {stores} }}

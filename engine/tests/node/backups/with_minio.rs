@@ -147,7 +147,7 @@ fn stalled_store_and_cut_upload_affect_neither_the_other_store_nor_earlier_backu
     let proxy = Proxy::start(minio.address, Fault::None);
     let secondary = FOLDER.replace("store", "secondary");
     let stores = format!("store: {}, {secondary}", s3(proxy.address, "one"));
-    let mut site = Backed::with(DISK, &stores);
+    let mut site = Backed::with("wal: { segment_bytes: 16 MiB }", &stores);
     proxy.set(Fault::Stall);
     for _ in 0..2 {
         site.node.post("app", &json!({}));

@@ -68,7 +68,12 @@ fn common_servers_receive_every_hook_whole_and_once() {
     let url = |name, server: &Server| format!("http://{}/{name}", server.address);
     let sources =
         routes.map(|(name, first, _)| source(name, &url(name, first), "timeout_ms: 30000"));
-    let node = Node::start_as(js.address, &[], "", &sources.concat());
+    let node = Node::start_as(
+        js.address,
+        &[],
+        "wal: { segment_bytes: 16 MiB }\n",
+        &sources.concat(),
+    );
     for (_, first, _) in routes {
         first.until_listening(&node);
     }

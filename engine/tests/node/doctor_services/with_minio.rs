@@ -14,7 +14,7 @@ fn start(proxy: &Proxy, bucket: &str, options: &str) -> Node {
     let store = s3(proxy.address, bucket).replace("region:", &format!("{options} region:"));
     let archive = store.replace("fleet/a", "archive");
     let settings = format!(
-        "wal: {{ segment_bytes: 2 MiB }}\narchive: {{ roll_ms: 100, store: {archive} }}\n\
+        "wal: {{ segment_bytes: 32 MiB }}\narchive: {{ roll_ms: 100, store: {archive} }}\n\
          backup: {{ {BACKUP}, store: {store} }}\n"
     );
     Node::start_as(free_port(), &[], &settings, "")

@@ -319,10 +319,13 @@ pub(super) fn delivered(ledger: &Ledger, sink: &Sink, allowed: usize) -> Verdict
         if now != last {
             (last, since) = (now, Instant::now());
         }
-        let verdict = judge(&ledger.rows(), &sink.delivered(), allowed);
+        // Before the verdict, which can take seconds during which deliveries continue.
         let quiet = since.elapsed();
-        if quiet > Duration::from_secs(8) || verdict.missing == 0 && quiet > Duration::from_secs(2)
-        {
+        if quiet <= Duration::from_secs(2) {
+            continue;
+        }
+        let verdict = judge(&ledger.rows(), &sink.delivered(), allowed);
+        if quiet > Duration::from_secs(8) || verdict.missing == 0 {
             return verdict;
         }
     }

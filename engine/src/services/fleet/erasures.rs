@@ -140,9 +140,10 @@ impl Service {
     }
 
     /// Replaces the objects `names`, which have been loaded, if there are many or another key has signed
-    /// one.
+    /// one. Also writes the ids again if the store has lost all objects.
     fn merge(&self, place: &Place, prefix: &str, names: &[String]) -> Result<(), StoreError> {
-        if names.len() <= OBJECTS_MAX && names.iter().all(|name| name.ends_with(place.keys.id())) {
+        let is_current = names.iter().all(|name| name.ends_with(place.keys.id()));
+        if self.ids().is_empty() || ((1..=OBJECTS_MAX).contains(&names.len()) && is_current) {
             return Ok(());
         }
         let (union, objects) = (
@@ -176,6 +177,8 @@ impl Fleet {
     pub(super) fn load_erasures_of(&self, node: &str) -> Result<(), ErasuresError> {
         let loaded = [SHARED, node].map(|prefix| match self.erasures.load(&self.place(), prefix) {
             Err(ErasuresError::Store(error)) if error.is_denied() => Ok(()),
+            // A fleet with another key can use the same store.
+            Err(ErasuresError::Invalid(..)) if prefix == SHARED && !self.is_shared => Ok(()),
             loaded => loaded.map(drop),
         });
         loaded.into_iter().collect()
@@ -210,8 +213,12 @@ pub(super) fn run(fleet: &'static Fleet) {
         }
         *lock(&service.error) = error;
         let is_done = result.is_ok_and(|names| {
-            // Merging needs no haste, and one node is enough.
-            !is_leader() || service.merge(&place, prefix, &names).is_ok()
+            let merge = || {
+                fleet
+                    .check_store(&place)
+                    .and_then(|()| service.merge(&place, prefix, &names))
+            };
+            !is_leader() || merge().is_ok()
         });
         service.wake.wait(match is_done && !fleet.is_shared {
             true => OWN_POLL_INTERVAL,
@@ -249,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_keeps_every_id_and_outlasts_a_key_rotation() {
+    fn merging_keeps_every_id_and_outlasts_a_key_rotation_and_an_emptied_store() {
         let dir = tempfile::tempdir().unwrap();
         let (old, new) = ("an-old-key-of-some-length", "a-new-key-of-some-length");
         let ids: Vec<_> = (0..=OBJECTS_MAX as u8).map(|n| HookId([n; 16])).collect();
@@ -269,5 +276,13 @@ mod tests {
             assert_eq!((names.len(), &*service.ids()), (objects, &ids[..]));
             service.merge(&place, SHARED, &names).unwrap();
         }
+
+        let (service, place) = (Service::default(), place(dir.path(), new));
+        service.load(&place, SHARED).unwrap();
+        std::fs::remove_dir_all(dir.path().join(SHARED)).unwrap();
+        service.merge(&place, SHARED, &[]).unwrap();
+        let other = Service::default();
+        other.load(&place, SHARED).unwrap();
+        assert_eq!(*other.ids(), ids);
     }
 }

@@ -237,6 +237,9 @@ pub(super) fn end(fleet: &'static Fleet) -> Result<(), RetireError> {
     Directory::of(&fleet.place()).remove_retirements(&fleet.id)?;
     match std::fs::remove_file(mark(&fleet.config())) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-        _ => Ok(()),
+        // IMPORTANT: durable, because a marked store drops its hooks when it starts.
+        _ => Ok(flush::sync_all(&std::fs::File::open(
+            &fleet.config().node.data_dir,
+        )?)?),
     }
 }

@@ -39,7 +39,6 @@ pub fn image_file(name: &str) -> PathBuf {
 pub struct Image {
     path: PathBuf,
     file: File,
-    dirty: Vec<bool>,
 }
 
 impl Image {
@@ -47,16 +46,14 @@ impl Image {
     pub fn new(name: &str) -> Result<Image> {
         let path = image_file(name);
         let file = File::create(&path).with_context(|| path.display().to_string())?;
-        Ok(Image {
-            path,
-            file,
-            dirty: Vec::new(),
-        })
+        Ok(Image { path, file })
     }
 
     /// Replaces the image's content with `pages`.
     pub fn fill(&mut self, pages: &Pages) -> Result<()> {
-        Ok(pages.store(&self.file, &mut self.dirty)?)
+        // A check of the previous content may have written anywhere.
+        self.file.set_len(0)?;
+        Ok(pages.store(&self.file, &mut Vec::new())?)
     }
 
     /// The file.

@@ -69,25 +69,36 @@ export async function erase(context, items) {
 async function search(filter, cursor, timeoutMs) {
   const deadline = performance.now() + timeoutMs;
   /** @type {Api["Events"]} */
-  const all = { items: [], next: cursor ?? null, complete: true, damaged: 0, unevaluated: 0, kept_since: null };
+  const all = {
+    items: [],
+    next: cursor ?? null,
+    complete: true,
+    damaged: 0,
+    unevaluated: 0,
+    kept_since: null,
+    departed: [],
+  };
   do {
     /** @type {Api["Events"]} */
     const page = await get("events", { ...filter, cursor: all.next, limit: PAGE_SIZE - all.items.length });
     all.items.push(...page.items);
     all.damaged += page.damaged;
     all.unevaluated += page.unevaluated;
+    all.departed = page.departed ?? [];
     all.next = page.next;
   } while (all.next && all.items.length < PAGE_SIZE && performance.now() < deadline);
   return all;
 }
 
 /** @param {Api["Events"]} page */
-function warnings({ items, next, damaged, unevaluated }) {
+function warnings({ items, next, damaged, unevaluated, departed }) {
   return [
     !!next &&
       items.length < PAGE_SIZE &&
       notice("info", "The search is not finished.", "Next continues with older events."),
     damaged > 0 && notice("warn", "Some events may be missing.", `The history has ${plural(damaged, "damaged part")}.`),
+    departed.length > 0 &&
+      notice("warn", "Some events may be missing.", `These nodes have left the fleet: ${departed.join(", ")}.`),
     unevaluated > 0 &&
       notice(
         "warn",

@@ -2,8 +2,8 @@
 //!
 //! The modules are layers that follow a hook's path. From the lowest to the highest: `platform`,
 //! `syntax`, `expression`, `config`, `dedupe`, `routing`, `commit`, `ingest`, `delivery`, `shard`,
-//! `cores`, `services`, `admin`, `node`, `cli`. A module imports only from lower layers;
-//! `tests/layers.rs` checks this.
+//! `cores`, `health`, `jobs`, `host_loss`, `records`, `fleet`, `operations`, `admin`, `node`, `cli`.
+//! A module imports only from lower layers; `tests/layers.rs` checks this.
 
 pub mod admin;
 pub mod cli;
@@ -13,9 +13,15 @@ mod cores;
 pub mod dedupe;
 pub mod delivery;
 mod expression;
+mod fleet;
+mod health;
+mod host_loss;
 pub mod ingest;
+mod jobs;
 pub mod node;
+mod operations;
 pub mod platform;
+mod records;
 mod released;
 mod routing;
 pub mod services;
@@ -28,6 +34,6 @@ pub use released::in_root::*;
 /// Items for the other crates of this workspace. They are not offered and may change at any time.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::services::recovery::adapter::{RecoveryPort, RecoveryTarget};
-    pub use crate::services::recovery::current_sources::serving_sources;
+    pub use crate::host_loss::recovery::adapter::{RecoveryPort, RecoveryTarget};
+    pub use crate::host_loss::recovery::current_sources::serving_sources;
 }

@@ -12,11 +12,11 @@ pub(crate) mod in_root {
 
     pub mod backup {
         pub use crate::cores::backups::{Backups, LastRun};
-        pub use crate::services::backup::*;
+        pub use crate::host_loss::backup::*;
 
         pub mod pins {
             pub use crate::cores::pins::Pins;
-            pub use crate::services::backup::pins::*;
+            pub use crate::host_loss::backup::pins::*;
         }
     }
 
@@ -36,12 +36,12 @@ pub(crate) mod in_root {
 
     pub mod reload {
         pub use crate::cores::reload::{Place, Prepared, ReloadNo, Round};
-        pub use crate::services::reload::*;
+        pub use crate::fleet::reload::*;
     }
 
     pub mod replay {
         pub use crate::delivery::ReplayId;
-        pub use crate::services::redrive::*;
+        pub use crate::jobs::redrive::*;
     }
 
     pub mod sinks {
@@ -81,7 +81,7 @@ pub(crate) mod in_node {
 
     pub mod log {
         pub use crate::commit::log::*;
+        pub use crate::host_loss::log_monitor::{ask_head, keep};
         pub use crate::node::log_boot::{boot, waits};
-        pub use crate::services::log_monitor::{ask_head, keep};
     }
 }

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// From the lowest to the highest.
-const LAYERS: [&str; 15] = [
+const LAYERS: [&str; 20] = [
     "platform",
     "syntax",
     "expression",
@@ -20,7 +20,12 @@ const LAYERS: [&str; 15] = [
     "delivery",
     "shard",
     "cores",
-    "services",
+    "health",
+    "jobs",
+    "host_loss",
+    "records",
+    "fleet",
+    "operations",
     "admin",
     "node",
     "cli",
@@ -94,7 +99,7 @@ fn no_module_imports_a_higher_layer() {
 fn every_top_level_module_is_a_layer_and_says_what_it_may_import() {
     for entry in fs::read_dir(src()).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
-        if ["lib.rs", "main.rs", "released.rs"].contains(&name.as_str()) {
+        if ["lib.rs", "main.rs", "released.rs", "services.rs"].contains(&name.as_str()) {
             continue;
         }
         assert!(LAYERS.contains(&name.as_str()), "{name} is not a layer");

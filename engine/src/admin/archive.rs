@@ -15,10 +15,10 @@ use super::input::{Query, invalid};
 use super::invalid::{check_period, invalid_because};
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
-use crate::services::archive::ArchiveError;
-use crate::services::archive::line::Text;
-use crate::services::archive::readers::read;
-use crate::services::archive::search::{self, Match, Wanted};
+use crate::records::archive::ArchiveError;
+use crate::records::archive::line::Text;
+use crate::records::archive::readers::read;
+use crate::records::archive::search::{self, Match, Wanted};
 
 /// After this time a search starts no further read.
 const SEARCH_LIMIT: Duration = Duration::from_secs(5);

@@ -13,9 +13,9 @@ use super::gather::every_shard;
 use super::reply::Refused;
 use crate::cores::Core;
 use crate::delivery::history::{Entry, EventKind};
-use crate::services::history::{Place, lookup::by_ids};
-use crate::services::redrive::Wanted;
-use crate::services::scan::history::{EventView, events};
+use crate::jobs::redrive::Wanted;
+use crate::jobs::scan::history::{EventView, events};
+use crate::records::history::{Place, lookup::by_ids};
 use crate::shard::Shard;
 
 /// How long a shard may read hooks from disk for their keys. Later keys stay unknown.

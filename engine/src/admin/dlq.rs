@@ -21,8 +21,8 @@ use super::replays::check_known;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::delivery::dispatch::dead_code::StatusFilter;
-use crate::services::redrive::Wanted;
-use crate::services::scan::dead_letters::{DeadFilter, Offer, count, offer, received_ms};
+use crate::jobs::redrive::Wanted;
+use crate::jobs::scan::dead_letters::{DeadFilter, Offer, count, offer, received_ms};
 
 /// A page cursor: one position in each shard's list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -189,7 +189,7 @@ fn merge<T>(offers: Vec<Offer<T>>, limit: usize) -> (Vec<T>, Option<Cursors>) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::services::scan::dead_letters::died_ms;
+    use crate::jobs::scan::dead_letters::died_ms;
 
     fn offered(shard: u16, died: &[u32], to: u64) -> Offer<(u16, u32)> {
         let letter = |(i, at): (usize, &u32)| (*at, 100 - i as u64, (shard, *at));

@@ -10,7 +10,7 @@ use super::audit::{AuditedAction, Caller, Trail};
 use super::invalid::invalid_because;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
-use crate::services::erase::{self, EraseError};
+use crate::records::erase::{self, EraseError};
 
 /// Each id is one write to the archive, and the audit record lists all of them.
 pub(super) const IDS_MAX: usize = 100;

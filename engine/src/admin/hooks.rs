@@ -23,7 +23,7 @@ use crate::commit::dual::Halves;
 use crate::cores::Core;
 use crate::cores::ask;
 use crate::delivery::dispatch::{Cause, DeadReason, dead_code};
-use crate::services::scan::dead_letters::{died_ms, received_ms};
+use crate::jobs::scan::dead_letters::{died_ms, received_ms};
 use crate::shard::Shard;
 
 /// The timeout of the lookup, long enough to read a large hook from a busy disk.

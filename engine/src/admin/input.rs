@@ -12,8 +12,8 @@ pub(super) use super::invalid::invalid;
 use super::invalid::out_of_range;
 use super::reply::Refused;
 use crate::config::is_name;
-use crate::services::redrive::Wanted;
-use crate::services::redrive::job::is_sink_name;
+use crate::jobs::redrive::Wanted;
+use crate::jobs::redrive::job::is_sink_name;
 
 /// The default page size.
 pub(super) const LIMIT_DEFAULT: usize = 100;

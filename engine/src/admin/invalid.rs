@@ -1,7 +1,7 @@
 //! The `invalid_value` error, with the valid values of each key. Pure.
 
 use super::reply::Refused;
-use crate::services::redrive::job::Kind;
+use crate::jobs::redrive::job::Kind;
 
 /// As milliseconds, these times are before March 1973, so they must have been given in seconds.
 const TIMES_IN_SECONDS: std::ops::Range<u64> = 1..100_000_000_000;

@@ -23,8 +23,8 @@ use crate::commit::rows::Batch;
 use crate::config::Config;
 use crate::config::managed::{InvalidSource, ManagedSource};
 use crate::cores::backups::Trigger;
-use crate::services::lifecycle;
-use crate::services::managed::{self, Change, ChangeError};
+use crate::fleet::managed::{self, Change, ChangeError};
+use crate::health::lifecycle;
 
 /// The members of a request body.
 pub(super) const MEMBERS: &[&str] = &[

@@ -4,7 +4,7 @@
 //! it is reported as done. No response contains a secret, and a hook's body is returned only with
 //! `body=true`.
 //!
-//! May import: `services` and the modules below it.
+//! May import: `operations` and the modules below it.
 
 pub(crate) mod api;
 mod archive;
@@ -60,8 +60,8 @@ use bytes::Bytes;
 use http_body_util::Full;
 
 use crate::cores::Core;
-use crate::services::backfill::Backfills;
-use crate::services::traffic::TrafficMonitor;
+use crate::fleet::backfill::Backfills;
+use crate::health::traffic::TrafficMonitor;
 use audit::{Caller, Trail};
 use input::Query;
 use reply::{Refused, Reply};

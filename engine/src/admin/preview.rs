@@ -16,8 +16,8 @@ use super::reply::{self, Refused, Reply};
 use crate::config::{Config, SourceConfig};
 use crate::cores::Core;
 use crate::delivery::sinks::preview::{Preview, Verdict, preview};
-use crate::services::archive::{ArchiveError, readers, search};
-use crate::services::history;
+use crate::records::archive::{ArchiveError, readers, search};
+use crate::records::history;
 
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The response has a copy of the body for each sink, so their total size is limited.

@@ -16,9 +16,9 @@ use super::input::{invalid, name_of};
 use super::replays::check_known;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
-use crate::services::redrive::Wanted;
-use crate::services::redrive::job::sink_name;
-use crate::services::scan::purge::{Purge, discard};
+use crate::jobs::redrive::Wanted;
+use crate::jobs::redrive::job::sink_name;
+use crate::jobs::scan::purge::{Purge, discard};
 
 /// How long one request works before it returns a cursor.
 const WORK_US: u64 = 500_000;

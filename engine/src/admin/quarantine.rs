@@ -22,8 +22,8 @@ use crate::cores::Core;
 use crate::delivery::history::{Event, EventKind};
 use crate::ingest::is_kept;
 use crate::ingest::quarantine::{Entry, Usage};
-use crate::services::quarantine::{self, Direction};
-use crate::services::redrive::job::{Kind, Selection};
+use crate::jobs::redrive::job::{Kind, Selection};
+use crate::records::quarantine::{self, Direction};
 use crate::shard::Shard;
 
 const PURGE_LIMIT_DEFAULT: usize = 1000;

@@ -12,7 +12,7 @@ use super::reply::{self, Refused, Reply};
 use crate::commit::rows::table;
 use crate::config::rate_limits::{InvalidLimit, RateLimit};
 use crate::cores::Core;
-use crate::services::overrides;
+use crate::fleet::overrides;
 
 const OVERRIDES_MAX: usize = 100_000;
 

@@ -16,9 +16,9 @@ use super::audit::{AuditedAction, Caller};
 use super::reply::{self, Refused, Reply};
 use super::{Admin, input};
 use crate::cores::Core;
-use crate::services::backlog;
-use crate::services::quarantine::by_source;
-use crate::services::reload::requests::{self, Outcome, ReloadError};
+use crate::fleet::reload::requests::{self, Outcome, ReloadError};
+use crate::jobs::backlog;
+use crate::records::quarantine::by_source;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

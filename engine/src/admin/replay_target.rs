@@ -9,8 +9,8 @@ use super::invalid::invalid_because;
 use super::reply::Refused;
 use crate::config::Config;
 use crate::cores::Core;
-use crate::services::backlog::{self, Backlog};
-use crate::services::redrive::job::Selection;
+use crate::jobs::backlog::{self, Backlog};
+use crate::jobs::redrive::job::Selection;
 
 /// Refuses a target that the tenant of the dead letters does not have, or that is ambiguous.
 pub(super) async fn check(core: &Rc<Core>, selection: &Selection) -> Result<(), Refused> {

@@ -1,4 +1,4 @@
-//! `/v1/replays`: starts, lists and controls [replay jobs](crate::services::redrive).
+//! `/v1/replays`: starts, lists and controls [replay jobs](crate::jobs::redrive).
 //!
 //! A change is durable in every shard before it is reported.
 
@@ -19,11 +19,10 @@ use super::invalid::{check_period, invalid_because, out_of_range};
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::delivery::ReplayId;
-use crate::services::history::{self, HistoryError, Place};
-use crate::services::redrive::job::{self, Kind, Selection};
-use crate::services::redrive::{
-    self, Filter, Part, Pause, ReplayState, Wanted, kinds, part_of, restored,
-};
+use crate::jobs::redrive::job::{self, Kind, Selection};
+use crate::jobs::redrive::{self, Filter, Part, Pause, ReplayState, Wanted, part_of, restored};
+use crate::operations::replayers;
+use crate::records::history::{self, HistoryError, Place};
 use crate::shard::Shard;
 
 const PER_SECOND_DEFAULT: u16 = 200;
@@ -90,7 +89,7 @@ pub async fn start(
     } else if selection.kind == Kind::Events {
         history::status().ok_or(HistoryError::Disabled)?;
         super::history::compile(selection.clone(), Place::Local)?;
-    } else if kinds::replayer(core, &audit::home(core)?, &selection).is_none() {
+    } else if replayers::replayer(core, &audit::home(core)?, &selection).is_none() {
         return Err(Refused::new(StatusCode::CONFLICT, "archive_disabled"));
     }
     if is_dry_run {
@@ -198,7 +197,8 @@ async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused
     let upgrades_store = !selection.is_by_name() && core.keeper.facts().format < STORE_FORMAT;
     let counts = try_every_shard(core, move |core, shard| async move {
         let share_us = SHARD_TIMEOUT.as_micros() as u64 / core.shards.borrow().len() as u64;
-        let count = kinds::count(&core, &shard, selection, core.host.mono_us() + share_us).await;
+        let count =
+            replayers::count(&core, &shard, selection, core.host.mono_us() + share_us).await;
         count.map_err(|e| Refused::unavailable("dry_run_failed").with("reason", e.to_string()))
     });
     let counts = counts.await?;

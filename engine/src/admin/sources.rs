@@ -283,7 +283,7 @@ pub async fn change_sink(
     };
     let work = async {
         if let Some(paused) = paused {
-            crate::services::fleet::settings::pauses::set(core, name, paused, sink.paused).await?;
+            crate::fleet::settings::pauses::set(core, name, paused, sink.paused).await?;
         }
         for answer in ask::every_core(core, ask::TIMEOUT, task).await {
             answer?;

@@ -16,7 +16,7 @@ use crate::commit::rows::table;
 use crate::config::SinkConfig;
 use crate::cores::Core;
 use crate::ingest::quarantine::Entry;
-use crate::services::redrive::Wanted;
+use crate::jobs::redrive::Wanted;
 use crate::shard::Shard;
 
 /// Rows that are examined without a yield.

@@ -12,8 +12,8 @@ use super::api::{SourceTraffic, Traffic, TrafficSample};
 use super::reply::{self, Reply};
 use super::status;
 use crate::cores::{Core, ask};
+use crate::health::traffic::{TrafficMonitor, WINDOW_MS};
 use crate::platform::metrics::recent;
-use crate::services::traffic::{TrafficMonitor, WINDOW_MS};
 
 const INTERVAL_MS: u64 = 10_000;
 const SAMPLES_MAX: usize = (WINDOW_MS / INTERVAL_MS) as usize + 1;

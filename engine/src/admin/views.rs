@@ -16,9 +16,9 @@ use super::reply::{self, Refused, Reply};
 use crate::commit::log::Intake;
 use crate::cores::Core;
 use crate::cores::ask::{self, NoAnswer};
+use crate::health::readiness;
 use crate::platform::metrics::added::AddedMetric;
 use crate::platform::metrics::{CONTENT_TYPE, Renderer};
-use crate::services::readiness;
 use crate::shard::Shard;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(5);

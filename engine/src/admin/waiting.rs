@@ -14,7 +14,7 @@ use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::cores::ask;
 use crate::delivery::dispatch::{BreakerState, LaneState};
-use crate::services::scan::waiting::{TIMEOUT, Waiting, oldest};
+use crate::jobs::scan::waiting::{TIMEOUT, Waiting, oldest};
 use crate::shard::Shard;
 
 /// Returns the oldest waiting deliveries. Sink responses are included only if `is_admin`.

@@ -21,10 +21,10 @@ use super::args::{BackupCommand, From};
 use super::progress::Progress;
 use crate::admin::api::{BackupRun, Backups};
 use crate::config::Config;
+use crate::host_loss::backup::restore::{self, Choice};
+use crate::host_loss::backup::stores::{Role, SetupError, Stores};
+use crate::host_loss::backup::text::{size, time};
 use crate::platform::exit::Exit;
-use crate::services::backup::restore::{self, Choice};
-use crate::services::backup::stores::{Role, SetupError, Stores};
-use crate::services::backup::text::{size, time};
 
 /// How often `backup now` polls the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -125,7 +125,7 @@ pub(super) fn no_backup(stores: &Stores, asked: Option<u64>) -> CatalogError {
         .iter()
         .flat_map(|s| s.objects.nodes().unwrap_or_default());
     let mut others: Vec<String> = others
-        .filter(|other| other != node && crate::services::fleet::is_node_id(other))
+        .filter(|other| other != node && crate::fleet::is_node_id(other))
         .collect();
     others.sort();
     others.dedup();
@@ -379,7 +379,7 @@ fn set_aside(config: &Config, from: From, out: &mut impl Write) -> Result<(), Fa
     let label = jiff::Timestamp::now()
         .strftime("%Y%m%dT%H%M%S%.3fZ")
         .to_string();
-    crate::services::lost_periods::announce_set_aside(config);
+    crate::host_loss::lost_periods::announce_set_aside(config);
     for found in found {
         let objects = &stores.list[found.store].objects;
         let folder = objects.folder(&found.prefix);

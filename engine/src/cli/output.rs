@@ -7,11 +7,11 @@ use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
 use serde::Serialize;
 use serde_json::Value;
 
-pub(super) use crate::services::backup::text::duration;
+pub(super) use crate::host_loss::backup::text::duration;
 
 use crate::admin::api::{LastAttempt, to_value};
+use crate::host_loss::backup::text::time;
 use crate::platform::escape;
-use crate::services::backup::text::time;
 
 /// Columns up to this width are never wrapped, so that ids and times can be copied.
 const UNWRAPPED_WIDTH: u16 = 36;

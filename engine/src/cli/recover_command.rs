@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use super::args::RecoverArgs;
 use crate::config::Config;
+use crate::operations::offline::{self, Request};
 use crate::platform::exit::Exit;
-use crate::services::recovery::offline::{self, Request};
 
 /// Runs `recover`.
 pub(super) fn recover(config: Config, args: RecoverArgs, out: &mut impl Write) -> io::Result<Exit> {

@@ -11,12 +11,12 @@ use super::admin_client::{CallError, Response, call};
 use super::output::{escape, safe_json};
 use crate::admin::api::{Backlogs, Error as ErrorBody, to_value};
 use crate::config::{self, Config, Env, Origin, Place, Warning};
+use crate::fleet::reload::replacement_warning;
+use crate::fleet::reload::requests::{ReloadError, Report};
+use crate::jobs::backlog;
 use crate::node::reload_socket;
 use crate::platform::exit::Exit;
-use crate::services::backlog;
-use crate::services::quarantine::by_source;
-use crate::services::reload::replacement_warning;
-use crate::services::reload::requests::{ReloadError, Report};
+use crate::records::quarantine::by_source;
 
 type Outcome = Result<Response<Report>, ReloadError>;
 

@@ -10,9 +10,9 @@ use super::args::From;
 use super::backup_commands::{Failure, no_backup, selection};
 use super::progress::Progress;
 use crate::config::Config;
-use crate::services::backup::restore::{self, Choice, Request, Restored};
-use crate::services::backup::stores::{Role, Stores};
-use crate::services::backup::text;
+use crate::host_loss::backup::restore::{self, Choice, Request, Restored};
+use crate::host_loss::backup::stores::{Role, Stores};
+use crate::host_loss::backup::text;
 
 /// Runs `restore`.
 pub(super) fn restore(
@@ -33,7 +33,7 @@ pub(super) fn restore(
     let only = (stores.list.len() == 1).then(|| stores.list[0].role);
     let restored = run(config, only, "ankusa restore", choice)?;
     let restored = restored.ok_or_else(|| no_backup(&stores, asked))?;
-    crate::services::lost_periods::announce(config);
+    crate::host_loss::lost_periods::announce(config);
     if as_json {
         writeln!(out, "{:#}", view(config, &restored))?;
     } else {

@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 use super::args::{WalCommand, WalWhere};
 use super::progress::Progress;
 use crate::config::Config;
+use crate::host_loss::lost_periods::{Loss, LostPeriods, WriteError};
 use crate::platform::escape;
 use crate::platform::exit::Exit;
-use crate::services::lost_periods::{Loss, LostPeriods, WriteError};
 
 /// Why a tool ended early.
 #[derive(Debug, thiserror::Error)]

@@ -10,7 +10,7 @@ use ankusa_wal::{OpenError, ShardId};
 
 use super::port::PortError;
 use crate::cores::ask::NoAnswer;
-use crate::services::managed::TooManySinks;
+use crate::fleet::managed::TooManySinks;
 
 /// Why startup failed. The message is for the operator.
 #[derive(Debug, thiserror::Error)]

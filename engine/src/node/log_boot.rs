@@ -21,12 +21,12 @@ use crate::config::Config;
 use crate::cores::Core;
 use crate::cores::ask;
 use crate::cores::message::Message;
+use crate::fleet::startup;
+use crate::host_loss::recovery::log_reset;
+use crate::host_loss::recovery::mesh::at_boot_with;
+use crate::host_loss::takeover::{self, PrefixClient};
 use crate::node::banner::{DualGuarantee, dual_line};
 use crate::platform::metrics::Metric;
-use crate::services::fleet::startup;
-use crate::services::recovery::log_reset;
-use crate::services::recovery::mesh::at_boot_with;
-use crate::services::takeover::{self, PrefixClient};
 
 /// Timeout for another core to open its shards or start its intake log client.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ pub async fn boot(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), String> {
 /// Runs on core 0: checks that the node id is this store's, replays the log, and releases all cores.
 async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     refuse_foreign(core.facts.intake_node.as_deref(), &intake.node)?;
-    crate::services::log_monitor::keep(core, intake);
+    crate::host_loss::log_monitor::keep(core, intake);
     startup::all_open(core).await;
     let mut stored = core.facts.intake_partition;
     if stored.is_some() {

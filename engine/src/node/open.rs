@@ -113,7 +113,7 @@ async fn open_shard(
     }
     core.share_limits(&shard);
     let shard = Rc::new(shard);
-    crate::services::history::attach(core, &shard);
+    crate::records::history::attach(core, &shard);
     core.shards.borrow_mut().push(shard);
     Ok(line)
 }

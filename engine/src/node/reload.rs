@@ -11,11 +11,11 @@ use super::{Node, add_labels, level, systemd};
 use crate::config::Origin;
 use crate::cores::message::Event;
 use crate::cores::reload::{ReloadNo, Round};
+use crate::fleet::reload::requests::{self, Outcome, ReloadError, Report};
+use crate::fleet::reload::{self, Next};
+use crate::fleet::settings::pauses;
 use crate::platform::metrics::Metric;
 use crate::platform::metrics::added::AddedMetric;
-use crate::services::fleet::settings::pauses;
-use crate::services::reload::requests::{self, Outcome, ReloadError, Report};
-use crate::services::reload::{self, Next};
 
 /// How long the cores may take to prepare a new configuration.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -90,7 +90,7 @@ impl Node<'_> {
         }
         self.log.set_level(level(config.log.level));
         self.backups.reload(&config);
-        crate::services::fleet::get().inspect(|fleet| fleet.reload(&config));
+        crate::fleet::get().inspect(|fleet| fleet.reload(&config));
         if config.has_wal() {
             let old = Arc::clone(&self.config);
             self.call(0, move |core| pauses::follow_file(core, Some(&old)));

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use super::{fail, signals, systemd};
 use crate::config::Config;
 use crate::cores::message::Event;
+use crate::fleet::startup;
+use crate::host_loss::backup::restore::{self, Choice, Request};
+use crate::host_loss::backup::stores::Stores;
+use crate::host_loss::backup::text;
 use crate::platform::exit::Exit;
-use crate::services::backup::restore::{self, Choice, Request};
-use crate::services::backup::stores::Stores;
-use crate::services::backup::text;
-use crate::services::fleet::startup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

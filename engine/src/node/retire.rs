@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{Node, fail, signals, systemd};
 use crate::cores::message::Event;
+use crate::fleet::{Fleet, retire};
 use crate::platform::exit::{Exit, SpecialExit};
-use crate::services::fleet::{Fleet, retire};
 
 impl Node<'_> {
     pub(super) fn retire(&mut self, fleet: &Fleet) -> Exit {

@@ -28,13 +28,15 @@ use crate::cores::{Core, Flag, body_bytes_held_max};
 use crate::dedupe::claims::{ClaimRouter, ClaimStore};
 use crate::dedupe::fleet::{Fleet, FleetClient};
 use crate::delivery::direct::Direct;
+use crate::fleet::managed;
+use crate::fleet::reload;
+use crate::fleet::{settings, startup};
+use crate::health::lifecycle;
 use crate::ingest::{Acceptor, DirectDelivery, Ingest, PipelineParts};
+use crate::jobs::revive::Reviver;
 use crate::platform::mesh::{Mesh, Port};
 use crate::platform::metrics::Registry;
 use crate::platform::runtime::CoreHost;
-use crate::services::fleet::{settings, startup};
-use crate::services::recovery::revive::Reviver;
-use crate::services::{lifecycle, managed, reload};
 use crate::shard::home::HomeKeeper;
 
 use super::beats::Beats;
@@ -46,7 +48,7 @@ use crate::commit::log::{Intake, LazyPublisher};
 use crate::cores::ask::Asks;
 use crate::cores::message::{Event, Message};
 use crate::cores::outside::Outside;
-use crate::services::readiness;
+use crate::health::readiness;
 use crate::shard::observe::{CoreObserver, SWEEP};
 
 /// The inputs with which a core starts.
@@ -235,11 +237,11 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), StartError> {
         None => open_shards(&core, &start.facts, &sinks).await?,
     };
     mutations::point("boot.opened");
-    let watch = crate::services::quarantine::unprotected::watch(Rc::clone(&core));
+    let watch = crate::records::quarantine::unprotected::watch(Rc::clone(&core));
     host.start(TaskClass::Dispatch, watch);
     managed::load_at_startup(&core).await;
     if core.index == 0 {
-        crate::services::overrides::load(&core);
+        crate::fleet::overrides::load(&core);
     }
     restore_claims(&core).await?;
     mutations::point("boot.claims_restored");
@@ -297,10 +299,14 @@ async fn begin(
     for shard in core.shards.borrow().iter() {
         let host = Rc::clone(&core.host) as Rc<dyn Host>;
         let shards = u64::from(start.facts.shards);
-        let jobs = crate::services::redrive::paged::supervise(Rc::clone(core), Rc::clone(shard));
+        let jobs = crate::jobs::redrive::paged::supervise(
+            Rc::clone(core),
+            Rc::clone(shard),
+            crate::operations::replayers::replayer,
+        );
         core.host.start(TaskClass::Dispatch, jobs);
         let reviver = Reviver::of_core(core);
-        crate::services::redrive::start_with(&host, Rc::clone(shard), shards, reviver);
+        crate::jobs::redrive::start_with(&host, Rc::clone(shard), shards, reviver);
     }
     lifecycle::start(core);
     if core.index == 0 && core.direct.is_none() {
@@ -354,7 +360,7 @@ async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<S
         congested: Box::new(move || port.held_back() > 0),
     }));
     if let Some(quarantine) =
-        crate::services::quarantine::start(core, Arc::clone(&listener.quarantine))
+        crate::records::quarantine::start(core, Arc::clone(&listener.quarantine))
     {
         ingest.quarantine.get_or_init(|| quarantine);
     }

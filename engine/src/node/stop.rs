@@ -11,7 +11,10 @@ use ankusa_wal::Host;
 use futures_lite::FutureExt;
 
 use crate::cores::Core;
-use crate::services::{archive, history, log_monitor, takeover};
+use crate::host_loss::log_monitor;
+use crate::host_loss::takeover;
+use crate::records::archive;
+use crate::records::history;
 
 /// Minimum time for writing the accepted hooks, even if `node.shutdown_ms` has already passed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -95,7 +98,7 @@ pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option
     }
     // Stop the admin port last, so that an operator can watch the shutdown.
     // A retiring node keeps it until the process exits.
-    let is_retiring = crate::services::fleet::get().is_some_and(|fleet| fleet.is_retiring());
+    let is_retiring = crate::fleet::get().is_some_and(|fleet| fleet.is_retiring());
     let admin = core.admin.borrow_mut().take_if(|_| !is_retiring);
     if let Some(admin) = admin {
         admin.stop(ADMIN_GRACE).await;

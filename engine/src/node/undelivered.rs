@@ -10,9 +10,9 @@ use super::Node;
 use crate::commit::rows::table;
 use crate::config::Config;
 use crate::cores::Core;
-use crate::services::backlog::{self, Backlog};
-use crate::services::quarantine::by_source::{self, Quarantined};
-use crate::services::reload::data_dir;
+use crate::fleet::reload::data_dir;
+use crate::jobs::backlog::{self, Backlog};
+use crate::records::quarantine::by_source::{self, Quarantined};
 
 impl Node<'_> {
     /// Warnings for the backlogs of sinks, and the quarantined hooks of sources, that are not

@@ -27,7 +27,7 @@ responses! {
         /// The hook id. It is also a valid `cursor`, which continues after this row.
         pub id: String,
         pub received_at: u64,
-        #[cfg_attr(test, schemars(extend("enum" = crate::services::redrive::job::STATES)))]
+        #[cfg_attr(test, schemars(extend("enum" = crate::jobs::redrive::job::STATES)))]
         pub state: String,
         pub tenant: Option<String>,
         pub source: Option<String>,

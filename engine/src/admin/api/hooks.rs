@@ -1,12 +1,12 @@
 //! Responses about hooks and their deliveries.
 
 use super::Names;
-pub(crate) use crate::services::scan::history::EventView as HistoryEvent;
+pub(crate) use crate::jobs::scan::history::EventView as HistoryEvent;
 
 #[cfg(test)]
 const WAITS_FOR: [&str; 4] = ["turn", "next_attempt", "failing_sink", "paused_sink"];
 #[cfg(test)]
-use crate::services::redrive::job::Kind;
+use crate::jobs::redrive::job::Kind;
 
 responses! {
     pub(crate) struct DeadLetters {

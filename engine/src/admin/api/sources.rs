@@ -4,8 +4,8 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::config::rate_limits::RateLimit as Limits;
-use crate::services::backlog;
-use crate::services::quarantine::by_source;
+use crate::jobs::backlog;
+use crate::records::quarantine::by_source;
 
 /// From best to worst.
 pub(crate) const BREAKER_STATES: [&str; 3] = ["closed", "half_open", "open"];

@@ -17,11 +17,11 @@ use crate::admin::Admin;
 use crate::admin::reply::{self, Refused, Reply};
 use crate::admin::routes::{Action, Route};
 use crate::delivery::ReplayId;
-use crate::services::archive::layout::DAY_MS;
-use crate::services::fleet::Fleet;
-use crate::services::fleet::peers::{self, Message, Peer, PeerError};
-use crate::services::fleet::registry::{Heartbeat, NodeState};
-use crate::services::redrive::job::time_ms;
+use crate::fleet::Fleet;
+use crate::fleet::peers::{self, Message, Peer, PeerError};
+use crate::fleet::registry::{Heartbeat, NodeState};
+use crate::jobs::redrive::job::time_ms;
+use crate::records::archive::layout::DAY_MS;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -28,9 +28,9 @@ use super::reply::{self, Refused, Reply};
 use super::routes::{self, Action, Route};
 use super::{Admin, api};
 use crate::delivery::ReplayId;
-use crate::services::fleet::settings::SettingsError;
-use crate::services::fleet::settings::pauses::PauseError;
-use crate::services::fleet::{self, Fleet, peers};
+use crate::fleet::settings::SettingsError;
+use crate::fleet::settings::pauses::PauseError;
+use crate::fleet::{self, Fleet, peers};
 
 /// With the value `fleet`, this header is like `scope=fleet`, but routes and releases that have no
 /// such scope ignore it.
@@ -87,7 +87,7 @@ impl Admin {
             body: request.body().clone(),
             job: None,
         };
-        let own_id = crate::services::backup::stores::prefix_of(&self.core.config.borrow());
+        let own_id = crate::host_loss::backup::stores::prefix_of(&self.core.config.borrow());
         let is_own = |scope: &Scope| !matches!(scope, Scope::Node(id) if *id != own_id);
         let Some(fleet) = shared else {
             return match is_own(&scope) {

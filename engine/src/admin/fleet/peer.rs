@@ -8,7 +8,7 @@ use crate::admin::Admin;
 use crate::admin::guard::Access;
 use crate::admin::reply::{Refused, Reply};
 use crate::delivery::ReplayId;
-use crate::services::fleet::peers::{HEADER, Message};
+use crate::fleet::peers::{HEADER, Message};
 
 /// The only query key of a peer's request to start a replay job: the id of that job.
 pub(super) const JOB_KEY: &str = "job";
@@ -25,7 +25,7 @@ pub(in crate::admin) async fn respond(admin: &Admin, request: &Request<Bytes>) -
         body: request.body(),
     };
     let unauthorized = Refused::new(StatusCode::UNAUTHORIZED, "unauthorized");
-    let fleet = crate::services::fleet::shared();
+    let fleet = crate::fleet::shared();
     let Some((fleet, (claim, is_new))) =
         fleet.and_then(|f| Some((f, f.authenticate(header, message)?)))
     else {

@@ -5,8 +5,8 @@
 use std::fmt::Write;
 
 use crate::admin::api::{FleetNode, Nodes, Problem, SettingsLog, Severity};
+use crate::host_loss::backup::text::time;
 use crate::platform::metrics::added::PEER_FAMILIES;
-use crate::services::backup::text::time;
 
 /// A node that has stopped cleanly and holds hooks is only a warning for this long.
 const RESTART_MS: u64 = 5 * 60 * 1000;

@@ -14,10 +14,10 @@ use crate::admin::replays::parse_selection;
 use crate::admin::reply::{self, Refused, Reply};
 use crate::admin::routes::EVENTS;
 use crate::cores::Core;
-use crate::services::history::search::{Row, Search};
-use crate::services::history::{self, HistoryError, Place};
-use crate::services::redrive::job::{Kind, Selection};
-use crate::services::scan::dead_letters::received_ms;
+use crate::jobs::redrive::job::{Kind, Selection};
+use crate::jobs::scan::dead_letters::received_ms;
+use crate::records::history::search::{Row, Search};
+use crate::records::history::{self, HistoryError, Place};
 
 /// After this time a request returns what it has found, with a cursor.
 const TIME_LIMIT: Duration = Duration::from_secs(2);

@@ -4,8 +4,8 @@ use ankusa_wal::HookId;
 use serde_json::Value;
 
 use crate::admin::api::{ArchivedHook, Hook, HookHistory, HookRequest, Quarantined, to_value};
-use crate::services::history::trace::Trace;
-use crate::services::scan::dead_letters::received_ms;
+use crate::jobs::scan::dead_letters::received_ms;
+use crate::records::history::trace::Trace;
 
 impl HookHistory {
     pub(super) fn of_stored(id: HookId, hook: Hook) -> HookHistory {

@@ -25,10 +25,10 @@ use super::input::Query;
 use super::reply::{self, Refused, Reply};
 use super::{archive, hooks, quarantine};
 use crate::cores::Core;
-use crate::services::history::trace::Trace;
-use crate::services::history::{self, HistoryError, Place, lookup::by_ids};
-use crate::services::redrive::Wanted;
-use crate::services::scan::history::{EventView, events};
+use crate::jobs::redrive::Wanted;
+use crate::jobs::scan::history::{EventView, events};
+use crate::records::history::trace::Trace;
+use crate::records::history::{self, HistoryError, Place, lookup::by_ids};
 
 /// The most events returned for one hook.
 const EVENTS_MAX: usize = 100;

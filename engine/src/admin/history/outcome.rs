@@ -4,8 +4,8 @@
 //! `delivered` only if the history has the sink's confirmation. Pure.
 
 use crate::admin::api::{Delivery, HookHistory, LastAttempt};
-use crate::services::history::search::PRECEDENCE;
-use crate::services::scan::history::EventView;
+use crate::jobs::scan::history::EventView;
+use crate::records::history::search::PRECEDENCE;
 
 /// Completes `deliveries` and `state` in the view of a hook. `events` are sorted, oldest first.
 pub(super) fn resolve(view: &mut HookHistory, events: &[EventView]) {

@@ -16,10 +16,10 @@ use crate::admin::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::dedupe::claims::KeyHash;
 use crate::dedupe::{DedupeKey, dedupe_hash};
-use crate::services::history::{self, HistoryError};
-use crate::services::redrive::Wanted;
-use crate::services::scan::by_key::{self, has_key, has_source};
-use crate::services::scan::history::events;
+use crate::jobs::redrive::Wanted;
+use crate::jobs::scan::by_key::{self, has_key, has_source};
+use crate::jobs::scan::history::events;
+use crate::records::history::{self, HistoryError};
 
 const RESULTS_MAX: usize = 20;
 /// The most matching events that are read from a shard's history, per kind.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::admin::api::*;
 use crate::admin::routes::Action;
 use crate::config::print::ConfigView;
-use crate::services::reload::requests::Report;
+use crate::fleet::reload::requests::Report;
 
 /// As the only required key: the body must not be empty.
 pub(super) const ANY_MEMBER: &str = "*";
@@ -153,7 +153,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (A::BackfillStart, "since") => (time, "The start of the period, in milliseconds or RFC 3339."),
         (_, "backfill") => (json!({}), "Always refused: it is allowed only in the configuration file."),
         (_, "keep_secrets") => (boolean, "Keeps the stored value wherever the body has the redacted value of `definition`."),
-        (A::Events | A::ReplayStart, "state") => (one_of(&crate::services::redrive::job::STATES), "For events: the state of the hook."),
+        (A::Events | A::ReplayStart, "state") => (one_of(&crate::jobs::redrive::job::STATES), "For events: the state of the hook."),
         (A::Events, "status") => (string, "A status (404), class (5xx) or cause (timeout) of any failed attempt."),
         (A::Events, "reason") => (string, "Why the request was refused or put in quarantine."),
         (_, "event_type") => (string, "For events: event types or patterns such as `invoice.*`, separated by commas."),

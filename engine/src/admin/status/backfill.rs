@@ -4,8 +4,8 @@ use ankusa_wal::Host;
 
 use crate::admin::api::{Problem, Severity};
 use crate::config::{full_name, name_options};
-use crate::services::backfill::{GIVEN_UP_MAX, Worker};
-use crate::services::backup::text::duration;
+use crate::fleet::backfill::{GIVEN_UP_MAX, Worker};
+use crate::host_loss::backup::text::duration;
 
 /// The failed runs in a row that make an error.
 const FAILURES_MAX: u32 = 3;

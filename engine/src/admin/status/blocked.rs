@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::sinks::{Name, SinkRow, yield_if_due};
 use crate::admin::api::TenantAtQuota;
 use crate::cores::Core;
-use crate::services::redrive::{ReplayState, job, parts};
+use crate::jobs::redrive::{ReplayState, job, parts};
 
 /// The most tenants in a response.
 const TENANTS_MAX: usize = 20;

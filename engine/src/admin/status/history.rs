@@ -1,8 +1,8 @@
 //! Reports the history on disk, and the deletion of old archive objects.
 
 use crate::admin::api::{HistoryStatus, Problem, Severity};
-use crate::services::archive::retention;
-use crate::services::history;
+use crate::records::archive::retention;
+use crate::records::history;
 
 pub(super) fn view() -> Option<HistoryStatus> {
     history::status().map(|status| HistoryStatus {

@@ -7,8 +7,8 @@ use super::CORE_TIMEOUT;
 use super::problems::Problems;
 use crate::admin::api::Status;
 use crate::cores::{Core, ask};
-use crate::services::quarantine::unprotected;
-use crate::services::redrive::restored;
+use crate::jobs::redrive::restored;
+use crate::records::quarantine::unprotected;
 
 /// The findings of the cores that responded.
 #[derive(Default)]

@@ -1,10 +1,10 @@
 //! Reports acknowledged hooks that may already be lost.
 
 use crate::admin::api::{Problem, Severity, Status};
+use crate::host_loss::backup::text::time;
+use crate::host_loss::lost_periods::WARNING_MS;
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
-use crate::services::backup::text::time;
-use crate::services::lost_periods::WARNING_MS;
 
 /// The request to resend, for a limited time after a loss.
 pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {

@@ -30,12 +30,12 @@ use crate::commit::log::Intake;
 use crate::config::{Config, IntakeType, WalType};
 use crate::cores::backups::Backups;
 use crate::cores::{Core, ask};
+use crate::fleet::backfill::Backfills;
+use crate::health::readiness;
+use crate::health::traffic::TrafficMonitor;
 use crate::platform::metrics::added::SourceRefusal;
 use crate::platform::metrics::recent::{self, RecentLatency};
 use crate::platform::metrics::{DeliveryResult, IngestOutcome, Metric, RefusedReason, Registry};
-use crate::services::backfill::Backfills;
-use crate::services::readiness;
-use crate::services::traffic::TrafficMonitor;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(5);
 

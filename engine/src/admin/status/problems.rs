@@ -4,8 +4,8 @@ use crate::admin::api::{
     BackupStatus, IntakeStatus, Problem, Severity, SinkStatus, Status, StoreStatus, TenantAtQuota,
 };
 use crate::config::{full_name, name_options};
+use crate::jobs::backlog;
 use crate::platform::metrics::Metric;
-use crate::services::backlog;
 
 /// An undelivered hook older than this causes a warning.
 const BACKLOG_AGE_MS: u64 = 15 * 60 * 1000;

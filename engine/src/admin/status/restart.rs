@@ -3,7 +3,7 @@
 use crate::admin::api::{Problem, Queue, Severity, Status};
 use crate::config::Config;
 use crate::config::extensions::PendingRestart;
-use crate::services::reload::data_dir;
+use crate::fleet::reload::data_dir;
 
 /// Adds the keys to a status view, and corrects its `at_risk`.
 pub(super) fn add_to(view: &mut Status, pending: &PendingRestart) {

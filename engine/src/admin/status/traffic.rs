@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 
 use crate::admin::api::{self, Problem, Refusals, Severity, SourceRefusals};
 use crate::config::full_name;
+use crate::health::traffic::{Finding, Name, Report, Silent, UnknownPath, WINDOW_MS};
+use crate::host_loss::backup::text::duration;
 use crate::platform::metrics::added::{RefusalCause as Cause, SourceRefusal as Refusal};
-use crate::services::backup::text::duration;
-use crate::services::traffic::{Finding, Name, Report, Silent, UnknownPath, WINDOW_MS};
 
 const SOURCES_MAX: usize = 1000;
 const PATHS_MAX: usize = 20;

@@ -9,8 +9,8 @@ use ankusa_wal::data_dir::Restoring;
 use super::Check;
 use crate::cli::output::duration;
 use crate::config::{Config, Secret};
-use crate::services::backup::last_run::RunInfo;
-use crate::services::backup::stores::Stores;
+use crate::host_loss::backup::last_run::RunInfo;
+use crate::host_loss::backup::stores::Stores;
 
 const KEY: &str = "backup.signing_key";
 /// Added to two backup intervals for the time that a backup takes.

@@ -13,7 +13,7 @@ use crate::cli::output::text;
 use crate::cli::reload_command::is_data_dir_locked;
 use crate::config::certificate::PemFiles;
 use crate::config::{Config, Cores, Origin, WalType, cpus, descriptors, files};
-use crate::services::backup::text::{size, time};
+use crate::host_loss::backup::text::{size, time};
 
 /// The WAL segments that a new shard creates.
 const INITIAL_SEGMENTS: u64 = 3;

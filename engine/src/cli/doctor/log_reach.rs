@@ -10,8 +10,8 @@ use futures_lite::future::block_on;
 use super::Check;
 use crate::commit::log::{Adapter, Topic};
 use crate::config::{Config, IntakeType};
-use crate::services::backup::stores::Stores;
-use crate::services::backup::text;
+use crate::host_loss::backup::stores::Stores;
+use crate::host_loss::backup::text;
 
 const NAME: &str = "log since backup";
 

@@ -5,9 +5,9 @@ use ankusa_recovery::restore::search::{self, Found};
 use ankusa_recovery::restore::{self, Plan};
 
 use super::Check;
-use crate::services::backup::restore::is_damage;
-use crate::services::backup::stores::Stores;
-use crate::services::backup::text;
+use crate::host_loss::backup::restore::is_damage;
+use crate::host_loss::backup::stores::Stores;
+use crate::host_loss::backup::text;
 
 const NAME: &str = "restore";
 const PREFIXES_SHOWN: usize = 10;
@@ -64,7 +64,7 @@ fn no_backup(stores: &Stores) -> Check {
         .iter()
         .flat_map(|store| store.objects.nodes().unwrap_or_default());
     let mut others: Vec<_> = prefixes
-        .filter(|prefix| prefix != node && crate::services::fleet::is_node_id(prefix))
+        .filter(|prefix| prefix != node && crate::fleet::is_node_id(prefix))
         .collect();
     others.sort();
     others.dedup();

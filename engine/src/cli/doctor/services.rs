@@ -6,7 +6,7 @@ use futures_lite::future::block_on;
 use super::Check;
 use crate::commit::log::{Adapter, Topic};
 use crate::config::{Config, IntakeType, WalType};
-use crate::services::backup::stores::{Stores, open_objects};
+use crate::host_loss::backup::stores::{Stores, open_objects};
 
 const INTAKE: &str = "intake log";
 

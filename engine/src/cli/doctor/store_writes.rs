@@ -11,7 +11,7 @@ use ankusa_recovery::objects::BackupStore;
 
 use super::Check;
 use crate::config::{Config, ObjectStoreConfig};
-use crate::services::backup::stores::{Role, Store, open_objects, prefix_of};
+use crate::host_loss::backup::stores::{Role, Store, open_objects, prefix_of};
 
 const CONTENT: &[u8] = b"Written by ankusa doctor.\n";
 

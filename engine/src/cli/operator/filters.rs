@@ -14,8 +14,8 @@ use crate::cli::args::{hook_id, name, sink_name, source_name};
 use crate::config::parse_duration_ms;
 use crate::delivery::dispatch::dead_code::StatusFilter;
 use crate::expression::SyntaxError;
+use crate::jobs::redrive::job::STATES;
 use crate::routing::Condition;
-use crate::services::redrive::job::STATES;
 
 #[derive(Debug, Args)]
 pub struct NameArgs {

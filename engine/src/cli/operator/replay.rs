@@ -16,7 +16,7 @@ use crate::cli::admin_client::{CallError, Response, key_value_lines};
 use crate::cli::args::{hook_id, name};
 use crate::cli::output::{date, fields, table, text};
 use crate::cli::progress::Progress;
-use crate::services::redrive::restored;
+use crate::jobs::redrive::restored;
 
 const ROUTE: &str = "/v1/replays";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

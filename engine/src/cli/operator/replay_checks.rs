@@ -4,7 +4,7 @@ use super::requests::{Filter, ReplayRequest};
 use super::{Context, Failure};
 use crate::admin::api::{Backlogs, DryRun, Names};
 use crate::cli::output::escape;
-use crate::services::quarantine::by_source;
+use crate::records::quarantine::by_source;
 
 /// Whether a job is refused if its dry run finds nothing to send. Scripts rely on a replay by name
 /// starting when there is no dead letter, and a dry run of the archive misses hooks that are still being archived.

@@ -8,7 +8,7 @@ use crate::admin::api::{
 };
 use crate::cli::output::{duration, fields, path, table, text};
 use crate::cli::scope::node_of;
-use crate::services::backup::text::size;
+use crate::host_loss::backup::text::size;
 
 const SINKS_SHOWN: usize = 12;
 const REFUSALS_SHOWN: usize = 6;

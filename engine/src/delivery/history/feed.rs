@@ -1,6 +1,6 @@
 //! Collects the events of one shard for the history on disk.
 //!
-//! The core only copies a few fields into a batch. `services::history` takes the batch several times
+//! The core only copies a few fields into a batch. `records::history` takes the batch several times
 //! a second, and its thread encodes and writes it.
 
 use std::collections::VecDeque;

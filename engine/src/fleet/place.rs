@@ -1,0 +1,156 @@
+//! The backup stores as the fleet uses them: the shared prefix, and the backups of other nodes.
+//! Blocking.
+
+use std::io;
+
+use ankusa_recovery::backup::{CatalogError, Folder, Manifest, catalog};
+
+use super::keys::Keys;
+use super::objects::Objects;
+use crate::config::{Config, Secret};
+use crate::host_loss::backup::last_run::RunInfo;
+use crate::host_loss::backup::stores::{SetupError, Stores};
+
+/// The prefix of the objects that all nodes use. `=` is not valid in a node name.
+pub(super) const SHARED: &str = "fleet=shared";
+
+pub(crate) struct Place {
+    pub(super) stores: Stores,
+    pub(super) keys: Keys,
+}
+
+/// A backup with a valid manifest.
+pub(super) struct Backup {
+    /// The index of its store.
+    pub(super) store: usize,
+    pub(super) manifest: Manifest,
+    run: Option<RunInfo>,
+}
+
+/// The backups of one node.
+pub(super) struct NodeBackups {
+    pub(super) newest: Option<Backup>,
+    /// The highest manifest number in each store, valid or not: 0 if there is none, and `None` if the
+    /// secondary store is unavailable.
+    pub(super) numbers: Vec<Option<u64>>,
+    /// Why newer backups of the primary store cannot be used.
+    pub(super) invalid: Vec<String>,
+}
+
+impl Backup {
+    /// Whether the node took this backup when it stopped, and has not used its prefix since.
+    pub(super) fn is_final(&self) -> bool {
+        (self.run.as_ref()).is_some_and(|run| run.ended_with(&self.manifest))
+    }
+
+    /// Whether the node ran in `dual` mode.
+    pub(super) fn is_dual(&self) -> bool {
+        let has_id = self.manifest.store.intake_node.as_ref() == Some(&self.manifest.node);
+        self.run.as_ref().map_or(has_id, |run| run.topic.is_some())
+    }
+}
+
+impl Place {
+    /// Sends no request.
+    pub(crate) fn open(config: &Config) -> Result<Place, SetupError> {
+        let keys = Keys::derive(config.backup_signing_keys().map(Secret::expose));
+        Ok(Place {
+            keys: keys.ok_or(SetupError::Missing("backup.signing_key"))?,
+            stores: Stores::open(config, None)?,
+        })
+    }
+
+    /// This node's id: the name of its prefix.
+    pub(crate) fn node(&self) -> &str {
+        &self.stores.names.prefix
+    }
+
+    /// A prefix of the primary store.
+    pub(super) fn objects(&self, prefix: &str) -> Objects {
+        Objects(self.folder(0, prefix))
+    }
+
+    pub(super) fn folder(&self, store: usize, prefix: &str) -> Box<dyn Folder> {
+        self.stores.list[store].objects.folder(prefix)
+    }
+
+    /// The prefixes of the primary store that can belong to a node.
+    pub(super) fn prefixes(&self) -> io::Result<Vec<String>> {
+        let mut names = self.stores.list[0].objects.nodes()?;
+        names.retain(|name| is_node_id(name));
+        Ok(names)
+    }
+
+    /// See [`NodeBackups::numbers`].
+    pub(super) fn backup_numbers(&self, node: &str) -> io::Result<Vec<Option<u64>>> {
+        let newest = |store| {
+            let numbers = catalog::numbers(&*self.folder(store, node));
+            numbers.map(|numbers| numbers.first().copied().unwrap_or(0))
+        };
+        let secondary = (1..self.stores.list.len()).map(|store| newest(store).ok());
+        Ok([Some(newest(0)?)].into_iter().chain(secondary).collect())
+    }
+
+    /// Finds the newest valid backup of a node. `rejected` holds stores and numbers to skip.
+    pub(super) fn backups(&self, node: &str, rejected: &[(usize, u64)]) -> io::Result<NodeBackups> {
+        let mut found = NodeBackups {
+            newest: None,
+            numbers: vec![None; self.stores.list.len()],
+            invalid: Vec::new(),
+        };
+        for store in 0..self.stores.list.len() {
+            match self.read_newest(store, node, rejected, &mut found) {
+                Err(error) if store == 0 => return Err(error),
+                Err(error) => tracing::debug!(node, %error, "cannot read the secondary store"),
+                Ok(()) => {}
+            }
+        }
+        Ok(found)
+    }
+
+    fn read_newest(
+        &self,
+        store: usize,
+        node: &str,
+        rejected: &[(usize, u64)],
+        found: &mut NodeBackups,
+    ) -> io::Result<()> {
+        let folder = self.folder(store, node);
+        let numbers = catalog::numbers(&*folder)?;
+        found.numbers[store] = Some(numbers.first().copied().unwrap_or(0));
+        for number in numbers
+            .into_iter()
+            .filter(|n| !rejected.contains(&(store, *n)))
+        {
+            let why = match catalog::read(&*folder, &self.stores.key, number) {
+                Ok(manifest) if manifest.node == node => {
+                    let age =
+                        |manifest: &Manifest| (manifest.store.incarnation, manifest.began_at_ms);
+                    let newest = found.newest.as_ref();
+                    // After a clean stop, both stores have the same content.
+                    if newest
+                        .is_none_or(|own| !own.is_final() && age(&own.manifest) < age(&manifest))
+                    {
+                        found.newest = Some(Backup {
+                            store,
+                            run: RunInfo::read(&*folder, &manifest),
+                            manifest,
+                        });
+                    }
+                    return Ok(());
+                }
+                Ok(other) => format!("backup {number} belongs to node {}", other.node),
+                Err(CatalogError::Io { source, .. }) => return Err(source),
+                Err(error) => error.to_string(),
+            };
+            found.invalid.extend((store == 0).then_some(why));
+        }
+        Ok(())
+    }
+}
+
+/// Whether `text` can be `intake.node_id` or `node.name`, and is safe as a path segment.
+pub(crate) fn is_node_id(text: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    (1..=253).contains(&text.len()) && !text.starts_with('.') && text.bytes().all(is_plain)
+}

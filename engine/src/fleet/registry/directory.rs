@@ -1,0 +1,268 @@
+//! The objects in `fleet=shared/nodes/`. One listing shows the latest of every node. Blocking.
+//!
+//! | name | content |
+//! |---|---|
+//! | `<id>=heartbeat-<number>-<digest>-<tag>` | A [`Heartbeat`]. The tag signs the name, so that a listing is enough to see that a node is live. |
+//! | `<id>=rescue-<number>` | A [`Record`]. Creating the next number takes or renews the lease. |
+//! | `<id>=retired-<number>` | A [`Retirement`] |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::de::DeserializeOwned;
+
+use super::Heartbeat;
+use crate::fleet::keys::{Invalid, Keys, signer};
+use crate::fleet::objects::{Objects, StoreError};
+use crate::fleet::place::{Place, SHARED, is_node_id};
+use crate::fleet::rescue::record::Record;
+use crate::fleet::retire::Retirement;
+
+const DIR: &str = "nodes";
+const TAG_DIGITS: usize = 32;
+/// Older heartbeats and rescue records are deleted. A reader can still fetch what it has just listed.
+const KEPT: usize = 2;
+
+/// `None` if the object does not exist.
+pub(in crate::fleet) type Read<T> = Result<Option<Result<T, Invalid>>, StoreError>;
+
+pub(in crate::fleet) struct Directory<'a> {
+    objects: Objects,
+    keys: &'a Keys,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::fleet) struct Beat {
+    pub(super) number: u64,
+    /// Changes when the heartbeat has changed in more than its counts.
+    pub(super) digest: String,
+    name: String,
+}
+
+/// The objects of one node, oldest first.
+#[derive(Debug, Default)]
+pub(in crate::fleet) struct Names {
+    pub(super) beats: BTreeSet<Beat>,
+    /// The heartbeats whose names do not verify.
+    pub(super) unverified: BTreeSet<Beat>,
+    pub(in crate::fleet) rescues: BTreeSet<u64>,
+    pub(in crate::fleet) retirements: BTreeSet<u64>,
+}
+
+impl<'a> Directory<'a> {
+    pub(in crate::fleet) fn of(place: &'a Place) -> Directory<'a> {
+        Directory {
+            objects: place.objects(SHARED),
+            keys: &place.keys,
+        }
+    }
+
+    pub(in crate::fleet) fn list(&self) -> Result<BTreeMap<String, Names>, StoreError> {
+        Ok(parse(self.keys, self.objects.list(DIR)?))
+    }
+
+    fn read<T: DeserializeOwned>(&self, name: &str) -> Read<T> {
+        let bytes = self.objects.get(&format!("{DIR}/{name}"))?;
+        Ok(bytes.map(|bytes| self.keys.open(name, &bytes)))
+    }
+
+    fn create(&self, name: &str, body: &impl serde::Serialize) -> Result<bool, StoreError> {
+        self.objects.check_mounted(None)?;
+        (self.objects).create(&format!("{DIR}/{name}"), &self.keys.sign(name, body))
+    }
+
+    fn remove(&self, name: &str) -> Result<(), StoreError> {
+        self.objects.remove(&format!("{DIR}/{name}"))
+    }
+
+    pub(super) fn heartbeat(&self, beat: &Beat) -> Read<Heartbeat> {
+        self.read(&beat.name)
+    }
+
+    pub(super) fn add_heartbeat(
+        &self,
+        id: &str,
+        number: u64,
+        heartbeat: &Heartbeat,
+    ) -> Result<(), StoreError> {
+        let name = beat_name(self.keys, id, number, &heartbeat.digest());
+        self.create(&name, heartbeat).map(drop)
+    }
+
+    /// Deletes the old heartbeats of this node.
+    pub(super) fn prune(&self, names: &Names) -> Result<(), StoreError> {
+        let mut old = names.beats.iter().rev().skip(KEPT).chain(&names.unverified);
+        old.try_for_each(|beat| self.remove(&beat.name))
+    }
+
+    pub(in crate::fleet) fn rescue(&self, id: &str, number: u64) -> Read<Record> {
+        self.read(&format!("{id}=rescue-{number}"))
+    }
+
+    /// Writes the record after `number`. Returns false if another node has done so first.
+    pub(in crate::fleet) fn append_rescue(
+        &self,
+        id: &str,
+        number: u64,
+        record: &Record,
+    ) -> Result<bool, StoreError> {
+        let next = number.saturating_add(1);
+        let is_created = self.create(&format!("{id}=rescue-{next}"), record)?;
+        if let Some(old) = next.checked_sub(KEPT as u64).filter(|_| is_created) {
+            // An object that stays behind has no effect.
+            let _ = self.remove(&format!("{id}=rescue-{old}"));
+        }
+        Ok(is_created)
+    }
+
+    /// Whether a rescue record or a retirement is signed with the key that this node signs with.
+    pub(super) fn has_current_key(
+        &self,
+        id: &str,
+        kind: &str,
+        number: u64,
+    ) -> Result<bool, StoreError> {
+        let bytes = self.objects.get(&format!("{DIR}/{id}={kind}-{number}"))?;
+        Ok(bytes.is_none_or(|bytes| signer(&bytes) == Some(self.keys.id())))
+    }
+
+    pub(in crate::fleet) fn retirement(&self, id: &str, number: u64) -> Read<Retirement> {
+        self.read(&format!("{id}=retired-{number}"))
+    }
+
+    pub(in crate::fleet) fn add_retirement(
+        &self,
+        id: &str,
+        number: u64,
+        retirement: &Retirement,
+    ) -> Result<(), StoreError> {
+        self.create(&format!("{id}=retired-{number}"), retirement)
+            .map(drop)
+    }
+
+    pub(in crate::fleet) fn remove_retirements(&self, id: &str) -> Result<(), StoreError> {
+        let numbers = self.list()?.remove(id).unwrap_or_default().retirements;
+        (numbers.iter()).try_for_each(|number| self.remove(&format!("{id}=retired-{number}")))
+    }
+}
+
+fn beat_name(keys: &Keys, id: &str, number: u64, digest: &str) -> String {
+    let name = format!("{id}=heartbeat-{number}-{digest}");
+    let tag = keys.tag(&[b"name", name.as_bytes()]);
+    format!("{name}-{}", &tag[..TAG_DIGITS])
+}
+
+/// Ignores names of other forms, which a later release may use.
+fn parse(keys: &Keys, names: Vec<String>) -> BTreeMap<String, Names> {
+    let mut nodes: BTreeMap<String, Names> = BTreeMap::new();
+    for name in names {
+        let Some((id, rest)) = name.split_once('=').filter(|(id, _)| is_node_id(id)) else {
+            continue;
+        };
+        let parts: Vec<&str> = rest.split('-').collect();
+        // The limit leaves room for the numbers that follow.
+        let number = parts.get(1).and_then(|text| text.parse::<u64>().ok());
+        let Some(number) = number.filter(|number| *number < 1 << 62) else {
+            continue;
+        };
+        let node = nodes.entry(id.into()).or_default();
+        match parts[..] {
+            ["heartbeat", _, digest, tag] => {
+                let signed = &name.as_bytes()[..name.len() - tag.len() - 1];
+                let beats = match keys.verifies(&[b"name", signed], tag, TAG_DIGITS) {
+                    true => &mut node.beats,
+                    false => &mut node.unverified,
+                };
+                beats.insert(Beat {
+                    number,
+                    digest: digest.into(),
+                    name: name.clone(),
+                })
+            }
+            ["rescue", _] => node.rescues.insert(number),
+            ["retired", _] => node.retirements.insert(number),
+            _ => false,
+        };
+    }
+    nodes
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::fleet::keys::for_test;
+
+    #[test]
+    fn a_heartbeat_counts_only_under_its_own_name_and_key() {
+        let (keys, other) = (for_test(&["a"]), for_test(&["b"]));
+        let name = beat_name(&keys, "n-1", 7, "ab");
+        let names = vec![
+            name.replace("-7-", "-8-"),
+            name.replace("n-1", "n-2"),
+            beat_name(&other, "n-1", 9, "ab"),
+            name,
+            "n-1=rescue-10".into(),
+            "n-1=rescue-9".into(),
+            format!("n-1=rescue-{}", u64::MAX),
+            "../x=rescue-1".into(),
+        ];
+        let nodes = parse(&keys, names);
+        let numbers = |beats: &BTreeSet<Beat>| beats.iter().map(|b| b.number).collect::<Vec<_>>();
+        assert_eq!(nodes.keys().collect::<Vec<_>>(), ["n-1", "n-2"]);
+        assert_eq!(numbers(&nodes["n-1"].beats), [7]);
+        assert_eq!(numbers(&nodes["n-1"].unverified), [8, 9]);
+        assert_eq!(nodes["n-1"].rescues.last(), Some(&10));
+        assert!(nodes["n-2"].beats.is_empty());
+    }
+
+    /// Asserts that `read` has every member of `stored`, with the same value.
+    fn assert_keeps(read: &Value, stored: &Value, path: &str) {
+        let members: Vec<_> = match stored {
+            Value::Object(map) => (map.iter())
+                .map(|(name, value)| (name.clone(), read.get(name), value))
+                .collect(),
+            Value::Array(items) if !items.is_empty() => (items.iter().enumerate())
+                .map(|(index, value)| (index.to_string(), read.get(index), value))
+                .collect(),
+            _ => return assert_eq!(read, stored, "{path}"),
+        };
+        for (name, read, stored) in members {
+            let path = format!("{path}/{name}");
+            let read = read.unwrap_or_else(|| panic!("{path} is not read"));
+            assert_keeps(read, stored, &path);
+        }
+    }
+
+    /// Readers ignore unknown members, so a renamed field would silently get its default.
+    #[test]
+    fn every_member_of_the_objects_of_release_0_3_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/fixtures/fleet-0.3.0.tar.gz"
+        );
+        let nodes = "backup/fleet=shared/nodes";
+        let mut tar = std::process::Command::new("tar");
+        tar.args(["-xmzf", archive, nodes]).current_dir(&dir);
+        assert!(tar.status().unwrap().success());
+
+        let keys = for_test(&["a-key-of-some-length", "an-old-key-of-some-length"]);
+        let mut kinds = BTreeSet::new();
+        for file in std::fs::read_dir(dir.path().join(nodes)).unwrap() {
+            let file = file.unwrap();
+            let name = file.file_name().into_string().unwrap();
+            let bytes = std::fs::read(file.path()).unwrap();
+            let kind = name.split(['=', '-']).nth(1).unwrap();
+            let read = match kind {
+                "heartbeat" => json!(keys.open::<Heartbeat>(&name, &bytes).unwrap()),
+                "rescue" => json!(keys.open::<Record>(&name, &bytes).unwrap()),
+                _ => json!(keys.open::<Retirement>(&name, &bytes).unwrap()),
+            };
+            assert_keeps(&read, &keys.open(&name, &bytes).unwrap(), &name);
+            kinds.insert(kind.to_owned());
+        }
+        assert_eq!(Vec::from_iter(kinds), ["heartbeat", "rescue", "retired"]);
+    }
+}

@@ -1,0 +1,177 @@
+//! The thread that writes this node's heartbeats and lists the others'.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::directory::Directory;
+use super::{Heartbeat, Unfinished};
+use crate::dedupe::fleet::wall_ms;
+use crate::fleet::objects::StoreError;
+use crate::fleet::rescue::record::Stage;
+use crate::fleet::{Fleet, is_leader, lock, peers};
+use crate::jobs::backlog;
+use crate::platform::metrics::Metric;
+use crate::platform::metrics::added::AddedMetric;
+
+/// How often the store is searched for backups without a heartbeat, in heartbeats.
+const SEARCH_HEARTBEATS: u32 = 30;
+/// How long a clean stop waits for its last heartbeat.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs until the process ends.
+pub(in crate::fleet) fn run(fleet: &'static Fleet) {
+    fleet.startup.wait_until_serving();
+    let (mut beat_at, mut search_at, mut is_new) = (Instant::now(), Instant::now(), true);
+    let mut signed = HashSet::new();
+    loop {
+        let (interval, now) = (fleet.sharing().heartbeat, Instant::now());
+        let is_due = now >= beat_at;
+        if is_due {
+            beat_at = now + interval;
+        }
+        let result = round(fleet, is_due, is_new);
+        if result.is_ok() && std::mem::take(&mut is_new) {
+            let _ = fleet.on_core(Duration::ZERO, move |core| {
+                Box::pin(async move { drop(peers::synchronize(&core, fleet).await) })
+            });
+        }
+        if result.is_ok() && now >= search_at {
+            search_at = now + interval * SEARCH_HEARTBEATS;
+            if let Err(error) = fleet.registry.find_backups(fleet) {
+                tracing::debug!(%error, "cannot list the backups of other nodes");
+            }
+        }
+        if result.is_ok() && is_due && fleet.place().keys.has_several() && is_leader() {
+            // The next round repeats what has failed.
+            drop(sign_again(fleet, &mut signed));
+        }
+        if is_due || result.is_err() {
+            let error = result.err().map(|error| error.to_string());
+            let old = std::mem::replace(&mut *lock(&fleet.registry.error), error.clone());
+            if let (None, Some(error)) = (old, error) {
+                tracing::warn!("cannot exchange heartbeats: {error}");
+            }
+        }
+        fleet.rescues.wake();
+        let wait = beat_at.saturating_duration_since(Instant::now());
+        fleet.registry.wake.wait(wait);
+    }
+}
+
+fn round(fleet: &Fleet, is_due: bool, is_first: bool) -> Result<(), StoreError> {
+    if is_first {
+        // The first number must be above those of an earlier process, whatever its clock said.
+        fleet.registry.list(fleet, false)?;
+    }
+    if is_due || is_first {
+        fleet.check_store(&fleet.place())?;
+        send(fleet, false)?;
+    }
+    let (own, place) = (fleet.registry.list(fleet, false)?, fleet.place());
+    let directory = Directory::of(&place);
+    if !own.retirements.is_empty() && !fleet.is_retiring() {
+        directory.remove_retirements(&fleet.id)?;
+    }
+    directory.prune(&own)
+}
+
+/// Writes finished rescues and retirements again if they have another key's signature, so that they
+/// stay valid after that key is removed. `signed` holds those that were checked.
+fn sign_again(fleet: &Fleet, signed: &mut HashSet<(String, [u64; 2])>) -> Result<(), StoreError> {
+    let place = fleet.place();
+    let directory = Directory::of(&place);
+    for (id, node) in fleet.registry.view().iter() {
+        let numbers @ [rescue, retired] = [node.rescue_number, node.retirement_number];
+        if signed.contains(&(id.clone(), numbers)) {
+            continue;
+        }
+        if let Some(record) = node
+            .rescue
+            .as_ref()
+            .filter(|record| record.stage != Stage::Running)
+            && !directory.has_current_key(id, "rescue", rescue)?
+        {
+            directory.append_rescue(id, rescue, record)?;
+        }
+        if let Some(retirement) = &node.retirement
+            && !directory.has_current_key(id, "retired", retired)?
+        {
+            directory.add_retirement(id, retired + 1, retirement)?;
+        }
+        signed.insert((id.clone(), numbers));
+    }
+    Ok(())
+}
+
+/// Sends nothing if the cores do not answer, or if another process has taken over the id.
+fn send(fleet: &Fleet, is_stopped: bool) -> Result<(), StoreError> {
+    let Some(heartbeat) = describe(fleet, is_stopped).filter(|_| !fleet.is_superseded()) else {
+        return Ok(());
+    };
+    let listed = fleet.registry.view().get(&fleet.id).map_or(0, |n| n.beat);
+    let mut sent = lock(&fleet.registry.sent);
+    if sent.1 {
+        return Ok(());
+    }
+    *sent = ((sent.0.max(listed) + 1).max(wall_ms()), is_stopped);
+    Directory::of(&fleet.place()).add_heartbeat(&fleet.id, sent.0, &heartbeat)
+}
+
+/// Sends the last heartbeat, after the final backup. Blocking.
+pub(crate) fn stop(fleet: &'static Fleet) {
+    if fleet.is_shared && fleet.is_serving() {
+        let (done, is_done) = std::sync::mpsc::channel();
+        let work = move || drop(done.send(send(fleet, true)));
+        if crate::fleet::spawn("fleet-stop", work).is_ok() {
+            drop(is_done.recv_timeout(STOP_TIMEOUT));
+        }
+    }
+}
+
+impl Fleet {
+    /// The heartbeat that this node would send now. Blocking.
+    pub(crate) fn describe(&self) -> Option<Heartbeat> {
+        describe(self, false)
+    }
+}
+
+fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
+    let counts = fleet.on_core(backlog::TIMEOUT, |core| {
+        Box::pin(async move {
+            let (sinks, registry) = (
+                backlog::of_node(&core).await,
+                core.observer.metrics.registry(),
+            );
+            let quarantined = registry.total(Metric::QuarantineHooks, 0);
+            let not_backed_up = registry.total(AddedMetric::QuarantineNotBackedUp, 0);
+            Some((
+                sinks.ok()?,
+                quarantined,
+                not_backed_up,
+                Unfinished::of_core(&core),
+            ))
+        })
+    });
+    let (sinks, quarantined, quarantined_not_backed_up, unfinished) = counts.ok()??;
+    let (config, place, intake) = (fleet.config(), fleet.place(), fleet.node.intake.as_ref());
+    let sources = place.keys.tag(&[b"sources", &config.sources_fingerprint()]);
+    Some(Heartbeat {
+        url: config.advertise_url(),
+        version: env!("CARGO_PKG_VERSION").into(),
+        interval_ms: config.sharing().heartbeat.as_millis() as u64,
+        sources: (place.keys.id().into(), sources),
+        is_stopped,
+        is_unready: fleet.registry.is_unready.load(Ordering::Relaxed),
+        partition: intake.and(fleet.node.keeper.facts().intake_partition),
+        at_ms: wall_ms(),
+        waiting: sinks.iter().map(|sink| sink.waiting).sum(),
+        dead: sinks.iter().map(|sink| sink.dead).sum(),
+        quarantined,
+        quarantined_not_backed_up,
+        may_quarantine: Some(config.may_quarantine()),
+        unfinished: Some(unfinished),
+        backup: fleet.node.backups.newest(),
+        log_retention_ms: intake.and_then(|intake| intake.adapter.retention_ms()),
+    })
+}

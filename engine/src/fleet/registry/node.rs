@@ -1,0 +1,220 @@
+//! What is known about one node, and the state that follows from it. Pure.
+
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use super::Unfinished;
+use crate::fleet::rescue::record::{Record, Stage};
+use crate::fleet::retire::Retirement;
+
+/// A node is silent after it has missed this many heartbeats.
+const MISSED_MAX: u32 = 4;
+/// Allows for the time that a request to the store takes.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
+
+/// What a node says about itself. Times are by its own clock, and only for display.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Heartbeat {
+    pub(crate) url: String,
+    pub(crate) version: String,
+    pub(crate) interval_ms: u64,
+    /// The id of the signing key, and the signature of the sources in the configuration file.
+    pub(crate) sources: (String, String),
+    /// The node has stopped cleanly.
+    pub(crate) is_stopped: bool,
+    /// The node does not accept hooks. Only a node with a backfill checks and reports this.
+    pub(crate) is_unready: bool,
+    /// The partition of the intake log, in `dual` mode.
+    pub(crate) partition: Option<u32>,
+    pub(crate) at_ms: u64,
+    pub(crate) waiting: u64,
+    pub(crate) dead: u64,
+    pub(crate) quarantined: u64,
+    pub(crate) quarantined_not_backed_up: u64,
+    /// Whether a source quarantines hooks. `None` in release 0.3.0, like `unfinished`.
+    pub(crate) may_quarantine: Option<bool>,
+    pub(crate) unfinished: Option<Unfinished>,
+    /// The number of the newest backup in the primary store, and when it began.
+    pub(crate) backup: Option<(u64, u64)>,
+    pub(crate) log_retention_ms: Option<u64>,
+}
+
+/// The newest backup of a node without a heartbeat.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct BackupSummary {
+    pub(crate) version: String,
+    pub(crate) at_ms: u64,
+    pub(crate) hooks: u64,
+    pub(crate) is_final: bool,
+    pub(crate) is_dual: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Node {
+    /// The highest heartbeat number that was seen, or 0.
+    pub(crate) beat: u64,
+    pub(super) digest: String,
+    pub(crate) heartbeat: Option<Heartbeat>,
+    /// The number of the heartbeat that was read last.
+    pub(super) read_beat: u64,
+    /// How long this node has seen no new heartbeat while it could list them.
+    pub(crate) silent_for: Duration,
+    pub(crate) backup: Option<BackupSummary>,
+    /// The newest backup in each store, valid or not, if the node has no heartbeat.
+    pub(super) backups: Vec<Option<u64>>,
+    pub(crate) rescue_number: u64,
+    pub(crate) rescue: Option<Record>,
+    pub(super) retirement_number: u64,
+    pub(super) retirement: Option<Retirement>,
+    /// Why the newest heartbeat, rescue record, retirement or backup cannot be used.
+    pub(super) invalid: [Option<String>; 4],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NodeState {
+    Live,
+    Silent,
+    Rescued,
+    Retired,
+    NoHeartbeat,
+}
+
+impl Heartbeat {
+    pub(super) fn digest(&self) -> String {
+        let (url, version, sources) = (&self.url, &self.version, &self.sources);
+        let state = (self.is_stopped, self.is_unready);
+        let text = format!("{:?}", (url, version, sources, self.interval_ms, state));
+        hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
+    }
+
+    pub(crate) fn hooks(&self) -> u64 {
+        self.waiting + self.dead + self.quarantined
+    }
+
+    /// Whether the node has stopped cleanly, without hooks or other work.
+    pub(crate) fn holds_nothing(&self) -> bool {
+        let is_idle = self.unfinished.as_ref().is_none_or(Unfinished::is_empty);
+        self.is_stopped && self.hooks() == 0 && is_idle
+    }
+
+    /// Whether both nodes would compute the same signature for equal sources, and did not.
+    pub(crate) fn has_other_sources(&self, other: &Heartbeat) -> bool {
+        (&self.version, &self.sources.0) == (&other.version, &other.sources.0)
+            && self.sources.1 != other.sources.1
+    }
+}
+
+impl Node {
+    pub(crate) fn state(&self) -> NodeState {
+        let is_current = |beat: u64, backups: &[Option<u64>]| {
+            beat >= self.beat && !has_newer(backups, &self.backups)
+        };
+        let is_rescued = |record: &Record| {
+            record.stage == Stage::Complete
+                && (record.faults.is_empty() || record.is_gap_allowed)
+                && is_current(record.heartbeat, &record.backups)
+        };
+        if (self.retirement.as_ref()).is_some_and(|r| is_current(r.heartbeat, &r.backups)) {
+            NodeState::Retired
+        } else if self.rescue.as_ref().is_some_and(is_rescued) {
+            NodeState::Rescued
+        } else if self.beat == 0 {
+            NodeState::NoHeartbeat
+        } else if self.is_silent() {
+            NodeState::Silent
+        } else {
+            NodeState::Live
+        }
+    }
+
+    /// Whether the node can be the leader.
+    pub(in crate::fleet) fn can_lead(&self) -> bool {
+        self.state() == NodeState::Live && self.heartbeat.as_ref().is_some_and(|h| !h.is_unready)
+    }
+
+    /// Why an object of the node cannot be used. The heartbeats and backups of a node that has left
+    /// keep the signature of a key that may have been removed since.
+    pub(crate) fn error(&self) -> Option<&String> {
+        let has_left = matches!(self.state(), NodeState::Rescued | NodeState::Retired);
+        let first = self.invalid.iter().flatten().next();
+        first.filter(|_| !has_left || self.beat > 0)
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.heartbeat.as_ref().is_none_or(|heartbeat| {
+            let interval = Duration::from_millis(heartbeat.interval_ms);
+            let limit = interval.saturating_mul(MISSED_MAX).max(SILENCE_MIN);
+            heartbeat.is_stopped || self.silent_for > limit
+        })
+    }
+
+    /// The rescue, unless the node has sent a heartbeat since it ended.
+    pub(crate) fn current_rescue(&self) -> Option<&Record> {
+        let is_open = |record: &Record| matches!(record.stage, Stage::Requested | Stage::Running);
+        (self.rescue.as_ref()).filter(|record| is_open(record) || record.heartbeat >= self.beat)
+    }
+
+    /// Records a listing that shows `beat` as the newest heartbeat, `elapsed` after the previous one.
+    /// An old heartbeat that appears again is no sign of life.
+    pub(super) fn observe(&mut self, beat: u64, elapsed: Duration) {
+        match beat > self.beat {
+            true => (self.beat, self.silent_for) = (beat, Duration::ZERO),
+            false => self.silent_for += elapsed,
+        }
+    }
+}
+
+/// Whether any store has a backup after those in `known`.
+pub(crate) fn has_newer(known: &[Option<u64>], now: &[Option<u64>]) -> bool {
+    let is_newer = |(known, now): (&Option<u64>, &Option<u64>)| known.is_some() && now > known;
+    known.iter().zip(now).any(is_newer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn state_follows_heartbeats_rescues_and_retirements() {
+        let mut node = Node::default();
+        assert_eq!(node.state(), NodeState::NoHeartbeat);
+        node.heartbeat = Some(Heartbeat {
+            interval_ms: 1000,
+            // A wrong clock has no effect.
+            at_ms: u64::MAX,
+            ..Heartbeat::default()
+        });
+        node.observe(5, SECOND * 100);
+        assert_eq!(node.state(), NodeState::Live);
+        node.observe(5, SECOND * 4);
+        assert_eq!(node.state(), NodeState::Live);
+        node.observe(4, SECOND);
+        assert_eq!(node.state(), NodeState::Silent);
+        let mut record = Record {
+            stage: Stage::Complete,
+            heartbeat: 5,
+            faults: vec!["gap".into()],
+            ..Record::default()
+        };
+        node.rescue = Some(record.clone());
+        assert_eq!(node.state(), NodeState::Silent);
+        record.is_gap_allowed = true;
+        node.rescue = Some(record);
+        assert_eq!(node.state(), NodeState::Rescued);
+        node.retirement = Some(Retirement {
+            heartbeat: 5,
+            backups: vec![Some(3)],
+        });
+        assert_eq!(node.state(), NodeState::Retired);
+        node.observe(6, SECOND);
+        assert_eq!(node.state(), NodeState::Live);
+        node.observe(6, SECOND * 5);
+        assert_eq!(node.state(), NodeState::Silent);
+        assert!(node.current_rescue().is_none());
+    }
+}

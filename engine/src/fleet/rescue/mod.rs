@@ -1,0 +1,173 @@
+//! Copies the undelivered hooks of another node into this one.
+//!
+//! A rescue only copies. It writes nothing to the other node's backups or log, so a rescue of a node
+//! that still runs causes repeated deliveries and nothing else. For the same reason the lease only
+//! saves work: two nodes that both think they have it lose no hook.
+
+mod held;
+mod pass;
+pub(crate) mod record;
+mod scratch;
+mod signs;
+mod store;
+mod worker;
+mod writer;
+
+pub(super) use worker::run;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Mutex;
+
+use ankusa_intake::AskError;
+
+use self::record::{Record, Stage};
+use super::objects::StoreError;
+use super::registry::directory::Directory;
+use super::registry::{Node, NodeState};
+use super::{Fleet, Signal, Timeout, lock};
+use crate::commit::rows::RowError;
+use crate::host_loss::backup::text::size;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RescueError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("cannot read the backups: {0}")]
+    Backups(io::Error),
+    #[error("the backup cannot be used: {0}")]
+    Unusable(String),
+    #[error(transparent)]
+    Log(#[from] AskError),
+    #[error("cannot use the scratch space in the data directory: {0}")]
+    Scratch(io::Error),
+    #[error("the scratch files need {}, which is more than half of the free disk space", size(*.0))]
+    Space(u64),
+    #[error("the rescuer is at half of {0}")]
+    Limit(store::Limit),
+    #[error("cannot store a hook: {0}")]
+    Wal(#[from] RowError),
+    #[error("the store has reached its limit of sink names")]
+    SinkNames,
+    #[error("the rescuer cannot read the settings log")]
+    Settings,
+    #[error(transparent)]
+    Timeout(#[from] Timeout),
+    #[error("another node has taken over the rescue")]
+    LeaseLost,
+    #[error("the node is live again")]
+    Returned,
+    #[error("a node cannot rescue itself; run the command on another node")]
+    OwnId,
+    #[error("the backup store has no heartbeat and no backup of that node")]
+    UnknownNode,
+    #[error("node {0} is already rescuing it")]
+    Held(String),
+}
+
+/// What this node's thread knows about a rescue beyond the stored record.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Activity {
+    pub(crate) copied: u64,
+    /// Why the rescue makes no progress or does not begin.
+    pub(crate) paused: Option<String>,
+}
+
+#[derive(Default)]
+pub(crate) struct Service {
+    wake: Signal,
+    activity: Mutex<BTreeMap<String, Activity>>,
+}
+
+/// The right to write the next record of a rescue.
+struct Lease<'a> {
+    fleet: &'a Fleet,
+    id: String,
+    number: u64,
+    record: Record,
+}
+
+impl Service {
+    pub(super) fn wake(&self) {
+        self.wake.set();
+    }
+
+    pub(crate) fn activity(&self, id: &str) -> Option<Activity> {
+        lock(&self.activity).get(id).cloned()
+    }
+
+    fn report(&self, id: &str, copied: u64, paused: Option<String>) {
+        lock(&self.activity).insert(id.into(), Activity { copied, paused });
+    }
+}
+
+impl<'a> Lease<'a> {
+    /// The lease as it will be once [`Lease::save`] has succeeded.
+    fn after(fleet: &'a Fleet, id: &str, node: &Node) -> Lease<'a> {
+        let mut record = node.rescue.clone().unwrap_or_default();
+        record.holder.clone_from(&fleet.id);
+        Lease {
+            fleet,
+            id: id.into(),
+            number: node.rescue_number,
+            record,
+        }
+    }
+
+    fn save(&mut self) -> Result<(), RescueError> {
+        let place = self.fleet.place();
+        if !Directory::of(&place).append_rescue(&self.id, self.number, &self.record)? {
+            return Err(RescueError::LeaseLost);
+        }
+        self.number += 1;
+        Ok(())
+    }
+
+    fn start(&mut self, is_automatic: bool) -> Result<(), RescueError> {
+        let record = &mut self.record;
+        record.rescuer.clone_from(&record.holder);
+        (record.stage, record.is_automatic, record.paused) = (Stage::Running, is_automatic, None);
+        self.save()
+    }
+}
+
+/// Makes this node rescue `id`. With `allow_gap`, accepts the faults and warnings of a rescue that has ended.
+/// Blocking.
+pub(crate) fn request(fleet: &Fleet, id: &str, allow_gap: bool) -> Result<(), RescueError> {
+    if id == fleet.id {
+        return Err(RescueError::OwnId);
+    }
+    let view = fleet.registry.refresh(fleet, false)?;
+    let node = view.get(id).cloned().unwrap_or_default();
+    let backups = (fleet.place().backup_numbers(id)).map_err(RescueError::Backups)?;
+    if node.beat == 0 && backups.iter().flatten().all(|number| *number == 0) {
+        return Err(RescueError::UnknownNode);
+    }
+    let mut lease = Lease::after(fleet, id, &node);
+    let is_live = |id: &str| view.get(id).is_some_and(|n| n.state() == NodeState::Live);
+    match node.current_rescue() {
+        Some(record) if record.stage == Stage::Running && record.holder == fleet.id => {}
+        Some(record)
+            if record.stage == Stage::Running
+                && record.paused.is_none()
+                && fleet.is_shared
+                && is_live(&record.holder) =>
+        {
+            return Err(RescueError::Held(record.holder.clone()));
+        }
+        Some(record) if record.stage == Stage::Complete && allow_gap => {
+            lease.record.is_gap_allowed = true;
+            lease.save()?;
+        }
+        _ => {
+            // Another node, or this one after a repair, may be able to read what was missing.
+            if !lease.record.faults.is_empty() && !lease.record.is_gap_allowed {
+                lease.record.cursor = Default::default();
+            }
+            lease.start(false)?;
+        }
+    }
+    fleet.registry.refresh(fleet, false)?;
+    fleet.rescues.wake();
+    Ok(())
+}

@@ -1,0 +1,372 @@
+//! One pass of a rescue: reads the other node's hooks and hands them to the [`Writer`]. Blocking.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ankusa_intake::internal::split_sinks;
+use ankusa_intake::{AskError, Bounds, From, IntakeLog, ReplayRequest, Replayed, wait_for};
+use ankusa_recovery::CurrentSources;
+use ankusa_recovery::internal::{is_in_state, why_unreadable};
+use ankusa_wal::state::{Holds, RowState};
+use ankusa_wal::{Envelope, Seq, TableId, mutations};
+
+use super::held::Held;
+use super::record::{self, BackupFacts, LogFacts, Range, Record, Step};
+use super::scratch::{self, BackupShard, Scratch};
+use super::store::Copy;
+use super::writer::Writer;
+use super::{Lease, RescueError};
+use crate::commit::log::Intake;
+use crate::config::Config;
+use crate::fleet::erasures::ErasuresError;
+use crate::fleet::place::Backup;
+use crate::fleet::registry::{Heartbeat, Unfinished};
+use crate::host_loss::backup::text::time;
+use crate::host_loss::lost_periods::{self, Loss};
+use crate::host_loss::recovery::current_sources::ConfiguredSources;
+use crate::jobs::NO_SOURCE;
+use crate::shard::store_config;
+
+const CHUNK_RECORDS: usize = 500;
+const CHUNK_BYTES: usize = 1 << 20;
+/// The limit on the shards of a store.
+const SHARDS_MAX: u16 = 1024;
+
+/// Runs the pass to its end. If a backup turns out to be damaged, the one before it is used.
+pub(super) fn run(lease: &mut Lease<'static>) -> Result<(), RescueError> {
+    let (fleet, mut rejected, mut faults) = (lease.fleet, Vec::new(), Vec::new());
+    match fleet.load_erasures_of(&lease.id) {
+        Err(ErasuresError::Store(error)) => return Err(error.into()),
+        Err(error) => tracing::warn!(node = lease.id, "the rescue may copy erased hooks: {error}"),
+        Ok(()) => {}
+    }
+    loop {
+        let (place, view) = (fleet.place(), fleet.registry.refresh(fleet, false)?);
+        let node = view.get(&lease.id).cloned().unwrap_or_default();
+        let found = (place.backups(&lease.id, &rejected)).map_err(RescueError::Backups)?;
+        let (backup, record) = (found.newest, &mut lease.record);
+        let facts = backup.as_ref().map(BackupFacts::of);
+        let intake = fleet.node.intake.as_deref();
+        let intake = intake.filter(|_| facts.as_ref().is_none_or(|facts| facts.is_dual));
+        let log = intake.map(|intake| log_facts(intake, facts.as_ref()));
+        let is_continued = record.cursor.next.is_some() && record.backups == found.numbers;
+        record.plan(facts.as_ref(), log.transpose()?.as_ref());
+        if !is_continued {
+            (record.heartbeat, record.backups) = (node.beat, found.numbers);
+        }
+        let unusable = found.invalid.iter().chain(&faults);
+        unusable.for_each(|why| record.add_fault(format!("a newer backup cannot be used: {why}")));
+        let heartbeat = node.heartbeat.unwrap_or_default();
+        add_quarantine_loss(record, &heartbeat, backup.as_ref(), &fleet.config());
+        let is_later = (backup.as_ref()).is_none_or(|b| b.manifest.began_at_ms < heartbeat.at_ms);
+        let unfinished = heartbeat.unfinished.filter(|_| is_later);
+        match (
+            copy_all(lease, backup.as_ref(), intake, unfinished),
+            &backup,
+        ) {
+            (Err(RescueError::Unusable(why)), Some(backup)) => {
+                let (store, number) = (backup.store, backup.manifest.number);
+                // The node may have deleted this backup after making a newer one.
+                let numbers = (place.backup_numbers(&lease.id)).map_err(RescueError::Backups)?;
+                if numbers == lease.record.backups {
+                    rejected.push((store, number));
+                    faults.push(format!("backup {number}: {why}"));
+                }
+            }
+            (result, _) => return result,
+        }
+    }
+}
+
+/// Quarantined hooks are not in the intake log, so those after the backup are lost. A heartbeat counts
+/// only the ones before it.
+fn add_quarantine_loss(
+    record: &mut Record,
+    heartbeat: &Heartbeat,
+    backup: Option<&Backup>,
+    config: &Config,
+) {
+    if backup.is_some_and(Backup::is_final) || mutations::is("rescue_hides_quarantine") {
+        return;
+    }
+    let backup_ms = backup.map(|backup| backup.manifest.began_at_ms);
+    let since = backup_ms.map_or_else(|| "at any time".into(), |ms| format!("since {}", time(ms)));
+    let count = heartbeat.quarantined_not_backed_up;
+    if count > 0 && backup_ms.is_none_or(|ms| ms < heartbeat.at_ms) {
+        record.add_fault(format!(
+            "at least {count} hooks that were quarantined {since} were in no backup"
+        ));
+    } else if heartbeat
+        .may_quarantine
+        .unwrap_or_else(|| config.may_quarantine())
+    {
+        record.add_warning(format!(
+            "any hooks that were quarantined {since} are lost, and their provider must resend the genuine ones"
+        ));
+    }
+}
+
+fn log_facts(intake: &Intake, backup: Option<&BackupFacts>) -> Result<LogFacts, AskError> {
+    let log = intake.adapter.log();
+    let verified = wait_for(log.verify(intake.topic.expected))?;
+    let bounds = |partition| {
+        let earliest = wait_for(log.bounds(partition))?.earliest;
+        // A broker can report a head below records that it has confirmed.
+        let head = wait_for(log.confirmed_head(partition))?;
+        Ok((partition, Bounds { earliest, head }))
+    };
+    let partitions = record::partitions(backup, &verified.identity, verified.partitions);
+    Ok(LogFacts {
+        bounds: (partitions.into_iter().map(bounds)).collect::<Result<_, AskError>>()?,
+        identity: verified.identity,
+    })
+}
+
+/// `unfinished` is from a heartbeat that is newer than the backup.
+fn copy_all(
+    lease: &mut Lease<'static>,
+    backup: Option<&Backup>,
+    intake: Option<&Intake>,
+    mut unfinished: Option<Unfinished>,
+) -> Result<(), RescueError> {
+    let (fleet, cursor) = (lease.fleet, lease.record.cursor.clone());
+    let (config, from) = (fleet.config(), cursor.next.unwrap_or_default());
+    let own = store_config(
+        &config,
+        &fleet.node.keeper.facts(),
+        ankusa_wal::ShardId(0),
+        1,
+    );
+    let mut scratch = Scratch::create(&config, own.min_free_bytes)?;
+    let backup_ms = backup.map(|backup| backup.manifest.began_at_ms);
+    let backup = backup.filter(|_| !cursor.skips_backup);
+    scratch.take(backup.map_or(0, |backup| scratch::bytes_needed(&backup.manifest)))?;
+    // The log is read first, because its retention continues while the copying is paced or paused.
+    let mut total = backup.map_or(lease.record.copied, |backup| backup.manifest.hooks());
+    for (intake, range) in intake
+        .iter()
+        .flat_map(|i| cursor.ranges.iter().map(move |r| (i, r)))
+    {
+        total += spool(lease, intake.adapter.log(), *range, from, &mut scratch)?;
+    }
+    lease.record.total = total.max(lease.record.copied);
+    lease.save()?;
+    let entries = backup.iter().flat_map(|backup| &backup.manifest.shards);
+    let shards = entries.clone().map(|entry| entry.shard);
+    let shards: BTreeSet<u16> = shards.chain(scratch.shards()).collect();
+    let id = lease.id.clone();
+    let mut writer = Writer::new(lease, scratch, Held::read(fleet)?);
+    for shard in shards.into_iter().filter(|shard| *shard >= from.shard) {
+        let mut stored = None;
+        if let Some((backup, entry)) = backup.zip(entries.clone().find(|e| e.shard == shard)) {
+            let folder = fleet.place().folder(backup.store, &id);
+            let loaded = writer
+                .scratch
+                .load(&config, &*folder, &backup.manifest, entry)?;
+            if shard == 0 {
+                unfinished.get_or_insert_with(|| Unfinished::of(&config, &loaded.state));
+            }
+            stored = Some(loaded);
+        }
+        let damaged = match &mut stored {
+            Some(stored) => copy_backup(&mut writer, stored, shard, from)?,
+            None => Vec::new(),
+        };
+        let mut router = Router::of(fleet.config());
+        for read in writer
+            .scratch
+            .records(shard)
+            .map_err(RescueError::Scratch)?
+        {
+            let (partition, record) = read.map_err(RescueError::Scratch)?;
+            if (stored.as_ref()).is_some_and(|s| is_in_state(&s.state, &record, &damaged)) {
+                continue;
+            }
+            if !Arc::ptr_eq(&router.config, &fleet.config()) {
+                router = Router::of(fleet.config());
+            }
+            if let Some(copy) = router.copy(&record) {
+                writer.add(step(partition, &record), copy)?;
+            }
+        }
+    }
+    for warning in unfinished.iter().flat_map(Unfinished::warnings) {
+        writer.add_warning(warning);
+    }
+    if writer.has_faults() {
+        // Otherwise Redis would make all nodes drop the events that the providers send again.
+        let loss = Loss {
+            backup_ms,
+            oldest_quarantined: None,
+        };
+        lost_periods::publish_of_peer(&config, loss);
+    }
+    writer.finish()
+}
+
+fn step(partition: u32, record: &Replayed) -> Step {
+    Step {
+        shard: record.shard,
+        partition: Some(partition),
+        at: record.position,
+    }
+}
+
+/// Calls `each` with the chunks of a range, until it returns false.
+pub(super) fn read_range(
+    log: &dyn IntakeLog,
+    node: &str,
+    range: Range,
+    mut each: impl FnMut(ankusa_intake::Chunk) -> Result<bool, RescueError>,
+) -> Result<(), RescueError> {
+    if range.from >= range.below {
+        return Ok(());
+    }
+    let mut replay = log.replay_with_sinks(ReplayRequest {
+        node: node.into(),
+        partition: range.partition,
+        from: From::Position(range.from),
+        below: Some(range.below),
+        chunk_records: CHUNK_RECORDS,
+        chunk_bytes: CHUNK_BYTES,
+    });
+    let mut read_below = range.from;
+    while let Some(chunk) = wait_for(replay.next()).transpose()? {
+        read_below = read_below.max(chunk.read_below);
+        if !each(chunk)? {
+            return Ok(());
+        }
+    }
+    if read_below < range.below {
+        let why = format!("the read ended at position {read_below} of {}", range.below);
+        return Err(AskError::Unreachable(why).into());
+    }
+    Ok(())
+}
+
+/// Saves the records of a range that are not before `from`, and returns the number of all.
+fn spool(
+    lease: &mut Lease<'static>,
+    log: &dyn IntakeLog,
+    range: Range,
+    from: Step,
+    scratch: &mut Scratch,
+) -> Result<u64, RescueError> {
+    let (mut count, partition, record) = (0, range.partition, &mut lease.record);
+    read_range(log, &lease.id, range, |chunk| {
+        let mut unreadable = chunk.malformed;
+        let newer = chunk.newer.iter();
+        unreadable.extend(newer.map(|newer| (newer.position, "it needs a newer release")));
+        for hook in &chunk.records {
+            let shard = (hook.shard >= SHARDS_MAX).then_some("shard");
+            match why_unreadable(hook).or(shard) {
+                Some(why) => unreadable.push((hook.position, why)),
+                None if step(partition, hook) >= from => scratch.add(partition, hook)?,
+                None => {}
+            }
+        }
+        for (position, why) in unreadable {
+            record.add_fault(format!(
+                "the record at position {position} of partition {partition} cannot be read ({why})"
+            ));
+        }
+        count += chunk.records.len() as u64;
+        Ok(true)
+    })?;
+    Ok(count)
+}
+
+/// Copies the live hooks of a shard. Returns the seqs of those that are damaged.
+fn copy_backup(
+    writer: &mut Writer<'_>,
+    stored: &mut BackupShard,
+    shard: u16,
+    from: Step,
+) -> Result<Vec<Seq>, RescueError> {
+    let step = |seq: Seq| Step {
+        shard,
+        partition: None,
+        at: seq.0,
+    };
+    let hooks = stored
+        .state
+        .hooks()
+        .filter_map(|slot| stored.state.hook(slot));
+    let mut seqs: Vec<Seq> = hooks.map(|h| h.seq).filter(|s| step(*s) >= from).collect();
+    seqs.sort_unstable();
+    let mut damaged = Vec::new();
+    for seq in seqs {
+        let envelope = stored.read(seq).map_err(RescueError::Scratch)?;
+        match envelope.and_then(|envelope| from_backup(&stored.state, seq, envelope)) {
+            Some(copy) => writer.add(step(seq), copy)?,
+            None => {
+                writer.add_fault(format!(
+                    "seq {seq} of shard {shard} is damaged in the backup"
+                ));
+                damaged.push(seq);
+            }
+        }
+    }
+    Ok(damaged)
+}
+
+fn from_backup(state: &ankusa_wal::State, seq: Seq, envelope: Vec<u8>) -> Option<Copy> {
+    let (slot, id) = (state.slot_of_seq(seq)?, Envelope::parse(&envelope).ok()?.id);
+    let (holds, mut deliveries) = (state.hook(slot)?.holds, Vec::new());
+    for row in state.rows(slot).map(|row| state.row(row)) {
+        if row.state != RowState::Finished {
+            deliveries.push((
+                state.names().get(row.sink)?.name.clone(),
+                row.attempts,
+                row.state,
+            ));
+        }
+    }
+    let entry = state.table(TableId::QUARANTINE).get(&id.0);
+    Some(Copy {
+        envelope,
+        deliveries,
+        needs_archive: holds.has(Holds::ARCHIVE),
+        quarantine: entry
+            .filter(|_| holds.has(Holds::QUARANTINE))
+            .map(Vec::from),
+    })
+}
+
+/// Chooses the sinks of a log record in the same way as a recovery.
+struct Router {
+    config: Arc<Config>,
+    sources: ConfiguredSources,
+}
+
+impl Router {
+    fn of(config: Arc<Config>) -> Router {
+        let sources =
+            ConfiguredSources::new(&config, [0; 16], scratch::thread_host(), Box::new(|_| {}));
+        Router { config, sources }
+    }
+
+    fn copy(&self, record: &Replayed) -> Option<Copy> {
+        let (envelope, wanted) = split_sinks(&record.value);
+        let hook = Envelope::parse(envelope).ok()?;
+        let source = self.sources.source(hook.tenant, hook.source);
+        let is_known = source.is_some() && !mutations::is("rescue_ignores_wanted_sinks");
+        let mut sinks = source.map_or_else(|| vec![NO_SOURCE.into()], |source| source.sinks);
+        if let Some(filter) = self.sources.sink_filter(hook.tenant, hook.source) {
+            let skipped = filter(&hook);
+            sinks.retain(|sink| !skipped.contains(sink));
+        }
+        for name in wanted.filter(|_| is_known).map(Box::from) {
+            if !sinks.contains(&name) {
+                sinks.push(name);
+            }
+        }
+        let due = |sink| (sink, 0, RowState::Due { due_ms: 0 });
+        Some(Copy {
+            envelope: envelope.to_vec(),
+            deliveries: sinks.into_iter().map(due).collect(),
+            needs_archive: self.config.archive.enabled,
+            quarantine: None,
+        })
+    }
+}

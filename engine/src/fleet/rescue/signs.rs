@@ -1,0 +1,89 @@
+//! Looks for signs that a node without heartbeats still runs: backups, and records in the intake log.
+//! Blocking.
+
+use std::time::Instant;
+
+use ankusa_intake::wait_for;
+
+use super::RescueError;
+use super::pass::read_range;
+use super::record::Range;
+use crate::fleet::Fleet;
+use crate::fleet::registry::has_newer;
+
+/// What the node had written at some time.
+pub(super) struct Mark {
+    pub(super) at: Instant,
+    pub(super) backups: Vec<Option<u64>>,
+    /// The end of each range has been read.
+    pub(super) ranges: Vec<Range>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sign {
+    Backup,
+    Record,
+}
+
+impl Mark {
+    pub(super) fn now(
+        fleet: &Fleet,
+        id: &str,
+        partition: Option<u32>,
+    ) -> Result<Mark, RescueError> {
+        let mut ranges = Vec::new();
+        if let Some((intake, partition)) = fleet.node.intake.as_ref().zip(partition) {
+            match wait_for(intake.adapter.log().bounds(partition)) {
+                // The node has used another log. The rescue reports that.
+                Err(ankusa_intake::AskError::NotFound(_)) => {}
+                bounds => ranges.push(bounds.map(|bounds| Range {
+                    partition,
+                    from: bounds.head,
+                    below: bounds.head,
+                })?),
+            }
+        }
+        Ok(Mark {
+            at: Instant::now(),
+            backups: (fleet.place().backup_numbers(id)).map_err(RescueError::Backups)?,
+            ranges,
+        })
+    }
+
+    /// Finds something that the node has written since. Otherwise moves the mark to the end of the log.
+    pub(super) fn advance(&mut self, fleet: &Fleet, id: &str) -> Result<Option<Sign>, RescueError> {
+        let backups = (fleet.place().backup_numbers(id)).map_err(RescueError::Backups)?;
+        if has_newer(&self.backups, &backups) {
+            return Ok(Some(Sign::Backup));
+        }
+        let Some(intake) = &fleet.node.intake else {
+            return Ok(None);
+        };
+        for range in &mut self.ranges {
+            let bounds = wait_for(intake.adapter.log().bounds(range.partition))?;
+            let unread = Range {
+                from: range.below.max(bounds.earliest),
+                below: bounds.head,
+                ..*range
+            };
+            let mut is_found = false;
+            read_range(intake.adapter.log(), id, unread, |chunk| {
+                is_found = chunk.records.len() + chunk.newer.len() + chunk.malformed.len() > 0;
+                Ok(!is_found)
+            })?;
+            if is_found {
+                return Ok(Some(Sign::Record));
+            }
+            if bounds.earliest > range.below {
+                tracing::warn!(
+                    node = id,
+                    "positions {} to {} of the intake log expired before they were checked for records of that node",
+                    range.below,
+                    bounds.earliest
+                );
+            }
+            range.below = range.below.max(bounds.head);
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,344 @@
+//! The thread that decides when to rescue a node, runs one rescue at a time, and watches those that are
+//! complete.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::record::{Record, Stage};
+use super::signs::{Mark, Sign};
+use super::{Lease, RescueError, pass, scratch};
+use crate::fleet::registry::{Node, NodeState, View};
+use crate::fleet::{Fleet, lock, peers};
+
+/// The interval of retries and checks, and the delay between one candidate rescuer and the next, in
+/// heartbeats.
+const STEP_HEARTBEATS: u32 = 3;
+/// How often the watched position of a complete rescue is stored, in heartbeats.
+const SAVE_HEARTBEATS: u32 = 60;
+
+/// How often a node that has stopped cleanly is watched, in steps.
+const STOPPED_STEPS: u32 = 20;
+
+/// What this node does about another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Duty {
+    /// Run or continue the rescue.
+    Rescue,
+    /// Look for signs of life. If there are none and the time is up, rescue.
+    Probe { is_due: bool },
+    /// Look for anything that reopens the complete rescue.
+    Watch,
+}
+
+/// This node's place in the fleet.
+#[derive(Clone, Copy)]
+struct Own<'a> {
+    id: &'a str,
+    is_shared: bool,
+    /// The ids of the live nodes, in order.
+    live: &'a [String],
+    /// `fleet.rescue_after_ms`.
+    after: Option<Duration>,
+    step: Duration,
+}
+
+/// Decides what to do about a node. Pure.
+fn duty(own: Own<'_>, node: &Node) -> Option<Duty> {
+    let rank = own.live.iter().position(|id| id == own.id).unwrap_or(0);
+    let is_free = |record: &Record| {
+        record.holder == own.id || (own.is_shared && !own.live.contains(&record.holder))
+    };
+    let (state, record) = (node.state(), node.current_rescue());
+    match record.map(|record| (record.stage, record)) {
+        _ if state == NodeState::Retired => return None,
+        Some((Stage::Requested, _)) => return own.is_shared.then_some(Duty::Rescue),
+        Some((Stage::Running, record)) => return is_free(record).then_some(Duty::Rescue),
+        Some((Stage::Complete, record)) => {
+            let is_ours = record.holder == own.id || (is_free(record) && rank == 0);
+            return is_ours.then_some(Duty::Watch);
+        }
+        // Without heartbeats, only a backup shows that the node is back.
+        Some((Stage::LaterRecords, record)) if node.beat == 0 || !own.is_shared => {
+            return (record.holder == own.id).then_some(Duty::Watch);
+        }
+        _ => {}
+    }
+    let after = own
+        .after
+        .filter(|_| own.is_shared && state == NodeState::Silent)?;
+    // The next candidate steps in if the first is busy or cannot reach the log.
+    let silent_for = node.silent_for.saturating_sub(own.step * rank as u32);
+    (silent_for >= after / 2).then_some(Duty::Probe {
+        is_due: silent_for >= after,
+    })
+}
+
+/// What the thread remembers about a node.
+#[derive(Default)]
+struct Memory {
+    duty: Option<std::mem::Discriminant<Duty>>,
+    /// The number of the record to which `mark` belongs.
+    number: u64,
+    mark: Option<Mark>,
+    next_at: Option<Instant>,
+}
+
+/// Runs until the process ends.
+pub(in crate::fleet) fn run(fleet: &'static Fleet) {
+    fleet.startup.wait_until_serving();
+    scratch::clear(&fleet.config());
+    let (mut memories, mut is_listed) = (BTreeMap::<String, Memory>::new(), false);
+    loop {
+        // Without heartbeats, the node lists once to find its own unfinished rescues.
+        if !fleet.is_shared && (!is_listed || !memories.is_empty()) {
+            let listed = fleet.registry.refresh(fleet, false);
+            is_listed = listed.map_or_else(|error| error.is_denied(), |_| true);
+        }
+        let step = fleet.sharing().heartbeat * STEP_HEARTBEATS;
+        if !fleet.is_retiring() && !fleet.is_superseded() {
+            round(fleet, &fleet.registry.view(), &mut memories, step);
+        }
+        fleet.rescues.wake.wait(step);
+    }
+}
+
+fn round(
+    fleet: &'static Fleet,
+    view: &View,
+    memories: &mut BTreeMap<String, Memory>,
+    step: Duration,
+) {
+    let live = fleet.live_nodes();
+    let own = Own {
+        id: &fleet.id,
+        is_shared: fleet.is_shared,
+        live: &live,
+        after: fleet.sharing().rescue_after,
+        step,
+    };
+    for (id, node) in view.iter().filter(|(id, _)| **id != fleet.id) {
+        let Some(duty) = duty(own, node) else {
+            memories.remove(id);
+            lock(&fleet.rescues.activity).remove(id);
+            continue;
+        };
+        let (memory, kind) = (
+            memories.entry(id.clone()).or_default(),
+            std::mem::discriminant(&duty),
+        );
+        if memory.duty != Some(kind) || (duty == Duty::Watch && memory.number != node.rescue_number)
+        {
+            *memory = Memory {
+                duty: Some(kind),
+                number: node.rescue_number,
+                ..Memory::default()
+            };
+        }
+        if memory.next_at.is_some_and(|at| Instant::now() < at) {
+            continue;
+        }
+        let mut lease = Lease::after(fleet, id, node);
+        let result = match duty {
+            Duty::Rescue => rescue(&mut lease, node),
+            Duty::Probe { is_due } => probe(fleet, &mut lease, node, memory, is_due),
+            Duty::Watch => watch(&mut lease, node, memory),
+        };
+        if result.is_err() || duty == Duty::Watch {
+            // A node that has stopped cleanly almost always returns with a heartbeat, which needs no watch.
+            let is_stopped = node.heartbeat.as_ref().is_some_and(|beat| beat.is_stopped);
+            let steps = if is_stopped && result.is_ok() {
+                STOPPED_STEPS
+            } else {
+                1
+            };
+            memory.next_at = Some(Instant::now() + step * steps);
+        }
+        let is_saved = lease.number != node.rescue_number;
+        conclude(&mut lease, result);
+        if is_saved {
+            // The view is outdated now, also for the other nodes.
+            drop(fleet.registry.refresh(fleet, false));
+            return fleet.rescues.wake();
+        }
+    }
+}
+
+/// Reports how a duty has ended.
+fn conclude(lease: &mut Lease<'static>, result: Result<(), RescueError>) {
+    let (fleet, node) = (lease.fleet, lease.id.clone());
+    let old = lock(&fleet.rescues.activity).remove(&node);
+    match result {
+        Ok(()) => {}
+        Err(error @ RescueError::LeaseLost) => tracing::info!(node, "{error}"),
+        Err(error @ RescueError::Returned) => {
+            tracing::info!(node, "the rescue has stopped: {error}");
+            lease.record.stage = Stage::Returned;
+            drop(lease.save());
+        }
+        Err(error) => {
+            let paused = Some(error.to_string());
+            if old.is_none_or(|old| old.paused != paused) {
+                tracing::warn!(node, "the rescue will be tried again: {error}");
+            }
+            fleet
+                .rescues
+                .report(&node, lease.record.copied, paused.clone());
+            if lease.record.stage == Stage::Running && lease.record.paused != paused {
+                lease.record.paused = paused;
+                drop(lease.save());
+            }
+        }
+    }
+}
+
+fn rescue(lease: &mut Lease<'static>, node: &Node) -> Result<(), RescueError> {
+    let fleet = lease.fleet;
+    let is_ours = |record: &Record| record.stage == Stage::Running && record.holder == fleet.id;
+    // Records of the log get the sinks that their source has now.
+    if (fleet.settings.as_ref()).is_some_and(|settings| !settings.report().was_read) {
+        return Err(RescueError::Settings);
+    }
+    if !node.rescue.as_ref().is_some_and(is_ours) {
+        lease.start(lease.record.is_automatic)?;
+        fleet.registry.wake();
+    }
+    if lease.record.paused.is_none() {
+        tracing::warn!(
+            node = lease.id,
+            "copying the undelivered hooks of another node"
+        );
+    }
+    pass::run(lease)?;
+    let (node, record) = (&lease.id, &lease.record);
+    match record.faults.as_slice() {
+        [] => tracing::info!(node, hooks = record.copied, "the rescue is complete"),
+        faults => {
+            tracing::error!(
+                node,
+                hooks = record.copied,
+                "the rescue is incomplete: {}",
+                faults.join("; ")
+            );
+        }
+    }
+    Ok(())
+}
+
+fn probe(
+    fleet: &'static Fleet,
+    lease: &mut Lease<'static>,
+    node: &Node,
+    memory: &mut Memory,
+    is_due: bool,
+) -> Result<(), RescueError> {
+    let (id, heartbeat) = (lease.id.clone(), node.heartbeat.clone().unwrap_or_default());
+    let Some(mark) = &mut memory.mark else {
+        memory.mark = Some(Mark::now(fleet, &id, heartbeat.partition)?);
+        return Ok(());
+    };
+    let window = fleet.sharing().rescue_after.unwrap_or_default() / 2;
+    if !is_due || mark.at.elapsed() < window {
+        return Ok(());
+    }
+    let peer = id.clone();
+    let answers = fleet.on_core(Duration::MAX, move |core| {
+        Box::pin(async move { peers::answers(&core, fleet, &peer, &heartbeat.url).await })
+    })?;
+    if answers || mark.advance(fleet, &id)?.is_some() {
+        let wait = Duration::from_secs(60);
+        crate::log_limited!(
+            info,
+            wait,
+            node = id,
+            "a silent node still runs and is not rescued"
+        );
+        memory.mark = None;
+        return Ok(());
+    }
+    lease.record.is_automatic = true;
+    rescue(lease, node)
+}
+
+fn watch(lease: &mut Lease<'static>, node: &Node, memory: &mut Memory) -> Result<(), RescueError> {
+    let (fleet, record) = (lease.fleet, &mut lease.record);
+    let mark = memory.mark.get_or_insert_with(|| Mark {
+        at: Instant::now(),
+        backups: record.backups.clone(),
+        ranges: record.cursor.ranges.clone(),
+    });
+    let stage = match mark.advance(fleet, &lease.id)? {
+        Some(Sign::Backup) => Stage::Returned,
+        Some(Sign::Record) => Stage::LaterRecords,
+        None => record.stage,
+    };
+    let is_due = mark.at.elapsed() > fleet.sharing().heartbeat * SAVE_HEARTBEATS;
+    let is_new_holder = (node.rescue.as_ref()).is_some_and(|old| old.holder != fleet.id);
+    if stage != record.stage {
+        tracing::warn!(
+            node = lease.id,
+            "the node has run since its rescue, which is open again"
+        );
+    } else if !is_new_holder && (!is_due || mark.ranges == record.cursor.ranges) {
+        return Ok(());
+    }
+    (record.stage, record.cursor.ranges) = (stage, mark.ranges.clone());
+    lease.save()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fleet::registry::Heartbeat;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    fn node(minutes: u32, rescue: Option<(Stage, &str)>) -> Node {
+        let mut node = Node::default();
+        (node.beat, node.silent_for) = (7, MINUTE * minutes);
+        node.heartbeat = Some(Heartbeat::default());
+        node.rescue = rescue.map(|(stage, holder)| Record {
+            stage,
+            holder: holder.into(),
+            heartbeat: 7,
+            ..Record::default()
+        });
+        node
+    }
+
+    #[test]
+    fn one_live_node_at_a_time_takes_each_duty() {
+        let live = ["a".to_owned(), "b".to_owned()];
+        let a = Own {
+            id: "a",
+            is_shared: true,
+            live: &live,
+            after: Some(MINUTE * 10),
+            step: MINUTE,
+        };
+        let b = Own { id: "b", ..a };
+        let probe = |is_due| Some(Duty::Probe { is_due });
+        let (rescue, watch) = (Some(Duty::Rescue), Some(Duty::Watch));
+        for (node, duties) in [
+            (node(4, None), [None, None]),
+            (node(5, None), [probe(false), None]),
+            (node(10, None), [probe(true), probe(false)]),
+            (node(11, Some((Stage::LaterRecords, "b"))), [probe(true); 2]),
+            (node(0, Some((Stage::Requested, ""))), [rescue; 2]),
+            (node(11, Some((Stage::Running, "b"))), [None, rescue]),
+            (node(11, Some((Stage::Running, "gone"))), [rescue; 2]),
+            (node(11, Some((Stage::Complete, "b"))), [None, watch]),
+            (node(11, Some((Stage::Complete, "gone"))), [watch, None]),
+        ] {
+            assert_eq!([duty(a, &node), duty(b, &node)], duties, "{node:?}");
+        }
+        let mut without_heartbeat = node(60, None);
+        without_heartbeat.beat = 0;
+        assert_eq!(duty(a, &without_heartbeat), None);
+        assert_eq!(duty(Own { after: None, ..a }, &node(60, None)), None);
+        let alone = Own {
+            is_shared: false,
+            ..a
+        };
+        assert_eq!(duty(alone, &node(60, Some((Stage::Running, "gone")))), None);
+    }
+}

@@ -1,0 +1,245 @@
+//! Takes a node out of service: it drains, stops, waits until a peer has rescued what is left, and
+//! leaves a signed retirement.
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use ankusa_wal::disk::flush;
+use ankusa_wal::{Host, TaskClass};
+use serde::{Deserialize, Serialize};
+
+use super::objects::StoreError;
+use super::registry::directory::Directory;
+use super::registry::{self, NodeState, Unfinished};
+use super::rescue::record::{BackupId, Record, Stage};
+use super::{Fleet, lock};
+use crate::config::Config;
+use crate::cores::message::Event;
+use crate::cores::{Core, ask};
+use crate::dedupe::fleet::wall_ms;
+use crate::jobs::backlog;
+
+/// In the data directory from the stop of a retiring node until it serves again.
+const MARK_FILE: &str = "retired";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the stopped node waits for the command to fetch the result.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// States that other nodes have all undelivered hooks of a node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Retirement {
+    /// The node's last heartbeat.
+    pub(super) heartbeat: u64,
+    /// Its newest backup in each store.
+    pub(super) backups: Vec<Option<u64>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RetireError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("the final backup did not complete, so no other node can take over all hooks")]
+    NoFinalBackup,
+    #[error("the rescue is incomplete: {0}")]
+    Incomplete(String),
+    #[error("the node was stopped before its hooks were rescued")]
+    Interrupted,
+    #[error("its hooks have not been rescued")]
+    NotRescued,
+}
+
+/// How far this node's retirement is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Draining,
+    Stopping,
+    AwaitingRescue,
+    Done,
+    Failed(String),
+}
+
+#[derive(Default)]
+pub(super) struct Progress {
+    step: Mutex<Option<Step>>,
+    is_result_seen: AtomicBool,
+}
+
+impl Retirement {
+    /// Whether the node has made no backup since. `numbers` are its newest.
+    pub(super) fn covers(&self, numbers: &[Option<u64>]) -> bool {
+        !registry::has_newer(&self.backups, numbers)
+    }
+}
+
+impl Fleet {
+    /// Whether `ankusa node retire` has asked this process to stop.
+    pub(crate) fn is_retiring(&self) -> bool {
+        lock(&self.retirement.step).is_some()
+    }
+
+    /// The step for the command that waits. Once it has seen the last one, the process exits.
+    pub(crate) fn retirement_step(&self) -> Option<Step> {
+        let step = lock(&self.retirement.step).clone();
+        let is_last = matches!(step, Some(Step::Done | Step::Failed(_)));
+        (self.retirement.is_result_seen).store(is_last, Ordering::SeqCst);
+        step
+    }
+
+    fn set_step(&self, step: Step) {
+        *lock(&self.retirement.step) = Some(step);
+    }
+}
+
+/// Makes the node unready, waits up to `drain` for its deliveries, and then stops it.
+pub(crate) fn begin(core: &Rc<Core>, fleet: &'static Fleet, drain: Duration) {
+    if fleet.is_retiring() {
+        return;
+    }
+    fleet.set_step(Step::Draining);
+    tracing::info!("retiring: /ready returns 503, and the node stops when it has drained");
+    let (host, core) = (&core.host, Rc::clone(core));
+    host.start(TaskClass::Dispatch, async move {
+        ask::every_core(&core, ask::TIMEOUT, |core| {
+            core.ready.begin_drain();
+            Box::pin(async {})
+        })
+        .await;
+        let end = Instant::now() + drain;
+        while Instant::now() < end {
+            let is_idle = Unfinished::of_core(&core).is_empty();
+            match backlog::of_node(&core).await {
+                Ok(sinks) if is_idle && sinks.iter().all(|sink| sink.waiting == 0) => break,
+                _ => core.host.sleep(POLL_INTERVAL).await,
+            }
+        }
+        fleet.set_step(Step::Stopping);
+        let _ = core.events.send(Event::Signal(libc::SIGTERM));
+    });
+}
+
+/// Completes the retirement after the final backup. `wait` sleeps, and returns false to give up.
+/// Blocking.
+pub(crate) fn finish(
+    fleet: &Fleet,
+    mut wait: impl FnMut(Duration) -> bool,
+) -> Result<(), RetireError> {
+    fleet.set_step(Step::AwaitingRescue);
+    let result = loop {
+        match try_finish(fleet) {
+            Ok(true) => break Ok(()),
+            Ok(false) => {}
+            Err(error @ (RetireError::Store(_) | RetireError::Io(_))) => {
+                crate::log_limited!(warn, Duration::from_secs(30), "retiring: {error}");
+            }
+            Err(error) => break Err(error),
+        }
+        if !wait(fleet.sharing().heartbeat.min(POLL_INTERVAL * 4)) {
+            break Err(RetireError::Interrupted);
+        }
+    };
+    fleet.set_step(match &result {
+        Ok(()) => Step::Done,
+        Err(error) => Step::Failed(error.to_string()),
+    });
+    let (end, seen) = (
+        Instant::now() + RESULT_TIMEOUT,
+        &fleet.retirement.is_result_seen,
+    );
+    // The last wait lets the response leave.
+    loop {
+        let is_over = seen.load(Ordering::SeqCst) || Instant::now() >= end;
+        if !wait(POLL_INTERVAL) || is_over {
+            return result;
+        }
+    }
+}
+
+/// Returns false while the rescue has not ended.
+fn try_finish(fleet: &Fleet) -> Result<bool, RetireError> {
+    let place = fleet.place();
+    let found = place.backups(&fleet.id, &[])?;
+    let backup = found.newest.filter(|backup| backup.is_final());
+    let backup = backup.ok_or(RetireError::NoFinalBackup)?;
+    let view = fleet.registry.refresh(fleet, false)?;
+    let own = view.get(&fleet.id).cloned().unwrap_or_default();
+    // The rescue's record names the work that no node takes over.
+    let has_work = (own.heartbeat.as_ref()).is_some_and(|heartbeat| !heartbeat.holds_nothing());
+    if backup.manifest.hooks() > 0 || (has_work && fleet.live_nodes().len() > 1) {
+        let record = own.rescue.clone().unwrap_or_default();
+        let is_current = record.cursor.backup == Some(BackupId::of(&backup.manifest));
+        match record.stage {
+            Stage::Complete if is_current && record.faults.is_empty() => {}
+            Stage::Complete if is_current => {
+                return Err(RetireError::Incomplete(record.faults.join("; ")));
+            }
+            Stage::Requested | Stage::Running if own.rescue.is_some() => return Ok(false),
+            _ => {
+                let request = Record {
+                    stage: Stage::Requested,
+                    ..Record::default()
+                };
+                Directory::of(&place).append_rescue(&fleet.id, own.rescue_number, &request)?;
+                return Ok(false);
+            }
+        }
+    }
+    write_mark(&fleet.config())?;
+    write(fleet, &fleet.id, own.beat, found.numbers).map(|()| true)
+}
+
+/// Retires another node, whose rescue is complete. Blocking.
+pub(crate) fn other(fleet: &Fleet, id: &str) -> Result<(), RetireError> {
+    let view = fleet.registry.refresh(fleet, false)?;
+    let node = view.get(id).ok_or(RetireError::NotRescued)?;
+    let numbers = fleet.place().backup_numbers(id)?;
+    match (node.state(), &node.rescue) {
+        (NodeState::Retired, _) => Ok(()),
+        (NodeState::Rescued, Some(record)) if !registry::has_newer(&record.backups, &numbers) => {
+            write(fleet, id, node.beat, numbers)
+        }
+        _ => Err(RetireError::NotRescued),
+    }
+}
+
+fn write(
+    fleet: &Fleet,
+    id: &str,
+    heartbeat: u64,
+    backups: Vec<Option<u64>>,
+) -> Result<(), RetireError> {
+    let retirement = Retirement { heartbeat, backups };
+    Directory::of(&fleet.place()).add_retirement(id, heartbeat.max(wall_ms()), &retirement)?;
+    fleet.registry.refresh(fleet, false)?;
+    Ok(())
+}
+
+fn mark(config: &Config) -> PathBuf {
+    config.node.data_dir.join(MARK_FILE)
+}
+
+pub(super) fn write_mark(config: &Config) -> io::Result<()> {
+    flush::sync_all(&std::fs::File::create(mark(config))?)?;
+    flush::sync_all(&std::fs::File::open(&config.node.data_dir)?)
+}
+
+pub(super) fn is_marked(config: &Config) -> bool {
+    mark(config).exists()
+}
+
+/// Deletes this node's retirement, and then its mark. Blocking.
+pub(super) fn end(fleet: &'static Fleet) -> Result<(), RetireError> {
+    Directory::of(&fleet.place()).remove_retirements(&fleet.id)?;
+    match std::fs::remove_file(mark(&fleet.config())) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+        // IMPORTANT: durable, because a marked store drops its hooks when it starts.
+        _ => Ok(flush::sync_all(&std::fs::File::open(
+            &fleet.config().node.data_dir,
+        )?)?),
+    }
+}

@@ -1,0 +1,121 @@
+//! The last step of a restore: opens each restored shard, records the new incarnation in it
+//! and pauses its replay jobs. The first shard also gets the lifecycle event and the audit record.
+//!
+//! Blocking; the shards are opened on a temporary executor.
+
+use std::rc::Rc;
+
+use ankusa_recovery::internal::stamp_and_amend;
+use ankusa_recovery::restore::{Plan, RestoreError, Trail};
+use ankusa_wal::data_dir::Restoring;
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::open::read_only;
+use ankusa_wal::{Host, ShardId};
+use serde_json::{Value, json};
+
+use super::restore::Restored;
+use super::wall_ms;
+use crate::config::Config;
+use crate::host_loss::lost_periods::{Loss, LostPeriods};
+use crate::jobs::redrive::restored::pause_all;
+use crate::platform::runtime::{self, CoreHost};
+use crate::shard::store_config;
+
+/// Also records the lost period, unless the intake log has the hooks since the backup.
+pub(super) fn stamp_shards(
+    config: &Config,
+    restored: &Restored,
+    actor: &str,
+    into: &Restoring,
+) -> Result<(), RestoreError> {
+    let (config, facts) = (config.clone(), restored.plan.facts.clone());
+    let is_lossy = config.intake.is_none() || facts.intake_node.is_none();
+    let mut loss = Loss {
+        backup_ms: Some(restored.plan.manifest.began_at_ms),
+        oldest_quarantined: None,
+    };
+    let ids = (0..facts.shards).map(ShardId);
+    let dirs: Vec<_> = ids.map(|id| (id, into.shard_dir(id))).collect();
+    let body = |value: Value| Some(value.to_string().into_bytes().into_boxed_slice());
+    let mut trail = Trail {
+        event: body(event(&restored.plan)),
+        audit: body(audit_record(restored, actor)),
+    };
+    let executor = runtime::spawn_core("restore", None, move || async move {
+        let host = CoreHost::new();
+        for (id, dir) in dirs {
+            let disk = GlommioDisk::open(&dir).map_err(|source| RestoreError::Io {
+                doing: "opening",
+                path: dir.display().to_string(),
+                source,
+            })?;
+            let store = store_config(&config, &facts, id, 1);
+            let host = Rc::clone(&host) as Rc<dyn Host>;
+            if is_lossy && facts.format > 1 {
+                let read = read_only(&disk, &host, &store).await;
+                let (state, _) = read.map_err(|source| RestoreError::Open { shard: id, source })?;
+                loss.add_quarantine(&state);
+            }
+            let trail = std::mem::take(&mut trail);
+            stamp_and_amend(disk, host, store, facts.incarnation, trail, pause_all).await?;
+        }
+        if is_lossy {
+            let recorded = LostPeriods::record(&config.node.data_dir, loss);
+            recorded.map_err(|error| RestoreError::Io {
+                doing: "writing",
+                path: error.path.display().to_string(),
+                source: error.source,
+            })?;
+        }
+        Ok(())
+    });
+    let failed = |why: String| RestoreError::Stamp {
+        shard: ShardId(0),
+        why,
+    };
+    match executor.map_err(failed)?.join() {
+        Ok(stamped) => stamped,
+        Err(error) => Err(failed(error.to_string())),
+    }
+}
+
+fn audit_record(restored: &Restored, actor: &str) -> Value {
+    let mut detail = detail(&restored.plan);
+    detail["store"] = json!(restored.role.name());
+    detail["place"] = json!(restored.place);
+    detail["hooks"] = json!(restored.plan.manifest.hooks());
+    detail["skipped"] = json!(restored.skipped);
+    json!({
+        "actor": actor,
+        "remote_ip": null,
+        "action": "backup.restore",
+        "tenant": null,
+        "resource": restored.plan.manifest.node,
+        "result": "ok",
+        "detail": detail,
+    })
+}
+
+/// The lifecycle event, in CloudEvents format.
+fn event(plan: &Plan) -> Value {
+    let at = jiff::Timestamp::from_millisecond(wall_ms() as i64).unwrap_or_default();
+    let uuid = ankusa_recovery::backup::hex(&plan.facts.uuid.0);
+    json!({
+        "specversion": "1.0",
+        "type": "io.ankusa.instance.restored",
+        "source": format!("/ankusa/{}", plan.manifest.node),
+        "id": format!("{uuid}-{}", plan.facts.incarnation),
+        "time": at.to_string(),
+        "data": detail(plan),
+    })
+}
+
+fn detail(plan: &Plan) -> Value {
+    json!({
+        "node": plan.manifest.node,
+        "incarnation": plan.facts.incarnation,
+        "backup": plan.manifest.number,
+        "backup_began_at": plan.manifest.began_at_ms,
+        "offset": plan.manifest.offset(),
+    })
+}

@@ -1,0 +1,122 @@
+//! The engine's side of recovery: the node operations that [`ankusa_recovery::run`] needs.
+//!
+//! [`ConfiguredSources`] supplies the current sinks of each source, [`shard`] recovers one shard, and `HomeKeeper` holds
+//! the node-wide facts. Recovery runs either at startup across the cores ([`mesh`]), or on a stopped store as
+//! `ankusa recover` , which first repairs damaged acknowledged frames ([`heal`]). Both use the
+//! same driver, adapter and per-shard code, and so does the simulation.
+//!
+//! The recovery crate defines the steps and their decision table, and [`crate::commit::dual`] does the
+//! publishing.
+
+pub(crate) mod adapter;
+pub(crate) mod current_sources;
+pub mod dry;
+pub mod heal;
+pub mod local;
+pub(crate) mod log_reset;
+pub mod mesh;
+pub mod shard;
+
+#[cfg(test)]
+mod tests;
+
+pub use current_sources::{ConfiguredSources, Remember};
+pub use mesh::at_boot;
+pub use shard::{Part, ShardRecovery};
+
+#[doc(hidden)]
+pub use today::ConfigToday;
+
+/// The released paths of [`ConfiguredSources`] and [`Remember`].
+#[doc(hidden)]
+pub mod today {
+    pub use super::{ConfiguredSources as ConfigToday, Remember};
+}
+
+use std::task::Poll;
+use std::time::Duration;
+
+use ankusa_recovery::boot::Gap;
+use ankusa_recovery::{Options, Start};
+use ankusa_wal::{Host, State, TrailRow};
+use serde_json::json;
+
+use crate::commit::log::Topic;
+use crate::config::{Config, IntakeConfig};
+use crate::shard::home::{HomeKeeper, failed};
+
+/// Records in a batch.
+const CHUNK_RECORDS: usize = 500;
+
+/// Limit per shard on batches that are submitted but not yet durable.
+const BATCHES_PER_SHARD: usize = 4;
+
+/// The polling interval of `with_polling`.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The audit action recorded when the operator accepts a gap in the log.
+pub(crate) const ALLOW_GAP: &str = "intake.recover.allow_gap";
+
+/// Builds the recovery options from the configuration.
+pub fn options(config: &Config, intake: &IntakeConfig, shards: usize) -> Options {
+    Options {
+        node: intake.node_id.clone(),
+        expected: Topic::of(config, intake).expected,
+        verify: intake.verify_topic,
+        wait: true,
+        probe: Duration::from_millis(intake.probe_ms),
+        start: Start::Stored,
+        replay: intake.recover_on_boot,
+        allow_gap: false,
+        dry_run: false,
+        chunk_records: CHUNK_RECORDS,
+        // Leave room for per-record overhead, so that a batch fits in one group.
+        chunk_bytes: config.wal.group_max_bytes as usize / 4 * 3,
+        inflight: BATCHES_PER_SHARD * shards.max(1),
+    }
+}
+
+/// The audit row for a gap that the operator accepted.
+pub(crate) fn gap_row(state: &State, gap: &Gap, now_ms: u64) -> TrailRow {
+    let body = json!({
+        "actor": "ankusa recover",
+        "remote_ip": null,
+        "action": ALLOW_GAP,
+        "tenant": null,
+        "resource": gap.node,
+        "result": "ok",
+        "detail": {
+            "node": gap.node,
+            "wanted": gap.wanted,
+            "earliest": gap.earliest,
+            "lost": gap.lost,
+            "why": gap.why,
+        },
+    });
+    TrailRow {
+        no: state.meta().audit_last() + 1,
+        at_ms: now_ms,
+        body: body.to_string().into_bytes().into(),
+    }
+}
+
+/// Runs a future, and also polls it every few milliseconds even if it was not woken.
+///
+/// NOTE: a wakeup from another thread (a log response, a completed file write) can be lost if it arrives as
+/// the executor goes to sleep. The futures used here check their own state on every poll.
+pub(crate) async fn with_polling<T>(host: &dyn Host, future: impl Future<Output = T>) -> T {
+    let mut future = std::pin::pin!(future);
+    let mut tick = host.sleep(POLL_INTERVAL);
+    std::future::poll_fn(|cx| {
+        loop {
+            if let Poll::Ready(done) = future.as_mut().poll(cx) {
+                return Poll::Ready(done);
+            }
+            match tick.as_mut().poll(cx) {
+                Poll::Ready(()) => tick = host.sleep(POLL_INTERVAL),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+    })
+    .await
+}

@@ -1,0 +1,215 @@
+//! Reads the owner of the node's backup prefix, and reads and writes takeover notes.
+//!
+//! The blocking calls run on a thread of their own, because the backup worker can be busy with one
+//! backup for minutes.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::Duration;
+
+use ankusa_intake::question;
+use ankusa_recovery::Refusal;
+use ankusa_recovery::backup::{CatalogError, Folder, Owner, SigningKey, catalog, owner};
+use ankusa_recovery::boot::History;
+use ankusa_wal::Host;
+use ankusa_wal::data_dir::StoreFacts;
+use futures_lite::FutureExt;
+
+use super::advice::{self, Newest};
+use super::verdict::{Superseded, judge};
+use crate::commit::log::Topic;
+use crate::config::Config;
+use crate::host_loss::backup::last_run::RunInfo;
+use crate::host_loss::backup::stores::{Role, Stores};
+use crate::host_loss::recovery::with_polling;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A note is an empty file named `superseded-<position>-<random>`.
+const NOTE_PREFIX: &str = "superseded-";
+
+type Cause = Box<dyn Error + Send + Sync>;
+type Job = Box<dyn FnOnce(&mut Option<(Arc<Config>, Stores)>) + Send>;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PrefixError {
+    #[error("backup.store did not answer within {TIMEOUT:?}")]
+    Timeout,
+    #[error("backup.store: {0}")]
+    Failed(Cause),
+}
+
+/// The handle of the thread. One call runs and at most one waits.
+pub(crate) struct PrefixClient(SyncSender<Job>);
+
+/// A request from a superseded process to read the log again from `position`.
+pub(super) struct Note {
+    pub(super) name: String,
+    pub(super) position: u64,
+}
+
+/// What the prefix holds. The default stands for a prefix that could not be read.
+#[derive(Default)]
+pub(crate) struct Survey {
+    is_known: bool,
+    pub(super) owner: Option<Owner>,
+    pub(super) has_backups: bool,
+    /// The newest backup, if it is valid.
+    newest: Option<Newest>,
+}
+
+impl PrefixClient {
+    pub(crate) fn start() -> std::io::Result<PrefixClient> {
+        let (jobs, inbox) = sync_channel::<Job>(1);
+        let thread = std::thread::Builder::new().name("backup-owner".into());
+        thread.spawn(move || {
+            let mut open = None;
+            inbox.into_iter().for_each(|job| job(&mut open));
+        })?;
+        Ok(PrefixClient(jobs))
+    }
+
+    /// Reads the prefix before a replay. A failure is logged and does not stop the replay.
+    pub(crate) async fn survey(&self, host: &dyn Host, config: &Arc<Config>) -> Survey {
+        let survey = self.call(host, config, |folder, key| Survey::read(folder, key, None));
+        survey.await.unwrap_or_else(|error| {
+            tracing::warn!("cannot check whether another node uses this node id: {error}");
+            Survey::default()
+        })
+    }
+
+    /// Runs `work` on the thread. The store is reopened when a reload has changed its credentials.
+    pub(super) async fn call<T: Send + 'static>(
+        &self,
+        host: &dyn Host,
+        config: &Arc<Config>,
+        work: impl FnOnce(&dyn Folder, &SigningKey) -> Result<T, Cause> + Send + 'static,
+    ) -> Result<T, PrefixError> {
+        let (answering, asked) = question::<Result<T, Cause>>();
+        let config = Arc::clone(config);
+        let job: Job = Box::new(move |open| {
+            let stores = match open.take() {
+                Some((before, stores)) if before.backup == config.backup => Ok(stores),
+                _ => Stores::open(&config, Some(Role::Primary)),
+            };
+            answering.answer(Ok(stores.map_err(Cause::from).and_then(|stores| {
+                let (_, stores) = open.insert((config, stores));
+                work(
+                    &*stores.list[0].objects.folder(&stores.names.prefix),
+                    &stores.key,
+                )
+            })));
+        });
+        self.0.try_send(job).map_err(|_| PrefixError::Timeout)?;
+        let timeout = async {
+            host.sleep(TIMEOUT).await;
+            None
+        };
+        let answer = async { with_polling(host, asked).await.ok() }
+            .or(timeout)
+            .await;
+        answer
+            .ok_or(PrefixError::Timeout)?
+            .map_err(PrefixError::Failed)
+    }
+}
+
+impl Survey {
+    /// Reads the owner, and the newest backup unless `own_writer` is the owner. Blocking.
+    pub(super) fn read(
+        folder: &dyn Folder,
+        key: &SigningKey,
+        own_writer: Option<&str>,
+    ) -> Result<Survey, Cause> {
+        let mut survey = Survey {
+            is_known: true,
+            owner: owner::read(folder)?,
+            ..Survey::default()
+        };
+        if own_writer.is_some_and(|own| survey.is_owned_by(own)) {
+            return Ok(survey);
+        }
+        if let Some(&number) = catalog::numbers(folder)?.first() {
+            survey.has_backups = true;
+            survey.newest = match catalog::read(folder, key, number) {
+                Ok(manifest) => Some(Newest {
+                    run: RunInfo::read(folder, &manifest),
+                    manifest,
+                }),
+                Err(error @ CatalogError::Io { .. }) => return Err(error.into()),
+                Err(_) => None,
+            };
+        }
+        Ok(survey)
+    }
+
+    pub(super) fn is_owned_by(&self, writer: &str) -> bool {
+        self.owner
+            .as_ref()
+            .is_some_and(|owner| owner.writer == writer)
+    }
+
+    /// Whether no process has used the prefix.
+    pub(super) fn is_unused(&self) -> bool {
+        self.is_known && self.owner.is_none() && !self.has_backups
+    }
+
+    /// Whether a process that starts on `store` is superseded.
+    pub(crate) fn supersedes(&self, store: &StoreFacts) -> Option<Superseded> {
+        judge(store, self.owner.as_ref()?, self.has_backups, false)
+    }
+
+    /// The incarnation that `store` needs to take the prefix back from a restored copy.
+    pub(crate) fn incarnation_to_resume(&self, store: &StoreFacts) -> Option<u32> {
+        match self.supersedes(store)? {
+            Superseded::Restored(incarnation) => Some(incarnation.saturating_add(1)),
+            Superseded::Copy | Superseded::OtherStore | Superseded::InSecondary => None,
+        }
+    }
+
+    /// What a replay into `store` needs to know. `intake.new_node` is ignored if another store
+    /// has used the prefix, or if the prefix could not be read.
+    pub(crate) fn history(&self, config: &Config, store: &StoreFacts) -> History {
+        let is_ours = self
+            .owner
+            .as_ref()
+            .is_some_and(|owner| owner.store == store.uuid);
+        let newest = self.newest.as_ref().map(|newest| &newest.manifest);
+        let newest = newest.filter(|backup| backup.store.uuid == store.uuid);
+        let mut history = History::default();
+        history.is_new_node = config.is_new_intake_node() && (self.is_unused() || is_ours);
+        history.backup_offset =
+            newest.and_then(|backup| backup.store.intake_log.clone().zip(backup.offset()));
+        history
+    }
+
+    /// The message for a refused recovery of `store`, with the next step.
+    pub(crate) fn explain(&self, refusal: &Refusal, topic: &Topic, store: &StoreFacts) -> String {
+        advice::explain(refusal, topic, store, self.newest.as_ref())
+    }
+}
+
+impl Note {
+    /// Writes and syncs the note. This blocks.
+    pub(super) fn write(folder: &dyn Folder, position: u64, random: u64) -> Result<(), Cause> {
+        folder
+            .create(&format!("{NOTE_PREFIX}{position}-{random:016x}"))?
+            .sync()?;
+        Ok(folder.sync_dir("")?)
+    }
+
+    /// The note with the lowest position. Blocking.
+    pub(super) fn first(folder: &dyn Folder) -> Result<Option<Note>, Cause> {
+        let notes = folder.list("")?.into_iter().filter_map(|(name, _)| {
+            let position = name
+                .strip_prefix(NOTE_PREFIX)?
+                .split_once('-')?
+                .0
+                .parse()
+                .ok()?;
+            Some(Note { name, position })
+        });
+        Ok(notes.min_by_key(|note| note.position))
+    }
+}

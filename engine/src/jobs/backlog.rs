@@ -1,0 +1,154 @@
+//! Counts the undelivered hooks of each sink, and describes those whose sink was removed or renamed.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::NO_SOURCE;
+use crate::config::{Config, full_name, name_options};
+use crate::cores::Core;
+use crate::cores::ask::{self, NoAnswer};
+
+/// How long a core may take to report its counts.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+/// Further sinks or sources are summed up in one warning.
+pub(crate) const WARNINGS_MAX: usize = 20;
+
+/// The unfinished deliveries of one sink.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub(crate) struct Backlog {
+    pub(crate) tenant: String,
+    pub(crate) source: String,
+    pub(crate) sink: String,
+    pub(crate) waiting: u64,
+    pub(crate) dead: u64,
+}
+
+impl Backlog {
+    pub(crate) fn hooks(&self) -> u64 {
+        self.waiting + self.dead
+    }
+
+    /// Whether these hooks were recovered while their source was not configured, and have no sink.
+    pub(crate) fn has_no_sink(&self) -> bool {
+        self.sink.as_bytes() == NO_SOURCE
+    }
+
+    /// Whether the file has the sink, or `None` if it does not have the source.
+    pub(crate) fn is_in_file(&self, config: &Config) -> Option<bool> {
+        let source = config.file_source(&self.tenant, &self.source)?;
+        Some(self.has_no_sink() || source.sinks.iter().any(|sink| sink.name == self.sink))
+    }
+
+    /// Whether a managed source has the sink.
+    pub(crate) fn is_managed(&self, config: &Config) -> bool {
+        let source = config.managed.get(&self.tenant, &self.source);
+        source.is_some_and(|s| self.has_no_sink() || s.sink_names().any(|name| name == self.sink))
+    }
+
+    /// Whether the hooks can be delivered under their stored names.
+    pub(crate) fn is_configured(&self, config: &Config) -> bool {
+        self.is_in_file(config)
+            .unwrap_or_else(|| self.is_managed(config))
+    }
+}
+
+/// The backlogs in this core's shards.
+pub(crate) fn of_core(core: &Core) -> Vec<Backlog> {
+    let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
+    let mut found = Vec::new();
+    for shard in core.shards.borrow().iter() {
+        let state = shard.store.state();
+        for name in state.names().iter() {
+            let counts = state.sink_counts(name.sink);
+            if counts.waiting + counts.dead > 0 {
+                found.push(Backlog {
+                    tenant: text(&name.tenant),
+                    source: text(&name.source),
+                    sink: text(&name.name),
+                    waiting: counts.waiting,
+                    dead: counts.dead,
+                });
+            }
+        }
+    }
+    found
+}
+
+/// The backlogs of all cores, sorted by name.
+pub(crate) async fn of_node(core: &Rc<Core>) -> Result<Vec<Backlog>, NoAnswer> {
+    let answers = ask::every_core(core, TIMEOUT, |core| {
+        Box::pin(async move { of_core(&core) })
+    });
+    let parts: Result<Vec<_>, _> = answers.await.into_iter().collect();
+    Ok(sum(parts?.into_iter().flatten()))
+}
+
+/// Adds up the entries with the same name.
+pub(crate) fn sum(parts: impl Iterator<Item = Backlog>) -> Vec<Backlog> {
+    let mut sums: BTreeMap<_, Backlog> = BTreeMap::new();
+    for part in parts {
+        sums.entry([&part.tenant, &part.source, &part.sink].map(String::clone))
+            .and_modify(|sum| {
+                sum.waiting += part.waiting;
+                sum.dead += part.dead;
+            })
+            .or_insert(part);
+    }
+    sums.into_values().collect()
+}
+
+/// The warnings for backlogs whose sinks a configuration does not have. With `file`, a source that
+/// the file has in another tenant is reported as moved.
+pub(crate) fn warnings(mut removed: Vec<Backlog>, file: Option<&Config>) -> Vec<String> {
+    removed.sort_by_key(|backlog| std::cmp::Reverse(backlog.hooks()));
+    let others = removed.split_off(removed.len().min(WARNINGS_MAX));
+    let describe = |backlog: &Backlog| {
+        let names = [&backlog.tenant, &backlog.source, &backlog.sink].map(String::as_str);
+        let subject = match backlog.has_no_sink() {
+            true => format!("source {}", full_name(&names[..2])),
+            false => format!("sink {}", full_name(&names)),
+        };
+        let mut sources = file.iter().flat_map(|config| &config.sources);
+        let step = match sources.find(|s| s.name == backlog.source && s.tenant != backlog.tenant) {
+            Some(moved) => format!(
+                "The file has this source in tenant {}, and a replay cannot change the tenant. \
+                 Configure it in tenant {} again, reload, and run `ankusa replay start {}`.",
+                moved.tenant,
+                backlog.tenant,
+                name_options(&names[..2])
+            ),
+            None => replay_step(names),
+        };
+        let count = backlog.hooks();
+        let plural = if count == 1 { "" } else { "s" };
+        format!(
+            "{subject} is not in the configuration and has {count} undelivered hook{plural}, \
+             which the node keeps as dead letters. {step}"
+        )
+    };
+    let mut lines: Vec<String> = removed.iter().map(describe).collect();
+    if !others.is_empty() {
+        lines.push(format!(
+            "{} more sinks are not in the configuration and have {} undelivered hooks",
+            others.len(),
+            others.iter().map(Backlog::hooks).sum::<u64>()
+        ));
+    }
+    lines
+}
+
+/// Tells how to deliver the dead letters of a sink that is not configured.
+pub(crate) fn replay_step(names: [&str; 3]) -> String {
+    let [source, sink] =
+        [2, 3].map(|n| format!("ankusa replay start {}", name_options(&names[..n])));
+    let same_source = match names[2].as_bytes() == NO_SOURCE {
+        true => format!("If the source is configured again, run `{source}`."),
+        false => format!("If the sink was renamed, run `{sink} --to-sink NEW`."),
+    };
+    format!("{same_source} If the source was renamed, run `{source} --to-source NEW`.")
+}

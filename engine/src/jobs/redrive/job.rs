@@ -1,0 +1,129 @@
+//! The keyed rows of a replay job, and the interface to the kinds that keep a cursor.
+//!
+//! A job that resends dead letters by name fits in its [`Part`] and has no rows, so it does not
+//! change the store format. Any other job has [`Filter::Nothing`] there, and its [`Selection`] in a row.
+
+use std::error::Error;
+use std::rc::Rc;
+
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::{Seq, SinkNo, State};
+use serde_json::Value;
+
+pub(crate) use super::selection::{Kind, STATES, Selection, is_sink_name, sink_name, time_ms};
+use super::{Filter, Part, ReplayId, ReplayState, slot_for_new};
+use crate::commit::rows::{Batch, table};
+use crate::jobs::scan::dead_letters::received_ms;
+
+/// The input of one step of a job.
+pub(crate) struct Page {
+    pub selection: Rc<Selection>,
+    /// Hooks that arrived later are not part of the job.
+    pub started_at_ms: u64,
+    /// The cursor of the last committed step; empty at first.
+    pub cursor: Vec<u8>,
+    /// The maximum number of hooks to move, at least 1.
+    pub limit: usize,
+    /// The step must only count. Its batch is dropped.
+    pub dry_run: bool,
+    /// The job; `None` in a dry run.
+    pub replay: Option<ReplayId>,
+}
+
+/// The result of one step. The batch, the cursor and the counts are committed in one group.
+#[derive(Default)]
+pub(crate) struct Step {
+    pub batch: Batch,
+    pub cursor: Vec<u8>,
+    pub moved: u64,
+    pub skipped: u64,
+    pub is_end: bool,
+    /// Deliveries that the step created outside of `batch`.
+    pub deliveries: Vec<(Seq, SinkNo)>,
+}
+
+/// A kind of job that reads its hooks page by page.
+pub(crate) trait Replayer {
+    /// Handles the hooks after `page.cursor`. After an error or a crash, it is called again with the
+    /// same cursor.
+    fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>>;
+}
+
+/// The key of a job's selection and cursor.
+pub(super) fn key(id: ReplayId) -> [u8; 8] {
+    id.0.to_be_bytes()
+}
+
+/// The key of a job's last error in the table of cursors.
+pub(super) fn error_key(id: ReplayId) -> Vec<u8> {
+    [&key(id)[..], b"error"].concat()
+}
+
+/// What a job selects, or `None` if it selects nothing in this shard.
+pub(crate) fn selection_of(state: &State, part: &Part) -> Option<Selection> {
+    match state.table(table::REPLAYS).get(&key(part.id)) {
+        Some(row) => Selection::parse(&serde_json::from_slice(row).ok()?).ok(),
+        None => part.filter.wanted(state.names()).map(Selection::from),
+    }
+}
+
+/// The cursor of a job's last committed step; empty at first.
+pub(crate) fn cursor_of(state: &State, id: ReplayId) -> &[u8] {
+    state
+        .table(table::REPLAY_CURSORS)
+        .get(&key(id))
+        .unwrap_or_default()
+}
+
+/// The error of a job's last step, if it failed.
+pub(crate) fn error_of(state: &State, id: ReplayId) -> Option<String> {
+    let row = state.table(table::REPLAY_CURSORS).get(&error_key(id))?;
+    Some(String::from_utf8_lossy(row).into_owned())
+}
+
+/// The start time of a job. It covers all hooks that exist now, even if the clock was set back.
+pub(crate) fn start_time(state: &State, kind: Kind, now_ms: u64) -> u64 {
+    now_ms.max(match kind {
+        Kind::Dlq => u64::from(state.last_death_s()) * 1000,
+        Kind::Quarantine => {
+            let newest = state.table(table::QUARANTINE).before(None).next();
+            newest
+                .and_then(|(id, _)| id.first_chunk())
+                .map_or(0, received_ms)
+        }
+        Kind::Archive | Kind::Events => 0,
+    })
+}
+
+/// The changes that add a job to a shard, or `None` if the shard has too many unfinished jobs.
+pub(crate) fn create(
+    state: &State,
+    shard: u16,
+    mut part: Part,
+    selection: &Selection,
+) -> Option<Batch> {
+    let counter = |number| state.meta().counter(number);
+    let slot = slot_for_new(counter)?;
+    let mut batch = Batch::default();
+    if let Some(old) = Part::read(slot, counter)
+        && state.table(table::REPLAYS).get(&key(old.id)).is_some()
+    {
+        batch.delete(table::REPLAYS, key(old.id));
+        batch.delete(table::REPLAY_CURSORS, key(old.id));
+        batch.delete(table::REPLAY_CURSORS, error_key(old.id));
+    }
+    if selection.is_by_name() {
+        part.filter = Filter::of(&selection.wanted(), state.names());
+    } else {
+        part.filter = Filter::Nothing;
+        let mut row = Value::Object(selection.filters());
+        row["kind"] = selection.kind.word().into();
+        batch.put(table::REPLAYS, key(part.id), row.to_string());
+    }
+    if !selection.kind.runs_on(shard) {
+        part.state = ReplayState::Done;
+    }
+    part.started_at_ms = start_time(state, selection.kind, part.started_at_ms);
+    batch.record(part.record(slot));
+    Some(batch)
+}

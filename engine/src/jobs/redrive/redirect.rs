@@ -1,0 +1,333 @@
+//! The replay of dead letters to another source or sink of the same tenant.
+//!
+//! A hook's sinks are fixed when it is stored, so a step stores a copy with the same id for the new
+//! sinks and then discards the dead letters.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::rc::Rc;
+
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::format::envelope;
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::state::{DeadCursor, RowId};
+use ankusa_wal::{
+    Delivery, DeliveryState, Envelope, HookDraft, HookExtra, Host, ReadError, Record, Seq, SinkNo,
+    State,
+};
+
+use super::job::{Page, Replayer, Selection, Step};
+use super::runner::{SCAN_ROWS_MAX, is_selected};
+use crate::commit::rows::Batch;
+use crate::cores::Core;
+use crate::ingest::SourceTable;
+use crate::jobs::revive::Reviver;
+use crate::shard::Shard;
+
+/// The size limit of the hooks of one step. A larger hook gets a step of its own.
+const STEP_BYTES: usize = 256 << 10;
+/// Room in a group for a hook's sinks and a longer source name.
+const OVERHEAD_BYTES: usize = 8 << 10;
+
+/// The state of one job in one shard.
+pub(crate) struct Redirect {
+    core: Rc<Core>,
+    shard: Rc<Shard<GlommioDisk>>,
+    /// The shard of this core that takes new hooks, and therefore the copies.
+    home: Rc<Shard<GlommioDisk>>,
+    /// The cursor that the last step returned, and the position that it stands for. A position is
+    /// valid only in this process. With any other cursor the search starts again, which finds only
+    /// the dead letters that were not moved.
+    position: RefCell<(Vec<u8>, DeadCursor)>,
+}
+
+/// The selected dead letters of one hook, and the sinks that replace them.
+#[derive(Default)]
+struct Move {
+    from: Vec<SinkNo>,
+    to: BTreeSet<SinkNo>,
+    /// The hook was recovered without its source, so no filter has been applied to it.
+    is_unrouted: bool,
+}
+
+/// Where a dead letter goes.
+enum Target {
+    NotSelected,
+    Missing,
+    Sinks(Vec<SinkNo>),
+}
+
+impl Replayer for Redirect {
+    fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
+        Box::pin(async move { self.next_page(page).await })
+    }
+}
+
+impl Redirect {
+    pub(crate) fn new(core: Rc<Core>, shard: Rc<Shard<GlommioDisk>>) -> Redirect {
+        Redirect {
+            home: core.home().unwrap_or_else(|_| Rc::clone(&shard)),
+            core,
+            shard,
+            position: RefCell::new((Vec::new(), DeadCursor::NEWEST)),
+        }
+    }
+
+    async fn next_page(&self, page: Page) -> Result<Step, Box<dyn Error>> {
+        let (moves, mut step) = self.search(&page)?;
+        let Some(replay) = page.replay.filter(|_| !moves.is_empty()) else {
+            return Ok(step);
+        };
+        let mut copies = Batch::default();
+        for (
+            seq,
+            Move {
+                from,
+                to,
+                is_unrouted,
+            },
+        ) in moves
+        {
+            let Some(copy) = self.copy(seq, &page.selection).await? else {
+                step.skipped += from.len() as u64;
+                continue;
+            };
+            let mut to = Vec::from_iter(to);
+            if is_unrouted {
+                super::apply_filters(&self.core, &self.home, &copy, &mut to).await;
+            }
+            // The archive does not have the hook under its new source, so it stays a dead letter.
+            if to.is_empty() {
+                step.skipped += from.len() as u64;
+                continue;
+            }
+            copies.hook(copy, to);
+            step.moved += from.len() as u64;
+            for sink in from {
+                step.batch.record(Record::Delivery(Delivery {
+                    seq,
+                    sink,
+                    attempts: 0,
+                    due_ms: self.core.host.wall_ms(),
+                    state: DeliveryState::Discarded,
+                    reason: 0,
+                }));
+            }
+        }
+        if step.moved == 0 {
+            return Ok(step);
+        }
+        // IMPORTANT: the copies must be durable before the caller commits the discards. A failed
+        // write takes back the hooks of its group, but not its delivery records.
+        let deliveries = Rc::new(RefCell::new(Vec::new()));
+        let (dispatch, added) = (self.home.dispatch.clone(), Rc::clone(&deliveries));
+        let on_delivery = move |seq, sink| {
+            dispatch.set_replay_id(seq, sink, replay);
+            added.borrow_mut().push((seq, sink));
+        };
+        let commit = &self.home.commit;
+        commit.write_rows_with(copies, on_delivery).await?;
+        if self.home.id == self.shard.id {
+            step.deliveries = deliveries.take();
+        }
+        Ok(step)
+    }
+
+    /// Finds the hooks of the next step. A dry run only counts them in the step.
+    fn search(&self, page: &Page) -> Result<(BTreeMap<Seq, Move>, Step), Box<dyn Error>> {
+        let sources = self.core.ingest.borrow().as_ref().map(|i| i.sources());
+        let sources = sources.ok_or("the node is starting")?;
+        let mut position = match &*self.position.borrow() {
+            (cursor, position) if *cursor == page.cursor => *position,
+            _ => DeadCursor::NEWEST,
+        };
+        let (mut moves, mut step, mut bytes) = (BTreeMap::new(), Step::default(), 0);
+        for _ in 0..SCAN_ROWS_MAX {
+            if moves.len() >= page.limit {
+                break;
+            }
+            let (rows, next) = self.shard.store.state().dead_letters(position, 1);
+            let Some(&row) = rows.first() else {
+                step.is_end = true;
+                break;
+            };
+            match self.target(&sources, page, row) {
+                Target::NotSelected => {}
+                Target::Missing => step.skipped += 1,
+                Target::Sinks(_) if page.dry_run => step.moved += 1,
+                Target::Sinks(_) => {
+                    let slot = self.shard.store.state().row(row).slot;
+                    let hook = self.shard.store.state().hook(slot);
+                    if let Some(hook) = hook.filter(|hook| !moves.contains_key(&hook.seq)) {
+                        bytes += hook.location.len as usize;
+                        if bytes > STEP_BYTES && !moves.is_empty() {
+                            break;
+                        }
+                        let rows = self.shard.store.state().rows(slot);
+                        moves.insert(hook.seq, self.plan(&sources, page, rows));
+                    }
+                }
+            }
+            position = next;
+        }
+        step.cursor = self.core.host.random().to_le_bytes().into();
+        self.position.replace((step.cursor.clone(), position));
+        Ok((moves, step))
+    }
+
+    /// Combines the selected rows of one hook, so that one copy serves all of them.
+    fn plan(&self, sources: &SourceTable, page: &Page, rows: impl Iterator<Item = RowId>) -> Move {
+        let mut plan = Move::default();
+        for row in rows {
+            if let Target::Sinks(sinks) = self.target(sources, page, row) {
+                let state = self.shard.store.state();
+                let old = state.row(row).sink;
+                plan.from.push(old);
+                plan.is_unrouted = state.names().get(old).is_some_and(Reviver::is_waiting);
+                plan.to.extend(sinks);
+            }
+        }
+        plan
+    }
+
+    fn target(&self, sources: &SourceTable, page: &Page, row: RowId) -> Target {
+        let (selection, state) = (&*page.selection, self.shard.store.state());
+        let row = state.row(row);
+        let Some(old) = state.names().get(row.sink) else {
+            return Target::NotSelected;
+        };
+        if !is_selected(&state, selection, page.started_at_ms, row) {
+            return Target::NotSelected;
+        }
+        let sinks_of = |source: &[u8], sink: Option<&[u8]>| {
+            configured_sinks(
+                &self.home.store.state(),
+                sources,
+                [&old.tenant, source],
+                sink,
+            )
+        };
+        let to_sink = selection.to_sink.as_deref().map(str::as_bytes);
+        // A sink that still exists keeps its dead letters unless the job names it.
+        let is_named = selection.sink.is_some() || to_sink.is_none();
+        if !is_named && !sinks_of(&old.source, Some(&old.name)).is_empty() {
+            return Target::NotSelected;
+        }
+        let source = selection.to_source.as_deref().map(str::as_bytes);
+        // A hook that was recovered without its source has not reached any sink.
+        let sink = (!Reviver::is_waiting(old)).then(|| to_sink.unwrap_or(&old.name));
+        match sinks_of(source.unwrap_or(&old.source), sink) {
+            sinks if sinks.is_empty() => Target::Missing,
+            sinks => Target::Sinks(sinks),
+        }
+    }
+
+    /// The envelope of a hook under its new source. `None` if it is gone, damaged or too large.
+    async fn copy(&self, seq: Seq, selection: &Selection) -> Result<Option<Vec<u8>>, ReadError> {
+        let (store, shard) = (&self.shard.store, self.shard.id);
+        let stored = match store.read(seq).await {
+            Ok(stored) => stored,
+            Err(ReadError::NotFound(_)) => return Ok(None),
+            Err(error) => {
+                tracing::error!(%shard, %seq, %error, "cannot read a dead letter; run `ankusa wal verify`");
+                return Ok(None);
+            }
+        };
+        if stored.len() + OVERHEAD_BYTES > store.record_bytes_max() {
+            tracing::warn!(%shard, %seq, "the replay skips a hook that is larger than wal.segment_bytes");
+            return Ok(None);
+        }
+        let Some(source) = &selection.to_source else {
+            return Ok(Some(stored.to_vec()));
+        };
+        let prefix = self.core.config.borrow().http.prefix.clone();
+        let hook = Envelope::parse(&stored).ok();
+        Ok(hook.map(|hook| with_source(&hook, source.as_bytes(), prefix.as_bytes())))
+    }
+}
+
+/// The numbers in the home shard of the configured sinks of a source: all, or the one with this name.
+fn configured_sinks(
+    state: &State,
+    sources: &SourceTable,
+    [tenant, source]: [&[u8]; 2],
+    sink: Option<&[u8]>,
+) -> Vec<SinkNo> {
+    let source = sources.find(tenant, source);
+    let mut sinks = source.map(|s| s.sinks.to_vec()).unwrap_or_default();
+    let has_name = |no, name: &[u8]| state.names().get(no).is_some_and(|s| *s.name == *name);
+    sinks.retain(|no| sink.is_none_or(|name| has_name(*no, name)));
+    sinks
+}
+
+/// Encodes a hook as if it had been received by `source`.
+fn with_source(hook: &Envelope<'_>, source: &[u8], prefix: &[u8]) -> Vec<u8> {
+    let headers = StoredHeaders(hook);
+    let draft = HookDraft {
+        id: hook.id,
+        received_at_ms: hook.received_at_ms,
+        tenant: hook.tenant,
+        source,
+        method: hook.method,
+        target: &rename_in_path(hook.target, prefix, [hook.tenant, hook.source], source),
+        headers: &headers,
+        content_type: hook.content_type,
+        body: hook.body,
+        dedupe_key: hook.dedupe_key,
+        dedupe_ttl_s: hook.dedupe_ttl_s,
+        verification: hook.verification,
+        client: hook.client,
+        extra: HookExtra::default(),
+    };
+    let mut bytes = vec![0; envelope::encoded_len(&draft)];
+    envelope::encode(&draft, Seq(0), &mut bytes);
+    bytes
+}
+
+struct StoredHeaders<'a>(&'a Envelope<'a>);
+
+impl ankusa_wal::hook::Headers for StoredHeaders<'_> {
+    fn visit(&self, each: &mut dyn FnMut(&[u8], &[u8])) {
+        self.0.headers().for_each(|(name, value)| each(name, value));
+    }
+}
+
+/// Replaces the source's segment of a request target. Sinks derive the sub-path from that segment.
+fn rename_in_path(target: &[u8], prefix: &[u8], [tenant, old]: [&[u8]; 2], new: &[u8]) -> Vec<u8> {
+    let query_at = target.iter().position(|byte| *byte == b'?');
+    let (path, query) = target.split_at(query_at.unwrap_or(target.len()));
+    let (prefix, rest) = match path.strip_prefix(prefix) {
+        Some(rest) if rest.starts_with(b"/") => (prefix, rest),
+        _ => (&[][..], path),
+    };
+    let mut segments: Vec<&[u8]> = rest.split(|byte| *byte == b'/').collect();
+    let at = match segments[..] {
+        [_, first, second, ..] if (first, second) == (tenant, old) => Some(2),
+        _ => segments.iter().position(|segment| *segment == old),
+    };
+    if let Some(at) = at {
+        segments[at] = new;
+    }
+    [prefix, &segments.join(&b'/'), query].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_the_source_segment_of_the_path_is_renamed() {
+        for (prefix, tenant, target, expected) in [
+            ("/in", "acme", "/in/pay?a=/pay", "/in/new?a=/pay"),
+            ("/in", "acme", "/in/acme/pay/pay", "/in/acme/new/pay"),
+            ("/in", "pay", "/in/pay/pay/x", "/in/pay/new/x"),
+            ("/pay", "acme", "/pay/pay/x", "/pay/new/x"),
+            ("", "acme", "/pay/x", "/new/x"),
+            ("/in", "acme", "/inbox/pay/x", "/inbox/new/x"),
+        ] {
+            let names = [tenant, "pay"].map(str::as_bytes);
+            let renamed =
+                super::rename_in_path(target.as_bytes(), prefix.as_bytes(), names, b"new");
+            assert_eq!(renamed, expected.as_bytes(), "{target}");
+        }
+    }
+}

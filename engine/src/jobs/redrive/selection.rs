@@ -1,0 +1,313 @@
+//! The kind and filters of a replay job, as they are requested, stored and shown.
+
+use std::collections::BTreeSet;
+
+use ankusa_wal::HookId;
+use serde_json::{Map, Value, json};
+
+use super::Wanted;
+use crate::config::is_name;
+use crate::delivery::dispatch::DeadReason;
+use crate::delivery::dispatch::dead_code::StatusFilter;
+use crate::ingest::verify::reason_labels;
+use crate::jobs::NO_SOURCE;
+
+const IDS_MAX: usize = 1000;
+/// The size limit of `event_type` and `where`.
+const TEXT_BYTES_MAX: usize = 4096;
+/// The values of the `state` filter.
+pub(crate) const STATES: [&str; 8] = [
+    "waiting",
+    "delivered",
+    "dead",
+    "purged",
+    "quarantined",
+    "skipped",
+    "refused",
+    "unknown",
+];
+
+/// Where a job takes its hooks from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Kind {
+    #[default]
+    Dlq,
+    Quarantine,
+    Archive,
+    /// The hooks that a search of the history finds.
+    Events,
+}
+
+impl Kind {
+    /// Whether jobs of this kind have work in a shard. The archive and the history belong to the whole node.
+    pub(crate) fn runs_on(self, shard: u16) -> bool {
+        !self.stores_copies() || shard == 0
+    }
+
+    /// Whether jobs of this kind store hooks again. Those copies are not in the intake log.
+    pub(super) fn stores_copies(self) -> bool {
+        matches!(self, Kind::Archive | Kind::Events)
+    }
+
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Kind::Dlq => "dlq",
+            Kind::Quarantine => "quarantine",
+            Kind::Archive => "archive",
+            Kind::Events => "events",
+        }
+    }
+
+    /// The valid values of the `reason` filter.
+    pub(crate) fn reasons(self) -> Vec<&'static str> {
+        match self {
+            Kind::Dlq => (1..=u8::MAX)
+                .map_while(DeadReason::from_code)
+                .map(DeadReason::word)
+                .collect(),
+            Kind::Quarantine => reason_labels(),
+            Kind::Archive | Kind::Events => Vec::new(),
+        }
+    }
+}
+
+/// A member whose value is invalid, or that does not apply to the kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid value for {0}")]
+pub(crate) struct InvalidFilter(pub &'static str);
+
+/// The hooks that a job applies to. All filters that are set must match.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Selection {
+    pub kind: Kind,
+    pub tenant: Option<String>,
+    pub source: Option<String>,
+    pub sink: Option<String>,
+    pub ids: BTreeSet<HookId>,
+    /// The first and last time of receipt, in milliseconds.
+    pub since: Option<u64>,
+    pub until: Option<u64>,
+    /// The first and last time at which a delivery became a dead letter.
+    pub died_since: Option<u64>,
+    pub died_until: Option<u64>,
+    pub reason: Option<String>,
+    /// The last failure of a dead letter.
+    pub status: Option<StatusFilter>,
+    /// The source and the sink that get the dead letters in place of their own, in the same tenant.
+    pub to_source: Option<String>,
+    pub to_sink: Option<String>,
+    /// Patterns of event types, separated by commas.
+    pub event_type: Option<String>,
+    /// One of [`STATES`].
+    pub state: Option<String>,
+    /// The text of `where`.
+    pub condition: Option<String>,
+}
+
+fn member<T>(
+    members: &Map<String, Value>,
+    key: &'static str,
+    parse: impl Fn(&Value) -> Option<T>,
+) -> Result<Option<T>, InvalidFilter> {
+    let value = members.get(key);
+    value
+        .map(|value| parse(value).ok_or(InvalidFilter(key)))
+        .transpose()
+}
+
+fn name(value: &Value) -> Option<String> {
+    value
+        .as_str()
+        .filter(|text| is_name(text))
+        .map(String::from)
+}
+
+/// Whether a filter may name this sink. Dead letters whose source was not configured during a
+/// recovery belong to a sink that is not a valid name.
+pub(crate) fn is_sink_name(text: &str) -> bool {
+    is_name(text) || text.as_bytes() == NO_SOURCE
+}
+
+pub(crate) fn sink_name(value: &Value) -> Option<String> {
+    let name = value.as_str().filter(|text| is_sink_name(text));
+    name.map(String::from)
+}
+
+fn hook_id(value: &Value) -> Option<HookId> {
+    HookId::parse(value.as_str()?)
+}
+
+fn hook_ids(value: &Value) -> Option<BTreeSet<HookId>> {
+    let ids = value
+        .as_array()
+        .filter(|ids| (1..=IDS_MAX).contains(&ids.len()))?;
+    ids.iter().map(hook_id).collect()
+}
+
+fn status(value: &Value) -> Option<StatusFilter> {
+    match value {
+        Value::String(text) => StatusFilter::parse(text),
+        number => StatusFilter::parse(&number.as_u64()?.to_string()),
+    }
+}
+
+/// Milliseconds since 1970, or an RFC 3339 time.
+pub(crate) fn time_ms(value: &Value) -> Option<u64> {
+    let Some(text) = value.as_str() else {
+        return value.as_u64();
+    };
+    text.parse().ok().or_else(|| {
+        let time: jiff::Timestamp = text.parse().ok()?;
+        time.as_millisecond().try_into().ok()
+    })
+}
+
+impl Selection {
+    /// Reads the kind and the filters from a JSON object. Other members are ignored.
+    pub(crate) fn parse(members: &Map<String, Value>) -> Result<Selection, InvalidFilter> {
+        let kinds = [Kind::Dlq, Kind::Quarantine, Kind::Archive, Kind::Events];
+        let kind = member(members, "kind", |v| {
+            kinds.into_iter().find(|kind| v == kind.word())
+        })?;
+        let kind = kind.ok_or(InvalidFilter("kind"))?;
+        let died_ms = |value: &Value| time_ms(value).filter(|_| kind == Kind::Dlq);
+        let can_redirect = kind == Kind::Dlq && members.contains_key("source");
+        let target = |value: &Value| name(value).filter(|_| can_redirect);
+        let is_search = kind == Kind::Events;
+        let text = |value: &Value| {
+            let fits = |text: &&str| is_search && (1..=TEXT_BYTES_MAX).contains(&text.len());
+            value.as_str().filter(fits).map(String::from)
+        };
+        let mut selection = Selection {
+            kind,
+            tenant: member(members, "tenant", name)?,
+            source: member(members, "source", name)?,
+            sink: member(members, "sink", |v| {
+                sink_name(v).filter(|_| kind != Kind::Quarantine)
+            })?,
+            ids: member(members, "ids", hook_ids)?.unwrap_or_default(),
+            since: member(members, "since", time_ms)?,
+            until: member(members, "until", time_ms)?,
+            died_since: member(members, "died_since", died_ms)?,
+            died_until: member(members, "died_until", died_ms)?,
+            reason: member(members, "reason", |v| {
+                name(v).filter(|word| is_search || kind.reasons().contains(&word.as_str()))
+            })?,
+            status: member(members, "status", |v| {
+                status(v).filter(|status| {
+                    kind == Kind::Dlq || (is_search && *status != StatusFilter::Unknown)
+                })
+            })?,
+            to_source: member(members, "to_source", target)?,
+            to_sink: member(members, "to_sink", target)?,
+            event_type: member(members, "event_type", text)?,
+            state: member(members, "state", |v| {
+                text(v).filter(|word| STATES.contains(&word.as_str()))
+            })?,
+            condition: member(members, "where", text)?,
+        };
+        selection.ids.extend(member(members, "id", hook_id)?);
+        if selection.ids.len() > IDS_MAX {
+            return Err(InvalidFilter("ids"));
+        }
+        Ok(selection)
+    }
+
+    /// The filters that are set, in the form that [`Selection::parse`] reads.
+    pub(crate) fn filters(&self) -> Map<String, Value> {
+        let ids: Vec<String> = self.ids.iter().map(HookId::to_string).collect();
+        let members = [
+            ("tenant", json!(self.tenant)),
+            ("source", json!(self.source)),
+            ("sink", json!(self.sink)),
+            ("ids", json!((!ids.is_empty()).then_some(ids))),
+            ("since", json!(self.since)),
+            ("until", json!(self.until)),
+            ("died_since", json!(self.died_since)),
+            ("died_until", json!(self.died_until)),
+            ("reason", json!(self.reason)),
+            ("status", json!(self.status.map(|s| s.to_string()))),
+            ("to_source", json!(self.to_source)),
+            ("to_sink", json!(self.to_sink)),
+            ("event_type", json!(self.event_type)),
+            ("state", json!(self.state)),
+            ("where", json!(self.condition)),
+        ];
+        let set = members.into_iter().filter(|(_, value)| !value.is_null());
+        set.map(|(key, value)| (key.into(), value)).collect()
+    }
+
+    /// The filters by name.
+    pub(crate) fn wanted(&self) -> Wanted {
+        Wanted {
+            tenant: self.tenant.clone(),
+            source: self.source.clone(),
+            sink: self.sink.clone(),
+        }
+    }
+
+    /// Whether this selects dead letters only by name. Any other job needs store format 2.
+    pub(crate) fn is_by_name(&self) -> bool {
+        *self == Selection::from(self.wanted())
+    }
+
+    /// Whether dead letters go to another source or sink.
+    pub(crate) fn has_target(&self) -> bool {
+        self.to_source.is_some() || self.to_sink.is_some()
+    }
+
+    /// Whether the job has a [`Replayer`](super::job::Replayer). The runner moves the others.
+    pub(super) fn is_paged(&self) -> bool {
+        self.kind != Kind::Dlq || self.has_target()
+    }
+
+    /// Whether the filters by id and time match.
+    pub(crate) fn has_hook(&self, id: HookId, time_ms: u64) -> bool {
+        (self.ids.is_empty() || self.ids.contains(&id))
+            && self.since.is_none_or(|since| since <= time_ms)
+            && self.until.is_none_or(|until| time_ms <= until)
+    }
+
+    pub(super) fn died_period(&self) -> std::ops::RangeInclusive<u64> {
+        self.died_since.unwrap_or(0)..=self.died_until.unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn has_source(&self, tenant: &[u8], source: &[u8]) -> bool {
+        matches(self.tenant.as_deref(), tenant) && matches(self.source.as_deref(), source)
+    }
+
+    pub(crate) fn has_sink(&self, sink: &[u8]) -> bool {
+        matches(self.sink.as_deref(), sink)
+    }
+
+    pub(crate) fn has_reason(&self, reason: &[u8]) -> bool {
+        matches(self.reason.as_deref(), reason)
+    }
+
+    /// Whether a dead letter with this stored reason code matches.
+    pub(super) fn has_dead_code(&self, code: u8) -> bool {
+        let reason = DeadReason::from_code(code).map_or("", DeadReason::word);
+        self.has_reason(reason.as_bytes()) && self.status.is_none_or(|status| status.matches(code))
+    }
+}
+
+fn matches(filter: Option<&str>, value: &[u8]) -> bool {
+    filter.is_none_or(|filter| filter.as_bytes() == value)
+}
+
+impl From<Wanted> for Selection {
+    fn from(
+        Wanted {
+            tenant,
+            source,
+            sink,
+        }: Wanted,
+    ) -> Selection {
+        Selection {
+            tenant,
+            source,
+            sink,
+            ..Selection::default()
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The reasons for which `ankusa recover` fails.
+
+use std::io;
+use std::path::PathBuf;
+
+use ankusa_recovery::{PortError, Refusal};
+use ankusa_wal::data_dir::HomeError;
+use ankusa_wal::{OpenError, ShardId};
+
+use crate::host_loss::lost_periods::WriteError;
+
+/// What a dry run adds to a report of damage.
+pub(super) const REPAIR_HINT: &str = "without --dry-run it is repaired from the intake log";
+
+/// Why `ankusa recover` failed. The message is for the operator.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecoverError {
+    #[error("wal.type is not dual")]
+    NotDual,
+    #[error(transparent)]
+    DataDir(#[from] HomeError),
+    #[error("shard {shard} ({}): {source}", .dir.display())]
+    Shard {
+        shard: ShardId,
+        dir: PathBuf,
+        source: Box<ShardError>,
+    },
+    #[error(transparent)]
+    Refused(Box<Refusal>),
+    /// The intake log failed or the replay was refused. The text includes what the operator can do.
+    #[error("{0}")]
+    Log(String),
+    /// Like [`RecoverError::Log`], after damage was found.
+    #[error("{0}\nankusa: the damaged hooks have not been recovered yet")]
+    Unrepaired(String),
+    #[error(transparent)]
+    Metadata(#[from] PortError),
+    #[error(transparent)]
+    LostPeriods(#[from] WriteError),
+    #[error("cannot start a thread: {0}")]
+    Thread(io::Error),
+    #[error("the commit queue is closed")]
+    QueueClosed,
+    #[error("the core stopped: {0}")]
+    CoreStopped(String),
+    /// The error of a released function that reports it as text.
+    #[error("{0}")]
+    Message(String),
+}
+
+/// Why a shard cannot be read or opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ShardError {
+    #[error(transparent)]
+    Dir(#[from] io::Error),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error("{0}; {REPAIR_HINT}")]
+    Repairable(OpenError),
+}
+
+impl RecoverError {
+    pub(super) fn of_shard(
+        shard: ShardId,
+        dir: &std::path::Path,
+        source: impl Into<ShardError>,
+    ) -> Self {
+        RecoverError::Shard {
+            shard,
+            dir: dir.into(),
+            source: Box::new(source.into()),
+        }
+    }
+}

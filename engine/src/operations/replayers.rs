@@ -1,0 +1,98 @@
+//! Connects each kind of job to its implementation, and counts what a job would do.
+
+use std::error::Error;
+use std::rc::Rc;
+
+use ankusa_wal::Host;
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::state::DeadCursor;
+
+use crate::cores::Core;
+use crate::jobs::redrive::job::{Kind, Page, Replayer, Selection, start_time};
+use crate::jobs::redrive::redirect::Redirect;
+use crate::jobs::redrive::{paged, runner};
+use crate::jobs::revive::{Reviver, Sources};
+use crate::records::archive::Redrive;
+use crate::records::history::Resend;
+use crate::records::quarantine::Release;
+use crate::shard::Shard;
+
+/// The implementation of a kind that keeps a cursor, or `None` if it is not configured.
+pub(crate) fn replayer(
+    core: &Rc<Core>,
+    shard: &Rc<Shard<GlommioDisk>>,
+    selection: &Selection,
+) -> Option<Rc<dyn Replayer>> {
+    let (core, shard) = (Rc::clone(core), Rc::clone(shard));
+    match selection.kind {
+        Kind::Quarantine => Some(Rc::new(Release { core, shard })),
+        Kind::Archive => Some(Rc::new(Redrive::new(core, shard)?)),
+        Kind::Events => Some(Rc::new(Resend::new(core, shard, selection)?)),
+        Kind::Dlq if selection.has_target() => Some(Rc::new(Redirect::new(core, shard))),
+        Kind::Dlq => None,
+    }
+}
+
+/// The result of a dry run.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Count {
+    pub matched: u64,
+    pub skipped: u64,
+    pub is_complete: bool,
+}
+
+/// Counts what a job would move and skip in a shard, until the monotonic time `deadline_us`.
+pub(crate) async fn count(
+    core: &Rc<Core>,
+    shard: &Rc<Shard<GlommioDisk>>,
+    selection: Selection,
+    deadline_us: u64,
+) -> Result<Count, Box<dyn Error>> {
+    let (host, kind, selection) = (&core.host, selection.kind, Rc::new(selection));
+    let started_at_ms = start_time(&shard.store.state(), kind, host.wall_ms());
+    let replayer = replayer(core, shard, &selection);
+    let reviver = Reviver::new(Rc::clone(host) as Rc<dyn Host>, source_exists(core));
+    let (mut cursor, mut dead_cursor) = (Vec::new(), DeadCursor::NEWEST);
+    let mut count = Count {
+        is_complete: !kind.runs_on(shard.id.0),
+        ..Count::default()
+    };
+    while !count.is_complete && host.mono_us() < deadline_us {
+        let (matched, skipped, is_end) = if let Some(replayer) = replayer.clone() {
+            let page = Page {
+                selection: Rc::clone(&selection),
+                started_at_ms,
+                cursor,
+                limit: paged::STEP_HOOKS_MAX,
+                dry_run: true,
+                replay: None,
+            };
+            let step = replayer.step(page).await?;
+            cursor = step.cursor;
+            (step.moved, step.skipped, step.is_end)
+        } else {
+            let slice = runner::find_selected(
+                shard,
+                Some(&*selection),
+                started_at_ms,
+                dead_cursor,
+                usize::MAX,
+                0,
+                Some(&reviver),
+            );
+            dead_cursor = slice.cursor;
+            (slice.moved() as u64, slice.skipped, slice.is_end)
+        };
+        count.matched += matched;
+        count.skipped += skipped;
+        count.is_complete = is_end;
+        host.yield_now().await;
+    }
+    Ok(count)
+}
+
+/// Tells whether a source is configured, without its sinks.
+fn source_exists(core: &Core) -> Sources {
+    let sources = core.ingest.borrow().as_ref().map(|ingest| ingest.sources());
+    Rc::new(move |tenant, name| sources.as_ref()?.find(tenant, name).map(|_| Vec::new()))
+}

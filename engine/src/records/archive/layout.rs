@@ -1,0 +1,193 @@
+//! Names, lists and stores objects. Blocking.
+//!
+//! An object holds hooks of one UTC hour, by the time in their ids, so an id determines its
+//! directory. The name contains the SHA-256 of the content: writers need no coordination, and a
+//! write can only replace an identical object.
+
+use std::collections::HashSet;
+use std::io;
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use ankusa_recovery::objects::BackupStore;
+use ankusa_wal::HookId;
+use aws_lc_rs::digest;
+
+use crate::jobs::scan::dead_letters::received_ms;
+
+pub(crate) const HOUR_MS: u64 = 3_600_000;
+pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
+pub(crate) const ALWAYS: Period = 0..=u64::MAX;
+/// Starts the name of a copy of a history object. Shell patterns and query engines skip names with a
+/// leading dot, so they read only hooks.
+pub(crate) const HISTORY_PREFIX: &str = ".history-";
+const ERASED_PREFIX: &str = ".erased-";
+const SUFFIX: &str = ".ndjson.zst";
+/// In a local store, the directory of files that are being written.
+pub(crate) const TEMP_DIR: &str = ".tmp";
+
+/// Milliseconds since 1970, both ends included.
+pub(crate) type Period = RangeInclusive<u64>;
+
+/// A listed object.
+#[derive(Clone)]
+pub(crate) struct Entry {
+    pub(crate) path: String,
+    pub(crate) size: u64,
+    pub(crate) first_ms: u64,
+    pub(crate) last_ms: u64,
+}
+
+/// The files of one hour, sorted by name.
+pub(crate) struct Listing {
+    dir: String,
+    files: Vec<(String, u64)>,
+}
+
+fn hour_dir(ms: u64) -> String {
+    let at = i64::try_from(ms)
+        .ok()
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    at.unwrap_or(jiff::Timestamp::MAX)
+        .strftime("date=%Y-%m-%d/hour=%H")
+        .to_string()
+}
+
+pub(super) fn object_path(period: &Period, node: &str, bytes: &[u8]) -> String {
+    prefixed_path("", period, &format!("{node:.64}"), bytes)
+}
+
+/// The path of an object whose name starts with `prefix`, and has `writer` before the hash.
+pub(crate) fn prefixed_path(prefix: &str, period: &Period, writer: &str, bytes: &[u8]) -> String {
+    let (first, last) = (*period.start(), *period.end());
+    let hash = hex::encode(digest::digest(&digest::SHA256, bytes));
+    format!(
+        "{}/{prefix}{first:013}-{last:013}-{writer}-{hash}{SUFFIX}",
+        hour_dir(first)
+    )
+}
+
+/// The path of the empty object that marks a hook as erased.
+pub(super) fn marker_path(id: HookId) -> String {
+    format!("{}/{ERASED_PREFIX}{id}", hour_dir(received_ms(&id.0)))
+}
+
+/// The hour directories that may hold hooks of `period`, oldest first. Some may not exist.
+pub(crate) fn hours(store: &dyn BackupStore, period: &Period) -> io::Result<Vec<u64>> {
+    let wanted = period.start() / HOUR_MS..=period.end() / HOUR_MS;
+    if wanted.start() == wanted.end() {
+        return Ok(wanted.collect());
+    }
+    let first_hour = |dir: &String| {
+        let midnight = format!("{}T00:00:00Z", dir.strip_prefix("date=")?);
+        let ms = midnight.parse::<jiff::Timestamp>().ok()?.as_millisecond();
+        Some(u64::try_from(ms).ok()? / HOUR_MS)
+    };
+    let days = store.directories()?;
+    let hours = days
+        .iter()
+        .filter_map(first_hour)
+        .flat_map(|hour| hour..hour + 24);
+    Ok(hours.filter(|hour| wanted.contains(hour)).collect())
+}
+
+impl Entry {
+    /// The part of the name between the period and the hash.
+    pub(crate) fn writer(&self) -> &str {
+        let name = self.path.rsplit('/').next().unwrap_or_default();
+        let name = name.strip_prefix(HISTORY_PREFIX).unwrap_or(name);
+        let rest = name.splitn(3, '-').nth(2).unwrap_or_default();
+        rest.rsplit_once('-').map_or("", |(writer, _)| writer)
+    }
+
+    /// The writer of a history object: the time at which it was sealed, and the node.
+    pub(crate) fn sealed(&self) -> (u64, &str) {
+        let (time, node) = self.writer().split_once('-').unwrap_or_default();
+        (time.parse().unwrap_or(0), node)
+    }
+}
+
+impl Listing {
+    pub(crate) fn of(store: &dyn BackupStore, hour: u64) -> io::Result<Listing> {
+        let dir = hour_dir(hour * HOUR_MS);
+        let mut files = store.folder("").list(&dir)?;
+        files.sort_unstable();
+        Ok(Listing { dir, files })
+    }
+
+    /// The objects whose names start with `prefix` and that overlap `period`. Other files are ignored.
+    pub(crate) fn objects(&self, prefix: &str, period: &Period) -> Vec<Entry> {
+        let entry = |(name, size): &(String, u64)| {
+            let parts = name.strip_prefix(prefix)?.strip_suffix(SUFFIX)?.split('-');
+            let mut times = parts.map(str::parse::<u64>);
+            let (first_ms, last_ms) = (times.next()?.ok()?, times.next()?.ok()?);
+            let overlaps = first_ms <= *period.end() && last_ms >= *period.start();
+            overlaps.then(|| Entry {
+                path: format!("{}/{name}", self.dir),
+                size: *size,
+                first_ms,
+                last_ms,
+            })
+        };
+        self.files.iter().filter_map(entry).collect()
+    }
+
+    /// The hooks of this hour that were erased.
+    pub(crate) fn erased(&self) -> HashSet<HookId> {
+        let id = |(name, _): &(String, u64)| HookId::parse(name.strip_prefix(ERASED_PREFIX)?);
+        self.files.iter().filter_map(id).collect()
+    }
+}
+
+/// Deletes an object, unless it is already gone. In a directory, also deletes its hour and day if they
+/// are now empty.
+pub(crate) fn remove(store: &dyn BackupStore, path: &str) -> io::Result<()> {
+    let folder = store.folder("");
+    match folder.remove(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    if folder.as_bucket().is_none() {
+        let file = Path::new(&store.describe()).join(path);
+        // This fails for a directory that still has entries.
+        let _ = file
+            .ancestors()
+            .skip(1)
+            .take(2)
+            .try_for_each(std::fs::remove_dir);
+    }
+    Ok(())
+}
+
+/// Stores an object atomically and durably.
+pub(crate) fn put(store: &dyn BackupStore, path: &str, bytes: &[u8]) -> io::Result<()> {
+    let folder = store.folder("");
+    let write = |path: &str| {
+        let mut file = folder.create(path)?;
+        file.write(bytes)?;
+        file.sync()
+    };
+    if folder.as_bucket().is_some() {
+        return write(path);
+    }
+    let (hour, name) = path.rsplit_once('/').unwrap_or_default();
+    let (day, _) = hour.split_once('/').unwrap_or_default();
+    for dir in ["", TEMP_DIR, day, hour] {
+        match folder.make_dir(dir) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+    }
+    if bytes.is_empty() {
+        // All nodes write the same marker at once, so they would take each other's temporary file.
+        write(path)?;
+    } else {
+        let temp = format!("{TEMP_DIR}/{name}.tmp");
+        write(&temp)?;
+        folder.rename(&temp, path)?;
+    }
+    // Another writer may have created a directory and not synced its parent yet.
+    [hour, day, ""]
+        .into_iter()
+        .try_for_each(|dir| folder.sync_dir(dir))
+}

@@ -1,0 +1,124 @@
+//! The archive: every accepted hook, in compressed objects in a directory or bucket.
+//!
+//! A hook is committed with an archive hold, which keeps it in the WAL. On each core, a [`Feeder`]
+//! copies held hooks to the `writer` threads, and releases a hold only after its object is stored.
+//! The hold is the only durable state, so a crash or restore can archive a hook twice but cannot
+//! skip one. `docs/guides/events.md` specifies the object format.
+
+pub(crate) mod batch;
+mod core_task;
+pub(crate) mod erase;
+mod feeder;
+pub(crate) mod layout;
+pub(crate) mod line;
+pub(crate) mod object;
+pub(crate) mod readers;
+mod redrive;
+pub(crate) mod retention;
+pub(crate) mod search;
+#[cfg(test)]
+mod tests;
+mod walk;
+mod writer;
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use ankusa_recovery::internal::S3WriteOptions;
+use ankusa_recovery::objects::BackupStore;
+
+pub(crate) use self::core_task::wait_until_flushed;
+pub use self::feeder::{Batch, Feeder, Outlet, Receipt};
+pub(crate) use self::redrive::{PAGE_BYTES, Redrive, Target};
+use self::writer::Writer;
+use crate::config::{ArchiveConfig, Config};
+use crate::cores::archive::ArchiveReaders;
+use crate::host_loss::backup::stores::{open_objects, prefix_of};
+use crate::platform::metrics::Registry;
+
+/// How many cores share one set of writer threads.
+const CORES_PER_WRITER: usize = 4;
+
+/// The archive cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ArchiveError {
+    #[error("archive.store is not set")]
+    Disabled,
+    #[error("too many archive reads are waiting")]
+    Busy,
+    #[error("the archive read timed out")]
+    Timeout,
+    #[error("cannot read the archive: {0}")]
+    Store(#[from] io::Error),
+    #[error("archive object {path} cannot be decoded: {cause}")]
+    Damaged { path: String, cause: String },
+}
+
+/// The store in use. A reload replaces it when the S3 keys change.
+pub(crate) struct SharedStore(Mutex<Arc<dyn BackupStore>>);
+
+impl SharedStore {
+    pub(crate) fn new(store: Arc<dyn BackupStore>) -> Arc<SharedStore> {
+        Arc::new(SharedStore(Mutex::new(store)))
+    }
+
+    pub(crate) fn get(&self) -> Arc<dyn BackupStore> {
+        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// The archive threads of a node. Without `archive.store` there are none.
+#[derive(Clone, Default)]
+pub(crate) struct Archive {
+    store: Option<Arc<SharedStore>>,
+    readers: Option<ArchiveReaders>,
+    writers: Vec<Writer>,
+    s3_writes: S3WriteOptions,
+}
+
+impl Archive {
+    /// Starts the threads. Sends no request, so a store that is down does not delay startup.
+    pub(crate) fn start(
+        config: &Config,
+        cores: usize,
+        registry: &Arc<Registry>,
+    ) -> io::Result<Archive> {
+        let settings = &config.archive;
+        let Some(store) = &settings.store else {
+            return Ok(Archive::default());
+        };
+        let s3_writes = config.s3_write_options("archive.store");
+        let store = open_objects(store, &settings.s3_prefix, &s3_writes)?;
+        let store = SharedStore::new(store.into());
+        if let days @ 1.. = settings.retention_days {
+            let node = (!config.sharing().is_shared).then(|| prefix_of(config));
+            retention::start(Arc::clone(&store), days, node, Arc::clone(registry))?;
+        }
+        let writers = (0..cores.div_ceil(CORES_PER_WRITER))
+            .map(|_| Writer::start(settings, &prefix_of(config), &store, registry));
+        Ok(Archive {
+            writers: writers.collect::<io::Result<_>>()?,
+            readers: Some(readers::start("archive-read", &store)?),
+            store: Some(store),
+            s3_writes,
+        })
+    }
+
+    pub(crate) fn store(&self) -> Option<Arc<SharedStore>> {
+        self.store.clone()
+    }
+
+    /// Applies new S3 keys. Blocking.
+    pub(crate) fn reload(&self, old: &ArchiveConfig, new: &ArchiveConfig) {
+        if let (Some(shared), Some(store)) = (&self.store, &new.store)
+            && old != new
+        {
+            match open_objects(store, &new.s3_prefix, &self.s3_writes) {
+                Ok(store) => {
+                    *shared.0.lock().unwrap_or_else(PoisonError::into_inner) = store.into()
+                }
+                Err(error) => tracing::error!(%error, "archive.store: the old keys stay in use"),
+            }
+        }
+    }
+}

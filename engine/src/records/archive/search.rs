@@ -1,0 +1,176 @@
+//! Finds archived hooks by id or dedupe key, newest first, within a time limit. Blocking.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+use std::io;
+use std::thread;
+use std::time::Instant;
+
+use ankusa_recovery::objects::BackupStore;
+use ankusa_wal::HookId;
+
+use super::ArchiveError;
+use super::layout::{self, Entry, HOUR_MS, Listing, Period};
+use super::line::Line;
+use super::object::{fingerprint, key_fingerprint};
+use crate::jobs::scan::dead_letters::received_ms;
+
+/// How many objects are read at once.
+const PARALLEL: usize = 16;
+
+/// What to find.
+pub(crate) enum Wanted {
+    Id(HookId),
+    Key {
+        tenant: Option<String>,
+        source: String,
+        key: String,
+    },
+}
+
+/// A hook and the path of its object.
+pub(crate) struct Match {
+    pub(crate) line: Line<'static>,
+    pub(crate) object: String,
+}
+
+/// The result of a search.
+pub(crate) struct Found {
+    /// Newest first, at most one from each object.
+    pub(crate) hooks: Vec<Match>,
+    /// Set if the search ended early. Hooks up to this time may not have been examined.
+    pub(crate) stopped_at_ms: Option<u64>,
+}
+
+impl Wanted {
+    fn matches(&self, line: &Line<'_>) -> bool {
+        match self {
+            Wanted::Id(id) => line.id == *id,
+            Wanted::Key {
+                tenant,
+                source,
+                key,
+            } => {
+                line.source.0 == source.as_bytes()
+                    && line
+                        .dedupe_key
+                        .as_ref()
+                        .is_some_and(|found| found.0 == key.as_bytes())
+                    && tenant
+                        .as_ref()
+                        .is_none_or(|tenant| line.tenant.0 == tenant.as_bytes())
+            }
+        }
+    }
+
+    /// The last match in one object.
+    fn find_in(
+        &self,
+        store: &dyn BackupStore,
+        entry: &Entry,
+        period: &Period,
+        erased: &HashSet<HookId>,
+    ) -> Result<Option<Match>, ArchiveError> {
+        let (column, wanted) = match self {
+            Wanted::Id(id) => (0, fingerprint(&[&id.0])),
+            Wanted::Key { source, key, .. } => {
+                (1, key_fingerprint(source.as_bytes(), key.as_bytes()))
+            }
+        };
+        let is_match = |line: &Line<'_>| {
+            self.matches(line)
+                && !erased.contains(&line.id)
+                && period.contains(&received_ms(&line.id.0))
+        };
+        for frame in entry.frames(store)?.iter().rev() {
+            if frame.hooks.iter().any(|hook| hook[column] == wanted)
+                && let Some(line) = entry.lines(store, frame)?.into_iter().rfind(is_match)
+            {
+                return Ok(Some(Match {
+                    line,
+                    object: entry.path.clone(),
+                }));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Fetches one hook. `None` means that every object that could contain it was examined.
+pub(crate) fn fetch(
+    store: &dyn BackupStore,
+    id: HookId,
+    deadline: Instant,
+) -> Result<Option<Match>, ArchiveError> {
+    let at_ms = received_ms(&id.0);
+    let mut found = search(store, &Wanted::Id(id), &(at_ms..=at_ms), deadline)?;
+    if found.hooks.is_empty() && found.stopped_at_ms.is_some() {
+        return Err(ArchiveError::Timeout);
+    }
+    Ok(found.hooks.pop())
+}
+
+/// Searches backwards until the first match or the deadline. An unreadable object is an error
+/// unless another object has a match.
+pub(crate) fn search(
+    store: &dyn BackupStore,
+    wanted: &Wanted,
+    period: &Period,
+    deadline: Instant,
+) -> Result<Found, ArchiveError> {
+    let (mut hooks, mut stopped_at_ms, mut failure) = (Vec::<Match>::new(), None, None);
+    let is_over = |hooks: &[Match]| !hooks.is_empty() || Instant::now() >= deadline;
+    'hours: for hour in layout::hours(store, period)?.into_iter().rev() {
+        if is_over(&hooks) {
+            stopped_at_ms = Some((hour + 1) * HOUR_MS - 1);
+            break;
+        }
+        let listing = Listing::of(store, hour)?;
+        let (mut entries, erased) = (listing.objects("", period), listing.erased());
+        entries.sort_by_key(|entry| Reverse(entry.last_ms));
+        for entries in entries.chunks(PARALLEL) {
+            if is_over(&hooks) {
+                stopped_at_ms = Some(entries[0].last_ms);
+                break 'hours;
+            }
+            for result in in_parallel(entries, |entry| {
+                wanted.find_in(store, entry, period, &erased)
+            })? {
+                match result {
+                    Ok(found) => hooks.extend(found),
+                    Err(error) => failure = Some(error),
+                }
+            }
+        }
+    }
+    if let Some(error) = failure.filter(|_| hooks.is_empty()) {
+        return Err(error);
+    }
+    hooks.sort_by_key(|found| Reverse(found.line.id));
+    hooks.dedup_by_key(|found| found.line.id);
+    let stopped_at_ms = stopped_at_ms.map(|ms| ms.min(*period.end()));
+    Ok(Found {
+        hooks,
+        stopped_at_ms,
+    })
+}
+
+fn in_parallel<T: Send>(
+    entries: &[Entry],
+    work: impl Fn(&Entry) -> T + Sync,
+) -> io::Result<Vec<T>> {
+    thread::scope(|scope| {
+        let work = &work;
+        let threads = entries
+            .iter()
+            .map(|entry| thread::Builder::new().spawn_scoped(scope, move || work(entry)));
+        let threads = threads.collect::<io::Result<Vec<_>>>()?.into_iter();
+        Ok(threads
+            .map(|thread| {
+                thread
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+            .collect())
+    })
+}

@@ -1,0 +1,225 @@
+//! The threads that encode, compress and upload objects.
+//!
+//! Memory is limited to the queue, the open objects and one object per uploader. An upload is
+//! retried until it succeeds. Meanwhile the queue fills up, and further hooks wait in the WAL.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ankusa_wal::Envelope;
+
+use super::SharedStore;
+use super::feeder::{Batch, Outlet, Receipt};
+use super::layout::{self, HOUR_MS, Period};
+use super::line::Line;
+use super::object::Builder;
+use crate::config::ArchiveConfig;
+use crate::cores::archive::LastUploadError;
+use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::metrics::{Metric, Registry};
+
+/// The limit on batches that wait for the encoder. Each core may exceed it by one batch.
+const QUEUE_BYTES_MAX: usize = 12 << 20;
+/// The limit on open objects. There is one for each hour that the current hooks belong to.
+const OPEN_MAX: usize = 8;
+const UPLOADERS: usize = 2;
+/// How often an idle encoder checks whether an object is due.
+const TICK: Duration = Duration::from_millis(50);
+const RETRY_MIN: Duration = Duration::from_millis(200);
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// A core's handle to one encoder and its uploaders.
+#[derive(Clone)]
+pub(super) struct Writer {
+    batches: Sender<Batch>,
+    shared: Arc<Shared>,
+    pub(super) last_error: LastUploadError,
+}
+
+#[derive(Default)]
+struct Shared {
+    queued_bytes: AtomicUsize,
+    flush: AtomicBool,
+}
+
+/// A finished object, with one receipt for each of its hooks.
+struct Upload {
+    bytes: Vec<u8>,
+    period: Period,
+    receipts: Vec<Receipt>,
+}
+
+impl Writer {
+    /// Starts the threads. They end when every handle is dropped.
+    pub(super) fn start(
+        config: &ArchiveConfig,
+        node: &str,
+        store: &Arc<SharedStore>,
+        registry: &Arc<Registry>,
+    ) -> io::Result<Writer> {
+        let (uploads, queue) = mpsc::sync_channel(0);
+        let (node, store, registry) = (node.to_owned(), Arc::clone(store), Arc::clone(registry));
+        let last_error = LastUploadError::default();
+        let upload_error = last_error.clone();
+        spawn_pool("archive-upload", UPLOADERS, queue, move |upload: Upload| {
+            upload.store(&node, &store, &registry, &upload_error);
+        })?;
+        let (batches, queue) = mpsc::channel();
+        let shared = Arc::<Shared>::default();
+        let mut encoder = Encoder {
+            config: config.clone(),
+            shared: Arc::clone(&shared),
+            uploads,
+            open: BTreeMap::new(),
+            open_bytes: 0,
+            opened_at: Instant::now(),
+        };
+        thread::Builder::new().name("archive-encode".into()).spawn(move || {
+            // The WAL has verified each envelope, so only a failed allocation is expected here.
+            if let Err(error) = encoder.run(&queue) {
+                tracing::error!(%error, "the archive encoder failed; hooks stay in the WAL until the node is restarted");
+            }
+        })?;
+        Ok(Writer {
+            batches,
+            shared,
+            last_error,
+        })
+    }
+
+    /// Writes the open objects without waiting for `archive.roll_ms`.
+    pub(super) fn flush(&self) {
+        self.shared.flush.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Outlet for Writer {
+    fn has_room(&self) -> bool {
+        self.shared.queued_bytes.load(Ordering::Relaxed) < QUEUE_BYTES_MAX
+    }
+
+    fn send(&self, batch: Batch) {
+        self.shared
+            .queued_bytes
+            .fetch_add(batch.memory_bytes(), Ordering::Relaxed);
+        // If the encoder has failed, the batch is never confirmed and its hooks stay held.
+        let _ = self.batches.send(batch);
+    }
+}
+
+struct Encoder {
+    config: ArchiveConfig,
+    shared: Arc<Shared>,
+    uploads: SyncSender<Upload>,
+    /// By hour.
+    open: BTreeMap<u64, (Builder, Vec<Receipt>)>,
+    open_bytes: usize,
+    opened_at: Instant,
+}
+
+impl Encoder {
+    fn run(&mut self, queue: &Receiver<Batch>) -> io::Result<()> {
+        loop {
+            match queue.recv_timeout(TICK) {
+                Ok(batch) => {
+                    for envelope in batch.envelopes() {
+                        self.add(envelope, batch.receipt())?;
+                    }
+                    self.shared
+                        .queued_bytes
+                        .fetch_sub(batch.memory_bytes(), Ordering::Relaxed);
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+            let is_idle = self.shared.queued_bytes.load(Ordering::Relaxed) == 0;
+            if self.opened_at.elapsed() >= Duration::from_millis(self.config.roll_ms)
+                || (is_idle && self.shared.flush.swap(false, Ordering::Relaxed))
+            {
+                self.roll()?;
+            }
+        }
+    }
+
+    fn add(&mut self, envelope: &[u8], receipt: &Receipt) -> io::Result<()> {
+        let hook = Envelope::parse(envelope).map_err(io::Error::other)?;
+        if self.open.is_empty() {
+            self.opened_at = Instant::now();
+        }
+        let (builder, receipts) = match self.open.entry(received_ms(&hook.id.0) / HOUR_MS) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert((Builder::new()?, Vec::new())),
+        };
+        self.open_bytes += builder.push(&Line::of(&hook))?;
+        receipts.push(receipt.clone());
+        if self.open_bytes >= self.config.roll_bytes || self.open.len() == OPEN_MAX {
+            self.roll()?;
+        }
+        Ok(())
+    }
+
+    /// Hands the open objects to the uploaders. Blocks while all of them are busy.
+    fn roll(&mut self) -> io::Result<()> {
+        self.open_bytes = 0;
+        for (builder, receipts) in std::mem::take(&mut self.open).into_values() {
+            let (bytes, period) = builder.finish()?;
+            self.uploads
+                .send(Upload {
+                    bytes,
+                    period,
+                    receipts,
+                })
+                .map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+}
+
+impl Upload {
+    fn store(
+        self,
+        node: &str,
+        store: &SharedStore,
+        registry: &Registry,
+        last_error: &LastUploadError,
+    ) {
+        let path = layout::object_path(&self.period, node, &self.bytes);
+        let mut delay = RETRY_MIN;
+        while let Err(error) = layout::put(&*store.get(), &path, &self.bytes) {
+            last_error.set(Some(error.to_string()));
+            registry.node_add(Metric::ArchiveFailures, 0, 1);
+            tracing::warn!(store = store.get().describe(), %error,
+                "cannot write to the archive; hooks stay in the WAL and the write is retried");
+            thread::sleep(delay);
+            delay = (delay * 2).min(RETRY_MAX);
+        }
+        last_error.set(None);
+        registry.node_add(Metric::ArchiveHooks, 0, self.receipts.len() as u64);
+        registry.node_add(Metric::ArchiveBytes, 0, self.bytes.len() as u64);
+        self.receipts.iter().for_each(Receipt::confirm_one);
+    }
+}
+
+/// Starts threads that call `work` for each item of `queue`, until its senders are dropped.
+pub(super) fn spawn_pool<T: Send + 'static>(
+    name: &str,
+    threads: usize,
+    queue: Receiver<T>,
+    work: impl Fn(T) + Clone + Send + 'static,
+) -> io::Result<()> {
+    let queue = Arc::new(Mutex::new(queue));
+    for _ in 0..threads {
+        let (queue, work) = (Arc::clone(&queue), work.clone());
+        let items = std::iter::from_fn(move || queue.lock().ok()?.recv().ok());
+        thread::Builder::new()
+            .name(name.into())
+            .spawn(move || items.for_each(work))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,220 @@
+//! Erases hooks: ends their deliveries, removes them from quarantine, and hides them in the history
+//! and the archive.
+//!
+//! Every step can be repeated. The record in the backup store and the marker in the archive come
+//! first, so that no rescue or replay stores a new copy behind the step that clears the shards.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::internal::wait_until;
+use ankusa_wal::state::{Holds, HookSlot, RowState};
+use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, State};
+
+use crate::commit::rows::RowError;
+use crate::cores::{Core, ask};
+use crate::fleet::{self, erasures::ErasuresError};
+use crate::records::archive::{self, ArchiveError, readers};
+use crate::records::history::{self, HistoryError};
+use crate::records::quarantine;
+use crate::shard::Shard;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
+/// Stored hooks that are examined between two yields.
+const SLICE_HOOKS: usize = 1024;
+
+/// An erasure is incomplete and must be repeated.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EraseError {
+    #[error("cannot record the erasure in the backup store: {0}")]
+    Record(#[from] ErasuresError),
+    #[error("cannot store the marker in the archive: {0}")]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Core(#[from] ask::NoAnswer),
+    #[error(transparent)]
+    Store(#[from] RowError),
+    #[error(transparent)]
+    History(#[from] HistoryError),
+    #[error("cannot write the history")]
+    HistoryWrite,
+}
+
+/// What an erasure did.
+pub(crate) struct Erased {
+    /// The hooks that were waiting, dead, quarantined or not yet archived.
+    pub(crate) stored: BTreeSet<HookId>,
+    pub(crate) has_markers: bool,
+}
+
+/// Erases `ids`, which must be sorted.
+pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased, EraseError> {
+    // The other steps do not depend on the backup store, so its failure is returned last.
+    let recorded = record(core, Arc::clone(&ids)).await;
+    let marked = Arc::clone(&ids);
+    let has_markers = match readers::read(core, TIMEOUT, move |store| {
+        Ok(archive::erase::mark(store, &marked)?)
+    })
+    .await
+    {
+        Ok(()) => true,
+        Err(ArchiveError::Disabled) => false,
+        Err(error) => return Err(error.into()),
+    };
+    let stored = remove(core, Some(Arc::clone(&ids))).await?;
+    let home = core.home().map_err(|_| RowError::Unavailable)?;
+    for id in ids.iter() {
+        (home.dispatch.history().borrow_mut()).record_erasure(*id, core.host.wall_ms());
+    }
+    match history::seal(core).await {
+        Ok(true) | Err(HistoryError::Disabled) => recorded?,
+        Ok(false) => return Err(EraseError::HistoryWrite),
+        Err(error) => return Err(error.into()),
+    }
+    Ok(Erased {
+        stored,
+        has_markers,
+    })
+}
+
+async fn record(core: &Core, ids: Arc<[HookId]>) -> Result<(), ErasuresError> {
+    let Some(fleet) = fleet::get() else {
+        return Ok(());
+    };
+    let recorded = fleet.off_core(&*core.host, RECORD_TIMEOUT, move |fleet| {
+        fleet.record_erasure(&ids)
+    });
+    recorded.await?
+}
+
+/// Durably removes the hooks with the sorted `ids`, or all hooks, from every shard. Returns those that
+/// were stored.
+pub(crate) async fn remove(
+    core: &Rc<Core>,
+    ids: Option<Arc<[HookId]>>,
+) -> Result<BTreeSet<HookId>, EraseError> {
+    let answers = ask::every_core(core, TIMEOUT, move |core| {
+        let (ids, shards) = (ids.clone(), core.shards.borrow().clone());
+        Box::pin(async move {
+            let mut stored = Vec::new();
+            for shard in shards {
+                let copies = copies(&*core.host, &shard, ids.as_deref()).await;
+                // Also without copies, because an earlier attempt may not be durable yet.
+                for copies in copies.chunks(SLICE_HOOKS).chain([&[][..]]) {
+                    clear(&*core.host, &shard, copies).await?;
+                }
+                let history = shard.dispatch.history();
+                history
+                    .borrow_mut()
+                    .forget(ids.as_deref().unwrap_or_default());
+                stored.extend(copies.into_iter().map(|(id, _)| id));
+            }
+            Ok::<_, RowError>(stored)
+        })
+    });
+    let mut stored = BTreeSet::new();
+    for answer in answers.await {
+        stored.extend(answer??);
+    }
+    Ok(stored)
+}
+
+/// Durably removes stored hooks from one shard.
+async fn clear(
+    host: &dyn Host,
+    shard: &Shard<GlommioDisk>,
+    copies: &[(HookId, Seq)],
+) -> Result<(), RowError> {
+    let is_quarantined = |id: &HookId| shard.store.state().quarantined(*id).is_some();
+    let ids = copies.iter().map(|(id, _)| *id);
+    quarantine::delete(shard, &ids.filter(is_quarantined).collect::<Vec<_>>()).await?;
+    let (mut records, mut due) = (Vec::new(), Vec::new());
+    {
+        let state = shard.store.state();
+        for slot in copies.iter().filter_map(|(_, seq)| state.slot_of_seq(*seq)) {
+            records.extend(ending_records(&state, slot));
+            let rows = state.rows(slot).map(|id| (id, state.row(id)));
+            due.extend(
+                rows.filter(|(_, row)| matches!(row.state, RowState::Due { .. }))
+                    .map(|(id, row)| (id, row.sink)),
+            );
+        }
+    }
+    let fences = shard.store.stats().fences;
+    let is_queued = records
+        .into_iter()
+        .all(|record| shard.store.enqueue(record));
+    shard.commit.nudge();
+    let is_applied = || {
+        let state = shard.store.state();
+        let mut slots = copies.iter().filter_map(|(_, seq)| state.slot_of_seq(*seq));
+        slots.all(|slot| ending_records(&state, slot).is_empty())
+    };
+    // IMPORTANT: no timeout, because the finished rows must be unscheduled whenever that happens.
+    while !wait_until(&shard.store, TIMEOUT, &is_applied).await && is_queued {}
+    if !due.is_empty() {
+        shard.dispatch.unschedule(&due);
+    }
+    let is_durable =
+        is_queued && shard.settled(host, TIMEOUT).await && shard.store.stats().fences == fences;
+    is_durable.then_some(()).ok_or(RowError::Unavailable)
+}
+
+/// Every stored copy of the hooks. The index by id has only one, but a replay can store an id twice.
+async fn copies(
+    host: &dyn Host,
+    shard: &Shard<GlommioDisk>,
+    ids: Option<&[HookId]>,
+) -> Vec<(HookId, Seq)> {
+    let (mut found, mut from) = (Vec::new(), Some(0));
+    while let Some(mut at) = from.take() {
+        {
+            let state = shard.store.state();
+            for _ in 0..SLICE_HOOKS {
+                match state.next_hook(at) {
+                    Ok(None) => return found,
+                    Err(next) => at = next,
+                    Ok(Some(slot)) => {
+                        at = slot.0 + 1;
+                        let hook = state.hook(slot).filter(|hook| {
+                            ids.is_none_or(|ids| ids.binary_search(&hook.id).is_ok())
+                        });
+                        found.extend(hook.map(|hook| (hook.id, hook.seq)));
+                    }
+                }
+            }
+        }
+        from = Some(at);
+        host.yield_now().await;
+    }
+    found
+}
+
+/// The records that end the unfinished deliveries of a hook, and its wait for the archive.
+fn ending_records(state: &State, slot: HookSlot) -> Vec<Record> {
+    let Some(hook) = state.hook(slot) else {
+        return Vec::new();
+    };
+    let rows = state.rows(slot).map(|row| state.row(row));
+    let discards = rows
+        .filter(|row| row.state != RowState::Finished)
+        .map(|row| {
+            Record::Delivery(Delivery {
+                seq: hook.seq,
+                sink: row.sink,
+                attempts: row.attempts,
+                due_ms: 0,
+                state: DeliveryState::Discarded,
+                reason: 0,
+            })
+        });
+    let release = hook
+        .holds
+        .has(Holds::ARCHIVE)
+        .then_some(Record::Archived(hook.seq));
+    discards.chain(release).collect()
+}

@@ -1,0 +1,238 @@
+//! Encodes a batch as blocks, with one line for each hook. Pure.
+//!
+//! This runs for every hook, so it writes the JSON directly. `trace` reads the same lines with serde.
+
+use std::io;
+
+use ankusa_wal::{HookId, SinkName, SinkNo};
+
+use super::block::{Block, BlockBuilder, TEXT_BYTES, index_entry};
+use crate::delivery::history::feed::{Batch, Fact, Item};
+use crate::delivery::history::{Event, EventKind};
+use crate::ingest::arrivals::Fate;
+use crate::jobs::scan::dead_letters::received_ms;
+use crate::records::archive::layout::HOUR_MS;
+
+/// The limit on the facts in one line, which bounds its size.
+const LINE_ITEMS_MAX: usize = 128;
+
+/// A batch with the names of its sinks, which only the shard knows.
+pub(super) struct Named {
+    pub(super) batch: Batch,
+    pub(super) has_erasure: bool,
+    names: foldhash::HashMap<SinkNo, Option<SinkName>>,
+}
+
+impl Named {
+    pub(super) fn new(batch: Batch, name_of: impl Fn(SinkNo) -> Option<SinkName>) -> Named {
+        let (mut names, mut has_erasure) = (foldhash::HashMap::default(), false);
+        for item in &batch.items {
+            match item.fact {
+                Fact::Event { event, .. } => {
+                    names
+                        .entry(event.sink)
+                        .or_insert_with(|| name_of(event.sink));
+                }
+                Fact::Erased { .. } => has_erasure = true,
+                Fact::Arrival { .. } => {}
+            }
+        }
+        Named {
+            batch,
+            has_erasure,
+            names,
+        }
+    }
+
+    /// Calls `each` with every block.
+    pub(super) fn encode(
+        &self,
+        builder: &mut BlockBuilder,
+        mut each: impl FnMut(Block),
+    ) -> io::Result<()> {
+        let mut items: Vec<&Item> = self.batch.items.iter().collect();
+        // The sort is stable, so the facts about a hook stay in order.
+        items.sort_by_key(|item| u128::from_be_bytes(item.id.0));
+        let mut hour = 0;
+        let hooks = items.chunk_by(|a, b| a.id == b.id);
+        for items in hooks.flat_map(|items| items.chunks(LINE_ITEMS_MAX)) {
+            let id = items[0].id;
+            let own_hour = received_ms(&id.0) / HOUR_MS;
+            if own_hour != hour || builder.text.len() >= TEXT_BYTES {
+                builder.finish(hour)?.into_iter().for_each(&mut each);
+                hour = own_hour;
+            }
+            let key = self.line(id, items, &mut Json(&mut builder.text));
+            builder.hooks.push(index_entry(id, key));
+        }
+        builder.finish(hour)?.into_iter().for_each(each);
+        Ok(())
+    }
+
+    fn name(&self, event: &Event) -> Option<&SinkName> {
+        let name = self.names.get(&event.sink)?.as_ref();
+        name.filter(|_| event.kind != EventKind::PurgedFromQuarantine)
+    }
+
+    /// Writes one line, and returns the dedupe key in it.
+    fn line(&self, id: HookId, items: &[&Item], json: &mut Json<'_>) -> &[u8] {
+        let head = self.head(items);
+        let mut text = [0; 36];
+        id.write_text(&mut text);
+        json.raw(b"{\"id\":\"");
+        json.raw(&text);
+        json.raw(b"\"");
+        // Values that differ from line to line come first, so that the rest compresses as one match.
+        for (name, text) in [
+            (",\"key\":", head.key),
+            (",\"tenant\":", head.tenant),
+            (",\"source\":", head.source),
+            (",\"type\":", head.event_type),
+            (",\"quarantined\":", head.quarantined.as_bytes()),
+            (",\"refused\":", head.refused.as_bytes()),
+            (",\"client\":", head.client),
+            (",\"path\":", head.path),
+        ] {
+            json.text(name, text);
+        }
+        json.number(",\"size\":", head.size);
+        json.number(",\"sinks\":", head.sinks);
+        json.number(",\"erased_at\":", head.erased_at);
+        let mut has_steps = false;
+        for item in items {
+            if let Fact::Event { event, .. } = &item.fact {
+                json.raw(if has_steps {
+                    &b","[..]
+                } else {
+                    b",\"events\":["
+                });
+                self.step(event, self.batch.texts(item)[3], json);
+                has_steps = true;
+            }
+        }
+        json.raw(if has_steps { &b"]}\n"[..] } else { b"}\n" });
+        head.key
+    }
+
+    fn head(&self, items: &[&Item]) -> Head<'_> {
+        let mut head = Head::default();
+        for item in items {
+            let [tenant, source, first, second] = self.batch.texts(item);
+            match &item.fact {
+                Fact::Arrival { fate, body_bytes } => {
+                    (head.tenant, head.source, head.size) = (tenant, source, *body_bytes);
+                    match *fate {
+                        Fate::Accepted { sinks, .. } => {
+                            (head.key, head.event_type) = (first, second);
+                            head.sinks = head.sinks.max(Some(sinks));
+                        }
+                        Fate::Quarantined(reason) => head.quarantined = reason,
+                        Fate::Refused(reason) => {
+                            (head.refused, head.client, head.path) = (reason, first, second)
+                        }
+                    }
+                }
+                Fact::Event { event, .. } if event.kind == EventKind::PurgedFromQuarantine => {
+                    let mut names = second.splitn(2, |byte| *byte == b'/');
+                    [head.tenant, head.source] =
+                        [names.next(), names.next()].map(Option::unwrap_or_default);
+                }
+                Fact::Event { event, is_known } => {
+                    if let Some(name) = self.name(event).filter(|_| head.source.is_empty()) {
+                        (head.tenant, head.source) = (&name.tenant, &name.source);
+                    }
+                    if !is_known {
+                        head.sinks = head.sinks.max(Some(event.sinks));
+                    }
+                    if !is_known && event.kind != EventKind::Purged {
+                        (head.key, head.size) = (first, Some(event.body_bytes.into()));
+                    }
+                }
+                Fact::Erased { at_ms } => head.erased_at = Some(*at_ms),
+            }
+        }
+        head
+    }
+
+    fn step(&self, event: &Event, text: &[u8], json: &mut Json<'_>) {
+        let is_attempt = matches!(event.kind, EventKind::Delivered | EventKind::Failed(_));
+        json.raw(match event.kind {
+            EventKind::Delivered => &b"{\"result\":\"delivered\""[..],
+            EventKind::Failed(_) => b"{\"result\":\"failed\"",
+            _ => b"{\"result\":\"purged\"",
+        });
+        json.text(
+            ",\"sink\":",
+            self.name(event).map_or(&[], |name| &name.name),
+        );
+        json.number(",\"attempt\":", Some(event.attempt));
+        json.number(
+            ",\"status\":",
+            Some(event.status).filter(|status| *status > 0),
+        );
+        if let EventKind::Failed(cause) = event.kind {
+            json.text(",\"failure\":", cause.to_string().as_bytes());
+            json.text(
+                if event.status > 0 {
+                    ",\"response\":"
+                } else {
+                    ",\"error\":"
+                },
+                text,
+            );
+        }
+        json.number(",\"ms\":", is_attempt.then_some(event.duration_ms));
+        let after_ms = event.at_ms as i64 - received_ms(&event.id.0) as i64;
+        json.number(",\"after_ms\":", Some(after_ms));
+        json.raw(b"}");
+    }
+}
+
+/// The members of a line that describe the hook. Empty ones are left out.
+#[derive(Default)]
+struct Head<'a> {
+    tenant: &'a [u8],
+    source: &'a [u8],
+    key: &'a [u8],
+    event_type: &'a [u8],
+    quarantined: &'a str,
+    refused: &'a str,
+    client: &'a [u8],
+    path: &'a [u8],
+    size: Option<u64>,
+    sinks: Option<u16>,
+    erased_at: Option<u64>,
+}
+
+/// Appends members. A `name` includes its punctuation.
+struct Json<'a>(&'a mut Vec<u8>);
+
+impl Json<'_> {
+    fn raw(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn number(&mut self, name: &str, value: Option<impl itoa::Integer>) {
+        if let Some(value) = value {
+            self.raw(name.as_bytes());
+            self.raw(itoa::Buffer::new().format(value).as_bytes());
+        }
+    }
+
+    fn text(&mut self, name: &str, value: &[u8]) {
+        if value.is_empty() {
+            return;
+        }
+        self.raw(name.as_bytes());
+        // Unlike `all`, this loop is vectorized.
+        let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) & (byte != b'"') & (byte != b'\\');
+        if value.iter().fold(true, |all, byte| all & is_plain(*byte)) {
+            self.raw(b"\"");
+            self.raw(value);
+            self.raw(b"\"");
+        } else {
+            // Writing a string to a vector cannot fail.
+            let _ = serde_json::to_writer(&mut *self.0, &String::from_utf8_lossy(value));
+        }
+    }
+}

@@ -1,0 +1,350 @@
+//! The history on disk: what happened to each request, without its content.
+//!
+//! Each shard collects events in a batch (`delivery::history::feed`). The `writer` thread encodes the
+//! batches as compressed blocks, appends them to one file, and seals that file into objects of the
+//! archive's format. Nothing waits for the history: when it cannot keep up, events are dropped and
+//! counted. `docs/internals/history-format.md` specifies the files.
+
+mod block;
+mod bodies;
+mod copies;
+mod encode;
+pub(crate) mod lookup;
+mod reader;
+mod resend;
+mod seal;
+pub(crate) mod search;
+#[cfg(test)]
+mod tests;
+pub(crate) mod trace;
+mod writer;
+
+use std::io;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use ankusa_recovery::objects::LocalStore;
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::internal::wait_until;
+use ankusa_wal::{Host, TaskClass};
+use futures_channel::oneshot;
+use futures_lite::FutureExt;
+
+use self::block::Block;
+use self::encode::Named;
+use self::reader::Reader;
+pub(crate) use self::resend::Resend;
+use self::writer::{Limits, Message, Writer};
+use crate::config::Config;
+use crate::cores::archive::ArchiveReaders;
+use crate::cores::{Core, ask};
+use crate::delivery::history::feed::{Feed, Spares};
+use crate::host_loss::backup::stores::prefix_of;
+use crate::platform::metrics::Registry;
+use crate::platform::metrics::added::AddedMetric;
+use crate::records::archive::readers::{self, read_on};
+use crate::records::archive::{ArchiveError, SharedStore};
+use crate::shard::Shard;
+
+/// The directory of the history, in the data directory.
+const DIR: &str = "history";
+/// How often a shard hands its batch to the writer.
+const SEND_INTERVAL: Duration = Duration::from_millis(250);
+/// The WAL is slow if the writes in flight take longer than this to complete.
+const WAL_DELAY_MAX: Duration = Duration::from_millis(100);
+/// The limit on batches that wait for the writer.
+const QUEUE_BYTES_MAX: usize = 32 << 20;
+/// How long a query waits for the cores, and then for the writer.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a shutdown waits for the last write, and for the last upload.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A process runs one node, so process-wide state is node-wide.
+static HISTORY: OnceLock<History> = OnceLock::new();
+
+/// The history cannot be searched.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HistoryError {
+    #[error("the history is not kept on disk; see history.max_bytes and history.max_disk_bytes")]
+    Disabled,
+    #[error("too many searches are waiting")]
+    Busy,
+    #[error("reading the history timed out")]
+    Timeout,
+    #[error("cannot read the history: {0}")]
+    Disk(io::Error),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Core(#[from] ask::NoAnswer),
+}
+
+/// The threads of the history.
+struct History {
+    messages: Sender<Message>,
+    /// Requests an upload now, and is answered when it has ended.
+    uploads: Option<Sender<Sender<()>>>,
+    readers: ArchiveReaders,
+    shared: Arc<Shared>,
+}
+
+/// What the threads of the history share. No lock is held during I/O.
+#[derive(Default)]
+struct Shared {
+    /// The blocks of the open file.
+    open: Mutex<Vec<Arc<Block>>>,
+    queued_bytes: AtomicUsize,
+    spares: Spares,
+    /// Whether the open file has blocks that are not synced.
+    needs_sync: AtomicBool,
+    /// The time of the last complete seal. No two seals have the same time.
+    sealed_ms: AtomicU64,
+    /// Set when another thread has added objects, so that the writer counts them.
+    has_new_objects: AtomicBool,
+    status: Mutex<Status>,
+}
+
+/// The state of the history, for operators.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Status {
+    pub(crate) disk_bytes: u64,
+    /// About the time of the oldest event that is kept.
+    pub(crate) since_ms: u64,
+    /// Why events are not written.
+    pub(crate) write_error: Option<String>,
+    /// Why objects are not copied to the archive.
+    pub(crate) upload_error: Option<String>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Starts the threads, unless the history is disabled. They read the directory, so that a slow disk
+/// does not delay startup.
+pub(crate) fn start(
+    config: &Config,
+    shards: usize,
+    archive: Option<Arc<SharedStore>>,
+    registry: &Arc<Registry>,
+) -> io::Result<()> {
+    let bytes_max = config.history_max_disk_bytes();
+    if bytes_max == 0 {
+        return Ok(());
+    }
+    let segment_bytes = config.wal.segment_bytes;
+    let wal_free_bytes = (config.wal.min_free_bytes).unwrap_or(2 * segment_bytes * shards as u64);
+    let limits = Limits {
+        bytes_max,
+        days: config.history_retention_days(),
+        free_bytes_min: wal_free_bytes.max(segment_bytes).saturating_mul(2),
+    };
+    let (local, node) = (
+        LocalStore(config.node.data_dir.join(DIR)),
+        prefix_of(config),
+    );
+    let shared = Arc::<Shared>::default();
+    let (messages, queue) = mpsc::channel();
+    let writer = Writer::new(local.clone(), &node, limits, &shared, registry)?;
+    std::thread::Builder::new()
+        .name("history-write".into())
+        .spawn(move || writer.run(&queue))?;
+    let archive = archive.filter(|_| config.archive.enabled);
+    let uploads =
+        archive.map(|archive| copies::start(local.clone(), archive, &node, limits, &shared));
+    let history = History {
+        messages,
+        uploads: uploads.transpose()?,
+        readers: readers::start("history-read", &SharedStore::new(Arc::new(local)))?,
+        shared,
+    };
+    HISTORY.get_or_init(|| history);
+    Ok(())
+}
+
+/// Makes a shard send its events to the writer.
+pub(crate) fn attach(core: &Core, shard: &Rc<Shard<GlommioDisk>>) {
+    let Some(history) = HISTORY.get() else { return };
+    shard.dispatch.history().borrow_mut().feed = Some(Feed::default());
+    let (host, shard) = (Rc::clone(&core.host), Rc::clone(shard));
+    let registry = Arc::clone(core.observer.metrics.registry());
+    core.host.start(TaskClass::Dispatch, async move {
+        loop {
+            host.sleep(SEND_INTERVAL).await;
+            history.send(&shard, &registry);
+            if history.shared.needs_sync.load(Ordering::Relaxed) {
+                history.report_wal(&shard).await;
+            }
+        }
+    });
+}
+
+/// Hands the batches of a core's shards to the writer.
+pub(crate) fn send_batches(core: &Core) {
+    let Some(history) = HISTORY.get() else { return };
+    for shard in core.shards.borrow().iter() {
+        history.send(shard, core.observer.metrics.registry());
+    }
+}
+
+/// At shutdown, seals the open file and copies it to the archive. Blocks for a limited time.
+pub(crate) fn close() {
+    let Some(history) = HISTORY.get() else { return };
+    let (done, result) = mpsc::channel();
+    let sealed = Box::new(move |is_stored| {
+        let _ = done.send(is_stored);
+    });
+    history.reserve(writer::REQUEST_BYTES, true);
+    let _ = history.messages.send(Message::Seal(sealed));
+    if result.recv_timeout(CLOSE_TIMEOUT) != Ok(true) {
+        tracing::warn!("the most recent events may be missing from the history");
+    }
+    if let Some(uploads) = &history.uploads {
+        let (done, result) = mpsc::channel();
+        let _ = uploads.send(done);
+        // The next start continues an upload that has not ended.
+        let _ = result.recv_timeout(UPLOAD_TIMEOUT);
+    }
+}
+
+/// `None` if the history is not kept on disk.
+pub(crate) fn status() -> Option<Status> {
+    Some(lock(&HISTORY.get()?.shared.status).clone())
+}
+
+/// Waits until the writer has the events of every core, so that a query sees them.
+pub(crate) async fn flush(core: &Rc<Core>) -> Result<(), HistoryError> {
+    wait_for_writer(core, Message::Flush).await.map(drop)
+}
+
+/// Like [`flush`], and seals the open file. Returns whether its events are durable.
+pub(crate) async fn seal(core: &Rc<Core>) -> Result<bool, HistoryError> {
+    wait_for_writer(core, Message::Seal).await
+}
+
+async fn wait_for_writer(
+    core: &Rc<Core>,
+    message: fn(writer::Done) -> Message,
+) -> Result<bool, HistoryError> {
+    let history = HISTORY.get().ok_or(HistoryError::Disabled)?;
+    let sent = ask::every_core(core, FLUSH_TIMEOUT, |core| {
+        send_batches(&core);
+        Box::pin(async {})
+    });
+    sent.await.into_iter().collect::<Result<(), _>>()?;
+    // The message counts as queued, so that queries cannot pile up behind a stalled disk.
+    if !history.reserve(writer::REQUEST_BYTES, false) {
+        return Err(HistoryError::Busy);
+    }
+    let (done, result) = oneshot::channel();
+    let _ = history.messages.send(message(Box::new(move |is_stored| {
+        let _ = done.send(is_stored);
+    })));
+    let timeout = async {
+        core.host.sleep(FLUSH_TIMEOUT).await;
+        None
+    };
+    let result = async { result.await.ok() }.or(timeout).await;
+    result.ok_or(HistoryError::Timeout)
+}
+
+/// Where a query reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    /// This node's disk.
+    Local,
+    /// The copies in the archive, of every node that shares it.
+    Archive,
+}
+
+/// Runs `work` on a reader thread and waits for its result.
+async fn read<T: Send + 'static>(
+    core: &Core,
+    place: Place,
+    work: impl FnOnce(&mut Reader<'_>) -> Result<T, ArchiveError> + Send + 'static,
+) -> Result<T, HistoryError> {
+    if place == Place::Archive {
+        let read = readers::read(core, READ_TIMEOUT, |store| {
+            work(&mut Reader::archived(store))
+        });
+        return Ok(read.await?);
+    }
+    let history = HISTORY.get().ok_or(HistoryError::Disabled)?;
+    let read = read_on(&history.readers, &*core.host, READ_TIMEOUT, |store| {
+        // IMPORTANT: before the objects are listed. A concurrent seal then repeats events and hides none.
+        let open = lock(&history.shared.open).clone();
+        work(&mut Reader::local(store, open))
+    });
+    read.await.map_err(|error| match error {
+        ArchiveError::Busy => HistoryError::Busy,
+        ArchiveError::Timeout => HistoryError::Timeout,
+        ArchiveError::Store(error) => HistoryError::Disk(error),
+        other => other.into(),
+    })
+}
+
+/// Runs work that needs no file on a reader thread of the history or, without one, of the archive.
+pub(crate) async fn off_core<T: Send + 'static>(
+    core: &Core,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, HistoryError> {
+    let has_only_archive = HISTORY.get().is_none() && core.archive.borrow().is_some();
+    let place = if has_only_archive {
+        Place::Archive
+    } else {
+        Place::Local
+    };
+    read(core, place, |_| Ok(work())).await
+}
+
+impl History {
+    fn send(&self, shard: &Shard<GlommioDisk>, registry: &Registry) {
+        let batch = shard
+            .dispatch
+            .history()
+            .borrow_mut()
+            .feed
+            .as_mut()
+            .and_then(|feed| feed.take(&self.shared.spares));
+        let Some(batch) = batch else { return };
+        let named = Named::new(batch, |sink| shard.store.state().names().get(sink).cloned());
+        let mut dropped = named.batch.dropped;
+        match self.reserve(named.batch.memory_bytes(), named.has_erasure) {
+            true => drop(self.messages.send(Message::Batch(named))),
+            false => dropped += named.batch.items.len() as u64,
+        }
+        if dropped > 0 {
+            registry.node_add_series(AddedMetric::HistoryDropped, 0, dropped);
+            crate::log_limited!(
+                warn,
+                Duration::from_secs(60),
+                dropped,
+                "events are missing from the history: its disk is too slow"
+            );
+        }
+    }
+
+    /// Tells the writer whether the disk has time for a sync of the history.
+    async fn report_wal(&self, shard: &Shard<GlommioDisk>) {
+        let (store, applied) = (&shard.store, shard.store.applied_lsn());
+        let is_slow = !wait_until(store, WAL_DELAY_MAX, || store.durable_lsn() >= applied).await;
+        if self.reserve(writer::REQUEST_BYTES, false) {
+            let _ = self.messages.send(Message::Wal { is_slow });
+        }
+    }
+
+    /// Counts bytes as queued, unless the queue is full and `is_forced` is false.
+    fn reserve(&self, bytes: usize, is_forced: bool) -> bool {
+        let queued = &self.shared.queued_bytes;
+        let has_room = is_forced || queued.load(Ordering::Relaxed) < QUEUE_BYTES_MAX;
+        if has_room {
+            queued.fetch_add(bytes, Ordering::Relaxed);
+        }
+        has_room
+    }
+}

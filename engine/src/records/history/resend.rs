@@ -1,0 +1,254 @@
+//! The replay kind `events`: resends the hooks that a search finds, newest first.
+//!
+//! A hook's dead letters are retried, and its other sinks get nothing. A hook that is still waiting is
+//! skipped. Any other accepted hook is stored again, from the store or the archive. Runs on shard 0, and
+//! its cursor is the id of the last hook that it has handled.
+
+use std::collections::HashSet;
+use std::error::Error;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::internal::wait_until;
+use ankusa_wal::state::RowState;
+use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkNo};
+
+use super::search::{Row, Search};
+use super::{HistoryError, Place, bodies};
+use crate::cores::{Core, ask};
+use crate::delivery::ReplayId;
+use crate::delivery::dispatch::LaneState;
+use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
+use crate::jobs::scan::dead_letters::received_ms;
+use crate::records::archive::{PAGE_BYTES, Target, erase};
+use crate::shard::Shard;
+
+/// The limits of one step: its hooks, its time, and the bodies of a step that only counts.
+const STEP_HOOKS: usize = 256;
+const STEP_TIME: Duration = Duration::from_millis(250);
+const COUNT_BYTES: u64 = 8 << 20;
+/// What a hook is assumed to take in addition to its body.
+const HEAD_BYTES: u64 = 1024;
+const CORE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state of one job between its steps.
+pub(crate) struct Resend {
+    core: Rc<Core>,
+    search: Search,
+    target: Target,
+}
+
+enum Action {
+    Retry,
+    Copy,
+    Skip,
+}
+
+impl Replayer for Resend {
+    fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
+        Box::pin(async move { self.next_page(page).await })
+    }
+}
+
+fn action(row: &Row, selection: &Selection) -> Action {
+    let has = |wanted| {
+        let mut outcomes = row.outcomes.iter();
+        outcomes.any(|(sink, outcome)| *outcome == wanted && selection.has_sink(sink.as_bytes()))
+    };
+    if has("dead") {
+        Action::Retry
+    } else if has("waiting") || row.trace.sinks.is_none() {
+        Action::Skip
+    } else {
+        Action::Copy
+    }
+}
+
+impl Resend {
+    /// Returns `None` if the history is not kept on disk, or `where` does not compile.
+    pub(crate) fn new(
+        core: Rc<Core>,
+        shard: Rc<Shard<GlommioDisk>>,
+        selection: &Selection,
+    ) -> Option<Resend> {
+        super::status()?;
+        Some(Resend {
+            search: Search::new(selection.clone(), Place::Local).ok()?,
+            target: Target::new(Rc::clone(&core), shard),
+            core,
+        })
+    }
+
+    async fn next_page(&self, page: Page) -> Result<Step, Box<dyn Error>> {
+        if !page.dry_run {
+            self.target.check_room()?;
+        }
+        let erasures = erase::count();
+        let first = HookId((u128::from(page.started_at_ms + 1) << 80).to_be_bytes());
+        let before = page.cursor.as_slice().try_into().map_or(first, HookId);
+        let found = self.search.page(
+            &self.core,
+            Some(before),
+            page.limit.min(STEP_HOOKS),
+            STEP_TIME,
+        );
+        let found = found.await?;
+        let (mut rows, mut next) = (found.rows, found.next);
+        let mut truncate = |rows: &mut Vec<Row>, count: usize| {
+            if count < rows.len() {
+                rows.truncate(count);
+                next = rows.last().map(|row| row.trace.id);
+            }
+        };
+        let count = fitting(
+            &rows,
+            if page.dry_run {
+                COUNT_BYTES
+            } else {
+                PAGE_BYTES as u64
+            },
+        );
+        truncate(&mut rows, count);
+
+        let is_copy = |row: &&Row| matches!(action(row, &page.selection), Action::Copy);
+        let ids: Vec<HookId> = rows
+            .iter()
+            .filter(is_copy)
+            .map(|row| row.trace.id)
+            .collect();
+        let deadline = Instant::now() + STEP_TIME;
+        let mut bodies =
+            bodies::map(&self.core, ids.clone(), deadline, |_, envelope| envelope).await?;
+        if let Some(unread) = ids.get(bodies.done) {
+            let count = rows.iter().take_while(|row| row.trace.id > *unread).count();
+            truncate(&mut rows, count);
+        }
+
+        let mut step = Step::default();
+        if erasures != erase::count() {
+            // The page may contain a hook that has just been erased, so it is read again.
+            step.cursor = page.cursor;
+            return Ok(step);
+        }
+        // A job that waits for a backup can take another step, which must then find nothing.
+        (step.cursor, step.is_end) = (next.unwrap_or_default().0.into(), next.is_none());
+        let (mut dead, mut copies) = (Vec::new(), Vec::new());
+        for row in &rows {
+            match (
+                action(row, &page.selection),
+                bodies.results.remove(&row.trace.id),
+            ) {
+                (Action::Retry, _) => dead.push(row.trace.id),
+                (Action::Copy, Some(envelope)) => copies.push(envelope),
+                _ => step.skipped += 1,
+            }
+        }
+        let (count, sink) = (dead.len() as u64, page.selection.sink.clone());
+        let retried = retry(&self.core, dead.into(), sink, page.replay).await?;
+        (step.moved, step.skipped) = (retried, step.skipped + count - retried);
+        self.target.add(copies, &page.selection, &mut step).await;
+        Ok(step)
+    }
+}
+
+/// How many of the first rows fit in `bytes_max`; at least one.
+fn fitting(rows: &[Row], bytes_max: u64) -> usize {
+    let mut bytes = 0;
+    let fits = |row: &&Row| {
+        bytes += row.trace.size.unwrap_or(0).min(COUNT_BYTES) + HEAD_BYTES;
+        bytes <= bytes_max
+    };
+    rows.iter().take_while(fits).count().max(1)
+}
+
+/// Makes the dead letters of `ids` due, in every shard, and returns the number of their hooks. Without
+/// `replay`, it only counts.
+async fn retry(
+    core: &Rc<Core>,
+    ids: Arc<[HookId]>,
+    sink: Option<String>,
+    replay: Option<ReplayId>,
+) -> Result<u64, HistoryError> {
+    if ids.is_empty() {
+        return Ok(0);
+    }
+    let answers = ask::every_core(core, CORE_TIMEOUT, move |core| {
+        let (ids, sink, shards) = (Arc::clone(&ids), sink.clone(), core.shards.borrow().clone());
+        Box::pin(async move {
+            let mut hooks = Vec::new();
+            for shard in shards {
+                let mut letters = dead_letters(&shard, &ids, sink.as_deref());
+                if let Some(replay) = replay {
+                    make_due(&*core.host, &shard, &mut letters, replay).await;
+                }
+                hooks.extend(letters.into_iter().map(|(id, ..)| id));
+            }
+            hooks
+        })
+    });
+    let mut hooks = HashSet::new();
+    for answer in answers.await {
+        hooks.extend(answer?);
+    }
+    Ok(hooks.len() as u64)
+}
+
+/// The dead letters of `ids` whose sink is configured.
+fn dead_letters(
+    shard: &Shard<GlommioDisk>,
+    ids: &[HookId],
+    sink: Option<&str>,
+) -> Vec<(HookId, Seq, SinkNo)> {
+    let state = shard.store.state();
+    let rows = ids
+        .iter()
+        .filter_map(|id| state.slot_of_id(*id))
+        .flat_map(|slot| state.rows(slot));
+    let selected = rows.map(|row| state.row(row)).filter_map(|row| {
+        let (hook, name) = (state.hook(row.slot)?, state.names().get(row.sink)?);
+        let is_selected = matches!(row.state, RowState::Dead { .. })
+            && sink.is_none_or(|sink| *sink.as_bytes() == *name.name)
+            && shard.dispatch.sink_state(row.sink) != LaneState::Gone;
+        is_selected.then_some((hook.id, hook.seq, row.sink))
+    });
+    selected.collect()
+}
+
+/// Writes the letters as due and schedules them. Removes those for which the store has no room.
+async fn make_due(
+    host: &dyn Host,
+    shard: &Shard<GlommioDisk>,
+    letters: &mut Vec<(HookId, Seq, SinkNo)>,
+    replay: ReplayId,
+) {
+    letters.retain(|&(id, seq, sink)| {
+        shard.store.enqueue(Record::Delivery(Delivery {
+            seq,
+            sink,
+            attempts: 0,
+            due_ms: host.wall_ms().max(received_ms(&id.0)),
+            state: DeliveryState::Due,
+            reason: 0,
+        }))
+    });
+    shard.commit.nudge();
+    let is_dead = |&(_, seq, sink): &(HookId, Seq, SinkNo)| {
+        let state = shard.store.state();
+        let row = state.row_of(seq, sink);
+        row.is_some_and(|row| matches!(state.row(row).state, RowState::Dead { .. }))
+    };
+    // IMPORTANT: no timeout. A row that becomes due and is not scheduled would wait for a restart.
+    while !wait_until(&shard.store, CORE_TIMEOUT, || {
+        letters.last().is_none_or(|last| !is_dead(last))
+    })
+    .await
+    {}
+    for (_, seq, sink) in letters.iter() {
+        shard.dispatch.replayed(*seq, *sink, replay);
+    }
+    // The job's cursor is in another shard, and must not become durable first.
+    shard.settled(host, CORE_TIMEOUT).await;
+}

@@ -1,0 +1,185 @@
+//! What the history knows about one hook, merged from its lines. Pure.
+
+use std::collections::BTreeMap;
+
+use ankusa_wal::HookId;
+use serde::Deserialize;
+
+use crate::jobs::scan::dead_letters::received_ms;
+use crate::jobs::scan::history::EventView;
+
+/// The field names are part of the file format.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Trace {
+    #[serde(skip)]
+    pub(crate) id: HookId,
+    pub(crate) tenant: Option<String>,
+    pub(crate) source: Option<String>,
+    pub(crate) key: Option<String>,
+    #[serde(rename = "type")]
+    pub(crate) event_type: Option<String>,
+    pub(crate) size: Option<u64>,
+    /// How many sinks the hook has. Unknown until it is accepted.
+    pub(crate) sinks: Option<u16>,
+    /// The reason, if it was put in quarantine.
+    pub(crate) quarantined: Option<String>,
+    /// The reason, if the request was refused.
+    pub(crate) refused: Option<String>,
+    pub(crate) client: Option<String>,
+    pub(crate) path: Option<String>,
+    pub(crate) erased_at: Option<u64>,
+    /// Oldest first, after [`Trace::sort`].
+    pub(crate) events: Vec<Step>,
+}
+
+/// An attempt or a purge.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Step {
+    pub(crate) result: String,
+    /// `None` for a purge from quarantine.
+    pub(crate) sink: Option<String>,
+    pub(crate) attempt: u16,
+    pub(crate) status: Option<u16>,
+    pub(crate) failure: Option<String>,
+    pub(crate) response: Option<String>,
+    pub(crate) error: Option<String>,
+    pub(crate) ms: Option<u32>,
+    /// From the time in the hook's id to the end of the attempt.
+    pub(crate) after_ms: i64,
+}
+
+/// The id of a line, which is always its first member.
+pub(super) fn id_of(line: &[u8]) -> Option<HookId> {
+    HookId::parse(str::from_utf8(line.strip_prefix(b"{\"id\":\"")?.get(..36)?).ok()?)
+}
+
+impl Trace {
+    pub(super) fn new(id: HookId) -> Trace {
+        Trace {
+            id,
+            ..Trace::default()
+        }
+    }
+
+    pub(super) fn parse(line: &[u8]) -> Option<Trace> {
+        Some(Trace {
+            id: id_of(line)?,
+            ..serde_json::from_slice(line).ok()?
+        })
+    }
+
+    /// Adds another line of the same hook.
+    pub(super) fn merge(&mut self, other: Trace) {
+        for (own, other) in [
+            (&mut self.tenant, other.tenant),
+            (&mut self.source, other.source),
+            (&mut self.key, other.key),
+            (&mut self.event_type, other.event_type),
+            (&mut self.quarantined, other.quarantined),
+            (&mut self.refused, other.refused),
+            (&mut self.client, other.client),
+            (&mut self.path, other.path),
+        ] {
+            *own = own.take().or(other);
+        }
+        self.size = self.size.or(other.size);
+        self.sinks = self.sinks.max(other.sinks);
+        self.erased_at = self.erased_at.or(other.erased_at);
+        self.events.extend(other.events);
+    }
+
+    /// Sorts the events and removes repeated ones. A crash during a seal stores lines twice.
+    pub(super) fn sort(&mut self) {
+        let order = |step: &Step| (step.after_ms, step.failure.is_none(), step.attempt);
+        self.events
+            .sort_by(|a, b| (order(a), &a.sink).cmp(&(order(b), &b.sink)));
+        self.events
+            .dedup_by(|a, b| (order(a), &a.sink) == (order(b), &b.sink));
+    }
+
+    /// Adds an event of the history in memory. Call [`Trace::sort`] afterwards.
+    pub(super) fn add(&mut self, event: EventView) {
+        if event.result != "skipped" {
+            self.events.push(Step {
+                result: event.result,
+                sink: event.sink,
+                attempt: event.attempt,
+                status: event.status,
+                failure: event.failure,
+                response: None,
+                error: event.error,
+                ms: event.duration_ms,
+                after_ms: event.at as i64 - received_ms(&self.id.0) as i64,
+            });
+        }
+    }
+
+    /// The last event of each sink.
+    pub(super) fn last_steps(&self) -> BTreeMap<&str, &Step> {
+        let steps = self.events.iter();
+        steps
+            .filter_map(|step| Some((step.sink.as_deref()?, step)))
+            .collect()
+    }
+
+    /// The state of the hook if its events alone show it, and `None` if that depends on the store.
+    pub(super) fn final_state(&self) -> Option<&'static str> {
+        let last = self.last_steps();
+        let has_all = self
+            .sinks
+            .is_some_and(|sinks| last.len() >= usize::from(sinks));
+        let is_finished = has_all && last.values().all(|step| step.failure.is_none());
+        let is_purged = |step: &Step| step.result == "purged";
+        if self.refused.is_some() {
+            Some("refused")
+        } else if self.sinks.is_none() && last.is_empty() && self.events.iter().any(is_purged) {
+            Some("purged")
+        } else if !is_finished {
+            None
+        } else if last.is_empty() {
+            Some("skipped")
+        } else if last.values().copied().any(is_purged) {
+            Some("purged")
+        } else {
+            Some("delivered")
+        }
+    }
+
+    /// The events, in the form that the history in memory gives them.
+    pub(crate) fn views(&self) -> Vec<EventView> {
+        let received_ms = received_ms(&self.id.0);
+        let base = EventView {
+            hook: self.id,
+            sinks: self.sinks.unwrap_or(0),
+            id: self.id.to_string(),
+            tenant: self.tenant.clone(),
+            source: self.source.clone(),
+            dedupe_key: self.key.clone(),
+            size: self.size.and_then(|size| size.try_into().ok()),
+            at: received_ms,
+            ..EventView::default()
+        };
+        if self.final_state() == Some("skipped") {
+            let result = "skipped".into();
+            return vec![EventView { result, ..base }];
+        }
+        let view = |step: &Step| EventView {
+            is_quarantine_purge: self.sinks.is_none()
+                && step.sink.is_none()
+                && step.result == "purged",
+            sink: step.sink.clone(),
+            at: received_ms.saturating_add_signed(step.after_ms),
+            result: step.result.clone(),
+            attempt: step.attempt,
+            duration_ms: step.ms,
+            status: step.status,
+            failure: step.failure.clone(),
+            response: step.response.clone(),
+            error: step.error.clone(),
+            ..base.clone()
+        };
+        self.events.iter().map(view).collect()
+    }
+}

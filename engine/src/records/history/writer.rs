@@ -1,0 +1,330 @@
+//! The thread that appends blocks to the open file, seals it, and deletes old objects.
+//!
+//! The blocks of the open file also stay in memory, where queries and the seal read them. The file is
+//! read only after a crash.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use ankusa_recovery::objects::{BackupStore, LocalStore};
+use ankusa_wal::disk::flush;
+
+use super::block::{self, BlockBuilder};
+use super::encode::Named;
+use super::{Shared, copies, lock, seal};
+use crate::platform::metrics::Registry;
+use crate::platform::metrics::added::AddedMetric;
+use crate::records::archive::layout::{self, ALWAYS, TEMP_DIR};
+use crate::records::archive::readers::Pacer;
+use crate::records::archive::retention::{ExpiryClock, wall_ms};
+
+/// The name of the open file, with the version of its format.
+pub(super) const OPEN_FILE: &str = "open-v1.ndjson.zst";
+/// What a request to the writer counts as in its queue.
+pub(super) const REQUEST_BYTES: usize = 4096;
+const TICK: Duration = Duration::from_millis(100);
+/// With the interval of the batches, this keeps the loss in a power failure below one second.
+const SYNC_INTERVAL: Duration = Duration::from_millis(400);
+/// How long syncs are suspended after a slow WAL write. On a slow disk, they would delay commits further.
+const SYNC_SUSPENSION: Duration = Duration::from_secs(5);
+/// The open file is sealed at this size, or at an eighth of the limit if that is less.
+const SEAL_BYTES: u64 = 4 << 20;
+const SEAL_AGE: Duration = Duration::from_secs(600);
+const SEAL_RETRY: Duration = Duration::from_secs(5);
+const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) bytes_max: u64,
+    pub(super) days: u64,
+    /// The history gives up its space to keep this much free for the WAL.
+    pub(super) free_bytes_min: u64,
+}
+
+/// Called with whether a request succeeded.
+pub(super) type Done = Box<dyn FnOnce(bool) + Send>;
+
+pub(super) enum Message {
+    Batch(Named),
+    /// A shard has just timed its WAL writes. The open file is synced only on this message.
+    Wal {
+        is_slow: bool,
+    },
+    /// Answered when the earlier batches are visible to queries.
+    Flush(Done),
+    /// Answered when the earlier batches are in sealed objects.
+    Seal(Done),
+}
+
+pub(super) struct Writer {
+    store: LocalStore,
+    node: String,
+    limits: Limits,
+    shared: Arc<Shared>,
+    registry: Arc<Registry>,
+    clock: ExpiryClock,
+    builder: BlockBuilder,
+    file: Option<File>,
+    /// The size of the open blocks, with their index.
+    open_bytes: u64,
+    sealed_bytes: u64,
+    /// The time in the name of the newest object.
+    stamp_ms: u64,
+    is_short_of_space: bool,
+    /// The last error, until a seal succeeds.
+    error: Option<String>,
+    due: Due,
+}
+
+/// The earliest time of each periodic step.
+struct Due {
+    sync: Instant,
+    seal_by_age: Instant,
+    seal_retry: Instant,
+    space: Instant,
+    expiry: Instant,
+}
+
+impl Writer {
+    pub(super) fn new(
+        store: LocalStore,
+        node: &str,
+        limits: Limits,
+        shared: &Arc<Shared>,
+        registry: &Arc<Registry>,
+    ) -> io::Result<Writer> {
+        let now = Instant::now();
+        lock(&shared.status).since_ms = wall_ms();
+        Ok(Writer {
+            store,
+            node: node.into(),
+            limits,
+            shared: Arc::clone(shared),
+            registry: Arc::clone(registry),
+            clock: ExpiryClock::new(),
+            builder: BlockBuilder::new()?,
+            file: None,
+            open_bytes: 0,
+            sealed_bytes: 0,
+            stamp_ms: 0,
+            is_short_of_space: false,
+            error: None,
+            due: Due {
+                sync: now,
+                seal_by_age: now,
+                seal_retry: now,
+                space: now,
+                expiry: now,
+            },
+        })
+    }
+
+    /// Returns when the senders of `queue` are dropped.
+    pub(super) fn run(mut self, queue: &Receiver<Message>) {
+        self.attempt(Writer::recover);
+        loop {
+            self.maintain();
+            let bytes = match queue.recv_timeout(TICK) {
+                Ok(Message::Batch(named)) => {
+                    self.attempt(|writer| writer.append(&named));
+                    let bytes = named.batch.memory_bytes();
+                    self.shared.spares.put(named.batch);
+                    bytes
+                }
+                Ok(Message::Wal { is_slow }) => {
+                    self.sync_if_due(is_slow);
+                    REQUEST_BYTES
+                }
+                Ok(Message::Flush(done)) => {
+                    done(true);
+                    REQUEST_BYTES
+                }
+                Ok(Message::Seal(done)) => {
+                    done(self.attempt(Writer::seal));
+                    REQUEST_BYTES
+                }
+                Err(RecvTimeoutError::Timeout) => 0,
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
+            self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Runs a step and reports its error. Returns whether it succeeded.
+    fn attempt(&mut self, step: impl FnOnce(&mut Writer) -> io::Result<()>) -> bool {
+        let Err(error) = step(self) else { return true };
+        let dir = self.store.describe();
+        crate::log_limited!(warn, Duration::from_secs(60), dir, %error, "cannot write the history; hooks are not affected");
+        // The blocks are still in memory, and the next seal writes all of them to new files.
+        (self.error, self.file) = (Some(format!("{dir}: {error}")), None);
+        false
+    }
+
+    fn seal_bytes(&self) -> u64 {
+        SEAL_BYTES.min(self.limits.bytes_max / 8)
+    }
+
+    /// Takes over the blocks that a crash left in the open file. They are sealed at once.
+    fn recover(&mut self) -> io::Result<()> {
+        let _ = fs::remove_dir_all(self.store.0.join(TEMP_DIR));
+        let mut bytes = Vec::new();
+        match File::open(self.store.0.join(OPEN_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            file => drop(file?.take(16 * SEAL_BYTES).read_to_end(&mut bytes)?),
+        }
+        let (blocks, skipped_bytes) = block::recover(&bytes);
+        if skipped_bytes > 0 {
+            tracing::warn!(
+                skipped_bytes,
+                "a damaged or incomplete part of the history was skipped"
+            );
+        }
+        self.open_bytes = bytes.len() as u64;
+        *lock(&self.shared.open) = blocks.into_iter().map(Arc::new).collect();
+        let newest = seal::list(&self.store, "", &ALWAYS)?.pop();
+        let sealed_ms = newest.map_or(0, |entry| entry.sealed().0);
+        self.shared.sealed_ms.store(sealed_ms, Ordering::Release);
+        self.stamp_ms = sealed_ms.max(copies::uploaded_ms(&self.store).unwrap_or(0));
+        Ok(())
+    }
+
+    fn append(&mut self, named: &Named) -> io::Result<()> {
+        let is_blocked =
+            self.is_short_of_space || (self.error.is_some() && self.open_bytes > 2 * SEAL_BYTES);
+        if is_blocked && !named.has_erasure {
+            let events = named.batch.items.len() as u64;
+            self.registry
+                .node_add_series(AddedMetric::HistoryDropped, 0, events);
+            return Ok(());
+        }
+        if self.open_bytes == 0 {
+            self.due.seal_by_age = Instant::now() + SEAL_AGE;
+        }
+        let (mut bytes, mut pacer) = (Vec::new(), Pacer::new());
+        named.encode(&mut self.builder, |block| {
+            bytes.extend_from_slice(&block.frame);
+            self.open_bytes += (block.frame.len() + size_of_val(&block.hooks[..])) as u64;
+            lock(&self.shared.open).push(Arc::new(block));
+            pacer.pause();
+        })?;
+        self.shared.needs_sync.store(true, Ordering::Relaxed);
+        let mut file = self.file.take().map_or_else(|| self.open_file(), Ok)?;
+        file.write_all(&bytes)?;
+        self.file = Some(file);
+        Ok(())
+    }
+
+    fn open_file(&self) -> io::Result<File> {
+        let folder = self.store.folder("");
+        folder.make_dir("")?;
+        let mut options = OpenOptions::new();
+        let file = options
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(self.store.0.join(OPEN_FILE))?;
+        folder.sync_dir("")?;
+        Ok(file)
+    }
+
+    fn sync_if_due(&mut self, is_wal_slow: bool) {
+        let now = Instant::now();
+        if is_wal_slow {
+            self.due.sync = now + SYNC_SUSPENSION;
+        } else if now >= self.due.sync && self.shared.needs_sync.swap(false, Ordering::Relaxed) {
+            self.attempt(|writer| writer.file.as_ref().map_or(Ok(()), flush::sync_data));
+            // Reports that were queued during a slow sync are out of date.
+            self.due.sync = Instant::now() + SYNC_INTERVAL;
+        }
+    }
+
+    fn maintain(&mut self) {
+        let now = Instant::now();
+        let is_ripe = self.open_bytes > self.seal_bytes()
+            || (self.open_bytes > 0 && now >= self.due.seal_by_age);
+        if (is_ripe || self.error.is_some())
+            && now >= self.due.seal_retry
+            && !self.attempt(Writer::seal)
+        {
+            self.due.seal_retry = now + SEAL_RETRY;
+        }
+        if now >= self.due.space || now >= self.due.expiry {
+            self.due.space = now + SPACE_INTERVAL;
+            let has_new_objects = self.shared.has_new_objects.swap(false, Ordering::Relaxed);
+            if now >= self.due.expiry
+                || has_new_objects
+                || (self.shortage() > 0 && self.sealed_bytes > 0)
+            {
+                self.due.expiry = now + EXPIRY_INTERVAL;
+                self.attempt(Writer::expire);
+            }
+            self.is_short_of_space = self.shortage() > 0;
+        }
+        self.publish();
+    }
+
+    /// Stores the open blocks as objects, and deletes the open file.
+    fn seal(&mut self) -> io::Result<()> {
+        let blocks = lock(&self.shared.open).clone();
+        self.stamp_ms = wall_ms().max(self.stamp_ms + 1);
+        for (bytes, period) in seal::objects(&blocks, &mut self.builder)? {
+            let path = seal::path("", &period, (self.stamp_ms, &self.node), &bytes);
+            layout::put(&self.store, &path, &bytes)?;
+        }
+        self.shared
+            .sealed_ms
+            .store(self.stamp_ms, Ordering::Release);
+        lock(&self.shared.open).clear();
+        (self.file, self.open_bytes, self.due.expiry) = (None, 0, Instant::now());
+        match fs::remove_file(self.store.0.join(OPEN_FILE)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => self.error = None,
+        }
+        Ok(())
+    }
+
+    /// How many bytes must be freed for the WAL.
+    fn shortage(&self) -> u64 {
+        let disk = rustix::fs::statvfs(self.store.0.parent().unwrap_or(&self.store.0));
+        let free_bytes = disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        self.limits.free_bytes_min.saturating_sub(free_bytes)
+    }
+
+    /// Deletes the objects that exceed a limit.
+    fn expire(&mut self) -> io::Result<()> {
+        let entries = seal::list(&self.store, "", &ALWAYS)?;
+        let affordable = seal::disk_bytes(&entries).saturating_sub(self.shortage());
+        let bytes_max = affordable.min(self.limits.bytes_max - self.seal_bytes());
+        let count = seal::expired(&entries, bytes_max, self.clock.cutoff_ms(self.limits.days));
+        let (expired, kept) = entries.split_at(count);
+        for entry in expired {
+            layout::remove(&self.store, &entry.path)?;
+        }
+        self.sealed_bytes = seal::disk_bytes(kept);
+        // The other objects of the oldest seal hold late events of older hooks.
+        let oldest = kept.chunk_by(|a, b| a.sealed().0 == b.sealed().0).next();
+        let since_ms = oldest.and_then(|oldest| oldest.iter().max_by_key(|entry| entry.size));
+        let deleted_ms = expired.last().map(|entry| entry.sealed().0);
+        if let Some(since_ms) = since_ms.map(|entry| entry.first_ms).or(deleted_ms) {
+            lock(&self.shared.status).since_ms = since_ms;
+        }
+        Ok(())
+    }
+
+    fn publish(&self) {
+        let disk_bytes = self.sealed_bytes + self.open_bytes;
+        self.registry
+            .node_set_series(AddedMetric::HistoryDiskBytes, 0, disk_bytes);
+        let shortage = self
+            .is_short_of_space
+            .then(|| "the free disk space is reserved for the WAL".into());
+        let mut status = lock(&self.shared.status);
+        (status.disk_bytes, status.write_error) = (disk_bytes, self.error.clone().or(shortage));
+    }
+}

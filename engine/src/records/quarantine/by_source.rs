@@ -1,0 +1,124 @@
+//! Counts the quarantined hooks of each source, and describes those whose source is not configured.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ankusa_wal::{HookId, Host};
+use serde::{Deserialize, Serialize};
+
+use super::SLICE_ROWS;
+use crate::commit::rows::table;
+use crate::config::{Config, full_name, name_options};
+use crate::cores::Core;
+use crate::cores::ask::{self, NoAnswer};
+use crate::ingest::quarantine::Entry;
+use crate::jobs::backlog::{TIMEOUT, WARNINGS_MAX};
+
+/// The quarantined hooks of one source.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub(crate) struct Quarantined {
+    pub(crate) tenant: String,
+    pub(crate) source: String,
+    pub(crate) hooks: u64,
+}
+
+impl Quarantined {
+    pub(crate) fn is_managed(&self, config: &Config) -> bool {
+        config.managed.get(&self.tenant, &self.source).is_some()
+    }
+
+    pub(crate) fn is_in_file(&self, config: &Config) -> bool {
+        config.file_source(&self.tenant, &self.source).is_some()
+    }
+
+    /// Whether a release can find the source.
+    pub(crate) fn is_configured(&self, config: &Config) -> bool {
+        self.is_in_file(config) || self.is_managed(config)
+    }
+}
+
+/// The counts in this core's shards.
+pub(crate) async fn of_core(core: Rc<Core>) -> Vec<Quarantined> {
+    let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
+    let (shards, mut counts) = (core.shards.borrow().clone(), Counts::new());
+    for shard in shards {
+        let mut cursor: Option<HookId> = None;
+        loop {
+            {
+                let (state, last) = (shard.store.state(), cursor.take());
+                let from = last.as_ref().map(|id| &id.0[..]);
+                for (key, value) in state.table(table::QUARANTINE).after(from).take(SLICE_ROWS) {
+                    let entry = Entry::read(key, value);
+                    cursor = Some(entry.id);
+                    *counts
+                        .entry([entry.tenant, entry.source].map(text))
+                        .or_default() += 1;
+                }
+            }
+            if cursor.is_none() {
+                break;
+            }
+            core.host.yield_now().await;
+        }
+    }
+    list(counts)
+}
+
+/// The counts of all cores, sorted by name.
+pub(crate) async fn of_node(core: &Rc<Core>) -> Result<Vec<Quarantined>, NoAnswer> {
+    let answers = ask::every_core(core, TIMEOUT, |core| Box::pin(of_core(core)));
+    let parts: Result<Vec<_>, _> = answers.await.into_iter().collect();
+    Ok(sum(parts?))
+}
+
+/// Adds up the counts of several cores.
+pub(crate) fn sum(parts: Vec<Vec<Quarantined>>) -> Vec<Quarantined> {
+    let mut counts = Counts::new();
+    for part in parts.into_iter().flatten() {
+        *counts.entry([part.tenant, part.source]).or_default() += part.hooks;
+    }
+    list(counts)
+}
+
+type Counts = BTreeMap<[String; 2], u64>;
+
+fn list(counts: Counts) -> Vec<Quarantined> {
+    let entry = |([tenant, source], hooks): ([String; 2], u64)| Quarantined {
+        tenant,
+        source,
+        hooks,
+    };
+    counts.into_iter().map(entry).collect()
+}
+
+/// The warnings for quarantined hooks whose sources a configuration does not have.
+pub(crate) fn warnings(mut removed: Vec<Quarantined>) -> Vec<String> {
+    removed.sort_by_key(|source| std::cmp::Reverse(source.hooks));
+    let others = removed.split_off(removed.len().min(WARNINGS_MAX));
+    let describe = |Quarantined {
+                        tenant,
+                        source,
+                        hooks,
+                    }: &Quarantined| {
+        let names = [tenant.as_str(), source.as_str()];
+        let plural = if *hooks == 1 { "" } else { "s" };
+        format!(
+            "source {} is not in the configuration and has {hooks} quarantined hook{plural}, which \
+             cannot be released without it. Configure it again with its old name and tenant, reload, \
+             run `ankusa quarantine release {}`, and remove it when the hooks are delivered.",
+            full_name(&names),
+            name_options(&names)
+        )
+    };
+    let mut lines: Vec<String> = removed.iter().map(describe).collect();
+    if !others.is_empty() {
+        lines.push(format!(
+            "{} more sources are not in the configuration and have {} quarantined hooks",
+            others.len(),
+            others.iter().map(|source| source.hooks).sum::<u64>()
+        ));
+    }
+    lines
+}

@@ -1,0 +1,179 @@
+//! Lists, purges, expires and releases the quarantined hooks of a core's shards.
+
+pub(crate) mod by_source;
+mod release;
+pub(crate) mod unprotected;
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::{Disk, HookId, Host, State, TaskClass};
+
+pub(crate) use release::{Release, pending_release};
+
+use crate::commit::rows::{Batch, RowError, table};
+use crate::cores::Core;
+use crate::ingest::quarantine::{Entry, Quarantine, QuarantineLimits, Usage};
+use crate::jobs::redrive::job::Selection;
+use crate::platform::metrics::Metric;
+use crate::shard::Shard;
+
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+const DAY_MS: u64 = 86_400_000;
+/// Rows that are examined or deleted without a yield.
+const SLICE_ROWS: usize = 512;
+
+/// Creates the quarantine of a core and starts its background tasks. Returns `None` if the core has
+/// no shard.
+pub(crate) fn start(
+    core: &Rc<Core>,
+    limits: Arc<QuarantineLimits>,
+) -> Option<Rc<Quarantine<GlommioDisk>>> {
+    let commit = core.home().ok()?.commit.clone();
+    let stores = core
+        .shards
+        .borrow()
+        .iter()
+        .map(|shard| shard.store.clone())
+        .collect();
+    let owner = Rc::clone(core);
+    let config = Box::new(move || Arc::clone(&owner.config.borrow()));
+    let quarantine = Quarantine::new(
+        Rc::clone(&core.host) as Rc<dyn Host>,
+        commit,
+        stores,
+        config,
+        limits,
+    );
+    core.host.start(
+        TaskClass::Dispatch,
+        publish_usage(Rc::clone(core), Rc::clone(&quarantine)),
+    );
+    core.host
+        .start(TaskClass::Maintenance, expire(Rc::clone(core)));
+    Some(quarantine)
+}
+
+async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<GlommioDisk>>) {
+    loop {
+        let (usage, metrics) = (quarantine.refresh(), &core.observer.metrics);
+        metrics.set(Metric::QuarantineHooks, usage.hooks);
+        metrics.set(Metric::QuarantineBytes, usage.bytes);
+        core.host.sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+/// Deletes hooks that are older than `quarantine.retention_days`.
+async fn expire(core: Rc<Core>) {
+    while !core.is_stopping() {
+        // The earlier of both clocks, so that a jump of the wall clock deletes nothing.
+        let now_ms = core.host.wall_ms().min(core.host.steady_ms());
+        let until_ms = match core.config.borrow().quarantine.retention_days {
+            0 => 0,
+            days => now_ms.saturating_sub(days * DAY_MS),
+        };
+        let shards = core.shards.borrow().clone();
+        for shard in shards {
+            let ids = older_than(&shard.store.state(), until_ms);
+            // A failed deletion is repeated in the next round.
+            if let Ok(Usage {
+                hooks: hooks @ 1.., ..
+            }) = delete(&shard, &ids).await
+            {
+                core.observer.metrics.add(Metric::QuarantineExpired, hooks);
+                crate::log_limited!(
+                    warn,
+                    Duration::from_secs(60),
+                    hooks,
+                    "deleted quarantined hooks older than quarantine.retention_days"
+                );
+            }
+        }
+        core.host.sleep(EXPIRY_INTERVAL).await;
+    }
+}
+
+fn older_than(state: &State, until_ms: u64) -> Vec<HookId> {
+    let rows = state.table(table::QUARANTINE).iter().take(SLICE_ROWS);
+    rows.map(|(key, value)| Entry::read(key, value))
+        .take_while(|entry| entry.received_at_ms < until_ms)
+        .map(|entry| entry.id)
+        .collect()
+}
+
+/// The order of a scan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    OldestFirst,
+    NewestFirst,
+}
+
+/// The id and index value of the first `limit` selected hooks that follow `cursor`.
+pub(crate) async fn scan<D: Disk>(
+    host: &dyn Host,
+    shard: &Shard<D>,
+    selection: &Selection,
+    direction: Direction,
+    mut cursor: Option<HookId>,
+    limit: usize,
+) -> Vec<(HookId, Vec<u8>)> {
+    let mut found = Vec::new();
+    loop {
+        {
+            let state = shard.store.state();
+            let index = state.table(table::QUARANTINE);
+            let from = cursor.as_ref().map(|id| &id.0[..]);
+            let rows: Vec<_> = match direction {
+                Direction::OldestFirst => index.after(from).take(SLICE_ROWS).collect(),
+                Direction::NewestFirst => index.before(from).take(SLICE_ROWS).collect(),
+            };
+            for &(key, value) in &rows {
+                let entry = Entry::read(key, value);
+                cursor = Some(entry.id);
+                if is_selected(selection, &entry) {
+                    found.push((entry.id, value.to_vec()));
+                }
+                if found.len() == limit {
+                    return found;
+                }
+            }
+            if rows.len() < SLICE_ROWS {
+                return found;
+            }
+        }
+        host.yield_now().await;
+    }
+}
+
+fn is_selected(selection: &Selection, entry: &Entry<'_>) -> bool {
+    selection.has_hook(entry.id, entry.received_at_ms)
+        && selection.has_source(entry.tenant, entry.source)
+        && selection.has_reason(entry.reason)
+}
+
+/// The stored size of a quarantined hook, if the shard has it.
+fn stored_bytes(state: &State, id: HookId) -> Option<u64> {
+    state.table(table::QUARANTINE).get(&id.0)?;
+    let location = state.quarantined(id).and_then(|seq| state.location(seq));
+    Some(location.map_or(0, |location| location.len.into()))
+}
+
+/// Permanently deletes those of the hooks that the shard has, and returns their number and size.
+pub(crate) async fn delete<D: Disk>(shard: &Shard<D>, ids: &[HookId]) -> Result<Usage, RowError> {
+    let mut deleted = Usage::default();
+    for ids in ids.chunks(SLICE_ROWS) {
+        let mut batch = Batch::default();
+        for &id in ids {
+            if let Some(bytes) = stored_bytes(&shard.store.state(), id) {
+                batch.delete(table::QUARANTINE, id.0);
+                deleted.hooks += 1;
+                deleted.bytes += bytes;
+            }
+        }
+        shard.commit.write_rows(batch).await?;
+    }
+    Ok(deleted)
+}

@@ -1,0 +1,167 @@
+//! The replay job of kind `quarantine`. Its cursor is the id of the last hook that it has handled.
+
+use std::error::Error;
+use std::rc::Rc;
+
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, SinkNo};
+use futures_util::future::join_all;
+
+use super::{Direction, SLICE_ROWS, is_selected, scan, stored_bytes};
+use crate::commit::rows::table;
+use crate::cores::Core;
+use crate::delivery::ReplayId;
+use crate::ingest::quarantine::{Entry, NotReleased};
+use crate::jobs::redrive::job::{self, Kind, Page, Replayer, Step};
+use crate::jobs::redrive::parts;
+use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::metrics::Metric;
+use crate::shard::Shard;
+
+/// The hooks of a step are committed concurrently. These limits bound its memory.
+const STEP_HOOKS: usize = 64;
+const STEP_BYTES: u64 = 1 << 20;
+
+/// A running or paused release that has yet to handle one of these hooks in the shard. `rows` are
+/// results of [`scan`].
+pub(crate) async fn pending_release(
+    host: &dyn Host,
+    shard: &Shard<GlommioDisk>,
+    rows: &[(HookId, Vec<u8>)],
+) -> Option<ReplayId> {
+    let unfinished: Vec<_> = parts(&shard.store.state())
+        .filter(|(_, part)| !part.state.is_ended())
+        .collect();
+    for (_, part) in unfinished {
+        let selection = job::selection_of(&shard.store.state(), &part);
+        let Some(selection) = selection.filter(|s| s.kind == Kind::Quarantine) else {
+            continue;
+        };
+        let is_pending = |(id, row): &(HookId, Vec<u8>)| {
+            let state = shard.store.state();
+            state.quarantined(*id).is_some()
+                && id.0.as_slice() > job::cursor_of(&state, part.id)
+                && received_ms(&id.0) <= part.started_at_ms
+                && is_selected(&selection, &Entry::read(&id.0, row))
+        };
+        for slice in rows.chunks(SLICE_ROWS) {
+            if slice.iter().any(is_pending) {
+                return Some(part.id);
+            }
+            host.yield_now().await;
+        }
+    }
+    None
+}
+
+/// Releases the quarantined hooks of one shard, oldest first.
+pub(crate) struct Release {
+    pub core: Rc<Core>,
+    pub shard: Rc<Shard<GlommioDisk>>,
+}
+
+impl Replayer for Release {
+    fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
+        Box::pin(async move { Ok(self.release_page(page).await?) })
+    }
+}
+
+impl Release {
+    /// The cursor stops before the first hook that must be tried again.
+    async fn release_page(&self, page: Page) -> Result<Step, NotReleased> {
+        let ids = self.next_ids(&page).await;
+        let results = join_all(ids.iter().map(|id| self.release(*id, page.dry_run))).await;
+        let mut step = Step {
+            cursor: page.cursor,
+            is_end: ids.is_empty(),
+            ..Step::default()
+        };
+        let mut failure = None;
+        for (id, result) in ids.into_iter().zip(results) {
+            match result {
+                Ok(deliveries) => {
+                    step.moved += 1;
+                    step.deliveries.extend(deliveries);
+                    // Needed for a duplicate, and if the hook moved to the core's home shard.
+                    step.batch.delete(table::QUARANTINE, id.0);
+                }
+                Err(NotReleased::Unverified) => step.skipped += u64::from(failure.is_none()),
+                Err(error) => failure = Some(error),
+            }
+            if failure.is_none() {
+                step.cursor = id.0.into();
+            }
+        }
+        if !page.dry_run {
+            self.core
+                .observer
+                .metrics
+                .add(Metric::QuarantineReleased, step.moved);
+        }
+        match failure {
+            Some(error) if step.moved + step.skipped == 0 => Err(error),
+            _ => Ok(step),
+        }
+    }
+
+    async fn next_ids(&self, page: &Page) -> Vec<HookId> {
+        let cursor = page.cursor.as_slice().try_into().ok().map(HookId);
+        let (host, limit) = (&*self.core.host, page.limit.min(STEP_HOOKS));
+        let found = scan(
+            host,
+            &self.shard,
+            &page.selection,
+            Direction::OldestFirst,
+            cursor,
+            limit,
+        )
+        .await;
+        let (mut ids, mut bytes) = (Vec::new(), 0);
+        for (id, _) in found {
+            if bytes >= STEP_BYTES || received_ms(&id.0) > page.started_at_ms {
+                break;
+            }
+            bytes += stored_bytes(&self.shard.store.state(), id).unwrap_or(0);
+            ids.push(id);
+        }
+        ids
+    }
+
+    /// Releases one hook and returns its deliveries in this shard.
+    async fn release(&self, id: HookId, dry_run: bool) -> Result<Vec<(Seq, SinkNo)>, NotReleased> {
+        let store = &self.shard.store;
+        let seq = store
+            .state()
+            .quarantined(id)
+            .ok_or(NotReleased::Unverified)?;
+        let stored = store.read(seq).await.map_err(|error| {
+            if !matches!(error, ReadError::NotFound(_)) {
+                tracing::error!(%id, %error, "cannot read a quarantined hook; run `ankusa wal verify`");
+            }
+            NotReleased::Unverified
+        })?;
+        if self.core.host.must_yield() {
+            self.core.host.yield_now().await;
+        }
+        // If only the intake log took an earlier attempt, the reconciler writes that copy.
+        let is_carried =
+            |shard: &Rc<Shard<_>>| shard.log().is_some_and(|log| log.halves(id).is_some());
+        if !dry_run && self.core.shards.borrow().iter().any(is_carried) {
+            return Err(NotReleased::InProgress);
+        }
+        let envelope = Envelope::parse(&stored).map_err(|_| NotReleased::Unverified)?;
+        let ingest = self.core.ingest.borrow().clone();
+        let ingest = ingest.ok_or(NotReleased::InProgress)?;
+        ingest.release(&envelope, dry_run).await?;
+        let state = store.state();
+        let rows = state
+            .slot_of_id(id)
+            .into_iter()
+            .flat_map(|slot| state.rows(slot));
+        Ok(rows
+            .map(|row| state.row(row))
+            .filter_map(|row| Some((state.hook(row.slot)?.seq, row.sink)))
+            .collect())
+    }
+}

@@ -26,6 +26,8 @@ mod released;
 mod routing;
 pub mod services;
 pub mod shard;
+#[cfg(test)]
+mod simulation;
 pub mod syntax;
 
 #[doc(hidden)]

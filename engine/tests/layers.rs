@@ -66,7 +66,12 @@ fn violations(text: &str, layer: usize, depth: usize) -> Vec<&str> {
             || path.starts_with(&released)
     };
     let to_root = "super::".repeat(depth);
-    text.lines()
+    // Only the line after this attribute may name the simulation.
+    let is_for_simulation =
+        |before: &str, line: &str| before == "#[cfg(test)]" && line.contains("crate::simulation::");
+    (std::iter::once("").chain(text.lines()).zip(text.lines()))
+        .filter(|(before, line)| !is_for_simulation(before, line))
+        .map(|(_, line)| line)
         .filter(|line| !line.trim_start().starts_with("//"))
         .filter(|line| {
             !line.split("crate::").skip(1).all(is_allowed)
@@ -99,7 +104,15 @@ fn no_module_imports_a_higher_layer() {
 fn every_top_level_module_is_a_layer_and_says_what_it_may_import() {
     for entry in fs::read_dir(src()).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
-        if ["lib.rs", "main.rs", "released.rs", "services.rs"].contains(&name.as_str()) {
+        if [
+            "lib.rs",
+            "main.rs",
+            "released.rs",
+            "services.rs",
+            "simulation",
+        ]
+        .contains(&name.as_str())
+        {
             continue;
         }
         assert!(LAYERS.contains(&name.as_str()), "{name} is not a layer");

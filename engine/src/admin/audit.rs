@@ -164,7 +164,7 @@ async fn write<D: Disk>(core: &Core, home: &Shard<D>, row: TrailRow) -> bool {
 }
 
 /// The shard that stores the audit trail.
-pub fn home(core: &Core) -> Result<Rc<Shard<ankusa_wal::disk::glommio::GlommioDisk>>, Refused> {
+pub fn home(core: &Core) -> Result<Rc<Shard<crate::platform::disk::NodeDisk>>, Refused> {
     core.home()
         .map_err(|_| Refused::unavailable("store_unavailable"))
 }

@@ -10,13 +10,13 @@ use super::audit::{AuditedAction, Caller, Trail};
 use super::invalid::invalid_because;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
-use crate::records::erase::{self, EraseError};
+use crate::fleet::erasures::{self, Incomplete};
 
 /// Each id is one write to the archive, and the audit record lists all of them.
 pub(super) const IDS_MAX: usize = 100;
 
-impl From<EraseError> for Refused {
-    fn from(error: EraseError) -> Refused {
+impl From<Incomplete> for Refused {
+    fn from(error: Incomplete) -> Refused {
         Refused::unavailable("erasure_incomplete")
             .with("reason", format!("{error}; repeat the request"))
     }
@@ -40,7 +40,7 @@ pub(super) async fn erase(
         before: None,
         after: json!({ "ids": texts }),
     };
-    let work = async { Ok(erase::erase(core, ids.into()).await?) };
+    let work = async { Ok(erasures::erase(core, ids.into()).await?) };
     let erased = trail.run(core, caller, &audited, work).await?;
     tracing::info!(
         hooks = texts.len(),

@@ -3,10 +3,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ankusa_wal::disk::glommio::GlommioDisk;
-
 use super::reply::Refused;
 use crate::cores::{Core, ask};
+use crate::platform::disk::NodeDisk;
 use crate::shard::Shard;
 
 /// Allows for reads from a busy disk.
@@ -17,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn every_shard<I, T, F>(
     core: &Rc<Core>,
     input: I,
-    query: fn(Rc<Core>, Rc<Shard<GlommioDisk>>, I) -> F,
+    query: fn(Rc<Core>, Rc<Shard<NodeDisk>>, I) -> F,
 ) -> Result<Vec<T>, Refused>
 where
     I: Clone + Send + 'static,
@@ -45,7 +44,7 @@ where
 pub(super) async fn try_every_shard<T, W, F>(core: &Rc<Core>, work: W) -> Result<Vec<T>, Refused>
 where
     T: Send + 'static,
-    W: FnOnce(Rc<Core>, Rc<Shard<GlommioDisk>>) -> F + Clone + Send + 'static,
+    W: FnOnce(Rc<Core>, Rc<Shard<NodeDisk>>) -> F + Clone + Send + 'static,
     F: Future<Output = Result<T, Refused>> + 'static,
 {
     let results = every_shard(core, work, |core, shard, work: W| work(core, shard));

@@ -74,9 +74,6 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 /// Limit on concurrent connections.
 const CONNECTIONS_MAX: usize = 64;
 
-/// The certificate of `admin.tls`. It is set before the cores start.
-pub(crate) static IDENTITY: std::sync::OnceLock<CurrentIdentity> = std::sync::OnceLock::new();
-
 /// The admin port of a node.
 pub struct Admin {
     core: Rc<Core>,
@@ -100,6 +97,20 @@ impl Drop for ActionGuard<'_> {
 }
 
 impl Admin {
+    /// Starts the services of the admin port, without a listener.
+    pub(crate) fn new(core: &Rc<Core>) -> Rc<Admin> {
+        Rc::new(Admin {
+            core: Rc::clone(core),
+            started_at_ms: core.host.wall_ms(),
+            traffic: TrafficMonitor::start(core),
+            samples: traffic::Samples::start(core),
+            backfills: Backfills::start(core),
+            trail: Trail::default(),
+            is_changing: Cell::new(false),
+            sources_lock: Default::default(),
+        })
+    }
+
     /// Binds the admin port and serves it in the core's dispatch task class.
     ///
     /// # Errors
@@ -111,16 +122,7 @@ impl Admin {
         };
         let listener = Listener::bind(address).map_err(|e| format!("admin: {e}"))?;
         let bound = listener.local_addr();
-        let admin = Rc::new(Admin {
-            core: Rc::clone(core),
-            started_at_ms: core.host.wall_ms(),
-            traffic: TrafficMonitor::start(core),
-            samples: traffic::Samples::start(core),
-            backfills: Backfills::start(core),
-            trail: Trail::default(),
-            is_changing: Cell::new(false),
-            sources_lock: Default::default(),
-        });
+        let admin = Admin::new(core);
         let core = Rc::clone(core);
         // The server's tasks run in the class of the task that starts it.
         core.host.start(TaskClass::Dispatch, {
@@ -131,7 +133,12 @@ impl Admin {
                     body_bytes_max: BODY_BYTES_MAX,
                     ..WebLimits::default()
                 };
-                let server = start_web_server(listener, admin, limits, IDENTITY.get().cloned());
+                let server = start_web_server(
+                    listener,
+                    admin,
+                    limits,
+                    core.service::<CurrentIdentity>().cloned(),
+                );
                 *core.admin.borrow_mut() = Some(server);
             }
         });

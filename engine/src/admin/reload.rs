@@ -51,7 +51,8 @@ impl Admin {
 }
 
 async fn wait_for_reload(core: &Core) -> Outcome {
-    let result = requests::submit(&core.events)?;
+    let queue = core.service::<requests::Requests>();
+    let result = queue.ok_or(ReloadError::NotServing)?.submit(&core.events)?;
     let answered = async {
         loop {
             match result.try_recv() {

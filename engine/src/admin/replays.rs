@@ -87,7 +87,7 @@ pub async fn start(
             super::replay_target::check(core, &selection).await?;
         }
     } else if selection.kind == Kind::Events {
-        history::status().ok_or(HistoryError::Disabled)?;
+        history::status(core).ok_or(HistoryError::Disabled)?;
         super::history::compile(selection.clone(), Place::Local)?;
     } else if replayers::replayer(core, &audit::home(core)?, &selection).is_none() {
         return Err(Refused::new(StatusCode::CONFLICT, "archive_disabled"));

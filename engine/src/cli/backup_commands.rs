@@ -25,6 +25,7 @@ use crate::host_loss::backup::restore::{self, Choice};
 use crate::host_loss::backup::stores::{Role, SetupError, Stores};
 use crate::host_loss::backup::text::{size, time};
 use crate::platform::exit::Exit;
+use crate::platform::system::System;
 
 /// How often `backup now` polls the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -112,7 +113,7 @@ pub(super) fn selection(
         From::Secondary => Some(Role::Secondary),
     };
     Ok((
-        Stores::open(config, only)?,
+        Stores::open(&System::REAL, config, only)?,
         asked.map_or(Choice::Newest, Choice::Number),
     ))
 }
@@ -293,7 +294,11 @@ fn verify(
     let candidates = choice.filter(search::order(found, &stores.names));
     for (index, store) in stores.list.iter().enumerate() {
         let Some(candidate) = candidates.iter().find(|c| c.store == index) else {
-            return Err(no_backup(&Stores::open(config, Some(store.role))?, asked).into());
+            return Err(no_backup(
+                &Stores::open(&System::REAL, config, Some(store.role))?,
+                asked,
+            )
+            .into());
         };
         let folder: Rc<dyn Folder> = store.objects.folder(&candidate.prefix).into();
         let invalid = |source| Failure::Invalid {

@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::host_loss::backup::restore::{self, Choice, Request, Restored};
 use crate::host_loss::backup::stores::{Role, Stores};
 use crate::host_loss::backup::text;
+use crate::platform::system::System;
 
 /// Runs `restore`.
 pub(super) fn restore(
@@ -66,7 +67,7 @@ fn run(
     actor: &'static str,
     choice: Choice,
 ) -> Result<Option<Restored>, restore::Error> {
-    let stores = Stores::open(config, None)?;
+    let stores = Stores::open(&System::REAL, config, None)?;
     let request = Request {
         actor,
         choice,

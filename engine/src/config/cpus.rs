@@ -42,6 +42,9 @@ pub fn spared(allowed: &[usize], used: &[usize]) -> Vec<usize> {
 /// Runs `work` with this thread restricted to `cpus`. Threads that it starts, and their children, keep that
 /// restriction permanently.
 pub fn within<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
+    if cpus.is_empty() {
+        return work();
+    }
     let before = allowed();
     allow(cpus);
     let done = work();

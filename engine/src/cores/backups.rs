@@ -9,6 +9,7 @@ use std::time::Duration;
 use ankusa_wal::{Seq, ShardId};
 
 use crate::config::Config;
+use crate::platform::system::System;
 
 /// The result of a backup run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -243,15 +244,27 @@ impl Backups {
 
     /// Takes the final backup of the closed shards in every store at once, and calls `tick` while it
     /// waits. Returns true if at least one store completed the backup within `timeout`.
-    pub fn last(&self, timeout: Duration, mut tick: impl FnMut()) -> bool {
+    pub fn last(&self, timeout: Duration, tick: impl FnMut()) -> bool {
+        self.last_on(&System::REAL, timeout, tick)
+    }
+
+    pub(crate) fn last_on(
+        &self,
+        system: &System,
+        timeout: Duration,
+        mut tick: impl FnMut(),
+    ) -> bool {
         if !self.is_on() {
             return true;
         }
-        let end = std::time::Instant::now() + timeout;
-        let pending: Vec<_> = self.stores().map(Backups::request_last).collect();
+        let end = system.now() + timeout;
+        let pending: Vec<_> = self
+            .stores()
+            .map(|store| store.request_last(system))
+            .collect();
         let mut has_succeeded = false;
         for (store, done) in self.stores().zip(pending) {
-            let has_ended = wait(&done, end, &mut tick);
+            let has_ended = wait(system, &done, end, &mut tick);
             store.shared.is_given_up.store(true, Ordering::SeqCst);
             if !has_ended {
                 tracing::warn!("the final backup to {} timed out", store.place());
@@ -261,25 +274,37 @@ impl Backups {
         has_succeeded
     }
 
-    fn request_last(&self) -> Receiver<()> {
+    fn request_last(&self, system: &System) -> Receiver<()> {
         self.shared.is_hurried.store(true, Ordering::SeqCst);
         let (done, is_done) = sync_channel(1);
         if !self.send(BackupRequest::Last(done.clone()))
             && let Some(requests) = self.requests.clone()
         {
             // The queue of a stalled store is full. Waiting for it here would delay the other store.
-            let thread = std::thread::Builder::new().name("backup-last".into());
-            let _ = thread.spawn(move || requests.send(BackupRequest::Last(done)));
+            let (own, mut request) = (system.clone(), BackupRequest::Last(done));
+            let _ = system.spawn("backup-last", move || {
+                while let Err(std::sync::mpsc::TrySendError::Full(back)) =
+                    requests.try_send(request)
+                {
+                    request = back;
+                    own.sleep(Duration::from_millis(10));
+                }
+            });
         }
         is_done
     }
 }
 
-fn wait(done: &Receiver<()>, end: std::time::Instant, tick: &mut impl FnMut()) -> bool {
+fn wait(
+    system: &System,
+    done: &Receiver<()>,
+    end: std::time::Instant,
+    tick: &mut impl FnMut(),
+) -> bool {
     loop {
         tick();
-        let left = end.saturating_duration_since(std::time::Instant::now());
-        match done.recv_timeout(left.min(Duration::from_millis(100))) {
+        let left = system.until(end);
+        match system.recv_timeout(done, left.min(Duration::from_millis(100))) {
             Ok(()) => return true,
             Err(RecvTimeoutError::Timeout) if !left.is_zero() => {}
             Err(_) => return false,

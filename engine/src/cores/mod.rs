@@ -1,7 +1,7 @@
 //! The state of one core ([`Core`]) and the messages between cores.
 //!
-//! Also holds the state that services keep on a core. It starts no service. `Core` gains no more
-//! fields: a new service owns its state and is handed only what it uses.
+//! Also holds the state that services keep on a core. It starts no service. A new service owns
+//! its state, and adds its handle to `NodeState` instead of a field to `Core`.
 //!
 //! May import: `shard` and the modules below it.
 
@@ -10,6 +10,7 @@ pub mod ask;
 pub(crate) mod backups;
 pub(crate) mod fetch;
 pub mod message;
+pub(crate) mod node_state;
 pub mod outside;
 pub(crate) mod pins;
 pub(crate) mod ready;
@@ -25,11 +26,11 @@ use ankusa_net::dns::Resolver;
 use ankusa_net::server::Gauges;
 use ankusa_net::web::WebServer;
 use ankusa_wal::data_dir::StoreFacts;
-use ankusa_wal::disk::glommio::GlommioDisk;
 
 use self::ask::Asks;
 use self::backups::Backups;
 use self::message::{Event, Message};
+use self::node_state::NodeState;
 use self::outside::Outside;
 use self::pins::Pins;
 use self::ready::ReadyCache;
@@ -39,6 +40,7 @@ use crate::commit::log::{Intake, LazyPublisher};
 use crate::config::Config;
 use crate::dedupe::claims::ClaimRouter;
 use crate::ingest::Ingest;
+use crate::platform::disk::NodeDisk;
 use crate::platform::mesh::Port;
 use crate::platform::runtime::CoreHost;
 use crate::shard::Shard;
@@ -58,7 +60,7 @@ pub struct Core {
     /// The core's dedupe claims.
     pub desk: Rc<ClaimRouter>,
     /// The core's shards. The first is the home shard, which takes new hooks.
-    pub shards: RefCell<Vec<Rc<Shard<GlommioDisk>>>>,
+    pub shards: RefCell<Vec<Rc<Shard<NodeDisk>>>>,
     /// How many shards the node has.
     pub shards_of_node: usize,
     /// The store's node-wide metadata at the time that it was opened.
@@ -86,7 +88,7 @@ pub struct Core {
     /// Metrics of this core. Only this core writes them.
     pub observer: Rc<CoreObserver>,
     /// The ingest pipeline, once the core serves.
-    pub ingest: RefCell<Option<Rc<Ingest<GlommioDisk>>>>,
+    pub ingest: RefCell<Option<Rc<Ingest<NodeDisk>>>>,
     /// The cached readiness results.
     pub ready: ReadyCache,
     pub(crate) events: Sender<Event>,
@@ -103,18 +105,27 @@ pub struct Core {
     /// Replaces the shards under `wal.type: none`.
     pub(crate) direct: Option<Rc<crate::delivery::direct::Direct>>,
     pub(crate) server: RefCell<Option<Arc<Gauges>>>,
+    pub(crate) node: Arc<NodeState>,
+    /// The state of each shard during the startup recovery. Its type belongs to a higher layer.
+    pub(crate) recovering:
+        RefCell<std::collections::BTreeMap<ankusa_wal::ShardId, Rc<dyn std::any::Any>>>,
     pub(crate) is_serving: Cell<bool>,
     pub(crate) stopping: Cell<bool>,
 }
 
 impl Core {
     /// The shard that takes this core's new hooks.
-    pub fn home(&self) -> Result<Rc<Shard<GlommioDisk>>, String> {
+    pub fn home(&self) -> Result<Rc<Shard<NodeDisk>>, String> {
         let shards = self.shards.borrow();
         shards
             .first()
             .cloned()
             .ok_or_else(|| format!("core {} has no shard", self.index))
+    }
+
+    /// The handle of one of the node's services, if it is running.
+    pub(crate) fn service<T: Send + Sync + 'static>(&self) -> Option<&T> {
+        self.node.services.get()
     }
 
     /// Sends an event to the main thread.

@@ -1,9 +1,8 @@
 //! Connects a core and its shards to the limits that the whole node shares.
 
 use std::rc::Rc;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::{Host, TaskClass};
 
 use crate::config::Config;
@@ -12,6 +11,7 @@ use crate::delivery::dispatch::{self, Limits, SinkTable};
 use crate::delivery::sinks::CoreSinks;
 use crate::ingest::limits::{Limiter, RateLimits};
 use crate::platform::budget::Budgets;
+use crate::platform::disk::NodeDisk;
 use crate::shard::Shard;
 use crate::shard::dedupe_files::DedupeFiles;
 
@@ -23,18 +23,13 @@ pub(crate) struct NodeLimits {
 }
 
 impl NodeLimits {
-    /// Returns the node's limits. The first call creates them.
-    pub fn get(config: &Config, shards: usize) -> &'static NodeLimits {
-        // A process runs one node, so process-wide state is node-wide.
-        static LIMITS: OnceLock<NodeLimits> = OnceLock::new();
-        LIMITS.get_or_init(|| {
-            let budgets = Budgets::new(shards);
-            NodeLimits {
-                dedupe_files: DedupeFiles::new(&budgets, config.dedupe.max_keys),
-                rates: RateLimits::new(Arc::clone(&budgets), &config.rate_limits),
-                budgets,
-            }
-        })
+    pub fn new(config: &Config, shards: usize) -> NodeLimits {
+        let budgets = Budgets::new(shards);
+        NodeLimits {
+            dedupe_files: DedupeFiles::new(&budgets, config.dedupe.max_keys),
+            rates: RateLimits::new(Arc::clone(&budgets), &config.rate_limits),
+            budgets,
+        }
     }
 }
 
@@ -68,12 +63,16 @@ impl Core {
         _is_home: bool,
     ) -> (Rc<dyn SinkTable>, Limits) {
         let limits = dispatch::limits(&config.dispatch, self.outside.shares.inflight(config), 1);
-        (Rc::clone(sinks) as Rc<dyn SinkTable>, limits)
+        let sinks = Rc::clone(sinks) as Rc<dyn SinkTable>;
+        match &self.node.network {
+            Some(network) => (network.sinks(sinks), limits),
+            None => (sinks, limits),
+        }
     }
 
     /// Counts a newly opened shard in the node's limits.
-    pub(crate) fn share_limits(&self, shard: &Shard<GlommioDisk>) {
-        let limits = self.node_limits();
+    pub(crate) fn share_limits(&self, shard: &Shard<NodeDisk>) {
+        let limits = &self.node.limits;
         shard.share_limits(&limits.budgets, self.config.borrow().wal.max_live_hooks);
         let host = Rc::clone(&self.host) as Rc<dyn Host>;
         let trim = Arc::clone(&limits.dedupe_files).trim(host, shard.store.clone());
@@ -81,8 +80,8 @@ impl Core {
     }
 
     /// The rate limits of the node.
-    pub(crate) fn rate_limits(&self) -> &'static Arc<RateLimits> {
-        &self.node_limits().rates
+    pub(crate) fn rate_limits(&self) -> &Arc<RateLimits> {
+        &self.node.limits.rates
     }
 
     /// Creates the rate limiter for this core's requests.
@@ -92,9 +91,5 @@ impl Core {
             host: Rc::clone(&self.host) as Rc<dyn Host>,
             metrics: Rc::clone(&self.observer.metrics),
         }
-    }
-
-    fn node_limits(&self) -> &'static NodeLimits {
-        NodeLimits::get(&self.config.borrow(), self.shards_of_node)
     }
 }

@@ -5,6 +5,7 @@
 //! concurrent writers lose no id.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,10 +17,13 @@ use serde::{Deserialize, Serialize};
 use super::keys::Invalid;
 use super::objects::StoreError;
 use super::place::{Place, SHARED};
-use super::{Fleet, Signal, Timeout, is_leader, lock};
-use crate::records::erase::{self, EraseError};
+use super::{Fleet, Signal, Timeout, lock};
+use crate::cores::Core;
+use crate::cores::node_state::ErasedIds;
+use crate::records::erase::{self, EraseError, Erased};
 
 const DIR: &str = "erasures";
+const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
 /// More objects are merged into one, which keeps a start short.
 const OBJECTS_MAX: usize = 64;
 /// How often a shared list is read, and the delay after a failure, in heartbeats.
@@ -46,8 +50,7 @@ struct Object {
 
 #[derive(Default)]
 pub(crate) struct Service {
-    /// Sorted. Locked only to replace or clone it, so a core may do that.
-    ids: Mutex<Arc<[HookId]>>,
+    ids: Arc<ErasedIds>,
     /// The objects whose ids are in `ids`. Held while `ids` is extended.
     read: Mutex<BTreeSet<String>>,
     was_tried: AtomicBool,
@@ -55,18 +58,47 @@ pub(crate) struct Service {
     wake: Signal,
 }
 
-/// The sorted ids of the erased hooks that this node knows of.
-pub(crate) fn ids() -> Arc<[HookId]> {
-    super::get().map_or_else(Arc::default, |fleet| fleet.erasures.ids())
+/// An erasure is incomplete and must be repeated.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Incomplete {
+    #[error("cannot record the erasure in the backup store: {0}")]
+    Record(#[from] ErasuresError),
+    #[error(transparent)]
+    Local(#[from] EraseError),
+}
+
+/// Erases the sorted `ids` on this node. They are recorded first, so that no rescue stores a new copy.
+pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased, Incomplete> {
+    let mut recorded = Ok(());
+    if let Some(fleet) = super::get(core) {
+        let ids = Arc::clone(&ids);
+        let record = move |fleet: &Fleet| fleet.record_erasure(&ids);
+        let result = fleet.off_core(&*core.host, RECORD_TIMEOUT, record).await;
+        recorded = result.unwrap_or_else(|timeout| Err(timeout.into()));
+    }
+    // This step does not depend on the backup store, so that store's failure is returned last.
+    let erased = erase::erase(core, ids).await?;
+    Ok(recorded.map(|()| erased)?)
 }
 
 impl Service {
-    fn ids(&self) -> Arc<[HookId]> {
-        Arc::clone(&lock(&self.ids))
+    pub(super) fn new(ids: Arc<ErasedIds>) -> Service {
+        Service {
+            ids,
+            ..Service::default()
+        }
     }
 
-    pub(crate) fn contains(&self, id: HookId) -> bool {
-        lock(&self.ids).binary_search(&id).is_ok()
+    fn ids(&self) -> Arc<[HookId]> {
+        self.ids.all()
+    }
+
+    /// Reports that the node delivers although the first read of the list has not ended.
+    pub(super) fn report_late(&self) {
+        let mut error = lock(&self.error);
+        if !self.was_tried() {
+            *error = Some(Timeout.to_string());
+        }
     }
 
     /// Why erased hooks may still be stored on this node.
@@ -84,14 +116,8 @@ impl Service {
     }
 
     fn add(&self, name: &str, ids: &[HookId]) {
-        let (mut read, old) = (lock(&self.read), self.ids());
-        let mut all = [&old, ids].concat();
-        all.sort();
-        all.dedup();
-        if all.len() > old.len() {
-            let all = all.into();
-            *lock(&self.ids) = all;
-        }
+        let mut read = lock(&self.read);
+        self.ids.extend(ids);
         read.insert(name.into());
     }
 
@@ -161,7 +187,7 @@ impl Fleet {
     }
 
     /// Durably records an erasure of sorted ids. Blocking.
-    pub(crate) fn record_erasure(&self, ids: &[HookId]) -> Result<(), ErasuresError> {
+    fn record_erasure(&self, ids: &[HookId]) -> Result<(), ErasuresError> {
         let place = self.place();
         self.check_store(&place)?;
         if ankusa_wal::mutations::is("erasure_not_recorded") {
@@ -186,8 +212,8 @@ impl Fleet {
 }
 
 /// Follows the list until the process ends.
-pub(super) fn run(fleet: &'static Fleet) {
-    fleet.startup.wait_until_open();
+pub(super) fn run(fleet: &Fleet) {
+    fleet.wait_until_open();
     let (service, prefix) = (&fleet.erasures, fleet.erasure_prefix());
     let (mut applied, mut is_first, mut known) = (0, true, None);
     loop {
@@ -218,12 +244,15 @@ pub(super) fn run(fleet: &'static Fleet) {
                     .check_store(&place)
                     .and_then(|()| service.merge(&place, prefix, &names))
             };
-            !is_leader() || merge().is_ok()
+            !fleet.is_leader() || merge().is_ok()
         });
-        service.wake.wait(match is_done && !fleet.is_shared {
-            true => OWN_POLL_INTERVAL,
-            false => fleet.sharing().heartbeat * POLL_HEARTBEATS,
-        });
+        service.wake.wait(
+            &fleet.system,
+            match is_done && !fleet.is_shared {
+                true => OWN_POLL_INTERVAL,
+                false => fleet.sharing().heartbeat * POLL_HEARTBEATS,
+            },
+        );
     }
 }
 
@@ -252,7 +281,7 @@ mod tests {
         let config = crate::config::for_test(&format!(
             "backup: {{ enabled: true, signing_key: [{keys}], store: {{ type: local, root: {root:?} }} }}"
         ));
-        Place::open(&config).unwrap()
+        Place::open(&Default::default(), &config).unwrap()
     }
 
     #[test]

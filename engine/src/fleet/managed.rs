@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::{Host, SinkNo, State};
 use serde_json::{Value, json};
 
@@ -24,6 +23,7 @@ use crate::ingest::SourceTable;
 use crate::ingest::managed::Binding;
 use crate::ingest::verify::Verifier;
 use crate::jobs::backlog;
+use crate::platform::disk::NodeDisk;
 use crate::shard::Shard;
 use crate::shard::observe::CoreObserver;
 
@@ -155,7 +155,7 @@ pub(crate) async fn activate(core: &Rc<Core>, changes: Vec<Change>) -> Result<()
 
 /// Gives each sink of the source a number. The caller flushes them before it accepts hooks.
 pub(crate) fn number_sinks(
-    home: &Shard<GlommioDisk>,
+    home: &Shard<NodeDisk>,
     source: &ManagedSource,
 ) -> Result<(), TooManySinks> {
     for sink in source.sink_names() {
@@ -170,7 +170,7 @@ pub(crate) fn number_sinks(
 }
 
 /// The numbers that the shard has for the source's sinks.
-fn sink_numbers(shard: &Shard<GlommioDisk>, source: &ManagedSource) -> Vec<SinkNo> {
+fn sink_numbers(shard: &Shard<NodeDisk>, source: &ManagedSource) -> Vec<SinkNo> {
     let (tenant, name) = (source.tenant().as_bytes(), source.name().as_bytes());
     let state = shard.store.state();
     let find = |sink: &str| state.names().find(tenant, name, sink.as_bytes());
@@ -337,7 +337,7 @@ pub(crate) fn attach(core: &Core, config: &Config, sources: &SourceTable) {
 }
 
 struct CoreBinding {
-    home: Rc<Shard<GlommioDisk>>,
+    home: Rc<Shard<NodeDisk>>,
     observer: Rc<CoreObserver>,
 }
 

@@ -26,11 +26,10 @@ pub(crate) mod startup;
 pub(crate) use place::is_node_id;
 
 use std::rc::Rc;
-use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ankusa_intake::question;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Host, TaskClass};
 use futures_lite::FutureExt;
@@ -42,18 +41,16 @@ use crate::config::sharing::Sharing;
 use crate::cores::Core;
 use crate::cores::backups::Backups;
 use crate::cores::message::Message;
+use crate::cores::node_state::NodeState;
 use crate::host_loss::backup::stores::SetupError;
-use crate::host_loss::recovery::with_polling;
 use crate::platform::mesh::Mesh;
+use crate::platform::pool::Pool;
+use crate::platform::system::{Signal, System, lock};
+use crate::records::history::Writers;
 use crate::shard::home::HomeKeeper;
 
 /// The limit on admin requests that wait for the store.
 const REQUESTS_MAX: usize = 8;
-
-/// A process runs one node, so process-wide state is node-wide.
-static FLEET: OnceLock<Fleet> = OnceLock::new();
-
-type Request = Box<dyn FnOnce(&'static Fleet) + Send>;
 
 /// Why the fleet's threads cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -85,6 +82,7 @@ pub(crate) struct Fleet {
     /// This node's id.
     pub(crate) id: String,
     pub(crate) is_shared: bool,
+    system: System,
     /// A random id of this process.
     process: String,
     node: NodeParts,
@@ -96,75 +94,94 @@ pub(crate) struct Fleet {
     pub(crate) peers: peers::Peers,
     startup: startup::Gate,
     retirement: retire::Progress,
-    requests: SyncSender<Request>,
+    /// Runs the admin requests that need the store.
+    requests: Pool,
 }
 
 /// The node's fleet state. `None` if it has no backups.
-pub(crate) fn get() -> Option<&'static Fleet> {
-    FLEET.get()
+pub(crate) fn get(core: &Core) -> Option<&Arc<Fleet>> {
+    core.service()
 }
 
 /// The node's fleet state if `fleet.shared` is set.
-pub(crate) fn shared() -> Option<&'static Fleet> {
-    get().filter(|fleet| fleet.is_shared)
+pub(crate) fn shared(core: &Core) -> Option<&Arc<Fleet>> {
+    get(core).filter(|fleet| fleet.is_shared)
 }
 
-/// Whether this node runs the jobs that only one node should run: no live and ready node has a lower
-/// id, or `fleet.shared` is not set. For a short time, two ready nodes can both be the leader.
-pub(crate) fn is_leader() -> bool {
-    shared().is_none_or(|fleet| {
-        let view = fleet.registry.view();
-        let mut lower = view.iter().take_while(|(id, _)| **id < fleet.id);
-        !lower.any(|(_, node)| node.can_lead())
-    })
+/// See [`Fleet::is_leader`]. A node without backups is its own leader.
+pub(crate) fn is_leader(core: &Core) -> bool {
+    get(core).is_none_or(|fleet| fleet.is_leader())
 }
 
-/// Starts the threads if the node has backups. They are idle until [`startup::pass`].
-pub(crate) fn start(config: &Arc<Config>, node: NodeParts) -> Result<(), StartError> {
+/// Whose copies of the history in the archive this node searches. The first live node covers the absent.
+pub(crate) fn history_writers(core: &Core) -> Writers {
+    match shared(core).map(|fleet| (fleet.live_nodes(), fleet)) {
+        Some((live, fleet)) if live.first() == Some(&fleet.id) => Writers::AllExcept(live),
+        _ => Writers::Own,
+    }
+}
+
+/// Starts the threads and adds the fleet to `state`, if the node has backups. The threads are idle until
+/// [`startup::pass`].
+pub(crate) fn start(
+    state: &mut NodeState,
+    config: &Arc<Config>,
+    node: NodeParts,
+) -> Result<(), StartError> {
     if !config.backup.enabled || !config.has_wal() {
         return Ok(());
     }
-    let (place, is_shared) = (Place::open(config)?, config.sharing().is_shared);
-    let (requests, inbox) = sync_channel::<Request>(REQUESTS_MAX);
+    let system = &state.system;
+    let (place, is_shared) = (Place::open(system, config)?, config.sharing().is_shared);
     let (service, settings) = (is_shared || config.intake.is_some())
         .then(settings::Service::new)
         .unzip();
-    let fleet = Fleet {
+    let fleet = Arc::new(Fleet {
         id: place.node().into(),
         is_shared,
+        system: system.clone(),
         process: keys::random_id(),
         node,
         current: Mutex::new((Arc::clone(config), Arc::new(place))),
         settings: service,
         registry: registry::Registry::default(),
-        erasures: erasures::Service::default(),
+        erasures: erasures::Service::new(Arc::clone(&state.erased)),
         rescues: rescue::Service::default(),
-        peers: peers::Peers::new(config)?,
+        peers: peers::Peers::new(config, system.now())?,
         startup: startup::Gate::default(),
         retirement: retire::Progress::default(),
-        requests,
-    };
-    let fleet = FLEET.get_or_init(|| fleet);
-    spawn("fleet-requests", move || {
-        inbox.into_iter().for_each(|request| request(fleet));
-    })?;
-    spawn("fleet-erasures", move || erasures::run(fleet))?;
-    spawn("fleet-rescue", move || rescue::run(fleet))?;
+        requests: Pool::start(system, "fleet-requests", 1, REQUESTS_MAX)?,
+    });
+    fleet.spawn("fleet-erasures", erasures::run)?;
+    fleet.spawn("fleet-rescue", rescue::run)?;
     if let Some(inbox) = settings {
-        spawn("fleet-settings", move || settings::run(fleet, &inbox))?;
+        fleet.spawn("fleet-settings", move |fleet| settings::run(fleet, &inbox))?;
     }
     if is_shared {
-        spawn("fleet-heartbeat", move || registry::run(fleet))?;
+        fleet.spawn("fleet-heartbeat", registry::run)?;
     }
+    state.services.insert(fleet);
     Ok(())
 }
 
-fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
-    let thread = std::thread::Builder::new().name(name.into());
-    thread.spawn(work).map(drop)
-}
-
 impl Fleet {
+    fn spawn(
+        self: &Arc<Self>,
+        name: &str,
+        work: impl FnOnce(&Fleet) + Send + 'static,
+    ) -> std::io::Result<()> {
+        let fleet = Arc::clone(self);
+        self.system.spawn(name, move || work(&fleet))
+    }
+
+    /// Whether this node runs the jobs that only one node should run: no live and ready node has a lower
+    /// id, or `fleet.shared` is not set. For a short time, two ready nodes can both be the leader.
+    fn is_leader(&self) -> bool {
+        let view = self.registry.view();
+        let mut lower = view.iter().take_while(|(id, _)| **id < self.id);
+        !self.is_shared || !lower.any(|(_, node)| node.can_lead())
+    }
+
     fn config(&self) -> Arc<Config> {
         Arc::clone(&lock(&self.current).0)
     }
@@ -181,7 +198,7 @@ impl Fleet {
     pub(crate) fn reload(&self, config: &Arc<Config>) {
         let mut place = self.place();
         if self.config().backup != config.backup {
-            match Place::open(config) {
+            match Place::open(&self.system, config) {
                 Ok(opened) => place = Arc::new(opened),
                 Err(error) => tracing::error!("{error}. The previous credentials stay in use"),
             }
@@ -219,30 +236,25 @@ impl Fleet {
         work: impl FnOnce(Rc<Core>) -> LocalFuture<T> + Send + 'static,
     ) -> Result<T, Timeout> {
         let (reply, result) = sync_channel(1);
-        let mut message = Message::Call(Box::new(move |core: &Rc<Core>| {
+        let message = Message::Call(Box::new(move |core: &Rc<Core>| {
             let work = work(Rc::clone(core));
             let task = async move { drop(reply.try_send(work.await)) };
             core.host.start(TaskClass::Dispatch, task);
         }));
-        while let Err(back) = self.node.mesh.inbox(index).push(message) {
-            message = back;
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        result.recv_timeout(timeout).map_err(|_| Timeout)
+        self.node.mesh.send_blocking(&self.system, index, message);
+        (self.system.recv_timeout(&result, timeout)).map_err(|_| Timeout)
     }
 
-    /// Runs blocking `work` for a core. After a timeout it still runs.
+    /// Runs blocking `work` for a core. Work that has started continues after a timeout.
     pub(crate) async fn off_core<T: Send + 'static>(
-        &self,
+        self: &Arc<Self>,
         host: &dyn Host,
         timeout: Duration,
-        work: impl FnOnce(&'static Fleet) -> T + Send + 'static,
+        work: impl FnOnce(&Fleet) -> T + Send + 'static,
     ) -> Result<T, Timeout> {
-        let (answering, asked) = question();
-        let request: Request = Box::new(move |fleet| answering.answer(Ok(work(fleet))));
-        self.requests.try_send(request).map_err(|_| Timeout)?;
-        let answer = async { with_polling(host, asked).await.map_err(|_| Timeout) };
-        within(host, timeout, answer).await?
+        let fleet = Arc::clone(self);
+        let result = self.requests.run(host, timeout, move || work(&fleet));
+        result.await.map_err(|_| Timeout)
     }
 }
 
@@ -257,28 +269,4 @@ async fn within<T>(
         Err(Timeout)
     };
     async { Ok(work.await) }.or(late).await
-}
-
-/// Ends the wait of a thread early.
-#[derive(Default)]
-struct Signal {
-    is_set: Mutex<bool>,
-    changed: Condvar,
-}
-
-impl Signal {
-    fn set(&self) {
-        *lock(&self.is_set) = true;
-        self.changed.notify_all();
-    }
-
-    /// Waits until the signal is set or `timeout` has passed, and clears it.
-    fn wait(&self, timeout: Duration) {
-        let waited = (self.changed).wait_timeout_while(lock(&self.is_set), timeout, |set| !*set);
-        *waited.unwrap_or_else(PoisonError::into_inner).0 = false;
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

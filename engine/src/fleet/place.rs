@@ -10,6 +10,7 @@ use super::objects::Objects;
 use crate::config::{Config, Secret};
 use crate::host_loss::backup::last_run::RunInfo;
 use crate::host_loss::backup::stores::{SetupError, Stores};
+use crate::platform::system::System;
 
 /// The prefix of the objects that all nodes use. `=` is not valid in a node name.
 pub(super) const SHARED: &str = "fleet=shared";
@@ -52,11 +53,11 @@ impl Backup {
 
 impl Place {
     /// Sends no request.
-    pub(crate) fn open(config: &Config) -> Result<Place, SetupError> {
+    pub(crate) fn open(system: &System, config: &Config) -> Result<Place, SetupError> {
         let keys = Keys::derive(config.backup_signing_keys().map(Secret::expose));
         Ok(Place {
             keys: keys.ok_or(SetupError::Missing("backup.signing_key"))?,
-            stores: Stores::open(config, None)?,
+            stores: Stores::open(system, config, None)?,
         })
     }
 

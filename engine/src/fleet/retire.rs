@@ -4,9 +4,9 @@
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use ankusa_wal::disk::flush;
 use ankusa_wal::{Host, TaskClass};
@@ -20,7 +20,6 @@ use super::{Fleet, lock};
 use crate::config::Config;
 use crate::cores::message::Event;
 use crate::cores::{Core, ask};
-use crate::dedupe::fleet::wall_ms;
 use crate::jobs::backlog;
 
 /// In the data directory from the stop of a retiring node until it serves again.
@@ -97,21 +96,21 @@ impl Fleet {
 }
 
 /// Makes the node unready, waits up to `drain` for its deliveries, and then stops it.
-pub(crate) fn begin(core: &Rc<Core>, fleet: &'static Fleet, drain: Duration) {
+pub(crate) fn begin(core: &Rc<Core>, fleet: &Arc<Fleet>, drain: Duration) {
     if fleet.is_retiring() {
         return;
     }
     fleet.set_step(Step::Draining);
     tracing::info!("retiring: /ready returns 503, and the node stops when it has drained");
-    let (host, core) = (&core.host, Rc::clone(core));
+    let (host, core, fleet) = (&core.host, Rc::clone(core), Arc::clone(fleet));
     host.start(TaskClass::Dispatch, async move {
         ask::every_core(&core, ask::TIMEOUT, |core| {
             core.ready.begin_drain();
             Box::pin(async {})
         })
         .await;
-        let end = Instant::now() + drain;
-        while Instant::now() < end {
+        let end = fleet.system.now() + drain;
+        while fleet.system.now() < end {
             let is_idle = Unfinished::of_core(&core).is_empty();
             match backlog::of_node(&core).await {
                 Ok(sinks) if is_idle && sinks.iter().all(|sink| sink.waiting == 0) => break,
@@ -148,12 +147,12 @@ pub(crate) fn finish(
         Err(error) => Step::Failed(error.to_string()),
     });
     let (end, seen) = (
-        Instant::now() + RESULT_TIMEOUT,
+        fleet.system.now() + RESULT_TIMEOUT,
         &fleet.retirement.is_result_seen,
     );
     // The last wait lets the response leave.
     loop {
-        let is_over = seen.load(Ordering::SeqCst) || Instant::now() >= end;
+        let is_over = seen.load(Ordering::SeqCst) || fleet.system.now() >= end;
         if !wait(POLL_INTERVAL) || is_over {
             return result;
         }
@@ -214,7 +213,11 @@ fn write(
     backups: Vec<Option<u64>>,
 ) -> Result<(), RetireError> {
     let retirement = Retirement { heartbeat, backups };
-    Directory::of(&fleet.place()).add_retirement(id, heartbeat.max(wall_ms()), &retirement)?;
+    Directory::of(&fleet.place()).add_retirement(
+        id,
+        heartbeat.max(fleet.system.wall_ms()),
+        &retirement,
+    )?;
     fleet.registry.refresh(fleet, false)?;
     Ok(())
 }
@@ -233,7 +236,7 @@ pub(super) fn is_marked(config: &Config) -> bool {
 }
 
 /// Deletes this node's retirement, and then its mark. Blocking.
-pub(super) fn end(fleet: &'static Fleet) -> Result<(), RetireError> {
+pub(super) fn end(fleet: &Fleet) -> Result<(), RetireError> {
     Directory::of(&fleet.place()).remove_retirements(&fleet.id)?;
     match std::fs::remove_file(mark(&fleet.config())) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),

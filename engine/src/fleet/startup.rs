@@ -19,6 +19,7 @@ use super::{Fleet, lock, retire, within};
 use crate::config::Config;
 use crate::cores::{Core, ask};
 use crate::jobs::revive;
+use crate::platform::system::System;
 use crate::records::erase;
 
 /// How long startup waits for an unavailable store.
@@ -50,17 +51,15 @@ struct Cover {
     rescued: Vec<(String, u32, u64)>,
 }
 
-impl Gate {
+impl Fleet {
     pub(super) fn wait_until_open(&self) {
-        self.open.wait();
+        self.system.wait_until_set(&self.startup.open);
     }
 
     pub(super) fn wait_until_serving(&self) {
-        self.serving.wait();
+        self.system.wait_until_set(&self.startup.serving);
     }
-}
 
-impl Fleet {
     /// Starts heartbeats and rescues.
     pub(crate) fn set_serving(&self) {
         self.startup.serving.get_or_init(|| ());
@@ -80,7 +79,9 @@ impl Fleet {
 
 /// Completes when the core may deliver and replay the intake log. Every core calls it.
 pub(crate) async fn pass(core: &Rc<Core>) {
-    let Some(fleet) = super::get() else { return };
+    let Some(fleet) = super::get(core) else {
+        return;
+    };
     if core.index == 0 {
         lead(core, fleet).await;
         fleet.startup.is_passed.store(true, Ordering::SeqCst);
@@ -90,7 +91,7 @@ pub(crate) async fn pass(core: &Rc<Core>) {
     }
 }
 
-async fn lead(core: &Rc<Core>, fleet: &'static Fleet) {
+async fn lead(core: &Rc<Core>, fleet: &Arc<Fleet>) {
     let (host, facts) = (&*core.host, core.keeper.facts());
     all_open(core).await;
     let freshness = match (&fleet.settings, core.home()) {
@@ -130,6 +131,7 @@ async fn lead(core: &Rc<Core>, fleet: &'static Fleet) {
         if fleet.is_shared || core.intake.is_some() || facts.origin == StoreOrigin::Restored {
             let was_tried = || fleet.erasures.was_tried();
             let _ = within(host, STORE_TIMEOUT, until(host, was_tried)).await;
+            fleet.erasures.report_late();
         }
     };
     futures_util::future::join3(settings, cover, erasures).await;
@@ -149,7 +151,7 @@ async fn lead(core: &Rc<Core>, fleet: &'static Fleet) {
 /// Removes the hooks of a retired node, which another node has taken over and may have delivered or
 /// purged since. The store has accepted none since it was marked. If the backup store has lost the
 /// retirement, it may also have lost the rescuer's copies, so the hooks stay.
-async fn remove_handed_over(core: &Rc<Core>, fleet: &'static Fleet) {
+async fn remove_handed_over(core: &Rc<Core>, fleet: &Arc<Fleet>) {
     loop {
         let read = fleet.off_core(&*core.host, STORE_TIMEOUT, |fleet| {
             read_cover(&fleet.place())
@@ -227,9 +229,9 @@ impl Cover {
 
 /// Marks a store that was just restored from `restored` as retired, if other nodes have every hook of
 /// that backup. In doubt it does nothing, and the hooks are delivered again. Blocking.
-pub(crate) fn mark_if_handed_over(config: &Config, restored: &Manifest) {
+pub(crate) fn mark_if_handed_over(system: &System, config: &Config, restored: &Manifest) {
     let is_handed_over = || {
-        let place = Place::open(config).ok()?;
+        let place = Place::open(system, config).ok()?;
         let backup = place.backups(place.node(), &[]).ok()?.newest?;
         let (cover, id) = (read_cover(&place)?, BackupId::of(&backup.manifest));
         let is_same = backup.is_final() && id == BackupId::of(restored);
@@ -243,14 +245,14 @@ pub(crate) fn mark_if_handed_over(config: &Config, restored: &Manifest) {
 }
 
 /// Adds what other nodes have taken over to the history of this node's id.
-pub(crate) fn with_cover(history: History) -> History {
-    let cover = super::get().map(|fleet| lock(&fleet.startup.cover).clone());
+pub(crate) fn with_cover(core: &Core, history: History) -> History {
+    let cover = super::get(core).map(|fleet| lock(&fleet.startup.cover).clone());
     cover.unwrap_or_default().add_to(history)
 }
 
 /// Like [`with_cover`], for a stopped node. Blocking.
 pub(crate) fn with_cover_offline(config: &Config, history: History) -> History {
-    let cover = Place::open(config)
+    let cover = Place::open(&System::REAL, config)
         .ok()
         .and_then(|place| read_cover(&place));
     cover.unwrap_or_default().add_to(history)
@@ -259,7 +261,9 @@ pub(crate) fn with_cover_offline(config: &Config, history: History) -> History {
 /// Deletes the retirement of this node. Must complete before the node acknowledges a hook, because the
 /// object says that no hook of this id needs the intake log.
 pub(crate) async fn end_retirement(core: &Core) {
-    let Some(fleet) = super::get() else { return };
+    let Some(fleet) = super::get(core) else {
+        return;
+    };
     if !lock(&fleet.startup.cover).is_retired && !retire::is_marked(&fleet.config()) {
         return;
     }

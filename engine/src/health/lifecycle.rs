@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::format::envelope;
 use ankusa_wal::hook::{HookDraft, HookExtra, Verification};
 use ankusa_wal::state::TRAIL_ROWS_MAX;
@@ -24,6 +23,7 @@ use crate::config::lifecycle::{SOURCE, TENANT};
 use crate::config::{Compat, Config};
 use crate::cores::Core;
 use crate::delivery::dispatch::{Cause, Outcome, Parsed, Plan, Report, SinkTable};
+use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::Metric;
 use crate::shard::Shard;
 
@@ -112,7 +112,7 @@ pub(crate) fn start(core: &Rc<Core>) {
 
 struct Outbox<'a> {
     core: &'a Core,
-    home: &'a Shard<GlommioDisk>,
+    home: &'a Shard<NodeDisk>,
     config: Arc<Config>,
 }
 

@@ -67,6 +67,15 @@ pub(crate) struct LostPeriods {
     warning: Option<Warning>,
     /// The UUID of the store, once it has been compared with the one that Redis has for the node.
     compared_store: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) quarantine: Option<QuarantineLoss>,
+}
+
+/// A restore in `dual` mode, which cannot recover the hooks that were quarantined after its backup.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct QuarantineLoss {
+    pub(crate) backup_ms: u64,
+    pub(crate) restored_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

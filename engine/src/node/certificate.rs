@@ -22,13 +22,15 @@ pub(super) struct Certificate {
 }
 
 /// Loads the certificate of the admin port, if it has one, and starts its reload thread.
-pub(super) fn watch_admin(config: &Config) -> std::io::Result<()> {
+pub(super) fn watch_admin(config: &Config) -> std::io::Result<Option<CurrentIdentity>> {
     let Some(paths) = &config.sharing().admin_tls else {
-        return Ok(());
+        return Ok(None);
     };
     let certificate = Certificate::load(paths).map_err(std::io::Error::other)?;
-    crate::admin::IDENTITY.get_or_init(|| certificate.identity.clone());
-    certificate.watch("admin.tls", None)
+    let identity = certificate.identity.clone();
+    certificate
+        .watch("admin.tls", None)
+        .map(|()| Some(identity))
 }
 
 impl Certificate {

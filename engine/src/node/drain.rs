@@ -1,7 +1,7 @@
 //! The drain period before a shutdown: the node reports unready but still accepts hooks, so that a
 //! load balancer can remove it without failed requests. Runs on the main thread.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::{BACKUP_TIMEOUT, Node, SHUTDOWN_MARGIN, signals, systemd};
 use crate::cores::message::Event;
@@ -24,10 +24,14 @@ impl Node<'_> {
             "draining for {drain_ms} ms: /ready returns 503 and hooks are still accepted; send \
              the signal again to stop now"
         );
-        let end = Instant::now() + period;
-        while let Some(left) = end.checked_duration_since(Instant::now()) {
+        let end = self.state.system.now() + period;
+        while let Some(left) = end.checked_duration_since(self.state.system.now()) {
             self.watchdog.ping_if_due(&self.beats);
-            match self.inbox.recv_timeout(left.min(self.watchdog.tick())) {
+            match self
+                .state
+                .system
+                .recv_timeout(&self.inbox, left.min(self.watchdog.tick()))
+            {
                 Ok(Event::Signal(signal)) if signals::stops(signal) => return,
                 Ok(Event::Signal(_)) => tracing::warn!("reload ignored: the node is stopping"),
                 Ok(event @ (Event::Failed { .. } | Event::Stopped { .. })) => {

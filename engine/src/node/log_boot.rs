@@ -66,14 +66,14 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     start_publishers(core, intake, partition).await?;
     intake.status.set_partition(partition);
     let (config, facts) = (Arc::clone(&core.config.borrow()), core.keeper.facts());
-    let prefix = PrefixClient::start().map_err(StartError::Thread)?;
+    let prefix = PrefixClient::start(&core.node.system).map_err(StartError::Thread)?;
     let survey = prefix.survey(&*core.host, &config).await;
     if let Some(reason) = survey.supersedes(&facts) {
         takeover::stop_acking(core, intake, reason).await;
     }
     // Until the takeover tasks start, only the replay may advance the offsets.
     intake.log.overlap.limit_offset(Some(0));
-    let history = startup::with_cover(survey.history(&config, &facts));
+    let history = startup::with_cover(core, survey.history(&config, &facts));
     let began_us = core.host.mono_us();
     let summary = match at_boot_with(core, intake, &core.keeper, history).await {
         Ok(summary) => summary,

@@ -3,6 +3,7 @@
 //!
 //! May import: `admin` and the modules below it.
 
+mod assemble;
 mod banner;
 pub mod beats;
 pub mod boot;
@@ -20,6 +21,8 @@ mod retire;
 pub(crate) mod run_core;
 mod sample;
 mod signals;
+#[cfg(test)]
+pub(crate) mod simulated;
 mod stop;
 mod systemd;
 mod undelivered;
@@ -34,29 +37,31 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_net::client::TlsClient;
 use ankusa_net::dns::ResolverThreads;
 use ankusa_wal::disk::preflight;
 use tracing::level_filters::LevelFilter;
 
+use self::assemble::Resources;
 use crate::commit::log::{Intake, Phase};
 use crate::config::cpus;
 use crate::config::descriptors;
 use crate::config::{Config, Cores, LogFormat, LogLevel};
 use crate::cores::backups::Backups;
+use crate::cores::node_state::NodeState;
 use crate::cores::reload::ReloadNo;
 use crate::dedupe::fleet::Fleet;
 use crate::delivery::sinks::FileWriters;
 use crate::fleet;
-use crate::fleet::reload::requests;
+use crate::fleet::reload::requests::Requests;
 use crate::host_loss::lost_periods::{self, LostPeriods};
 use crate::platform::exit::Exit;
 use crate::platform::logging::{LineFormat, Log};
 use crate::platform::mesh::Mesh;
 use crate::platform::metrics::{MetricsConfig, Registry};
-use crate::platform::runtime;
+use crate::platform::system::System;
 use crate::records::archive::Archive;
 use crate::records::history;
 use crate::shard::home::HomeKeeper;
@@ -65,7 +70,6 @@ use self::beats::Beats;
 use self::port::IngestPort;
 use crate::cores::message::{Event, Message};
 use crate::cores::outside::Outside;
-use crate::node::run_core::Start;
 use systemd::Watchdog;
 
 /// Timeout for writing the last log lines at exit.
@@ -126,7 +130,8 @@ pub fn serve(config: Config, log: &Log) -> Exit {
     if let Err(error) = signals::watch(events.clone()) {
         return fail(&format!("cannot install signal handlers: {error}"));
     }
-    if let Err(error) = reload_socket::listen(&config.origin, events.clone()) {
+    let reloads = Requests::default();
+    if let Err(error) = reload_socket::listen(&config.origin, reloads.clone(), events.clone()) {
         tracing::warn!(
             "cannot open the socket for `ankusa reload --pid`; SIGHUP still works: {error}"
         );
@@ -142,7 +147,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         Ok(opened) => opened,
         Err(error) => return fail(&error.to_string()),
     };
-    if let std::ops::ControlFlow::Break(exit) = restore::if_empty(&config, &inbox) {
+    if let std::ops::ControlFlow::Break(exit) = restore::if_empty(&System::REAL, &config, &inbox) {
         return exit;
     }
     if let Err(error) = lost_periods::record_abandoned_shards(&config.node.data_dir) {
@@ -178,15 +183,16 @@ pub fn serve(config: Config, log: &Log) -> Exit {
             banner::durability_line(&config.node.data_dir, backups)
         );
     }
-    let registry = Registry::new(MetricsConfig {
-        cores,
-        sources: config.sources.iter().map(|s| s.name.clone()).collect(),
-        sinks: sink_labels(&config),
-        with_intake: config.intake.is_some(),
-    });
-    add_labels(&registry, &config);
-    if let Err(error) = certificate::watch_admin(&config) {
-        return fail(&format!("admin.tls: {error}"));
+    let registry = new_registry(&config, cores);
+    let mut state = NodeState::new(
+        System::REAL,
+        &config,
+        if config.has_wal() { shards } else { cores },
+    );
+    match certificate::watch_admin(&config) {
+        Ok(Some(identity)) => drop(state.services.insert(identity)),
+        Ok(None) => {}
+        Err(error) => return fail(&format!("admin.tls: {error}")),
     }
     if let Some(Err(error)) = certificate.map(|c| c.watch("http.tls", Some(Arc::clone(&registry))))
     {
@@ -202,7 +208,6 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         Ok(fleet) => fleet,
         Err(error) => return fail(&format!("cannot start fleet dedupe: {error}")),
     };
-    let mesh: Mesh<Message> = Mesh::new(cores);
     let resolver = match ResolverThreads::start() {
         Ok(resolver) => resolver,
         Err(error) => {
@@ -222,80 +227,40 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         tls,
         files: FileWriters::default(),
     };
-    let beats = Beats::new(cores);
-    let backups = match cpus::within(&spared, || Backups::start(&config, &home, &mesh, &registry)) {
-        Ok(backups) => backups,
-        Err(why) => return fail(&why),
-    };
-    let archive = match cpus::within(&spared, || Archive::start(&config, cores, &registry)) {
-        Ok(archive) => archive,
-        Err(error) => return fail(&format!("cannot start the archive: {error}")),
-    };
-    let start_history = || history::start(&config, shards, archive.store(), &registry);
-    if let Err(error) = cpus::within(&spared, start_history) {
-        return fail(&format!("cannot start the history threads: {error}"));
-    }
-    let parts = fleet::NodeParts {
-        keeper: home.clone(),
-        mesh: mesh.clone(),
-        cores,
-        backups: backups.clone(),
-        intake: intake.clone(),
-    };
-    if let Err(error) = cpus::within(&spared, || fleet::start(&config, parts)) {
-        return fail(&error.to_string());
-    }
     // Under a CPU quota the host is shared, and every node would pin itself to the same first CPUs.
     let is_pinned = config.node.cores != Cores::All || cores == cpus::allowed().len();
-    for (index, cpu) in cpus.iter().enumerate() {
-        let start = Start {
-            index,
-            config: Arc::clone(&config),
-            facts: home.facts(),
-            home: home.clone(),
-            mesh: mesh.clone(),
-            events: events.clone(),
-            registry: Arc::clone(&registry),
-            health_body,
-            outside: outside.clone(),
-            beats: beats.clone(),
-            intake: intake.clone(),
-            backups: backups.clone(),
-        };
-        let fleet = fleet.clone();
-        let name = format!("core-{index}");
-        let (cpu, port) = (is_pinned.then_some(*cpu), port.clone());
-        if let Err(why) =
-            runtime::spawn_core(&name, cpu, move || run_core::run_on(start, port, fleet))
-        {
-            return fail(&why);
-        }
-    }
-    let body_bytes_held_max = crate::cores::body_bytes_held_max(&config, 1);
-    let node = Node {
+    let exit = assemble::run(Resources {
         config,
-        body_bytes_held_max,
-        reload: ReloadNo::default(),
-        mesh,
-        inbox,
-        held: VecDeque::new(),
-        cores,
+        state,
+        home,
+        cpus: cpus.iter().map(|cpu| is_pinned.then_some(*cpu)).collect(),
+        spared,
+        mesh: Mesh::new(cores),
+        events: (events, inbox),
+        reloads,
         registry,
-        beats,
-        backups,
-        archive,
         intake,
-        watchdog: Watchdog::new(),
-        log,
-        status: String::new(),
-    };
-    // Keep `home` until the end, because it holds the lock on the data directory.
-    let exit = node.run();
+        outside,
+        port: Some(port),
+        health_body,
+        dedupe: fleet.clone(),
+        log: Some(log),
+    });
     if let Some(fleet) = fleet {
         fleet.stop();
     }
-    drop(home);
     exit
+}
+
+fn new_registry(config: &Config, cores: usize) -> Arc<Registry> {
+    let registry = Registry::new(MetricsConfig {
+        cores,
+        sources: config.sources.iter().map(|s| s.name.clone()).collect(),
+        sinks: sink_labels(config),
+        with_intake: config.intake.is_some(),
+    });
+    add_labels(&registry, config);
+    registry
 }
 
 struct Node<'a> {
@@ -315,11 +280,17 @@ struct Node<'a> {
     archive: Archive,
     intake: Option<Arc<Intake>>,
     watchdog: Watchdog,
-    log: &'a Log,
+    log: Option<&'a Log>,
+    state: Arc<NodeState>,
+    reloads: Requests,
     status: String,
 }
 
 impl Node<'_> {
+    fn fleet(&self) -> Option<&Arc<fleet::Fleet>> {
+        self.state.services.get()
+    }
+
     fn run(mut self) -> Exit {
         for core in 0..self.cores {
             let archive = self.archive.clone();
@@ -353,7 +324,7 @@ impl Node<'_> {
                     return fail(&format!("core {core} stopped: {}", why.unwrap_or_default()));
                 }
                 Event::Signal(signal) if signals::stops(signal) => {
-                    requests::close();
+                    self.reloads.close();
                     if serving > 0 {
                         self.drain();
                     }
@@ -384,10 +355,10 @@ impl Node<'_> {
                 let _ = writeln!(stderr, "{line}");
             }
         }
-        requests::open();
+        self.reloads.open();
         systemd::ready(&self.status);
         self.backups.begin();
-        fleet::get().inspect(|fleet| fleet.set_serving());
+        self.fleet().inspect(|fleet| fleet.set_serving());
         for line in self.removed_backlogs(None) {
             tracing::warn!("{line}");
         }
@@ -406,7 +377,11 @@ impl Node<'_> {
             }
             self.watchdog.ping_if_due(&self.beats);
             process::sample(&self.registry);
-            match self.inbox.recv_timeout(self.watchdog.tick()) {
+            match self
+                .state
+                .system
+                .recv_timeout(&self.inbox, self.watchdog.tick())
+            {
                 Ok(event) => return Some(event),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return None,
@@ -419,11 +394,7 @@ impl Node<'_> {
     }
 
     fn send(&self, core: usize, message: impl FnOnce() -> Message) {
-        let mut message = message();
-        while let Err(back) = self.mesh.inbox(core).push(message) {
-            message = back;
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        self.mesh.send_blocking(&self.state.system, core, message());
     }
 
     fn stop(mut self) -> Exit {
@@ -432,14 +403,19 @@ impl Node<'_> {
         for core in 0..self.cores {
             self.send(core, || Message::Stop);
         }
-        let deadline =
-            Instant::now() + Duration::from_millis(self.config.node.shutdown_ms) + SHUTDOWN_MARGIN;
+        let deadline = self.state.system.now()
+            + Duration::from_millis(self.config.node.shutdown_ms)
+            + SHUTDOWN_MARGIN;
         let mut left = self.cores;
         let mut exit = Exit::Ok;
         while left > 0 {
-            let wait = deadline.saturating_duration_since(Instant::now());
+            let wait = deadline.saturating_duration_since(self.state.system.now());
             self.watchdog.ping_if_due(&self.beats);
-            let next = || self.inbox.recv_timeout(wait.min(self.watchdog.tick()));
+            let next = || {
+                self.state
+                    .system
+                    .recv_timeout(&self.inbox, wait.min(self.watchdog.tick()))
+            };
             match self.held.pop_front().map_or_else(next, Ok) {
                 Ok(Event::Stopped { core, why }) => {
                     left -= 1;
@@ -458,11 +434,18 @@ impl Node<'_> {
                 Err(_) => {}
             }
         }
-        history::close();
+        self.state
+            .services
+            .get::<Arc<history::History>>()
+            .inspect(|history| history::close(history));
         self.last_backup();
-        fleet::get().inspect(|fleet| fleet::registry::stop(fleet));
-        match fleet::get().filter(|fleet| fleet.is_retiring() && exit == Exit::Ok) {
-            Some(fleet) => self.retire(fleet),
+        self.fleet().inspect(|fleet| fleet::registry::stop(fleet));
+        match self
+            .fleet()
+            .cloned()
+            .filter(|fleet| fleet.is_retiring() && exit == Exit::Ok)
+        {
+            Some(fleet) => self.retire(&fleet),
             None => {
                 self.log_stopped();
                 exit
@@ -481,7 +464,9 @@ impl Node<'_> {
         let (watchdog, beats) = (&mut self.watchdog, &self.beats);
         if !self
             .backups
-            .last(BACKUP_TIMEOUT, || watchdog.ping_if_due(beats))
+            .last_on(&self.state.system, BACKUP_TIMEOUT, || {
+                watchdog.ping_if_due(beats)
+            })
         {
             tracing::warn!(
                 "the final backup did not complete; hooks acknowledged since the previous backup are not backed up"

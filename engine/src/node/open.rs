@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ankusa_wal::data_dir::{StoreFacts, shard_dir};
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::{Host, OpenError, ShardId, mutations};
 
 use super::error::StartError;
@@ -15,6 +14,7 @@ use crate::config::Config;
 use crate::cores::Core;
 use crate::delivery::history::History;
 use crate::delivery::sinks::CoreSinks;
+use crate::platform::disk;
 use crate::shard::{self, Shard, ShardParts};
 
 /// Opens the shards whose number, modulo the number of cores, is this core's. The first is the home shard,
@@ -61,7 +61,7 @@ async fn open_shard(
     let config = Arc::clone(&core.config.borrow());
     let dir = shard_dir(&config.node.data_dir, id);
     let begun = Instant::now();
-    let disk = GlommioDisk::open(&dir).map_err(|source| StartError::ShardDir {
+    let disk = disk::open(&core.host, &dir).map_err(|source| StartError::ShardDir {
         shard: id,
         dir: dir.clone(),
         source,

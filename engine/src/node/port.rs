@@ -18,7 +18,6 @@ use super::certificate::Certificate;
 use super::systemd;
 use crate::config::Config;
 use crate::config::certificate::CertificateError;
-use crate::ingest::quarantine::QuarantineLimits;
 use crate::log_limited;
 use crate::platform::runtime::{self, SpawnError};
 
@@ -38,8 +37,6 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct IngestPort {
     socket: ReservedPort,
     transport: Transport,
-    /// The quarantine limits that the cores share.
-    pub quarantine: std::sync::Arc<QuarantineLimits>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -101,14 +98,7 @@ impl IngestPort {
         transport.group = Some(Default::default());
         let socket = ReservedPort::bind(SocketAddr::new(config.http.ip, config.http.port))
             .map_err(|error| PortError::Listen("http", error))?;
-        Ok((
-            IngestPort {
-                socket,
-                transport,
-                quarantine: Default::default(),
-            },
-            certificate,
-        ))
+        Ok((IngestPort { socket, transport }, certificate))
     }
 
     /// Starts the server of the current core.

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_wal::TaskClass;
 
@@ -11,7 +11,7 @@ use super::{Node, add_labels, level, systemd};
 use crate::config::Origin;
 use crate::cores::message::Event;
 use crate::cores::reload::{ReloadNo, Round};
-use crate::fleet::reload::requests::{self, Outcome, ReloadError, Report};
+use crate::fleet::reload::requests::{Outcome, ReloadError, Report};
 use crate::fleet::reload::{self, Next};
 use crate::fleet::settings::pauses;
 use crate::platform::metrics::Metric;
@@ -23,7 +23,7 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
 impl Node<'_> {
     /// Reloads the configuration and answers the waiting requests.
     pub(super) fn reload(&mut self) {
-        let requests = requests::take();
+        let requests = self.reloads.take();
         systemd::reloading();
         let outcome = self.apply_file();
         let restart = &self.config.extensions().pending_restart;
@@ -88,9 +88,10 @@ impl Node<'_> {
                 }
             });
         }
-        self.log.set_level(level(config.log.level));
+        self.log
+            .inspect(|log| log.set_level(level(config.log.level)));
         self.backups.reload(&config);
-        crate::fleet::get().inspect(|fleet| fleet.reload(&config));
+        self.fleet().inspect(|fleet| fleet.reload(&config));
         if config.has_wal() {
             let old = Arc::clone(&self.config);
             self.call(0, move |core| pauses::follow_file(core, Some(&old)));
@@ -118,12 +119,16 @@ impl Node<'_> {
     }
 
     fn all_prepared(&mut self, number: ReloadNo) -> Result<(), ReloadError> {
-        let end = Instant::now() + PREPARE_TIMEOUT;
+        let end = self.state.system.now() + PREPARE_TIMEOUT;
         let mut round = Round::new(number, self.cores);
         while round.left() > 0 {
             self.watchdog.ping_if_due(&self.beats);
-            let wait = end.saturating_duration_since(Instant::now());
-            match self.inbox.recv_timeout(wait.min(self.watchdog.tick())) {
+            let wait = end.saturating_duration_since(self.state.system.now());
+            match self
+                .state
+                .system
+                .recv_timeout(&self.inbox, wait.min(self.watchdog.tick()))
+            {
                 Ok(Event::Prepared {
                     core,
                     reload,

@@ -41,7 +41,11 @@ enum Denial {
 }
 
 /// Starts the thread that serves the socket. It ends with the process.
-pub(super) fn listen(origin: &Origin, events: Sender<Event>) -> io::Result<()> {
+pub(super) fn listen(
+    origin: &Origin,
+    queue: requests::Requests,
+    events: Sender<Event>,
+) -> io::Result<()> {
     let listener = UnixListener::bind_addr(&address(std::process::id())?)?;
     let own_uid = peer(&UnixStream::pair()?.0)?.uid;
     let file = match origin {
@@ -52,7 +56,7 @@ pub(super) fn listen(origin: &Origin, events: Sender<Event>) -> io::Result<()> {
         for stream in listener.incoming() {
             match stream {
                 Ok(stream) => {
-                    if let Err(error) = answer(&stream, own_uid, &file, &events) {
+                    if let Err(error) = answer(&stream, own_uid, &file, &queue, &events) {
                         tracing::debug!(%error, "cannot answer a reload request");
                     }
                 }
@@ -69,6 +73,7 @@ fn answer(
     stream: &UnixStream,
     own_uid: u32,
     file: &Option<PathBuf>,
+    queue: &requests::Requests,
     events: &Sender<Event>,
 ) -> io::Result<()> {
     if ![0, own_uid].contains(&peer(stream)?.uid) {
@@ -78,7 +83,7 @@ fn answer(
     if request.file.is_some() && request.file != file.as_deref().and_then(|f| identity(f).ok()) {
         return send(stream, &Err::<Outcome, _>(Denial::OtherFile));
     }
-    let outcome = requests::submit(events).and_then(|result| {
+    let outcome = queue.submit(events).and_then(|result| {
         result
             .recv_timeout(requests::TIMEOUT)
             .unwrap_or_else(|error| match error {

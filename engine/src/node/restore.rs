@@ -4,7 +4,7 @@
 //! handles signals, reports progress and extends the start timeout of systemd.
 
 use std::ops::ControlFlow;
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use crate::host_loss::backup::restore::{self, Choice, Request};
 use crate::host_loss::backup::stores::Stores;
 use crate::host_loss::backup::text;
 use crate::platform::exit::Exit;
+use crate::platform::system::System;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,33 +25,39 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Restores the data directory if it holds no store and the node has a backup. On `Break` the process
 /// must exit: the restore failed, or a signal interrupted it and the next start repeats it.
-pub(super) fn if_empty(config: &Config, events: &Receiver<Event>) -> ControlFlow<Exit> {
+pub(super) fn if_empty(
+    system: &System,
+    config: &Config,
+    events: &Receiver<Event>,
+) -> ControlFlow<Exit> {
     if !restore::is_needed(config) {
         return ControlFlow::Continue(());
     }
     let status = Arc::new(Mutex::new(String::from(
         "the data directory is empty; looking for a backup",
     )));
-    let spawned = std::thread::Builder::new().name("restore".into()).spawn({
-        let (config, status) = (config.clone(), Arc::clone(&status));
+    let (done, result) = channel();
+    let spawned = system.spawn("restore", {
+        let (system, config, status) = (system.clone(), config.clone(), Arc::clone(&status));
         let set = move |text| *status.lock().unwrap_or_else(PoisonError::into_inner) = text;
-        move || restore_with_retries(&config, set)
+        move || drop(done.send(restore_with_retries(&system, &config, set)))
     });
-    let thread = match spawned {
-        Ok(thread) => thread,
-        Err(e) => {
-            return ControlFlow::Break(fail(&format!("cannot start the restore thread: {e}")));
+    if let Err(e) = spawned {
+        return ControlFlow::Break(fail(&format!("cannot start the restore thread: {e}")));
+    }
+    let mut next_report = system.now();
+    let restored = loop {
+        match result.try_recv() {
+            Err(TryRecvError::Empty) => {}
+            restored => break restored,
         }
-    };
-    let mut next_report = Instant::now();
-    while !thread.is_finished() {
-        if Instant::now() >= next_report {
-            next_report = Instant::now() + REPORT_INTERVAL;
+        if system.now() >= next_report {
+            next_report = system.now() + REPORT_INTERVAL;
             systemd::extend_timeout(REPORT_INTERVAL * 4);
             let text = status.lock().unwrap_or_else(PoisonError::into_inner);
             tracing::info!("{text}");
         }
-        if let Ok(Event::Signal(signal)) = events.recv_timeout(POLL_INTERVAL) {
+        if let Ok(Event::Signal(signal)) = system.recv_timeout(events, POLL_INTERVAL) {
             if signals::stops(signal) {
                 tracing::info!("stopped before the restore completed; the next start repeats it");
                 return ControlFlow::Break(Exit::Ok);
@@ -60,9 +67,9 @@ pub(super) fn if_empty(config: &Config, events: &Receiver<Event>) -> ControlFlow
                  to apply a changed configuration"
             );
         }
-    }
+    };
     systemd::extend_timeout(REPORT_INTERVAL * 4);
-    match thread.join() {
+    match restored {
         Ok(Ok(())) => ControlFlow::Continue(()),
         Ok(Err(error)) => ControlFlow::Break(fail(&config.in_commands(&error.to_string()))),
         Err(_) => ControlFlow::Break(fail("the restore thread panicked")),
@@ -72,13 +79,14 @@ pub(super) fn if_empty(config: &Config, events: &Receiver<Event>) -> ControlFlow
 /// Retries for as long as a store is unavailable. After `backup.fallback_after_ms`, a backup in the
 /// other store is accepted.
 fn restore_with_retries(
+    system: &System,
     config: &Config,
     set_status: impl Fn(String),
 ) -> Result<(), restore::Error> {
-    let stores = Stores::open(config, None)?;
+    let stores = Stores::open(system, config, None)?;
     let mut failing_since: Option<Instant> = None;
     let restored = loop {
-        let waited = failing_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let waited = failing_since.map_or(Duration::ZERO, |since| system.now() - since);
         let request = Request {
             actor: "ankusa serve",
             choice: Choice::NewestValid,
@@ -93,11 +101,11 @@ fn restore_with_retries(
                      Restart it if you change the configuration"
                 );
                 if failing_since.is_none() {
-                    failing_since = Some(Instant::now());
+                    failing_since = Some(system.now());
                     tracing::error!("{text}");
                 }
                 set_status(text);
-                std::thread::sleep(RETRY_INTERVAL);
+                system.sleep(RETRY_INTERVAL);
             }
             result => break result?,
         }
@@ -105,7 +113,7 @@ fn restore_with_retries(
     match restored {
         Some(restored) => {
             tracing::info!("{restored}");
-            startup::mark_if_handed_over(config, &restored.plan.manifest);
+            startup::mark_if_handed_over(system, config, &restored.plan.manifest);
             if let Some(warning) = restored.warning() {
                 tracing::error!("{warning}");
             }

@@ -13,7 +13,10 @@ impl Node<'_> {
         let wait = |period: Duration| {
             self.watchdog.ping_if_due(&self.beats);
             systemd::extend_timeout(Duration::from_secs(120));
-            let event = self.inbox.recv_timeout(period.min(self.watchdog.tick()));
+            let event = self
+                .state
+                .system
+                .recv_timeout(&self.inbox, period.min(self.watchdog.tick()));
             !matches!(event, Ok(Event::Signal(signal)) if signals::stops(signal))
         };
         if let Err(error) = retire::finish(fleet, wait) {

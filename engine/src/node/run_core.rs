@@ -20,10 +20,10 @@ use crate::commit::dual::core_log::CoreLogParts;
 use crate::config::Config;
 use crate::config::descriptors::Shares;
 use crate::cores::backups::Backups;
+use crate::cores::node_state::NodeState;
 use crate::cores::pins::Pins;
 use crate::cores::ready::ReadyCache;
 use crate::cores::reload::Place;
-use crate::cores::share::NodeLimits;
 use crate::cores::{Core, Flag, body_bytes_held_max};
 use crate::dedupe::claims::{ClaimRouter, ClaimStore};
 use crate::dedupe::fleet::{Fleet, FleetClient};
@@ -37,6 +37,7 @@ use crate::jobs::revive::Reviver;
 use crate::platform::mesh::{Mesh, Port};
 use crate::platform::metrics::Registry;
 use crate::platform::runtime::CoreHost;
+use crate::platform::system::System;
 use crate::shard::home::HomeKeeper;
 
 use super::beats::Beats;
@@ -79,11 +80,29 @@ pub struct Start {
     pub backups: Backups,
 }
 
+/// The ingest port, and the quarantine limits that the cores share. A simulated node has no port.
+#[derive(Clone)]
+pub(super) struct Listener {
+    port: Option<IngestPort>,
+    quarantine: Arc<crate::ingest::quarantine::QuarantineLimits>,
+}
+
+impl Listener {
+    pub(super) fn of(port: Option<IngestPort>) -> Listener {
+        let quarantine = Arc::default();
+        Listener { port, quarantine }
+    }
+}
+
 /// Runs a core on a listening socket of its own, without certificate reload or fleet dedupe. Its
 /// outcome goes to the main thread as events.
 pub async fn run(start: Start) {
+    // `Start` is released and has no field for this, so these cores count as one node.
+    static NODE: std::sync::OnceLock<Arc<NodeState>> = std::sync::OnceLock::new();
+    let shards = usize::from(start.facts.shards);
+    let node = NODE.get_or_init(|| Arc::new(NodeState::new(System::REAL, &start.config, shards)));
     match IngestPort::bind(&start.config) {
-        Ok((listener, _)) => run_on(start, listener, None).await,
+        Ok((port, _)) => run_on(start, Arc::clone(node), Listener::of(Some(port)), None).await,
         Err(error) => {
             let (core, why) = (start.index, error.to_string());
             let _ = start.events.send(Event::Failed { core, why });
@@ -92,9 +111,14 @@ pub async fn run(start: Start) {
 }
 
 /// Runs a core from boot to shutdown. Its outcome goes to the main thread as events.
-pub(super) async fn run_on(start: Start, listener: IngestPort, fleet: Option<Fleet>) {
+pub(super) async fn run_on(
+    start: Start,
+    node: Arc<NodeState>,
+    listener: Listener,
+    fleet: Option<Fleet>,
+) {
     let (index, events) = (start.index, start.events.clone());
-    let event = match live(start, listener, fleet).await {
+    let event = match live(start, node, listener, fleet).await {
         Ok(why) => Event::Stopped { core: index, why },
         Err(error) => Event::Failed {
             core: index,
@@ -110,10 +134,11 @@ pub(super) async fn run_on(start: Start, listener: IngestPort, fleet: Option<Fle
 /// Runs the core until shutdown. Returns the faults of an unclean shutdown, or `Err` if startup fails.
 async fn live(
     start: Start,
-    listener: IngestPort,
+    node: Arc<NodeState>,
+    listener: Listener,
     fleet: Option<Fleet>,
 ) -> Result<Option<String>, StartError> {
-    let (core, stop) = open(&start).await?;
+    let (core, stop) = open(&start, node).await?;
     let fleet = fleet.map(|fleet| {
         let host = Rc::clone(&core.host) as Rc<dyn Host>;
         let client = FleetClient::start(fleet, host, Rc::clone(&core.observer.metrics));
@@ -121,7 +146,7 @@ async fn live(
         client
     });
     let admin = match core.index {
-        0 => Some(Admin::start(&core).map_err(StartError::Message)?),
+        0 if listener.port.is_some() => Some(Admin::start(&core).map_err(StartError::Message)?),
         _ => None,
     };
     let stopped = async {
@@ -151,9 +176,9 @@ async fn live(
     }
     let server = begin(&core, start, listener, admin).await?;
     core.ready.draining.wait().or(stop.wait()).await;
-    server.disable_keep_alive();
+    server.iter().for_each(Server::disable_keep_alive);
     stop.wait().await;
-    let faults = shut_down(&core, Some(server)).await;
+    let faults = shut_down(&core, server).await;
     if let Some(fleet) = fleet {
         fleet.flush();
     }
@@ -162,9 +187,9 @@ async fn live(
 
 /// Creates the core's state, opens its shards and restores their dedupe keys. Without an intake log, also
 /// waits for the keys of all other cores.
-async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), StartError> {
+async fn open(start: &Start, node: Arc<NodeState>) -> Result<(Rc<Core>, Rc<Flag>), StartError> {
     let config = Arc::clone(&start.config);
-    let host = CoreHost::new();
+    let host = CoreHost::on(&node.system);
     let port = Rc::new(Port::new(start.mesh.clone(), start.index));
     let cores = port.cores();
     let observer =
@@ -179,7 +204,7 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), StartError> {
     ));
     let direct = (!config.has_wal()).then(|| {
         let host = Rc::clone(&host) as Rc<dyn Host>;
-        let budgets = &NodeLimits::get(&config, cores).budgets;
+        let budgets = &node.limits.budgets;
         Rc::new(Direct::new(host, Rc::clone(&observer.metrics), budgets))
     });
     let core = Rc::new(Core {
@@ -211,6 +236,8 @@ async fn open(start: &Start) -> Result<(Rc<Core>, Rc<Flag>), StartError> {
         asks: Asks::default(),
         admin: RefCell::new(None),
         direct,
+        node,
+        recovering: RefCell::default(),
         server: RefCell::new(None),
         is_serving: Cell::new(false),
         stopping: Cell::new(false),
@@ -283,9 +310,9 @@ fn start_dispatch(core: &Core) {
 async fn begin(
     core: &Rc<Core>,
     start: Start,
-    listener: IngestPort,
+    listener: Listener,
     admin: Option<SocketAddr>,
-) -> Result<Server, StartError> {
+) -> Result<Option<Server>, StartError> {
     let start = Rc::new(start);
     let (serving, with) = (Rc::clone(core), Rc::clone(&start));
     let server = core
@@ -316,13 +343,20 @@ async fn begin(
     core.is_serving.set(true);
     let _ = start.events.send(Event::Serving {
         core: start.index,
-        ingest: server.local_addr(),
+        ingest: (server.as_ref()).map_or(
+            (start.config.http.ip, start.config.http.port).into(),
+            Server::local_addr,
+        ),
         admin,
     });
     Ok(server)
 }
 
-async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<Server, StartError> {
+async fn serve(
+    core: &Rc<Core>,
+    start: &Start,
+    listener: Listener,
+) -> Result<Option<Server>, StartError> {
     let config = Arc::clone(&core.config.borrow());
     let home = || core.home().map_err(StartError::Message);
     let commit = match &core.direct {
@@ -375,8 +409,11 @@ async fn serve(core: &Rc<Core>, start: &Start, listener: IngestPort) -> Result<S
     }
     ingest.set_limiter(core.limiter());
     let limits = http_limits(&config, core.outside.shares, core.port.cores());
-    let server = listener.serve(Rc::clone(&ingest), limits)?;
-    *core.server.borrow_mut() = Some(server.gauges());
+    let server = listener
+        .port
+        .map(|port| port.serve(Rc::clone(&ingest), limits))
+        .transpose()?;
+    *core.server.borrow_mut() = server.as_ref().map(Server::gauges);
     *core.ingest.borrow_mut() = Some(ingest);
     Ok(server)
 }

@@ -98,7 +98,7 @@ pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option
     }
     // Stop the admin port last, so that an operator can watch the shutdown.
     // A retiring node keeps it until the process exits.
-    let is_retiring = crate::fleet::get().is_some_and(|fleet| fleet.is_retiring());
+    let is_retiring = crate::fleet::get(core).is_some_and(|fleet| fleet.is_retiring());
     let admin = core.admin.borrow_mut().take_if(|_| !is_retiring);
     if let Some(admin) = admin {
         admin.stop(ADMIN_GRACE).await;

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::Instant;
 
 use ankusa_wal::TaskClass;
 
@@ -114,11 +113,15 @@ impl Node<'_> {
 
     /// Waits for one answer from each core.
     fn collect_answers<T>(&mut self, receiver: &Receiver<T>) -> Option<Vec<T>> {
-        let (end, mut answers) = (Instant::now() + backlog::TIMEOUT, Vec::new());
+        let (end, mut answers) = (self.state.system.now() + backlog::TIMEOUT, Vec::new());
         while answers.len() < self.cores {
             self.watchdog.ping_if_due(&self.beats);
-            let left = end.checked_duration_since(Instant::now())?;
-            match receiver.recv_timeout(left.min(self.watchdog.tick())) {
+            let left = end.checked_duration_since(self.state.system.now())?;
+            match self
+                .state
+                .system
+                .recv_timeout(receiver, left.min(self.watchdog.tick()))
+            {
                 Ok(answer) => answers.push(answer),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return None,

@@ -4,7 +4,6 @@ use std::error::Error;
 use std::rc::Rc;
 
 use ankusa_wal::Host;
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::state::DeadCursor;
 
 use crate::cores::Core;
@@ -12,6 +11,7 @@ use crate::jobs::redrive::job::{Kind, Page, Replayer, Selection, start_time};
 use crate::jobs::redrive::redirect::Redirect;
 use crate::jobs::redrive::{paged, runner};
 use crate::jobs::revive::{Reviver, Sources};
+use crate::platform::disk::NodeDisk;
 use crate::records::archive::Redrive;
 use crate::records::history::Resend;
 use crate::records::quarantine::Release;
@@ -20,14 +20,17 @@ use crate::shard::Shard;
 /// The implementation of a kind that keeps a cursor, or `None` if it is not configured.
 pub(crate) fn replayer(
     core: &Rc<Core>,
-    shard: &Rc<Shard<GlommioDisk>>,
+    shard: &Rc<Shard<NodeDisk>>,
     selection: &Selection,
 ) -> Option<Rc<dyn Replayer>> {
     let (core, shard) = (Rc::clone(core), Rc::clone(shard));
     match selection.kind {
         Kind::Quarantine => Some(Rc::new(Release { core, shard })),
         Kind::Archive => Some(Rc::new(Redrive::new(core, shard)?)),
-        Kind::Events => Some(Rc::new(Resend::new(core, shard, selection)?)),
+        Kind::Events => {
+            let writers = crate::fleet::history_writers(&core);
+            Some(Rc::new(Resend::new(core, shard, selection, writers)?))
+        }
         Kind::Dlq if selection.has_target() => Some(Rc::new(Redirect::new(core, shard))),
         Kind::Dlq => None,
     }
@@ -44,7 +47,7 @@ pub(crate) struct Count {
 /// Counts what a job would move and skip in a shard, until the monotonic time `deadline_us`.
 pub(crate) async fn count(
     core: &Rc<Core>,
-    shard: &Rc<Shard<GlommioDisk>>,
+    shard: &Rc<Shard<NodeDisk>>,
     selection: Selection,
     deadline_us: u64,
 ) -> Result<Count, Box<dyn Error>> {

@@ -3,12 +3,16 @@
 //!
 //! May import: no other module of this crate.
 
+pub(crate) mod backoff;
 pub mod budget;
+pub(crate) mod disk;
 pub(crate) mod escape;
 pub mod exit;
 pub mod logging;
 pub mod mesh;
 pub mod metrics;
+pub(crate) mod pool;
 pub(crate) mod random;
 pub mod runtime;
+pub(crate) mod system;
 pub(crate) mod token_bucket;

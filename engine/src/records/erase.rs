@@ -1,37 +1,33 @@
 //! Erases hooks: ends their deliveries, removes them from quarantine, and hides them in the history
 //! and the archive.
 //!
-//! Every step can be repeated. The record in the backup store and the marker in the archive come
-//! first, so that no rescue or replay stores a new copy behind the step that clears the shards.
+//! Every step can be repeated. The marker in the archive comes first, so that no replay
+//! stores a new copy behind the step that clears the shards.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::internal::wait_until;
 use ankusa_wal::state::{Holds, HookSlot, RowState};
 use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, State};
 
 use crate::commit::rows::RowError;
 use crate::cores::{Core, ask};
-use crate::fleet::{self, erasures::ErasuresError};
+use crate::platform::disk::NodeDisk;
 use crate::records::archive::{self, ArchiveError, readers};
 use crate::records::history::{self, HistoryError};
 use crate::records::quarantine;
 use crate::shard::Shard;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
 /// Stored hooks that are examined between two yields.
 const SLICE_HOOKS: usize = 1024;
 
 /// An erasure is incomplete and must be repeated.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EraseError {
-    #[error("cannot record the erasure in the backup store: {0}")]
-    Record(#[from] ErasuresError),
     #[error("cannot store the marker in the archive: {0}")]
     Archive(#[from] ArchiveError),
     #[error(transparent)]
@@ -53,8 +49,6 @@ pub(crate) struct Erased {
 
 /// Erases `ids`, which must be sorted.
 pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased, EraseError> {
-    // The other steps do not depend on the backup store, so its failure is returned last.
-    let recorded = record(core, Arc::clone(&ids)).await;
     let marked = Arc::clone(&ids);
     let has_markers = match readers::read(core, TIMEOUT, move |store| {
         Ok(archive::erase::mark(store, &marked)?)
@@ -71,7 +65,7 @@ pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased,
         (home.dispatch.history().borrow_mut()).record_erasure(*id, core.host.wall_ms());
     }
     match history::seal(core).await {
-        Ok(true) | Err(HistoryError::Disabled) => recorded?,
+        Ok(true) | Err(HistoryError::Disabled) => {}
         Ok(false) => return Err(EraseError::HistoryWrite),
         Err(error) => return Err(error.into()),
     }
@@ -79,16 +73,6 @@ pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased,
         stored,
         has_markers,
     })
-}
-
-async fn record(core: &Core, ids: Arc<[HookId]>) -> Result<(), ErasuresError> {
-    let Some(fleet) = fleet::get() else {
-        return Ok(());
-    };
-    let recorded = fleet.off_core(&*core.host, RECORD_TIMEOUT, move |fleet| {
-        fleet.record_erasure(&ids)
-    });
-    recorded.await?
 }
 
 /// Durably removes the hooks with the sorted `ids`, or all hooks, from every shard. Returns those that
@@ -126,7 +110,7 @@ pub(crate) async fn remove(
 /// Durably removes stored hooks from one shard.
 async fn clear(
     host: &dyn Host,
-    shard: &Shard<GlommioDisk>,
+    shard: &Shard<NodeDisk>,
     copies: &[(HookId, Seq)],
 ) -> Result<(), RowError> {
     let is_quarantined = |id: &HookId| shard.store.state().quarantined(*id).is_some();
@@ -167,7 +151,7 @@ async fn clear(
 /// Every stored copy of the hooks. The index by id has only one, but a replay can store an id twice.
 async fn copies(
     host: &dyn Host,
-    shard: &Shard<GlommioDisk>,
+    shard: &Shard<NodeDisk>,
     ids: Option<&[HookId]>,
 ) -> Vec<(HookId, Seq)> {
     let (mut found, mut from) = (Vec::new(), Some(0));

@@ -12,6 +12,7 @@ use ankusa_recovery::port::{NodeState, PortError};
 use ankusa_wal::data_dir::{GaveUp, Home, HomeError, STORE_FORMAT, StoreFacts};
 
 use crate::commit::rows::{RowError, Upgrade};
+use crate::platform::system::System;
 
 /// A shared handle to the data directory and its metadata. The directory stays locked until the last clone is
 /// dropped.
@@ -20,7 +21,12 @@ pub struct HomeKeeper {
     home: Arc<Mutex<Home>>,
     /// A copy as of the last write, so that readers do not wait for a writer.
     facts: Arc<Mutex<StoreFacts>>,
+    system: System,
 }
+
+// The only state behind `system` is that of a simulation.
+impl std::panic::UnwindSafe for HomeKeeper {}
+impl std::panic::RefUnwindSafe for HomeKeeper {}
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -29,7 +35,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl HomeKeeper {
     /// Takes ownership of the data directory.
     pub fn new(home: Home) -> HomeKeeper {
+        HomeKeeper::on(System::REAL, home)
+    }
+
+    pub(crate) fn on(system: System, home: Home) -> HomeKeeper {
         HomeKeeper {
+            system,
             facts: Arc::new(Mutex::new(home.facts().clone())),
             home: Arc::new(Mutex::new(home)),
         }
@@ -120,8 +131,9 @@ impl HomeKeeper {
     ) -> Result<(), PortError> {
         let (answering, asked): (Answering<Result<(), HomeError>>, _) = question();
         let keeper = self.clone();
-        let thread = std::thread::Builder::new().name("ankusa-home".into());
-        let spawned = thread.spawn(move || answering.answer(Ok(keeper.write(work))));
+        let spawned = self.system.spawn("ankusa-home", move || {
+            answering.answer(Ok(keeper.write(work)))
+        });
         spawned.map_err(failed)?;
         let done = asked
             .await

@@ -9,7 +9,7 @@ responses! {
         pub items: Vec<Event>,
         /// The `cursor` of the next page; null at the end.
         pub next: Option<String>,
-        /// False if the time limit ended the page before it was full, or if `damaged` or `departed` is set.
+        /// False if the time limit ended the page before it was full, or if a member below names a gap.
         pub complete: bool,
         /// Parts of the history or the archive that could not be read and were skipped.
         pub damaged: u64,
@@ -20,6 +20,9 @@ responses! {
         pub kept_since: Option<u64>,
         /// With `scope=fleet`, the rescued and retired nodes whose history of the period was not searched.
         pub departed: Vec<String>,
+        /// Why the copies of the history in the archive were not searched.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub archive_error: Option<String>,
     }
 
     /// An accepted or quarantined hook, or a refused request.

@@ -43,7 +43,7 @@ pub(super) struct Question {
 /// Asks on behalf of the sender of `request`.
 pub(super) struct Asker<'a> {
     pub(super) admin: &'a Admin,
-    pub(super) fleet: &'static Fleet,
+    pub(super) fleet: &'a std::sync::Arc<Fleet>,
     pub(super) request: &'a Request<Bytes>,
     pub(super) is_admin: bool,
     /// Whether the nodes had been listed before any of them was asked.
@@ -204,7 +204,7 @@ impl Asker<'_> {
         answers
     }
 
-    /// The nodes that have left the fleet, and that ran in the period of a search of the history.
+    /// The nodes that have left the fleet, and of whose history a search may lack a part.
     fn departed(&self, search: &Question) -> Vec<String> {
         let core = &self.admin.core;
         let retention_ms = core
@@ -219,15 +219,16 @@ impl Asker<'_> {
         let since_ms = since
             .unwrap_or(0)
             .max(core.host.wall_ms().saturating_sub(retention_ms));
+        // A clean stop copies the rest of the history to the archive.
+        let has_archive = core.config.borrow().archive.enabled;
         let view = self.fleet.registry.view();
         let departed = view.iter().filter(|(id, node)| {
             let ran_until = |beat: &Heartbeat| beat.at_ms.saturating_add(beat.interval_ms);
             **id != self.fleet.id
                 && matches!(node.state(), NodeState::Rescued | NodeState::Retired)
-                && node
-                    .heartbeat
-                    .as_ref()
-                    .is_some_and(|beat| ran_until(beat) >= since_ms)
+                && node.heartbeat.as_ref().is_some_and(|beat| {
+                    ran_until(beat) >= since_ms && !(beat.is_stopped && has_archive)
+                })
         });
         departed.map(|(id, _)| id.clone()).collect()
     }
@@ -244,7 +245,16 @@ impl Asker<'_> {
         let nodes: Vec<_> = [self.fleet.id.clone()].into_iter().chain(peers).collect();
         let has_cursor = route.query.contains(&"cursor") || route.body.contains(&"cursor");
         let departed = (route.action == Action::Events).then(|| self.departed(&question));
+        // A cursor of release 0.3.0 is not a hook id.
+        let is_by_id = route.action == Action::Events
+            && (question.query.get("cursor"))
+                .is_none_or(|text| ankusa_wal::HookId::parse(text).is_some());
         let (status, mut merged) = match rule {
+            _ if is_by_id => {
+                let limit = pages::limit(&question);
+                let questions = nodes.into_iter().map(|id| (id, question.clone()));
+                super::events::merge(self.settle(self.ask(questions).await), limit)
+            }
             Rule::Rows(_) | Rule::Totals if has_cursor => {
                 pages::next(self, rule, nodes, question, body).await?
             }

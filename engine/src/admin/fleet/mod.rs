@@ -2,6 +2,7 @@
 //! apply a changed setting.
 
 mod ask;
+mod events;
 mod merge;
 pub(super) mod nodes;
 mod pages;
@@ -72,7 +73,10 @@ impl Admin {
     pub(super) async fn respond(&self, request: &Request<Bytes>) -> Result<Reply, Refused> {
         let access = guard::check(request, guard::Tokens::of(&self.core.config.borrow()))?;
         let (route, names) = routes::find(request.method().as_str(), request.uri().path())?;
-        let (query, shared) = (request.uri().query().unwrap_or_default(), fleet::shared());
+        let (query, shared) = (
+            request.uri().query().unwrap_or_default(),
+            fleet::shared(&self.core),
+        );
         let is_scope = |(key, _): (_, _)| key == "scope" || key == "node";
         if shared.is_none() && !form_urlencoded::parse(query.as_bytes()).any(is_scope) {
             return self.respond_here(request).await;
@@ -195,7 +199,7 @@ impl Asker<'_> {
         if !(is_pause || is_setting) || !reply.status().is_success() {
             return Ok(reply);
         }
-        let not_applied = peers::synchronize(core, self.fleet).await;
+        let not_applied = peers::synchronize(core).await;
         let (mut head, body) = ask::into_parts(reply).await;
         if let Ok(names) = HeaderValue::from_str(&not_applied.join(", "))
             && !not_applied.is_empty()
@@ -244,8 +248,8 @@ impl Asker<'_> {
     }
 }
 
-fn with_backups() -> Result<&'static Fleet, Refused> {
-    fleet::get().ok_or_else(|| Refused::new(StatusCode::CONFLICT, "backup_disabled"))
+fn with_backups(core: &crate::cores::Core) -> Result<&std::sync::Arc<Fleet>, Refused> {
+    fleet::get(core).ok_or_else(|| Refused::new(StatusCode::CONFLICT, "backup_disabled"))
 }
 
 impl From<SettingsError> for Refused {
@@ -259,10 +263,6 @@ impl From<SettingsError> for Refused {
             SettingsError::Sinks(_) => conflict("too_many_sinks").with("message", reason),
             SettingsError::Fork(_) => conflict("settings_forked").with("reason", reason),
             SettingsError::Concurrent => conflict("concurrent_change").with("reason", reason),
-            // Without a log, only the disk can be slow.
-            SettingsError::Timeout(_) if fleet::get().is_none_or(|f| f.settings.is_none()) => {
-                Refused::unavailable("store_unavailable")
-            }
             _ => Refused::unavailable("settings_unavailable").with("reason", reason),
         }
     }

@@ -29,7 +29,7 @@ const DRAIN_MS_MAX: u64 = 86_400_000;
 
 /// `GET /v1/fleet/nodes`. With `backups`, also searches the store for nodes without a heartbeat.
 pub(in crate::admin) async fn list(core: &Rc<Core>, backups: bool) -> Reply {
-    let Some(fleet) = fleet::get() else {
+    let Some(fleet) = fleet::get(core) else {
         return reply::ok(&cached(core));
     };
     let read = fleet.off_core(&*core.host, STORE_TIMEOUT, move |fleet| {
@@ -65,7 +65,7 @@ pub(in crate::admin) async fn list(core: &Rc<Core>, backups: bool) -> Reply {
 
 /// The nodes as of the last heartbeat. Sends no request.
 pub(in crate::admin) fn cached(core: &Core) -> Nodes {
-    fleet::get()
+    fleet::get(core)
         .map(|fleet| view(core, fleet, None))
         .unwrap_or_else(|| {
             let node = prefix_of(&core.config.borrow());
@@ -217,7 +217,7 @@ fn settings(fleet: &Fleet, config: &Config) -> Option<SettingsLog> {
 
 /// `POST /v1/fleet/sync`.
 pub(in crate::admin) async fn sync(core: &Rc<Core>) -> Result<Reply, Refused> {
-    let fleet = with_backups()?;
+    let fleet = with_backups(core)?;
     fleet.registry.wake();
     fleet
         .settings
@@ -243,7 +243,7 @@ pub(in crate::admin) async fn change(
     action: Action,
     body: &Map<String, Value>,
 ) -> Result<Reply, Refused> {
-    let (fleet, host) = (with_backups()?, &*core.host);
+    let (fleet, host) = (with_backups(core)?, &*core.host);
     let id = match body.get("node").map(Value::as_str) {
         Some(Some(id)) if fleet::is_node_id(id) => id.to_owned(),
         None if action != Action::FleetRescue => fleet.id.clone(),
@@ -277,7 +277,7 @@ pub(in crate::admin) async fn change(
     let work = async {
         match action {
             Action::FleetRescue => {
-                let request = move |fleet| rescue::request(fleet, &id, allow_gap);
+                let request = move |fleet: &Fleet| rescue::request(fleet, &id, allow_gap);
                 fleet
                     .off_core(host, STORE_TIMEOUT, request)
                     .await
@@ -285,7 +285,7 @@ pub(in crate::admin) async fn change(
             }
             Action::FleetRetire if retires_itself => check_peer(core, fleet).await?,
             Action::FleetRetire => {
-                let retire = move |fleet| retire::other(fleet, &id);
+                let retire = move |fleet: &Fleet| retire::other(fleet, &id);
                 fleet
                     .off_core(host, STORE_TIMEOUT, retire)
                     .await
@@ -310,7 +310,7 @@ pub(in crate::admin) async fn change(
 }
 
 /// Refuses to stop a node whose retirement could not complete.
-async fn check_peer(core: &Core, fleet: &'static Fleet) -> Result<(), Refused> {
+async fn check_peer(core: &Core, fleet: &std::sync::Arc<Fleet>) -> Result<(), Refused> {
     let read = fleet.off_core(&*core.host, STORE_TIMEOUT, |fleet| {
         fleet
             .registry

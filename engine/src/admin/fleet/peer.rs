@@ -25,7 +25,7 @@ pub(in crate::admin) async fn respond(admin: &Admin, request: &Request<Bytes>) -
         body: request.body(),
     };
     let unauthorized = Refused::new(StatusCode::UNAUTHORIZED, "unauthorized");
-    let fleet = crate::fleet::shared();
+    let fleet = crate::fleet::shared(&admin.core);
     let Some((fleet, (claim, is_new))) =
         fleet.and_then(|f| Some((f, f.authenticate(header, message)?)))
     else {

@@ -67,7 +67,10 @@ pub(in crate::admin) async fn events(
     } else {
         Place::Local
     };
-    let search = compile(parse_selection(&members, |key| key)?, place)?;
+    let mut search = compile(parse_selection(&members, |key| key)?, place)?;
+    if query.get("archived").is_none() {
+        search = search.with_copies(crate::fleet::history_writers(core));
+    }
     let cursor = query
         .get("cursor")
         .map(|text| HookId::parse(text).ok_or_else(|| invalid("cursor")));
@@ -80,10 +83,11 @@ pub(in crate::admin) async fn events(
     let view = Events {
         items: Vec::new(),
         next: page.next.map(|id| id.to_string()),
-        complete: !page.is_cut && page.damaged == 0,
+        complete: !page.is_cut && page.damaged == 0 && page.archive_error.is_none(),
+        archive_error: page.archive_error.map(|error| error.to_string()),
         damaged: page.damaged,
         unevaluated: page.unevaluated,
-        kept_since: history::status()
+        kept_since: history::status(core)
             .filter(|_| place == Place::Local)
             .map(|status| status.since_ms),
         departed: Vec::new(),

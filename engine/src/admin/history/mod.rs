@@ -186,7 +186,7 @@ async fn lookup(
     let newest = events.into_iter().skip(skipped);
     view.events = newest.map(|event| redact(event, is_admin)).collect();
     view.history_since = complete_since(core).await?;
-    view.kept_since = history::status().map(|status| status.since_ms);
+    view.kept_since = history::status(core).map(|status| status.since_ms);
     Ok((view, body))
 }
 

@@ -47,12 +47,16 @@ pub(in crate::admin) async fn search(
         .and_then(|key| DedupeKey::of_bytes(key.as_bytes()));
     let (key, wanted) = (key.ok_or_else(|| invalid("key"))?, query.wanted()?);
     let mut matches = in_memory(core, &wanted, &key).await?;
-    let mut is_complete = on_disk(core, &wanted, &key, &mut matches).await;
+    let mut is_complete =
+        in_history(core, history::Place::Local, &wanted, &key, &mut matches).await;
     if matches.is_empty() {
         is_complete &= in_store(core, &wanted, &key, &mut matches).await?;
     }
     if matches.is_empty() {
         is_complete &= in_archive(core, &wanted, &key, &mut matches).await;
+    }
+    if matches.is_empty() && core.archive.borrow().is_some() {
+        is_complete &= in_history(core, history::Place::Archive, &wanted, &key, &mut matches).await;
     }
     if matches.is_empty()
         && let Err(refused) = check_known(core, &wanted).await
@@ -107,11 +111,24 @@ async fn in_memory(core: &Rc<Core>, wanted: &Wanted, key: &DedupeKey) -> Result<
     Ok(matches)
 }
 
-/// Returns false if the history on disk could not be searched to its end.
-async fn on_disk(core: &Rc<Core>, wanted: &Wanted, key: &DedupeKey, matches: &mut Matches) -> bool {
+/// Returns false if the history could not be searched to its end.
+async fn in_history(
+    core: &Rc<Core>,
+    place: history::Place,
+    wanted: &Wanted,
+    key: &DedupeKey,
+    matches: &mut Matches,
+) -> bool {
     let found = async {
         history::flush(core).await?;
-        history::lookup::by_key(core, wanted.clone(), lossy(key.as_bytes()), RESULTS_MAX).await
+        history::lookup::by_key(
+            core,
+            place,
+            wanted.clone(),
+            lossy(key.as_bytes()),
+            RESULTS_MAX,
+        )
+        .await
     };
     match found.await {
         Ok((ids, is_complete)) => {

@@ -1,18 +1,19 @@
 //! Reports the history on disk, and the deletion of old archive objects.
 
 use crate::admin::api::{HistoryStatus, Problem, Severity};
-use crate::records::archive::retention;
+use crate::cores::Core;
+use crate::records::archive::Archive;
 use crate::records::history;
 
-pub(super) fn view() -> Option<HistoryStatus> {
-    history::status().map(|status| HistoryStatus {
+pub(super) fn view(core: &Core) -> Option<HistoryStatus> {
+    history::status(core).map(|status| HistoryStatus {
         disk_bytes: status.disk_bytes,
         kept_since: status.since_ms,
     })
 }
 
-pub(super) fn problems() -> impl Iterator<Item = Problem> {
-    let status = history::status().unwrap_or_default();
+pub(super) fn problems(core: &Core) -> impl Iterator<Item = Problem> + use<> {
+    let status = history::status(core).unwrap_or_default();
     let found = [
         (
             status.write_error,
@@ -27,7 +28,7 @@ pub(super) fn problems() -> impl Iterator<Item = Problem> {
             "Check that archive.store is reachable and writable. The node keeps retrying.",
         ),
         (
-            retention::LAST_ERROR.get(),
+            (core.service::<Archive>()).and_then(|archive| archive.retention_error.get()),
             "archive_retention_failing",
             "Old objects are not deleted from the archive",
             "Check that the node may list and delete objects in archive.store. The node keeps retrying.",

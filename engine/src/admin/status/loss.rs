@@ -1,8 +1,9 @@
 //! Reports acknowledged hooks that may already be lost.
 
 use crate::admin::api::{Problem, Severity, Status};
+use crate::cores::Core;
 use crate::host_loss::backup::text::time;
-use crate::host_loss::lost_periods::WARNING_MS;
+use crate::host_loss::lost_periods::{QuarantineLoss, WARNING_MS};
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 
@@ -39,6 +40,26 @@ pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
             time(end_ms)
         ),
         next_step: format!("Ask the providers to resend {events}."),
+    })
+}
+
+/// The same for the quarantined hooks of a lost host, which the intake log does not have.
+pub(super) fn quarantine_problem(core: &Core, now_ms: u64) -> Option<Problem> {
+    let loss = core.service::<QuarantineLoss>()?;
+    let (since, end_ms) = (
+        time(loss.backup_ms),
+        loss.restored_ms.saturating_add(WARNING_MS),
+    );
+    (now_ms < end_ms && core.config.borrow().may_quarantine()).then(|| {
+        Problem::new(
+            Severity::Warning,
+            "quarantine_may_be_lost",
+            format!(
+                "This node was restored, so any hooks that it quarantined after {since} are lost. This warning ends at {}.",
+                time(end_ms)
+            ),
+            format!("If a source was failing to verify genuine hooks, ask its provider to resend the events since {since}."),
+        )
     })
 }
 

@@ -106,7 +106,7 @@ pub(super) async fn show(
         store,
         intake: core.intake.as_deref().map(intake),
         backup: core.backups.is_on().then(|| backup(&core.backups, now_ms)),
-        history: history::view(),
+        history: history::view(core),
         has_archive: config.archive.store.is_some(),
         queue,
         tenants_at_quota,
@@ -123,11 +123,12 @@ pub(super) async fn show(
     problems.extend(mismatches::problems(&config, mismatches, now_ms));
     problems.extend(filters::problems(&config, now_ms));
     problems.extend(traffic::problems(&traffic));
-    problems.extend(history::problems());
+    problems.extend(history::problems(core));
     for worker in backfills.workers() {
         problems.extend(backfill::problems(&worker, &*core.host));
     }
     problems.extend(loss::problem(registry, now_ms));
+    problems.extend(loss::quarantine_problem(core, now_ms));
     problems.extend(fleet::problem(registry, now_ms));
     problems.extend(super::fleet::problems::find(&super::fleet::nodes::cached(
         core,

@@ -11,6 +11,7 @@ use crate::cli::output::duration;
 use crate::config::{Config, Secret};
 use crate::host_loss::backup::last_run::RunInfo;
 use crate::host_loss::backup::stores::Stores;
+use crate::platform::system::System;
 
 const KEY: &str = "backup.signing_key";
 /// Added to two backup intervals for the time that a backup takes.
@@ -20,7 +21,8 @@ const RECENT_MARGIN_MS: u64 = 60_000;
 pub(super) fn check(config: &Config) -> Vec<Check> {
     let has_work = !config.extensions().old_signing_keys.is_empty()
         || Restoring::is_vacant(&config.node.data_dir);
-    let stores = (config.backup.enabled && has_work).then(|| Stores::open(config, None));
+    let stores =
+        (config.backup.enabled && has_work).then(|| Stores::open(&System::REAL, config, None));
     let Some(Ok(stores)) = stores else {
         return Vec::new();
     };

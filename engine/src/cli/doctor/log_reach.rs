@@ -12,6 +12,7 @@ use crate::commit::log::{Adapter, Topic};
 use crate::config::{Config, IntakeType};
 use crate::host_loss::backup::stores::Stores;
 use crate::host_loss::backup::text;
+use crate::platform::system::System;
 
 const NAME: &str = "log since backup";
 
@@ -103,7 +104,7 @@ fn compare(config: &Config) -> Option<Check> {
 
 /// The first backup in the order of a restore whose manifest is valid.
 fn newest_backup(config: &Config) -> Option<Manifest> {
-    let stores = Stores::open(config, None).ok()?;
+    let stores = Stores::open(&System::REAL, config, None).ok()?;
     let found = search::select(stores.scan().0, &stores.names).ok()?;
     search::order(found, &stores.names)
         .into_iter()

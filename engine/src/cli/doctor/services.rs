@@ -7,6 +7,7 @@ use super::Check;
 use crate::commit::log::{Adapter, Topic};
 use crate::config::{Config, IntakeType, WalType};
 use crate::host_loss::backup::stores::{Stores, open_objects};
+use crate::platform::system::System;
 
 const INTAKE: &str = "intake log";
 
@@ -90,7 +91,7 @@ pub(super) fn backups(config: &Config) -> Vec<Check> {
             "disabled: losing the disk would lose all undelivered hooks",
         )];
     }
-    let stores = match Stores::open(config, None) {
+    let stores = match Stores::open(&System::REAL, config, None) {
         Ok(stores) => stores,
         Err(error) => return vec![Check::failed("backups", error)],
     };

@@ -12,6 +12,7 @@ use ankusa_recovery::objects::BackupStore;
 use super::Check;
 use crate::config::{Config, ObjectStoreConfig};
 use crate::host_loss::backup::stores::{Role, Store, open_objects, prefix_of};
+use crate::platform::system::System;
 
 const CONTENT: &[u8] = b"Written by ankusa doctor.\n";
 
@@ -35,7 +36,8 @@ pub(super) fn secondary(config: &Config) -> Vec<Check> {
 fn backup(config: &Config, role: Role, settings: Option<&ObjectStoreConfig>) -> Vec<Check> {
     let settings = settings.filter(|_| config.backup.enabled);
     // The check of the backups reports a store that cannot be opened.
-    let Some((settings, store)) = settings.zip(Store::open(config, role).ok()) else {
+    let Some((settings, store)) = settings.zip(Store::open(&System::REAL, config, role).ok())
+    else {
         return Vec::new();
     };
     let node = prefix_of(config);

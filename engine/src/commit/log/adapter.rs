@@ -18,6 +18,9 @@ use crate::config::{Config, IntakeConfig, IntakeType};
 #[cfg(feature = "kafka")]
 use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
 
+#[cfg(test)]
+use crate::simulation::log::SimulatedLog;
+
 /// The number of partitions of a new memory log.
 const MEMORY_PARTITIONS: u32 = 8;
 /// The retention of a memory log. Its oldest records are deleted when it exceeds twice this size.
@@ -33,6 +36,9 @@ pub enum Adapter {
     Memory(MemoryLog),
     /// NATS JetStream.
     Jetstream(JetstreamLog),
+    /// The log of the fleet simulation.
+    #[cfg(test)]
+    Simulated(SimulatedLog),
 }
 
 impl Adapter {
@@ -44,6 +50,8 @@ impl Adapter {
             Adapter::Kafka(log) => ankusa_intake::internal::kafka_retention_ms(log),
             Adapter::Jetstream(log) => ankusa_intake::internal::jetstream_retention_ms(log),
             Adapter::Memory(_) => None,
+            #[cfg(test)]
+            Adapter::Simulated(_) => None,
         }
     }
 
@@ -90,6 +98,8 @@ impl Adapter {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log,
             Adapter::Memory(log) => log,
+            #[cfg(test)]
+            Adapter::Simulated(log) => log,
             Adapter::Jetstream(log) => log,
         }
     }
@@ -100,6 +110,8 @@ impl Adapter {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(_) => ankusa_intake::kafka::codes::unknown_codes(),
             Adapter::Memory(_) | Adapter::Jetstream(_) => 0,
+            #[cfg(test)]
+            Adapter::Simulated(_) => 0,
         }
     }
 
@@ -109,6 +121,8 @@ impl Adapter {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log.take_throttle_ms(),
             Adapter::Memory(_) | Adapter::Jetstream(_) => 0,
+            #[cfg(test)]
+            Adapter::Simulated(_) => 0,
         }
     }
 
@@ -118,6 +132,8 @@ impl Adapter {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log.in_sync_replicas().await.ok(),
             Adapter::Memory(_) | Adapter::Jetstream(_) => None,
+            #[cfg(test)]
+            Adapter::Simulated(_) => None,
         }
     }
 
@@ -143,6 +159,8 @@ impl Adapter {
             }
             Adapter::Memory(log) => Ok(Rc::new(log.publisher(partition, node))),
             Adapter::Jetstream(log) => Ok(Rc::new(log.publisher())),
+            #[cfg(test)]
+            Adapter::Simulated(log) => Ok(log.publisher(node)),
         }
     }
 
@@ -152,6 +170,8 @@ impl Adapter {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log.certificate_ends_s(),
             Adapter::Memory(_) => None,
+            #[cfg(test)]
+            Adapter::Simulated(_) => None,
             Adapter::Jetstream(log) => log.certificate_ends_s(),
         }
     }

@@ -306,13 +306,18 @@ impl Config {
         self.endpoints.get(source)?.extensions.routing.as_ref()
     }
 
-    /// The settings of a source of the file, or else of a managed source, if it can skip hooks.
-    pub(crate) fn filters(&self, tenant: &[u8], source: &[u8]) -> Option<Arc<RoutingConfig>> {
+    /// The settings of a source of the file, or else of a managed source.
+    pub(crate) fn routing_of(&self, tenant: &[u8], source: &[u8]) -> Option<Arc<RoutingConfig>> {
         let (tenant, source) = (str::from_utf8(tenant).ok()?, str::from_utf8(source).ok()?);
-        let routing = match self.file_source(tenant, source) {
+        match self.file_source(tenant, source) {
             Some(_) => self.routing(source).cloned(),
             None => self.managed.get(tenant, source)?.routing().cloned(),
-        };
+        }
+    }
+
+    /// The same, if the source can skip hooks.
+    pub(crate) fn filters(&self, tenant: &[u8], source: &[u8]) -> Option<Arc<RoutingConfig>> {
+        let routing = self.routing_of(tenant, source);
         routing.filter(|routing| routing.filters(self.archive.enabled))
     }
 }

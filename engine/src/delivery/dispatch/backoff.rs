@@ -4,6 +4,8 @@
 //! 1.0]. It is never shorter than the sink's `Retry-After`, which is honoured up to one hour. The functions
 //! are pure.
 
+use crate::platform::backoff::Backoff;
+
 /// The longest Retry-After that is honoured, milliseconds.
 pub const RETRY_AFTER_MS_MAX: u64 = 3_600_000;
 
@@ -35,11 +37,8 @@ impl RetryPolicy {
     /// The delay in milliseconds, at least 1, after attempt number `attempt` (counted from 1) has failed.
     /// `random` is 64 random bits.
     pub fn delay_ms(&self, attempt: u32, random: u64) -> u64 {
-        let doublings = attempt.saturating_sub(1);
-        let whole = self
-            .base_ms
-            .saturating_mul(1u64.checked_shl(doublings).unwrap_or(u64::MAX))
-            .min(self.max_ms);
+        let (first_ms, max_ms) = (self.base_ms, self.max_ms);
+        let whole = Backoff { first_ms, max_ms }.delay_ms(attempt);
         let delay = if self.jitter {
             let half = whole / 2;
             let span = u128::from(whole - half + 1);

@@ -70,7 +70,7 @@ impl Backfills {
     pub(crate) async fn check_readiness(&self) -> bool {
         let is_ready = readiness::whole(&self.core).await.is_ready;
         self.is_ready.set(is_ready);
-        if let Some(fleet) = fleet::shared() {
+        if let Some(fleet) = fleet::shared(&self.core) {
             fleet.registry.report_readiness(is_ready);
         }
         self.unready_checks

@@ -109,7 +109,7 @@ impl Worker {
         let (host, mut due_us, mut unready_checks) = (&*node.core.host, 0, 0);
         let is_wanted = || !self.is_retired.get() && !node.core.is_stopping();
         let may_run = || is_wanted() && node.is_ready.get();
-        let may_lead = || may_run() && super::is_leader();
+        let may_lead = || may_run() && super::is_leader(&node.core);
         let until_not = async |condition: &dyn Fn() -> bool| {
             while condition() {
                 host.sleep(TICK).await;
@@ -117,7 +117,7 @@ impl Worker {
             Err(RunError::Interrupted)
         };
         while is_wanted() {
-            if !super::is_leader() {
+            if !super::is_leader(&node.core) {
                 // Another node takes over, so this position and result will be out of date.
                 self.position.borrow_mut().since_ms = None;
                 self.last.take();

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ankusa_net::client::{
     Call, CallError, Chunks, Client, ClientConfig, Destination, Scheme, TlsClient, TlsError,
 };
-use ankusa_net::types::{HeaderMap, HeaderValue, StatusCode};
+use ankusa_net::types::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use bytes::Bytes;
 use futures_util::StreamExt;
 
@@ -77,12 +77,12 @@ pub(crate) struct Peer {
 }
 
 impl Peers {
-    pub(super) fn new(config: &Config) -> Result<Peers, TrustError> {
+    pub(super) fn new(config: &Config, started: Instant) -> Result<Peers, TrustError> {
         let pem = config.sharing().admin_ca.as_ref().map(std::fs::read);
         let tls = pem.transpose()?.map(|pem| TlsClient::only(&pem));
         Ok(Peers {
             tls: tls.transpose()?,
-            started: Instant::now(),
+            started,
             clocks: Mutex::default(),
             nonces: Mutex::default(),
         })
@@ -93,7 +93,7 @@ impl Fleet {
     fn clock(&self) -> Clock {
         Clock {
             process: self.process.clone(),
-            ms: self.peers.started.elapsed().as_millis() as u64,
+            ms: (self.system.now() - self.peers.started).as_millis() as u64,
         }
     }
 
@@ -183,7 +183,9 @@ impl Peer {
         let claim = Claim {
             is_admin,
             clock: known.map_or_else(Clock::default, |(clock, at)| Clock {
-                ms: clock.ms.saturating_add(at.elapsed().as_millis() as u64),
+                ms: clock
+                    .ms
+                    .saturating_add((fleet.system.now() - at).as_millis() as u64),
                 ..clock
             }),
             nonce: random_id() + &random_id(),
@@ -201,38 +203,65 @@ impl Peer {
                 HeaderValue::from_str(value).map_err(|_| PeerError::Url)?,
             );
         }
-        let call = Call {
-            method: message.method.parse().map_err(|_| PeerError::Url)?,
-            target: message.target.parse().map_err(|_| PeerError::Url)?,
-            headers,
-            body: Chunks::new([Bytes::copy_from_slice(message.body)]),
-            connect_ms: CONNECT_MS,
-            total_ms: timeout.as_millis() as u64,
-            response_bytes_max: RESPONSE_BYTES_MAX,
+        let mut request = Request::new(Bytes::copy_from_slice(message.body));
+        *request.method_mut() = message.method.parse().map_err(|_| PeerError::Url)?;
+        *request.uri_mut() = message.target.parse().map_err(|_| PeerError::Url)?;
+        *request.headers_mut() = headers;
+        let response = match &core.node.network {
+            Some(network) => network.call(request).await?,
+            None => {
+                let tls = peers.tls.clone().or_else(|| core.outside.tls.clone());
+                call(tls, destination, request, timeout).await?
+            }
         };
-        let client = Client::new(ClientConfig {
-            tls: peers.tls.clone().or_else(|| core.outside.tls.clone()),
-            ..ClientConfig::default()
-        });
-        let answer = client.call(destination, call).await;
-        client.close_idle();
-        let answer = answer?;
-        if answer.is_cut && answer.body.len() >= RESPONSE_BYTES_MAX {
-            return Err(PeerError::TooLarge);
-        }
+        let (answer, body) = response.into_parts();
         let (status, header) = (answer.status, answer.headers.get(HEADER));
         let header = header
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default();
-        let clock = claim.verify_response(&place.keys, header, status.as_u16(), &answer.body);
+        let clock = claim.verify_response(&place.keys, header, status.as_u16(), &body);
         let clock = clock.ok_or(PeerError::Unsigned(status))?;
-        lock(&peers.clocks).insert(self.id.clone(), (clock, Instant::now()));
-        Ok((status, answer.body))
+        lock(&peers.clocks).insert(self.id.clone(), (clock, fleet.system.now()));
+        Ok((status, body))
     }
 }
 
+async fn call(
+    tls: Option<TlsClient>,
+    destination: &Rc<Destination>,
+    request: Request<Bytes>,
+    timeout: Duration,
+) -> Result<Response<Bytes>, PeerError> {
+    let (head, body) = request.into_parts();
+    let call = Call {
+        method: head.method,
+        target: head.uri,
+        headers: head.headers,
+        body: Chunks::new([body]),
+        connect_ms: CONNECT_MS,
+        total_ms: timeout.as_millis() as u64,
+        response_bytes_max: RESPONSE_BYTES_MAX,
+    };
+    let client = Client::new(ClientConfig {
+        tls,
+        ..ClientConfig::default()
+    });
+    let answer = client.call(destination, call).await;
+    client.close_idle();
+    let answer = answer?;
+    if answer.is_cut && answer.body.len() >= RESPONSE_BYTES_MAX {
+        return Err(PeerError::TooLarge);
+    }
+    let mut response = Response::new(answer.body);
+    (*response.status_mut(), *response.headers_mut()) = (answer.status, answer.headers);
+    Ok(response)
+}
+
 /// Makes the peers read the settings log and the heartbeats now. Returns those that did not confirm.
-pub(crate) async fn synchronize(core: &Core, fleet: &Fleet) -> Vec<String> {
+pub(crate) async fn synchronize(core: &Core) -> Vec<String> {
+    let Some(fleet) = super::get(core) else {
+        return Vec::new();
+    };
     let message = Message {
         method: "POST",
         target: "/v1/fleet/sync",
@@ -251,7 +280,10 @@ pub(crate) async fn synchronize(core: &Core, fleet: &Fleet) -> Vec<String> {
 }
 
 /// Whether the node `id` serves at `url`.
-pub(super) async fn answers(core: &Core, fleet: &Fleet, id: &str, url: &str) -> bool {
+pub(super) async fn answers(core: &Core, id: &str, url: &str) -> bool {
+    let Some(fleet) = super::get(core) else {
+        return false;
+    };
     let message = Message {
         method: "GET",
         target: "/health",

@@ -2,14 +2,13 @@
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::directory::Directory;
 use super::{Heartbeat, Unfinished};
-use crate::dedupe::fleet::wall_ms;
 use crate::fleet::objects::StoreError;
 use crate::fleet::rescue::record::Stage;
-use crate::fleet::{Fleet, is_leader, lock, peers};
+use crate::fleet::{Fleet, lock, peers};
 use crate::jobs::backlog;
 use crate::platform::metrics::Metric;
 use crate::platform::metrics::added::AddedMetric;
@@ -20,12 +19,12 @@ const SEARCH_HEARTBEATS: u32 = 30;
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until the process ends.
-pub(in crate::fleet) fn run(fleet: &'static Fleet) {
-    fleet.startup.wait_until_serving();
-    let (mut beat_at, mut search_at, mut is_new) = (Instant::now(), Instant::now(), true);
+pub(in crate::fleet) fn run(fleet: &Fleet) {
+    fleet.wait_until_serving();
+    let (mut beat_at, mut search_at, mut is_new) = (fleet.system.now(), fleet.system.now(), true);
     let mut signed = HashSet::new();
     loop {
-        let (interval, now) = (fleet.sharing().heartbeat, Instant::now());
+        let (interval, now) = (fleet.sharing().heartbeat, fleet.system.now());
         let is_due = now >= beat_at;
         if is_due {
             beat_at = now + interval;
@@ -33,7 +32,7 @@ pub(in crate::fleet) fn run(fleet: &'static Fleet) {
         let result = round(fleet, is_due, is_new);
         if result.is_ok() && std::mem::take(&mut is_new) {
             let _ = fleet.on_core(Duration::ZERO, move |core| {
-                Box::pin(async move { drop(peers::synchronize(&core, fleet).await) })
+                Box::pin(async move { drop(peers::synchronize(&core).await) })
             });
         }
         if result.is_ok() && now >= search_at {
@@ -42,7 +41,7 @@ pub(in crate::fleet) fn run(fleet: &'static Fleet) {
                 tracing::debug!(%error, "cannot list the backups of other nodes");
             }
         }
-        if result.is_ok() && is_due && fleet.place().keys.has_several() && is_leader() {
+        if result.is_ok() && is_due && fleet.place().keys.has_several() && fleet.is_leader() {
             // The next round repeats what has failed.
             drop(sign_again(fleet, &mut signed));
         }
@@ -54,8 +53,8 @@ pub(in crate::fleet) fn run(fleet: &'static Fleet) {
             }
         }
         fleet.rescues.wake();
-        let wait = beat_at.saturating_duration_since(Instant::now());
-        fleet.registry.wake.wait(wait);
+        let wait = beat_at.saturating_duration_since(fleet.system.now());
+        fleet.registry.wake.wait(&fleet.system, wait);
     }
 }
 
@@ -110,21 +109,24 @@ fn send(fleet: &Fleet, is_stopped: bool) -> Result<(), StoreError> {
         return Ok(());
     };
     let listed = fleet.registry.view().get(&fleet.id).map_or(0, |n| n.beat);
-    let mut sent = lock(&fleet.registry.sent);
+    let mut sent = fleet.system.lock(&fleet.registry.sent);
     if sent.1 {
         return Ok(());
     }
-    *sent = ((sent.0.max(listed) + 1).max(wall_ms()), is_stopped);
+    *sent = (
+        (sent.0.max(listed) + 1).max(fleet.system.wall_ms()),
+        is_stopped,
+    );
     Directory::of(&fleet.place()).add_heartbeat(&fleet.id, sent.0, &heartbeat)
 }
 
 /// Sends the last heartbeat, after the final backup. Blocking.
-pub(crate) fn stop(fleet: &'static Fleet) {
+pub(crate) fn stop(fleet: &std::sync::Arc<Fleet>) {
     if fleet.is_shared && fleet.is_serving() {
         let (done, is_done) = std::sync::mpsc::channel();
-        let work = move || drop(done.send(send(fleet, true)));
-        if crate::fleet::spawn("fleet-stop", work).is_ok() {
-            drop(is_done.recv_timeout(STOP_TIMEOUT));
+        let work = move |fleet: &Fleet| drop(done.send(send(fleet, true)));
+        if fleet.spawn("fleet-stop", work).is_ok() {
+            drop(fleet.system.recv_timeout(&is_done, STOP_TIMEOUT));
         }
     }
 }
@@ -164,7 +166,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
         is_stopped,
         is_unready: fleet.registry.is_unready.load(Ordering::Relaxed),
         partition: intake.and(fleet.node.keeper.facts().intake_partition),
-        at_ms: wall_ms(),
+        at_ms: fleet.system.wall_ms(),
         waiting: sinks.iter().map(|sink| sink.waiting).sum(),
         dead: sinks.iter().map(|sink| sink.dead).sum(),
         quarantined,

@@ -74,8 +74,8 @@ impl Registry {
 
     /// Returns the objects of this node.
     fn list(&self, fleet: &Fleet, counts: bool) -> Result<Names, StoreError> {
-        let (place, mut listed_at) = (fleet.place(), lock(&self.listed_at));
-        let (directory, now) = (Directory::of(&place), Instant::now());
+        let (place, mut listed_at) = (fleet.place(), fleet.system.lock(&self.listed_at));
+        let (directory, now) = (Directory::of(&place), fleet.system.now());
         let previous = listed_at.take();
         fleet.check_store(&place)?;
         let mut listing = directory.list()?;
@@ -128,7 +128,7 @@ impl Registry {
                 found.insert(id, (summary, backups.numbers, invalid));
             }
         }
-        let _listing = lock(&self.listed_at);
+        let _listing = fleet.system.lock(&self.listed_at);
         let mut view = View::clone(&self.view());
         for id in found.keys() {
             view.entry(id.clone()).or_default();

@@ -4,13 +4,14 @@
 //! the queue before it reads the file, so a result always covers the edits made before the request.
 
 use std::sync::mpsc::{Receiver, Sender, SyncSender, sync_channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::SIGHUP;
 
 use crate::cores::message::Event;
+use crate::platform::system::lock;
 
 /// How long a sender waits. Covers the timeouts of a reload in progress and of its own.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(50);
@@ -53,40 +54,40 @@ pub(crate) enum ReloadError {
 
 pub(crate) type Outcome = Result<Report, ReloadError>;
 
-type Queue = Option<Vec<SyncSender<Outcome>>>;
+/// The requests of one node. `None` while it does not serve.
+#[derive(Clone, Default)]
+pub(crate) struct Requests(Arc<Mutex<Option<Vec<SyncSender<Outcome>>>>>);
 
-/// `None` while the node does not serve. A process runs one node.
-static QUEUE: Mutex<Queue> = Mutex::new(None);
-
-fn queue() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Requests a reload. The receiver is disconnected if the node stops first.
-pub(crate) fn submit(events: &Sender<Event>) -> Result<Receiver<Outcome>, ReloadError> {
-    let (sender, receiver) = sync_channel(1);
-    match queue().as_mut() {
-        None => return Err(ReloadError::NotServing),
-        Some(queued) if queued.len() >= QUEUED_MAX => return Err(ReloadError::Busy),
-        Some(queued) => queued.push(sender),
+impl Requests {
+    /// Requests a reload. The receiver is disconnected if the node stops first.
+    pub(crate) fn submit(&self, events: &Sender<Event>) -> Result<Receiver<Outcome>, ReloadError> {
+        let (sender, receiver) = sync_channel(1);
+        match lock(&self.0).as_mut() {
+            None => return Err(ReloadError::NotServing),
+            Some(queued) if queued.len() >= QUEUED_MAX => return Err(ReloadError::Busy),
+            Some(queued) => queued.push(sender),
+        }
+        events
+            .send(Event::Signal(SIGHUP))
+            .map_err(|_| ReloadError::NotServing)?;
+        Ok(receiver)
     }
-    events
-        .send(Event::Signal(SIGHUP))
-        .map_err(|_| ReloadError::NotServing)?;
-    Ok(receiver)
-}
 
-/// Accepts requests from now on.
-pub(crate) fn open() {
-    queue().get_or_insert_default();
-}
+    /// Accepts requests from now on.
+    pub(crate) fn open(&self) {
+        lock(&self.0).get_or_insert_default();
+    }
 
-/// Refuses requests from now on, including the queued ones.
-pub(crate) fn close() {
-    *queue() = None;
-}
+    /// Refuses requests from now on, including the queued ones.
+    pub(crate) fn close(&self) {
+        *lock(&self.0) = None;
+    }
 
-/// The requests that the next reload answers.
-pub(crate) fn take() -> Vec<SyncSender<Outcome>> {
-    queue().as_mut().map(std::mem::take).unwrap_or_default()
+    /// The requests that the next reload answers.
+    pub(crate) fn take(&self) -> Vec<SyncSender<Outcome>> {
+        lock(&self.0)
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
+    }
 }

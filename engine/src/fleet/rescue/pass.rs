@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ankusa_intake::internal::split_sinks;
-use ankusa_intake::{AskError, Bounds, From, IntakeLog, ReplayRequest, Replayed, wait_for};
+use ankusa_intake::{AskError, Bounds, From, IntakeLog, ReplayRequest, Replayed};
 use ankusa_recovery::CurrentSources;
 use ankusa_recovery::internal::{is_in_state, why_unreadable};
 use ankusa_wal::state::{Holds, RowState};
@@ -25,6 +25,7 @@ use crate::host_loss::backup::text::time;
 use crate::host_loss::lost_periods::{self, Loss};
 use crate::host_loss::recovery::current_sources::ConfiguredSources;
 use crate::jobs::NO_SOURCE;
+use crate::platform::system::System;
 use crate::shard::store_config;
 
 const CHUNK_RECORDS: usize = 500;
@@ -33,7 +34,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 const SHARDS_MAX: u16 = 1024;
 
 /// Runs the pass to its end. If a backup turns out to be damaged, the one before it is used.
-pub(super) fn run(lease: &mut Lease<'static>) -> Result<(), RescueError> {
+pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
     let (fleet, mut rejected, mut faults) = (lease.fleet, Vec::new(), Vec::new());
     match fleet.load_erasures_of(&lease.id) {
         Err(ErasuresError::Store(error)) => return Err(error.into()),
@@ -48,7 +49,7 @@ pub(super) fn run(lease: &mut Lease<'static>) -> Result<(), RescueError> {
         let facts = backup.as_ref().map(BackupFacts::of);
         let intake = fleet.node.intake.as_deref();
         let intake = intake.filter(|_| facts.as_ref().is_none_or(|facts| facts.is_dual));
-        let log = intake.map(|intake| log_facts(intake, facts.as_ref()));
+        let log = intake.map(|intake| log_facts(&fleet.system, intake, facts.as_ref()));
         let is_continued = record.cursor.next.is_some() && record.backups == found.numbers;
         record.plan(facts.as_ref(), log.transpose()?.as_ref());
         if !is_continued {
@@ -57,11 +58,12 @@ pub(super) fn run(lease: &mut Lease<'static>) -> Result<(), RescueError> {
         let unusable = found.invalid.iter().chain(&faults);
         unusable.for_each(|why| record.add_fault(format!("a newer backup cannot be used: {why}")));
         let heartbeat = node.heartbeat.unwrap_or_default();
-        add_quarantine_loss(record, &heartbeat, backup.as_ref(), &fleet.config());
+        let if_restarted =
+            add_quarantine_loss(record, &heartbeat, backup.as_ref(), &fleet.config());
         let is_later = (backup.as_ref()).is_none_or(|b| b.manifest.began_at_ms < heartbeat.at_ms);
         let unfinished = heartbeat.unfinished.filter(|_| is_later);
         match (
-            copy_all(lease, backup.as_ref(), intake, unfinished),
+            copy_all(lease, backup.as_ref(), intake, unfinished, if_restarted),
             &backup,
         ) {
             (Err(RescueError::Unusable(why)), Some(backup)) => {
@@ -80,39 +82,51 @@ pub(super) fn run(lease: &mut Lease<'static>) -> Result<(), RescueError> {
 
 /// Quarantined hooks are not in the intake log, so those after the backup are lost. A heartbeat counts
 /// only the ones before it.
+///
+/// The backup of a clean stop has them all, unless the node has run again without reaching the store.
+/// Returns the warning for that case.
 fn add_quarantine_loss(
     record: &mut Record,
     heartbeat: &Heartbeat,
     backup: Option<&Backup>,
     config: &Config,
-) {
-    if backup.is_some_and(Backup::is_final) || mutations::is("rescue_hides_quarantine") {
-        return;
+) -> Option<String> {
+    if mutations::is("rescue_hides_quarantine") {
+        return None;
     }
     let backup_ms = backup.map(|backup| backup.manifest.began_at_ms);
     let since = backup_ms.map_or_else(|| "at any time".into(), |ms| format!("since {}", time(ms)));
+    let may_quarantine = heartbeat
+        .may_quarantine
+        .unwrap_or_else(|| config.may_quarantine());
+    let warning = may_quarantine.then(|| {
+        format!("any hooks that were quarantined {since} are lost, and their provider must resend the genuine ones")
+    });
+    if backup.is_some_and(Backup::is_final) {
+        return warning;
+    }
     let count = heartbeat.quarantined_not_backed_up;
     if count > 0 && backup_ms.is_none_or(|ms| ms < heartbeat.at_ms) {
         record.add_fault(format!(
             "at least {count} hooks that were quarantined {since} were in no backup"
         ));
-    } else if heartbeat
-        .may_quarantine
-        .unwrap_or_else(|| config.may_quarantine())
-    {
-        record.add_warning(format!(
-            "any hooks that were quarantined {since} are lost, and their provider must resend the genuine ones"
-        ));
+    } else if let Some(warning) = warning {
+        record.add_warning(warning);
     }
+    None
 }
 
-fn log_facts(intake: &Intake, backup: Option<&BackupFacts>) -> Result<LogFacts, AskError> {
+fn log_facts(
+    system: &System,
+    intake: &Intake,
+    backup: Option<&BackupFacts>,
+) -> Result<LogFacts, AskError> {
     let log = intake.adapter.log();
-    let verified = wait_for(log.verify(intake.topic.expected))?;
+    let verified = system.wait_for(log.verify(intake.topic.expected))?;
     let bounds = |partition| {
-        let earliest = wait_for(log.bounds(partition))?.earliest;
+        let earliest = system.wait_for(log.bounds(partition))?.earliest;
         // A broker can report a head below records that it has confirmed.
-        let head = wait_for(log.confirmed_head(partition))?;
+        let head = system.wait_for(log.confirmed_head(partition))?;
         Ok((partition, Bounds { earliest, head }))
     };
     let partitions = record::partitions(backup, &verified.identity, verified.partitions);
@@ -122,12 +136,14 @@ fn log_facts(intake: &Intake, backup: Option<&BackupFacts>) -> Result<LogFacts, 
     })
 }
 
-/// `unfinished` is from a heartbeat that is newer than the backup.
+/// `unfinished` is from a heartbeat that is newer than the backup. `if_restarted` is the warning to add if
+/// the log has a hook that the backup lacks.
 fn copy_all(
-    lease: &mut Lease<'static>,
+    lease: &mut Lease<'_>,
     backup: Option<&Backup>,
     intake: Option<&Intake>,
     mut unfinished: Option<Unfinished>,
+    mut if_restarted: Option<String>,
 ) -> Result<(), RescueError> {
     let (fleet, cursor) = (lease.fleet, lease.record.cursor.clone());
     let (config, from) = (fleet.config(), cursor.next.unwrap_or_default());
@@ -182,6 +198,9 @@ fn copy_all(
             if (stored.as_ref()).is_some_and(|s| is_in_state(&s.state, &record, &damaged)) {
                 continue;
             }
+            if let Some(warning) = if_restarted.take() {
+                writer.add_warning(warning);
+            }
             if !Arc::ptr_eq(&router.config, &fleet.config()) {
                 router = Router::of(fleet.config());
             }
@@ -214,6 +233,7 @@ fn step(partition: u32, record: &Replayed) -> Step {
 
 /// Calls `each` with the chunks of a range, until it returns false.
 pub(super) fn read_range(
+    system: &System,
     log: &dyn IntakeLog,
     node: &str,
     range: Range,
@@ -231,7 +251,7 @@ pub(super) fn read_range(
         chunk_bytes: CHUNK_BYTES,
     });
     let mut read_below = range.from;
-    while let Some(chunk) = wait_for(replay.next()).transpose()? {
+    while let Some(chunk) = system.wait_for(replay.next()).transpose()? {
         read_below = read_below.max(chunk.read_below);
         if !each(chunk)? {
             return Ok(());
@@ -246,14 +266,14 @@ pub(super) fn read_range(
 
 /// Saves the records of a range that are not before `from`, and returns the number of all.
 fn spool(
-    lease: &mut Lease<'static>,
+    lease: &mut Lease<'_>,
     log: &dyn IntakeLog,
     range: Range,
     from: Step,
     scratch: &mut Scratch,
 ) -> Result<u64, RescueError> {
     let (mut count, partition, record) = (0, range.partition, &mut lease.record);
-    read_range(log, &lease.id, range, |chunk| {
+    read_range(&lease.fleet.system, log, &lease.id, range, |chunk| {
         let mut unreadable = chunk.malformed;
         let newer = chunk.newer.iter();
         unreadable.extend(newer.map(|newer| (newer.position, "it needs a newer release")));
@@ -278,7 +298,7 @@ fn spool(
 
 /// Copies the live hooks of a shard. Returns the seqs of those that are damaged.
 fn copy_backup(
-    writer: &mut Writer<'_>,
+    writer: &mut Writer<'_, '_>,
     stored: &mut BackupShard,
     shard: u16,
     from: Step,

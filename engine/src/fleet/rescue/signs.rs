@@ -3,8 +3,6 @@
 
 use std::time::Instant;
 
-use ankusa_intake::wait_for;
-
 use super::RescueError;
 use super::pass::read_range;
 use super::record::Range;
@@ -33,7 +31,10 @@ impl Mark {
     ) -> Result<Mark, RescueError> {
         let mut ranges = Vec::new();
         if let Some((intake, partition)) = fleet.node.intake.as_ref().zip(partition) {
-            match wait_for(intake.adapter.log().bounds(partition)) {
+            match fleet
+                .system
+                .wait_for(intake.adapter.log().bounds(partition))
+            {
                 // The node has used another log. The rescue reports that.
                 Err(ankusa_intake::AskError::NotFound(_)) => {}
                 bounds => ranges.push(bounds.map(|bounds| Range {
@@ -44,7 +45,7 @@ impl Mark {
             }
         }
         Ok(Mark {
-            at: Instant::now(),
+            at: fleet.system.now(),
             backups: (fleet.place().backup_numbers(id)).map_err(RescueError::Backups)?,
             ranges,
         })
@@ -60,14 +61,16 @@ impl Mark {
             return Ok(None);
         };
         for range in &mut self.ranges {
-            let bounds = wait_for(intake.adapter.log().bounds(range.partition))?;
+            let bounds = fleet
+                .system
+                .wait_for(intake.adapter.log().bounds(range.partition))?;
             let unread = Range {
                 from: range.below.max(bounds.earliest),
                 below: bounds.head,
                 ..*range
             };
             let mut is_found = false;
-            read_range(intake.adapter.log(), id, unread, |chunk| {
+            read_range(&fleet.system, intake.adapter.log(), id, unread, |chunk| {
                 is_found = chunk.records.len() + chunk.newer.len() + chunk.malformed.len() > 0;
                 Ok(!is_found)
             })?;

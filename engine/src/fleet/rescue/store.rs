@@ -12,7 +12,6 @@ use ankusa_wal::{Delivery, DeliveryState, Host, Seq};
 use super::RescueError;
 use crate::commit::rows::{Batch, RowError, table};
 use crate::cores::Core;
-use crate::fleet::Fleet;
 use crate::platform::budget::Amount;
 use crate::platform::metrics::Metric;
 
@@ -89,7 +88,6 @@ pub(super) struct Written {
 /// Stores or defers the copies from index `from` on, until the node's limit keeps one out.
 pub(super) async fn write(
     core: Rc<Core>,
-    fleet: &Fleet,
     copies: Arc<[Copy]>,
     from: usize,
 ) -> Result<Written, RescueError> {
@@ -128,13 +126,13 @@ pub(super) async fn write(
                 Limit::Tenant(tenant) => of_tenant(&core, tenant),
                 _ => quarantine,
             });
-            if full.contains(&limit) || !(fleet.erasures.contains(id) || usage.take(len)) {
+            if full.contains(&limit) || !(core.node.erased.contains(id) || usage.take(len)) {
                 full.insert(limit);
                 written.deferred.push(at);
                 continue;
             }
         }
-        let is_needed = !copy.is_empty() && !fleet.erasures.contains(id);
+        let is_needed = !copy.is_empty() && !core.node.erased.contains(id);
         if is_needed && !node.take(len) {
             break;
         }

@@ -84,8 +84,8 @@ struct Memory {
 }
 
 /// Runs until the process ends.
-pub(in crate::fleet) fn run(fleet: &'static Fleet) {
-    fleet.startup.wait_until_serving();
+pub(in crate::fleet) fn run(fleet: &Fleet) {
+    fleet.wait_until_serving();
     scratch::clear(&fleet.config());
     let (mut memories, mut is_listed) = (BTreeMap::<String, Memory>::new(), false);
     loop {
@@ -98,16 +98,11 @@ pub(in crate::fleet) fn run(fleet: &'static Fleet) {
         if !fleet.is_retiring() && !fleet.is_superseded() {
             round(fleet, &fleet.registry.view(), &mut memories, step);
         }
-        fleet.rescues.wake.wait(step);
+        fleet.rescues.wake.wait(&fleet.system, step);
     }
 }
 
-fn round(
-    fleet: &'static Fleet,
-    view: &View,
-    memories: &mut BTreeMap<String, Memory>,
-    step: Duration,
-) {
+fn round(fleet: &Fleet, view: &View, memories: &mut BTreeMap<String, Memory>, step: Duration) {
     let live = fleet.live_nodes();
     let own = Own {
         id: &fleet.id,
@@ -134,7 +129,7 @@ fn round(
                 ..Memory::default()
             };
         }
-        if memory.next_at.is_some_and(|at| Instant::now() < at) {
+        if memory.next_at.is_some_and(|at| fleet.system.now() < at) {
             continue;
         }
         let mut lease = Lease::after(fleet, id, node);
@@ -151,7 +146,7 @@ fn round(
             } else {
                 1
             };
-            memory.next_at = Some(Instant::now() + step * steps);
+            memory.next_at = Some(fleet.system.now() + step * steps);
         }
         let is_saved = lease.number != node.rescue_number;
         conclude(&mut lease, result);
@@ -164,7 +159,7 @@ fn round(
 }
 
 /// Reports how a duty has ended.
-fn conclude(lease: &mut Lease<'static>, result: Result<(), RescueError>) {
+fn conclude(lease: &mut Lease<'_>, result: Result<(), RescueError>) {
     let (fleet, node) = (lease.fleet, lease.id.clone());
     let old = lock(&fleet.rescues.activity).remove(&node);
     match result {
@@ -191,7 +186,7 @@ fn conclude(lease: &mut Lease<'static>, result: Result<(), RescueError>) {
     }
 }
 
-fn rescue(lease: &mut Lease<'static>, node: &Node) -> Result<(), RescueError> {
+fn rescue(lease: &mut Lease<'_>, node: &Node) -> Result<(), RescueError> {
     let fleet = lease.fleet;
     let is_ours = |record: &Record| record.stage == Stage::Running && record.holder == fleet.id;
     // Records of the log get the sinks that their source has now.
@@ -225,8 +220,8 @@ fn rescue(lease: &mut Lease<'static>, node: &Node) -> Result<(), RescueError> {
 }
 
 fn probe(
-    fleet: &'static Fleet,
-    lease: &mut Lease<'static>,
+    fleet: &Fleet,
+    lease: &mut Lease<'_>,
     node: &Node,
     memory: &mut Memory,
     is_due: bool,
@@ -237,12 +232,12 @@ fn probe(
         return Ok(());
     };
     let window = fleet.sharing().rescue_after.unwrap_or_default() / 2;
-    if !is_due || mark.at.elapsed() < window {
+    if !is_due || fleet.system.now() - mark.at < window {
         return Ok(());
     }
     let peer = id.clone();
     let answers = fleet.on_core(Duration::MAX, move |core| {
-        Box::pin(async move { peers::answers(&core, fleet, &peer, &heartbeat.url).await })
+        Box::pin(async move { peers::answers(&core, &peer, &heartbeat.url).await })
     })?;
     if answers || mark.advance(fleet, &id)?.is_some() {
         let wait = Duration::from_secs(60);
@@ -259,10 +254,10 @@ fn probe(
     rescue(lease, node)
 }
 
-fn watch(lease: &mut Lease<'static>, node: &Node, memory: &mut Memory) -> Result<(), RescueError> {
+fn watch(lease: &mut Lease<'_>, node: &Node, memory: &mut Memory) -> Result<(), RescueError> {
     let (fleet, record) = (lease.fleet, &mut lease.record);
     let mark = memory.mark.get_or_insert_with(|| Mark {
-        at: Instant::now(),
+        at: fleet.system.now(),
         backups: record.backups.clone(),
         ranges: record.cursor.ranges.clone(),
     });
@@ -271,7 +266,7 @@ fn watch(lease: &mut Lease<'static>, node: &Node, memory: &mut Memory) -> Result
         Some(Sign::Record) => Stage::LaterRecords,
         None => record.stage,
     };
-    let is_due = mark.at.elapsed() > fleet.sharing().heartbeat * SAVE_HEARTBEATS;
+    let is_due = fleet.system.now() - mark.at > fleet.sharing().heartbeat * SAVE_HEARTBEATS;
     let is_new_holder = (node.rescue.as_ref()).is_some_and(|old| old.holder != fleet.id);
     if stage != record.stage {
         tracing::warn!(

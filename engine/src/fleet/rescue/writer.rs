@@ -29,8 +29,8 @@ struct Progress {
     copied: u64,
 }
 
-pub(super) struct Writer<'a> {
-    lease: &'a mut Lease<'static>,
+pub(super) struct Writer<'a, 'f> {
+    lease: &'a mut Lease<'f>,
     pub(super) scratch: Scratch,
     held: Held,
     group: Vec<Copy>,
@@ -51,14 +51,15 @@ pub(super) struct Writer<'a> {
     core: usize,
 }
 
-impl<'a> Writer<'a> {
-    pub(super) fn new(lease: &'a mut Lease<'static>, scratch: Scratch, held: Held) -> Writer<'a> {
+impl<'a, 'f> Writer<'a, 'f> {
+    pub(super) fn new(lease: &'a mut Lease<'f>, scratch: Scratch, held: Held) -> Self {
+        let now = lease.fleet.system.now();
         let progress = Progress {
             next: lease.record.cursor.next.unwrap_or_default(),
             copied: lease.record.copied,
         };
         Writer {
-            backup_at: Instant::now() + lease.fleet.sharing().heartbeat * SAVE_HEARTBEATS,
+            backup_at: now + lease.fleet.sharing().heartbeat * SAVE_HEARTBEATS,
             lease,
             scratch,
             held,
@@ -69,7 +70,7 @@ impl<'a> Writer<'a> {
             queued: progress,
             stored: progress,
             backup: None,
-            write_at: Instant::now(),
+            write_at: now,
             core: 0,
         }
     }
@@ -145,11 +146,11 @@ impl<'a> Writer<'a> {
     fn write(&mut self, copies: &Arc<[Copy]>) -> Result<Vec<usize>, RescueError> {
         let (fleet, mut done, mut deferred) = (self.lease.fleet, 0, Vec::new());
         while done < copies.len() {
-            std::thread::sleep(self.write_at.saturating_duration_since(Instant::now()));
-            let (began, copies) = (Instant::now(), Arc::clone(copies));
+            fleet.system.sleep(fleet.system.until(self.write_at));
+            let (began, copies) = (self.lease.fleet.system.now(), Arc::clone(copies));
             self.core = (self.core + 1) % fleet.node.cores;
             let written = fleet.on_core_at(self.core, Duration::MAX, move |core| {
-                Box::pin(store::write(core, fleet, copies, done))
+                Box::pin(store::write(core, copies, done))
             });
             let (written, cause) = match written? {
                 Ok(written) => (written, RescueError::Limit(Limit::Node)),
@@ -193,14 +194,14 @@ impl<'a> Writer<'a> {
         }
         self.blocked = blocked;
         if self.copied == copied {
-            std::thread::sleep(POLL_INTERVAL);
+            self.lease.fleet.system.sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
     /// Requests a backup when one is due, and stores the progress that a finished one has.
     fn poll(&mut self, mut paused: Option<String>) -> Result<(), RescueError> {
-        let (fleet, now) = (self.lease.fleet, Instant::now());
+        let (fleet, now) = (self.lease.fleet, self.lease.fleet.system.now());
         let (view, last) = (fleet.registry.view(), fleet.node.backups.runs().2);
         if let Some(node) = view.get(&self.lease.id) {
             if node.rescue_number > self.lease.number {
@@ -258,10 +259,10 @@ impl<'a> Writer<'a> {
             self.retry_deferred()?;
         }
         self.stored = self.queued;
-        (self.backup, self.backup_at) = (None, Instant::now());
+        (self.backup, self.backup_at) = (None, self.lease.fleet.system.now());
         while !self.is_saved() {
             self.poll(None)?;
-            std::thread::sleep(POLL_INTERVAL);
+            self.lease.fleet.system.sleep(POLL_INTERVAL);
         }
         let record = &mut self.lease.record;
         (record.stage, record.cursor.next, record.paused) = (Stage::Complete, None, None);

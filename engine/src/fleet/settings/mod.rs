@@ -18,7 +18,7 @@ pub(super) use worker::run;
 use std::rc::Rc;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_intake::question;
 use ankusa_wal::data_dir::{StoreFacts, StoreOrigin};
@@ -125,7 +125,7 @@ impl Service {
         let (reply, asked) = question();
         let request = Request {
             task,
-            deadline: Instant::now() + TIMEOUT,
+            deadline: core.node.system.now() + TIMEOUT,
             reply,
         };
         self.requests.try_send(request).map_err(|_| Timeout)?;
@@ -145,8 +145,8 @@ impl Service {
     }
 }
 
-fn service() -> Option<&'static Service> {
-    super::get()?.settings.as_ref()
+fn service(core: &Core) -> Option<&Service> {
+    super::get(core)?.settings.as_ref()
 }
 
 /// Makes changes durable in the log, if the node has one, and then on this node together with `batch`.
@@ -159,7 +159,7 @@ pub(crate) async fn commit(
     proposal: Proposal,
     batch: Batch,
 ) -> Result<(), SettingsError> {
-    if let Some(service) = service() {
+    if let Some(service) = service(core) {
         let task = Task::Commit(proposal, batch);
         return service.ask(core, task).await.map(drop);
     }
@@ -184,8 +184,12 @@ pub(crate) async fn detached(
     let own = Rc::clone(core);
     let task = async move { drop(done.send(change(own).await)) };
     core.host.start(TaskClass::Dispatch, task);
-    let result = within(&*core.host, TIMEOUT, result).await?;
-    result.map_err(|_| Timeout)?
+    match within(&*core.host, TIMEOUT, result).await {
+        Ok(Ok(result)) => result,
+        // Without a log, only the disk can be slow.
+        _ if service(core).is_none() => Err(RowError::Unavailable.into()),
+        _ => Err(Timeout.into()),
+    }
 }
 
 fn position(state: &State) -> Option<Position> {

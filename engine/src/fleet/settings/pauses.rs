@@ -53,7 +53,7 @@ pub(crate) async fn set(
     let config = Arc::clone(&core.config.borrow());
     let pauses = config.managed.pauses();
     let was_pending = pauses.pending().contains(&sink);
-    if service().is_some() && paused != was_pending {
+    if service(core).is_some() && paused != was_pending {
         let row = (format!("{PENDING_PAUSE}{sink}"), paused.then(Vec::new));
         let write =
             async move |core: Rc<Core>| local::write(&core, vec![row], Batch::default()).await;
@@ -66,7 +66,7 @@ pub(crate) async fn set(
     };
     let write = async move |core: Rc<Core>| commit(&core, proposal, Batch::default()).await;
     match detached(core, write).await {
-        Err(error) if paused && service().is_some() => Err(PauseError::NotLogged(error)),
+        Err(error) if paused && service(core).is_some() => Err(PauseError::NotLogged(error)),
         // The resume has cancelled a pause that the log never had.
         Err(_) if was_pending && pauses.stored(&sink) == value => Ok(()),
         result => Ok(result?),

@@ -16,6 +16,7 @@ use crate::fleet::managed;
 use crate::fleet::place::{Place, SHARED};
 use crate::fleet::{Fleet, Timeout, lock, startup};
 use crate::host_loss::backup::stores::SetupError;
+use crate::platform::system::System;
 
 /// How often a shared log is read, and the delay after a failure.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,16 +43,16 @@ pub(super) enum ReadError {
     Log(#[from] SettingsError),
 }
 
-struct Worker {
-    fleet: &'static Fleet,
+struct Worker<'a> {
+    fleet: &'a Fleet,
     replica: Replica,
     /// When the next thorough read is due.
     check_at: Instant,
 }
 
 /// Runs until the process ends.
-pub(in crate::fleet) fn run(fleet: &'static Fleet, inbox: &Receiver<Request>) {
-    fleet.startup.wait_until_open();
+pub(in crate::fleet) fn run(fleet: &Fleet, inbox: &Receiver<Request>) {
+    fleet.wait_until_open();
     let rows = fleet.on_core(Duration::MAX, |core| {
         Box::pin(async move { core.home().map(|home| local::read(&home.store.state())) })
     });
@@ -59,21 +60,21 @@ pub(in crate::fleet) fn run(fleet: &'static Fleet, inbox: &Receiver<Request>) {
     let mut worker = Worker {
         fleet,
         replica: Replica::from_rows(rows, fleet.is_shared),
-        check_at: Instant::now(),
+        check_at: fleet.system.now(),
     };
     loop {
-        let is_thorough = Instant::now() >= worker.check_at;
+        let is_thorough = fleet.system.now() >= worker.check_at;
         let is_current = worker.sync(is_thorough).is_ok() && worker.log_pending_pauses().is_ok();
         let heartbeat = fleet.sharing().heartbeat;
-        let next = Instant::now()
+        let next = fleet.system.now()
             + match fleet.is_shared || !is_current {
                 true => POLL_INTERVAL.min(heartbeat),
                 false => heartbeat * CHECK_HEARTBEATS,
             };
         loop {
-            match inbox.recv_timeout(next.saturating_duration_since(Instant::now())) {
+            match fleet.system.recv_timeout(inbox, fleet.system.until(next)) {
                 Ok(request) => {
-                    if !worker.handle(request) || Instant::now() >= next {
+                    if !worker.handle(request) || fleet.system.now() >= next {
                         break;
                     }
                 }
@@ -105,7 +106,10 @@ pub(super) fn read_sources(
     config: &Config,
     rows: BTreeMap<String, Vec<u8>>,
 ) -> Result<(), ReadError> {
-    let (place, is_shared) = (Place::open(config)?, config.sharing().is_shared);
+    let (place, is_shared) = (
+        Place::open(&System::REAL, config)?,
+        config.sharing().is_shared,
+    );
     let replica = Replica::from_rows(rows, is_shared);
     for (key, value) in with_remote(&place, is_shared, |remote| replica.preview(remote))? {
         match (key.strip_prefix(SOURCE), value) {
@@ -125,12 +129,12 @@ fn write_on_core(fleet: &Fleet, rows: Vec<Row>, batch: Batch) -> Result<(), Sett
     })?
 }
 
-impl Worker {
+impl Worker<'_> {
     /// Returns whether the request succeeded.
     fn handle(&mut self, request: Request) -> bool {
         let result = match request.task {
-            _ if Instant::now() >= request.deadline => Err(Timeout.into()),
-            Task::Sync => self.sync(Instant::now() >= self.check_at),
+            _ if self.fleet.system.now() >= request.deadline => Err(Timeout.into()),
+            Task::Sync => self.sync(self.fleet.system.now() >= self.check_at),
             Task::Rejoin => {
                 self.replica.leave();
                 self.sync(true)
@@ -155,11 +159,12 @@ impl Worker {
         });
         match &result {
             Ok(()) if is_thorough => {
-                self.check_at = Instant::now() + fleet.sharing().heartbeat * CHECK_HEARTBEATS;
+                self.check_at =
+                    self.fleet.system.now() + fleet.sharing().heartbeat * CHECK_HEARTBEATS;
             }
             Ok(()) => {}
             // Only a thorough read can show that the fault has ended.
-            Err(_) => self.check_at = Instant::now(),
+            Err(_) => self.check_at = self.fleet.system.now(),
         }
         if result.is_ok() {
             startup::release_deliveries(fleet);
@@ -177,7 +182,7 @@ impl Worker {
         let fleet = self.fleet;
         self.sync(true)?;
         loop {
-            if Instant::now() >= deadline {
+            if self.fleet.system.now() >= deadline {
                 return Err(Timeout.into());
             }
             let propose = |remote: &Remote<'_>| self.replica.propose(remote, proposal);
@@ -212,7 +217,11 @@ impl Worker {
                 changes: vec![(format!("{PAUSE}{sink}"), Some(true.into()))],
                 expected: None,
             };
-            self.commit(&proposal, Batch::default(), Instant::now() + super::TIMEOUT)?;
+            self.commit(
+                &proposal,
+                Batch::default(),
+                self.fleet.system.now() + super::TIMEOUT,
+            )?;
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use super::pins::{self, Answer};
 use super::worker::{Parts, RunError};
 use crate::cores::backups::Shared;
 use crate::cores::message::Message;
+use crate::platform::system::System;
 
 /// How long a shard may take for its checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -33,6 +34,7 @@ pub(super) struct Throttle<'a> {
     began: Instant,
     pin_deadline: Instant,
     shared: &'a Shared,
+    system: &'a System,
 }
 
 /// A shard's files with the checkpoint already open. A pin does not cover the checkpoint file, so
@@ -71,7 +73,7 @@ pub(super) fn copy_shard(
         Answer::Same => return Err(RunError::Checkpoint(id.0, "the core returned none".into())),
     };
     mutations::point("backup.pinned");
-    throttle.pin_deadline = Instant::now() + PIN_TIMEOUT;
+    throttle.pin_deadline = parts.system.now() + PIN_TIMEOUT;
     let dir = ShardDir::new(&shard_dir(&parts.config.node.data_dir, id));
     let files = PinnedFiles {
         checkpoint: Cell::new(dir.open(&source.checkpoint.file).ok()),
@@ -95,7 +97,7 @@ fn ask(parts: &Parts, shard: ShardId, last: Option<Lsn>) -> Result<Answer, RunEr
     call(parts, shard, move |core| {
         pins::ask(core, shard, last, reply)
     });
-    let answer = answer.recv_timeout(CHECKPOINT_TIMEOUT);
+    let answer = parts.system.recv_timeout(&answer, CHECKPOINT_TIMEOUT);
     answer.map_err(|_| RunError::Checkpoint(shard.0, "the core did not answer".into()))
 }
 
@@ -106,11 +108,7 @@ fn call(
     call: impl FnOnce(&std::rc::Rc<crate::cores::Core>) + Send + 'static,
 ) {
     let core = usize::from(shard.0) % parts.mesh.cores().max(1);
-    let mut message = Message::Call(Box::new(call));
-    while let Err(back) = parts.mesh.inbox(core).push(message) {
-        message = back;
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    (parts.mesh).send_blocking(&parts.system, core, Message::Call(Box::new(call)));
 }
 
 impl ShardFiles for PinnedFiles<'_> {
@@ -125,28 +123,33 @@ impl ShardFiles for PinnedFiles<'_> {
 }
 
 impl Throttle<'_> {
-    pub(super) fn new(bytes_per_s: u64, shared: &Shared) -> Throttle<'_> {
+    pub(super) fn new<'a>(
+        system: &'a System,
+        bytes_per_s: u64,
+        shared: &'a Shared,
+    ) -> Throttle<'a> {
         Throttle {
             pace: Pace::new(bytes_per_s).with_burst(BURST_US),
-            began: Instant::now(),
-            pin_deadline: Instant::now() + PIN_TIMEOUT,
+            system,
+            began: system.now(),
+            pin_deadline: system.now() + PIN_TIMEOUT,
             shared,
         }
     }
 
     fn is_overdue(&self) -> bool {
-        Instant::now() >= self.pin_deadline
+        self.system.now() >= self.pin_deadline
     }
 }
 
 impl Meter for Throttle<'_> {
     fn spend(&mut self, bytes: u64) -> bool {
-        let now_us = self.began.elapsed().as_micros() as u64;
+        let now_us = (self.system.now() - self.began).as_micros() as u64;
         let mut left = Duration::from_micros(self.pace.spend(now_us, bytes));
         self.pin_deadline += left;
         while !left.is_zero() && !self.shared.is_hurried.load(Ordering::SeqCst) {
             let pause = left.min(Duration::from_millis(50));
-            std::thread::sleep(pause);
+            self.system.sleep(pause);
             left -= pause;
         }
         !self.is_overdue() && !self.shared.is_given_up.load(Ordering::SeqCst)
@@ -161,7 +164,8 @@ mod tests {
     fn copy_stops_at_the_pin_deadline_and_rate_limit_pauses_extend_it() {
         let shared = Shared::default();
         shared.is_hurried.store(true, Ordering::SeqCst);
-        let mut throttle = Throttle::new(1 << 20, &shared);
+        let system = System::REAL;
+        let mut throttle = Throttle::new(&system, 1 << 20, &shared);
         throttle.pin_deadline = Instant::now();
         assert!(!throttle.spend(0));
         assert!(throttle.spend(1 << 32));

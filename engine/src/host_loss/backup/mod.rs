@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use ankusa_recovery::backup::{LocalFolder, SigningKey};
 
@@ -33,6 +33,7 @@ use crate::cores::backups::{BackupRequest, Backups, LastRun, Shared};
 use crate::cores::message::Message;
 use crate::platform::mesh::Mesh;
 use crate::platform::metrics::{Metric, Registry};
+use crate::platform::system::System;
 use crate::shard::home::HomeKeeper;
 
 /// Limit on queued backup requests. Further requests are refused.
@@ -88,6 +89,16 @@ impl Backups {
         mesh: &Mesh<Message>,
         registry: &Arc<Registry>,
     ) -> Result<Backups, String> {
+        Backups::start_on(&System::REAL, config, home, mesh, registry)
+    }
+
+    pub(crate) fn start_on(
+        system: &System,
+        config: &Config,
+        home: &HomeKeeper,
+        mesh: &Mesh<Message>,
+        registry: &Arc<Registry>,
+    ) -> Result<Backups, String> {
         if !config.backup.enabled {
             return Ok(Backups::off());
         }
@@ -96,7 +107,8 @@ impl Backups {
         let config = Arc::new(config.clone());
         let no_thread = |error| format!("cannot start a backup thread: {error}");
         let start = |role, secondary| -> Result<Backups, String> {
-            let store = worker::open_store(&config, role).map_err(|error| error.to_string())?;
+            let store =
+                worker::open_store(system, &config, role).map_err(|error| error.to_string())?;
             let shared = Arc::new(Shared {
                 max_age_ms: config.backup.max_age_ms,
                 require_fresh: config.backup.require_fresh,
@@ -106,6 +118,7 @@ impl Backups {
             });
             let (requests, inbox) = sync_channel(REQUESTS_MAX);
             worker::start(worker::Parts {
+                system: system.clone(),
                 config: Arc::clone(&config),
                 store,
                 key: key.clone(),
@@ -123,9 +136,9 @@ impl Backups {
         let secondary = secondary.map(|_| start(Role::Secondary, None));
         let backups = start(Role::Primary, secondary.transpose()?)?;
         let (shared, registry) = (Arc::downgrade(&backups.shared), Arc::clone(registry));
-        let thread = std::thread::Builder::new().name("backup-age".into());
-        thread
-            .spawn(move || report_ages(&shared, &registry))
+        let own = system.clone();
+        system
+            .spawn("backup-age", move || report_ages(&own, &shared, &registry))
             .map_err(no_thread)?;
         Ok(backups)
     }
@@ -133,9 +146,13 @@ impl Backups {
 
 /// Updates the age gauges every second. The workers cannot do this, because they block when a store
 /// hangs. Without a backup, the age is that of the process.
-fn report_ages(primary: &Weak<Shared>, registry: &Registry) {
-    let started_ms = wall_ms();
-    let age = |at_ms| wall_ms().saturating_sub(if at_ms == 0 { started_ms } else { at_ms });
+fn report_ages(system: &System, primary: &Weak<Shared>, registry: &Registry) {
+    let started_ms = system.wall_ms();
+    let age = |at_ms| {
+        system
+            .wall_ms()
+            .saturating_sub(if at_ms == 0 { started_ms } else { at_ms })
+    };
     while let Some(primary) = primary.upgrade() {
         let secondary = primary.secondary.as_ref().map(|store| &store.shared);
         let mut newest_ms = 0;
@@ -145,12 +162,6 @@ fn report_ages(primary: &Weak<Shared>, registry: &Registry) {
             newest_ms = newest_ms.max(at_ms);
         }
         registry.node_set(Metric::BackupAge, age(newest_ms));
-        std::thread::sleep(Duration::from_secs(1));
+        system.sleep(Duration::from_secs(1));
     }
-}
-
-/// Milliseconds since 1970.
-fn wall_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |d| d.as_millis() as u64)
 }

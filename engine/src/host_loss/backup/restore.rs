@@ -273,7 +273,13 @@ impl Job<'_> {
             place: folder.describe(),
             skipped,
         };
-        stamp_shards(self.config, &restored, self.request.actor, &into)?;
+        stamp_shards(
+            &self.stores.system,
+            self.config,
+            &restored,
+            self.request.actor,
+            &into,
+        )?;
         into.finish(&restored.plan.facts)?;
         mutations::point("restore.finished");
         Ok(restored)

@@ -8,21 +8,22 @@ use std::rc::Rc;
 use ankusa_recovery::internal::stamp_and_amend;
 use ankusa_recovery::restore::{Plan, RestoreError, Trail};
 use ankusa_wal::data_dir::Restoring;
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::open::read_only;
 use ankusa_wal::{Host, ShardId};
 use serde_json::{Value, json};
 
 use super::restore::Restored;
-use super::wall_ms;
 use crate::config::Config;
-use crate::host_loss::lost_periods::{Loss, LostPeriods};
+use crate::host_loss::lost_periods::{Loss, LostPeriods, QuarantineLoss};
 use crate::jobs::redrive::restored::pause_all;
+use crate::platform::disk;
 use crate::platform::runtime::{self, CoreHost};
+use crate::platform::system::System;
 use crate::shard::store_config;
 
 /// Also records the lost period, unless the intake log has the hooks since the backup.
 pub(super) fn stamp_shards(
+    system: &System,
     config: &Config,
     restored: &Restored,
     actor: &str,
@@ -38,13 +39,19 @@ pub(super) fn stamp_shards(
     let dirs: Vec<_> = ids.map(|id| (id, into.shard_dir(id))).collect();
     let body = |value: Value| Some(value.to_string().into_bytes().into_boxed_slice());
     let mut trail = Trail {
-        event: body(event(&restored.plan)),
+        event: body(event(&restored.plan, system.wall_ms())),
         audit: body(audit_record(restored, actor)),
     };
-    let executor = runtime::spawn_core("restore", None, move || async move {
-        let host = CoreHost::new();
+    // Also after a clean stop, because the node may have run again without reaching the store.
+    let quarantine = config.intake.as_ref().map(|_| QuarantineLoss {
+        backup_ms: restored.plan.manifest.began_at_ms,
+        restored_ms: system.wall_ms(),
+    });
+    let own = system.clone();
+    let stamped = runtime::run_core(system, "restore", move || async move {
+        let host = CoreHost::on(&own);
         for (id, dir) in dirs {
-            let disk = GlommioDisk::open(&dir).map_err(|source| RestoreError::Io {
+            let disk = disk::open(&host, &dir).map_err(|source| RestoreError::Io {
                 doing: "opening",
                 path: dir.display().to_string(),
                 source,
@@ -59,24 +66,27 @@ pub(super) fn stamp_shards(
             let trail = std::mem::take(&mut trail);
             stamp_and_amend(disk, host, store, facts.incarnation, trail, pause_all).await?;
         }
-        if is_lossy {
-            let recorded = LostPeriods::record(&config.node.data_dir, loss);
-            recorded.map_err(|error| RestoreError::Io {
-                doing: "writing",
-                path: error.path.display().to_string(),
-                source: error.source,
-            })?;
-        }
-        Ok(())
+        let dir = &config.node.data_dir;
+        let recorded = if is_lossy {
+            LostPeriods::record(dir, loss)
+        } else if quarantine.is_some() {
+            let mut file = LostPeriods::read(dir);
+            file.quarantine = quarantine;
+            file.write(dir)
+        } else {
+            Ok(())
+        };
+        recorded.map_err(|error| RestoreError::Io {
+            doing: "writing",
+            path: error.path.display().to_string(),
+            source: error.source,
+        })
     });
     let failed = |why: String| RestoreError::Stamp {
         shard: ShardId(0),
         why,
     };
-    match executor.map_err(failed)?.join() {
-        Ok(stamped) => stamped,
-        Err(error) => Err(failed(error.to_string())),
-    }
+    stamped.map_err(failed)?
 }
 
 fn audit_record(restored: &Restored, actor: &str) -> Value {
@@ -97,8 +107,8 @@ fn audit_record(restored: &Restored, actor: &str) -> Value {
 }
 
 /// The lifecycle event, in CloudEvents format.
-fn event(plan: &Plan) -> Value {
-    let at = jiff::Timestamp::from_millisecond(wall_ms() as i64).unwrap_or_default();
+fn event(plan: &Plan, now_ms: u64) -> Value {
+    let at = jiff::Timestamp::from_millisecond(now_ms as i64).unwrap_or_default();
     let uuid = ankusa_recovery::backup::hex(&plan.facts.uuid.0);
     json!({
         "specversion": "1.0",

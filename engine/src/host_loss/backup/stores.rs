@@ -10,6 +10,7 @@ use ankusa_recovery::objects::{BackupStore, LocalStore, S3Settings};
 use ankusa_recovery::restore::search::{self, Found, NodeNames};
 
 use crate::config::{Config, ObjectStoreConfig, Secret};
+use crate::platform::system::System;
 
 /// One of the two backup stores, in the order of the `store` metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +48,7 @@ pub(crate) struct Stores {
     pub(crate) list: Vec<Store>,
     pub(crate) key: SigningKey,
     pub(crate) names: NodeNames,
+    pub(crate) system: System,
 }
 
 impl Role {
@@ -74,7 +76,11 @@ impl Role {
 }
 
 impl Store {
-    pub(crate) fn open(config: &Config, role: Role) -> Result<Store, SetupError> {
+    pub(crate) fn open(system: &System, config: &Config, role: Role) -> Result<Store, SetupError> {
+        if let Some(simulator) = system.simulator() {
+            let objects = simulator.backup_store();
+            return Ok(Store { role, objects });
+        }
         let store = role.config(config).ok_or(SetupError::Missing(role.key()))?;
         let writes = config.s3_write_options(role.key());
         let objects = open_objects(store, config.backup_s3_prefix(role.key()), &writes)
@@ -93,16 +99,21 @@ impl Store {
 
 impl Stores {
     /// Opens one store, or every configured store if `only` is `None`.
-    pub(crate) fn open(config: &Config, only: Option<Role>) -> Result<Stores, SetupError> {
-        let mut list = vec![Store::open(config, only.unwrap_or(Role::Primary))?];
+    pub(crate) fn open(
+        system: &System,
+        config: &Config,
+        only: Option<Role>,
+    ) -> Result<Stores, SetupError> {
+        let mut list = vec![Store::open(system, config, only.unwrap_or(Role::Primary))?];
         if only.is_none() && config.backup.secondary.is_some() {
-            list.push(Store::open(config, Role::Secondary)?);
+            list.push(Store::open(system, config, Role::Secondary)?);
         }
         let key = signing_key(config).ok_or(SetupError::Missing("backup.signing_key"))?;
         Ok(Stores {
             list,
             key,
             names: names_of(config),
+            system: system.clone(),
         })
     }
 

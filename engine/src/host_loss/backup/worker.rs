@@ -16,12 +16,13 @@ use super::copy::{PIN_TIMEOUT, ShardEnd, Throttle, copy_shard};
 use super::early::EarlyBackups;
 use super::last_run::RunInfo;
 use super::stores::{Role, SetupError, Store, names_of, prefix_of};
-use super::{BackupRequest, LastRun, Shared, wall_ms};
+use super::{BackupRequest, LastRun, Shared};
 use crate::config::Config;
 use crate::cores::backups::Coverage;
 use crate::cores::message::Message;
 use crate::platform::mesh::Mesh;
 use crate::platform::metrics::{BackupResult, Metric, Registry};
+use crate::platform::system::System;
 use crate::shard::home::HomeKeeper;
 
 /// The nice value of backup threads. The cores have 0.
@@ -34,6 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The inputs of a worker.
 pub(super) struct Parts {
+    pub(super) system: System,
     pub(super) config: Arc<Config>,
     pub(super) store: Store,
     pub(super) key: SigningKey,
@@ -71,11 +73,18 @@ impl RunError {
 }
 
 /// Opens a store from a low-priority thread, so that the store's I/O thread inherits that priority.
-pub(super) fn open_store(config: &Config, role: Role) -> Result<Store, SetupError> {
+pub(super) fn open_store(
+    system: &System,
+    config: &Config,
+    role: Role,
+) -> Result<Store, SetupError> {
+    if system.simulator().is_some() {
+        return Store::open(system, config, role);
+    }
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, || {
             lower_priority();
-            Store::open(config, role)
+            Store::open(system, config, role)
         });
         let thread = thread.map_err(|error| SetupError::Client(role.key(), error))?;
         thread
@@ -85,13 +94,12 @@ pub(super) fn open_store(config: &Config, role: Role) -> Result<Store, SetupErro
 }
 
 pub(super) fn start(parts: Parts) -> std::io::Result<()> {
-    std::thread::Builder::new()
-        .name("backup".into())
-        .spawn(move || {
+    parts.system.clone().spawn("backup", move || {
+        if parts.system.simulator().is_none() {
             lower_priority();
-            Worker::new(parts).run();
-        })
-        .map(|_| ())
+        }
+        Worker::new(parts).run();
+    })
 }
 
 /// Makes the calling thread a batch thread, which does not preempt others when it wakes.
@@ -129,14 +137,14 @@ impl Worker {
     fn new(parts: Parts) -> Worker {
         let facts = parts.home.facts();
         let mut writer = [0; 8];
-        crate::platform::random::fill(&mut writer);
+        parts.system.fill_random(&mut writer);
         let me = Owner {
             format: MANIFEST_FORMAT,
             node: prefix_of(&parts.config),
             store: facts.uuid,
             incarnation: facts.incarnation,
             writer: parts.shared.writer.get_or_init(|| hex(&writer)).clone(),
-            since_ms: wall_ms(),
+            since_ms: parts.system.wall_ms(),
         };
         let folder = parts.store.objects.folder(&me.node);
         let mut prefix = Prefix::new(
@@ -176,17 +184,17 @@ impl Worker {
             // The backup that `Begin` starts covers earlier requests.
             due = due.map(|due| self.early.due().map_or(due, |early| early.min(due)));
             let left = due.map_or(interval, |due| {
-                due.saturating_duration_since(Instant::now())
+                due.saturating_duration_since(self.parts.system.now())
             });
-            match self.parts.inbox.recv_timeout(left) {
-                Ok(BackupRequest::Begin) => due = Some(Instant::now()),
+            match self.parts.system.recv_timeout(&self.parts.inbox, left) {
+                Ok(BackupRequest::Begin) => due = Some(self.parts.system.now()),
                 Ok(BackupRequest::Now) => {
                     let next = self.back_up();
                     due = due.map(|_| next);
                 }
                 Ok(BackupRequest::Early(trigger)) => {
                     if self.parts.shared.requested[trigger as usize].load(Ordering::SeqCst) {
-                        self.early.request(trigger, Instant::now());
+                        self.early.request(trigger, self.parts.system.now());
                     }
                 }
                 Ok(BackupRequest::Last(done)) => {
@@ -196,7 +204,7 @@ impl Worker {
                     return;
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    if due.is_some_and(|due| due <= Instant::now()) {
+                    if due.is_some_and(|due| due <= self.parts.system.now()) {
                         due = Some(self.back_up());
                     }
                 }
@@ -245,7 +253,7 @@ impl Worker {
         let Some(config) = reloaded.filter(|config| config.backup != parts.config.backup) else {
             return;
         };
-        match Store::open(&config, parts.store.role) {
+        match Store::open(&parts.system, &config, parts.store.role) {
             Ok(store) => {
                 self.prefix
                     .set_folder(store.objects.folder(&prefix_of(&config)));
@@ -257,20 +265,21 @@ impl Worker {
 
     /// Takes one backup and returns when the next is due.
     fn back_up(&mut self) -> Instant {
-        let mut next = Instant::now() + Duration::from_millis(self.parts.config.backup.interval_ms);
+        let mut next =
+            self.parts.system.now() + Duration::from_millis(self.parts.config.backup.interval_ms);
         self.apply_reload();
         let shared = Arc::clone(&self.parts.shared);
         let run = shared.begun.fetch_add(1, Ordering::SeqCst) + 1;
-        self.early.begin(Instant::now());
+        self.early.begin(self.parts.system.now());
         for requested in &shared.requested {
             requested.store(false, Ordering::SeqCst);
         }
-        let began_at_ms = wall_ms();
+        let began_at_ms = self.parts.system.wall_ms();
         let result = self.attempt(began_at_ms);
         let mut last = LastRun {
             run,
             began_at_ms,
-            ended_at_ms: wall_ms(),
+            ended_at_ms: self.parts.system.wall_ms(),
             ..LastRun::default()
         };
         let counted = match result {
@@ -292,7 +301,7 @@ impl Worker {
                 BackupResult::Ok
             }
             Err(error) => {
-                next = next.min(Instant::now() + RETRY_DELAY);
+                next = next.min(self.parts.system.now() + RETRY_DELAY);
                 self.last_ends.clear();
                 let (role, place) = (self.parts.store.role, &shared.place);
                 let text = format!("backup to {place} failed: {error}");
@@ -328,13 +337,17 @@ impl Worker {
         prefix.set_newer_backup(newer.flatten());
         last_ends.resize(usize::from(facts.shards), None);
         let mut run = prefix.begin(began_at_ms)?;
-        let mut throttle = Throttle::new(parts.config.backup_bytes_per_s(), &parts.shared);
+        let mut throttle = Throttle::new(
+            &parts.system,
+            parts.config.backup_bytes_per_s(),
+            &parts.shared,
+        );
         for (shard, last) in (0..facts.shards).map(ShardId).zip(last_ends) {
             *last = Some(copy_shard(parts, &mut run, shard, *last, &mut throttle)?);
         }
         // The store can have been upgraded while the shards were copied.
         facts.format = parts.home.facts().format;
-        let sent = run.finish(&facts, wall_ms())?;
+        let sent = run.finish(&facts, parts.system.wall_ms())?;
         record_location(parts);
         Ok(sent)
     }

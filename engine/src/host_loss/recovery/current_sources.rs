@@ -12,6 +12,7 @@ use ankusa_wal::{DedupeRow, HookId, Host};
 
 use crate::config::routing::RoutingConfig;
 use crate::config::{Config, ManagedSources};
+use crate::cores::node_state::ErasedIds;
 use crate::dedupe::claims::{ClaimRouter, KeyHash};
 use crate::dedupe::dedupe_hash;
 use crate::routing;
@@ -30,6 +31,7 @@ pub struct ConfiguredSources {
     hash_key: [u8; 16],
     host: Rc<dyn Host>,
     remember: Remember,
+    pub(super) erased: Arc<ErasedIds>,
 }
 
 impl ConfiguredSources {
@@ -60,6 +62,7 @@ impl ConfiguredSources {
             hash_key,
             host,
             remember,
+            erased: Arc::default(),
         }
     }
 }
@@ -117,7 +120,7 @@ impl CurrentSources for ConfiguredSources {
     }
 
     fn is_erased(&self, id: HookId) -> bool {
-        crate::fleet::get().is_some_and(|fleet| fleet.erasures.contains(id))
+        self.erased.contains(id)
     }
 
     fn archives_unknown_sources(&self) -> bool {

@@ -3,8 +3,7 @@
 //! Invariants: the per-shard recovery state exists only during a run. A request to another core goes through
 //! the mesh and always completes, with an error if that core stops. Runs on shard cores.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +13,6 @@ use ankusa_recovery::boot::{History, run_with};
 use ankusa_recovery::port::{PortError, PortFuture, Progress};
 use ankusa_recovery::{Applied, Refusal, Summary};
 use ankusa_wal::data_dir::StoreOrigin;
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Host, ShardId, TaskClass};
 
@@ -26,17 +24,11 @@ use super::{HomeKeeper, failed, options, with_polling};
 use crate::commit::log::Intake;
 use crate::cores::Core;
 use crate::cores::message::Message;
+use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::{Metric, ReplayResult};
 
 /// The interval between progress log lines.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-
-type Parts = BTreeMap<ShardId, Rc<ShardRecovery<GlommioDisk>>>;
-
-thread_local! {
-    /// The recovery state of this core's shards. Only one recovery runs at a time.
-    static PARTS: RefCell<Parts> = const { RefCell::new(BTreeMap::new()) };
-}
 
 /// Runs startup recovery. Call it on core 0, after every core has opened its shards and its log producer. On
 /// `Ok`, the node may start serving.
@@ -94,7 +86,7 @@ pub(crate) async fn at_boot_with(
         port.0.log_repairs(&healing).await;
     }
     port.0
-        .on_every_core(|_| PARTS.with_borrow_mut(Parts::clear));
+        .on_every_core(|core| core.recovering.borrow_mut().clear());
     summary
 }
 
@@ -113,12 +105,13 @@ fn part(
     shard: ShardId,
     origin: StoreOrigin,
     replays: bool,
-) -> Result<Rc<ShardRecovery<GlommioDisk>>, PortError> {
-    if let Some(part) = PARTS.with_borrow(|parts| parts.get(&shard).cloned()) {
+) -> Result<Rc<ShardRecovery<NodeDisk>>, PortError> {
+    let known = core.recovering.borrow().get(&shard).cloned();
+    if let Some(Ok(part)) = known.map(Rc::downcast) {
         return Ok(part);
     }
     let made = Rc::new(new_part(core, shard, origin, replays)?);
-    PARTS.with_borrow_mut(|parts| parts.insert(shard, Rc::clone(&made)));
+    (core.recovering.borrow_mut()).insert(shard, Rc::clone(&made) as _);
     Ok(made)
 }
 
@@ -128,14 +121,15 @@ pub(crate) fn new_part(
     shard: ShardId,
     origin: StoreOrigin,
     replays: bool,
-) -> Result<ShardRecovery<GlommioDisk>, PortError> {
+) -> Result<ShardRecovery<NodeDisk>, PortError> {
     let shards = core.shards.borrow();
     let open = shards.iter().find(|open| open.id == shard);
     let open = open.ok_or_else(|| failed(format_args!("shard {shard} is not open")))?;
     let config = Arc::clone(&core.config.borrow());
     let host = Rc::clone(&core.host) as Rc<dyn Host>;
     let (hash_key, router) = (core.facts.hash_key.0, Rc::clone(&core.desk));
-    let sources = serving_sources(&config, hash_key, Rc::clone(&host), router);
+    let mut sources = serving_sources(&config, hash_key, Rc::clone(&host), router);
+    sources.erased = Arc::clone(&core.node.erased);
     let (damaged, lost) = heal::watched(&Healing::of(&core.keeper.facts()), shard);
     let settings = Part {
         origin,
@@ -224,7 +218,7 @@ impl MeshTarget {
 }
 
 impl RecoveryTarget for MeshTarget {
-    type Disk = GlommioDisk;
+    type Disk = NodeDisk;
 
     fn host(&self) -> &dyn Host {
         &*self.core.host
@@ -249,7 +243,7 @@ impl RecoveryTarget for MeshTarget {
     fn on_shard<T, W>(&self, shard: ShardId, work: W) -> PortFuture<'_, T>
     where
         T: Send + 'static,
-        W: FnOnce(Rc<ShardRecovery<GlommioDisk>>) -> PortFuture<'static, T> + Send + 'static,
+        W: FnOnce(Rc<ShardRecovery<NodeDisk>>) -> PortFuture<'static, T> + Send + 'static,
     {
         let (origin, replays) = (self.home.facts().origin, self.replays);
         self.on(self.core_of(shard), move |core| {

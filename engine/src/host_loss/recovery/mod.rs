@@ -33,16 +33,16 @@ pub mod today {
     pub use super::{ConfiguredSources as ConfigToday, Remember};
 }
 
-use std::task::Poll;
 use std::time::Duration;
 
 use ankusa_recovery::boot::Gap;
 use ankusa_recovery::{Options, Start};
-use ankusa_wal::{Host, State, TrailRow};
+use ankusa_wal::{State, TrailRow};
 use serde_json::json;
 
 use crate::commit::log::Topic;
 use crate::config::{Config, IntakeConfig};
+pub(crate) use crate::platform::pool::with_polling;
 use crate::shard::home::{HomeKeeper, failed};
 
 /// Records in a batch.
@@ -50,9 +50,6 @@ const CHUNK_RECORDS: usize = 500;
 
 /// Limit per shard on batches that are submitted but not yet durable.
 const BATCHES_PER_SHARD: usize = 4;
-
-/// The polling interval of `with_polling`.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The audit action recorded when the operator accepts a gap in the log.
 pub(crate) const ALLOW_GAP: &str = "intake.recover.allow_gap";
@@ -98,25 +95,4 @@ pub(crate) fn gap_row(state: &State, gap: &Gap, now_ms: u64) -> TrailRow {
         at_ms: now_ms,
         body: body.to_string().into_bytes().into(),
     }
-}
-
-/// Runs a future, and also polls it every few milliseconds even if it was not woken.
-///
-/// NOTE: a wakeup from another thread (a log response, a completed file write) can be lost if it arrives as
-/// the executor goes to sleep. The futures used here check their own state on every poll.
-pub(crate) async fn with_polling<T>(host: &dyn Host, future: impl Future<Output = T>) -> T {
-    let mut future = std::pin::pin!(future);
-    let mut tick = host.sleep(POLL_INTERVAL);
-    std::future::poll_fn(|cx| {
-        loop {
-            if let Poll::Ready(done) = future.as_mut().poll(cx) {
-                return Poll::Ready(done);
-            }
-            match tick.as_mut().poll(cx) {
-                Poll::Ready(()) => tick = host.sleep(POLL_INTERVAL),
-                Poll::Pending => return Poll::Pending,
-            }
-        }
-    })
-    .await
 }

@@ -4,17 +4,14 @@
 //! backup for minutes.
 
 use std::error::Error;
-use std::sync::Arc;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ankusa_intake::question;
 use ankusa_recovery::Refusal;
 use ankusa_recovery::backup::{CatalogError, Folder, Owner, SigningKey, catalog, owner};
 use ankusa_recovery::boot::History;
 use ankusa_wal::Host;
 use ankusa_wal::data_dir::StoreFacts;
-use futures_lite::FutureExt;
 
 use super::advice::{self, Newest};
 use super::verdict::{Superseded, judge};
@@ -22,7 +19,8 @@ use crate::commit::log::Topic;
 use crate::config::Config;
 use crate::host_loss::backup::last_run::RunInfo;
 use crate::host_loss::backup::stores::{Role, Stores};
-use crate::host_loss::recovery::with_polling;
+use crate::platform::pool::Pool;
+use crate::platform::system::System;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -30,7 +28,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const NOTE_PREFIX: &str = "superseded-";
 
 type Cause = Box<dyn Error + Send + Sync>;
-type Job = Box<dyn FnOnce(&mut Option<(Arc<Config>, Stores)>) + Send>;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PrefixError {
@@ -41,7 +38,14 @@ pub(super) enum PrefixError {
 }
 
 /// The handle of the thread. One call runs and at most one waits.
-pub(crate) struct PrefixClient(SyncSender<Job>);
+pub(crate) struct PrefixClient {
+    system: System,
+    pool: Pool,
+    open: Arc<Mutex<Option<OpenStores>>>,
+}
+
+/// The stores, and the configuration with which they were opened.
+type OpenStores = (Arc<Config>, Stores);
 
 /// A request from a superseded process to read the log again from `position`.
 pub(super) struct Note {
@@ -60,14 +64,12 @@ pub(crate) struct Survey {
 }
 
 impl PrefixClient {
-    pub(crate) fn start() -> std::io::Result<PrefixClient> {
-        let (jobs, inbox) = sync_channel::<Job>(1);
-        let thread = std::thread::Builder::new().name("backup-owner".into());
-        thread.spawn(move || {
-            let mut open = None;
-            inbox.into_iter().for_each(|job| job(&mut open));
-        })?;
-        Ok(PrefixClient(jobs))
+    pub(crate) fn start(system: &System) -> std::io::Result<PrefixClient> {
+        Ok(PrefixClient {
+            system: system.clone(),
+            pool: Pool::start(system, "backup-owner", 1, 1)?,
+            open: Arc::default(),
+        })
     }
 
     /// Reads the prefix before a replay. A failure is logged and does not stop the replay.
@@ -86,32 +88,24 @@ impl PrefixClient {
         config: &Arc<Config>,
         work: impl FnOnce(&dyn Folder, &SigningKey) -> Result<T, Cause> + Send + 'static,
     ) -> Result<T, PrefixError> {
-        let (answering, asked) = question::<Result<T, Cause>>();
-        let config = Arc::clone(config);
-        let job: Job = Box::new(move |open| {
+        let (system, config, open) = (
+            self.system.clone(),
+            Arc::clone(config),
+            Arc::clone(&self.open),
+        );
+        let result = self.pool.run(host, TIMEOUT, move || {
+            let mut open = system.lock(&open);
             let stores = match open.take() {
-                Some((before, stores)) if before.backup == config.backup => Ok(stores),
-                _ => Stores::open(&config, Some(Role::Primary)),
+                Some((before, stores)) if before.backup == config.backup => stores,
+                _ => Stores::open(&system, &config, Some(Role::Primary))?,
             };
-            answering.answer(Ok(stores.map_err(Cause::from).and_then(|stores| {
-                let (_, stores) = open.insert((config, stores));
-                work(
-                    &*stores.list[0].objects.folder(&stores.names.prefix),
-                    &stores.key,
-                )
-            })));
+            let (_, stores) = open.insert((config, stores));
+            work(
+                &*stores.list[0].objects.folder(&stores.names.prefix),
+                &stores.key,
+            )
         });
-        self.0.try_send(job).map_err(|_| PrefixError::Timeout)?;
-        let timeout = async {
-            host.sleep(TIMEOUT).await;
-            None
-        };
-        let answer = async { with_polling(host, asked).await.ok() }
-            .or(timeout)
-            .await;
-        answer
-            .ok_or(PrefixError::Timeout)?
-            .map_err(PrefixError::Failed)
+        (result.await.map_err(|_| PrefixError::Timeout)?).map_err(PrefixError::Failed)
     }
 }
 

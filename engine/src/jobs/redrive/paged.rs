@@ -6,7 +6,6 @@ use std::error::Error;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::{Host, TaskClass};
 
 use super::job::{self, Page, Replayer, Selection};
@@ -15,6 +14,7 @@ use super::{Part, ReplayId, ReplayState, part_of, parts, restored};
 use crate::commit::rows::{Batch, table};
 use crate::cores::Core;
 use crate::cores::backups::Trigger;
+use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::added::AddedMetric;
 use crate::shard::Shard;
 
@@ -23,11 +23,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the implementation of a job's kind, or `None` if it is not configured.
 pub(crate) type Replayers =
-    fn(&Rc<Core>, &Rc<Shard<GlommioDisk>>, &Selection) -> Option<Rc<dyn Replayer>>;
+    fn(&Rc<Core>, &Rc<Shard<NodeDisk>>, &Selection) -> Option<Rc<dyn Replayer>>;
 
 /// Starts a task for each job of the shard that keeps a cursor, including jobs added later.
 /// Requests a backup when a job of any kind ends, and reports the jobs that a restore has paused.
-pub(crate) async fn supervise(core: Rc<Core>, shard: Rc<Shard<GlommioDisk>>, replayer: Replayers) {
+pub(crate) async fn supervise(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>, replayer: Replayers) {
     for id in restored::jobs(&shard.store.state()) {
         let id = id.to_string();
         let text = format!("{} {}", restored::message(&id), restored::next_step(&id));
@@ -72,7 +72,7 @@ fn publish_restored(core: &Core) {
 
 struct Task {
     core: Rc<Core>,
-    shard: Rc<Shard<GlommioDisk>>,
+    shard: Rc<Shard<NodeDisk>>,
     id: ReplayId,
     selection: Rc<Selection>,
     replayer: Option<Rc<dyn Replayer>>,

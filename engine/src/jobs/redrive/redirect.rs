@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::rc::Rc;
 
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::format::envelope;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::{DeadCursor, RowId};
@@ -23,6 +22,7 @@ use crate::commit::rows::Batch;
 use crate::cores::Core;
 use crate::ingest::SourceTable;
 use crate::jobs::revive::Reviver;
+use crate::platform::disk::NodeDisk;
 use crate::shard::Shard;
 
 /// The size limit of the hooks of one step. A larger hook gets a step of its own.
@@ -33,9 +33,9 @@ const OVERHEAD_BYTES: usize = 8 << 10;
 /// The state of one job in one shard.
 pub(crate) struct Redirect {
     core: Rc<Core>,
-    shard: Rc<Shard<GlommioDisk>>,
+    shard: Rc<Shard<NodeDisk>>,
     /// The shard of this core that takes new hooks, and therefore the copies.
-    home: Rc<Shard<GlommioDisk>>,
+    home: Rc<Shard<NodeDisk>>,
     /// The cursor that the last step returned, and the position that it stands for. A position is
     /// valid only in this process. With any other cursor the search starts again, which finds only
     /// the dead letters that were not moved.
@@ -65,7 +65,7 @@ impl Replayer for Redirect {
 }
 
 impl Redirect {
-    pub(crate) fn new(core: Rc<Core>, shard: Rc<Shard<GlommioDisk>>) -> Redirect {
+    pub(crate) fn new(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>) -> Redirect {
         Redirect {
             home: core.home().unwrap_or_else(|_| Rc::clone(&shard)),
             core,

@@ -13,7 +13,10 @@ use crate::syntax::Lookup;
 
 /// Whether `stored` is `key`, or a composite key that has `key` as a part.
 pub(crate) fn has_key(stored: &[u8], key: &DedupeKey) -> bool {
-    let key = key.as_bytes();
+    has_part(stored, key.as_bytes())
+}
+
+pub(crate) fn has_part(stored: &[u8], key: &[u8]) -> bool {
     stored == key
         || (stored.len() > key.len() && stored.split(|byte| *byte == b':').any(|part| part == key))
 }

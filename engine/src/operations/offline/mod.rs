@@ -368,7 +368,8 @@ async fn recover_store(
 }
 
 async fn survey(host: &dyn Host, config: &Arc<Config>) -> Result<Survey, RecoverError> {
-    let prefix = PrefixClient::start().map_err(RecoverError::Thread)?;
+    let prefix = PrefixClient::start(&crate::platform::system::System::REAL)
+        .map_err(RecoverError::Thread)?;
     Ok(prefix.survey(host, config).await)
 }
 

@@ -71,6 +71,19 @@ impl<M> Mesh<M> {
     pub fn inbox(&self, core: usize) -> &Inbox<M> {
         &self.inboxes[core]
     }
+
+    /// Sends a message from a thread that is not a core. Blocks while the inbox is full.
+    pub(crate) fn send_blocking(
+        &self,
+        system: &super::system::System,
+        core: usize,
+        mut message: M,
+    ) {
+        while let Err(back) = self.inbox(core).push(message) {
+            message = back;
+            system.sleep(std::time::Duration::from_millis(1));
+        }
+    }
 }
 
 /// One core's endpoint in the mesh.

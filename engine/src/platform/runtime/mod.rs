@@ -18,6 +18,8 @@ use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Host, TaskClass};
 use glommio::{Latency, LocalExecutorBuilder, Placement, Shares, TaskQueueHandle};
 
+use super::system::System;
+
 /// The time slice while background work is ready to run. A task should yield after it.
 pub const SLICE: Duration = Duration::from_millis(1);
 
@@ -42,6 +44,16 @@ const BOOTSTRAP: Duration = Duration::from_secs(10);
 /// The address space of a new thread: its stack, and the 64 MiB that glibc reserves for its heap.
 const THREAD_BYTES: usize = 72 << 20;
 
+/// In the fleet simulation, returns from a method of [`CoreHost`] with the result of the simulated host.
+macro_rules! if_simulated {
+    ($own:ident, |$host:pat_param| $result:expr) => {
+        #[cfg(test)]
+        if let Some($host) = &$own.simulated {
+            return $result;
+        }
+    };
+}
+
 /// Time, tasks and randomness of the glommio core this is created on.
 pub struct CoreHost {
     start: Instant,
@@ -49,6 +61,8 @@ pub struct CoreHost {
     random: Cell<u64>,
     /// When [`CoreHost::poll_completions`] last made a system call.
     last_syscall_us: Cell<u64>,
+    #[cfg(test)]
+    simulated: Option<Rc<dyn Host>>,
 }
 
 impl CoreHost {
@@ -70,11 +84,29 @@ impl CoreHost {
             ],
             random: Cell::new(seed | 1),
             last_syscall_us: Cell::new(0),
+            #[cfg(test)]
+            simulated: None,
         })
+    }
+
+    /// The host of a core that [`start_core`] or [`run_core`] has started on `system`.
+    pub(crate) fn on(system: &System) -> Rc<CoreHost> {
+        match system.simulator() {
+            #[cfg(test)]
+            Some(simulator) => Rc::new(CoreHost {
+                start: BEGAN.0,
+                queues: Default::default(),
+                random: Cell::new(0),
+                last_syscall_us: Cell::new(0),
+                simulated: Some(simulator.host()),
+            }),
+            _ => CoreHost::new(),
+        }
     }
 
     /// Total time that the executor has spent running tasks, for the busy ratio.
     pub fn busy(&self) -> Duration {
+        if_simulated!(self, |_| Duration::ZERO);
         glommio::executor().executor_stats().executor_runtime()
     }
 
@@ -104,6 +136,7 @@ impl CoreHost {
         class: TaskClass,
         task: impl Future<Output = T> + 'static,
     ) -> Option<T> {
+        if_simulated!(self, |_| Some(task.await));
         match glommio::spawn_local_into(task, self.queue(class)) {
             Ok(task) => Some(task.await),
             Err(_) => None,
@@ -112,6 +145,7 @@ impl CoreHost {
 
     /// Like [`Host::spawn`] without boxing the future.
     pub fn start(&self, class: TaskClass, task: impl Future<Output = ()> + 'static) {
+        if_simulated!(self, |host| host.spawn(class, Box::pin(task)));
         if let Ok(task) = glommio::spawn_local_into(task, self.queue(class)) {
             task.detach();
         }
@@ -120,19 +154,23 @@ impl CoreHost {
 
 impl Host for CoreHost {
     fn wall_ms(&self) -> u64 {
+        if_simulated!(self, |host| host.wall_ms());
         wall_ms()
     }
 
     fn steady_ms(&self) -> u64 {
+        if_simulated!(self, |host| host.steady_ms());
         let (began, began_ms) = *BEGAN;
         began_ms + began.elapsed().as_millis() as u64
     }
 
     fn mono_us(&self) -> u64 {
+        if_simulated!(self, |host| host.mono_us());
         self.start.elapsed().as_micros() as u64
     }
 
     fn sleep(&self, duration: Duration) -> LocalFuture<()> {
+        if_simulated!(self, |host| host.sleep(duration));
         Box::pin(async move {
             glommio::timer::sleep(duration).await;
         })
@@ -143,16 +181,19 @@ impl Host for CoreHost {
     }
 
     fn must_yield(&self) -> bool {
+        if_simulated!(self, |host| host.must_yield());
         self.poll_completions();
         glommio::executor().need_preempt()
     }
 
     fn yield_now(&self) -> LocalFuture<()> {
+        if_simulated!(self, |host| host.yield_now());
         self.poll_completions();
         Box::pin(futures_lite::future::yield_now())
     }
 
     fn random(&self) -> u64 {
+        if_simulated!(self, |host| host.random());
         // xorshift64*, G. Marsaglia 2003, S. Vigna 2016. Not for secrets.
         let mut x = self.random.get();
         x ^= x >> 12;
@@ -204,6 +245,32 @@ where
         .io_memory(REGISTERED_BYTES)
         .ring_depth(ring_depth);
     spawn(builder, name, main).map_err(|error| error.to_string())
+}
+
+/// Like [`spawn_core`], on `system`.
+pub(crate) fn start_core<F: Future<Output = ()> + 'static>(
+    system: &System,
+    name: &str,
+    cpu: Option<usize>,
+    main: impl FnOnce() -> F + Send + 'static,
+) -> Result<(), String> {
+    match system.simulator() {
+        Some(simulator) => simulator.host().spawn(TaskClass::Ingest, Box::pin(main())),
+        None => drop(spawn_core(name, cpu, main)?),
+    }
+    Ok(())
+}
+
+/// Runs `main` on a temporary core, and blocks until it ends.
+pub(crate) fn run_core<T: Send + 'static, F: Future<Output = T> + 'static>(
+    system: &System,
+    name: &str,
+    main: impl FnOnce() -> F + Send + 'static,
+) -> Result<T, String> {
+    match system.simulator() {
+        Some(_) => Ok(system.wait_for(main())),
+        None => (spawn_core(name, None, main)?.join()).map_err(|error| error.to_string()),
+    }
 }
 
 /// Tries the allocations of a new core, because glommio panics if it cannot get its I/O buffers.

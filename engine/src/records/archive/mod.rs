@@ -22,17 +22,17 @@ mod walk;
 mod writer;
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use ankusa_recovery::internal::S3WriteOptions;
-use ankusa_recovery::objects::BackupStore;
 
 pub(crate) use self::core_task::wait_until_flushed;
 pub use self::feeder::{Batch, Feeder, Outlet, Receipt};
 pub(crate) use self::redrive::{PAGE_BYTES, Redrive, Target};
 use self::writer::Writer;
 use crate::config::{ArchiveConfig, Config};
-use crate::cores::archive::ArchiveReaders;
+pub(crate) use crate::cores::archive::SharedStore;
+use crate::cores::archive::{ArchiveReaders, LastUploadError};
 use crate::host_loss::backup::stores::{open_objects, prefix_of};
 use crate::platform::metrics::Registry;
 
@@ -54,19 +54,6 @@ pub(crate) enum ArchiveError {
     Damaged { path: String, cause: String },
 }
 
-/// The store in use. A reload replaces it when the S3 keys change.
-pub(crate) struct SharedStore(Mutex<Arc<dyn BackupStore>>);
-
-impl SharedStore {
-    pub(crate) fn new(store: Arc<dyn BackupStore>) -> Arc<SharedStore> {
-        Arc::new(SharedStore(Mutex::new(store)))
-    }
-
-    pub(crate) fn get(&self) -> Arc<dyn BackupStore> {
-        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
-
 /// The archive threads of a node. Without `archive.store` there are none.
 #[derive(Clone, Default)]
 pub(crate) struct Archive {
@@ -74,6 +61,8 @@ pub(crate) struct Archive {
     readers: Option<ArchiveReaders>,
     writers: Vec<Writer>,
     s3_writes: S3WriteOptions,
+    /// Why the last deletion of old objects failed.
+    pub(crate) retention_error: LastUploadError,
 }
 
 impl Archive {
@@ -90,9 +79,16 @@ impl Archive {
         let s3_writes = config.s3_write_options("archive.store");
         let store = open_objects(store, &settings.s3_prefix, &s3_writes)?;
         let store = SharedStore::new(store.into());
+        let retention_error = LastUploadError::default();
         if let days @ 1.. = settings.retention_days {
             let node = (!config.sharing().is_shared).then(|| prefix_of(config));
-            retention::start(Arc::clone(&store), days, node, Arc::clone(registry))?;
+            retention::start(
+                Arc::clone(&store),
+                days,
+                node,
+                Arc::clone(registry),
+                retention_error.clone(),
+            )?;
         }
         let writers = (0..cores.div_ceil(CORES_PER_WRITER))
             .map(|_| Writer::start(settings, &prefix_of(config), &store, registry));
@@ -101,6 +97,7 @@ impl Archive {
             readers: Some(readers::start("archive-read", &store)?),
             store: Some(store),
             s3_writes,
+            retention_error,
         })
     }
 
@@ -114,9 +111,7 @@ impl Archive {
             && old != new
         {
             match open_objects(store, &new.s3_prefix, &self.s3_writes) {
-                Ok(store) => {
-                    *shared.0.lock().unwrap_or_else(PoisonError::into_inner) = store.into()
-                }
+                Ok(store) => shared.replace(store.into()),
                 Err(error) => tracing::error!(%error, "archive.store: the old keys stay in use"),
             }
         }

@@ -1,18 +1,17 @@
 //! Runs blocking reads of the archive on side threads.
 
 use std::io;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::Host;
-use futures_channel::oneshot;
-use futures_lite::FutureExt;
 
-use super::writer::spawn_pool;
 use super::{ArchiveError, SharedStore};
 use crate::cores::Core;
-use crate::cores::archive::{ArchiveReaders, ReadJob};
+use crate::cores::archive::ArchiveReaders;
+use crate::platform::pool::{Pool, PoolError};
+use crate::platform::system::System;
 
 const THREADS: usize = 4;
 const QUEUED_MAX: usize = 32;
@@ -38,10 +37,10 @@ impl Pacer {
 }
 
 pub(crate) fn start(name: &str, store: &Arc<SharedStore>) -> io::Result<ArchiveReaders> {
-    let (readers, queue) = mpsc::sync_channel(QUEUED_MAX);
-    let store = Arc::clone(store);
-    spawn_pool(name, THREADS, queue, move |job: ReadJob| job(&*store.get()))?;
-    Ok(readers)
+    Ok(ArchiveReaders {
+        pool: Pool::start(&System::REAL, name, THREADS, QUEUED_MAX)?,
+        store: Arc::clone(store),
+    })
 }
 
 /// Runs `work` on a reader thread and waits for its result.
@@ -68,17 +67,10 @@ pub(crate) async fn read_on<T: Send + 'static>(
     timeout: Duration,
     work: impl FnOnce(&dyn BackupStore) -> Result<T, ArchiveError> + Send + 'static,
 ) -> Result<T, ArchiveError> {
-    let (sender, receiver) = oneshot::channel();
-    let job: ReadJob = Box::new(move |store| {
-        if !sender.is_canceled() {
-            let _ = sender.send(work(store));
-        }
-    });
-    readers.try_send(job).map_err(|_| ArchiveError::Busy)?;
-    let timer = async {
-        host.sleep(timeout).await;
-        None
-    };
-    let result = async { receiver.await.ok() }.or(timer).await;
-    result.ok_or(ArchiveError::Timeout)?
+    let store = Arc::clone(&readers.store);
+    let read = readers.pool.run(host, timeout, move || work(&*store.get()));
+    read.await.map_err(|error| match error {
+        PoolError::Busy => ArchiveError::Busy,
+        PoolError::Timeout => ArchiveError::Timeout,
+    })?
 }

@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ankusa_recovery::objects::BackupStore;
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::format::envelope;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{HookId, Host, SinkNo};
@@ -23,6 +22,7 @@ use super::walk::{Next, Position, Walk};
 use crate::cores::{Core, ask};
 use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::disk::NodeDisk;
 use crate::shard::Shard;
 
 /// The size limit of a page. A larger hook gets a page of its own.
@@ -56,7 +56,7 @@ pub(crate) struct Redrive {
 /// Stores hooks again, for the current sinks of their source.
 pub(crate) struct Target {
     core: Rc<Core>,
-    shard: Rc<Shard<GlommioDisk>>,
+    shard: Rc<Shard<NodeDisk>>,
     /// The sinks of the last page.
     sinks: RefCell<BTreeSet<SinkNo>>,
 }
@@ -69,7 +69,7 @@ impl Replayer for Redrive {
 
 impl Redrive {
     /// Returns `None` if the node has no archive store.
-    pub(crate) fn new(core: Rc<Core>, shard: Rc<Shard<GlommioDisk>>) -> Option<Redrive> {
+    pub(crate) fn new(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>) -> Option<Redrive> {
         let has_store = core.config.borrow().archive.store.is_some();
         has_store.then(|| Redrive {
             target: Target::new(Rc::clone(&core), shard),
@@ -147,7 +147,7 @@ impl Redrive {
 }
 
 impl Target {
-    pub(crate) fn new(core: Rc<Core>, shard: Rc<Shard<GlommioDisk>>) -> Target {
+    pub(crate) fn new(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>) -> Target {
         Target {
             core,
             shard,

@@ -18,10 +18,6 @@ const INTERVAL: Duration = Duration::from_secs(600);
 /// Rounds between two that list all old hours again, for objects that were written late.
 const FULL_ROUND: u64 = 144;
 
-/// The error of the last round, if it failed.
-pub(crate) static LAST_ERROR: std::sync::LazyLock<LastUploadError> =
-    std::sync::LazyLock::new(Default::default);
-
 /// The wall clock, unless it has jumped ahead since startup. Such a jump must not delete anything.
 #[derive(Clone, Copy)]
 pub(crate) struct ExpiryClock {
@@ -54,6 +50,7 @@ pub(super) fn start(
     days: u64,
     node: Option<String>,
     registry: Arc<Registry>,
+    last_error: LastUploadError,
 ) -> io::Result<()> {
     let clock = ExpiryClock::new();
     let run = move || {
@@ -64,7 +61,7 @@ pub(super) fn start(
             }
             let end = clock.cutoff_ms(days) / HOUR_MS;
             let result = expire(&*store.get(), done..end, node.as_deref());
-            LAST_ERROR.set(result.as_ref().err().map(io::Error::to_string));
+            last_error.set(result.as_ref().err().map(io::Error::to_string));
             match result {
                 Ok(0) => done = end,
                 Ok(objects) => {

@@ -22,6 +22,7 @@ use super::object::Builder;
 use crate::config::ArchiveConfig;
 use crate::cores::archive::LastUploadError;
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::backoff::Backoff;
 use crate::platform::metrics::{Metric, Registry};
 
 /// The limit on batches that wait for the encoder. Each core may exceed it by one batch.
@@ -31,8 +32,10 @@ const OPEN_MAX: usize = 8;
 const UPLOADERS: usize = 2;
 /// How often an idle encoder checks whether an object is due.
 const TICK: Duration = Duration::from_millis(50);
-const RETRY_MIN: Duration = Duration::from_millis(200);
-const RETRY_MAX: Duration = Duration::from_secs(10);
+const RETRY: Backoff = Backoff {
+    first_ms: 200,
+    max_ms: 10_000,
+};
 
 /// A core's handle to one encoder and its uploaders.
 #[derive(Clone)]
@@ -190,14 +193,14 @@ impl Upload {
         last_error: &LastUploadError,
     ) {
         let path = layout::object_path(&self.period, node, &self.bytes);
-        let mut delay = RETRY_MIN;
+        let mut failures = 0u32;
         while let Err(error) = layout::put(&*store.get(), &path, &self.bytes) {
             last_error.set(Some(error.to_string()));
             registry.node_add(Metric::ArchiveFailures, 0, 1);
             tracing::warn!(store = store.get().describe(), %error,
                 "cannot write to the archive; hooks stay in the WAL and the write is retried");
-            thread::sleep(delay);
-            delay = (delay * 2).min(RETRY_MAX);
+            failures = failures.saturating_add(1);
+            thread::sleep(Duration::from_millis(RETRY.delay_ms(failures)));
         }
         last_error.set(None);
         registry.node_add(Metric::ArchiveHooks, 0, self.receipts.len() as u64);
@@ -207,7 +210,7 @@ impl Upload {
 }
 
 /// Starts threads that call `work` for each item of `queue`, until its senders are dropped.
-pub(super) fn spawn_pool<T: Send + 'static>(
+fn spawn_pool<T: Send + 'static>(
     name: &str,
     threads: usize,
     queue: Receiver<T>,

@@ -14,6 +14,7 @@ mod reader;
 mod resend;
 mod seal;
 pub(crate) mod search;
+mod stored;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trace;
@@ -23,11 +24,10 @@ use std::io;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ankusa_recovery::objects::LocalStore;
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::internal::wait_until;
 use ankusa_wal::{Host, TaskClass};
 use futures_channel::oneshot;
@@ -43,6 +43,7 @@ use crate::cores::archive::ArchiveReaders;
 use crate::cores::{Core, ask};
 use crate::delivery::history::feed::{Feed, Spares};
 use crate::host_loss::backup::stores::prefix_of;
+use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 use crate::records::archive::readers::{self, read_on};
@@ -64,9 +65,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A process runs one node, so process-wide state is node-wide.
-static HISTORY: OnceLock<History> = OnceLock::new();
-
 /// The history cannot be searched.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HistoryError {
@@ -85,7 +83,7 @@ pub(crate) enum HistoryError {
 }
 
 /// The threads of the history.
-struct History {
+pub(crate) struct History {
     messages: Sender<Message>,
     /// Requests an upload now, and is answered when it has ended.
     uploads: Option<Sender<Sender<()>>>,
@@ -132,10 +130,10 @@ pub(crate) fn start(
     shards: usize,
     archive: Option<Arc<SharedStore>>,
     registry: &Arc<Registry>,
-) -> io::Result<()> {
+) -> io::Result<Option<Arc<History>>> {
     let bytes_max = config.history_max_disk_bytes();
     if bytes_max == 0 {
-        return Ok(());
+        return Ok(None);
     }
     let segment_bytes = config.wal.segment_bytes;
     let wal_free_bytes = (config.wal.min_free_bytes).unwrap_or(2 * segment_bytes * shards as u64);
@@ -163,13 +161,18 @@ pub(crate) fn start(
         readers: readers::start("history-read", &SharedStore::new(Arc::new(local)))?,
         shared,
     };
-    HISTORY.get_or_init(|| history);
-    Ok(())
+    Ok(Some(Arc::new(history)))
+}
+
+fn of(core: &Core) -> Option<&Arc<History>> {
+    core.service()
 }
 
 /// Makes a shard send its events to the writer.
-pub(crate) fn attach(core: &Core, shard: &Rc<Shard<GlommioDisk>>) {
-    let Some(history) = HISTORY.get() else { return };
+pub(crate) fn attach(core: &Core, shard: &Rc<Shard<NodeDisk>>) {
+    let Some(history) = of(core).cloned() else {
+        return;
+    };
     shard.dispatch.history().borrow_mut().feed = Some(Feed::default());
     let (host, shard) = (Rc::clone(&core.host), Rc::clone(shard));
     let registry = Arc::clone(core.observer.metrics.registry());
@@ -186,15 +189,14 @@ pub(crate) fn attach(core: &Core, shard: &Rc<Shard<GlommioDisk>>) {
 
 /// Hands the batches of a core's shards to the writer.
 pub(crate) fn send_batches(core: &Core) {
-    let Some(history) = HISTORY.get() else { return };
+    let Some(history) = of(core) else { return };
     for shard in core.shards.borrow().iter() {
         history.send(shard, core.observer.metrics.registry());
     }
 }
 
 /// At shutdown, seals the open file and copies it to the archive. Blocks for a limited time.
-pub(crate) fn close() {
-    let Some(history) = HISTORY.get() else { return };
+pub(crate) fn close(history: &History) {
     let (done, result) = mpsc::channel();
     let sealed = Box::new(move |is_stored| {
         let _ = done.send(is_stored);
@@ -213,8 +215,8 @@ pub(crate) fn close() {
 }
 
 /// `None` if the history is not kept on disk.
-pub(crate) fn status() -> Option<Status> {
-    Some(lock(&HISTORY.get()?.shared.status).clone())
+pub(crate) fn status(core: &Core) -> Option<Status> {
+    Some(lock(&of(core)?.shared.status).clone())
 }
 
 /// Waits until the writer has the events of every core, so that a query sees them.
@@ -231,7 +233,7 @@ async fn wait_for_writer(
     core: &Rc<Core>,
     message: fn(writer::Done) -> Message,
 ) -> Result<bool, HistoryError> {
-    let history = HISTORY.get().ok_or(HistoryError::Disabled)?;
+    let history = of(core).ok_or(HistoryError::Disabled)?;
     let sent = ask::every_core(core, FLUSH_TIMEOUT, |core| {
         send_batches(&core);
         Box::pin(async {})
@@ -262,23 +264,34 @@ pub(crate) enum Place {
     Archive,
 }
 
+/// The nodes whose copies in the archive a node searches besides its own disk.
+#[derive(Clone, Debug)]
+pub(crate) enum Writers {
+    /// Its own, which outlast those on its disk.
+    Own,
+    /// All but these, which search their own.
+    AllExcept(Vec<String>),
+}
+
 /// Runs `work` on a reader thread and waits for its result.
 async fn read<T: Send + 'static>(
     core: &Core,
     place: Place,
     work: impl FnOnce(&mut Reader<'_>) -> Result<T, ArchiveError> + Send + 'static,
 ) -> Result<T, HistoryError> {
+    let erased = Arc::clone(&core.node.erased);
     if place == Place::Archive {
-        let read = readers::read(core, READ_TIMEOUT, |store| {
-            work(&mut Reader::archived(store))
+        let read = readers::read(core, READ_TIMEOUT, move |store| {
+            work(&mut Reader::archived(store).hiding(erased.all()))
         });
         return Ok(read.await?);
     }
-    let history = HISTORY.get().ok_or(HistoryError::Disabled)?;
-    let read = read_on(&history.readers, &*core.host, READ_TIMEOUT, |store| {
+    let history = of(core).ok_or(HistoryError::Disabled)?;
+    let shared = Arc::clone(&history.shared);
+    let read = read_on(&history.readers, &*core.host, READ_TIMEOUT, move |store| {
         // IMPORTANT: before the objects are listed. A concurrent seal then repeats events and hides none.
-        let open = lock(&history.shared.open).clone();
-        work(&mut Reader::local(store, open))
+        let open = lock(&shared.open).clone();
+        work(&mut Reader::local(store, open).hiding(erased.all()))
     });
     read.await.map_err(|error| match error {
         ArchiveError::Busy => HistoryError::Busy,
@@ -293,7 +306,7 @@ pub(crate) async fn off_core<T: Send + 'static>(
     core: &Core,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, HistoryError> {
-    let has_only_archive = HISTORY.get().is_none() && core.archive.borrow().is_some();
+    let has_only_archive = of(core).is_none() && core.archive.borrow().is_some();
     let place = if has_only_archive {
         Place::Archive
     } else {
@@ -303,7 +316,7 @@ pub(crate) async fn off_core<T: Send + 'static>(
 }
 
 impl History {
-    fn send(&self, shard: &Shard<GlommioDisk>, registry: &Registry) {
+    fn send(&self, shard: &Shard<NodeDisk>, registry: &Registry) {
         let batch = shard
             .dispatch
             .history()
@@ -330,7 +343,7 @@ impl History {
     }
 
     /// Tells the writer whether the disk has time for a sync of the history.
-    async fn report_wal(&self, shard: &Shard<GlommioDisk>) {
+    async fn report_wal(&self, shard: &Shard<NodeDisk>) {
         let (store, applied) = (&shard.store, shard.store.applied_lsn());
         let is_slow = !wait_until(store, WAL_DELAY_MAX, || store.durable_lsn() >= applied).await;
         if self.reserve(writer::REQUEST_BYTES, false) {

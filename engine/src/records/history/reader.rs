@@ -27,6 +27,8 @@ use crate::records::archive::readers::Pacer;
 /// The limit on lines that a scan holds. Beyond it, the older half is dropped and read again later.
 pub(super) const PENDING_LINES_MAX: usize = if cfg!(test) { 2000 } else { 40_000 };
 
+type SealFilter = Box<dyn Fn((u64, &str)) -> bool>;
+
 pub(super) struct Reader<'a> {
     store: &'a dyn BackupStore,
     /// What the names of the objects start with.
@@ -36,6 +38,8 @@ pub(super) struct Reader<'a> {
     erased: HashSet<HookId>,
     /// The sorted erasures in the backup store, which this node may have missed.
     recorded: Arc<[HookId]>,
+    /// Selects objects by the time at which they were sealed, and their node.
+    pub(super) is_wanted: SealFilter,
     pacer: Pacer,
     /// The number of parts that could not be read.
     pub(super) damaged: u64,
@@ -132,7 +136,8 @@ impl<'a> Reader<'a> {
             prefix: "",
             open,
             erased: HashSet::new(),
-            recorded: crate::fleet::erasures::ids(),
+            recorded: Arc::default(),
+            is_wanted: Box::new(|_| true),
             pacer: Pacer::new(),
             damaged: 0,
         }
@@ -143,6 +148,11 @@ impl<'a> Reader<'a> {
             prefix: HISTORY_PREFIX,
             ..Reader::local(store, Vec::new())
         }
+    }
+
+    /// Treats the hooks with these sorted ids as erased.
+    pub(super) fn hiding(self, recorded: Arc<[HookId]>) -> Reader<'a> {
+        Reader { recorded, ..self }
     }
 
     fn is_erased(&self, id: HookId) -> bool {
@@ -386,7 +396,9 @@ impl<'a> Reader<'a> {
     fn objects(&mut self, hour: u64, period: &Period) -> Result<Vec<Entry>, ArchiveError> {
         let listing = Listing::of(self.store, hour)?;
         self.erased.extend(listing.erased());
-        Ok(listing.objects(self.prefix, period))
+        let mut entries = listing.objects(self.prefix, period);
+        entries.retain(|entry| (self.is_wanted)(entry.sealed()));
+        Ok(entries)
     }
 
     fn frames(&mut self, entry: Entry) -> Result<Vec<Part>, ArchiveError> {

@@ -10,19 +10,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::internal::wait_until;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkNo};
 
 use super::search::{Row, Search};
-use super::{HistoryError, Place, bodies};
+use super::{HistoryError, Place, Writers, bodies};
 use crate::cores::{Core, ask};
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::LaneState;
 use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::disk::NodeDisk;
 use crate::records::archive::{PAGE_BYTES, Target, erase};
 use crate::shard::Shard;
 
@@ -71,12 +71,16 @@ impl Resend {
     /// Returns `None` if the history is not kept on disk, or `where` does not compile.
     pub(crate) fn new(
         core: Rc<Core>,
-        shard: Rc<Shard<GlommioDisk>>,
+        shard: Rc<Shard<NodeDisk>>,
         selection: &Selection,
+        writers: Writers,
     ) -> Option<Resend> {
-        super::status()?;
+        super::status(&core)?;
         Some(Resend {
-            search: Search::new(selection.clone(), Place::Local).ok()?,
+            search: Search::new(selection.clone(), Place::Local)
+                .ok()?
+                .with_copies(writers)
+                .for_resend(),
             target: Target::new(Rc::clone(&core), shard),
             core,
         })
@@ -96,6 +100,9 @@ impl Resend {
             STEP_TIME,
         );
         let found = found.await?;
+        if let Some(error) = found.archive_error {
+            return Err(error.into());
+        }
         let (mut rows, mut next) = (found.rows, found.next);
         let mut truncate = |rows: &mut Vec<Row>, count: usize| {
             if count < rows.len() {
@@ -198,7 +205,7 @@ async fn retry(
 
 /// The dead letters of `ids` whose sink is configured.
 fn dead_letters(
-    shard: &Shard<GlommioDisk>,
+    shard: &Shard<NodeDisk>,
     ids: &[HookId],
     sink: Option<&str>,
 ) -> Vec<(HookId, Seq, SinkNo)> {
@@ -220,7 +227,7 @@ fn dead_letters(
 /// Writes the letters as due and schedules them. Removes those for which the store has no room.
 async fn make_due(
     host: &dyn Host,
-    shard: &Shard<GlommioDisk>,
+    shard: &Shard<NodeDisk>,
     letters: &mut Vec<(HookId, Seq, SinkNo)>,
     replay: ReplayId,
 ) {

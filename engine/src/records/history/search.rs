@@ -1,9 +1,9 @@
 //! Lists the hooks that match a selection, newest first, within a time limit.
 //!
-//! A reader thread takes candidates from the history. The shards then say which of them are waiting,
-//! dead or quarantined, because only the store knows that. Last, `where` is evaluated on the requests.
+//! Candidates come from the history on disk, its copies in the archive, and the store. The shards then say
+//! which of them are waiting, dead or quarantined, because only the store knows that. Last, `where` is evaluated on the requests.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,13 +13,17 @@ use ankusa_wal::state::RowState;
 use ankusa_wal::{Disk, Envelope, HookId, Host};
 
 use super::reader::Range;
+use super::reader::Reader;
 use super::trace::Trace;
-use super::{HistoryError, Place, bodies, flush, read};
+use super::{HistoryError, Place, Writers, bodies, flush, read, stored};
 use crate::cores::{Core, ask};
 use crate::expression::SyntaxError;
+use crate::host_loss::backup::stores::prefix_of;
 use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::jobs::scan::history::{EventView, events_since};
+use crate::records::archive::ArchiveError;
+use crate::records::archive::layout::HOUR_MS;
 use crate::routing::{Condition, matches_event_type};
 use crate::shard::Shard;
 
@@ -38,6 +42,20 @@ pub(crate) struct Search {
     selection: Arc<Selection>,
     condition: Option<Arc<Condition>>,
     place: Place,
+    /// The copies in the archive that are searched besides the disk.
+    copies: Option<Writers>,
+    /// The sink of the selection is a destination, which a hook need not have had.
+    is_resend: bool,
+}
+
+/// The candidates of one place.
+#[derive(Default)]
+struct Found {
+    traces: Vec<Trace>,
+    /// Every hook that was examined.
+    seen: HashSet<HookId>,
+    next: Option<HookId>,
+    damaged: u64,
 }
 
 /// A listed hook.
@@ -60,6 +78,8 @@ pub(crate) struct Page {
     pub(crate) damaged: u64,
     /// Hooks for which `where` has no result, because the request is not kept or the expression failed.
     pub(crate) unevaluated: u64,
+    /// Why the copies in the archive were not searched.
+    pub(crate) archive_error: Option<HistoryError>,
 }
 
 /// What the shards know about a hook.
@@ -79,7 +99,23 @@ impl Search {
             condition: condition.transpose()?.map(Arc::new),
             selection: Arc::new(selection),
             place,
+            copies: None,
+            is_resend: false,
         })
+    }
+
+    /// Also searches the copies of these nodes in the archive, if there is one.
+    pub(crate) fn with_copies(self, writers: Writers) -> Search {
+        let is_stored = |state: &str| matches!(state, "waiting" | "dead" | "quarantined");
+        let copies =
+            Some(writers).filter(|_| !self.selection.state.as_deref().is_some_and(is_stored));
+        Search { copies, ..self }
+    }
+
+    /// Makes `sink` name a destination. With `state`, it still selects the deliveries to that sink.
+    pub(super) fn for_resend(self) -> Search {
+        let is_resend = self.selection.state.is_none();
+        Search { is_resend, ..self }
     }
 
     /// Up to `limit` hooks below the id `before`.
@@ -106,7 +142,7 @@ impl Search {
         loop {
             let traces = self.candidates(core, count, deadline, &mut page).await?;
             let mut rows = resolve(core, traces, flushed_ms).await?;
-            rows.retain(|row| row.is_selected(s));
+            rows.retain(|row| row.is_selected(s, self.is_resend));
             let room = limit - page.rows.len();
             if let Some(condition) = &self.condition {
                 rows = evaluate(core, condition, rows, room, deadline, &mut page).await?;
@@ -130,60 +166,125 @@ impl Search {
         }
     }
 
-    /// The next hooks that may match. Advances `page.next`.
+    /// The next hooks that may match, each once. Advances `page.next`.
     async fn candidates(
         &self,
-        core: &Core,
+        core: &Rc<Core>,
         count: usize,
         deadline: Instant,
         page: &mut Page,
     ) -> Result<Vec<Trace>, HistoryError> {
-        let (selection, before) = (Arc::clone(&self.selection), page.next);
+        let (search, before) = (self.clone(), page.next);
+        let work = move |reader: &mut Reader<'_>| {
+            search.scan(reader, [before, None], count, deadline, HashSet::new())
+        };
+        let mut found = read(core, self.place, work).await?;
+        let has_archive = core.archive.borrow().is_some() && page.archive_error.is_none();
+        let has_all = !self.selection.ids.is_empty()
+            && self.selection.ids.iter().all(|id| found.seen.contains(id));
+        if let Some(writers) = self.copies.clone().filter(|_| has_archive && !has_all) {
+            let (search, range, seen) = (self.clone(), [before, found.next], found.seen.clone());
+            let is_wanted = copies_filter(core, writers);
+            let archived = read(core, Place::Archive, move |reader| {
+                reader.is_wanted = Box::new(is_wanted);
+                search.scan(reader, range, count, deadline, seen)
+            });
+            match archived.await {
+                Ok(more) => {
+                    found.traces.extend(more.traces);
+                    (found.seen, found.next) = (more.seen, found.next.max(more.next));
+                    found.damaged += more.damaged;
+                }
+                Err(error) => page.archive_error = Some(error),
+            }
+        }
+        if self.place == Place::Local {
+            let wanted = stored::Wanted {
+                selection: Arc::clone(&self.selection),
+                ids: found.next.unwrap_or_default()..before.unwrap_or(HookId([u8::MAX; 16])),
+                seen: Arc::new(found.seen),
+                count,
+            };
+            let (mut more, next) = stored::find(core, wanted).await?;
+            more.retain(|trace| {
+                is_candidate(&self.selection, trace) && !core.node.erased.contains(trace.id)
+            });
+            found.traces.extend(more);
+            found.next = found.next.max(next);
+        }
+        // Below `next`, some place has not been searched yet.
+        found.traces.retain(|trace| Some(trace.id) >= found.next);
+        found
+            .traces
+            .sort_by_key(|trace| std::cmp::Reverse(trace.id));
+        found.traces.dedup_by_key(|trace| trace.id);
+        (page.next, page.damaged) = (found.next, page.damaged.max(found.damaged));
+        Ok(found.traces)
+    }
+
+    /// Reads one place from below `before` down to `floor`, and skips the hooks in `seen`. Blocking.
+    fn scan(
+        &self,
+        reader: &mut Reader<'_>,
+        [before, floor]: [Option<HookId>; 2],
+        count: usize,
+        deadline: Instant,
+        mut seen: HashSet<HookId>,
+    ) -> Result<Found, ArchiveError> {
+        let (selection, mut traces, mut bytes) = (&self.selection, Vec::new(), 0);
         let bytes_max = self.condition.as_ref().map_or(u64::MAX, |_| ROUND_BYTES);
-        let work = read(core, self.place, move |reader| {
-            let (mut traces, mut bytes) = (Vec::new(), 0);
-            let mut each = |trace: Trace| {
-                if is_candidate(&selection, &trace) {
-                    bytes += trace.size.unwrap_or(0).min(ROUND_BYTES);
-                    traces.push(trace);
-                }
-                match traces.len() >= count || bytes >= bytes_max {
-                    true => ControlFlow::Break(()),
-                    false => ControlFlow::Continue(()),
-                }
+        let mut each = |trace: Trace| {
+            if seen.insert(trace.id) && is_candidate(selection, &trace) {
+                bytes += trace.size.unwrap_or(0).min(ROUND_BYTES);
+                traces.push(trace);
+            }
+            match traces.len() >= count || bytes >= bytes_max {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        };
+        let next = if selection.ids.is_empty() {
+            let name = selection.source.as_ref().map(|name| ("source", name));
+            let name = name.or(selection.tenant.as_ref().map(|name| ("tenant", name)));
+            let needle = name.map(|(member, name)| format!("\"{member}\":\"{name}\""));
+            let since = selection.since.max(floor.map(|id| received_ms(&id.0)));
+            let range = Range {
+                period: since.unwrap_or(0)..=selection.until.unwrap_or(u64::MAX),
+                before,
+                needle: needle.as_deref(),
             };
-            let next = if selection.ids.is_empty() {
-                let name = selection.source.as_ref().map(|name| ("source", name));
-                let name = name.or(selection.tenant.as_ref().map(|name| ("tenant", name)));
-                let needle = name.map(|(member, name)| format!("\"{member}\":\"{name}\""));
-                let range = Range {
-                    period: selection.since.unwrap_or(0)..=selection.until.unwrap_or(u64::MAX),
-                    before,
-                    needle: needle.as_deref(),
-                };
-                reader.scan(&range, deadline, each)?
-            } else {
-                let left = selection
-                    .ids
-                    .iter()
-                    .rev()
-                    .filter(|id| before.is_none_or(|before| **id < before));
-                let ids: std::collections::BTreeSet<HookId> = left.take(count).copied().collect();
-                let found = reader
-                    .find(&ids, Instant::now() + super::READ_TIMEOUT)?
-                    .into_values()
-                    .rev();
-                let mut found = found.filter(|trace| trace.erased_at.is_none());
-                let stop =
-                    found.find_map(|trace| Some(trace.id).filter(|_| each(trace).is_break()));
-                stop.or(ids.first().copied())
-                    .filter(|id| Some(id) != selection.ids.first())
-            };
-            Ok((traces, next, reader.damaged))
-        });
-        let (traces, next, damaged) = work.await?;
-        (page.next, page.damaged) = (next, page.damaged.max(damaged));
-        Ok(traces)
+            reader.scan(&range, deadline, each)?
+        } else {
+            let left =
+                (selection.ids.iter().rev()).filter(|id| before.is_none_or(|before| **id < before));
+            let ids: std::collections::BTreeSet<HookId> = left.take(count).copied().collect();
+            let found = reader.find(&ids, Instant::now() + super::READ_TIMEOUT)?;
+            let mut found = found
+                .into_values()
+                .rev()
+                .filter(|trace| trace.erased_at.is_none());
+            let stop = found.find_map(|trace| Some(trace.id).filter(|_| each(trace).is_break()));
+            (stop.or(ids.first().copied())).filter(|id| Some(id) != selection.ids.first())
+        };
+        let damaged = reader.damaged;
+        Ok(Found {
+            traces,
+            seen,
+            next,
+            damaged,
+        })
+    }
+}
+
+/// Selects the objects of `writers`, except this node's recent ones, which are on its disk.
+fn copies_filter(core: &Core, writers: Writers) -> impl Fn((u64, &str)) -> bool + Send + use<> {
+    let own = format!("{:.64}", prefix_of(&core.config.borrow()));
+    let on_disk_ms =
+        super::status(core).map_or(u64::MAX, |status| status.since_ms.saturating_add(HOUR_MS));
+    move |(sealed_ms, node)| match &writers {
+        _ if node == own => sealed_ms <= on_disk_ms,
+        Writers::Own => false,
+        Writers::AllExcept(others) => others.iter().all(|other| format!("{other:.64}") != node),
     }
 }
 
@@ -256,7 +357,7 @@ impl Row {
         }
     }
 
-    fn is_selected(&self, selection: &Selection) -> bool {
+    fn is_selected(&self, selection: &Selection, is_resend: bool) -> bool {
         selection
             .state
             .as_ref()
@@ -264,7 +365,7 @@ impl Row {
             && selection
                 .sink
                 .as_ref()
-                .is_none_or(|sink| self.outcomes.contains_key(sink))
+                .is_none_or(|sink| is_resend || self.outcomes.contains_key(sink))
     }
 }
 

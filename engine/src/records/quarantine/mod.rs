@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::{Disk, HookId, Host, State, TaskClass};
 
 pub(crate) use release::{Release, pending_release};
@@ -17,6 +16,7 @@ use crate::commit::rows::{Batch, RowError, table};
 use crate::cores::Core;
 use crate::ingest::quarantine::{Entry, Quarantine, QuarantineLimits, Usage};
 use crate::jobs::redrive::job::Selection;
+use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::Metric;
 use crate::shard::Shard;
 
@@ -31,7 +31,7 @@ const SLICE_ROWS: usize = 512;
 pub(crate) fn start(
     core: &Rc<Core>,
     limits: Arc<QuarantineLimits>,
-) -> Option<Rc<Quarantine<GlommioDisk>>> {
+) -> Option<Rc<Quarantine<NodeDisk>>> {
     let commit = core.home().ok()?.commit.clone();
     let stores = core
         .shards
@@ -57,7 +57,7 @@ pub(crate) fn start(
     Some(quarantine)
 }
 
-async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<GlommioDisk>>) {
+async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) {
     loop {
         let (usage, metrics) = (quarantine.refresh(), &core.observer.metrics);
         metrics.set(Metric::QuarantineHooks, usage.hooks);

@@ -3,7 +3,6 @@
 use std::error::Error;
 use std::rc::Rc;
 
-use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, SinkNo};
 use futures_util::future::join_all;
@@ -16,6 +15,7 @@ use crate::ingest::quarantine::{Entry, NotReleased};
 use crate::jobs::redrive::job::{self, Kind, Page, Replayer, Step};
 use crate::jobs::redrive::parts;
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::Metric;
 use crate::shard::Shard;
 
@@ -27,7 +27,7 @@ const STEP_BYTES: u64 = 1 << 20;
 /// results of [`scan`].
 pub(crate) async fn pending_release(
     host: &dyn Host,
-    shard: &Shard<GlommioDisk>,
+    shard: &Shard<NodeDisk>,
     rows: &[(HookId, Vec<u8>)],
 ) -> Option<ReplayId> {
     let unfinished: Vec<_> = parts(&shard.store.state())
@@ -58,7 +58,7 @@ pub(crate) async fn pending_release(
 /// Releases the quarantined hooks of one shard, oldest first.
 pub(crate) struct Release {
     pub core: Rc<Core>,
-    pub shard: Rc<Shard<GlommioDisk>>,
+    pub shard: Rc<Shard<NodeDisk>>,
 }
 
 impl Replayer for Release {

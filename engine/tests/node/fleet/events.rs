@@ -93,7 +93,11 @@ fn any_node_searches_resends_and_erases_for_all_and_expires_their_objects() {
 
     remove_host(&mut b);
     let text = expect(&a, "hook list", 75, &["partial; node b", &posted[0]]);
-    assert!(!text.contains(&posted[1]), "{text}");
+    assert!(!text.contains(&posted[2]), "{text}");
+    a.until("the copy of the absent node", || {
+        let page = a.get("/v1/events?scope=fleet").1;
+        page["items"].to_string().matches(&posted[1]).count() == 1
+    });
     let text = expect(&a, "hook list --archived", 0, &[&posted[1]]);
     assert!(!text.contains(&posted[2]), "{text}");
 }

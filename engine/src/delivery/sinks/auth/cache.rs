@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ankusa_wal::HookId;
 
 use crate::config::Secret;
+use crate::platform::backoff::Backoff;
 
 /// The delay after a failed fetch. It doubles with each further failure.
 const BACKOFF_MS_MIN: u64 = 500;
@@ -80,7 +81,12 @@ impl TokenCache {
             Ok(fetched) => fetched,
             Err(error) => {
                 let count = self.failure.take().map_or(0, |(_, count)| count);
-                self.renew_at_ms = now_ms + (BACKOFF_MS_MIN << count.min(8)).min(BACKOFF_MS_MAX);
+                self.renew_at_ms = now_ms
+                    + Backoff {
+                        first_ms: BACKOFF_MS_MIN,
+                        max_ms: BACKOFF_MS_MAX,
+                    }
+                    .delay_ms(count.saturating_add(1));
                 self.failure = Some((error, count.saturating_add(1)));
                 return;
             }

@@ -1,0 +1,82 @@
+//! Merges the pages of a search. A hook id is the cursor on every node, and each hook is listed once. Pure.
+
+use ankusa_net::types::StatusCode;
+use serde_json::Value;
+
+use super::merge::{self, Answer, Order, Rule};
+
+/// If several nodes know a hook, the row with the first of these states is shown.
+const STATES: [&str; 5] = ["dead", "waiting", "quarantined", "delivered", "purged"];
+
+pub(super) fn merge(answers: Vec<(String, Answer)>, limit: Option<usize>) -> (StatusCode, Value) {
+    let cursors = answers
+        .iter()
+        .filter_map(|(_, answer)| answer.as_ref().ok()?.1["next"].as_str());
+    // Below this id, some node has not searched yet.
+    let mut next = cursors.max().map(String::from);
+    let mut errors = answers
+        .iter()
+        .filter_map(|(_, answer)| answer.as_ref().ok()?.1.get("archive_error"));
+    let archive_error = errors.next().cloned();
+    let (status, mut page) = merge::merge(Rule::Rows(Order::Descending("id")), answers, None);
+    let Some(items) = page.get_mut("items").and_then(Value::as_array_mut) else {
+        return (status, page);
+    };
+    let rank = |row: &Value| {
+        STATES
+            .iter()
+            .position(|state| row["state"] == *state)
+            .unwrap_or(STATES.len())
+    };
+    items.retain(|row| row["id"].as_str() >= next.as_deref());
+    items.sort_by(|a, b| (b["id"].as_str(), rank(a)).cmp(&(a["id"].as_str(), rank(b))));
+    items.dedup_by(|a, b| a["id"] == b["id"]);
+    if let Some(limit) = limit.filter(|limit| items.len() > *limit) {
+        items.truncate(limit);
+        next = items
+            .last()
+            .and_then(|row| row["id"].as_str())
+            .map(String::from);
+    }
+    page["next"] = next.into();
+    if let Some(error) = archive_error {
+        page["archive_error"] = error;
+    }
+    (status, page)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_hook_is_listed_once_and_not_before_every_node_has_searched_that_far() {
+        let page = |node: &str, rows: &[(&str, &str)], next: Option<&str>| {
+            let items: Vec<_> = rows
+                .iter()
+                .map(|(id, state)| json!({ "id": id, "state": state }))
+                .collect();
+            (
+                node.to_owned(),
+                Ok((StatusCode::OK, json!({ "items": items, "next": next }))),
+            )
+        };
+        let answers = vec![
+            page(
+                "a",
+                &[("9", "delivered"), ("7", "unknown"), ("2", "dead")],
+                None,
+            ),
+            page("b", &[("8", "dead"), ("7", "waiting")], Some("5")),
+        ];
+        let (_, all) = merge(answers.clone(), Some(10));
+        assert_eq!(
+            all["items"][2],
+            json!({ "id": "7", "state": "waiting", "node": "b" })
+        );
+        assert_eq!((all["items"].get(3), &all["next"]), (None, &json!("5")));
+        assert_eq!(merge(answers, Some(2)).1["next"], "8");
+    }
+}

@@ -1,0 +1,71 @@
+//! The state that all cores and threads of one node share.
+
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+
+use ankusa_net::client::CallError;
+use ankusa_wal::HookId;
+use ankusa_wal::host::LocalFuture;
+use bytes::Bytes;
+
+use super::share::NodeLimits;
+use crate::config::Config;
+use crate::delivery::dispatch::SinkTable;
+use crate::platform::system::{System, lock};
+
+pub(crate) struct NodeState {
+    pub(crate) system: System,
+    pub(crate) limits: NodeLimits,
+    pub(crate) erased: Arc<ErasedIds>,
+    /// Replaces the sockets in a simulation.
+    pub(crate) network: Option<Box<dyn Network>>,
+    /// The handles of the services in higher layers, by type. They are added before a core starts.
+    pub(crate) services: http::Extensions,
+}
+
+impl NodeState {
+    pub(crate) fn new(system: System, config: &Config, shards: usize) -> NodeState {
+        NodeState {
+            system,
+            limits: NodeLimits::new(config, shards),
+            erased: Arc::default(),
+            network: None,
+            services: http::Extensions::new(),
+        }
+    }
+}
+
+/// The outgoing connections of a simulated node.
+pub(crate) trait Network: Send + Sync {
+    /// Replaces the destinations of the configured sinks.
+    fn sinks(&self, configured: Rc<dyn SinkTable>) -> Rc<dyn SinkTable>;
+    /// Sends a request to the admin port of another node.
+    fn call(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> LocalFuture<Result<http::Response<Bytes>, CallError>>;
+}
+
+/// The ids of the erased hooks that a node knows of. Locked only briefly, so a core may use it.
+#[derive(Default)]
+pub(crate) struct ErasedIds(Mutex<Arc<[HookId]>>);
+
+impl ErasedIds {
+    /// Sorted.
+    pub(crate) fn all(&self) -> Arc<[HookId]> {
+        Arc::clone(&lock(&self.0))
+    }
+
+    pub(crate) fn contains(&self, id: HookId) -> bool {
+        lock(&self.0).binary_search(&id).is_ok()
+    }
+
+    /// Only one thread at a time may call this.
+    pub(crate) fn extend(&self, ids: &[HookId]) {
+        let mut all = [&self.all(), ids].concat();
+        all.sort();
+        all.dedup();
+        let all = all.into();
+        *lock(&self.0) = all;
+    }
+}

@@ -1,0 +1,129 @@
+//! Starts the services and cores of a node from what the process has opened, and runs the node. The
+//! fleet simulation enters here too.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender};
+
+use super::beats::Beats;
+use super::port::IngestPort;
+use super::run_core::{self, Listener, Start};
+use super::systemd::Watchdog;
+use super::{Node, fail};
+use crate::commit::log::Intake;
+use crate::config::{Config, cpus};
+use crate::cores::backups::Backups;
+use crate::cores::message::{Event, Message};
+use crate::cores::node_state::NodeState;
+use crate::cores::outside::Outside;
+use crate::cores::reload::ReloadNo;
+use crate::fleet;
+use crate::fleet::reload::requests::Requests;
+use crate::host_loss::lost_periods::LostPeriods;
+use crate::platform::exit::Exit;
+use crate::platform::logging::Log;
+use crate::platform::mesh::Mesh;
+use crate::platform::metrics::Registry;
+use crate::platform::runtime;
+use crate::records::archive::Archive;
+use crate::records::history;
+use crate::shard::home::HomeKeeper;
+
+pub(super) struct Resources<'a> {
+    pub(super) config: Arc<Config>,
+    pub(super) state: NodeState,
+    pub(super) home: HomeKeeper,
+    /// The CPU to which each core is pinned.
+    pub(super) cpus: Vec<Option<usize>>,
+    /// The CPUs of the other threads.
+    pub(super) spared: Vec<usize>,
+    pub(super) mesh: Mesh<Message>,
+    pub(super) events: (Sender<Event>, Receiver<Event>),
+    pub(super) reloads: Requests,
+    pub(super) registry: Arc<Registry>,
+    pub(super) intake: Option<Arc<Intake>>,
+    pub(super) outside: Outside,
+    pub(super) port: Option<IngestPort>,
+    pub(super) health_body: &'static str,
+    pub(super) dedupe: Option<crate::dedupe::fleet::Fleet>,
+    pub(super) log: Option<&'a Log>,
+}
+
+/// Starts the threads beside the cores, and adds their handles to the node's state.
+fn start_services(r: &mut Resources<'_>) -> Result<(Backups, Archive), String> {
+    let (config, cores, state) = (&r.config, r.cpus.len(), &mut r.state);
+    let backups = Backups::start_on(&state.system, config, &r.home, &r.mesh, &r.registry)?;
+    let archive = Archive::start(config, cores, &r.registry)
+        .map_err(|error| format!("cannot start the archive: {error}"))?;
+    let shards = usize::from(r.home.facts().shards);
+    let history = history::start(config, shards, archive.store(), &r.registry)
+        .map_err(|error| format!("cannot start the history threads: {error}"))?;
+    if let Some(history) = history {
+        state.services.insert(history);
+    }
+    if let Some(loss) = LostPeriods::read(&config.node.data_dir).quarantine {
+        state.services.insert(loss);
+    }
+    state.services.insert(archive.clone());
+    state.services.insert(r.reloads.clone());
+    let parts = fleet::NodeParts {
+        keeper: r.home.clone(),
+        mesh: r.mesh.clone(),
+        cores,
+        backups: backups.clone(),
+        intake: r.intake.clone(),
+    };
+    fleet::start(state, config, parts).map_err(|error| error.to_string())?;
+    Ok((backups, archive))
+}
+
+/// Runs the node until it stops. `home` keeps the data directory locked until then.
+pub(super) fn run(mut r: Resources<'_>) -> Exit {
+    let (backups, archive) = match cpus::within(&r.spared.clone(), || start_services(&mut r)) {
+        Ok(started) => started,
+        Err(why) => return fail(&why),
+    };
+    let (state, listener, cores) = (Arc::new(r.state), Listener::of(r.port), r.cpus.len());
+    let (beats, (events, inbox)) = (Beats::new(cores), r.events);
+    for (index, cpu) in r.cpus.into_iter().enumerate() {
+        let start = Start {
+            index,
+            config: Arc::clone(&r.config),
+            facts: r.home.facts(),
+            home: r.home.clone(),
+            mesh: r.mesh.clone(),
+            events: events.clone(),
+            registry: Arc::clone(&r.registry),
+            health_body: r.health_body,
+            outside: r.outside.clone(),
+            beats: beats.clone(),
+            intake: r.intake.clone(),
+            backups: backups.clone(),
+        };
+        let (node, listener, dedupe) = (Arc::clone(&state), listener.clone(), r.dedupe.clone());
+        let main = move || run_core::run_on(start, node, listener, dedupe);
+        if let Err(why) = runtime::start_core(&state.system, &format!("core-{index}"), cpu, main) {
+            return fail(&why);
+        }
+    }
+    let node = Node {
+        body_bytes_held_max: crate::cores::body_bytes_held_max(&r.config, 1),
+        config: r.config,
+        reload: ReloadNo::default(),
+        mesh: r.mesh,
+        inbox,
+        held: VecDeque::new(),
+        cores,
+        registry: r.registry,
+        beats,
+        backups,
+        archive,
+        intake: r.intake,
+        watchdog: Watchdog::new(),
+        log: r.log,
+        state,
+        reloads: r.reloads,
+        status: String::new(),
+    };
+    node.run()
+}

@@ -1,0 +1,76 @@
+//! Like [`serve`](super::serve), for a node of the fleet simulation. It skips what belongs to a real
+//! process: signal handlers, sockets, CPU placement and the checks of the host.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender};
+
+use ankusa_net::dns::ResolverThreads;
+use ankusa_wal::data_dir::Home;
+
+use super::assemble::{self, Resources};
+use super::{fail, new_registry, restore};
+use crate::commit::log::Intake;
+use crate::config::{Config, descriptors};
+use crate::cores::message::{Event, Message};
+use crate::cores::node_state::{Network, NodeState};
+use crate::cores::outside::Outside;
+use crate::host_loss::lost_periods::LostPeriods;
+use crate::platform::exit::Exit;
+use crate::platform::mesh::Mesh;
+use crate::platform::system::System;
+use crate::shard::home::HomeKeeper;
+
+/// What the simulation gives a process.
+pub(crate) struct Machine {
+    pub(crate) system: System,
+    pub(crate) network: Box<dyn Network>,
+    pub(crate) intake: Arc<Intake>,
+    pub(crate) resolver: ResolverThreads,
+    pub(crate) mesh: Mesh<Message>,
+    pub(crate) events: (Sender<Event>, Receiver<Event>),
+}
+
+pub(crate) fn serve(config: Config, machine: Machine) -> Exit {
+    let (system, cores) = (machine.system, machine.mesh.cores());
+    if let ControlFlow::Break(exit) = restore::if_empty(&system, &config, &machine.events.1) {
+        return exit;
+    }
+    let home = Home::open(&config.node.data_dir, cores as u16, |bytes| {
+        system.fill_random(bytes)
+    });
+    let home = match home.and_then(|mut home| home.grow(cores as u16).map(|()| home)) {
+        Ok(home) => HomeKeeper::on(system.clone(), home),
+        Err(error) => return fail(&error.to_string()),
+    };
+    let (registry, shards) = (
+        new_registry(&config, cores),
+        usize::from(home.facts().shards),
+    );
+    LostPeriods::close(&config, &home.facts()).set_gauges(&registry);
+    assemble::run(Resources {
+        state: NodeState {
+            network: Some(machine.network),
+            ..NodeState::new(system, &config, shards)
+        },
+        outside: Outside {
+            shares: descriptors::share_out(65_536, &config, cores, shards),
+            resolver: machine.resolver,
+            tls: None,
+            files: Default::default(),
+        },
+        config: Arc::new(config),
+        home,
+        cpus: vec![None; cores],
+        spared: Vec::new(),
+        mesh: machine.mesh,
+        events: machine.events,
+        reloads: Default::default(),
+        registry,
+        intake: Some(machine.intake),
+        port: None,
+        health_body: "",
+        dedupe: None,
+        log: None,
+    })
+}

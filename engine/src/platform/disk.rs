@@ -1,0 +1,17 @@
+//! The disk of a running node's shards. In unit tests it is the disk of the fleet simulation, because
+//! the released type of a core has no parameter for it.
+
+#[cfg(test)]
+pub(crate) use crate::simulation::disk::{SimulatedDisk as NodeDisk, open};
+
+#[cfg(not(test))]
+pub(crate) type NodeDisk = ankusa_wal::disk::glommio::GlommioDisk;
+
+/// Opens the directory of a shard. Blocking.
+#[cfg(not(test))]
+pub(crate) fn open(
+    _host: &std::rc::Rc<super::runtime::CoreHost>,
+    dir: &std::path::Path,
+) -> std::io::Result<NodeDisk> {
+    NodeDisk::open(dir)
+}

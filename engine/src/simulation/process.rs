@@ -1,0 +1,177 @@
+//! One run of a node's process. Its cores are tasks of the scheduler, and its threads are coroutines.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::ptr::NonNull;
+use std::rc::Rc;
+use std::sync::mpsc::Sender;
+use std::task::{Poll, Waker};
+use std::time::{Duration, Instant};
+
+use ankusa_recovery::objects::BackupStore;
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::sim::SimHost;
+use ankusa_wal::{Host, TaskClass};
+use corosensei::stack::DefaultStack;
+use corosensei::{Coroutine, CoroutineResult, Yielder};
+
+use super::hosts::File;
+use super::world;
+use crate::admin::Admin;
+use crate::cores::Core;
+use crate::cores::message::Event;
+use crate::platform::system::Simulator;
+
+const STACK_BYTES: usize = 2 << 20;
+
+thread_local! {
+    /// Set while a coroutine runs.
+    static YIELDER: Cell<Option<NonNull<Yielder<(), Duration>>>> = const { Cell::new(None) };
+}
+
+pub(super) struct Process {
+    /// The index of its host.
+    pub(super) host: usize,
+    pub(super) file: File,
+    pub(super) tasks: Rc<SimHost>,
+    /// The error of its wall clock.
+    pub(super) skew_ms: i64,
+    pub(super) started_ms: u64,
+    /// When it was first seen to serve.
+    pub(super) served_ms: Cell<Option<u64>>,
+    pub(super) events: Sender<Event>,
+    pub(super) cores: RefCell<Vec<Rc<Core>>>,
+    pub(super) admin: RefCell<Option<Rc<Admin>>>,
+    pub(super) is_dead: Cell<bool>,
+}
+
+/// Names a process in the world of this thread.
+#[derive(Clone, Copy)]
+pub(super) struct Handle(pub(super) usize);
+
+impl Handle {
+    pub(super) fn process(self) -> Rc<Process> {
+        Rc::clone(&world().processes.borrow()[self.0])
+    }
+}
+
+impl Process {
+    pub(super) fn is_serving(&self) -> bool {
+        let cores = self.cores.borrow();
+        let is_serving = cores.len() == self.file.cores
+            && (cores.iter()).all(|core| core.is_serving() && !core.is_stopping());
+        if is_serving && self.served_ms.get().is_none() {
+            self.served_ms.set(Some(world().now_ms()));
+        }
+        is_serving
+    }
+
+    /// Ends the process at once. Must not be called by one of its own tasks.
+    pub(super) fn kill(&self) {
+        self.is_dead.set(true);
+        self.tasks.world().kill(&self.tasks);
+        self.admin.take();
+        // These refer to their core, which a real process never frees.
+        for core in self.cores.take() {
+            drop((
+                core.ingest.take(),
+                core.shards.take(),
+                core.recovering.take(),
+            ));
+            drop((core.log.take(), core.way.take()));
+        }
+    }
+
+    /// Runs `work` as a task of this process. Returns `None` if the process ends first.
+    pub(super) async fn call<T: 'static>(
+        &self,
+        work: impl Future<Output = T> + 'static,
+    ) -> Option<T> {
+        let (done, result) = futures_channel::oneshot::channel();
+        let task = async move { drop(done.send(work.await)) };
+        self.tasks.spawn(TaskClass::Dispatch, Box::pin(task));
+        result.await.ok()
+    }
+}
+
+impl Host for Process {
+    fn wall_ms(&self) -> u64 {
+        self.tasks.wall_ms().saturating_add_signed(self.skew_ms)
+    }
+
+    fn mono_us(&self) -> u64 {
+        self.tasks.mono_us()
+    }
+
+    /// The scheduler's own sleep sets another timer at every poll, and those would pile up.
+    fn sleep(&self, duration: Duration) -> LocalFuture<()> {
+        let (sim, us) = (self.tasks.world().clone(), duration.as_micros());
+        let us = u64::try_from(us).unwrap_or(u64::MAX);
+        let (end_us, mut sleep) = (sim.now_us().saturating_add(us), Box::pin(sim.sleep_us(us)));
+        let mut waker: Option<Waker> = None;
+        Box::pin(poll_fn(move |cx| {
+            if sim.now_us() < end_us && waker.as_ref().is_some_and(|old| old.will_wake(cx.waker()))
+            {
+                return Poll::Pending;
+            }
+            waker = Some(cx.waker().clone());
+            sleep.as_mut().poll(cx)
+        }))
+    }
+
+    fn spawn(&self, class: TaskClass, task: LocalFuture<()>) {
+        self.tasks.spawn(class, task);
+    }
+
+    fn must_yield(&self) -> bool {
+        self.tasks.must_yield()
+    }
+
+    fn yield_now(&self) -> LocalFuture<()> {
+        self.tasks.yield_now()
+    }
+
+    fn random(&self) -> u64 {
+        self.tasks.random()
+    }
+}
+
+impl Simulator for Handle {
+    fn host(&self) -> Rc<dyn Host> {
+        self.process()
+    }
+
+    fn now(&self) -> Instant {
+        let world = world();
+        world.origin + Duration::from_micros(world.sim.now_us())
+    }
+
+    fn sleep(&self, duration: Duration) {
+        let yielder = YIELDER.take().expect("a core must not block");
+        #[expect(unsafe_code, reason = "blocking code has no parameter for the yielder")]
+        // SAFETY: the pointer is set only while its coroutine runs, and the yielder lives as long as that.
+        unsafe { yielder.as_ref() }.suspend(duration);
+        YIELDER.set(Some(yielder));
+    }
+
+    /// Killing the process drops the coroutine, which unwinds its stack.
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        let stack = DefaultStack::new(STACK_BYTES).unwrap();
+        let mut thread = Coroutine::with_stack(stack, |yielder: &Yielder<(), Duration>, ()| {
+            YIELDER.set(Some(yielder.into()));
+            work();
+            YIELDER.set(None);
+        });
+        let sim = world().sim.clone();
+        let task = async move {
+            while let CoroutineResult::Yield(duration) = thread.resume(()) {
+                sim.sleep_us(duration.as_micros() as u64 + 1).await;
+            }
+        };
+        self.process().spawn(TaskClass::Maintenance, Box::pin(task));
+    }
+
+    fn backup_store(&self) -> Box<dyn BackupStore> {
+        Box::new(super::store::Prefix::root(*self))
+    }
+}

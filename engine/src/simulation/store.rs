@@ -1,0 +1,182 @@
+//! The simulated backup store: a bucket whose requests take time, fail, or lose their response.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use ankusa_recovery::backup::Folder;
+use ankusa_recovery::backup::folder::{Bucket, Condition, ReadFile, WriteFile};
+use ankusa_recovery::objects::BackupStore;
+use bytes::Bytes;
+
+use super::process::Handle;
+use super::world;
+use crate::platform::system::Simulator;
+
+/// The objects below `path`, as one process reaches them.
+#[derive(Clone)]
+pub(super) struct Prefix {
+    client: Handle,
+    /// Empty, or ends with `/`.
+    path: String,
+}
+
+struct Download(Bytes);
+
+struct Upload(Prefix, String, Vec<u8>);
+
+impl Prefix {
+    pub(super) fn root(client: Handle) -> Prefix {
+        let path = String::new();
+        Prefix { client, path }
+    }
+
+    fn key(&self, path: &str) -> String {
+        format!("{}{path}", self.path)
+    }
+
+    /// One direction of a request.
+    fn travel(&self) -> io::Result<()> {
+        let (world, process) = (world(), self.client.process());
+        world.count_request(&process);
+        let is_cut = || world.hosts[process.host].store.is_cut();
+        let us = 200 + world.below(if is_cut() { 400_000 } else { 3_000 });
+        self.client.sleep(Duration::from_micros(us));
+        match is_cut() {
+            true => Err(io::ErrorKind::TimedOut.into()),
+            false => Ok(()),
+        }
+    }
+
+    fn request<T>(&self, work: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T) -> io::Result<T> {
+        self.travel()?;
+        let result = work(&mut world().objects.borrow_mut());
+        self.travel().map(|()| result)
+    }
+
+    /// The rest of each key below a directory, and the size of its object.
+    fn below(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
+        let start = self.key(&format!("{dir}{}", if dir.is_empty() { "" } else { "/" }));
+        self.request(|objects| {
+            let rest = |(key, bytes): (&String, &Bytes)| {
+                Some((key.strip_prefix(&start)?.to_owned(), bytes.len() as u64))
+            };
+            objects.range(start.clone()..).map_while(rest).collect()
+        })
+    }
+}
+
+impl BackupStore for Prefix {
+    fn folder(&self, node: &str) -> Box<dyn Folder> {
+        let path = format!("{node}/");
+        Box::new(Prefix {
+            path,
+            ..self.clone()
+        })
+    }
+
+    fn nodes(&self) -> io::Result<Vec<String>> {
+        self.directories()
+    }
+
+    fn directories(&self) -> io::Result<Vec<String>> {
+        let first = |(key, _): (String, u64)| Some(key.split_once('/')?.0.to_owned());
+        let mut names: Vec<_> = self.below("")?.into_iter().filter_map(first).collect();
+        names.dedup();
+        Ok(names)
+    }
+
+    fn set_aside(&self, _: &str, _: &str) -> io::Result<String> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn describe(&self) -> String {
+        "s3://simulated".into()
+    }
+}
+
+impl Folder for Prefix {
+    fn list(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
+        let mut files = self.below(dir)?;
+        files.retain(|(name, _)| !name.contains('/'));
+        Ok(files)
+    }
+
+    fn open(&self, path: &str) -> io::Result<Box<dyn ReadFile>> {
+        let bytes = self.request(|objects| objects.get(&self.key(path)).cloned())?;
+        Ok(Box::new(Download(bytes.ok_or(io::ErrorKind::NotFound)?)))
+    }
+
+    fn create(&self, path: &str) -> io::Result<Box<dyn WriteFile>> {
+        Ok(Box::new(Upload(self.clone(), self.key(path), Vec::new())))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let moved = self.request(|objects| {
+            let bytes = objects.remove(&self.key(from))?;
+            objects.insert(self.key(to), bytes);
+            Some(())
+        });
+        moved?.ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.request(|objects| drop(objects.remove(&self.key(path))))
+    }
+
+    fn make_dir(&self, _: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync_dir(&self, _: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn describe(&self) -> String {
+        format!("s3://simulated/{}", self.path.trim_end_matches('/'))
+    }
+
+    fn as_bucket(&self) -> Option<&dyn Bucket> {
+        Some(self)
+    }
+}
+
+impl Bucket for Prefix {
+    fn put_if(&self, path: &str, bytes: &[u8], condition: Condition<'_>) -> io::Result<bool> {
+        self.request(|objects| {
+            let holds = match (condition, objects.get(&self.key(path))) {
+                (Condition::Absent, old) => old.is_none(),
+                (Condition::Matches(accepts), old) => old.is_some_and(|old| accepts(old)),
+            };
+            if holds {
+                objects.insert(self.key(path), Bytes::copy_from_slice(bytes));
+            }
+            holds
+        })
+    }
+
+    fn check_conditional_writes(&self) -> io::Result<()> {
+        self.request(|_| ())
+    }
+}
+
+impl ReadFile for Download {
+    fn read_at(&mut self, pos: u64, out: &mut [u8]) -> io::Result<usize> {
+        let rest = self.0.get(pos as usize..).unwrap_or_default();
+        let len = rest.len().min(out.len());
+        out[..len].copy_from_slice(&rest[..len]);
+        Ok(len)
+    }
+}
+
+impl WriteFile for Upload {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.2.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let Upload(prefix, key, bytes) = self;
+        prefix.request(|objects| drop(objects.insert(key.clone(), bytes.clone().into())))
+    }
+}

@@ -1,0 +1,87 @@
+//! Runs the seeds. `ANKUSA_SIM_SEED` is the first, and `ANKUSA_FLEET_SEEDS` their number. With one seed,
+//! the log of the nodes is printed too.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use ankusa_net::dns::ResolverThreads;
+
+use super::Report;
+
+const THREADS: usize = 2;
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().expect(name))
+}
+
+/// The HTTP client of a node starts a task on the thread's executor. That task is never polled.
+fn run(seed: u64, resolver: &ResolverThreads) -> Report {
+    let executor = glommio::LocalExecutorBuilder::default().io_memory(0).make();
+    executor.unwrap().run(async { super::run(seed, resolver) })
+}
+
+#[test]
+fn the_fleet_keeps_its_invariants() {
+    let (first, seeds) = (
+        setting("ANKUSA_SIM_SEED", 1),
+        setting("ANKUSA_FLEET_SEEDS", 100),
+    );
+    let (next, resolver) = (AtomicU64::new(first), ResolverThreads::start().unwrap());
+    let (failures, counts) = (
+        Mutex::new(Vec::new()),
+        Mutex::new(BTreeMap::<_, u64>::new()),
+    );
+    let work = || {
+        let log = tracing_subscriber::fmt()
+            .without_time()
+            .with_target(false)
+            .with_ansi(false);
+        let _log = (seeds == 1).then(|| tracing::subscriber::set_default(log.finish()));
+        while let seed = next.fetch_add(1, Ordering::Relaxed)
+            && seed < first + seeds
+            && failures.lock().unwrap().len() < setting("ANKUSA_FLEET_FAILURES", 1) as usize
+        {
+            let report = run(seed, &resolver);
+            for (event, count) in report.counts {
+                *counts.lock().unwrap().entry(event).or_default() += count;
+            }
+            let failure = report
+                .violations
+                .first()
+                .map(|text| format!("seed {seed}: {text}"));
+            failures.lock().unwrap().extend(failure);
+        }
+    };
+    std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(work))));
+    let (failures, counts) = (failures.into_inner().unwrap(), counts.into_inner().unwrap());
+    println!("{counts:?}");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    for event in [
+        "accepted",
+        "quarantined",
+        "lose",
+        "takeover",
+        "retire",
+        "erased",
+        "maintenance",
+        "loss named",
+    ] {
+        assert!(
+            seeds < 100 || counts.contains_key(event),
+            "no seed has reached `{event}`"
+        );
+    }
+}
+
+#[test]
+fn a_seed_always_gives_the_same_run() {
+    let resolver = ResolverThreads::start().unwrap();
+    for seed in 1..=2 {
+        assert_eq!(
+            run(seed, &resolver).trace,
+            run(seed, &resolver).trace,
+            "seed {seed}"
+        );
+    }
+}

@@ -52,35 +52,31 @@ const ADDED: [Mutation; 6] = [
     ),
     of(
         "rescue_ignores_wanted_sinks",
-        RESCUE_TEST,
+        FLEET_SIM,
         "rescues a hook only for the sinks in the current file",
     ),
     of(
         "rescue_hides_quarantine",
-        RESCUE_TEST,
+        FLEET_SIM,
         "does not warn of lost quarantined hooks",
     ),
     of(
         "rescue_copies_held",
-        Test("fleet::returning::nodes_that_rescue_each_other_in_turn_keep_one_copy_each"),
+        FLEET_SIM,
         "copies deliveries that the rescuer has",
     ),
     of(
         "erasure_not_recorded",
-        Test(
-            "fleet::returning::an_erased_hook_stays_erased_on_a_node_that_was_down_or_is_restored",
-        ),
+        FLEET_SIM,
         "keeps an erasure out of the backup store",
     ),
     of(
         "unlisted_peers_ignored",
-        Test("fleet::returning::a_node_that_could_not_list_its_peers_gives_only_partial_results"),
+        FLEET_SIM,
         "answers for the fleet without knowing its nodes",
     ),
 ];
-const RESCUE_TEST: NoticedBy = Test(
-    "dual::rollout::a_rescuer_serves_the_sinks_that_wanted_a_hook_and_warns_of_the_quarantine",
-);
+const FLEET_SIM: NoticedBy = Test("simulation::tests::the_fleet_keeps_its_invariants");
 
 /// The mutations of release 0.3.0.
 pub const MUTATIONS: [Mutation; 27] = [

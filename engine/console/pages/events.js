@@ -85,18 +85,20 @@ async function search(filter, cursor, timeoutMs) {
     all.damaged += page.damaged;
     all.unevaluated += page.unevaluated;
     all.departed = page.departed ?? [];
+    if (page.archive_error) all.archive_error = page.archive_error;
     all.next = page.next;
   } while (all.next && all.items.length < PAGE_SIZE && performance.now() < deadline);
   return all;
 }
 
 /** @param {Api["Events"]} page */
-function warnings({ items, next, damaged, unevaluated, departed }) {
+function warnings({ items, next, damaged, unevaluated, departed, archive_error }) {
   return [
     !!next &&
       items.length < PAGE_SIZE &&
       notice("info", "The search is not finished.", "Next continues with older events."),
     damaged > 0 && notice("warn", "Some events may be missing.", `The history has ${plural(damaged, "damaged part")}.`),
+    !!archive_error && notice("warn", "The archive was not searched.", archive_error),
     departed.length > 0 &&
       notice("warn", "Some events may be missing.", `These nodes have left the fleet: ${departed.join(", ")}.`),
     unevaluated > 0 &&

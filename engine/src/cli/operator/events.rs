@@ -1,14 +1,14 @@
-//! `hook list | tail`: searches and follows the history.
+//! `hook list | tail | erase`: searches and follows the history.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::filters::{Page, counted};
+use super::filters::{Page, confirm_deletion, counted};
 use super::requests::{Filter, Query};
 use super::{Context, Failure, Format};
-use crate::admin::api::{Event, Events};
+use crate::admin::api::{Erasure, Event, Events};
 use crate::cli::admin_client::{CallError, Response};
 use crate::cli::output::{date, is_narrow, last_result, path, short_date, table, text};
 use crate::cli::progress::Progress;
@@ -27,6 +27,21 @@ const STATE_LOOKBACK_MS: u64 = 15 * 60_000;
 const TAIL_FIRST: usize = 10;
 const TAIL_MAX: usize = 10_000;
 const PAGE_MAX: usize = 1000;
+/// The hooks that one command erases, and that one request does.
+const ERASE_MAX: usize = 100_000;
+const ERASE_BATCH: usize = 100;
+
+#[derive(Debug, clap::Args)]
+pub struct EraseArgs {
+    /// Only count the hooks
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation; required without a terminal
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    format: Format,
+}
 
 /// Reads pages until there are `limit` hooks, there are no more, or `time` has passed.
 fn search(
@@ -36,15 +51,22 @@ fn search(
     time: Duration,
 ) -> Result<Response<Events>, CallError> {
     let (started, mut items, mut damaged, mut unevaluated) = (Instant::now(), Vec::new(), 0, 0);
+    let mut archive_error = None;
     loop {
         query.limit = Some((limit - items.len()).min(PAGE_MAX));
         let Response { mut json, body } = context.call::<Events>("GET", ROUTE, &query)?;
         items.append(json["items"].as_array_mut().unwrap_or(&mut Vec::new()));
         (damaged, unevaluated) = (body.damaged.max(damaged), unevaluated + body.unevaluated);
+        archive_error = archive_error.or(body.archive_error);
         let is_whole = items.len() >= limit || body.next.is_none();
         if is_whole || started.elapsed() >= time {
             json["items"] = items.into();
-            json["complete"] = (is_whole && damaged == 0 && body.departed.is_empty()).into();
+            json["complete"] =
+                (is_whole && damaged == 0 && body.departed.is_empty() && archive_error.is_none())
+                    .into();
+            if let Some(error) = archive_error {
+                json["archive_error"] = error.into();
+            }
             (json["damaged"], json["unevaluated"]) = (damaged.into(), unevaluated.into());
             return Response::parse(json);
         }
@@ -104,6 +126,33 @@ pub(super) fn list(
             "warning: the search is incomplete: it reached its time limit. To continue, add --cursor {next}"
         );
     }
+    warn_of_gaps(&found);
+    let starts_earlier =
+        |kept_since: &u64| since.map_or(found.items.is_empty(), |since| since < *kept_since);
+    if let Some(kept_since) = found
+        .kept_since
+        .filter(starts_earlier)
+        .filter(|_| found.next.is_none())
+    {
+        note_start(kept_since);
+    }
+    Ok(())
+}
+
+fn note_start(kept_since: u64) {
+    eprintln!(
+        "note: the history starts at {}. An older hook is found only if it is stored or archived",
+        date(kept_since)
+    );
+}
+
+fn warn_of_gaps(found: &Events) {
+    if let Some(error) = &found.archive_error {
+        eprintln!(
+            "warning: the search is incomplete: it lacks the archive ({})",
+            text(error)
+        );
+    }
     if found.damaged > 0 {
         eprintln!(
             "warning: the search is incomplete: it skipped damaged data, which the node's log names"
@@ -111,7 +160,7 @@ pub(super) fn list(
     }
     if !found.departed.is_empty() {
         eprintln!(
-            "warning: the search is incomplete: it lacks the history of nodes that have left the fleet ({}). If there is an archive, search again with --archived",
+            "warning: the search is incomplete: nodes that have left the fleet ({}) took their history with them. An archive has all of it but the last 10 minutes",
             text(found.departed.join(", "))
         );
     }
@@ -121,16 +170,71 @@ pub(super) fn list(
             "warning: --where has no result for {hooks}: the body is not kept, or the expression fails on it. Only the archive keeps delivered bodies"
         );
     }
-    let starts_earlier =
-        |kept_since: &u64| since.map_or(found.items.is_empty(), |since| since < *kept_since);
-    if let Some(kept_since) = found
-        .kept_since
-        .filter(starts_earlier)
-        .filter(|_| found.next.is_none())
-    {
-        eprintln!("note: the history starts at {}", date(kept_since));
+}
+
+/// Erases the hooks with these ids, or else all that match the filter, after counting them.
+pub(super) fn erase(
+    context: &mut Context<'_>,
+    mut ids: Vec<String>,
+    filter: Filter,
+    args: &EraseArgs,
+) -> Result<(), Failure> {
+    let mut is_complete = true;
+    match (ids.is_empty(), filter == Filter::default()) {
+        (true, true) => {
+            return Err(Failure::Usage(
+                "give hook ids, or a filter such as --source or --where",
+            ));
+        }
+        (false, false) => return Err(Failure::Usage("hook ids cannot be combined with a filter")),
+        (false, true) => {}
+        (true, false) => {
+            let mut progress = Progress::new("searching");
+            let found = search(context, filter.into(), ERASE_MAX + 1, Duration::MAX)?;
+            progress.end();
+            if found.items.len() > ERASE_MAX {
+                return Err(Failure::Failed(
+                    "more than 100,000 hooks match; narrow the filter with --since and --until",
+                ));
+            }
+            warn_of_gaps(&found);
+            found.kept_since.into_iter().for_each(note_start);
+            is_complete = found.complete;
+            ids = found.items.iter().map(|item| item.id.clone()).collect();
+        }
     }
-    Ok(())
+    let hooks = counted(ids.len() as u64, "hook");
+    if args.dry_run {
+        let json = json!({ "dry_run": true, "ids": ids, "complete": is_complete });
+        return context.print(args.format, &json, format!("Would erase {hooks}."));
+    }
+    if !args.yes && !ids.is_empty() {
+        let usage = "an erasure is permanent; confirm it with --yes, or count with --dry-run";
+        confirm_deletion(&format!("Permanently erase {hooks}?"), usage)?;
+    }
+    let (mut json, mut erased, mut removed) = (json!({ "marked": false }), Vec::new(), 0);
+    for ids in ids.chunks(ERASE_BATCH) {
+        let done = context.call::<Erasure>("POST", "/v1/erasures", json!({ "ids": ids }))?;
+        erased.extend(done.body.ids);
+        (json, removed) = (done.json, removed + done.body.removed);
+    }
+    let marked = if json["marked"] == true {
+        " Marked in the archive."
+    } else {
+        ""
+    };
+    let summary = format!(
+        "Erased {}. Removed from the store: {removed}.{marked}",
+        counted(erased.len() as u64, "hook")
+    );
+    (json["ids"], json["removed"]) = (erased.into(), removed.into());
+    context.print(args.format, &json, summary)?;
+    match is_complete {
+        true => Ok(()),
+        false => Err(Failure::Failed(
+            "the search was incomplete, so other matching hooks may remain",
+        )),
+    }
 }
 
 /// The id, time, source, type, state, result and key.
@@ -182,7 +286,11 @@ pub(super) fn tail(context: &mut Context<'_>, filter: &Filter, json: bool) -> Re
                 ..filter.clone()
             },
         );
-        match search(context, filter.clone().into(), limit, POLL_INTERVAL * 2) {
+        let query = Query {
+            archived: Some(false),
+            ..filter.clone().into()
+        };
+        match search(context, query, limit, POLL_INTERVAL * 2) {
             Ok(found) => {
                 let raw = found.json["items"].as_array().into_iter().flatten();
                 for (item, raw) in found

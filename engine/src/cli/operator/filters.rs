@@ -55,7 +55,7 @@ pub struct DeadFilter {
 pub struct EventFilter {
     #[command(flatten)]
     hooks: HookFilter,
-    /// Only hooks with a delivery to this sink
+    /// Only hooks with a delivery to this sink; for `resend`, the destination
     #[arg(long, value_parser = sink_name)]
     sink: Option<String>,
     /// Filter by event type; * matches any text, and commas separate alternatives

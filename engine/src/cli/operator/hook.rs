@@ -5,13 +5,13 @@ use std::io::{self, IsTerminal};
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 use serde::de::IgnoredAny;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::filters::{EventFilter, NameArgs, Page, confirm_deletion, counted};
+use super::filters::{EventFilter, NameArgs, Page};
 use super::replay::{self, JobArgs};
 use super::requests::{Filter, Query, ReplayRequest};
 use super::{Context, Failure, Format, List, events, hook_view};
-use crate::admin::api::{Erasure, HookHistory, Names, Search, WaitingDelivery};
+use crate::admin::api::{HookHistory, Names, Search, WaitingDelivery};
 use crate::cli::admin_client::{CallError, Response, key_value_lines};
 use crate::cli::args::{hook_id, sink_name};
 use crate::cli::output::{block, date, last_result, path, table, text};
@@ -19,7 +19,7 @@ use crate::cli::progress::Progress;
 
 #[derive(Debug, Subcommand)]
 pub enum HookCommand {
-    /// List or search the hooks in the history, newest first
+    /// List or search the hooks in the store, the history and the archive, newest first
     List {
         #[command(flatten)]
         filter: Box<EventFilter>,
@@ -79,7 +79,8 @@ pub enum HookCommand {
     /// Count the hooks that `hook list` shows with these filters, ask, and resend them
     ///
     /// If a hook has dead letters, only those are retried. A waiting hook is skipped. Any other hook
-    /// is sent to the current sinks of its source, which needs its body from the archive.
+    /// is sent to the current sinks of its source, which needs its body from the archive. --sink
+    /// names one of them, also one that never had the hook.
     Resend {
         #[command(flatten)]
         filter: Box<EventFilter>,
@@ -91,14 +92,13 @@ pub enum HookCommand {
     /// Copies of the body remain in the archive, the backups and the intake log until they expire. See
     /// docs/operate/data-retention.md.
     Erase {
-        /// The hook ids, at most 100
-        #[arg(required = true, num_args = 1..=100, value_name = "ID", value_parser = hook_id)]
+        /// The hook ids, at most 100. Without them, the filters of `hook list` select the hooks
+        #[arg(num_args = 1..=100, value_name = "ID", value_parser = hook_id)]
         ids: Vec<String>,
-        /// Do not ask for confirmation; required without a terminal
-        #[arg(long, short)]
-        yes: bool,
         #[command(flatten)]
-        format: Format,
+        filter: Box<EventFilter>,
+        #[command(flatten)]
+        args: events::EraseArgs,
     },
 }
 
@@ -119,7 +119,9 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Re
             };
             replay::start(context, request, &job)
         }
-        HookCommand::Erase { ids, yes, format } => erase(context, &ids, yes, format),
+        HookCommand::Erase { ids, filter, args } => {
+            events::erase(context, ids, filter.into_filter(), &args)
+        }
         HookCommand::Find { key, names, format } => {
             find(context, key, names.with_sink(None), format)
         }
@@ -134,30 +136,6 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Re
             format,
         } => waiting(context, names.with_sink(sink), limit, format),
     }
-}
-
-fn erase(
-    context: &mut Context<'_>,
-    ids: &[String],
-    yes: bool,
-    format: Format,
-) -> Result<(), Failure> {
-    if !yes {
-        let question = format!("Permanently erase {}?", counted(ids.len() as u64, "hook"));
-        confirm_deletion(&question, "an erasure is permanent; confirm it with --yes")?;
-    }
-    let done = context.call::<Erasure>("POST", "/v1/erasures", json!({ "ids": ids }))?;
-    let hooks = counted(done.ids.len() as u64, "hook");
-    let marked = if done.marked {
-        " Marked in the archive."
-    } else {
-        ""
-    };
-    let summary = format!(
-        "Erased {hooks}. Removed from the store: {}.{marked}",
-        done.removed
-    );
-    context.print(format, &done.json, summary)
 }
 
 fn find(

@@ -70,7 +70,7 @@ pub(super) enum Failure {
     )]
     NoHook(String),
     #[error(
-        "{0} been rejected or expired, or the source may have no dedupe setting. If this is one part of a composite key, give the whole key: a part matches only while the hook is stored or its attempts are in memory"
+        "{0} been rejected or expired, or the source may have no dedupe setting. If this is one part of a composite key, give the whole key: a part matches only while the hook is stored or in the history"
     )]
     NoKey(&'static str),
     #[error("nothing was done: {0}")]

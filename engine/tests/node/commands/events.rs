@@ -415,3 +415,81 @@ fn a_history_that_is_disabled_or_cannot_be_written_does_not_affect_hooks() {
     restart(&mut node);
     assert!(listed(&node, "--state delivered").contains(&id));
 }
+
+#[test]
+fn a_search_covers_the_store_and_the_archive_and_feeds_resend_and_erase() {
+    let sink = Sink::start(422);
+    let source = |sinks: &str| {
+        format!(
+            "  pay: {{ verify: {{ type: none }}, dedupe: {{ parts: [ {{ json: id }}, {{ json: type }} ] }}, event_type: {{ json: type }}, sinks: [ {sinks} ] }}\n"
+        )
+    };
+    let api = format!(
+        "{{ name: api, type: http, url: 'http://{}/', allow_unsigned: true, events: [refund] }}",
+        sink.address
+    );
+    let mut node = Node::start_as(
+        sink.address,
+        &[],
+        SETTINGS,
+        &source(&format!("{api}, {{ type: log }}")),
+    );
+    let post = |id: &str, kind: &str, customer: &str| {
+        node.post(
+            "pay",
+            &json!({ "id": id, "type": kind, "customer": customer }),
+        )
+    };
+    let sent = post("evt_1", "charge", "cus_1");
+    let dead = post("evt_2", "refund", "cus_1");
+    let other = post("evt_3", "charge", "cus_2");
+    node.until("a dead letter", || {
+        listed(&node, "--state dead") == [dead.as_str()]
+    });
+    until_archived(&node, &other);
+
+    // Afterwards the disk has no history, and the node does not download its copies.
+    node.stop();
+    let history = node.dir.path().join("data/history");
+    for day in fs::read_dir(&history)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+    {
+        if day.is_dir() {
+            fs::remove_dir_all(day).unwrap();
+        }
+    }
+    let file = fs::read_to_string(node.file()).unwrap();
+    fs::write(
+        node.file(),
+        file.replace("events: [refund]", "events: ['*']"),
+    )
+    .unwrap();
+    start_again(&mut node);
+    let off_archive = node.get("/v1/events?archived=false").1;
+    assert_eq!(
+        off_archive["items"].as_array().unwrap().len(),
+        1,
+        "{off_archive}"
+    );
+    assert_eq!(listed(&node, "--state dead --type refund"), [dead.as_str()]);
+    assert_eq!(listed(&node, ""), [other.as_str(), &dead, &sent]);
+    expect(&node, "hook find --key evt_1", 0, &[&sent]);
+
+    // `api` never had this hook.
+    let job = node.ask(&[
+        "hook", "resend", "--id", &other, "--sink", "api", "--yes", "--wait",
+    ]);
+    assert_eq!(job["moved"], 1, "{job}");
+
+    expect(&node, "hook erase --yes", 64, &["give hook ids"]);
+    let erase = "hook erase --where body.customer=='cus_1'";
+    expect(
+        &node,
+        &format!("{erase} --dry-run"),
+        0,
+        &["Would erase 2 hooks"],
+    );
+    expect(&node, &format!("{erase} --yes"), 0, &["Erased 2 hooks"]);
+    assert_eq!(listed(&node, ""), [other]);
+}

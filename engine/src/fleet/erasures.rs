@@ -81,6 +81,11 @@ pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased,
     Ok(recorded.map(|()| erased)?)
 }
 
+/// Reads the fleet's erasures without applying them.
+pub(super) fn verify(place: &Place) -> Result<(), ErasuresError> {
+    Service::default().load(place, SHARED).map(drop)
+}
+
 impl Service {
     pub(super) fn new(ids: Arc<ErasedIds>) -> Service {
         Service {

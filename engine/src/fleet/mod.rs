@@ -10,6 +10,7 @@
 
 pub(crate) mod backfill;
 pub(crate) mod erasures;
+pub(crate) mod inspect;
 mod keys;
 pub(crate) mod managed;
 mod objects;

@@ -9,6 +9,7 @@ use ankusa_wal::data_dir::Restoring;
 use super::Check;
 use crate::cli::output::duration;
 use crate::config::{Config, Secret};
+use crate::fleet::inspect::peers_signed_with;
 use crate::host_loss::backup::last_run::RunInfo;
 use crate::host_loss::backup::stores::Stores;
 use crate::platform::system::System;
@@ -82,13 +83,7 @@ fn old_keys(config: &Config, folders: &[Box<dyn Folder>]) -> Vec<Check> {
                  found. Keep the key"
             ),
         ),
-        Ok(Some(0)) => Check::warning(
-            KEY,
-            format!(
-                "key {entry} is unused: no backup of this node is signed with it. Remove it \
-                     when that is true for every node that shares it"
-            ),
-        ),
+        Ok(Some(0)) => unused_here(config, key, entry),
         Ok(Some(count)) => Check::ok(
             KEY,
             format!("key {entry} is still needed; backups signed with it: {count}"),
@@ -99,6 +94,35 @@ fn old_keys(config: &Config, folders: &[Box<dyn Folder>]) -> Vec<Check> {
         ),
     };
     keys.zip(2..).map(check).collect()
+}
+
+/// The check for a key that no backup of this node needs. A node that has left cannot run `doctor`.
+fn unused_here(config: &Config, key: &Secret, entry: usize) -> Check {
+    let peers = match config.sharing().is_shared {
+        true => peers_signed_with(config, &SigningKey::new(key.expose())),
+        false => Ok(Vec::new()),
+    };
+    match peers {
+        Ok(peers) if peers.is_empty() => Check::warning(
+            KEY,
+            format!(
+                "key {entry} is unused: no backup of this node is signed with it. Remove it \
+                 when that is true for every node that shares it"
+            ),
+        ),
+        Ok(peers) => Check::ok(
+            KEY,
+            format!(
+                "key {entry} is still needed to restore or rescue these nodes: {}. If one has \
+                 been retired permanently, delete its prefix in the backup store",
+                peers.join(", ")
+            ),
+        ),
+        Err(error) => Check::warning(
+            KEY,
+            format!("cannot tell whether key {entry} is still needed: {error}"),
+        ),
+    }
 }
 
 /// The number of backups signed with `key`, or `None` if there is no backup at all.

@@ -4,6 +4,7 @@
 mod backup_history;
 mod destinations;
 mod fleet;
+mod fleet_objects;
 mod host;
 mod log_reach;
 mod restore;
@@ -42,6 +43,7 @@ const PROBES: &[(&str, Probe)] = &[
     ("backup history", backup_history::check),
     ("backup.store writes", store_writes::primary),
     ("backup.secondary writes", store_writes::secondary),
+    ("fleet objects", fleet_objects::check),
     ("log since backup", log_reach::check),
     ("archive", services::archive),
     ("archive.store writes", store_writes::archive),

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::Heartbeat;
 use crate::fleet::keys::{Invalid, Keys, signer};
@@ -112,6 +112,42 @@ impl<'a> Directory<'a> {
             let _ = self.remove(&format!("{id}=rescue-{old}"));
         }
         Ok(is_created)
+    }
+
+    /// The kinds of a node's newest objects that are invalid.
+    pub(in crate::fleet) fn verify(
+        &self,
+        id: &str,
+        names: &Names,
+    ) -> Result<Vec<(&'static str, Invalid)>, StoreError> {
+        let beat = names.beats.last().max(names.unverified.last());
+        let newest = [
+            ("heartbeat", beat.map(|beat| beat.name.clone())),
+            (
+                "rescue record",
+                names.rescues.last().map(|n| format!("{id}=rescue-{n}")),
+            ),
+            (
+                "retirement",
+                names
+                    .retirements
+                    .last()
+                    .map(|n| format!("{id}=retired-{n}")),
+            ),
+        ];
+        let mut invalid = Vec::new();
+        // The heartbeat of a retired node is not signed again after a key rotation.
+        for (what, name) in newest
+            .into_iter()
+            .skip(usize::from(!names.retirements.is_empty()))
+        {
+            if let Some(name) = name
+                && let Some(Err(why)) = self.read::<IgnoredAny>(&name)?
+            {
+                invalid.push((what, why));
+            }
+        }
+        Ok(invalid)
     }
 
     /// Whether a rescue record or a retirement is signed with the key that this node signs with.

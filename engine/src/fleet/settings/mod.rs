@@ -28,6 +28,7 @@ use self::replica::Position;
 use self::worker::{Request, Task};
 use super::keys::Invalid;
 use super::objects::StoreError;
+use super::place::{Place, SHARED};
 use super::{Timeout, lock, within};
 use crate::commit::rows::{Batch, RowError, table};
 use crate::config::Config;
@@ -46,6 +47,17 @@ const PENDING_PAUSE: &str = "pending-pause/";
 /// How long a request waits for the log. One that has not begun by then is dropped.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const REQUESTS_MAX: usize = 256;
+
+/// Reads the fleet's log without applying it.
+pub(super) fn verify(place: &Place) -> Result<(), SettingsError> {
+    log::Log::default().read(&log::Remote {
+        objects: place.objects(SHARED),
+        keys: &place.keys,
+        node: place.node(),
+        is_shared: true,
+        may_upload: &|| false,
+    })
+}
 
 /// Why settings were not read or changed.
 #[derive(Debug, thiserror::Error)]

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::harness::*;
 
 /// Runs a command line, split at spaces, in the node's directory.
-fn run(node: &Node, line: &str) -> Output {
+pub(crate) fn run(node: &Node, line: &str) -> Output {
     binary()
         .current_dir(node.dir.path())
         .args(line.split(' '))

@@ -58,6 +58,13 @@ fn a_rescue_keeps_the_state_of_each_hook_and_needs_no_sharing() {
     remove_host(&mut b);
     run_again(&mut b);
     assert_eq!(dead_letters(&b), dead);
+    // The history has none of them.
+    let listed = b.ask(&["hook", "list", "--state", "dead"]);
+    assert_eq!(
+        listed["items"].as_array().unwrap().len(),
+        dead.len(),
+        "{listed}"
+    );
     assert_eq!(b.get("/v1/quarantine").1["items"], quarantined);
     until_state(&b, "a", "rescued");
 
@@ -166,6 +173,10 @@ fn a_retirement_hands_over_dead_letters_and_ends_when_the_node_starts() {
     assert_eq!(a.child.wait().unwrap().code(), Some(79));
 }
 
+fn doctor(node: &Node) -> String {
+    String::from_utf8(crate::commands::run(node, "doctor").stdout).unwrap()
+}
+
 #[test]
 fn a_retirement_outlasts_a_missing_store_and_a_key_rotation() {
     let fleet = Fleet::new(422);
@@ -200,6 +211,7 @@ fn a_retirement_outlasts_a_missing_store_and_a_key_rotation() {
         let prefix = format!("/a={kind}");
         names().filter(move |path| path.to_string_lossy().contains(&prefix))
     };
+    edit(&b, "interval_ms: 1h", "interval_ms: 1h, keep: 2");
     let both = format!("[another-key-of-some-length, {KEY}]");
     for (old, new) in [(KEY, both.as_str()), (&both, "another-key-of-some-length")] {
         b.stop();
@@ -207,6 +219,26 @@ fn a_retirement_outlasts_a_missing_store_and_a_key_rotation() {
         run_again(&mut b);
         b.until("the new signature", || of_a("retired").count() == 2);
     }
+    assert!(
+        doctor(&b).contains("node records are valid"),
+        "{}",
+        doctor(&b)
+    );
+    // Only the backup of the retired node keeps the old signature.
+    expect(&b, "backup now", 0, &[]);
+    edit(&b, "another-key-of-some-length", &both);
+    let report = doctor(&b);
+    assert!(
+        report.contains("key 2 is still needed to restore or rescue these nodes: a."),
+        "{report}"
+    );
+    edit(&b, &both, "a-third-key-of-some-length");
+    assert!(doctor(&b).contains("the retirement of node a cannot be used"));
+    edit(
+        &b,
+        "a-third-key-of-some-length",
+        "another-key-of-some-length",
+    );
     until_state(&b, "a", "retired");
     assert_eq!(
         (&row(&b, "a")["error"], &queue(&b)["dead"]),

@@ -6,6 +6,7 @@ mod rescue;
 mod returning;
 mod settings;
 mod view;
+mod with_old_release;
 
 use std::fs;
 use std::path::PathBuf;

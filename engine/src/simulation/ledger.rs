@@ -14,7 +14,7 @@ use super::{HEARTBEAT_MS, World};
 const ERASURE_DELAY_MS: u64 = 8 * HEARTBEAT_MS;
 /// After this time, nodes that reach the store know each other.
 const LISTING_DELAY_MS: u64 = 5 * HEARTBEAT_MS;
-/// A node holds a delivery at most once from its own log and once from a rescue.
+/// A rescue may add a waiting delivery beside a dead letter.
 const COPIES_MAX: usize = 2;
 /// The problems of `status` that name a loss of quarantined hooks.
 const LOSS_CODES: [&str; 3] = [

@@ -11,21 +11,29 @@ use ankusa_wal::{HookId, State, mutations};
 use super::store::Copy;
 use crate::fleet::{Fleet, Timeout};
 
-/// Limits the memory to 48 MiB. Further deliveries may be copied again.
-const ROWS_MAX: usize = 2 << 20;
+/// Limits the table to 50 MiB. Further deliveries may be copied again.
+const ROWS_MAX: usize = 1_800_000;
+/// The copies of one delivery up to which a rescue adds another.
+const COPIES_MAX: u8 = 2;
 /// The hooks that a core examines in one call.
 const SLICE_HOOKS: usize = 1024;
 /// Stands for the quarantine. No sink has this name.
 const QUARANTINE: &[u8] = b"";
 
 /// A hook, a sink, and whether the delivery is dead.
-type Row<Sink = Box<[u8]>> = (HookId, Sink, bool);
+type Row = (HookId, Box<[u8]>, bool);
 
 #[derive(Default)]
 pub(super) struct Held {
     sinks: HashMap<Box<[u8]>, u32>,
-    /// Sorted.
-    rows: Vec<Row<u32>>,
+    /// Includes what the pass has copied, because the other node can hold a delivery twice.
+    rows: HashMap<(HookId, u32), Copies>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Copies {
+    count: u8,
+    is_waiting: bool,
 }
 
 impl Held {
@@ -34,7 +42,7 @@ impl Held {
         let mut held = Held::default();
         for index in 0..fleet.node.cores {
             let (mut shard, mut slot) = (0, 0);
-            while held.rows.len() < ROWS_MAX && !mutations::is("rescue_copies_held") {
+            while held.rows.len() < ROWS_MAX {
                 let read = fleet.on_core_at(index, Duration::MAX, move |core| {
                     let shard = core.shards.borrow().get(shard).cloned();
                     Box::pin(async move { shard.map(|shard| slice(&shard.store.state(), slot)) })
@@ -44,31 +52,55 @@ impl Held {
                 (shard, slot) = next.map_or((shard + 1, 0), |slot| (shard, slot));
             }
         }
-        held.rows.sort_unstable();
         Ok(held)
     }
 
     fn extend(&mut self, rows: Vec<Row>) {
-        for (id, name, is_dead) in rows {
-            let next = self.sinks.len() as u32;
-            self.rows
-                .push((id, *self.sinks.entry(name).or_insert(next), is_dead));
+        for (id, sink, is_dead) in rows {
+            let key = self.key(id, &sink);
+            self.record(key, is_dead);
         }
     }
 
-    fn has(&self, id: HookId, sink: &[u8], is_dead: bool) -> bool {
-        (self.sinks.get(sink))
-            .is_some_and(|sink| self.rows.binary_search(&(id, *sink, is_dead)).is_ok())
+    fn key(&mut self, id: HookId, sink: &[u8]) -> (HookId, u32) {
+        let (known, next) = (self.sinks.get(sink).copied(), self.sinks.len() as u32);
+        (
+            id,
+            known.unwrap_or_else(|| *self.sinks.entry(sink.into()).or_insert(next)),
+        )
     }
 
-    /// Removes from `copy` what this node has. A dead letter does not replace a waiting delivery.
-    pub(super) fn subtract_from(&self, copy: &mut Copy) {
+    fn record(&mut self, key: (HookId, u32), is_dead: bool) {
+        if self.rows.len() < ROWS_MAX {
+            let copies = self.rows.entry(key).or_default();
+            copies.count = copies.count.saturating_add(1);
+            copies.is_waiting |= !is_dead;
+        }
+    }
+
+    /// Decides whether to copy a delivery, and records the copy. A waiting delivery is copied beside one
+    /// dead letter, but not beside more: otherwise every rescue could add a dead letter.
+    fn admit(&mut self, id: HookId, sink: &[u8], is_dead: bool) -> bool {
+        let key = self.key(id, sink);
+        let is_needed = (self.rows.get(&key))
+            .is_none_or(|held| !is_dead && !held.is_waiting && held.count < COPIES_MAX);
+        if is_needed {
+            self.record(key, is_dead);
+        }
+        is_needed
+    }
+
+    /// Removes from `copy` what this node has, and records the rest.
+    pub(super) fn subtract_from(&mut self, copy: &mut Copy) {
+        if mutations::is("rescue_copies_held") {
+            return;
+        }
         let (id, ..) = envelope::peek(&copy.envelope);
-        copy.deliveries.retain(|(sink, _, state)| {
-            let is_dead = matches!(state, RowState::Dead { .. });
-            !(self.has(id, sink, false) || self.has(id, sink, is_dead))
+        (copy.deliveries).retain(|(sink, _, state)| {
+            self.admit(id, sink, matches!(state, RowState::Dead { .. }))
         });
-        copy.quarantine.take_if(|_| self.has(id, QUARANTINE, false));
+        copy.quarantine
+            .take_if(|_| !self.admit(id, QUARANTINE, false));
     }
 }
 
@@ -106,35 +138,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_hook_and_sink_in_a_state_as_good_is_left_out() {
-        let (id, mut held) = (HookId([0; 16]), Held::default());
+    fn a_delivery_is_copied_once_and_beside_at_most_one_dead_letter() {
+        let id = HookId([0; 16]);
         let name = |text: &str| Box::<[u8]>::from(text.as_bytes());
-        let other = (HookId([1; 16]), name("other"), false);
-        held.extend(vec![
-            (id, name("due"), false),
-            (id, name("dead"), true),
-            other,
-        ]);
         let dead = RowState::Dead { at_s: 0, reason: 0 };
         for (state, kept) in [
             (RowState::Due { due_ms: 0 }, &["dead", "other", "new"][..]),
             (dead, &["other", "new"]),
         ] {
+            let mut held = Held::default();
+            held.extend(vec![
+                (id, name("due"), false),
+                (id, name("dead"), true),
+                (id, name("twice"), true),
+                (id, name("twice"), true),
+                (HookId([1; 16]), name("other"), false),
+            ]);
             let delivery = |sink: &&str| (name(sink), 0, state);
-            let mut copy = Copy {
-                envelope: vec![0; 96],
-                deliveries: ["due", "dead", "other", "new"]
-                    .iter()
-                    .map(delivery)
-                    .collect(),
-                needs_archive: false,
-                quarantine: None,
-            };
-            held.subtract_from(&mut copy);
-            assert_eq!(
-                copy.deliveries,
-                kept.iter().map(delivery).collect::<Vec<_>>()
-            );
+            for kept in [kept, &[]] {
+                let mut copy = Copy {
+                    envelope: vec![0; 96],
+                    deliveries: ["due", "dead", "twice", "other", "new"]
+                        .iter()
+                        .map(delivery)
+                        .collect(),
+                    needs_archive: false,
+                    quarantine: None,
+                };
+                held.subtract_from(&mut copy);
+                assert_eq!(
+                    copy.deliveries,
+                    kept.iter().map(delivery).collect::<Vec<_>>()
+                );
+            }
         }
     }
 }

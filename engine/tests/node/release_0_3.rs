@@ -99,7 +99,7 @@ fn an_upgraded_node_keeps_its_history_and_settings() {
 
     let members = "state source dedupe_key event_type size reason deliveries/0/last_status";
     assert_eq!(
-        list(&node, "/v1/events", members),
+        list(&node, "/v1/events?archived=false", members),
         json!([
             ["delivered", "app", "unsealed", "order.paid", 8, null, null],
             ["refused", null, null, null, 7, "unknown_source", null],
@@ -116,7 +116,25 @@ fn an_upgraded_node_keeps_its_history_and_settings() {
             ["dead", "failing", "dead", null, 4, null, 404],
             ["skipped", "app", "skipped", "order.paid", 7, null, null],
             ["delivered", "app", "delivered", "order.paid", 9, null, null],
+            // Rescued hooks, which are only in the store.
+            ["waiting", "held", "half-2", null, 6, null, null],
+            ["waiting", "held", "half-1", null, 6, null, null],
+            ["dead", "failing", "retired-1", null, 9, null, null],
         ])
+    );
+    // By default, a search also has the archived history of the nodes that have left.
+    let all = list(&node, "/v1/events", "dedupe_key");
+    let count = |key: &str| {
+        all.as_array()
+            .unwrap()
+            .iter()
+            .filter(|row| row[0] == key)
+            .count()
+    };
+    assert_eq!(
+        ["unsealed", "delivered", "half-3", "half-4"].map(count),
+        [1; 4],
+        "{all}"
     );
     assert_eq!(
         list(&node, "/v1/events?state=refused", "client path"),

@@ -42,7 +42,9 @@ use crate::platform::budget::Budgets;
 use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
 
 mod attempt;
+mod configure;
 mod discard;
+mod enqueue;
 mod record;
 mod scan;
 mod sequences;
@@ -479,173 +481,12 @@ impl<B: Backlog + 'static> Inner<B> {
         }
     }
 
-    /// Applies the current configuration to all sinks, except unused ones that are built on demand.
-    fn learn_all(&self) {
-        for sink in self.backlog.sinks() {
-            let is_unused = self.scheduler.borrow().sink(sink) == LaneState::Unknown;
-            let name = self.backlog.sink_name(sink).filter(|_| is_unused);
-            if !name.is_some_and(|name| self.table.borrow().is_on_demand(&name)) {
-                self.learn(sink);
-            }
-        }
-    }
-
-    /// Applies the current configuration of a sink to its lane.
-    fn learn(&self, sink: SinkNo) {
-        let Some(name) = self.backlog.sink_name(sink) else {
-            return;
-        };
-        let plan = self.table.borrow().plan(&name);
-        let before = self.plans.borrow().get(usize::from(sink.0)).cloned();
-        let before = before.flatten();
-        let grouping = plan
-            .as_ref()
-            .and_then(|_| self.table.borrow().grouping(&name));
-        self.set_grouping(sink, grouping);
-        self.follow_target(sink, before.as_ref(), plan.as_ref());
-        let state = match &plan {
-            None => LaneState::Gone,
-            Some(plan) => LaneState::Live(LaneConfig {
-                tenant: self.tenant_no(&name.tenant),
-                concurrency: plan.concurrency,
-                retry: plan.retry,
-                paused: match (before, self.scheduler.borrow().sink(sink)) {
-                    // A pause set through the API stays until `paused` changes in the file.
-                    (Some(before), LaneState::Live(lane)) if before.paused == plan.paused => {
-                        lane.paused
-                    }
-                    _ => plan.paused,
-                },
-            }),
-        };
-        if let LaneState::Live(config) = state {
-            self.scheduler.borrow_mut().share_sink(&name, config.tenant);
-        }
-        let mut plans = self.plans.borrow_mut();
-        if plans.len() <= usize::from(sink.0) {
-            plans.resize(usize::from(sink.0) + 1, None);
-        }
-        plans[usize::from(sink.0)] = plan;
-        self.set_sink(sink, state);
-    }
-
-    /// Sets the state of a lane. A sink that is resumed ramps up.
-    fn set_sink(&self, sink: SinkNo, state: LaneState) {
-        let mut scheduler = self.scheduler.borrow_mut();
-        if let (LaneState::Live(before), LaneState::Live(after)) = (scheduler.sink(sink), state)
-            && before.paused
-            && !after.paused
-        {
-            scheduler.ramp_backlog(sink, self.now_ms());
-        }
-        scheduler.set_sink(sink, state);
-    }
-
-    /// Connects the lane to the sink's node-wide state, and resets that state if the sink changed.
-    fn follow_target(&self, sink: SinkNo, before: Option<&Plan>, after: Option<&Plan>) {
-        let mut scheduler = self.scheduler.borrow_mut();
-        if let Some(health) = after.and_then(|plan| plan.target.health()) {
-            scheduler.share_health(sink, health);
-        }
-        let is_adaptive = after.is_some_and(|plan| plan.target.adapts_pace());
-        let rate = after.and_then(|plan| plan.target.rate_limit());
-        scheduler.set_pacing(sink, is_adaptive, rate);
-        scheduler.set_demand(
-            sink,
-            after.and_then(|plan| plan.target.as_named_sink()?.demand()),
-        );
-        match (before, after) {
-            (Some(old), Some(new)) if old.target.fingerprint() != new.target.fingerprint() => {
-                scheduler.retry_now(sink, self.now_ms());
-            }
-            (Some(_), None) => {
-                scheduler.share_health(sink, Default::default());
-                // The whole backlog becomes dead letters now, so that one replay finds all of it.
-                scheduler.make_due(sink, self.now_ms());
-            }
-            _ => {}
-        }
-    }
-
-    fn tenant_no(&self, tenant: &[u8]) -> TenantNo {
-        let mut tenants = self.tenants.borrow_mut();
-        let next = TenantNo(tenants.len() as u32);
-        match tenants.get(tenant) {
-            Some(no) => *no,
-            None => *tenants.entry(tenant.into()).or_insert(next),
-        }
-    }
-
     /// Reads both clocks. One reading serves a whole slice of rows.
     fn clocks(&self) -> Clocks {
         Clocks {
             wall_ms: self.host.wall_ms(),
             mono_ms: self.now_ms(),
         }
-    }
-
-    /// Schedules a row that is due at the wall-clock time `due_ms`.
-    fn add(&self, row: RowId, sink: SinkNo, due_ms: u64, now: Clocks, is_new: bool) {
-        if self.scheduler.borrow().sink(sink) == LaneState::Unknown {
-            self.learn(sink);
-            if self.backlog.sink_name(sink).is_none() {
-                // A repair discarded this sink's name, and the number is never reused, so the hook's
-                // destination is unknown. Make it a dead letter, where the operator can see it.
-                let mut scheduler = self.scheduler.borrow_mut();
-                scheduler.set_sink(sink, LaneState::Gone);
-            }
-        }
-        match self
-            .sequence(sink)
-            .and_then(|own| Some((own, self.backlog.seq_of(row)?)))
-        {
-            Some((own, seq)) => own.change(|sequence| sequence.add(seq, is_new)),
-            None => self.schedule(row, due_ms, now),
-        }
-    }
-
-    fn schedule(&self, row: RowId, due_ms: u64, now: Clocks) {
-        let left_ms = due_ms.saturating_sub(now.wall_ms);
-        self.scheduler
-            .borrow_mut()
-            .add(row, left_ms, now.mono_ms, &self.backlog);
-    }
-
-    /// Schedules a batch of newly durable hooks and replayed rows. Returns true if more remain.
-    fn take_up(&self) -> bool {
-        let (mut found, now) = (smallvec::SmallVec::<[_; 8]>::new(), self.clocks());
-        for _ in 0..SLICE_ROWS {
-            let mut ranges = self.durable.borrow_mut();
-            let Some((first, last, is_new)) = ranges.front_mut() else {
-                break;
-            };
-            let (seq, is_new) = (*first, *is_new);
-            *first = first.next();
-            if *first > *last {
-                ranges.pop_front();
-            }
-            drop(ranges);
-            self.backlog.due_rows(seq, &mut |row, sink, due_ms| {
-                found.push((row, sink, due_ms))
-            });
-            for (row, sink, due_ms) in found.drain(..) {
-                self.add(row, sink, due_ms, now, is_new);
-            }
-        }
-        for _ in 0..SLICE_ROWS {
-            let Some((seq, wanted)) = self.moved.borrow_mut().pop_front() else {
-                break;
-            };
-            self.backlog.due_rows(seq, &mut |row, sink, due_ms| {
-                if sink == wanted {
-                    found.push((row, sink, due_ms));
-                }
-            });
-            for (row, sink, due_ms) in found.drain(..) {
-                self.add(row, sink, due_ms, now, false);
-            }
-        }
-        !(self.durable.borrow().is_empty() && self.moved.borrow().is_empty())
     }
 
     /// Returns the next delivery to start. Rows of removed sinks that it passes become dead letters.

@@ -1,0 +1,102 @@
+//! Applies the configuration of sinks to their lanes.
+
+use super::*;
+
+impl<B: Backlog + 'static> Inner<B> {
+    /// Applies the current configuration to all sinks, except unused ones that are built on demand.
+    pub(super) fn learn_all(&self) {
+        for sink in self.backlog.sinks() {
+            let is_unused = self.scheduler.borrow().sink(sink) == LaneState::Unknown;
+            let name = self.backlog.sink_name(sink).filter(|_| is_unused);
+            if !name.is_some_and(|name| self.table.borrow().is_on_demand(&name)) {
+                self.learn(sink);
+            }
+        }
+    }
+
+    /// Applies the current configuration of a sink to its lane.
+    pub(super) fn learn(&self, sink: SinkNo) {
+        let Some(name) = self.backlog.sink_name(sink) else {
+            return;
+        };
+        let plan = self.table.borrow().plan(&name);
+        let before = self.plans.borrow().get(usize::from(sink.0)).cloned();
+        let before = before.flatten();
+        let grouping = plan
+            .as_ref()
+            .and_then(|_| self.table.borrow().grouping(&name));
+        self.set_grouping(sink, grouping);
+        self.follow_target(sink, before.as_ref(), plan.as_ref());
+        let state = match &plan {
+            None => LaneState::Gone,
+            Some(plan) => LaneState::Live(LaneConfig {
+                tenant: self.tenant_no(&name.tenant),
+                concurrency: plan.concurrency,
+                retry: plan.retry,
+                paused: match (before, self.scheduler.borrow().sink(sink)) {
+                    // A pause set through the API stays until `paused` changes in the file.
+                    (Some(before), LaneState::Live(lane)) if before.paused == plan.paused => {
+                        lane.paused
+                    }
+                    _ => plan.paused,
+                },
+            }),
+        };
+        if let LaneState::Live(config) = state {
+            self.scheduler.borrow_mut().share_sink(&name, config.tenant);
+        }
+        let mut plans = self.plans.borrow_mut();
+        if plans.len() <= usize::from(sink.0) {
+            plans.resize(usize::from(sink.0) + 1, None);
+        }
+        plans[usize::from(sink.0)] = plan;
+        self.set_sink(sink, state);
+    }
+
+    /// Sets the state of a lane. A sink that is resumed ramps up.
+    pub(super) fn set_sink(&self, sink: SinkNo, state: LaneState) {
+        let mut scheduler = self.scheduler.borrow_mut();
+        if let (LaneState::Live(before), LaneState::Live(after)) = (scheduler.sink(sink), state)
+            && before.paused
+            && !after.paused
+        {
+            scheduler.ramp_backlog(sink, self.now_ms());
+        }
+        scheduler.set_sink(sink, state);
+    }
+
+    /// Connects the lane to the sink's node-wide state, and resets that state if the sink changed.
+    fn follow_target(&self, sink: SinkNo, before: Option<&Plan>, after: Option<&Plan>) {
+        let mut scheduler = self.scheduler.borrow_mut();
+        if let Some(health) = after.and_then(|plan| plan.target.health()) {
+            scheduler.share_health(sink, health);
+        }
+        let is_adaptive = after.is_some_and(|plan| plan.target.adapts_pace());
+        let rate = after.and_then(|plan| plan.target.rate_limit());
+        scheduler.set_pacing(sink, is_adaptive, rate);
+        scheduler.set_demand(
+            sink,
+            after.and_then(|plan| plan.target.as_named_sink()?.demand()),
+        );
+        match (before, after) {
+            (Some(old), Some(new)) if old.target.fingerprint() != new.target.fingerprint() => {
+                scheduler.retry_now(sink, self.now_ms());
+            }
+            (Some(_), None) => {
+                scheduler.share_health(sink, Default::default());
+                // The whole backlog becomes dead letters now, so that one replay finds all of it.
+                scheduler.make_due(sink, self.now_ms());
+            }
+            _ => {}
+        }
+    }
+
+    fn tenant_no(&self, tenant: &[u8]) -> TenantNo {
+        let mut tenants = self.tenants.borrow_mut();
+        let next = TenantNo(tenants.len() as u32);
+        match tenants.get(tenant) {
+            Some(no) => *no,
+            None => *tenants.entry(tenant.into()).or_insert(next),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Gives new and replayed rows to the scheduler.
+
+use super::*;
+
+impl<B: Backlog + 'static> Inner<B> {
+    /// Schedules a row that is due at the wall-clock time `due_ms`.
+    pub(super) fn add(&self, row: RowId, sink: SinkNo, due_ms: u64, now: Clocks, is_new: bool) {
+        if self.scheduler.borrow().sink(sink) == LaneState::Unknown {
+            self.learn(sink);
+            if self.backlog.sink_name(sink).is_none() {
+                // A repair discarded this sink's name, and the number is never reused, so the hook's
+                // destination is unknown. Make it a dead letter, where the operator can see it.
+                let mut scheduler = self.scheduler.borrow_mut();
+                scheduler.set_sink(sink, LaneState::Gone);
+            }
+        }
+        match self
+            .sequence(sink)
+            .and_then(|own| Some((own, self.backlog.seq_of(row)?)))
+        {
+            Some((own, seq)) => own.change(|sequence| sequence.add(seq, is_new)),
+            None => self.schedule(row, due_ms, now),
+        }
+    }
+
+    pub(super) fn schedule(&self, row: RowId, due_ms: u64, now: Clocks) {
+        let left_ms = due_ms.saturating_sub(now.wall_ms);
+        self.scheduler
+            .borrow_mut()
+            .add(row, left_ms, now.mono_ms, &self.backlog);
+    }
+
+    /// Schedules a batch of newly durable hooks and replayed rows. Returns true if more remain.
+    pub(super) fn take_up(&self) -> bool {
+        let (mut found, now) = (smallvec::SmallVec::<[_; 8]>::new(), self.clocks());
+        for _ in 0..SLICE_ROWS {
+            let mut ranges = self.durable.borrow_mut();
+            let Some((first, last, is_new)) = ranges.front_mut() else {
+                break;
+            };
+            let (seq, is_new) = (*first, *is_new);
+            *first = first.next();
+            if *first > *last {
+                ranges.pop_front();
+            }
+            drop(ranges);
+            self.backlog.due_rows(seq, &mut |row, sink, due_ms| {
+                found.push((row, sink, due_ms))
+            });
+            for (row, sink, due_ms) in found.drain(..) {
+                self.add(row, sink, due_ms, now, is_new);
+            }
+        }
+        for _ in 0..SLICE_ROWS {
+            let Some((seq, wanted)) = self.moved.borrow_mut().pop_front() else {
+                break;
+            };
+            self.backlog.due_rows(seq, &mut |row, sink, due_ms| {
+                if sink == wanted {
+                    found.push((row, sink, due_ms));
+                }
+            });
+            for (row, sink, due_ms) in found.drain(..) {
+                self.add(row, sink, due_ms, now, false);
+            }
+        }
+        !(self.durable.borrow().is_empty() && self.moved.borrow().is_empty())
+    }
+}

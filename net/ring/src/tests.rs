@@ -203,6 +203,29 @@ fn tasks_that_always_yield_stop_neither_timers_nor_maintenance() {
 }
 
 #[test]
+fn a_reactor_turn_fires_the_timers_that_are_due() {
+    struct Flag(AtomicBool);
+    impl std::task::Wake for Flag {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, SeqCst);
+        }
+    }
+    let executor = glommio::LocalExecutorBuilder::default().make().unwrap();
+    executor.run(async {
+        for _ in 0..50 {
+            let fired = Arc::new(Flag(AtomicBool::new(false)));
+            let (waker, mut timer) = (Arc::clone(&fired).into(), Box::pin(sleep(TICK)));
+            let poll = timer
+                .as_mut()
+                .poll(&mut std::task::Context::from_waker(&waker));
+            std::thread::sleep(TICK);
+            crate::reactor_turn().await;
+            assert_eq!(fired.0.load(SeqCst), poll.is_pending());
+        }
+    });
+}
+
+#[test]
 fn a_dropped_write_keeps_its_buffer_until_it_has_ended() {
     on_ring(|ring| async move {
         let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();

@@ -7,7 +7,7 @@ use super::body::Chunks;
 use super::plan::KeyBytes;
 use super::{DedupeKey, Extraction, KeyPlan, computed};
 use crate::config::dedupe_key::{ADYEN_KEY, BODY_SHA256_KEY};
-use crate::syntax::{Absence, FormScan, JsonScan, Lookup, Scalar, ScanStep};
+use crate::syntax::{Absence, FormScan, JsonScan, Lookup, Scalar, ScanStep, all_bytes};
 
 /// Content codings that are not decoded.
 const UNSUPPORTED_CODINGS: [&str; 4] = ["br", "compress", "deflate", "zstd"];
@@ -127,10 +127,7 @@ fn append_part(joined: &mut KeyBytes, part: &DedupeKey) {
         joined.push(b':');
     }
     let bytes = part.as_bytes();
-    if bytes
-        .iter()
-        .fold(true, |all, byte| all & (*byte != b':') & (*byte != b'%'))
-    {
+    if all_bytes(bytes, |byte| (byte != b':') & (byte != b'%')) {
         return joined.extend_from_slice(bytes);
     }
     for byte in bytes {

@@ -184,8 +184,7 @@ impl DedupeKey {
 fn passes_unchanged(raw: &[u8]) -> bool {
     (raw.is_ascii() || std::str::from_utf8(raw).is_ok())
         && raw.trim_ascii().len() == raw.len()
-        && // Without an early exit, the compiler checks many bytes per instruction.
-        !raw.iter().fold(false, |found, byte| found | byte.is_ascii_control())
+        && crate::syntax::all_bytes(raw, |byte| (byte >= b' ') & (byte != 0x7f))
 }
 
 /// The key that sinks dedupe by: `tenant:source:key` (the tenant being `default` when there is

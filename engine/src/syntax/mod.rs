@@ -3,6 +3,7 @@
 //!
 //! May import: `platform`.
 
+mod byte_check;
 mod digits;
 pub(crate) mod document;
 pub(crate) mod field_scan;
@@ -17,6 +18,7 @@ mod scalar;
 mod scan;
 pub(crate) mod template;
 
+pub(crate) use byte_check::all_bytes;
 pub(crate) use form_scan::FormScan;
 #[cfg(test)]
 pub(crate) use headers::NEVER;

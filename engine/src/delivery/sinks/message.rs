@@ -36,17 +36,8 @@ pub(super) async fn encode(
     forward: &ForwardRule,
     tail_bytes: usize,
 ) -> Vec<u8> {
-    let stamp = Digests::of(
-        host,
-        &Signer::default(),
-        b"",
-        0,
-        delivery.hook.body,
-        added.sha256,
-    )
-    .await;
-    let mut message =
-        MessageWriter::begin_with(delivery, added, forward, &stamp.sha256, tail_bytes);
+    let sha256 = body_sha256(host, delivery, added).await;
+    let mut message = MessageWriter::begin_with(delivery, added, forward, &sha256, tail_bytes);
     while message.step() {
         if host.must_yield() {
             host.yield_now().await;
@@ -62,18 +53,17 @@ pub(super) async fn metadata(
     added: Additions<'_>,
     forward: &ForwardRule,
 ) -> Vec<u8> {
-    let stamp = Digests::of(
-        host,
-        &Signer::default(),
-        b"",
-        0,
-        delivery.hook.body,
-        added.sha256,
-    )
-    .await;
-    let mut json = head(delivery, added, forward, &stamp.sha256);
+    let sha256 = body_sha256(host, delivery, added).await;
+    let mut json = head(delivery, added, forward, &sha256);
     json.push(b'}');
     json
+}
+
+async fn body_sha256(host: &dyn Host, delivery: &Delivery<'_>, added: Additions<'_>) -> [u8; 32] {
+    let (unsigned, body) = (Signer::default(), delivery.hook.body);
+    Digests::of(host, &unsigned, b"", 0, body, added.sha256)
+        .await
+        .sha256
 }
 
 /// Encodes a message incrementally.
@@ -226,9 +216,8 @@ fn write_optional(out: &mut Vec<u8>, text: Option<&[u8]>) {
 /// Writes a JSON string. Text that is not UTF-8 is read as ISO 8859-1.
 fn write_text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
-    let is_special = |byte: u8| matches!(byte, b'"' | b'\\' | ..=0x1F | 0x80..);
-    // Unlike `any`, a fold is vectorized.
-    if !text.iter().fold(false, |any, &byte| any | is_special(byte)) {
+    let is_plain = |byte: u8| (b' '..0x80).contains(&byte) & (byte != b'"') & (byte != b'\\');
+    if crate::syntax::all_bytes(text, is_plain) {
         out.extend_from_slice(text);
     } else if let Ok(text) = std::str::from_utf8(text) {
         text.chars().for_each(|c| write_char(out, c));

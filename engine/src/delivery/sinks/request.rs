@@ -139,9 +139,9 @@ impl RequestHead<'_> {
                 continue;
             }
             let shadowed = is_signed && SIGNED.iter().chain(&SIGNED_TWINS).any(|s| is(s));
+            // The provider must not add parameters to a request that carries the sink's AWS signature.
             let overruled = own.names.iter().any(|own| is(own))
-// The provider must not add parameters to a request that carries the sink's AWS signature.
-|| (self.added.aws.is_some() && is_for_aws(name));
+                || (self.added.aws.is_some() && is_for_aws(name));
             if !is("content-type") && !shadowed && !overruled && out.forward(name, value) {
                 has_agent |= name.eq_ignore_ascii_case(b"user-agent");
             }

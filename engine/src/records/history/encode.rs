@@ -229,14 +229,17 @@ impl Json<'_> {
         }
     }
 
+    #[inline]
     fn text(&mut self, name: &str, value: &[u8]) {
-        if value.is_empty() {
-            return;
+        if !value.is_empty() {
+            self.raw(name.as_bytes());
+            self.string(value);
         }
-        self.raw(name.as_bytes());
-        // Unlike `all`, this loop is vectorized.
+    }
+
+    fn string(&mut self, value: &[u8]) {
         let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) & (byte != b'"') & (byte != b'\\');
-        if value.iter().fold(true, |all, byte| all & is_plain(*byte)) {
+        if crate::syntax::all_bytes(value, is_plain) {
             self.raw(b"\"");
             self.raw(value);
             self.raw(b"\"");

@@ -171,7 +171,7 @@ fn rows<D: Disk>(host: &dyn Host, shard: &Shard<D>, id: HookId) -> Option<Hook> 
             RowState::Due { due_ms } => {
                 view.state = "due".into();
                 view.due_at = Some(due_ms.max(received_ms(&id.0)));
-                view.waits_for = Some(waits_for(host, shard, row.sink, due_ms).into());
+                view.waits_for = Some(waits_for(host, shard, hook.seq, row.sink, due_ms).into());
             }
             RowState::Dead { at_s, reason } => {
                 view.state = "dead".into();

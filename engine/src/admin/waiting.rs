@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use ankusa_wal::{Disk, Host, SinkNo};
+use ankusa_wal::{Disk, Host, Seq, SinkNo};
 
 use super::api::{self, Names, WaitingDelivery};
 use super::input::Query;
@@ -73,7 +73,7 @@ fn view<D: Disk>(
         attempts: one.attempts,
         received_at: received_ms,
         due_at: one.due_ms.max(received_ms),
-        waits_for: waits_for(host, shard, one.sink, one.due_ms).into(),
+        waits_for: waits_for(host, shard, one.seq, one.sink, one.due_ms).into(),
         details: None,
         last: None,
     }
@@ -83,6 +83,7 @@ fn view<D: Disk>(
 pub(super) fn waits_for<D: Disk>(
     host: &dyn Host,
     shard: &Shard<D>,
+    seq: Seq,
     sink: SinkNo,
     due_ms: u64,
 ) -> &'static str {
@@ -91,6 +92,6 @@ pub(super) fn waits_for<D: Disk>(
         LaneState::Live(config) if config.paused => "paused_sink",
         _ if is_open => "failing_sink",
         _ if due_ms > host.wall_ms() => "next_attempt",
-        _ => "turn",
+        _ => shard.dispatch.group_wait(seq, sink).unwrap_or("turn"),
     }
 }

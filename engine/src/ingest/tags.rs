@@ -2,6 +2,7 @@
 
 use ankusa_wal::HookId;
 
+use crate::dedupe::DedupeKey;
 use crate::routing::GroupKey;
 use crate::syntax::{BATCH_ID, BATCH_ITEM};
 
@@ -10,6 +11,8 @@ use crate::syntax::{BATCH_ID, BATCH_ITEM};
 pub(super) struct Tags {
     pub(super) group: GroupKey,
     pub(super) element: Option<Element>,
+    /// The batch comes from quarantine.
+    pub(super) is_released: bool,
 }
 
 /// An element of a batch.
@@ -35,6 +38,18 @@ impl Element {
             number,
             count,
         })
+    }
+
+    /// A dedupe key that only this element of this request has.
+    pub(super) fn key(&self) -> Option<DedupeKey> {
+        DedupeKey::of_bytes(
+            &[
+                &self.batch[..],
+                b"/",
+                itoa::Buffer::new().format(self.number).as_bytes(),
+            ]
+            .concat(),
+        )
     }
 
     /// Visits the headers that link the element to its request.

@@ -4,7 +4,15 @@ use super::Names;
 pub(crate) use crate::jobs::scan::history::EventView as HistoryEvent;
 
 #[cfg(test)]
-const WAITS_FOR: [&str; 4] = ["turn", "next_attempt", "failing_sink", "paused_sink"];
+const WAITS_FOR: [&str; 7] = [
+    "turn",
+    "next_attempt",
+    "failing_sink",
+    "paused_sink",
+    "debounce",
+    "earlier_hook",
+    "dead_letter",
+];
 #[cfg(test)]
 use crate::jobs::redrive::job::Kind;
 
@@ -94,7 +102,7 @@ responses! {
         /// When the next attempt may be made.
         pub due_at: u64,
         /// What a due delivery waits for: capacity or an attempt in progress (`turn`), its retry time, a
-        /// failing sink, or a paused sink.
+        /// failing sink, a paused sink, or its group.
         #[cfg_attr(test, schemars(extend("enum" = WAITS_FOR)))]
         pub waits_for: String,
         #[serde(flatten)]
@@ -153,7 +161,7 @@ responses! {
         #[serde(skip_serializing_if = "Option::is_none")]
         pub due_at: Option<u64>,
         /// What a due delivery waits for: capacity or an attempt in progress (`turn`), its retry time, a
-        /// failing sink, or a paused sink.
+        /// failing sink, a paused sink, or its group.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[cfg_attr(test, schemars(extend("enum" = WAITS_FOR)))]
         pub waits_for: Option<String>,

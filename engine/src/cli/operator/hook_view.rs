@@ -108,6 +108,9 @@ fn delivery_row(delivery: &Delivery) -> [String; 5] {
         (_, Some("paused_sink")) => "the sink is paused".into(),
         (_, Some("failing_sink")) => "the sink's breaker is open".into(),
         (_, Some("next_attempt")) => format!("next attempt at {}", date(delivery.due_at)),
+        (_, Some("debounce")) => "held by debounce".into(),
+        (_, Some("earlier_hook")) => "behind an earlier hook of its group".into(),
+        (_, Some("dead_letter")) => "blocked by a dead letter of its group".into(),
         (_, Some(_)) => "queued or in progress".into(),
         (Some("superseded"), _) => format!("by {}", text(&delivery.superseded_by)),
         (Some("dead"), _) => {

@@ -85,6 +85,18 @@ impl Sequence {
         }
     }
 
+    pub(super) fn waits_for(&self, seq: Seq) -> Option<&'static str> {
+        match self.chains.get(self.members.get(&seq)?) {
+            Some(chain) if chain.head == seq => None,
+            Some(chain) if chain.waiting.contains(&seq) => match self.blocked.contains(&chain.head)
+            {
+                true => Some("dead_letter"),
+                false => Some("earlier_hook"),
+            },
+            _ => Some("debounce"),
+        }
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.bursts.len() + self.chains.len() >= GROUPS_MAX
     }

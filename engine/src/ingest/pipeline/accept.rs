@@ -13,7 +13,7 @@ use crate::commit::group::{Item, Verdict};
 use crate::config::dedupe_key::BODY_SHA256_KEY;
 use crate::dedupe::claims::{Claimed, KeyHash};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
-use crate::dedupe::{KeyPlan, dedupe_hash};
+use crate::dedupe::{DedupeKey, KeyPlan, dedupe_hash};
 use crate::ingest::item::{Dedupe, HeaderSet, IngestItem};
 use crate::ingest::limits::Limited;
 use crate::ingest::sources::Source;
@@ -22,6 +22,8 @@ use crate::ingest::{answers, fingerprint, routes};
 use crate::platform::budget::Lease;
 use crate::routing::Decision;
 use crate::syntax::Lookup;
+
+const RELEASED_TTL_S: u32 = 72 * 3600;
 
 /// A verified request, or an element of one.
 pub(in crate::ingest) struct NewHook {
@@ -82,7 +84,10 @@ impl<D: Disk> Ingest<D> {
         // A flagged hook gets no key. Otherwise a forged request could make the genuine one a duplicate.
         let dedupe = match hook.verification {
             Verification::Flagged => None,
-            _ => self.dedupe(&hook).await,
+            _ => self
+                .dedupe(&hook)
+                .await
+                .or_else(|| self.dedupe_released(&hook)),
         };
         // Without a WAL, the acceptor applies the filters, because it has its own list of sinks.
         let mut decision = None;
@@ -268,12 +273,27 @@ impl<D: Disk> Ingest<D> {
             .await
             .inspect_err(|reason| self.observer.key_missing(source.index, *reason))
             .ok()?;
+        Some(self.hashed(source, key, *ttl_s))
+    }
+
+    /// The release of a batch is retried from its first element. Without keys, a batch that exceeds a quota
+    /// would never reach its last.
+    fn dedupe_released(&self, hook: &NewHook) -> Option<Dedupe> {
+        let element = hook
+            .tags
+            .as_ref()
+            .filter(|tags| tags.is_released)?
+            .element?;
+        Some(self.hashed(&hook.source, element.key()?, RELEASED_TTL_S))
+    }
+
+    fn hashed(&self, source: &Source, key: DedupeKey, ttl_s: u32) -> Dedupe {
         let hash = dedupe_hash(&self.hash_key, &source.tenant, &source.name, key.as_bytes());
-        Some(Dedupe {
+        Dedupe {
             key,
             hash: KeyHash(hash),
-            ttl_s: *ttl_s,
-        })
+            ttl_s,
+        }
     }
 
     /// Yields if this task has used up its time slice.

@@ -78,6 +78,7 @@ impl<D: Disk> Ingest<D> {
                 is_released: false,
                 tags: Some(Box::new(Tags {
                     element,
+                    is_released: hook.is_released,
                     ..Tags::default()
                 })),
                 ..hook

@@ -1,17 +1,18 @@
-//! Makes the dead letters that died before a job started due again, newest first.
+//! Makes the dead letters that died before a job started due again, in the order of a [`Walk`].
 //!
 //! The job stores no cursor: a moved delivery is no longer dead, and one that dies again is too new.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::error::Error;
 use std::rc::Rc;
 
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::state::{DeadCursor, Row, RowState};
+use ankusa_wal::state::{Row, RowState};
 use ankusa_wal::{Delivery, DeliveryState, Disk, Record, State};
 
 use super::job::{Page, Replayer, Selection, Step};
 use super::runner::Handles;
+use super::walk::Walk;
 use crate::delivery::dispatch::LaneState;
 use crate::jobs::revive::Reviver;
 use crate::jobs::scan::dead_letters::{died_ms, received_ms};
@@ -26,7 +27,7 @@ pub(crate) struct DeadLetters<D: Disk> {
     /// Without it, hooks whose source was unknown are skipped.
     reviver: Option<Reviver>,
     /// The number of steps, which is the cursor, and the position after them.
-    position: Cell<(u64, DeadCursor)>,
+    position: RefCell<(u64, Walk)>,
 }
 
 impl<D: Disk> Replayer for DeadLetters<D> {
@@ -40,27 +41,24 @@ impl<D: Disk> DeadLetters<D> {
         DeadLetters {
             shard,
             reviver,
-            position: Cell::new((0, DeadCursor::NEWEST)),
+            position: RefCell::default(),
         }
     }
 
     fn next_page(&self, page: &Page) -> Step {
-        let (shard, (steps, mut cursor)) = (&self.shard, self.position.get());
+        let (shard, (steps, mut walk)) = (&self.shard, self.position.take());
         if page.cursor.is_empty() {
-            cursor = DeadCursor::NEWEST;
+            walk = Walk::default();
         }
         let (state, now_ms) = (shard.store.state(), shard.commit.host().wall_ms());
         let (mut step, mut to_revive) = (Step::default(), Vec::new());
         for _ in 0..SCAN_ROWS_MAX {
-            if step.moved == STEP_ROWS.min(page.limit as u64) {
+            if walk.is_ended() || step.moved == STEP_ROWS.min(page.limit as u64) {
                 break;
             }
-            let (rows, next) = state.dead_letters(cursor, 1);
-            let Some(row) = rows.first().map(|row| state.row(*row)) else {
-                step.is_end = true;
-                break;
+            let Some(row) = walk.advance(&state).map(|row| state.row(row)) else {
+                continue;
             };
-            cursor = next;
             let is_selected = is_selected(&state, &page.selection, page.started_at_ms, row);
             let hook = state.hook(row.slot).filter(|_| is_selected);
             let Some((hook, name)) = hook.zip(state.names().get(row.sink)) else {
@@ -73,6 +71,10 @@ impl<D: Disk> DeadLetters<D> {
             };
             if !can_move {
                 step.skipped += 1;
+                continue;
+            }
+            let is_ordered = !is_unrouted && shard.dispatch.is_ordered(row.sink);
+            if is_ordered && !page.dry_run && walk.defer(hook.seq, row.sink) {
                 continue;
             }
             step.moved += 1;
@@ -97,7 +99,8 @@ impl<D: Disk> DeadLetters<D> {
         {
             reviver.start_on(shard.id, &shard.commit, to_revive);
         }
-        self.position.set((steps + 1, cursor));
+        step.is_end = walk.is_ended();
+        self.position.replace((steps + 1, walk));
         step.cursor = steps.to_be_bytes().into();
         step
     }

@@ -18,6 +18,7 @@ mod selection;
 pub(crate) mod task;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 pub(crate) use filters::apply_filters;
 pub use runner::{Runner, start};

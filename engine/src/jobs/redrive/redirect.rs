@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use ankusa_wal::format::envelope;
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::state::{DeadCursor, RowId};
+use ankusa_wal::state::RowId;
 use ankusa_wal::{
     Delivery, DeliveryState, Envelope, HookDraft, HookExtra, Host, ReadError, Record, Seq, SinkNo,
     State,
@@ -18,6 +18,7 @@ use ankusa_wal::{
 
 use super::dead_letters::{SCAN_ROWS_MAX, is_selected};
 use super::job::{Page, Replayer, Selection, Step};
+use super::walk::Walk;
 use crate::commit::rows::Batch;
 use crate::cores::Core;
 use crate::ingest::SourceTable;
@@ -39,7 +40,7 @@ pub(crate) struct Redirect {
     /// The cursor that the last step returned, and the position that it stands for. A position is
     /// valid only in this process. With any other cursor the search starts again, which finds only
     /// the dead letters that were not moved.
-    position: RefCell<(Vec<u8>, DeadCursor)>,
+    position: RefCell<(Vec<u8>, Walk)>,
 }
 
 /// The selected dead letters of one hook, and the sinks that replace them.
@@ -70,7 +71,7 @@ impl Redirect {
             home: core.home().unwrap_or_else(|_| Rc::clone(&shard)),
             core,
             shard,
-            position: RefCell::new((Vec::new(), DeadCursor::NEWEST)),
+            position: RefCell::default(),
         }
     }
 
@@ -138,41 +139,45 @@ impl Redirect {
     fn search(&self, page: &Page) -> Result<(BTreeMap<Seq, Move>, Step), Box<dyn Error>> {
         let sources = self.core.ingest.borrow().as_ref().map(|i| i.sources());
         let sources = sources.ok_or("the node is starting")?;
-        let mut position = match &*self.position.borrow() {
-            (cursor, position) if *cursor == page.cursor => *position,
-            _ => DeadCursor::NEWEST,
+        let mut walk = match self.position.take() {
+            (cursor, walk) if cursor == page.cursor => walk,
+            _ => Walk::default(),
         };
         let (mut moves, mut step, mut bytes) = (BTreeMap::new(), Step::default(), 0);
         for _ in 0..SCAN_ROWS_MAX {
-            if moves.len() >= page.limit {
+            if walk.is_ended() || moves.len() >= page.limit {
                 break;
             }
-            let (rows, next) = self.shard.store.state().dead_letters(position, 1);
-            let Some(&row) = rows.first() else {
-                step.is_end = true;
-                break;
+            let Some(row) = walk.advance(&self.shard.store.state()) else {
+                continue;
             };
             match self.target(&sources, page, row) {
                 Target::NotSelected => {}
                 Target::Missing => step.skipped += 1,
                 Target::Sinks(_) if page.dry_run => step.moved += 1,
                 Target::Sinks(_) => {
-                    let slot = self.shard.store.state().row(row).slot;
-                    let hook = self.shard.store.state().hook(slot);
+                    let row = self.shard.store.state().row(row);
+                    let hook = self.shard.store.state().hook(row.slot);
                     if let Some(hook) = hook.filter(|hook| !moves.contains_key(&hook.seq)) {
+                        let rows = self.shard.store.state().rows(row.slot);
+                        let plan = self.plan(&sources, page, rows);
+                        let is_ordered = |sink: &SinkNo| self.home.dispatch.is_ordered(*sink);
+                        if plan.to.iter().any(is_ordered) && walk.defer(hook.seq, row.sink) {
+                            continue;
+                        }
                         bytes += hook.location.len as usize;
                         if bytes > STEP_BYTES && !moves.is_empty() {
+                            walk.repeat(hook.seq, row.sink);
                             break;
                         }
-                        let rows = self.shard.store.state().rows(slot);
-                        moves.insert(hook.seq, self.plan(&sources, page, rows));
+                        moves.insert(hook.seq, plan);
                     }
                 }
             }
-            position = next;
         }
+        step.is_end = walk.is_ended();
         step.cursor = self.core.host.random().to_le_bytes().into();
-        self.position.replace((step.cursor.clone(), position));
+        self.position.replace((step.cursor.clone(), walk));
         Ok((moves, step))
     }
 

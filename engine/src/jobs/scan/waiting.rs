@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ankusa_wal::state::RowState;
-use ankusa_wal::{Disk, HookId, Host, SinkNo};
+use ankusa_wal::{Disk, HookId, Host, Seq, SinkNo};
 
 use super::dead_letters::received_ms;
 use crate::jobs::redrive::Wanted;
@@ -19,6 +19,7 @@ const SLICE: usize = 1024;
 /// A pending delivery.
 pub(crate) struct Waiting {
     pub(crate) id: HookId,
+    pub(crate) seq: Seq,
     pub(crate) sink: SinkNo,
     pub(crate) attempts: u16,
     pub(crate) due_ms: u64,
@@ -82,6 +83,7 @@ fn scan_batch<D: Disk>(
             }
             let waiting = Waiting {
                 id: hook.id,
+                seq: hook.seq,
                 sink: row.sink,
                 attempts: row.attempts,
                 due_ms,

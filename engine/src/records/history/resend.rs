@@ -1,11 +1,14 @@
-//! The replay kind `events`: resends the hooks that a search finds, newest first.
+//! The replay kind `events`: resends the hooks that a search finds, newest first, or oldest first if one of
+//! the sinks is `ordered`.
 //!
 //! A hook's dead letters are retried, and its other sinks get nothing. A hook that is still waiting is
 //! skipped. Any other accepted hook is stored again, from the store or the archive. Runs on shard 0, and
-//! its cursor is the id of the last hook that it has handled.
+//! its cursor is the id of the last hook that it has handled, followed by one more byte if it runs oldest first.
 
-use std::collections::HashSet;
+use std::cell::Cell;
+use std::collections::{HashMap, HashSet};
 use std::error::Error;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +16,7 @@ use std::time::{Duration, Instant};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::internal::wait_until;
 use ankusa_wal::state::RowState;
-use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkNo};
+use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkName, SinkNo};
 
 use super::search::{Row, Search};
 use super::{HistoryError, Place, Writers, bodies};
@@ -39,7 +42,12 @@ pub(crate) struct Resend {
     core: Rc<Core>,
     search: Search,
     target: Target,
+    shard: Rc<Shard<NodeDisk>>,
+    /// For a job that runs oldest first, the hooks that remain, newest first.
+    remaining: Cell<Option<Vec<HookId>>>,
 }
+
+type Rows = (Vec<Row>, Option<HookId>);
 
 enum Action {
     Retry,
@@ -81,9 +89,70 @@ impl Resend {
                 .ok()?
                 .with_copies(writers)
                 .for_resend(),
-            target: Target::new(Rc::clone(&core), shard),
+            target: Target::new(Rc::clone(&core), Rc::clone(&shard)),
+            shard,
+            remaining: Cell::default(),
             core,
         })
+    }
+
+    /// Up to `limit` hooks below `before`, and where to continue.
+    async fn newest(&self, before: HookId, limit: usize) -> Result<Rows, Box<dyn Error>> {
+        let found = self
+            .search
+            .page(&self.core, Some(before), limit, STEP_TIME)
+            .await?;
+        match found.archive_error {
+            Some(error) => Err(error.into()),
+            None => Ok((found.rows, found.next)),
+        }
+    }
+
+    /// The first `limit` hooks between two ids, oldest first, and where to continue.
+    async fn oldest(
+        &self,
+        after: HookId,
+        before: HookId,
+        limit: usize,
+    ) -> Result<Rows, Box<dyn Error>> {
+        let mut ids = match self.remaining.take() {
+            Some(ids) => ids,
+            None => {
+                self.all_in(after..before, STEP_HOOKS, |row| row.trace.id)
+                    .await?
+            }
+        };
+        ids.truncate(ids.partition_point(|id| *id > after));
+        let (later, own) = ids.split_at(ids.len().saturating_sub(limit));
+        let (Some(&newest), Some(&oldest)) = (own.first(), own.last()) else {
+            return Ok((Vec::new(), None));
+        };
+        let end = HookId((u128::from_be_bytes(newest.0) + 1).to_be_bytes());
+        let mut rows = self.all_in(oldest..end, own.len(), |row| row).await?;
+        rows.reverse();
+        let next = (!later.is_empty()).then_some(newest);
+        self.remaining.set(Some(ids));
+        Ok((rows, next))
+    }
+
+    /// Maps the hooks of a range, newest first.
+    async fn all_in<T>(
+        &self,
+        ids: Range<HookId>,
+        page_hooks: usize,
+        map: fn(Row) -> T,
+    ) -> Result<Vec<T>, Box<dyn Error>> {
+        let (mut all, mut next) = (Vec::new(), Some(ids.end));
+        while let Some(before) = next.filter(|next| *next > ids.start) {
+            let rows;
+            (rows, next) = self.newest(before, page_hooks).await?;
+            all.extend(
+                rows.into_iter()
+                    .filter(|row| row.trace.id >= ids.start)
+                    .map(map),
+            );
+        }
+        Ok(all)
     }
 
     async fn next_page(&self, page: Page) -> Result<Step, Box<dyn Error>> {
@@ -92,18 +161,21 @@ impl Resend {
         }
         let erasures = erase::count(&self.core);
         let first = HookId((u128::from(page.started_at_ms + 1) << 80).to_be_bytes());
-        let before = page.cursor.as_slice().try_into().map_or(first, HookId);
-        let found = self.search.page(
-            &self.core,
-            Some(before),
-            page.limit.min(STEP_HOOKS),
-            STEP_TIME,
-        );
-        let found = found.await?;
-        if let Some(error) = found.archive_error {
-            return Err(error.into());
-        }
-        let (mut rows, mut next) = (found.rows, found.next);
+        let (wanted, limit) = (&page.selection, page.limit.min(STEP_HOOKS));
+        let is_selected = |sink: &SinkName| {
+            wanted.has_source(&sink.tenant, &sink.source) && wanted.has_sink(&sink.name)
+        };
+        let (last, is_ordered) = match page.cursor.split_first_chunk() {
+            Some((id, rest)) => (Some(HookId(*id)), !rest.is_empty()),
+            None => (
+                None,
+                !page.dry_run && self.shard.dispatch.has_ordered(is_selected).await,
+            ),
+        };
+        let (mut rows, mut next) = match is_ordered {
+            true => self.oldest(last.unwrap_or_default(), first, limit).await?,
+            false => self.newest(last.unwrap_or(first), limit).await?,
+        };
         let mut truncate = |rows: &mut Vec<Row>, count: usize| {
             if count < rows.len() {
                 rows.truncate(count);
@@ -121,17 +193,27 @@ impl Resend {
         truncate(&mut rows, count);
 
         let is_copy = |row: &&Row| matches!(action(row, &page.selection), Action::Copy);
-        let ids: Vec<HookId> = rows
+        let mut ids: Vec<HookId> = rows
             .iter()
             .filter(is_copy)
             .map(|row| row.trace.id)
             .collect();
-        let deadline = Instant::now() + STEP_TIME;
-        let mut bodies =
-            bodies::map(&self.core, ids.clone(), deadline, |_, envelope| envelope).await?;
-        if let Some(unread) = ids.get(bodies.done) {
-            let count = rows.iter().take_while(|row| row.trace.id > *unread).count();
-            truncate(&mut rows, count);
+        if is_ordered {
+            ids.reverse();
+        }
+        let mut bodies = HashMap::new();
+        while !ids.is_empty() {
+            let deadline = Instant::now() + STEP_TIME;
+            let read =
+                bodies::map(&self.core, ids.clone(), deadline, |_, envelope| envelope).await?;
+            bodies.extend(read.results);
+            ids.drain(..read.done);
+            // Bodies are read newest first, so only a job in that order can leave the rest to its next step.
+            if let Some(unread) = ids.first().filter(|_| !is_ordered) {
+                let count = rows.iter().take_while(|row| row.trace.id > *unread).count();
+                truncate(&mut rows, count);
+                break;
+            }
         }
 
         let mut step = Step::default();
@@ -142,12 +224,11 @@ impl Resend {
         }
         // A job that waits for a backup can take another step, which must then find nothing.
         (step.cursor, step.is_end) = (next.unwrap_or_default().0.into(), next.is_none());
+        step.cursor
+            .extend((is_ordered && !step.is_end).then_some(1));
         let (mut dead, mut copies) = (Vec::new(), Vec::new());
         for row in &rows {
-            match (
-                action(row, &page.selection),
-                bodies.results.remove(&row.trace.id),
-            ) {
+            match (action(row, &page.selection), bodies.remove(&row.trace.id)) {
                 (Action::Retry, _) => dead.push(row.trace.id),
                 (Action::Copy, Some(envelope)) => copies.push(envelope),
                 _ => step.skipped += 1,

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::rc::Rc;
 
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, SinkNo};
+use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, SinkName, SinkNo};
 use futures_util::future::join_all;
 
 use super::{Direction, SLICE_ROWS, is_selected, scan, stored_bytes};
@@ -19,7 +19,7 @@ use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::Metric;
 use crate::shard::Shard;
 
-/// The hooks of a step are committed concurrently. These limits bound its memory.
+/// The hooks of a step are committed concurrently, unless a sink is `ordered`. These limits bound its memory.
 const STEP_HOOKS: usize = 64;
 const STEP_BYTES: u64 = 1 << 20;
 
@@ -71,7 +71,16 @@ impl Release {
     /// The cursor stops before the first hook that must be tried again.
     async fn release_page(&self, page: Page) -> Result<Step, NotReleased> {
         let ids = self.next_ids(&page).await;
-        let results = join_all(ids.iter().map(|id| self.release(*id, page.dry_run))).await;
+        let is_selected = |sink: &SinkName| page.selection.has_source(&sink.tenant, &sink.source);
+        let is_ordered = self.shard.dispatch.has_ordered(is_selected).await;
+        let mut results = Vec::new();
+        for together in ids.chunks(if is_ordered { 1 } else { STEP_HOOKS }) {
+            results
+                .extend(join_all(together.iter().map(|id| self.release(*id, page.dry_run))).await);
+            if !matches!(results.last(), Some(Ok(_) | Err(NotReleased::Unverified))) {
+                break;
+            }
+        }
         let mut step = Step {
             cursor: page.cursor,
             is_end: ids.is_empty(),

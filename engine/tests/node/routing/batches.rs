@@ -9,7 +9,7 @@ fn start_with(sink: &Sink, settings: &str, keys: &str, sink_keys: &str) -> Node 
     Node::start_as(
         sink.address,
         &[],
-        &format!("{DISK}{ARCHIVE}{settings}"),
+        &format!("{settings}{DISK}{ARCHIVE}"),
         &source,
     )
 }
@@ -162,6 +162,30 @@ fn a_quarantined_batch_is_split_when_it_is_released() {
     node.reload();
     replay(&node, &json!({ "kind": "quarantine" }));
     assert_eq!(bodies(&sink, "out"), [r#"{"id":1}"#, r#"{"id":2}"#]);
+}
+
+#[test]
+fn released_batches_above_the_quota_arrive_once_and_in_order_without_keys() {
+    let (sink, verify) = (
+        Sink::start(200),
+        "{ type: github, secret: a-wrong-secret-value }",
+    );
+    let node = start_with(
+        &sink,
+        "node: { data_dir: ./data, cores: 1 }\nrate_limits: { default: { max_queue: 4 } }\n",
+        &format!("verify: {verify}, on_verify_failure: quarantine, split: $"),
+        "ordered: true",
+    );
+    for batch in ["[1,2,3,4,5,6]", "[7,8]"] {
+        assert_eq!(post_raw(&node, "pay", "", batch.as_bytes()).0, 202);
+    }
+    edit(&node, verify, "none");
+    node.reload();
+    replay(&node, &json!({ "kind": "quarantine" }));
+    let received = requests(&sink, "out")
+        .into_iter()
+        .flat_map(|(_, body)| body);
+    assert_eq!(Vec::from_iter(received), b"12345678");
 }
 
 #[test]

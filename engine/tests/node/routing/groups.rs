@@ -96,6 +96,12 @@ fn debounce_delivers_the_newest_and_every_hook_without_a_group() {
     let erased = rig.send("b", [6]);
     rig.send(&"x".repeat(257), [7, 8]);
     rig.until_confirmed(2);
+    expect(
+        &rig.node,
+        &format!("hook show {old} --table"),
+        0,
+        &["held by debounce"],
+    );
     assert!(problem(&rig.node, "group_missing").is_object());
     expect(&rig.node, &format!("hook erase {erased} --yes"), 0, &[]);
     // A shutdown ends the bursts.
@@ -157,12 +163,46 @@ fn a_dead_letter_blocks_its_group_until_it_is_replayed_or_purged() {
     until_blocked(&rig.node);
     rig.send("c", [21]);
     assert_eq!(rig.until_confirmed(1), [21]);
+    expect(&rig.node, "hook waiting", 0, &["dead_letter"]);
     expect(&rig.node, &format!("dlq purge --id {purged} --yes"), 0, &[]);
     assert_eq!(rig.until_confirmed(2), [21, 12]);
     rig.refused.lock().unwrap().clear();
     replay(&rig.node, &json!({ "kind": "dlq" }));
     assert_eq!(rig.until_confirmed(5)[2..], [1, 2, 3]);
     assert!(problem(&rig.node, "sink_groups_blocked").is_null());
+}
+
+#[test]
+fn replays_and_resends_of_several_steps_keep_the_order() {
+    let rig = Rig::start("ordered: true");
+    let make_dead_letters = |ids: std::ops::Range<u64>| {
+        *rig.refused.lock().unwrap() = ids.clone().map(|id| (id, 422)).collect();
+        rig.send("a", ids.start..=ids.end);
+        rig.node.until("the last hook", || {
+            rig.confirmed.lock().unwrap().contains(&ids.end)
+        });
+        rig.refused.lock().unwrap().clear();
+    };
+    let replayed = |mut request: Value| {
+        rig.confirmed.lock().unwrap().clear();
+        request["per_second"] = 20.into();
+        replay(&rig.node, &request);
+        rig.until_confirmed(0)
+    };
+    make_dead_letters(0..5);
+    assert_eq!(replayed(json!({ "kind": "dlq" })), Vec::from_iter(0..5));
+    assert_eq!(
+        replayed(json!({ "kind": "events", "group": "a" })),
+        Vec::from_iter(0..6)
+    );
+    make_dead_letters(10..15);
+    rig.node.until("the outcome", || {
+        rig.node.get("/v1/hooks").1["items"] == json!([])
+    });
+    edit(&rig.node, "name: out", "name: new");
+    rig.node.reload();
+    let redirect = json!({ "kind": "dlq", "source": "pay", "to_sink": "new" });
+    assert_eq!(replayed(redirect), Vec::from_iter(10..15));
 }
 
 #[test]

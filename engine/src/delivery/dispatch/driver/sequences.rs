@@ -53,6 +53,33 @@ impl Sequenced {
 }
 
 impl<B: Backlog + 'static> Dispatch<B> {
+    pub(crate) fn is_ordered(&self, sink: SinkNo) -> bool {
+        self.sink_state(sink) != LaneState::Gone
+            && self
+                .inner
+                .sequence(sink)
+                .is_some_and(|own| own.grouping.rules.is_ordered)
+    }
+
+    /// Whether any of the selected sinks is `ordered`.
+    pub(crate) async fn has_ordered(&self, is_selected: impl Fn(&SinkName) -> bool) -> bool {
+        let inner = &self.inner;
+        for sink in inner.backlog.sinks() {
+            let name = inner.backlog.sink_name(sink).filter(&is_selected);
+            let grouping = name.and_then(|name| inner.table.borrow().grouping(&name));
+            if grouping.is_some_and(|own| own.rules.is_ordered) {
+                return true;
+            }
+            routing::yield_if_due(&*inner.host).await;
+        }
+        false
+    }
+
+    /// What a row waits for in its group, as a code of the admin API.
+    pub(crate) fn group_wait(&self, seq: Seq, sink: SinkNo) -> Option<&'static str> {
+        self.inner.sequence(sink)?.sequence.borrow().waits_for(seq)
+    }
+
     pub(crate) fn group_status(&self) -> Vec<GroupStatus> {
         let backlog = &self.inner.backlog;
         let status = |own: &Rc<Sequenced>| {

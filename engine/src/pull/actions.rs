@@ -74,6 +74,9 @@ impl<'a> Call<'a> {
         let sink = port.config().pull_sink(&name);
         let secrets = sink.as_ref().map_or(&[][..], |sink| &sink.secrets);
         signature::verify(request, secrets, jiff::Timestamp::now())?;
+        if header(request, FORWARDED).is_some_and(|id| id != port.peers.own_id()) {
+            return Err(PullError::WrongNode);
+        }
         let is_forwarded = request.headers().contains_key(FORWARDED);
         Ok(Call {
             port,

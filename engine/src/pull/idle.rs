@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ankusa_wal::internal::wait_until;
 use ankusa_wal::state::{RowId, RowState};
@@ -78,7 +78,14 @@ pub(crate) async fn watch(core: Rc<Core>, port: Arc<Port>) {
     let mut next_scans_us = BTreeMap::new();
     while !core.is_stopping() {
         let (config, shards) = (port.config(), core.shards.borrow().clone());
+        let is_unreached = port.peers.exchange_failures();
         for queue in port.queues.all() {
+            {
+                let mut usage = lock(&queue.usage);
+                if is_unreached || usage.waiting.values().all(|count| *count == 0) {
+                    usage.exempt_at = Instant::now();
+                }
+            }
             for shard in &shards {
                 let Some(sink) = count(shard, &queue) else {
                     continue;
@@ -131,8 +138,10 @@ async fn discard<D: Disk>(
     sink: SinkNo,
     age: Duration,
 ) -> bool {
-    let is_idle =
-        || lock(&queue.usage).used_at.elapsed() >= idle_time(Some(age)) && !core.is_stopping();
+    let is_idle = || {
+        let usage = lock(&queue.usage);
+        usage.used_at.max(usage.exempt_at).elapsed() >= idle_time(Some(age)) && !core.is_stopping()
+    };
     if !is_idle() {
         return false;
     }

@@ -18,7 +18,7 @@ use crate::fleet::registry::NodeState;
 use crate::platform::http_client;
 use crate::platform::system::lock;
 
-/// Marks a request that must neither wait nor be passed on.
+/// Marks a request that must neither wait nor be passed on. Its value is the ID of the node that it is for.
 pub(super) const FORWARDED: &str = "x-ankusa-forwarded";
 /// The longest time without a byte from the other node.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -116,7 +116,7 @@ impl Peers {
             .client
             .post(url)
             .headers(request.headers().clone())
-            .header(FORWARDED, "1");
+            .header(FORWARDED, &peer.id);
         let (has_answered, text) = match http_client::json(call.body(request.body().clone())).await
         {
             Ok((200, body)) => return Some(body),
@@ -130,6 +130,15 @@ impl Peers {
         };
         lock(&self.failures).insert(peer.id.clone(), failure);
         None
+    }
+
+    /// Reports the nodes that failed, in the heartbeat. Returns whether others may fail to reach this node.
+    pub(super) fn exchange_failures(&self) -> bool {
+        self.fleet.get().is_some_and(|fleet| {
+            let failed = lock(&self.failures).keys().cloned().collect();
+            *lock(&fleet.registry.pull_unreached) = failed;
+            fleet.registry.may_miss_consumers(&fleet.id)
+        })
     }
 
     /// A silent node has a warning of its own.

@@ -54,6 +54,8 @@ pub(super) enum PullError {
     NotServing,
     #[error("The node that holds the lease did not answer. The message may be offered again.")]
     Peer,
+    #[error("This URL leads to another node.")]
+    WrongNode,
 }
 
 impl PullError {
@@ -72,7 +74,7 @@ impl PullError {
             PullError::Unsigned => (StatusCode::FORBIDDEN, "IncompleteSignature"),
             PullError::Clock => (StatusCode::FORBIDDEN, "RequestExpired"),
             PullError::Denied => (StatusCode::FORBIDDEN, "SignatureDoesNotMatch"),
-            PullError::NotServing | PullError::Peer => {
+            PullError::NotServing | PullError::Peer | PullError::WrongNode => {
                 (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
             }
         }

@@ -169,9 +169,11 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
     let (sinks, quarantined, quarantined_not_backed_up, unfinished) = counts.ok()??;
     let (config, place, intake) = (fleet.config(), fleet.place(), fleet.node.intake.as_ref());
     let sources = place.keys.tag(&[b"sources", &config.sources_fingerprint()]);
+    let pull_unreached = lock(&fleet.registry.pull_unreached).clone();
     Some(Heartbeat {
         url: config.advertise_url(),
         pull_url: config.pull_port().map(|port| port.advertise_url),
+        pull_unreached,
         version: env!("CARGO_PKG_VERSION").into(),
         interval_ms: config.sharing().heartbeat.as_millis() as u64,
         sources: (place.keys.id().into(), sources),

@@ -39,6 +39,8 @@ pub(crate) struct Registry {
     sent: Mutex<(u64, bool)>,
     has_listed: AtomicBool,
     is_unready: AtomicBool,
+    /// For the next heartbeat.
+    pub(crate) pull_unreached: Mutex<Vec<String>>,
     error: Mutex<Option<String>>,
     wake: Signal,
 }
@@ -47,6 +49,18 @@ impl Registry {
     /// The nodes as of the last listing.
     pub(crate) fn view(&self) -> Arc<View> {
         Arc::clone(&lock(&self.view))
+    }
+
+    /// Whether the consumers of another node may be unable to pull the hooks of the node `id`.
+    pub(crate) fn may_miss_consumers(&self, id: &String) -> bool {
+        let view = self.view();
+        let mut live = view
+            .values()
+            .filter(|node| node.state() == NodeState::Live)
+            .flat_map(|node| &node.heartbeat);
+        !self.has_listed()
+            || lock(&self.error).is_some()
+            || live.any(|beat| beat.pull_unreached.contains(id))
     }
 
     /// Whether any listing has succeeded. Until then, the view lacks the other nodes.

@@ -22,6 +22,9 @@ pub(crate) struct Heartbeat {
     pub(crate) url: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) pull_url: Option<String>,
+    /// The nodes whose hooks its consumers could not pull in the last minute.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) pull_unreached: Vec<String>,
     pub(crate) version: String,
     pub(crate) interval_ms: u64,
     /// The id of the signing key, and the signature of the sources in the configuration file.
@@ -92,7 +95,8 @@ impl Heartbeat {
         let (url, version, sources) = (&self.url, &self.version, &self.sources);
         let state = (self.is_stopped, self.is_unready);
         let text = format!("{:?}", (url, version, sources, self.interval_ms, state))
-            + self.pull_url.as_deref().unwrap_or_default();
+            + self.pull_url.as_deref().unwrap_or_default()
+            + &self.pull_unreached.join(" ");
         hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
     }
 

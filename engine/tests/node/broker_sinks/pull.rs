@@ -151,3 +151,24 @@ fn an_idle_queue_holds_no_slot_and_discards_only_its_own_hooks_after_a_warning()
     let waiting = |name| sinks.iter().find(|sink| sink["sink"] == name).unwrap()["waiting"].clone();
     assert_eq!(["out0", "out1"].map(waiting), [0, 3]);
 }
+
+#[test]
+fn old_hooks_that_enter_an_idle_queue_are_discarded_only_after_a_warning() {
+    let rejecting = Sink::start(422);
+    let sinks = [format!(
+        "type: http, url: 'http://{}/', allow_unsigned: true",
+        rejecting.address
+    )];
+    let sources = super::source("old", &sinks)
+        + &source("s", ", discard_after_ms: 3s")
+        + &source("clock", ", discard_after_ms: 3s");
+    let (node, _) = start("", &sources);
+    node.post("old", &json!({}));
+    node.post("clock", &json!({}));
+    node.until_logged("discarded hooks");
+    let replayed = std::time::Instant::now();
+    let job = json!({ "kind": "dlq", "source": "old", "to_source": "s" });
+    assert!(node.order("POST", "/v1/replays", &job).1["id"].is_string());
+    node.until("the discard", || node.get("/v1/wal").1["wal"]["hooks"] == 0);
+    assert!(replayed.elapsed() >= Duration::from_secs(2));
+}

@@ -18,7 +18,7 @@ pub(crate) struct Daemon {
 }
 
 impl Daemon {
-    pub(super) fn spawn(command: &mut Command) -> Daemon {
+    pub(crate) fn spawn(command: &mut Command) -> Daemon {
         let log = tempfile::NamedTempFile::new().unwrap();
         process::log_to(command, log.path()).unwrap();
         process::end_with_parent(command, libc::SIGTERM);

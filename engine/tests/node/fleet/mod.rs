@@ -2,6 +2,7 @@
 
 mod backfill;
 mod events;
+mod pull;
 mod rescue;
 mod returning;
 mod settings;

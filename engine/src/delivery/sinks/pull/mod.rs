@@ -65,6 +65,8 @@ pub(crate) struct Queue {
 pub(crate) struct Usage {
     /// The last time at which a consumer polled or held a lease, or the creation of the queue.
     pub(crate) used_at: Instant,
+    /// The last time at which the queue was empty, or may have had a consumer that could not reach it.
+    pub(crate) exempt_at: Instant,
     /// Undelivered hooks, by shard.
     pub(crate) waiting: BTreeMap<u16, u64>,
     /// Hooks that were discarded since `used_at`.
@@ -86,6 +88,7 @@ impl Queue {
     fn new(name: QueueName, share: Arc<Mutex<Share>>) -> Queue {
         let usage = Usage {
             used_at: Instant::now(),
+            exempt_at: Instant::now(),
             waiting: BTreeMap::new(),
             discarded: 0,
             turn: 0,

@@ -133,7 +133,11 @@ impl Cause {
         }
         matches!(
             self,
-            Cause::Status(_) | Cause::Redirect(_) | Cause::Timeout | Cause::Protocol
+            Cause::Status(_)
+                | Cause::Redirect(_)
+                | Cause::Timeout
+                | Cause::Protocol
+                | Cause::Broker
         )
     }
 

@@ -146,7 +146,7 @@ fn status(status: u16) -> Outcome {
 
 #[test]
 fn fewer_bad_hooks_than_the_limit_never_delay_good_ones() {
-    let broken = [Cause::Timeout, Cause::Protocol].map(Outcome::retry);
+    let broken = [Cause::Timeout, Cause::Protocol, Cause::Broker].map(Outcome::retry);
     for bad in [302, 404, 409, 429, 500, 503]
         .map(status)
         .into_iter()

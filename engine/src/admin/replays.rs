@@ -281,7 +281,13 @@ pub(super) async fn check_known(core: &Rc<Core>, wanted: &Wanted) -> Result<(), 
     // A configured source that has not received a hook may be unknown to every shard.
     let is_configured = {
         let config = core.config.borrow();
-        let is = |name: &String| config.sources.iter().any(|s| s.name == *name);
+        let is_own = |tenant| wanted.tenant.as_ref().is_none_or(|own| own == tenant);
+        let is = |name: &String| {
+            config
+                .sources
+                .iter()
+                .any(|s| s.name == *name && is_own(&s.tenant))
+        };
         wanted.source.as_ref().is_none_or(is)
     };
     let code = match is_configured || is_known(core, &source).await? {

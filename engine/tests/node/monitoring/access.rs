@@ -311,6 +311,16 @@ fn actions_stay_within_the_tenant_and_the_audit_log_names_the_actor() {
         [1; 3]
     );
     assert_eq!(get(&node, "acme-viewer", "/v1/quarantine").1["total"], 1);
+    // `demo` is a source of the default tenant.
+    let [known, unknown] = ["demo", "none"].map(|name| {
+        get(
+            &node,
+            "acme-viewer",
+            &format!("/v1/search?key=k&source={name}"),
+        )
+        .0
+    });
+    assert_eq!(known, unknown);
     for kind in ["dlq", "quarantine", "archive", "events"] {
         let found = [&own, &foreign].map(|tenant| {
             let (_, run) = act(

@@ -79,7 +79,10 @@ fn to_json(
     env: &Env,
     problems: &mut Vec<Problem>,
 ) -> Value {
-    let kind = table::row(pattern).map(|key| key.kind);
+    let kind = match (pattern, &node.data) {
+        ("sources.*.split", NodeData::Scalar(_)) => Some(Kind::Bool),
+        _ => table::row(pattern).map(|key| key.kind),
+    };
     match &node.data {
         NodeData::Null => Value::Null,
         NodeData::Scalar(text) if matches!(kind, Some(Kind::Text(rule)) if std::ptr::eq(rule, &EXPRESSION)) => {

@@ -156,6 +156,17 @@ impl SourceConfig {
                 );
                 list.item(i).fault("name", Fault::Rule(why));
             }
+            let inbox = |j: usize| {
+                sinks[j]
+                    .broker()
+                    .and_then(|sink| sink.kind.inbox(&sink.destination))
+            };
+            if let Some(first) = (0..i).find(|&j| inbox(i).is_some() && inbox(j) == inbox(i)) {
+                let why = format!(
+                    "sinks[{first}] uses the same table, which keeps only one row per event"
+                );
+                list.item(i).fault("table", Fault::Rule(why));
+            }
         }
         SourceConfig {
             name: name.to_string(),

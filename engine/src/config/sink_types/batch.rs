@@ -1,22 +1,26 @@
 //! A client that writes messages in batches, for any [`Protocol`].
 //!
-//! Each destination has its own connection, so that a locked table delays no other. A batch is
+//! Each destination has its own connections, so that a locked table delays no other. A batch is
 //! whatever arrived while the previous one was written; nothing waits for a batch to fill. The
 //! `concurrency` of the sinks limits the queues.
 
 use std::collections::HashMap;
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use ankusa_intake::internal::{Destination, into_owned};
 use ankusa_intake::producer::{Driver, Message, SendError};
 use ankusa_wal::host::LocalFuture;
 use futures_lite::FutureExt;
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{Either, LocalBoxFuture};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Client, Connector};
 use crate::platform::system::lock;
@@ -37,6 +41,8 @@ pub(super) trait Protocol: Clone + Send + Sync + 'static {
     type Connection: Send;
     /// The error text for a timeout.
     const NO_ANSWER: &str;
+    /// The number of batches that are written to one destination at once.
+    const CONNECTIONS: usize = 1;
 
     fn connect(
         &self,
@@ -146,45 +152,59 @@ impl<P: Protocol> Shared<P> {
         destination: Arc<str>,
         mut requests: mpsc::UnboundedReceiver<Request>,
     ) {
-        let mut connection = None;
+        let (mut unused, mut writes) = (Vec::new(), FuturesUnordered::new());
         loop {
-            let Ok(Some(first)) = timeout(IDLE_TIMEOUT, requests.recv()).await else {
+            let may_write = writes.len() < P::CONNECTIONS;
+            let first = {
+                let mut request = pin!(timeout(IDLE_TIMEOUT, requests.recv()));
+                let next = poll_fn(|cx| match writes.poll_next_unpin(cx) {
+                    Poll::Ready(Some(connection)) => Poll::Ready(Either::Left(connection)),
+                    _ if may_write => request.as_mut().poll(cx).map(Either::Right),
+                    _ => Poll::Pending,
+                });
+                match next.await {
+                    Either::Left(connection) => {
+                        unused.extend(connection);
+                        continue;
+                    }
+                    Either::Right(request) => request.ok().flatten(),
+                }
+            };
+            let Some(first) = first else {
                 let mut queues = lock(&self.queues);
-                if requests.is_empty() {
+                if requests.is_empty() && writes.is_empty() {
                     queues.remove(&destination);
                     return;
                 }
                 continue;
             };
-            let (mut batch, mut replies, mut bytes) = (Vec::new(), Vec::new(), 0);
-            let waiting =
-                std::iter::once(first).chain(std::iter::from_fn(|| requests.try_recv().ok()));
-            for (message, reply) in waiting.filter(|(_, reply)| !reply.is_closed()) {
-                bytes += message.value.len();
-                batch.push(message);
-                replies.push(reply);
-                if batch.len() == BATCH_MESSAGES_MAX || bytes > BATCH_BYTES_MAX {
-                    break;
-                }
-            }
-            if batch.is_empty() {
-                continue;
-            }
-            let written = timeout(self.timeout, self.write(connection.take(), &batch)).await;
-            let results = match written.unwrap_or_else(|_| no_answer::<P, _>()) {
-                Ok((used, results)) => {
-                    connection = Some(used);
-                    results
-                }
-                Err(error) => vec![Err(error); batch.len()],
-            };
-            for (reply, result) in replies.into_iter().zip(results) {
-                drop(reply.send(result));
-            }
-            if connection.is_none() {
-                sleep(RECONNECT_DELAY).await;
+            let batch = take_batch(first, &mut requests);
+            if !batch.is_empty() {
+                unused.retain(|(_, since): &(_, Instant)| since.elapsed() < IDLE_TIMEOUT);
+                writes.push(self.answer(unused.pop().map(|(connection, _)| connection), batch));
             }
         }
+    }
+
+    /// Writes a batch and reports the results. Returns the connection if it can be used again, and the time.
+    async fn answer(
+        &self,
+        connection: Option<P::Connection>,
+        batch: Vec<Request>,
+    ) -> Option<(P::Connection, Instant)> {
+        let (batch, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let written = timeout(self.timeout, self.write(connection, &batch)).await;
+        let (connection, results) = match written.unwrap_or_else(|_| no_answer::<P, _>()) {
+            Ok((used, results)) => (Some((used, Instant::now())), results),
+            Err(error) => (None, vec![Err(error); batch.len()]),
+        };
+        for (reply, result) in replies.into_iter().zip(results) {
+            drop(reply.send(result));
+        }
+        if connection.is_none() {
+            sleep(RECONNECT_DELAY).await;
+        }
+        connection
     }
 
     async fn write(
@@ -206,4 +226,18 @@ impl<P: Protocol> Shared<P> {
         let results = self.protocol.write(&mut new, batch).await?;
         Ok((new, results))
     }
+}
+
+/// Takes the waiting requests that fit one batch, without those that have timed out.
+fn take_batch(first: Request, requests: &mut mpsc::UnboundedReceiver<Request>) -> Vec<Request> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let waiting = std::iter::once(first).chain(std::iter::from_fn(|| requests.try_recv().ok()));
+    for request in waiting.filter(|(_, reply)| !reply.is_closed()) {
+        bytes += request.0.value.len();
+        batch.push(request);
+        if batch.len() == BATCH_MESSAGES_MAX || bytes > BATCH_BYTES_MAX {
+            break;
+        }
+    }
+    batch
 }

@@ -100,6 +100,11 @@ pub(crate) trait SinkType: Debug + Send + Sync + RefUnwindSafe {
         false
     }
 
+    /// Identifies a destination that keeps one message per event, and so cannot serve two sinks of a source.
+    fn inbox<'a>(&'a self, _destination: &'a str) -> Option<[&'a str; 3]> {
+        None
+    }
+
     /// Sets the key of a message and adds the headers of this type. Pure.
     fn complete<'a>(&self, outgoing: &Outgoing<'a>, message: &mut Message<'a>) {
         outgoing.add_key_header(message);

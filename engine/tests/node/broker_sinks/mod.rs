@@ -159,6 +159,7 @@ fn invalid_settings_name_the_key() {
         ("type: postgres, url: 'postgres://u:hidden@h/d', table: 'a\"; --'".into(), "sinks[0].table"),
         ("type: postgres, url: 'postgres://u:hidden@h/d?sslmode=prefer'".into(), "the only parameter is sslmode"),
         ("type: postgres, url: 'postgres://u:1/hidden@h/d'".into(), "percent-encoded"),
+        ("type: postgres, url: 'postgres://u@h/d' }, { type: postgres, url: 'postgres://v@h:5432/d'".into(), "uses the same table"),
         ("type: rabbitmq, url: 'https://u:hidden@h', exchange: e".into(), "a URL such as amqp://"),
         ("type: redis, url: 'rediss://h', stream: s, tls: false".into(), "cannot be disabled"),
         ("type: sqs, queue_url: 'https://h/1/q'".into(), "does not name a region"),

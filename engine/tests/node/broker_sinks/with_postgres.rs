@@ -154,6 +154,11 @@ fn two_nodes_leave_one_row_per_event_and_only_a_refused_row_is_a_dead_letter() {
         .split("```")
         .next()
         .unwrap()
+        .replace(
+            "SELECT idempotency_key,",
+            "SELECT set_config('app.key', idempotency_key, true),",
+        )
+        .replace("$1", "current_setting('app.key', true)")
         .repeat(12);
     let rows = std::thread::scope(|scope| {
         [(); 3]
@@ -216,4 +221,9 @@ fn faults_of_a_table_are_named_and_delay_no_other_table() {
         tables.map(|table| server.sql(&format!("SELECT count(*) FROM {table}"))),
         ["1", "1", "1", "2"]
     );
+    server.sql("CREATE SEQUENCE n MAXVALUE 2; GRANT USAGE ON n TO u; ALTER TABLE ankusa_inbox ADD n int DEFAULT nextval('n')");
+    let id = node.post("ankusa_inbox", &json!({}));
+    wait_error(&node, "ankusa_inbox", "2200H");
+    server.sql("ALTER SEQUENCE n NO MAXVALUE");
+    wait_delivered(&node, &id);
 }

@@ -41,6 +41,8 @@ pub(in crate::config::sink_types) struct Connection {
 impl Protocol for Postgres {
     type Connection = Connection;
     const NO_ANSWER: &str = "the database did not answer in time";
+    /// The server inserts one batch while the other is sent or committed.
+    const CONNECTIONS: usize = 2;
 
     async fn connect(&self, table: &str, timeout: Duration) -> Result<Connection, SendError> {
         let server = &self.0;
@@ -153,6 +155,15 @@ impl Connection {
 fn of_row(error: &Error) -> Option<SendError> {
     let refusal = error.as_db_error()?;
     Some(match refusal.code().code().get(..2)? {
+        // An exhausted sequence, and the protection against a wraparound of IDs, concern every row.
+        "22" if refusal.code().code() == "2200H" => return None,
+        "54" if matches!(
+            refusal.routine(),
+            Some("GetNewTransactionId" | "GetNewMultiXactId")
+        ) =>
+        {
+            return None;
+        }
         "22" => SendError::Invalid(describe(error)),
         // A missing partition and a NOT NULL column have no constraint name, and concern every row.
         "23" if refusal.constraint().is_some() => SendError::Invalid(describe(error)),

@@ -64,6 +64,21 @@ impl SinkType for Postgres {
         vec![&self.0.address]
     }
 
+    fn inbox<'a>(&'a self, table: &'a str) -> Option<[&'a str; 3]> {
+        let Server {
+            address,
+            path,
+            user,
+            ..
+        } = &self.0;
+        let database = if path.is_empty() { user } else { path };
+        Some([
+            address,
+            database,
+            table.strip_prefix("public.").unwrap_or(table),
+        ])
+    }
+
     fn has_raw_body(&self) -> bool {
         true
     }

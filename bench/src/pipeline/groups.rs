@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::{Value, json};
 
 use super::ratio;
-use super::rig::{PROVIDER_SECRET, Rig, Running, TIMEOUT, fill, wait_for};
+use super::rig::{PROVIDER_SECRET, Rig, Running, Setup, TIMEOUT, fill, wait_for};
 use crate::load::{Scheme, sign::Signer};
 use crate::measure::Round;
 use crate::report::{Figure, Report};
@@ -24,7 +24,10 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> 
     batches(rig, report)?;
     quiet_group(rig, report)?;
     let [plain, grouped] = [json!({}), json!({ "group_by": "body.id" })].map(|keys| {
-        let running = start(rig, keys, json!({ "paused": true }))?;
+        let mut setup = setup(rig, keys, json!({ "paused": true }));
+        // The buffers of the history vary by more than the figure, and do not grow with the backlog.
+        setup.config["history"] = json!({ "max_disk_bytes": 0 });
+        let running = rig.node(setup)?;
         let resident = |hooks| {
             fill(
                 &running.subject,
@@ -47,8 +50,12 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> 
     Ok(())
 }
 
-/// A node whose source and sink also have these keys.
 fn start(rig: &Rig<'_>, source: Value, sink: Value) -> Result<Running> {
+    rig.node(setup(rig, source, sink))
+}
+
+/// A node whose source and sink also have these keys.
+fn setup(rig: &Rig<'_>, source: Value, sink: Value) -> Setup {
     let mut setup = rig.setup("ankusa");
     let add = |to: &mut Value, keys: Value| {
         for (key, value) in keys.as_object().into_iter().flatten() {
@@ -58,7 +65,7 @@ fn start(rig: &Rig<'_>, source: Value, sink: Value) -> Result<Running> {
     setup.config["sources"]["demo"]["dedupe"] = json!({ "json": "id" });
     add(&mut setup.config["sources"]["demo"], source);
     add(setup.sink(), sink);
-    rig.node(setup)
+    setup
 }
 
 /// Signed requests with `events` new events of one shop.
@@ -98,13 +105,14 @@ fn send(to: SocketAddr, requests: &[Vec<u8>]) -> Result<Value> {
 fn batches(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
     let single = start(rig, json!({}), json!({ "paused": true }))?;
     let split = start(rig, json!({ "split": "$" }), json!({ "paused": true }))?;
-    let rate = |running: &Running, load: &dyn Fn() -> Result<()>| {
+    let rate = |running: &Running, events: usize, load: &dyn Fn() -> Result<()>| {
         let began = Instant::now();
         load()?;
-        let rate = EVENTS as f64 / began.elapsed().as_secs_f64();
+        let rate = events as f64 / began.elapsed().as_secs_f64();
         running.settle().map(|()| rate)
     };
     let (mut singles, mut elements, to) = (Vec::new(), Vec::new(), split.subject.address);
+    let mut on_few = Vec::new();
     for (shop, round) in rig.rounds().enumerate() {
         let (round, requests) = (
             Round {
@@ -113,10 +121,17 @@ fn batches(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
             },
             requests(shop, EVENTS)?,
         );
-        singles.push(rate(&single, &|| {
+        singles.push(rate(&single, EVENTS, &|| {
             fill(&single.subject, &round, EVENTS as u64)
         })?);
-        elements.push(rate(&split, &|| {
+        let narrow = Round {
+            connections: BATCH_CONNECTIONS,
+            ..round
+        };
+        on_few.push(rate(&single, EVENTS / 10, &|| {
+            fill(&single.subject, &narrow, EVENTS as u64 / 10)
+        })?);
+        elements.push(rate(&split, EVENTS, &|| {
             std::thread::scope(|scope| {
                 let shares = requests.chunks(requests.len() / BATCH_CONNECTIONS);
                 let threads =
@@ -137,6 +152,11 @@ fn batches(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
         "batches over single requests".into(),
         &elements,
         &singles,
+    ));
+    report.figure(ratio(
+        format!("the same with {BATCH_CONNECTIONS} connections for both"),
+        &elements,
+        &on_few,
     ));
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::sink::Sink;
 /// The segment size. It is small, so that segments rotate and slots and checkpoints are created.
 pub const SEGMENT_BYTES: u64 = 1 << 20;
 const BODY_BYTES: usize = 3000;
-const CONNECTIONS: usize = 32;
+pub(super) const CONNECTIONS: usize = 32;
 /// After this long without a delivery, undelivered hooks count as missing. It exceeds the retry delay of an
 /// attempt that failed on a slow guest.
 const STANDSTILL: Duration = Duration::from_secs(60);

@@ -313,11 +313,12 @@ impl Drill<'_> {
             bench.wait_acked(self.amounts.acked, || Ok(()))?;
             let acked = bench.ledger.acked_count();
             flakey.set(Writes::Dropped)?;
+            // Hooks that were acked or in flight during the switch may have reached the device.
+            let written = bench.ledger.acked_count() + bench::CONNECTIONS;
             // Wait until some of the dropped writes hold hooks that were not delivered.
             let until = Instant::now() + Duration::from_secs(10);
             bench.wait("the device has dropped writes", || {
-                let lies = bench.ledger.acked_count() - acked;
-                Ok(lies >= LIES || Instant::now() > until)
+                Ok(bench.ledger.acked_count() >= written + LIES || Instant::now() > until)
             })?;
             std::thread::sleep(Duration::from_millis(rng.range(0, 500)));
             bench.die()?;

@@ -13,6 +13,7 @@ use crate::fleet::{Fleet, lock, peers};
 use crate::jobs::backlog;
 use crate::platform::metrics::Metric;
 use crate::platform::metrics::added::AddedMetric;
+use crate::records::quarantine::unprotected;
 
 /// How often the store is searched for backups without a heartbeat, in heartbeats.
 const SEARCH_HEARTBEATS: u32 = 30;
@@ -150,6 +151,8 @@ impl Fleet {
 }
 
 fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
+    // Read first, so that the counts include it.
+    let backup = fleet.node.backups.newest();
     let counts = fleet.on_core(backlog::TIMEOUT, |core| {
         Box::pin(async move {
             let (sinks, registry) = (
@@ -157,7 +160,10 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
                 core.observer.metrics.registry(),
             );
             let quarantined = registry.total(Metric::QuarantineHooks, 0);
-            let not_backed_up = registry.total(AddedMetric::QuarantineNotBackedUp, 0);
+            let not_backed_up = match registry.total(AddedMetric::QuarantineNotBackedUp, 0) {
+                0 => 0,
+                gauge => unprotected::recount(&core).await.unwrap_or(gauge),
+            };
             Some((
                 sinks.ok()?,
                 quarantined,
@@ -187,7 +193,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
         quarantined_not_backed_up,
         may_quarantine: Some(config.may_quarantine()),
         unfinished: Some(unfinished),
-        backup: fleet.node.backups.newest(),
+        backup,
         log_retention_ms: intake.and_then(|intake| intake.adapter.retention_ms()),
     })
 }

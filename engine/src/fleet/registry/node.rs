@@ -100,6 +100,12 @@ impl Heartbeat {
         hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
     }
 
+    /// Whether the counts were taken after a backup. One that was still running may have the hooks that are
+    /// counted as not backed up. Only the `number` of a backup in the primary store shows that.
+    pub(in crate::fleet) fn follows_backup(&self, began_ms: u64, number: Option<u64>) -> bool {
+        began_ms < self.at_ms && number <= self.backup.map(|(number, _)| number)
+    }
+
     /// Such a node lists only announcements, and starts without the backup store after any absence.
     pub(in crate::fleet) fn is_of_release_0_3(&self) -> bool {
         self.unfinished.is_none()
@@ -220,6 +226,24 @@ pub(crate) fn has_newer(known: &[Option<u64>], now: &[Option<u64>]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_heartbeat_does_not_follow_a_backup_that_was_still_running() {
+        let heartbeat = Heartbeat {
+            at_ms: 100,
+            backup: Some((4, 50)),
+            ..Heartbeat::default()
+        };
+        let backups = [
+            (10, Some(3)),
+            (50, Some(4)),
+            (90, Some(5)),
+            (90, None),
+            (110, None),
+        ];
+        let follows = backups.map(|(began_ms, number)| heartbeat.follows_backup(began_ms, number));
+        assert_eq!(follows, [true, true, false, true, false]);
+    }
 
     const SECOND: Duration = Duration::from_secs(1);
 

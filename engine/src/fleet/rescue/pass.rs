@@ -99,15 +99,21 @@ fn add_quarantine_loss(
     let may_quarantine = heartbeat
         .may_quarantine
         .unwrap_or_else(|| config.may_quarantine());
-    let warning = may_quarantine.then(|| {
+    let count = heartbeat.quarantined_not_backed_up;
+    let warning = (may_quarantine || count > 0).then(|| {
         format!("any hooks that were quarantined {since} are lost, and their provider must resend the genuine ones")
     });
     let has_run_since = heartbeat.at_ms > 0 && !heartbeat.is_stopped;
     if backup.is_some_and(Backup::is_final) && !has_run_since {
         return warning;
     }
-    let count = heartbeat.quarantined_not_backed_up;
-    if count > 0 && backup_ms.is_none_or(|ms| ms < heartbeat.at_ms) {
+    let was_counted = |b: &Backup| {
+        heartbeat.follows_backup(
+            b.manifest.began_at_ms,
+            (b.store == 0).then_some(b.manifest.number),
+        )
+    };
+    if count > 0 && backup.is_none_or(was_counted) {
         record.add_fault(format!(
             "at least {count} hooks that were quarantined {since} were in no backup"
         ));

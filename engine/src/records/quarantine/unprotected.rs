@@ -12,15 +12,17 @@ use ankusa_wal::{Disk, HookId, Host, Seq, State};
 
 use super::{REFRESH_INTERVAL, SLICE_ROWS};
 use crate::commit::rows::table;
-use crate::cores::Core;
 use crate::cores::backups::{Coverage, Trigger};
+use crate::cores::{Core, ask};
 use crate::ingest::quarantine::Entry;
 use crate::platform::metrics::added::AddedMetric;
+use crate::platform::system::lock;
 use crate::shard::Shard;
 
 /// The pause after a scan for each row. It keeps the scans of a full quarantine to a small part of
 /// a core.
 const PAUSE_PER_ROW: Duration = Duration::from_micros(10);
+const RECOUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 struct Scan {
@@ -75,6 +77,21 @@ pub(crate) fn count(core: &Core) -> u64 {
     core.shards.borrow().iter().map(of_shard).sum()
 }
 
+/// Counts for the whole node. Unlike the gauge, the result includes a backup that has just finished.
+pub(crate) async fn recount(core: &Rc<Core>) -> Option<u64> {
+    let counts = ask::every_core(core, RECOUNT_TIMEOUT, |core| {
+        Box::pin(async move {
+            let (shards, mut count) = (core.shards.borrow().clone(), 0);
+            for shard in shards {
+                let scan = scan(&core, &shard, &core.backups.coverage(shard.id)).await;
+                count += u64::from(scan.rows) - scan.in_backup;
+            }
+            count
+        })
+    });
+    counts.await.into_iter().map(Result::ok).sum()
+}
+
 /// Scans a shard whenever its quarantine or its backups change. Runs until the core stops.
 pub(crate) async fn watch(core: Rc<Core>) {
     let (mut scanned, mut requested) = (HashMap::new(), HashMap::new());
@@ -88,6 +105,7 @@ pub(crate) async fn watch(core: Rc<Core>) {
                 continue;
             }
             let scan = scan(&core, &shard, &inputs.1).await;
+            lock(&core.backups.shared.quarantined_in_backup).insert(shard.id, scan.in_backup);
             let newest = requested.entry(shard.id).or_insert(None);
             if scan.newest_unprotected > *newest {
                 *newest = scan.newest_unprotected;
@@ -109,8 +127,5 @@ async fn scan<D: Disk>(core: &Core, shard: &Shard<D>, backups: &[Coverage]) -> S
     while core.backups.is_on() && scan.advance(&shard.store.state(), backups) {
         core.host.yield_now().await;
     }
-    let counts = core.backups.shared.quarantined_in_backup.lock();
-    let mut counts = counts.unwrap_or_else(PoisonError::into_inner);
-    counts.insert(shard.id, scan.in_backup);
     scan
 }

@@ -2,21 +2,27 @@
 
 use std::cell::{Cell, OnceCell};
 
-use ankusa_wal::Seq;
+use ankusa_wal::HookId;
 
 use super::{DedupeKey, KeyPlan};
 use crate::config::dedupe_key::BODY_SHA256_KEY;
 
-const RECENT: usize = 4096;
+const BUCKET_BITS: u32 = 11;
+
+/// The tags of four hooks, newest first, in one cache line.
+#[derive(Clone, Default)]
+#[repr(align(64))]
+struct Bucket(Cell<[u128; 4]>);
 
 /// The recent hooks of a shard that have such a key. The key alone does not show that, because a sender can
 /// choose a key that looks the same.
 #[derive(Default)]
-pub(crate) struct HashedKeys(OnceCell<Box<[Cell<u64>]>>);
+pub(crate) struct HashedKeys(OnceCell<Box<[Bucket]>>);
 
 impl HashedKeys {
-    /// Notes a committed hook whose key `plan` has made.
-    pub(crate) fn note(&self, seq: Seq, plan: &KeyPlan, key: &DedupeKey) {
+    /// Notes a hook whose key `plan` has made. Call it before the commit: on a busy core and in `dual` mode,
+    /// the delivery starts before the request's task learns the result.
+    pub(crate) fn note(&self, id: HookId, plan: &KeyPlan, key: &DedupeKey) {
         let last = match plan {
             KeyPlan::Parts(parts) => parts.last(),
             only => Some(only),
@@ -24,18 +30,27 @@ impl HashedKeys {
         // A long key is replaced by its own hash.
         if last.and_then(KeyPlan::reserved_name) == Some(BODY_SHA256_KEY)
             && !key.as_bytes().starts_with(b"sha256:")
+            && let Some((at, tag)) = locate(id, key.as_bytes())
         {
-            let seqs = self
+            let buckets = self
                 .0
-                .get_or_init(|| vec![Cell::new(u64::MAX); RECENT].into());
-            seqs[seq.0 as usize % RECENT].set(seq.0);
+                .get_or_init(|| vec![Bucket::default(); 1 << BUCKET_BITS].into());
+            buckets[at].0.update(|[a, b, c, _]| [tag, a, b, c]);
         }
     }
 
-    pub(crate) fn body_sha256(&self, seq: Seq, key: &[u8]) -> Option<[u8; 32]> {
-        (self.0.get()?[seq.0 as usize % RECENT].get() == seq.0).then_some(())?;
+    pub(crate) fn body_sha256(&self, id: HookId, key: &[u8]) -> Option<[u8; 32]> {
+        let (buckets, (at, tag)) = (self.0.get()?, locate(id, key)?);
+        buckets[at].0.get().contains(&tag).then_some(())?;
         crate::syntax::decode_hex(key.last_chunk()?)
     }
+}
+
+/// A hook's bucket and tag. The tag covers the key, which a reload can change between two releases of a hook.
+fn locate(id: HookId, key: &[u8]) -> Option<(usize, u128)> {
+    let tag = u128::from_be_bytes(id.0) ^ u128::from_be_bytes(*key.last_chunk()?);
+    let mixed = ((tag >> 64) as u64 ^ tag as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    Some(((mixed >> (64 - BUCKET_BITS)) as usize, tag))
 }
 
 #[cfg(test)]
@@ -63,17 +78,34 @@ mod tests {
         ] {
             let (keys, value) = (HashedKeys::default(), vec![b'a'; id_bytes]);
             let key = plan.run(|_| Lookup::One(&value), body).unwrap();
-            keys.note(Seq(1), &plan, &key);
+            keys.note(HookId([1; 16]), &plan, &key);
             let expected = is_reused.then(|| digest(&SHA256, body).as_ref().try_into().unwrap());
             assert_eq!(
-                keys.body_sha256(Seq(1), key.as_bytes()),
+                keys.body_sha256(HookId([1; 16]), key.as_bytes()),
                 expected,
                 "{plan:?}"
             );
-            assert_eq!(
-                keys.body_sha256(Seq(1 + RECENT as u64), key.as_bytes()),
-                None
-            );
+            assert_eq!(keys.body_sha256(HookId([2; 16]), key.as_bytes()), None);
         }
+    }
+
+    #[test]
+    fn the_backlog_of_a_saturated_core_keeps_its_hashes() {
+        let plan = KeyPlan::Headers([BODY_SHA256_KEY.into()].into());
+        let key_of = |body| plan.run(|_| Lookup::One(b""), body).unwrap();
+        let (keys, key, other) = (HashedKeys::default(), key_of(b"a"), key_of(b"b"));
+        let mut random = fastrand::Rng::with_seed(1);
+        let ids: Vec<_> = (0..20_000)
+            .map(|_| HookId(random.u128(..).to_be_bytes()))
+            .collect();
+        ids.iter().for_each(|id| keys.note(*id, &plan, &key));
+        let reused = |key: &DedupeKey| {
+            let backlog = ids.iter().rev().take(2_000);
+            backlog
+                .filter_map(|id| keys.body_sha256(*id, key.as_bytes()))
+                .count()
+        };
+        assert!(reused(&key) >= 1_980, "{}", reused(&key));
+        assert_eq!(reused(&other), 0);
     }
 }

@@ -189,11 +189,6 @@ impl<D: Disk> Ingest<D> {
             Verdict::Committed => {
                 let micros = self.host.mono_us().saturating_sub(submitted.queued_us);
                 self.observer.committed(micros);
-                if let (Some(keys), Some((plan, _)), Some(dedupe)) =
-                    (self.hashed_keys.get(), &item.source.dedupe, &item.dedupe)
-                {
-                    keys.note(item.seq.get(), plan, &dedupe.key);
-                }
                 if let Some((decision, log)) = decision.as_ref().zip(self.route_log.get()) {
                     log.committed(item, decision);
                 }
@@ -273,6 +268,9 @@ impl<D: Disk> Ingest<D> {
             .await
             .inspect_err(|reason| self.observer.key_missing(source.index, *reason))
             .ok()?;
+        if let Some(keys) = self.hashed_keys.get() {
+            keys.note(hook.id, plan, &key);
+        }
         Some(self.hashed(source, key, *ttl_s))
     }
 

@@ -47,8 +47,9 @@ impl<B: Backlog + 'static> Inner<B> {
         };
         let (mut stored, replay) = (Parsed::new(&bytes), self.replayed.of(seq, start.sink));
         stored.attempt = start.attempt;
-        let key = stored.hook.as_ref().ok().and_then(|hook| hook.dedupe_key);
-        stored.sha256 = key.and_then(|key| self.hashed_keys.body_sha256(seq, key));
+        let hook = stored.hook.as_ref().ok();
+        stored.sha256 =
+            hook.and_then(|hook| self.hashed_keys.body_sha256(hook.id, hook.dedupe_key?));
         let subject = self.subject(start, &stored);
         let outcome = self
             .deadlines

@@ -57,6 +57,9 @@ def hook(record):
     if text["kind"] == "probe":
         check(sorted(names) == sorted(PROBE) and not record.value, f"a probe: {record}")
         return None
+    if "sinks" in names:
+        names.remove("sinks")
+        check(all(text["sinks"].split(",")), f"the sinks: {text['sinks']}")
     check(text["kind"] == "hook" and sorted(names) == sorted(HEADERS), f"the headers: {names}")
     seq, hook_id, parts = envelope(record.value)
     check(text["seq"] == str(seq) and text["id"] == hook_id, "headers and envelope agree")

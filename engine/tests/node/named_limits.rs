@@ -18,8 +18,8 @@ fn run_within(mib: u64, command: &str, config: &str) -> (Option<i32>, String) {
     );
     let output = Command::new("sh")
         .args(["-c", &script, env!("CARGO_BIN_EXE_ankusa")])
-        // With the prefix, the search for placeholders in a secret ends at once.
-        .env("LARGE", format!("env:{}", "x".repeat(100_000)))
+        // The prefix ends the searches for placeholders and for joined secrets, which are slow in a debug build.
+        .env("LARGE", format!("env:\n{}", "x".repeat(100_000)))
         .current_dir(dir.path())
         .output()
         .unwrap();

@@ -146,7 +146,7 @@ impl Soak {
             keyed_paused: false,
             more: format!(
                 "dedupe: {{ max_keys: {keys} }}\n\
-                 history: {{ max_bytes: 128 KiB }}\n\
+                 history: {{ max_bytes: 128 KiB, max_disk_bytes: 2 MiB }}\n\
                  archive: {{ roll_ms: 300, store: {{ type: local, root: ./archive }} }}\n\
                  backup: {{ enabled: true, interval_ms: 10s, signing_key: only-for-a-drill, \
                  store: {{ type: local, root: ./backup }} }}"
@@ -313,13 +313,17 @@ fn link_archive(dir: &Path, target: &str) -> Result<()> {
 fn take_archived(root: &Path) -> Result<BTreeSet<String>> {
     let mut ids = BTreeSet::new();
     for file in files(root)? {
-        if file.extension().is_some_and(|extension| extension == "zst") {
+        if file.extension().is_none_or(|extension| extension != "zst") {
+            continue;
+        }
+        // A copy of the history has the ids too, but not the hooks.
+        if !file.to_string_lossy().contains("/.history-") {
             let text = zstd::decode_all(fs::File::open(&file)?)?;
             for line in serde_json::Deserializer::from_slice(&text).into_iter::<Value>() {
                 ids.extend(line?["id"].as_str().map(String::from));
             }
-            fs::remove_file(file)?;
         }
+        fs::remove_file(file)?;
     }
     Ok(ids)
 }

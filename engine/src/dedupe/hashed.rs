@@ -46,7 +46,7 @@ impl HashedKeys {
     }
 }
 
-/// A hook's bucket and tag. The tag covers the key, which a reload can change between two releases of a hook.
+/// A hook's bucket and tag. The tag covers the key, because a quarantined hook can get another one after a reload.
 fn locate(id: HookId, key: &[u8]) -> Option<(usize, u128)> {
     let tag = u128::from_be_bytes(id.0) ^ u128::from_be_bytes(*key.last_chunk()?);
     let mixed = ((tag >> 64) as u64 ^ tag as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);

@@ -173,6 +173,14 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
             if routing.is_some_and(|own| own.sequence.is_ordered) && c.sharing().is_shared {
                 warn(format!("sources.{}.sinks[{i}].ordered", source.name), "holds only within each node; make the load balancer send this source to one node".into());
             }
+            let has_peers = c.sharing().is_shared || c.intake.is_some();
+            if routing.is_some_and(|own| own.sequence.debounce.is_some())
+                && source.dedupe.is_some()
+                && c.dedupe.scope == super::DedupeScope::Node
+                && has_peers
+            {
+                warn(format!("sources.{}.sinks[{i}].debounce", source.name), "can hide an event if several nodes receive this source: the retry of a hook that another node has delivered supersedes newer hooks, and the consumer skips its known idempotency key; set dedupe.scope to fleet, or send this source to one node".into());
+            }
             for (key, text) in routing.into_iter().flat_map(|routing| routing.warnings()) {
                 warn(format!("sources.{}.sinks[{i}].{key}", source.name), text);
             }

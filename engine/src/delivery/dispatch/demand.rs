@@ -15,6 +15,8 @@ struct State {
     /// The shards that have a due row which the limit holds back.
     blocked: Vec<Arc<Signal>>,
     may_have_rows: bool,
+    /// The highest age of a hook when it entered the queue.
+    arrival_age_ms: u64,
 }
 
 impl Demand {
@@ -43,6 +45,16 @@ impl Demand {
     /// Whether a shard was held back since the last [`Demand::found_no_rows`].
     pub(crate) fn may_have_rows(&self) -> bool {
         lock(&self.0).may_have_rows
+    }
+
+    pub(super) fn note_arrival(&self, age_ms: u64) {
+        let mut state = lock(&self.0);
+        state.arrival_age_ms = state.arrival_age_ms.max(age_ms);
+    }
+
+    /// The highest age with which a hook has entered the queue since the last call.
+    pub(crate) fn take_arrival_age_ms(&self) -> u64 {
+        std::mem::take(&mut lock(&self.0).arrival_age_ms)
     }
 
     pub(crate) fn found_no_rows(&self) {

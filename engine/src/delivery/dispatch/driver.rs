@@ -505,7 +505,11 @@ impl<B: Backlog + 'static> Inner<B> {
             }
             drop(scheduler);
             match decision? {
-                Decision::Start(start) => return Some(start),
+                Decision::Start(start) => {
+                    if let Some(start) = self.keep_order(start) {
+                        return Some(start);
+                    }
+                }
                 Decision::SinkGone(row, sink) => {
                     let attempts = self.attempts_of(row);
                     self.make_dead_letter(row, sink, attempts, DeadReason::SinkGone, None);

@@ -126,6 +126,11 @@ impl Gate {
         self.hold.is_some() || ticket.closings != self.closings
     }
 
+    /// Whether the row has failed before, and no delivery has succeeded since.
+    pub(super) fn has_counted(&self, row: RowId) -> bool {
+        self.counted.contains(&row)
+    }
+
     /// Records the result of an attempt. Call [`Gate::sync`] before and after. Without `may_open`,
     /// a failure is counted, and the breaker opens at a later one.
     pub(super) fn finish(

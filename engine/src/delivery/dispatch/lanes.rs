@@ -15,6 +15,7 @@ use ankusa_wal::SinkNo;
 use super::backoff::RetryPolicy;
 use super::breaker::BreakerState;
 use super::gate::Gate;
+use super::health::Hold;
 use super::links::{Fifo, Links};
 use super::ready::ReadyRows;
 use super::scheduler::pacing::{LanePace, Waiting};
@@ -99,6 +100,7 @@ pub(super) struct Lane {
     pub(super) ready: ReadyRows,
     /// Whether the sink's source has `group_by`.
     pub(super) is_grouped: bool,
+    pub(super) is_ordered: bool,
     /// Rows in flight that have failed before.
     pub(super) retries_inflight: u32,
     pub(super) inflight: Load,
@@ -118,6 +120,7 @@ impl Lane {
             pace: LanePace::default(),
             ready: ReadyRows::default(),
             is_grouped: false,
+            is_ordered: false,
             retries_inflight: 0,
             inflight: Load::default(),
             deficit: 0,
@@ -178,7 +181,12 @@ impl Lane {
         let may_retry = !self.retries_full
             && self.pace.waiting == Waiting::None
             && self.retries_inflight < config.retries_max();
-        self.ready.next_in_turn(self.gate.hold(), may_retry)
+        // A group has one row here, so a first attempt is of a group that is not failing.
+        let hold = match self.gate.hold() {
+            Some(Hold::Recent) if self.is_ordered => Some(Hold::Retries),
+            hold => hold,
+        };
+        self.ready.next_in_turn(hold, may_retry)
     }
 }
 

@@ -110,6 +110,8 @@ pub struct Start {
     permit: Permit,
     started_ms: u64,
     bucket: u16,
+    /// Whether rows of its group wait behind it. The caller sets it before [`Scheduler::finish`].
+    pub(super) has_followers: bool,
 }
 
 /// The action that [`Scheduler::next`] requests.
@@ -427,7 +429,10 @@ impl Scheduler {
         let lane = self.lanes.get_mut(sink);
         let was_failing = lane.gate.was_failing(start.ticket);
         let verdict = Verdict::decide(outcome, attempt, was_failing, &lane.retry(), random);
-        let verdict = finding.amend(verdict, attempt, &lane.retry(), random);
+        let mut verdict = finding.amend(verdict, attempt, &lane.retry(), random);
+        if start.has_followers && (was_failing || lane.gate.has_counted(row)) {
+            verdict = verdict.during_outage(outcome, &lane.retry(), &self.limits.breaker, random);
+        }
         if matches!(verdict, Verdict::Delivered | Verdict::Dead { .. }) {
             lane.pace.forget(row);
         }
@@ -496,8 +501,9 @@ impl Scheduler {
         self.links.bytes() + self.lanes.bytes() + self.wheel.bytes() + size_of::<Scheduler>()
     }
 
-    /// Sets whether the sink serves the groups of its rows in turn.
-    pub(crate) fn set_grouped(&mut self, sink: SinkNo, is_grouped: bool) {
+    /// Sets whether the sink serves the groups of its rows in turn, and whether it is `ordered`.
+    pub(crate) fn set_grouped(&mut self, sink: SinkNo, is_grouped: bool, is_ordered: bool) {
+        self.lanes.get_mut(sink).is_ordered = is_ordered;
         self.lanes.get_mut(sink).is_grouped =
             is_grouped && !ankusa_wal::mutations::is("groups_share_a_queue");
     }
@@ -569,6 +575,7 @@ impl Scheduler {
             permit,
             started_ms: self.now_ms,
             bucket,
+            has_followers: false,
         }
     }
 

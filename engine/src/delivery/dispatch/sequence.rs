@@ -14,7 +14,8 @@ use ankusa_wal::{HookId, Seq, mutations};
 use crate::config::grouping::SequenceRules;
 use crate::routing::GroupKey;
 
-/// Limit on the bursts and chains of a sink on one shard. At the limit, later rows wait unread.
+/// Limit on the bursts of a sink on one shard, and on its chains. A further burst ends the one that would end
+/// next. At the limit of chains, later rows wait unread.
 const GROUPS_MAX: usize = 100_000;
 /// A burst ends early at this many hooks.
 const BURST_HOOKS_MAX: usize = 10_000;
@@ -98,7 +99,37 @@ impl Sequence {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.bursts.len() + self.chains.len() >= GROUPS_MAX
+        self.chains.len() >= GROUPS_MAX
+    }
+
+    fn has_excess_burst(&self) -> bool {
+        self.bursts.len() > GROUPS_MAX
+    }
+
+    /// Whether other rows of the group wait for this one.
+    pub(super) fn has_followers(&self, seq: Seq) -> bool {
+        let chain = self.members.get(&seq).and_then(|key| self.chains.get(key));
+        chain.is_some_and(|chain| !chain.waiting.is_empty())
+    }
+
+    /// Call it before an attempt. Returns true if the row must leave the scheduler instead, because a replay
+    /// has put an earlier row into its chain.
+    pub(super) fn gives_way(&mut self, seq: Seq) -> bool {
+        let chain = self
+            .members
+            .get(&seq)
+            .and_then(|key| self.chains.get_mut(key));
+        let Some(chain) = chain.filter(|chain| chain.head == seq) else {
+            return false;
+        };
+        let Some(earlier) = chain.waiting.first().copied().filter(|first| *first < seq) else {
+            return false;
+        };
+        chain.waiting.remove(&earlier);
+        chain.waiting.insert(seq);
+        chain.head = earlier;
+        self.steps.push_back(Step::Deliver(earlier));
+        true
     }
 
     /// The row whose group must be read next.
@@ -107,7 +138,7 @@ impl Sequence {
             .keys()
             .next()
             .copied()
-            .filter(|_| !self.is_full())
+            .filter(|_| !self.is_full() && !self.has_excess_burst())
     }
 
     /// Places a row in its group, unless an earlier row has been added since [`Sequence::next_unread`].
@@ -168,7 +199,7 @@ impl Sequence {
 
     /// The next step at `now_ms`. `is_due` says whether a row still needs a delivery.
     pub(super) fn next(&mut self, now_ms: u64, is_due: impl Fn(Seq) -> bool) -> Option<Step> {
-        while self.steps.is_empty() && self.next_end_ms()? <= now_ms {
+        while self.steps.is_empty() && (self.next_end_ms()? <= now_ms || self.has_excess_burst()) {
             let (_, key) = self.ends.pop_first()?;
             let mut hooks = self.bursts.remove(&key)?.hooks;
             hooks.retain(|(_, seq)| self.members.remove(seq).is_some() && is_due(*seq));
@@ -335,6 +366,20 @@ mod tests {
         assert_eq!(BTreeSet::from_iter(heads).len(), GROUPS_MAX);
         s.end(Seq(0), false);
         assert_eq!(s.next_unread(), Some(Seq(count)));
+    }
+
+    #[test]
+    fn a_burst_beyond_the_limit_ends_the_oldest() {
+        let (s, count) = (&mut Sequence::new(DEBOUNCED), GROUPS_MAX as u64);
+        (0..count).for_each(|n| arrive(s, n, &n.to_string(), n.min(2)));
+        assert_eq!(steps(s, 2), []);
+        for n in 0..2 {
+            s.add(Seq(count + n), true);
+            assert_eq!(s.next_unread(), Some(Seq(count + n)));
+            arrive(s, count + n, &format!("new {n}"), 3);
+            assert_eq!((steps(s, 3), s.is_full()), (vec![Deliver(Seq(n))], false));
+        }
+        assert_eq!((steps(s, 13).len(), s.waiting()), (GROUPS_MAX, 0));
     }
 
     #[test]

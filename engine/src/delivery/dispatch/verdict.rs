@@ -3,6 +3,7 @@
 use ankusa_wal::state::ATTEMPTS_MAX;
 
 use super::backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
+use super::breaker::BreakerPolicy;
 use super::outcome::{Cause, Outcome};
 
 /// The change to persist for a row.
@@ -69,6 +70,42 @@ impl Verdict {
         Verdict::RetryIn {
             attempts: attempt - u32::from(!counts),
             delay_ms,
+        }
+    }
+
+    /// The verdict for the first row of an ordered group while no delivery to the sink succeeds. The breaker
+    /// needs the failures of several hooks, so without this an outage would turn one row after another into a
+    /// dead letter.
+    pub(super) fn during_outage(
+        self,
+        outcome: Outcome,
+        retry: &RetryPolicy,
+        breaker: &BreakerPolicy,
+        random: u64,
+    ) -> Verdict {
+        let is_unavailable = outcome.failure().is_some_and(|cause| {
+            !cause.may_depend_on_hook() || matches!(cause, Cause::Status(429 | 502..=504))
+        });
+        match self {
+            Verdict::Dead {
+                attempts,
+                reason: DeadReason::AttemptsExhausted,
+            } if is_unavailable => Verdict::RetryIn {
+                attempts: attempts - 1,
+                delay_ms: retry.delay_ms(attempts, random),
+            },
+            // The hook may be at fault, so its last attempt only waits as for an open breaker.
+            Verdict::RetryIn { attempts, delay_ms }
+                if !is_unavailable
+                    && attempts + 1 == retry.attempts_max
+                    && attempts >= breaker.failures =>
+            {
+                Verdict::RetryIn {
+                    attempts,
+                    delay_ms: delay_ms.max(breaker.open_ms),
+                }
+            }
+            verdict => verdict,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod backfill;
 mod events;
+mod groups;
 mod pull;
 mod rescue;
 mod returning;

@@ -1,5 +1,6 @@
 //! `group_by`, `debounce` and `ordered`. The simulation covers crashes, host loss and rescues.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use super::*;
@@ -9,6 +10,7 @@ use crate::reload::problem;
 /// A node with one core, and a consumer.
 struct Rig {
     node: Node,
+    requests: Arc<AtomicU64>,
     confirmed: Arc<Mutex<Vec<u64>>>,
     /// The events that the consumer refuses, each with the status.
     refused: Arc<Mutex<Vec<(u64, u16)>>>,
@@ -16,8 +18,17 @@ struct Rig {
 
 impl Rig {
     fn start(sink_keys: &str) -> Rig {
+        Rig::with_source("", sink_keys)
+    }
+
+    fn with_source(source_keys: &str, sink_keys: &str) -> Rig {
         let (confirmed, refused) = <(Arc<Mutex<Vec<_>>>, Arc<Mutex<Vec<(u64, u16)>>>)>::default();
-        let shared = (Arc::clone(&confirmed), Arc::clone(&refused));
+        let requests = Arc::new(AtomicU64::new(0));
+        let shared = (
+            Arc::clone(&confirmed),
+            Arc::clone(&refused),
+            Arc::clone(&requests),
+        );
         let consumer = respond_with(move |request| {
             let id = serde_json::from_slice::<Value>(&request.body).unwrap()["id"]
                 .as_u64()
@@ -34,12 +45,16 @@ impl Rig {
                 .lock()
                 .unwrap()
                 .extend(status.is_none().then_some(id));
+            shared.2.fetch_add(1, Relaxed);
             (status.unwrap_or(200), String::new(), String::new())
         });
         let sink = format!(
             "{{ name: out, type: http, url: 'http://{consumer}/', allow_unsigned: true, pacing: off, {sink_keys} }}"
         );
-        let source = source("verify: none, split: $, group_by: body.shop", &[sink]);
+        let source = source(
+            &format!("{source_keys}verify: none, split: $, group_by: body.shop"),
+            &[sink],
+        );
         let node = Node::start_as(
             consumer,
             &[],
@@ -48,6 +63,7 @@ impl Rig {
         );
         Rig {
             node,
+            requests,
             confirmed,
             refused,
         }
@@ -203,6 +219,63 @@ fn replays_and_resends_of_several_steps_keep_the_order() {
     rig.node.reload();
     let redirect = json!({ "kind": "dlq", "source": "pay", "to_sink": "new" });
     assert_eq!(replayed(redirect), Vec::from_iter(10..15));
+}
+
+#[test]
+fn replayed_dead_letters_go_before_the_hooks_that_wait_on_a_paused_sink() {
+    let rig = Rig::start("ordered: true");
+    let until_queue = |name: &str, count: u64| {
+        rig.node.until(name, || {
+            rig.node.get("/v1/status").1["queue"][name] == count
+        })
+    };
+    *rig.refused.lock().unwrap() = (0..3).map(|id| (id, 422)).collect();
+    rig.send("a", 0..3);
+    until_queue("dead", 3);
+    rig.refused.lock().unwrap().clear();
+    expect(&rig.node, "sink pause --source pay --sink out", 0, &[]);
+    rig.send("a", 3..6);
+    rig.node
+        .order("POST", "/v1/replays", &json!({ "kind": "dlq" }));
+    rig.node.until_logged("replay done");
+    expect(&rig.node, "sink resume --source pay --sink out", 0, &[]);
+    assert_eq!(rig.until_confirmed(6), Vec::from_iter(0..6));
+}
+
+#[test]
+fn failing_groups_that_open_the_breaker_do_not_delay_another() {
+    let rig = Rig::with_source("retry: { base_ms: 1h, max_ms: 1h }, ", "ordered: true");
+    edit(
+        &rig.node,
+        "sources:",
+        "dispatch: { breaker_open_ms: 5m }\nsources:",
+    );
+    rig.node.reload();
+    *rig.refused.lock().unwrap() = (0..8).map(|id| (id, 500)).collect();
+    (0..8).for_each(|id| drop(rig.send(&id.to_string(), [id])));
+    rig.node.until_logged("breaker opened");
+    rig.send("healthy", [100, 101]);
+    assert_eq!(rig.until_confirmed(2), [100, 101]);
+}
+
+#[test]
+fn an_outage_makes_no_dead_letters_of_an_ordered_group() {
+    for (status, attempts) in [(503, 12), (500, 7)] {
+        let rig = Rig::with_source(
+            "retry: { base_ms: 10, max_ms: 10, max_attempts: 8 }, ",
+            "ordered: true",
+        );
+        *rig.refused.lock().unwrap() = (0..10).map(|id| (id, status)).collect();
+        rig.send("a", 0..10);
+        rig.node
+            .until("the attempts", || rig.requests.load(Relaxed) >= attempts);
+        rig.refused.lock().unwrap().clear();
+        rig.node.until("the last hook", || {
+            expect(&rig.node, "sink retry --source pay", 0, &[]);
+            rig.confirmed.lock().unwrap().contains(&9)
+        });
+        assert_eq!(rig.until_confirmed(0), Vec::from_iter(0..10));
+    }
 }
 
 #[test]

@@ -95,8 +95,10 @@ impl<B: Backlog + 'static> Inner<B> {
         );
     }
 
-    pub(super) fn finish(&self, start: Start, seq: Option<Seq>, outcome: Outcome, now: Clocks) {
+    pub(super) fn finish(&self, mut start: Start, seq: Option<Seq>, outcome: Outcome, now: Clocks) {
         let (row, sink, attempt) = (start.row, start.sink, start.attempt);
+        start.has_followers =
+            outcome != Outcome::Delivered && seq.is_some_and(|seq| self.has_followers(seq, sink));
         let (now_ms, random) = (now.mono_ms, self.host.random());
         let mut scheduler = self.scheduler.borrow_mut();
         // Only the shard that opens or closes the breaker logs it.

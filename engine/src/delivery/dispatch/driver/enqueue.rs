@@ -14,6 +14,11 @@ impl<B: Backlog + 'static> Inner<B> {
                 scheduler.set_sink(sink, LaneState::Gone);
             }
         }
+        if let Some(demand) = self.scheduler.borrow().demand(sink) {
+            // A replayed or rescued hook always counts as old.
+            let received_ms = self.backlog.received_ms(row).filter(|_| is_new);
+            demand.note_arrival(now.wall_ms.saturating_sub(received_ms.unwrap_or(0)));
+        }
         match self
             .sequence(sink)
             .and_then(|own| Some((own, self.backlog.seq_of(row)?)))
@@ -44,6 +49,9 @@ impl<B: Backlog + 'static> Inner<B> {
                 ranges.pop_front();
             }
             drop(ranges);
+            if !is_new {
+                self.add_dead_letters(seq);
+            }
             self.backlog.due_rows(seq, &mut |row, sink, due_ms| {
                 found.push((row, sink, due_ms))
             });

@@ -127,7 +127,10 @@ impl<B: Backlog + 'static> Inner<B> {
         let is_fair = grouping
             .as_ref()
             .is_some_and(|own| own.routing.group_by.is_some());
-        self.scheduler.borrow_mut().set_grouped(sink, is_fair);
+        let is_ordered = grouping.as_ref().is_some_and(|own| own.rules.is_ordered);
+        self.scheduler
+            .borrow_mut()
+            .set_grouped(sink, is_fair, is_ordered);
         let grouping = grouping.filter(|own| own.rules != Default::default());
         let old = self.sequence(sink);
         if old.as_ref().map(|old| &old.grouping) == grouping.as_ref() {
@@ -169,6 +172,52 @@ impl<B: Backlog + 'static> Inner<B> {
             inner.run_sequence(&own).await;
         };
         self.host.spawn(TaskClass::Dispatch, Box::pin(task));
+    }
+
+    /// Lets the dead letters of a hook that was stored with them, as by a rescue, block their groups.
+    pub(super) fn add_dead_letters(&self, seq: Seq) {
+        if ankusa_wal::mutations::is("copied_dead_letter_does_not_block") {
+            return;
+        }
+        self.backlog.with_state(|state| {
+            for row in state
+                .rows(state.slot_of_seq(seq)?)
+                .map(|row| state.row(row))
+            {
+                if let (RowState::Dead { .. }, Some(own)) = (row.state, self.sequence(row.sink))
+                    && own.grouping.rules.blocks
+                {
+                    own.change(|sequence| sequence.add(seq, false));
+                }
+            }
+            Some(())
+        });
+    }
+
+    /// Returns the delivery, unless an earlier row of its group must go first.
+    pub(super) fn keep_order(&self, start: Start) -> Option<Start> {
+        let mut gives_way = false;
+        if let Some(own) = self.sequence(start.sink)
+            && let Some(seq) = self.backlog.seq_of(start.row)
+        {
+            own.change(|sequence| gives_way = sequence.gives_way(seq));
+        }
+        if !gives_way {
+            return Some(start);
+        }
+        let outcome = Outcome::NotMade {
+            cause: Cause::Busy,
+            again_ms: 0,
+        };
+        self.scheduler
+            .borrow_mut()
+            .let_go(start, outcome, self.now_ms());
+        None
+    }
+
+    pub(super) fn has_followers(&self, seq: Seq, sink: SinkNo) -> bool {
+        self.sequence(sink)
+            .is_some_and(|own| own.sequence.borrow().has_followers(seq))
     }
 
     /// Ends all bursts at a shutdown, so that the next start delivers only their newest hooks.

@@ -88,6 +88,10 @@ impl Scheduler {
         self.lanes.get_mut(sink).pace.demand = demand;
     }
 
+    pub(crate) fn demand(&self, sink: SinkNo) -> Option<&Demand> {
+        self.lanes.get(sink)?.pace.demand.as_deref()
+    }
+
     /// For a pull sink, lets the other shards use the place of an attempt that has ended, and returns
     /// the outcome for the breaker. That never opens, because one consumer's failure must not stop others.
     pub(super) fn end_lease(&mut self, sink: SinkNo) -> Option<Outcome> {

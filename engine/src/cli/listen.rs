@@ -5,7 +5,6 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::hmac;
 use base64::prelude::*;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -13,10 +12,9 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use crate::config::{self, Env, Secret, SinkUrl, parse_url, parse_whsec};
-use crate::delivery::sinks::sigv4::{AwsSigner, Signed};
 use crate::platform::exit::Exit;
 use crate::platform::{escape, http_client};
-use crate::pull::CONTENT_TYPE;
+use crate::pull;
 
 const SECRET_VARIABLE: &str = "PULL_SECRET";
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -295,37 +293,10 @@ impl Listener {
 
     async fn call(&self, action: &str, mut input: Value) -> Result<Value, ListenError> {
         input["QueueUrl"] = whole(&self.queue).into();
-        let (body, target, host) = (
-            input.to_string(),
-            format!("AmazonSQS.{action}"),
-            self.queue.authority(),
-        );
-        let headers = vec![
-            ("host", &*host),
-            ("content-type", CONTENT_TYPE),
-            ("x-amz-target", &target),
-        ];
-        let mut request = self.client.post(self.queue.origin());
-        for (name, value) in &headers {
-            request = request.header(*name, *value);
-        }
-        let (secret, hash) = (self.secret.expose_str(), digest(&SHA256, body.as_bytes()));
-        let signer = AwsSigner {
-            region: "ankusa",
-            service: "sqs",
-            access_key_id: "listen",
-            secret,
-            session_token: "",
-        };
-        let signed = Signed {
-            method: "POST",
-            path_and_query: "/",
-            headers,
-            body_sha256: hash.as_ref(),
-        };
-        for (name, value) in signer.sign(signed, jiff::Timestamp::now().as_millisecond() as u64) {
-            request = request.header(name, value);
-        }
+        let now_ms = jiff::Timestamp::now().as_millisecond() as u64;
+        let (head, body) =
+            pull::signed(action, &input, self.secret.expose_str(), now_ms).into_parts();
+        let request = self.client.post(self.queue.origin()).headers(head.headers);
         match http_client::json(request.body(body)).await? {
             (200, reply) if reply.is_object() => Ok(reply),
             (status, reply) => {

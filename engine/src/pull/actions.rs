@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::Request;
 use serde_json::{Value, json};
 
-use super::Port;
 use super::peers::{FORWARDED, Peer};
 use super::protocol::{self, BATCH_MAX, Entry, Input, PullError, within};
 use super::signature::{self, header};
+use super::{Port, activity};
 use crate::delivery::sinks::pull::{LeaseError, Queue};
 use crate::platform::system::lock;
 
@@ -73,7 +73,15 @@ impl<'a> Call<'a> {
         let name = input.queue()?;
         let sink = port.config().pull_sink(&name);
         let secrets = sink.as_ref().map_or(&[][..], |sink| &sink.secrets);
-        signature::verify(request, secrets, jiff::Timestamp::now())?;
+        let clock = &port.queues.clock;
+        let now = jiff::Timestamp::from_millisecond(clock.system().wall_ms() as i64);
+        if let Err(error) = signature::verify(request, secrets, now.unwrap_or_default()) {
+            if sink.is_some() && header(request, "x-amz-target") == Some("AmazonSQS.ReceiveMessage")
+            {
+                lock(&port.queues.get(name).usage).note_refusal(clock.now(), error.to_string());
+            }
+            return Err(error);
+        }
         if header(request, FORWARDED).is_some_and(|id| id != port.peers.own_id()) {
             return Err(PullError::WrongNode);
         }
@@ -123,8 +131,8 @@ impl<'a> Call<'a> {
             .single
             .visibility_timeout
             .map_or(Ok(self.default_lease), |_| input.single.lease())?;
-        let until =
-            Instant::now() + Duration::from_secs(if self.is_forwarded { 0 } else { wait_s });
+        let until = self.port.queues.clock.now()
+            + Duration::from_secs(if self.is_forwarded { 0 } else { wait_s });
         let (nodes, own_id, mut wait) = (
             self.peers.len() + 1,
             self.port.peers.own_id(),
@@ -152,7 +160,7 @@ impl<'a> Call<'a> {
                 }
             }
             wait = until
-                .saturating_duration_since(Instant::now())
+                .saturating_duration_since(self.port.queues.clock.now())
                 .min(POLL_INTERVAL);
             if wait.is_zero() || !self.port.is_serving.load(Ordering::SeqCst) {
                 return Ok(json!({}));
@@ -215,7 +223,7 @@ impl<'a> Call<'a> {
         let (receipt, _) = own.ok_or(LeaseError::Unknown)?;
         let length = (!deletes).then(|| entry.lease()).transpose()?;
         Ok(self.queue.update(|leases| match length {
-            Some(length) => leases.change(receipt, length, Instant::now()),
+            Some(length) => leases.change(receipt, length, self.port.queues.clock.now()),
             None => leases.delete(receipt),
         })?)
     }
@@ -223,7 +231,7 @@ impl<'a> Call<'a> {
     async fn attributes(self) -> Value {
         let others = join_all(self.peers.iter().map(|peer| self.ask(peer))).await;
         let leased = self.queue.update(|leases| leases.leased()) as u64;
-        let waiting: u64 = lock(&self.queue.usage).waiting.values().sum();
+        let waiting = lock(&self.queue.usage).backlog();
         let mut attributes = json!({
             "QueueArn": format!("arn:aws:sqs:ankusa:000000000000:{}", self.queue.name.join(".")),
             "VisibilityTimeout": self.default_lease.as_secs().to_string(),
@@ -237,7 +245,12 @@ impl<'a> Call<'a> {
                 .filter_map(|reply| reply["Attributes"][name].as_str()?.parse().ok());
             attributes[name] = counts.fold(own, u64::saturating_add).to_string().into();
         }
-        json!({ "Attributes": attributes })
+        let mut reply = json!({ "Attributes": attributes });
+        if self.is_forwarded {
+            reply[activity::MEMBER] =
+                json!(lock(&self.queue.usage).activity(self.port.queues.clock.now()));
+        }
+        reply
     }
 }
 

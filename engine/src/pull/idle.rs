@@ -1,23 +1,16 @@
-//! Counts the backlog of each pull queue, warns of those without a consumer, and applies
-//! `discard_after_ms`. Runs on every core.
-//!
-//! Age alone never discards a hook: the queue must also have been idle for longer than the warning
-//! takes. A slow consumer, a replay of old hooks and a node that was off therefore lose nothing unannounced.
+//! Counts the backlog of each pull queue, logs the warnings, and applies `discard_after_ms`. Runs on every core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ankusa_wal::internal::wait_until;
-use ankusa_wal::state::{RowId, RowState};
 use ankusa_wal::{Disk, Host, SinkNo};
 
 use super::{Port, Warning};
-use crate::config::full_name;
 use crate::cores::Core;
-use crate::delivery::history::{Event, EventKind};
-use crate::delivery::sinks::pull::Queue;
+use crate::delivery::dispatch::LaneState;
+use crate::delivery::sinks::pull::{Queue, idle_time};
 use crate::jobs::redrive::Wanted;
 use crate::jobs::scan::waiting;
 use crate::platform::system::lock;
@@ -25,94 +18,52 @@ use crate::routing::yield_if_due;
 use crate::shard::Shard;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-const IDLE_TIME_MAX: Duration = Duration::from_secs(3600);
 /// The hooks that one scan discards.
 const SCAN_ROWS_MAX: usize = 4096;
-const WARNINGS_MAX: usize = 20;
-
-/// How long a queue must be idle before it discards. The warning comes after a quarter of this.
-fn idle_time(discard_after: Option<Duration>) -> Duration {
-    discard_after.map_or(IDLE_TIME_MAX, |age| age.min(IDLE_TIME_MAX))
-}
-
-pub(super) fn warnings(port: &Port, sees: impl Fn(&str) -> bool) -> Vec<Warning> {
-    let config = port.config();
-    let warning = |queue: Arc<Queue>| {
-        let usage = lock(&queue.usage);
-        let (waiting, discarded) = (usage.waiting.values().sum::<u64>(), usage.discarded);
-        let age = (waiting + discarded > 0)
-            .then(|| config.pull_sink(&queue.name))??
-            .discard_after;
-        let name = full_name(&queue.name.each_ref().map(String::as_str));
-        let (code, consequence) = match (age, discarded) {
-            (_, 1..) => (
-                "sink_discarding",
-                format!("Discarded after discard_after_ms: {discarded}."),
-            ),
-            (Some(_), _) => (
-                "sink_not_polled",
-                "They will be discarded after discard_after_ms.".into(),
-            ),
-            (None, _) => ("sink_not_polled", "They stay in the store.".into()),
-        };
-        (usage.used_at.elapsed() >= idle_time(age) / 4).then(|| Warning {
-            code,
-            message: format!(
-                "No consumer polls the sink {name}. Waiting hooks: {waiting}. {consequence}"
-            ),
-            next_step: "Start the consumer, or remove the sink if it is no longer needed.",
-        })
-    };
-    port.queues
-        .all()
-        .into_iter()
-        .filter(|queue| sees(&queue.name[0]))
-        .filter_map(warning)
-        .take(WARNINGS_MAX)
-        .collect()
-}
 
 /// Runs until the core stops.
 pub(crate) async fn watch(core: Rc<Core>, port: Arc<Port>) {
     let (host, mut logged) = (&*core.host, BTreeSet::new());
-    let mut next_scans_us = BTreeMap::new();
+    // Each check of the other nodes allows one scan.
+    let mut used_checks = BTreeMap::new();
     while !core.is_stopping() {
         let (config, shards) = (port.config(), core.shards.borrow().clone());
-        let is_unreached = port.peers.exchange_failures();
         for queue in port.queues.all() {
-            {
-                let mut usage = lock(&queue.usage);
-                if is_unreached || usage.waiting.values().all(|count| *count == 0) {
-                    usage.exempt_at = Instant::now();
-                }
-            }
             for shard in &shards {
                 let Some(sink) = count(shard, &queue) else {
                     continue;
                 };
-                let next_us = next_scans_us.entry((shard.id, sink)).or_insert(0);
-                if host.mono_us() >= *next_us
-                    && let Some(age) = config
-                        .pull_sink(&queue.name)
-                        .and_then(|sink| sink.discard_after)
-                    && !discard(&core, shard, &queue, sink, age).await
+                let Some(age) = config
+                    .pull_sink(&queue.name)
+                    .and_then(|own| own.discard_after)
+                else {
+                    // A reload that sets the key must not discard without a warning.
+                    lock(&queue.usage).restart(port.queues.clock.now());
+                    continue;
+                };
+                let pass = Pass {
+                    port: &port,
+                    queue: &queue,
+                    shard,
+                    sink,
+                    age,
+                    began_at: port.queues.clock.now(),
+                };
+                if let Some(check) = pass.allowing_check()
+                    && used_checks.insert((shard.id, sink), check) != Some(check)
                 {
-                    *next_us = host.mono_us() + idle_time(Some(age)).as_micros() as u64 / 20;
+                    pass.discard(&core).await;
                 }
             }
             yield_if_due(host).await;
         }
         if core.index == 0 {
             let warnings = super::warnings(&core);
-            for Warning {
-                code,
-                message,
-                next_step,
-            } in warnings.iter().filter(|w| !logged.contains(w.code))
-            {
-                tracing::warn!(code, "{message} {next_step}");
+            let key = |warning: &Warning| (warning.code, warning.subject.clone());
+            for new in warnings.iter().filter(|own| !logged.contains(&key(own))) {
+                tracing::warn!(code = new.code, "{} {}", new.message, new.next_step);
             }
-            logged = warnings.iter().map(|warning| warning.code).collect();
+            logged = warnings.iter().map(key).collect();
         }
         host.sleep(INTERVAL).await;
     }
@@ -130,79 +81,64 @@ fn count<D: Disk>(shard: &Shard<D>, queue: &Queue) -> Option<SinkNo> {
     (waiting > 0).then_some(sink)
 }
 
-/// Discards the oldest hooks that have reached `age`. Returns whether there may be many more.
-async fn discard<D: Disk>(
-    core: &Core,
-    shard: &Shard<D>,
-    queue: &Queue,
+/// One attempt to discard from a queue's backlog in a shard.
+struct Pass<'a, D: Disk> {
+    port: &'a Port,
+    queue: &'a Queue,
+    shard: &'a Rc<Shard<D>>,
     sink: SinkNo,
+    /// `discard_after_ms`.
     age: Duration,
-) -> bool {
-    let is_idle = || {
-        let usage = lock(&queue.usage);
-        usage.used_at.max(usage.exempt_at).elapsed() >= idle_time(Some(age)) && !core.is_stopping()
-    };
-    if !is_idle() {
-        return false;
+    began_at: Instant,
+}
+
+impl<D: Disk> Pass<'_, D> {
+    /// The time at which the queue was found idle on all nodes, if it still is on this one.
+    fn allowing_check(&self) -> Option<Instant> {
+        let state = self.shard.dispatch.sink_state(self.sink);
+        let is_running = matches!(state, LaneState::Live(lane) if !lane.paused);
+        let (idle_time, mut usage) = (idle_time(Some(self.age)), lock(&self.queue.usage));
+        let arrival_age = Duration::from_millis(self.queue.demand.take_arrival_age_ms());
+        if !is_running || arrival_age >= idle_time / 4 {
+            usage.restart(self.port.queues.clock.now());
+        }
+        usage.discard_check(idle_time, self.began_at)
     }
-    let [tenant, source, name] = queue.name.clone().map(Some);
-    let oldest = waiting::oldest(
-        &*core.host,
-        shard,
-        &Wanted {
+
+    /// Discards the oldest hooks that have reached the age.
+    async fn discard(&self, core: &Core) {
+        let [tenant, source, sink] = self.queue.name.clone().map(Some);
+        let wanted = Wanted {
             tenant,
             source,
-            sink: name,
-        },
-        SCAN_ROWS_MAX,
-    )
-    .await;
-    if !is_idle() {
-        return false;
-    }
-    let (now_ms, mut rows, mut last_seq) = (core.host.wall_ms(), Vec::new(), None);
-    let expired = oldest.range(..(now_ms.saturating_sub(age.as_millis() as u64), 0));
-    for (&(_, row), found) in expired.clone() {
-        let stored = shard.store.state().row(RowId(row));
-        let hook = shard.store.state().hook(stored.slot);
-        // The scan yields, so the row may belong to another hook by now.
-        if let Some(hook) = hook.filter(|hook| hook.id == found.id && stored.sink == sink)
-            && shard.dispatch.discard(RowId(row))
-        {
-            let event = Event {
-                sink,
-                sinks: hook.rows,
-                attempt: stored.attempts,
-                ..Event::new(hook.id, now_ms, EventKind::Purged)
-            };
-            shard
-                .dispatch
-                .history()
-                .borrow_mut()
-                .record(event, &[], &[]);
-            rows.push((RowId(row), sink));
-            last_seq = Some(hook.seq);
+            sink,
+        };
+        let oldest = waiting::oldest(&*core.host, self.shard, &wanted, SCAN_ROWS_MAX).await;
+        let before_ms = core
+            .host
+            .wall_ms()
+            .saturating_sub(self.age.as_millis() as u64);
+        let expired = Vec::from_iter(oldest.range(..(before_ms, 0)).map(|(_, row)| row.seq));
+        if expired.is_empty() || self.allowing_check().is_none() || core.is_stopping() {
+            return;
         }
+        let hooks = self.shard.dispatch.discard(self.sink, &expired);
+        if hooks == 0 {
+            return;
+        }
+        if hooks == SCAN_ROWS_MAX || hooks < expired.len() {
+            lock(&self.queue.usage).request_check();
+        }
+        let (name, mut discards) = (&self.queue.name, lock(&self.port.discards));
+        let earlier = discards.get(name).map_or(0, |(count, _)| *count);
+        discards.insert(name.clone(), (earlier + hooks, self.began_at));
+        let [tenant, source, sink] = name;
+        tracing::warn!(
+            tenant,
+            source,
+            sink,
+            hooks,
+            "discarded hooks that no consumer pulled within discard_after_ms"
+        );
     }
-    let Some(last_seq) = last_seq else {
-        return false;
-    };
-    let is_applied = || {
-        let state = shard.store.state();
-        !(state.row_of(last_seq, sink))
-            .is_some_and(|row| matches!(state.row(row).state, RowState::Due { .. }))
-    };
-    // IMPORTANT: no timeout, because the rows must be unscheduled whenever the records are applied.
-    while !wait_until(&shard.store, INTERVAL, &is_applied).await && !core.is_stopping() {}
-    shard.dispatch.unschedule(&rows);
-    lock(&queue.usage).discarded += rows.len() as u64;
-    let ([tenant, source, sink], hooks) = (&queue.name, rows.len());
-    tracing::warn!(
-        tenant,
-        source,
-        sink,
-        hooks,
-        "discarded hooks that no consumer pulled within discard_after_ms"
-    );
-    hooks == SCAN_ROWS_MAX || hooks < expired.count()
 }

@@ -4,29 +4,40 @@
 //! May import: `fleet` and the modules below it.
 
 mod actions;
+mod activity;
 mod idle;
 mod peers;
 mod protocol;
 mod server;
 mod signature;
+#[cfg(test)]
+mod simulated;
+mod transport;
+mod warnings;
 
 pub(crate) use idle::watch;
-pub(crate) use protocol::CONTENT_TYPE;
+#[cfg(test)]
+pub(crate) use server::respond;
+pub(crate) use signature::signed;
+pub(crate) use warnings::{Warning, tenant_warnings, warnings};
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use ankusa_net::tls::CurrentIdentity;
 
 use self::peers::Peers;
+use self::transport::Transport;
 use crate::config::Config;
 use crate::config::descriptors::Shares;
 use crate::config::sink_types::pull::PullPort;
-use crate::cores::Core;
 use crate::cores::outside::Outside;
 use crate::delivery::sinks::pull::{Leases, Queues};
 use crate::fleet::Fleet;
 use crate::platform::system::lock;
+
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PortError {
@@ -47,13 +58,7 @@ pub(crate) struct Port {
     peers: Peers,
     identity: Option<CurrentIdentity>,
     is_serving: AtomicBool,
-}
-
-/// A condition that needs an operator.
-pub(crate) struct Warning {
-    pub(crate) code: &'static str,
-    pub(crate) message: String,
-    pub(crate) next_step: &'static str,
+    discards: Mutex<warnings::Discards>,
 }
 
 impl Port {
@@ -64,17 +69,41 @@ impl Port {
         outside: &Outside,
         identity: Option<CurrentIdentity>,
     ) -> Result<Arc<Port>, PortError> {
+        let port = Port::new(config, outside, identity, Transport::sockets(settings)?);
+        server::start(Arc::clone(&port), settings)?;
+        Ok(port)
+    }
+
+    fn new(
+        config: &Arc<Config>,
+        outside: &Outside,
+        identity: Option<CurrentIdentity>,
+        transport: Transport,
+    ) -> Arc<Port> {
+        let queues = outside.files.pull_queues();
         let port = Arc::new(Port {
             config: Mutex::new(Arc::clone(config)),
-            queues: outside.files.pull_queues(),
+            peers: Peers::new(transport, queues.clock.clone()),
+            queues,
             shares: outside.shares,
-            peers: Peers::new(settings)?,
             identity,
+            discards: Mutex::default(),
             is_serving: AtomicBool::new(false),
         });
         port.reload(config);
-        server::start(Arc::clone(&port), settings)?;
-        Ok(port)
+        port
+    }
+
+    /// Expires leases and finds idle queues, until the process ends.
+    async fn maintain(&self) {
+        let sweep = async {
+            loop {
+                self.queues.clock.sleep(SWEEP_INTERVAL).await;
+                let now = self.queues.clock.now();
+                self.queues.all().iter().for_each(|queue| queue.sweep(now));
+            }
+        };
+        futures_lite::future::or(activity::watch(self), sweep).await;
     }
 
     pub(crate) fn serve(&self, fleet: Option<&Arc<Fleet>>) {
@@ -104,21 +133,4 @@ impl Port {
     fn config(&self) -> Arc<Config> {
         Arc::clone(&lock(&self.config))
     }
-}
-
-/// The warnings about the pull sinks of the tenants that `sees` accepts.
-pub(crate) fn tenant_warnings(core: &Core, sees: impl Fn(&str) -> bool) -> Vec<Warning> {
-    core.service()
-        .map_or_else(Vec::new, |port: &Arc<Port>| idle::warnings(port, sees))
-}
-
-/// The current warnings about pull sinks.
-pub(crate) fn warnings(core: &Core) -> Vec<Warning> {
-    let of_port = |port: &Arc<Port>| {
-        idle::warnings(port, |_| true)
-            .into_iter()
-            .chain(port.peers.warnings())
-            .collect()
-    };
-    core.service().map_or_else(Vec::new, of_port)
 }

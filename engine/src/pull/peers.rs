@@ -11,8 +11,9 @@ use bytes::Bytes;
 use http::Request;
 use serde_json::Value;
 
-use super::{PortError, Warning};
-use crate::config::sink_types::pull::PullPort;
+use super::transport::Transport;
+use super::warnings::{Subject, Warning};
+use crate::delivery::sinks::pull::Clock;
 use crate::fleet::Fleet;
 use crate::fleet::registry::NodeState;
 use crate::platform::http_client;
@@ -20,15 +21,14 @@ use crate::platform::system::lock;
 
 /// Marks a request that must neither wait nor be passed on. Its value is the ID of the node that it is for.
 pub(super) const FORWARDED: &str = "x-ankusa-forwarded";
-/// The longest time without a byte from the other node.
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long receives leave out a node that did not answer.
 const SKIP_TIME: Duration = Duration::from_secs(5);
 const WARNING_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct Peers {
     fleet: OnceLock<Arc<Fleet>>,
-    client: reqwest::Client,
+    transport: Transport,
+    clock: Clock,
     /// The last failure, by node ID.
     failures: Mutex<BTreeMap<String, Failure>>,
 }
@@ -46,22 +46,13 @@ pub(super) struct Peer {
 }
 
 impl Peers {
-    pub(super) fn new(settings: &PullPort) -> Result<Peers, PortError> {
-        let ca = settings
-            .ca
-            .as_ref()
-            .map(std::fs::read)
-            .transpose()
-            .map_err(PortError::ReadCa)?;
-        // Idle connections count towards the other node's limit.
-        let client = http_client::builder(ca.as_deref())?
-            .no_proxy()
-            .pool_max_idle_per_host(8);
-        Ok(Peers {
+    pub(super) fn new(transport: Transport, clock: Clock) -> Peers {
+        Peers {
             fleet: OnceLock::new(),
-            client: client.read_timeout(READ_TIMEOUT).build()?,
+            transport,
+            clock,
             failures: Mutex::default(),
-        })
+        }
     }
 
     pub(super) fn join(&self, fleet: &Arc<Fleet>) {
@@ -102,7 +93,7 @@ impl Peers {
         };
         lock(&self.failures)
             .get(&peer.id)
-            .is_some_and(|last| !last.has_answered && last.at.elapsed() < time)
+            .is_some_and(|last| !last.has_answered && self.clock.now() - last.at < time)
     }
 
     /// The body of a successful response.
@@ -112,19 +103,17 @@ impl Peers {
             .path_and_query()
             .and_then(|path| path.as_str().strip_prefix('/'));
         let url = format!("{}/{}", peer.url, path.unwrap_or_default());
-        let call = self
-            .client
-            .post(url)
-            .headers(request.headers().clone())
-            .header(FORWARDED, &peer.id);
-        let (has_answered, text) = match http_client::json(call.body(request.body().clone())).await
-        {
+        let mut request = request.clone();
+        request
+            .headers_mut()
+            .insert(FORWARDED, peer.id.parse().ok()?);
+        let (has_answered, text) = match self.transport.post(url, request).await {
             Ok((200, body)) => return Some(body),
             Ok((status, body)) => (true, format!("status {status}, {}", body["message"])),
-            Err(error) => (false, http_client::cause(&error)),
+            Err(error) => (false, http_client::cause(&*error)),
         };
         let failure = Failure {
-            at: Instant::now(),
+            at: self.clock.now(),
             has_answered,
             text,
         };
@@ -144,10 +133,11 @@ impl Peers {
     /// A silent node has a warning of its own.
     pub(super) fn warnings(&self) -> Vec<Warning> {
         let (peers, mut failures) = (self.all(), lock(&self.failures));
-        failures.retain(|_, last| last.at.elapsed() < WARNING_TIME);
+        failures.retain(|_, last| self.clock.now() - last.at < WARNING_TIME);
         let warning = |Peer { id, url, .. }: &Peer| {
             Some(Warning {
                 code: "peer_pull_failing",
+                subject: Subject::Peer(id.clone()),
                 message: format!(
                     "Consumers could not pull the hooks of node {id} at {url}: {}.",
                     failures.get(id)?.text

@@ -12,7 +12,7 @@ use crate::config::is_name;
 use crate::config::sink_types::pull::LEASE_MAX;
 use crate::delivery::sinks::pull::{LeaseError, Offer, QueueName, Receipt};
 
-pub(crate) const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
+pub(super) const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
 pub(super) const BATCH_MAX: u64 = 10;
 
 #[derive(Debug, thiserror::Error)]

@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
@@ -30,7 +30,7 @@ const REQUEST_BYTES_MAX: usize = 16 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// From one request to the next. It ends a connection whose client does not read.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
-const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Starts the thread, which ends with the process.
 pub(super) fn start(port: Arc<Port>, settings: &PullPort) -> io::Result<()> {
@@ -43,16 +43,9 @@ pub(super) fn start(port: Arc<Port>, settings: &PullPort) -> io::Result<()> {
         listener,
         settings.connections_max,
     ));
-    let sweep = async move {
-        loop {
-            sleep(SWEEP_INTERVAL).await;
-            let now = Instant::now();
-            port.queues.all().iter().for_each(|queue| queue.sweep(now));
-        }
-    };
     let thread = std::thread::Builder::new().name("pull".into());
     thread
-        .spawn::<_, ()>(move || runtime.block_on(sweep))
+        .spawn::<_, ()>(move || runtime.block_on(port.maintain()))
         .map(drop)
 }
 
@@ -74,7 +67,7 @@ async fn accept(port: Arc<Port>, listener: TcpListener, connections_max: usize) 
             }
             Err(error) => {
                 crate::log_limited!(warn, minute, %error, "cannot accept a pull connection");
-                sleep(SWEEP_INTERVAL).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
         if room.available_permits() == 0 {
@@ -101,7 +94,7 @@ async fn serve_http(port: &Port, stream: impl AsyncRead + AsyncWrite + Unpin) ->
     let requested = Notify::new();
     let service = hyper::service::service_fn(|request| {
         requested.notify_one();
-        respond(port, request)
+        read_and_respond(port, request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -120,7 +113,7 @@ async fn serve_http(port: &Port, stream: impl AsyncRead + AsyncWrite + Unpin) ->
     .await
 }
 
-async fn respond(
+async fn read_and_respond(
     port: &Port,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
@@ -132,15 +125,21 @@ async fn respond(
     .await
     .ok()
     .and_then(Result::ok);
-    let result = match body {
-        Some(body) => actions::handle(port, &Request::from_parts(head, body.to_bytes())).await,
+    let request = body.map(|body| Request::from_parts(head, body.to_bytes()));
+    Ok(respond(port, request).await.map(Full::from))
+}
+
+/// `request` is `None` if its body could not be read.
+pub(crate) async fn respond(port: &Port, request: Option<Request<Bytes>>) -> Response<Bytes> {
+    let result = match request {
+        Some(request) => actions::handle(port, &request).await,
         None => Err(PullError::Body),
     };
     let status = result
         .as_ref()
         .map_or_else(|error| error.kind().0, |_| http::StatusCode::OK);
     let body = result.unwrap_or_else(|error| error.to_json());
-    let mut response = Response::new(Full::from(serde_json::to_vec(&body).unwrap_or_default()));
+    let mut response = Response::new(Bytes::from(serde_json::to_vec(&body).unwrap_or_default()));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert("content-type", HeaderValue::from_static(CONTENT_TYPE));
@@ -148,5 +147,5 @@ async fn respond(
         // A client without the secret must not keep its connection.
         headers.insert("connection", HeaderValue::from_static("close"));
     }
-    Ok(response)
+    response
 }

@@ -1,4 +1,4 @@
-//! Verifies the signature of a request with the secrets of its queue. The access key ID and the region
+//! Signs and verifies a request with the secrets of its queue. The access key ID and the region
 //! can be anything. Pure.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -6,15 +6,46 @@ use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use http::Request;
 
-use super::protocol::PullError;
+use super::protocol::{CONTENT_TYPE, PullError};
 use crate::config::Secret;
-use crate::delivery::sinks::sigv4::{ALGORITHM, Signed, TIME_FORMAT};
+use crate::delivery::sinks::sigv4::{ALGORITHM, AwsSigner, Signed, TIME_FORMAT};
 
 const CLOCK_TOLERANCE_S: i64 = 300;
 const SIGNED_HEADERS_MAX: usize = 32;
 
 pub(super) fn header<'a>(request: &'a Request<Bytes>, name: &str) -> Option<&'a str> {
     request.headers().get(name)?.to_str().ok()
+}
+
+/// A request to a pull port.
+pub(crate) fn signed(
+    action: &str,
+    body: &serde_json::Value,
+    secret: &str,
+    now_ms: u64,
+) -> Request<Bytes> {
+    let (target, body) = (format!("AmazonSQS.{action}"), body.to_string());
+    let hash = digest(&SHA256, body.as_bytes());
+    let signer = AwsSigner {
+        region: "ankusa",
+        service: "sqs",
+        access_key_id: "ankusa",
+        secret,
+        session_token: "",
+    };
+    let covered = Signed {
+        method: "POST",
+        path_and_query: "/",
+        headers: vec![("x-amz-target", &target)],
+        body_sha256: hash.as_ref(),
+    };
+    let mut request = Request::post("/")
+        .header("content-type", CONTENT_TYPE)
+        .header("x-amz-target", &target);
+    for (name, value) in signer.sign(covered, now_ms) {
+        request = request.header(name, value);
+    }
+    request.body(body.into()).expect("the headers are ASCII")
 }
 
 pub(super) fn verify(
@@ -74,7 +105,6 @@ pub(super) fn verify(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::delivery::sinks::sigv4::AwsSigner;
 
     #[test]
     fn a_signature_covers_the_action_the_body_and_the_time() {

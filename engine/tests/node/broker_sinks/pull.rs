@@ -172,3 +172,45 @@ fn old_hooks_that_enter_an_idle_queue_are_discarded_only_after_a_warning() {
     node.until("the discard", || node.get("/v1/wal").1["wal"]["hooks"] == 0);
     assert!(replayed.elapsed() >= Duration::from_secs(2));
 }
+
+#[test]
+fn a_replay_starts_the_idle_time_again_and_a_poll_does_not_hide_a_discard() {
+    let consumer = Sink::start(422);
+    let url = format!("http://{}/", consumer.address);
+    let sinks = [format!("type: http, url: '{url}', allow_unsigned: true")];
+    let (node, port) = start(
+        "",
+        &(super::source("old", &sinks) + &source("s", ", discard_after_ms: 3s")),
+    );
+    let old = node.post("old", &json!({}));
+    let has_discarded = || crate::reload::problem(&node, "sink_discarding").is_object();
+    node.until("a discard from a queue that stays filled", || {
+        node.post("s", &json!({}));
+        std::thread::sleep(Duration::from_millis(200));
+        has_discarded()
+    });
+    let replayed = std::time::Instant::now();
+    node.order(
+        "POST",
+        "/v1/replays",
+        &json!({ "kind": "dlq", "source": "old", "to_source": "s" }),
+    );
+    let is_waiting = || node.get("/v1/hooks").1.to_string().contains(&old);
+    node.until("the replay", is_waiting);
+    node.until("its discard", || !is_waiting());
+    assert!(replayed.elapsed() >= Duration::from_secs(3));
+
+    consumer
+        .status
+        .store(200, std::sync::atomic::Ordering::SeqCst);
+    let args = [
+        "listen",
+        "--queue",
+        &format!("http://{port}/default/s/out0"),
+        "--forward-to",
+        &url,
+    ];
+    let _listen = Daemon::spawn(binary().args(args).env("PULL_SECRET", SECRET));
+    wait_delivered(&node, &node.post("s", &json!({})));
+    assert!(has_discarded());
+}

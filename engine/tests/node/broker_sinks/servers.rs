@@ -41,7 +41,7 @@ impl Daemon {
         daemon
     }
 
-    pub(super) fn until_logged(&self, text: &str) {
+    pub(crate) fn until_logged(&self, text: &str) {
         let is_logged = || {
             std::fs::read_to_string(self.log.path())
                 .unwrap()

@@ -1,4 +1,4 @@
-//! Pull ports that do not reach each other.
+//! When the pull queues of a fleet discard.
 
 use super::*;
 use crate::broker_sinks::pull;
@@ -17,7 +17,7 @@ fn a_node_that_the_consumers_of_another_cannot_reach_discards_nothing() {
         ];
         let node = fleet.start_with(name, SHARED, &env);
         let sources = pull::source("s", ", discard_after_ms: 3s")
-            + &pull::source("clock", ", discard_after_ms: 6s");
+            + &pull::source("clock", ", discard_after_ms: 24s");
         edit(&node, "sources:\n", &format!("sources:\n{sources}"));
         node.reload();
         node
@@ -31,7 +31,71 @@ fn a_node_that_the_consumers_of_another_cannot_reach_discards_nothing() {
     let _consumer = Daemon::spawn(binary().args(args).env("PULL_SECRET", pull::SECRET));
     a.until_logged("leads to another node");
     b.post("s", &json!({}));
+    // The warning about this queue takes twice the time after which the other would discard.
     a.post("clock", &json!({}));
-    a.until_logged("discarded hooks");
+    a.until_logged("No consumer polls the sink");
+    assert_eq!(queue(&a)["waiting"], 1);
     assert_eq!(queue(&b)["waiting"], 1);
+}
+
+/// Starts a node with a pull port, and returns the URL of the queue of the source `s`.
+fn start(fleet: &Fleet, name: &str) -> (Node, String) {
+    let port = free_port();
+    let node = fleet.start_with(
+        name,
+        SHARED,
+        &[("ANKUSA_PULL_PORT", &port.port().to_string())],
+    );
+    let sources = pull::source("s", ", discard_after_ms: 5s")
+        + &pull::source("clock", ", discard_after_ms: 8s");
+    edit(&node, "sources:\n", &format!("sources:\n{sources}"));
+    node.reload();
+    (node, format!("http://{port}/default/s/out0"))
+}
+
+fn listen(queue_url: &str, target: std::net::SocketAddr, secret: &str) -> Daemon {
+    let args = [
+        "listen",
+        "--queue",
+        queue_url,
+        "--forward-to",
+        &format!("http://{target}/"),
+    ];
+    Daemon::spawn(binary().args(args).env("PULL_SECRET", secret))
+}
+
+#[test]
+fn a_consumer_at_one_node_counts_on_all() {
+    let fleet = Fleet::new(200);
+    let [(a, url), (b, _)] = ["a", "b"].map(|name| start(&fleet, name));
+    until_state(&b, "a", "live");
+    // This target never answers, so the consumer holds one lease and does not poll again.
+    let target = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let _consumer = listen(&url, target.local_addr().unwrap(), pull::SECRET);
+    a.post("s", &json!({}));
+    a.until("the lease", || queue(&a)["in_flight"] == 1);
+    b.post("s", &json!({}));
+    b.post("clock", &json!({}));
+    let message = until_problem(&b, "sink_discarding");
+    assert!(message.contains("clock"), "{message}");
+    b.until("the other hook alone", || queue(&b)["waiting"] == 1);
+}
+
+#[test]
+fn refused_polls_are_named_and_prevent_discards_on_all_nodes() {
+    let fleet = Fleet::new(200);
+    let [(a, url), (b, _)] = ["a", "b"].map(|name| start(&fleet, name));
+    until_state(&b, "a", "live");
+    a.post("s", &json!({}));
+    b.post("s", &json!({}));
+    b.post("clock", &json!({}));
+    b.until("the discard from the other queue", || {
+        listen(&url, fleet.sink.address, pull::OTHER_SECRET).until_logged("is not a secret");
+        std::thread::sleep(std::time::Duration::from_millis(300));
+        crate::reload::problem(&b, "sink_discarding").is_object()
+    });
+    for node in [&a, &b] {
+        assert!(until_problem(node, "sink_polls_refused").contains("is not a secret"));
+        node.until("one waiting hook", || queue(node)["waiting"] == 1);
+    }
 }

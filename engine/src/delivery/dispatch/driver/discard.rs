@@ -1,25 +1,49 @@
 //! Ends waiting deliveries without an attempt. Runs on the shard's core.
 
+use std::collections::BTreeSet;
+
 use super::*;
+use crate::delivery::history::{Event, EventKind};
 
 impl<B: Backlog + 'static> Dispatch<B> {
-    /// Queues the record that discards a due row. Returns false if the row is not due, or the store's
-    /// queue is short of room. Call [`Dispatch::unschedule`] once the record is applied.
-    pub(crate) fn discard(&self, row: RowId) -> bool {
-        let backlog = &self.inner.backlog;
-        let due = backlog.seq_of(row).zip(backlog.facts(row));
-        let Some((seq, facts)) = due.filter(|_| backlog.has_room()) else {
-            return false;
+    /// Discards the sink's deliveries of these hooks, and returns their number. It leaves those that are in
+    /// flight or not yet scheduled, and those for which the store's queue has no room.
+    pub(crate) fn discard(&self, sink: SinkNo, seqs: &[Seq]) -> usize {
+        let (inner, mut count) = (&self.inner, 0);
+        let due = |seq: &Seq| {
+            let row = inner.backlog.with_state(|state| state.row_of(*seq, sink))?;
+            Some((*seq, row, inner.backlog.facts(row)?.attempts))
         };
-        self.inner.replayed.forget(seq, facts.sink);
-        backlog.write(Delivery {
-            seq,
-            sink: facts.sink,
-            attempts: facts.attempts as u16,
-            due_ms: 0,
-            state: DeliveryState::Discarded,
-            reason: 0,
-        });
-        true
+        let due = Vec::from_iter(seqs.iter().filter_map(due));
+        let rows = Vec::from_iter(due.iter().map(|(_, row, _)| (*row, sink)));
+        let removed = inner.scheduler.borrow_mut().remove(&rows);
+        let removed = BTreeSet::from_iter(removed.iter().map(|row| row.0));
+        // Newest first, so that no row becomes the first of its ordered group before its own turn here.
+        for (seq, row, attempts) in due.into_iter().rev() {
+            let waits_in_group = matches!(self.group_wait(seq, sink), Some("earlier_hook"));
+            if !removed.contains(&row.0) && !waits_in_group {
+                continue;
+            }
+            if !inner.backlog.has_room() {
+                inner.moved.borrow_mut().push_back((seq, sink));
+                continue;
+            }
+            if let Some(hook) = inner
+                .backlog
+                .with_state(|state| state.hook(state.row(row).slot))
+            {
+                let event = Event {
+                    sink,
+                    sinks: hook.rows,
+                    attempt: attempts as u16,
+                    ..Event::new(hook.id, inner.host.wall_ms(), EventKind::Purged)
+                };
+                inner.history.borrow_mut().record(event, &[], &[]);
+            }
+            inner.write(row, sink, attempts, DeliveryState::Discarded, 0, 0);
+            count += 1;
+        }
+        inner.wake();
+        count
     }
 }

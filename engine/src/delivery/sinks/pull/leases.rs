@@ -3,7 +3,7 @@
 //! An attempt offers its message, a receive turns the offer into a lease, and the end of the lease
 //! is the outcome of the attempt. Nothing is stored, so after a crash the hook is offered again.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use ankusa_wal::HookId;
@@ -55,7 +55,7 @@ struct Lease {
 #[derive(Default)]
 pub(crate) struct Leases {
     offers: VecDeque<(Offer, oneshot::Sender<End>, Instant)>,
-    leases: HashMap<Receipt, Lease>,
+    leases: BTreeMap<Receipt, Lease>,
     /// The messages that waiting receivers ask for.
     pub(super) wanted: usize,
     pub(super) leased_bytes: u64,
@@ -131,7 +131,7 @@ impl Leases {
 
     pub(crate) fn expire(&mut self, now: Instant) {
         self.offers.retain(|(.., until)| *until > now);
-        for (_, lease) in self.leases.extract_if(|_, lease| lease.until <= now) {
+        for (_, lease) in self.leases.extract_if(.., |_, lease| lease.until <= now) {
             self.leased_bytes -= lease.bytes;
             let _ = lease.reply.send(End::Expired);
         }

@@ -1,21 +1,27 @@
 //! The queue of a pull sink, where the attempts of the cores meet the receivers of the pull port.
 //! It holds only the messages that a receiver has asked for; the backlog stays in the store.
 
+mod clock;
 mod leases;
 mod share;
+mod usage;
 
+pub(crate) use clock::Clock;
 pub(crate) use leases::{LeaseError, Leases, Offer, Receipt};
+pub(crate) use usage::{Activity, idle_time};
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use futures_lite::future::or;
+use futures_util::FutureExt;
 use tokio::sync::Notify;
 
 use self::leases::End;
 use self::share::Share;
+use self::usage::Usage;
 use crate::delivery::dispatch::{Cause, Demand, Outcome, Report};
-use crate::platform::random;
 use crate::platform::system::lock;
 
 /// How long a receive waits for more messages after the first.
@@ -29,6 +35,7 @@ pub(crate) type QueueName = [String; 3];
 /// The queues of a node. A queue exists while a core or a request uses it.
 #[derive(Default)]
 pub(crate) struct Queues {
+    pub(crate) clock: Clock,
     by_name: Mutex<BTreeMap<QueueName, Weak<Queue>>>,
     share: Arc<Mutex<Share>>,
 }
@@ -42,7 +49,7 @@ impl Queues {
     pub(crate) fn get(&self, name: QueueName) -> Arc<Queue> {
         let mut all = lock(&self.by_name);
         super::registry::shared(all.entry(name.clone()).or_default(), || {
-            Queue::new(name, Arc::clone(&self.share))
+            Queue::new(name, Arc::clone(&self.share), self.clock.clone())
         })
     }
 
@@ -55,24 +62,12 @@ impl Queues {
 
 pub(crate) struct Queue {
     pub(crate) name: QueueName,
-    pub(super) demand: Arc<Demand>,
+    clock: Clock,
+    pub(crate) demand: Arc<Demand>,
     pub(crate) usage: Mutex<Usage>,
     leases: Mutex<Leases>,
     offered: Notify,
     share: Arc<Mutex<Share>>,
-}
-
-pub(crate) struct Usage {
-    /// The last time at which a consumer polled or held a lease, or the creation of the queue.
-    pub(crate) used_at: Instant,
-    /// The last time at which the queue was empty, or may have had a consumer that could not reach it.
-    pub(crate) exempt_at: Instant,
-    /// Undelivered hooks, by shard.
-    pub(crate) waiting: BTreeMap<u16, u64>,
-    /// Hooks that were discarded since `used_at`.
-    pub(crate) discarded: u64,
-    /// Counts the receives, which take turns among the nodes of a fleet.
-    pub(crate) turn: usize,
 }
 
 /// Withdraws the request of a receiver, also if its connection closes.
@@ -85,18 +80,12 @@ impl Drop for Wanted<'_> {
 }
 
 impl Queue {
-    fn new(name: QueueName, share: Arc<Mutex<Share>>) -> Queue {
-        let usage = Usage {
-            used_at: Instant::now(),
-            exempt_at: Instant::now(),
-            waiting: BTreeMap::new(),
-            discarded: 0,
-            turn: 0,
-        };
+    fn new(name: QueueName, share: Arc<Mutex<Share>>, clock: Clock) -> Queue {
         Queue {
             name,
             demand: Arc::default(),
-            usage: Mutex::new(usage),
+            usage: Mutex::new(Usage::new(clock.now())),
+            clock,
             leases: Mutex::default(),
             offered: Notify::new(),
             share,
@@ -126,19 +115,14 @@ impl Queue {
             leases.leased() + leases.wanted > 0
         });
         if is_in_use {
-            self.note_use(now);
+            lock(&self.usage).note_use(now);
         }
-    }
-
-    fn note_use(&self, now: Instant) {
-        let mut usage = lock(&self.usage);
-        (usage.used_at, usage.discarded) = (now, 0);
     }
 
     /// Makes one attempt, which lasts until the end of the lease. Runs on a shard core.
     pub(super) async fn attempt(&self, offer: Offer, report: &mut Report) -> Outcome {
         let error = match self
-            .update(|leases| leases.offer(offer, Instant::now()))
+            .update(|leases| leases.offer(offer, self.clock.now()))
             .await
         {
             Ok(End::Deleted) => return Outcome::Delivered,
@@ -166,8 +150,8 @@ impl Queue {
         lease: Duration,
         wait: Duration,
     ) -> Vec<(Receipt, Offer)> {
-        let (now, offered) = (Instant::now(), || lock(&self.leases).offered());
-        self.note_use(now);
+        let (now, offered) = (self.clock.now(), || lock(&self.leases).offered());
+        lock(&self.usage).note_use(now);
         let has_room = || lock(&self.share).has_room(&self.name[0]);
         if !has_room() {
             let ([tenant, source, sink], interval) = (&self.name, Duration::from_secs(60));
@@ -179,7 +163,7 @@ impl Queue {
                 sink,
                 "a consumer waits, because leases hold their share of dispatch.max_inflight or max_inflight_bytes"
             );
-            tokio::time::sleep(wait).await;
+            self.clock.sleep(wait).await;
             return Vec::new();
         }
         let wait = if self.demand.may_have_rows() {
@@ -194,20 +178,23 @@ impl Queue {
         let (mut wanted, mut until) = (Wanted(self, count), now + wait);
         while offered() < count {
             if offered() > 0 {
-                until = until.min(Instant::now() + FILL_TIME);
+                until = until.min(self.clock.now() + FILL_TIME);
             }
-            if tokio::time::timeout_at(until.into(), self.offered.notified())
-                .await
-                .is_err()
+            let timeout = self.clock.sleep(self.clock.system().until(until));
+            if or(
+                self.offered.notified().map(|()| false),
+                timeout.map(|()| true),
+            )
+            .await
             {
                 break;
             }
         }
         let mut receipts = vec![[0; 16]; if has_room() { count } else { 0 }];
-        random::fill(receipts.as_flattened_mut());
+        self.clock.system().fill_random(receipts.as_flattened_mut());
         let (receipts, now) = (
             receipts.into_iter().map(Receipt::from_le_bytes),
-            Instant::now(),
+            self.clock.now(),
         );
         let leased = self.update(|leases| {
             leases.wanted -= std::mem::take(&mut wanted.1);

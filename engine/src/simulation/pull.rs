@@ -1,0 +1,74 @@
+//! The calls of a pull consumer.
+
+use std::sync::Arc;
+
+use ankusa_wal::Host;
+use base64::prelude::*;
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::process::Process;
+use crate::pull::{self, Port};
+
+/// A leased message.
+pub(super) struct Pulled {
+    pub(super) receipt: String,
+    pub(super) message: Value,
+    pub(super) body: Vec<u8>,
+}
+
+impl Process {
+    /// The response of the pull port, or `None` if it is closed.
+    pub(super) async fn respond_to_pull(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> Option<http::Response<Bytes>> {
+        let port = Arc::clone(self.cores.borrow().first()?.service::<Arc<Port>>()?);
+        self.call(async move { pull::respond(&port, Some(request)).await })
+            .await
+    }
+
+    async fn call_queue(&self, action: &str, secret: &str, body: Value) -> Option<Value> {
+        let request = pull::signed(action, &body, secret, self.wall_ms());
+        let response = self.respond_to_pull(request).await?;
+        (response.status() == 200).then(|| serde_json::from_slice(response.body()).unwrap())
+    }
+
+    /// `None` if the call fails. `queue` is `TENANT/SOURCE/SINK`.
+    pub(super) async fn receive(
+        &self,
+        queue: &str,
+        secret: &str,
+        count: u64,
+        wait_s: u64,
+    ) -> Option<Vec<Pulled>> {
+        let body =
+            json!({ "QueueName": queue, "MaxNumberOfMessages": count, "WaitTimeSeconds": wait_s });
+        let reply = self.call_queue("ReceiveMessage", secret, body).await?;
+        let pulled = |leased: &Value| {
+            let message: Value = serde_json::from_str(leased["Body"].as_str().unwrap()).unwrap();
+            Pulled {
+                receipt: leased["ReceiptHandle"].as_str().unwrap().into(),
+                body: BASE64_STANDARD
+                    .decode(message["body_base64"].as_str().unwrap())
+                    .unwrap(),
+                message,
+            }
+        };
+        Some(
+            reply["Messages"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(pulled)
+                .collect(),
+        )
+    }
+
+    pub(super) async fn delete(&self, queue: &str, secret: &str, receipt: &str) -> bool {
+        let body = json!({ "QueueName": queue, "ReceiptHandle": receipt });
+        self.call_queue("DeleteMessage", secret, body)
+            .await
+            .is_some()
+    }
+}

@@ -25,6 +25,7 @@ pub(crate) mod managed;
 mod no_wal;
 pub(crate) mod placeholder;
 pub(crate) mod preview;
+pub(crate) mod previous_keys;
 pub(crate) mod print;
 mod problem;
 pub(crate) mod providers;

@@ -10,6 +10,7 @@ use ipnet::IpNet;
 
 use super::backfill::BackfillConfig;
 use super::delivery::{SinkPacing, SinkTls, StatusRules, SuccessRule, TlsCache};
+use super::previous_keys::{self, PreviousKey};
 use super::routing::RoutingConfig;
 use super::sink_auth::SinkAuth;
 use super::values::Reader;
@@ -19,6 +20,7 @@ use super::{Config, SinkConfig, SinkKind, SourceConfig};
 pub(crate) struct SourceOptions {
     /// `dedupe.on_mismatch: ignore`.
     pub(crate) ignores_mismatch: bool,
+    pub(crate) previous_key: Option<PreviousKey>,
     pub(crate) expect_every_ms: Option<u64>,
     /// `event_type`, and the filters and transforms of the sinks.
     pub(crate) routing: Option<Arc<RoutingConfig>>,
@@ -58,6 +60,8 @@ impl SourceOptions {
     pub(super) fn read(r: &Reader<'_>, source: &SourceConfig, tls: &mut TlsCache) -> SourceOptions {
         SourceOptions {
             ignores_mismatch: super::dedupe_key::ignores_mismatch(&r.at("dedupe")),
+            previous_key: (r.text_opt("provider").zip(source.dedupe.as_ref()))
+                .and_then(|(provider, dedupe)| previous_keys::of(&provider, &dedupe.key)),
             expect_every_ms: r.int_opt("expect_every_ms"),
             routing: RoutingConfig::read(r),
             allow_from: read_allow_from(r),

@@ -3,7 +3,7 @@
 //! It tells a retry from a different event with the same dedupe key. When the second request
 //! arrives, the first body may be gone or on another node, but every dedupe entry holds the first
 //! hook's id. The fingerprint therefore depends on nothing but the body. A collision hides a
-//! mismatch and has no other effect.
+//! mismatch, or makes a hook match an ambiguous key of an earlier release, as it did in that release.
 
 use ankusa_wal::{HookId, Host};
 
@@ -29,6 +29,11 @@ pub(super) async fn random_bits(host: &dyn Host, body: &[u8]) -> u64 {
 /// 0.2.0 depend on the store that made them, so they cannot be compared.
 pub(super) fn differ(a: HookId, b: HookId) -> bool {
     is_current_format(a) && is_current_format(b) && a.0[12..] != b.0[12..]
+}
+
+/// Whether two ids are known to have the same fingerprint.
+pub(super) fn agree(a: HookId, b: HookId) -> bool {
+    is_current_format(a) && is_current_format(b) && !differ(a, b)
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use ankusa_wal::SinkNo;
 use super::certificates::{Certificates, Fetch};
 use super::endpoint::Endpoint;
 use super::managed::{Binding, ManagedTable};
+use crate::config::previous_keys::PreviousKey;
 use crate::config::{Config, OnFleetDown, OnVerifyFailure, Routing, VerifyConfig};
 use crate::dedupe::KeyPlan;
 use crate::ingest::verify::Verifier;
@@ -32,6 +33,7 @@ pub struct Source {
     pub on_verify_failure: OnVerifyFailure,
     /// The location of the dedupe key, and its TTL in seconds.
     pub dedupe: Option<(KeyPlan, u32)>,
+    pub(super) previous_key: Option<PreviousKey<KeyPlan>>,
     /// What happens to its hooks while fleet dedupe is unavailable.
     pub on_fleet_down: OnFleetDown,
     /// Its sinks, by their numbers in the core's home shard.
@@ -146,6 +148,14 @@ impl SourceTable {
                 }
                 None => None,
             };
+            let endpoint = Endpoint::new(config, source, &certificates);
+            let previous_key = match &endpoint.config.options.previous_key {
+                Some(previous) => Some(PreviousKey {
+                    key: KeyPlan::build(&previous.key).map_err(|e| fault(e.to_string()))?,
+                    needs_same_body: previous.needs_same_body,
+                }),
+                None => None,
+            };
             let built = Rc::new(Source {
                 index,
                 tenant: tenant.into(),
@@ -155,7 +165,8 @@ impl SourceTable {
                 filters: Filters::of(config, source),
                 limits: Default::default(),
                 traffic: RefCell::new(None),
-                endpoint: Endpoint::new(config, source, &certificates),
+                endpoint,
+                previous_key,
                 answers_challenge: matches!(source.verify, VerifyConfig::Slack { .. }),
                 on_verify_failure: source.on_verify_failure,
                 dedupe,

@@ -1,6 +1,7 @@
 //! Dedupe keys on a running node.
 
 mod mismatches;
+mod previous_keys;
 mod with_valkey;
 
 use std::io::Write;

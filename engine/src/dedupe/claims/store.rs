@@ -139,7 +139,7 @@ impl ClaimStore for ClaimRouter {
     }
 }
 
-struct ReleaseOnDrop<'a>(&'a dyn ClaimStore, Claim);
+pub(crate) struct ReleaseOnDrop<'a>(pub(crate) &'a dyn ClaimStore, pub(crate) Claim);
 
 impl Drop for ReleaseOnDrop<'_> {
     fn drop(&mut self) {

@@ -101,29 +101,17 @@ impl<D: Disk> Ingest<D> {
         }
         let claim = match &dedupe {
             None => None,
-            Some(dedupe) => Some(self.claim(source, dedupe, id, started_us).await?),
-        };
-        if let Some((claim, dedupe)) = claim.zip(dedupe.as_ref()) {
-            let key = FleetKey {
-                tenant: &source.tenant,
-                source: &source.name,
-                key: dedupe.key.as_bytes(),
-                on_down: source.on_fleet_down,
-            };
-            if let Some(answer) = self.claims.claim_fleet(claim, key) {
-                match answer.await {
-                    FleetAnswer::Granted => {}
-                    FleetAnswer::Duplicate(original) => {
-                        return Err(self.duplicate(source, dedupe, id, original));
-                    }
-                    FleetAnswer::Pending => {
-                        return Err(NotStored::Unavailable(Outcome::DedupePending));
-                    }
-                    FleetAnswer::Unavailable => {
-                        return Err(NotStored::Unavailable(Outcome::DedupeUnavailable));
-                    }
+            Some(dedupe) => match self.claim(source, dedupe, id, started_us).await {
+                Err(NotStored::Duplicate(original)) => {
+                    return Err(self.duplicate(source, dedupe, id, original));
                 }
-            }
+                claim => Some(claim?),
+            },
+        };
+        if let Some(previous) = &source.previous_key
+            && !matches!(hook.verification, Verification::Flagged)
+        {
+            Box::pin(self.check_previous_key(&hook, previous, claim)).await?;
         }
         let item = Rc::new(IngestItem {
             id,
@@ -210,7 +198,8 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    async fn claim(
+    /// Claims a key on this node, and then in the fleet.
+    pub(super) async fn claim(
         &self,
         source: &Source,
         dedupe: &Dedupe,
@@ -225,15 +214,30 @@ impl<D: Disk> Ingest<D> {
             Some(claimed) => claimed,
             None => self.claims.claim(dedupe.hash, id, now_s, started_us).await,
         };
-        match claimed {
+        let claim = match claimed {
             Claimed::Granted(claim) => Ok(claim),
-            Claimed::Duplicate(original) => Err(self.duplicate(source, dedupe, id, original)),
+            Claimed::Duplicate(original) => Err(NotStored::Duplicate(original)),
             Claimed::Carried => {
                 self.observer.refused("pending_dedupe");
                 Err(NotStored::Unavailable(Outcome::IntakePending))
             }
             Claimed::Pending => Err(NotStored::Unavailable(Outcome::DedupePending)),
             Claimed::Crowded | Claimed::TimedOut => Err(NotStored::Unavailable(Outcome::Overload)),
+        }?;
+        let key = FleetKey {
+            tenant: &source.tenant,
+            source: &source.name,
+            key: dedupe.key.as_bytes(),
+            on_down: source.on_fleet_down,
+        };
+        let Some(answer) = self.claims.claim_fleet(claim, key) else {
+            return Ok(claim);
+        };
+        match answer.await {
+            FleetAnswer::Granted => Ok(claim),
+            FleetAnswer::Duplicate(original) => Err(NotStored::Duplicate(original)),
+            FleetAnswer::Pending => Err(NotStored::Unavailable(Outcome::DedupePending)),
+            FleetAnswer::Unavailable => Err(NotStored::Unavailable(Outcome::DedupeUnavailable)),
         }
     }
 
@@ -285,7 +289,7 @@ impl<D: Disk> Ingest<D> {
         Some(self.hashed(&hook.source, element.key()?, RELEASED_TTL_S))
     }
 
-    fn hashed(&self, source: &Source, key: DedupeKey, ttl_s: u32) -> Dedupe {
+    pub(super) fn hashed(&self, source: &Source, key: DedupeKey, ttl_s: u32) -> Dedupe {
         let hash = dedupe_hash(&self.hash_key, &source.tenant, &source.name, key.as_bytes());
         Dedupe {
             key,
@@ -295,7 +299,7 @@ impl<D: Disk> Ingest<D> {
     }
 
     /// Yields if this task has used up its time slice.
-    async fn yield_if_due(&self) {
+    pub(super) async fn yield_if_due(&self) {
         if self.host.must_yield() {
             self.host.yield_now().await;
         }

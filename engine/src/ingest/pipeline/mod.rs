@@ -4,6 +4,7 @@
 pub(super) mod accept;
 mod batch;
 mod handler;
+mod previous_key;
 mod screening;
 
 use std::cell::{Cell, OnceCell, RefCell};

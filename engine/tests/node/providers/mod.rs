@@ -2,7 +2,7 @@
 //!
 //! `vectors.json` holds signed requests. The `origin` of each names the provider's SDK that signed
 //! or accepted it, if there is one. Every request has `4711` in its signed data. The keys and the
-//! certificate were generated for this file.
+//! certificates were generated for this file.
 
 mod addresses;
 mod certificates;
@@ -27,6 +27,13 @@ static VECTORS: LazyLock<Value> =
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
+}
+
+fn certificate(url: &str) -> &'static str {
+    match url.contains("CERT-second") {
+        true => text(&VECTORS["second_certificate"]),
+        false => text(&VECTORS["certificate"]),
+    }
 }
 
 fn signed_at() -> u64 {
@@ -93,7 +100,7 @@ impl Receiver {
                 "https://www.googleapis.com/oauth2/v3/certs" => {
                     VECTORS["pubsub"]["jwks"].to_string()
                 }
-                _ => text(&VECTORS["certificate"]).into(),
+                _ => certificate(url).into(),
             };
             Box::pin(async {
                 futures_lite::future::yield_now().await;

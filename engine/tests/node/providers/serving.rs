@@ -37,8 +37,7 @@ fn certificate_server() -> (String, mpsc::Receiver<String>) {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let head: String = lines.take_while(|line| !line.is_empty()).collect();
             let status = if head.contains("moved") { 302 } else { 200 };
-            let body =
-                text(&VECTORS["certificate"]).repeat(if head.contains("large") { 40 } else { 1 });
+            let body = certificate(&head).repeat(if head.contains("large") { 40 } else { 1 });
             let _ = sender.send(head);
             let length = body.len();
             let _ = write!(

@@ -1,0 +1,40 @@
+//! The dedupe keys that presets had in earlier releases.
+//!
+//! A provider can retry an event across an upgrade. When a preset's key changes, its old key is added
+//! here, so that the retry is still a duplicate. Old keys are looked up, but never stored.
+
+use super::DedupeKeyFrom::{self, Header, Json, Parts};
+use super::dedupe_key::BODY_SHA256_KEY;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct PreviousKey<K = DedupeKeyFrom> {
+    pub(crate) key: K,
+    /// Different events can share the key, so it matches only a hook with the same body.
+    pub(crate) needs_same_body: bool,
+}
+
+/// The previous key of a source with this provider and this key. A source that sets another key has none.
+pub(super) fn of(provider: &str, current: &DedupeKeyFrom) -> Option<PreviousKey> {
+    let json = |name: &str| Json(vec![name.into()]);
+    let hash = Header(BODY_SHA256_KEY.into());
+    let hash_except = |path: &str| Header(format!("{BODY_SHA256_KEY}\0{path}"));
+    let (preset, key, needs_same_body) = match provider {
+        "docusign" => (hash_except("retryCount"), hash, false),
+        "line" => (
+            hash_except("events.*.deliveryContext.isRedelivery"),
+            hash,
+            false,
+        ),
+        "paypal" => (
+            Parts(vec![json("id"), json("event_type")]),
+            json("id"),
+            true,
+        ),
+        "xero" => (hash_except("entropy"), hash, false),
+        _ => return None,
+    };
+    (*current == preset).then_some(PreviousKey {
+        key,
+        needs_same_body,
+    })
+}

@@ -1,0 +1,48 @@
+//! Looks up the dedupe key that an earlier release gave to the same request.
+//!
+//! A lookup is a claim that is released at once. So it works in both dedupe scopes, waits for a hook that
+//! is still being committed, and does not match a hook that its node has lost.
+
+use ankusa_wal::Disk;
+
+use super::Ingest;
+use super::accept::{NewHook, NotStored};
+use crate::config::previous_keys::PreviousKey;
+use crate::dedupe::KeyPlan;
+use crate::dedupe::claims::Claim;
+use crate::dedupe::claims::store::ReleaseOnDrop;
+use crate::ingest::fingerprint;
+use crate::syntax::Lookup;
+
+impl<D: Disk> Ingest<D> {
+    /// Fails if a hook holds the previous key, or if that is unknown. `claim` is for the current key. It is
+    /// released unless the future completes with `Ok`.
+    pub(super) async fn check_previous_key(
+        &self,
+        hook: &NewHook,
+        previous: &PreviousKey<KeyPlan>,
+        claim: Option<Claim>,
+    ) -> Result<(), NotStored> {
+        let release = claim.map(|claim| ReleaseOnDrop(&*self.claims, claim));
+        let head = hook.request.head();
+        let headers = |name: &str| Lookup::of(name, head.headers());
+        let key = previous
+            .key
+            .extract(headers, &hook.request.body, || self.yield_if_due());
+        let dedupe = key.await.ok().map(|key| self.hashed(&hook.source, key, 0));
+        if let Some(dedupe) = dedupe.filter(|old| claim.is_none_or(|claim| claim.key != old.hash)) {
+            // Fleet claims are tracked by ID, so the lookup needs one of its own.
+            let id = self.minter.mint(self.host.wall_ms(), self.host.random());
+            match self.claim(&hook.source, &dedupe, id, hook.started_us).await {
+                Ok(unused) => self.claims.release(unused),
+                // A hook that finds itself is being released from quarantine again, and may have been lost.
+                Err(NotStored::Duplicate(original))
+                    if original == hook.id
+                        || previous.needs_same_body && !fingerprint::agree(original, hook.id) => {}
+                Err(not_stored) => return Err(not_stored),
+            }
+        }
+        std::mem::forget(release);
+        Ok(())
+    }
+}

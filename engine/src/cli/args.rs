@@ -25,8 +25,8 @@ use super::send::SendArgs;
                   Exit codes: 0 success, 1 failure, 64 invalid command line, 75 partial result, 78 invalid configuration."
 )]
 pub struct Cli {
-    /// The configuration file [default: $ANKUSA_CONFIG, then /etc/ankusa/ankusa.yml, then the
-    /// built-in try-out configuration]
+    /// The configuration file [default: $ANKUSA_CONFIG, then ./ankusa.yml, then
+    /// /etc/ankusa/ankusa.yml, then the built-in try-out configuration]
     #[arg(long, short, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// What to do.

@@ -22,11 +22,28 @@ pub(super) fn strict_arg() -> Arg {
     arg!(--strict "Exit with 78 if there is a warning")
 }
 
+/// The configuration file of a command. Says so if the working directory's file hides the installed one.
+pub(super) fn file_of(flag: Option<&PathBuf>, env: &Env) -> Option<PathBuf> {
+    let file = config::file_of(flag.map(PathBuf::as_path), env)?;
+    let variable = std::env::var_os(config::FILE_VARIABLE).filter(|name| !name.is_empty());
+    if flag.is_none()
+        && variable.is_none()
+        && let Ok(installed) = Path::new(config::DEFAULT_FILE).canonicalize()
+        && file.canonicalize().is_ok_and(|file| file != installed)
+    {
+        eprintln!(
+            "ankusa: using ./{}, not {}",
+            file.display(),
+            config::DEFAULT_FILE
+        );
+    }
+    Some(file)
+}
+
 /// A warning if the working directory has a configuration file that the try-out does not read.
 pub(super) fn ignored_file(file: Option<&Path>) -> Option<Warning> {
-    let mut names = ["ankusa.yml", "ankusa.yaml"].into_iter();
-    let name = names.find(|name| file.is_none() && Path::new(name).exists())?;
-    Some(Warning {
+    let name = "ankusa.yaml";
+    (file.is_none() && Path::new(name).exists()).then(|| Warning {
         path: String::new(),
         place: Place::Default,
         text: format!("./{name} is ignored; pass `--config {name}` to use it"),

@@ -108,10 +108,7 @@ fn operator_command(
     out: &mut impl Write,
 ) -> io::Result<Exit> {
     let env = Env::process();
-    let file = config::file_of(
-        matches.get_one::<PathBuf>("config").map(PathBuf::as_path),
-        &env,
-    );
+    let file = config_commands::file_of(matches.get_one("config"), &env);
     let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
     let admin = || parts(&["admin"]);
     match command {
@@ -168,7 +165,7 @@ fn command(cli: Cli, matches: &ArgMatches, out: &mut impl Write) -> io::Result<E
     let named = matches
         .subcommand()
         .and_then(|(_, args)| args.try_get_one::<PathBuf>("FILE").ok()?);
-    let file = config::file_of(named.or(cli.config.as_ref()).map(PathBuf::as_path), &env);
+    let file = config_commands::file_of(named.or(cli.config.as_ref()), &env);
     let loaded = || load_or_exit(file.as_deref(), &env);
     let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
     match cli.command {
@@ -206,14 +203,14 @@ fn command(cli: Cli, matches: &ArgMatches, out: &mut impl Write) -> io::Result<E
             from,
             manifest,
             json,
-        } => match loaded() {
+        } => match loaded().and_then(check_tryout) {
             Ok(loaded) => {
                 let result = restore_command::restore(&loaded.config, from, manifest, json, out);
                 backup_commands::exit(&loaded.config, result)
             }
             Err(exit) => Ok(exit),
         },
-        Command::Recover(args) => match loaded() {
+        Command::Recover(args) => match loaded().and_then(check_tryout) {
             Ok(loaded) => recover_command::recover(loaded.config, args, out),
             Err(exit) => Ok(exit),
         },
@@ -250,6 +247,14 @@ fn command(cli: Cli, matches: &ArgMatches, out: &mut impl Write) -> io::Result<E
 /// The exit code for an invalid configuration.
 pub fn load_or_exit(file: Option<&Path>, env: &Env) -> Result<Loaded, Exit> {
     config::load(file, env).map_err(refuse)
+}
+
+fn check_tryout(loaded: Loaded) -> Result<Loaded, Exit> {
+    if let Err(error) = crate::node::tryout::check(&loaded.config) {
+        eprintln!("ankusa: {error}");
+        return Err(Exit::Failure);
+    }
+    Ok(loaded)
 }
 
 fn refuse(error: config::ConfigError) -> Exit {

@@ -15,8 +15,9 @@ use super::values::Reader;
 use super::walk::walk;
 use super::{Config, Loaded, Origin, effective, rules, tree, warnings};
 
-/// The configuration file used when neither a flag nor a variable names one.
+/// The configuration file used when neither a flag nor a variable names one, and there is no `./ankusa.yml`.
 pub const DEFAULT_FILE: &str = "/etc/ankusa/ankusa.yml";
+const LOCAL_FILE: &str = "ankusa.yml";
 /// The variable that names the file.
 pub const FILE_VARIABLE: &str = "ANKUSA_CONFIG";
 
@@ -31,7 +32,8 @@ wal: { segment_bytes: 16777216 }
 ";
 const TRYOUT_CORES_MAX: usize = 2;
 
-/// The configuration file to read: the flag, else the variable, else the default file if it exists.
+/// The configuration file to read: the flag, else the variable, else `./ankusa.yml` or the default file if
+/// it exists.
 pub fn file_of(flag: Option<&Path>, env: &Env) -> Option<PathBuf> {
     if let Some(file) = flag {
         return Some(file.to_path_buf());
@@ -40,6 +42,10 @@ pub fn file_of(flag: Option<&Path>, env: &Env) -> Option<PathBuf> {
         && !file.is_empty()
     {
         return Some(file.into());
+    }
+    // Not `is_there`: under `sudo -u`, the working directory is often inaccessible.
+    if std::fs::symlink_metadata(LOCAL_FILE).is_ok() {
+        return Some(LOCAL_FILE.into());
     }
     is_there(Path::new(DEFAULT_FILE)).then(|| DEFAULT_FILE.into())
 }

@@ -31,6 +31,7 @@ fn check_and_open(config: &Config) -> Result<Prepared, StartError> {
     let cpus = cpus(&config.node.cores, allowed)?;
     let shards = config.node.shards.unwrap_or(cpus.len() as u16);
     let mut home = Home::open(&config.node.data_dir, shards, random::fill)?;
+    super::tryout::update_marker(config).map_err(StartError::TryoutMarker)?;
     if !config.has_wal() {
         refuse_stored_data(&home)?;
         return Ok(Prepared { home, cpus });

@@ -19,6 +19,8 @@ pub(super) enum StartError {
     Cores(String),
     #[error(transparent)]
     DataDir(#[from] HomeError),
+    #[error("cannot update the file try-out in the data directory: {0}")]
+    TryoutMarker(io::Error),
     #[error("cannot inspect {}: {source}", .dir.display())]
     Inspect { dir: PathBuf, source: io::Error },
     /// The findings of the check of the host and its file system.

@@ -25,6 +25,7 @@ mod signals;
 pub(crate) mod simulated;
 mod stop;
 mod systemd;
+pub(crate) mod tryout;
 mod undelivered;
 
 #[doc(hidden)]
@@ -137,6 +138,9 @@ fn format(format: LogFormat) -> LineFormat {
 
 /// Runs a node until a signal stops it.
 pub fn serve(config: Config, log: &Log) -> Exit {
+    if let Err(error) = tryout::check(&config) {
+        return fail(&error.to_string());
+    }
     let (events, inbox) = channel();
     if let Err(error) = signals::watch(events.clone()) {
         return fail(&format!("cannot install signal handlers: {error}"));

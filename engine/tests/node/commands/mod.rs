@@ -8,6 +8,7 @@ mod replays;
 mod send;
 mod sources;
 pub(crate) mod tenants;
+mod tryout;
 
 use std::process::Output;
 

@@ -2,7 +2,7 @@
 //! do the reading and encoding.
 
 use std::ops::RangeInclusive;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_net::types::StatusCode;
 use ankusa_wal::HookId;
@@ -113,9 +113,9 @@ async fn fetch<T: Send + 'static>(
     id: HookId,
     encode: impl FnOnce(Match) -> T + Send + 'static,
 ) -> Result<Option<T>, ArchiveError> {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = core.node.system.deadline(TIMEOUT);
     read(core, TIMEOUT, move |store| {
-        Ok(search::fetch(store, id, deadline)?.map(encode))
+        Ok(search::fetch(store, id, &deadline)?.map(encode))
     })
     .await
 }
@@ -125,9 +125,9 @@ async fn find(
     wanted: Wanted,
     period: RangeInclusive<u64>,
 ) -> Result<ArchiveSearch, ArchiveError> {
-    let deadline = Instant::now() + SEARCH_LIMIT;
+    let deadline = core.node.system.deadline(SEARCH_LIMIT);
     read(core, TIMEOUT, move |store| {
-        let found = search::search(store, &wanted, &period, deadline)?;
+        let found = search::search(store, &wanted, &period, &deadline)?;
         Ok(ArchiveSearch {
             hooks: found.hooks.iter().map(|hook| view(hook, false)).collect(),
             complete: found.stopped_at_ms.is_none(),

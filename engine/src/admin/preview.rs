@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_net::types::StatusCode;
 use ankusa_wal::format::envelope;
@@ -48,9 +48,9 @@ async fn request(core: &Rc<Core>, id: HookId) -> Result<Option<Vec<u8>>, Refused
     if let Some(envelope) = stored.await?.into_iter().flatten().next() {
         return Ok(Some(envelope));
     }
-    let deadline = Instant::now() + ARCHIVE_TIMEOUT;
+    let deadline = core.node.system.deadline(ARCHIVE_TIMEOUT);
     let archived = readers::read(core, ARCHIVE_TIMEOUT, move |store| {
-        Ok(search::fetch(store, id, deadline)?.map(|found| found.line.to_envelope()))
+        Ok(search::fetch(store, id, &deadline)?.map(|found| found.line.to_envelope()))
     });
     match archived.await {
         Err(ArchiveError::Disabled) => Ok(None),

@@ -23,6 +23,7 @@ pub(crate) trait Simulator: Send + Sync {
     fn sleep(&self, duration: Duration);
     fn spawn(&self, work: Box<dyn FnOnce() + Send>);
     fn backup_store(&self) -> Box<dyn BackupStore>;
+    fn archive_store(&self) -> Box<dyn BackupStore>;
 }
 
 /// The operating system, or a simulation of it.
@@ -50,6 +51,13 @@ impl System {
         deadline.saturating_duration_since(self.now())
     }
 
+    pub(crate) fn deadline(&self, after: Duration) -> Deadline {
+        Deadline {
+            system: self.clone(),
+            at: self.now() + after,
+        }
+    }
+
     /// Milliseconds since 1970.
     pub(crate) fn wall_ms(&self) -> u64 {
         match self.simulator() {
@@ -73,6 +81,30 @@ impl System {
             None => drop(std::thread::Builder::new().name(name.into()).spawn(work)?),
         }
         Ok(())
+    }
+
+    /// Maps each item on a thread of its own. A simulation maps them one after the other.
+    pub(crate) fn map_in_parallel<I: Sync, T: Send>(
+        &self,
+        items: &[I],
+        work: impl Fn(&I) -> T + Sync,
+    ) -> io::Result<Vec<T>> {
+        if self.simulator().is_some() || items.len() < 2 {
+            return Ok(items.iter().map(work).collect());
+        }
+        std::thread::scope(|scope| {
+            let work = &work;
+            let threads = items
+                .iter()
+                .map(|item| std::thread::Builder::new().spawn_scoped(scope, move || work(item)));
+            let threads = threads.collect::<io::Result<Vec<_>>>()?.into_iter();
+            let results = threads.map(|thread| {
+                thread
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            });
+            Ok(results.collect())
+        })
     }
 
     pub(crate) fn sleep(&self, duration: Duration) {
@@ -124,6 +156,19 @@ impl System {
             Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
             Err(TryLockError::WouldBlock) => None,
         })
+    }
+}
+
+/// A point in time, with the clock that it refers to.
+#[derive(Clone)]
+pub(crate) struct Deadline {
+    pub(crate) system: System,
+    at: Instant,
+}
+
+impl Deadline {
+    pub(crate) fn has_passed(&self) -> bool {
+        self.system.now() >= self.at
     }
 }
 

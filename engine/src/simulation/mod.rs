@@ -54,6 +54,8 @@ struct World {
     /// Every process that was started.
     processes: RefCell<Vec<Rc<Process>>>,
     objects: RefCell<BTreeMap<String, bytes::Bytes>>,
+    /// The bucket of the archive.
+    archived: RefCell<BTreeMap<String, bytes::Bytes>>,
     records: RefCell<Vec<log::Record>>,
     /// What the consumers answer.
     response: Cell<Response>,
@@ -126,6 +128,7 @@ impl World {
             hosts: ["a", "b", "c"].map(Host::new),
             processes: RefCell::default(),
             objects: RefCell::default(),
+            archived: RefCell::default(),
             records: RefCell::default(),
             response: Cell::new(Response::Confirm),
             consumers: Default::default(),

@@ -174,4 +174,8 @@ impl Simulator for Handle {
     fn backup_store(&self) -> Box<dyn BackupStore> {
         Box::new(super::store::Prefix::root(*self))
     }
+
+    fn archive_store(&self) -> Box<dyn BackupStore> {
+        Box::new(super::store::Prefix::archive(*self))
+    }
 }

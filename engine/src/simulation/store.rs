@@ -1,4 +1,4 @@
-//! The simulated backup store: a bucket whose requests take time, fail, or lose their response.
+//! The simulated backup store and archive: buckets whose requests take time, fail, or lose their response.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,6 +17,7 @@ use crate::platform::system::Simulator;
 #[derive(Clone)]
 pub(super) struct Prefix {
     client: Handle,
+    is_archive: bool,
     /// Empty, or ends with `/`.
     path: String,
 }
@@ -28,7 +29,18 @@ struct Upload(Prefix, String, Vec<u8>);
 impl Prefix {
     pub(super) fn root(client: Handle) -> Prefix {
         let path = String::new();
-        Prefix { client, path }
+        Prefix {
+            client,
+            is_archive: false,
+            path,
+        }
+    }
+
+    pub(super) fn archive(client: Handle) -> Prefix {
+        Prefix {
+            is_archive: true,
+            ..Prefix::root(client)
+        }
     }
 
     fn key(&self, path: &str) -> String {
@@ -50,7 +62,10 @@ impl Prefix {
 
     fn request<T>(&self, work: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T) -> io::Result<T> {
         self.travel()?;
-        let result = work(&mut world().objects.borrow_mut());
+        let result = match self.is_archive {
+            true => work(&mut world().archived.borrow_mut()),
+            false => work(&mut world().objects.borrow_mut()),
+        };
         self.travel().map(|()| result)
     }
 
@@ -68,7 +83,11 @@ impl Prefix {
 
 impl BackupStore for Prefix {
     fn folder(&self, node: &str) -> Box<dyn Folder> {
-        let path = format!("{node}/");
+        let path = if node.is_empty() {
+            String::new()
+        } else {
+            format!("{node}/")
+        };
         Box::new(Prefix {
             path,
             ..self.clone()

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
-use std::time::Instant;
 
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::HookId;
@@ -13,6 +12,7 @@ use super::line::Line;
 use super::object::fingerprint;
 use super::readers::Pacer;
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::system::Deadline;
 
 /// How far a visit got.
 #[derive(Default)]
@@ -28,14 +28,14 @@ pub(crate) struct Visited {
 pub(crate) fn visit(
     store: &dyn BackupStore,
     ids: &[HookId],
-    deadline: Instant,
+    deadline: &Deadline,
     mut each: impl FnMut(&Line<'_>),
 ) -> Result<Visited, ArchiveError> {
     let time = |id: &HookId| received_ms(&id.0);
     let (mut visited, mut pacer) = (Visited::default(), Pacer::new());
     for group in ids.chunk_by(|a, b| time(a) / HOUR_MS == time(b) / HOUR_MS) {
         let period = time(&group[group.len() - 1])..=time(&group[0]);
-        if group[0] != ids[0] && Instant::now() >= deadline {
+        if group[0] != ids[0] && deadline.has_passed() {
             visited.stopped_at_ms = Some(*period.end());
             break;
         }
@@ -50,7 +50,7 @@ pub(crate) fn visit(
         for entry in entries {
             let is_due = |missing: &HashSet<HookId>| {
                 let has_first = !missing.contains(&ids[0]) || time(&ids[0]) > entry.last_ms;
-                has_first && Instant::now() >= deadline
+                has_first && deadline.has_passed()
             };
             match visit_object(store, &entry, &mut missing, is_due, &mut pacer, &mut each) {
                 Ok(true) => {}

@@ -35,6 +35,7 @@ pub(crate) use crate::cores::archive::SharedStore;
 use crate::cores::archive::{ArchiveReaders, LastUploadError};
 use crate::host_loss::backup::stores::{open_objects, prefix_of};
 use crate::platform::metrics::Registry;
+use crate::platform::system::System;
 
 /// How many cores share one set of writer threads.
 const CORES_PER_WRITER: usize = 4;
@@ -68,6 +69,7 @@ pub(crate) struct Archive {
 impl Archive {
     /// Starts the threads. Sends no request, so a store that is down does not delay startup.
     pub(crate) fn start(
+        system: &System,
         config: &Config,
         cores: usize,
         registry: &Arc<Registry>,
@@ -77,12 +79,16 @@ impl Archive {
             return Ok(Archive::default());
         };
         let s3_writes = config.s3_write_options("archive.store");
-        let store = open_objects(store, &settings.s3_prefix, &s3_writes)?;
+        let store = match system.simulator() {
+            Some(simulator) => simulator.archive_store(),
+            None => open_objects(store, &settings.s3_prefix, &s3_writes)?,
+        };
         let store = SharedStore::new(store.into());
         let retention_error = LastUploadError::default();
         if let days @ 1.. = settings.retention_days {
             let node = (!config.sharing().is_shared).then(|| prefix_of(config));
             retention::start(
+                system,
                 Arc::clone(&store),
                 days,
                 node,
@@ -91,10 +97,10 @@ impl Archive {
             )?;
         }
         let writers = (0..cores.div_ceil(CORES_PER_WRITER))
-            .map(|_| Writer::start(settings, &prefix_of(config), &store, registry));
+            .map(|_| Writer::start(system, settings, &prefix_of(config), &store, registry));
         Ok(Archive {
             writers: writers.collect::<io::Result<_>>()?,
-            readers: Some(readers::start("archive-read", &store)?),
+            readers: Some(readers::start(system, "archive-read", &store)?),
             store: Some(store),
             s3_writes,
             retention_error,

@@ -36,9 +36,13 @@ impl Pacer {
     }
 }
 
-pub(crate) fn start(name: &str, store: &Arc<SharedStore>) -> io::Result<ArchiveReaders> {
+pub(crate) fn start(
+    system: &System,
+    name: &str,
+    store: &Arc<SharedStore>,
+) -> io::Result<ArchiveReaders> {
     Ok(ArchiveReaders {
-        pool: Pool::start(&System::REAL, name, THREADS, QUEUED_MAX)?,
+        pool: Pool::start(system, name, THREADS, QUEUED_MAX)?,
         store: Arc::clone(store),
     })
 }

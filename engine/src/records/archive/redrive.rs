@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::format::envelope;
@@ -93,9 +93,9 @@ impl Redrive {
         // If the last step was not committed, the walk is ahead of the cursor.
         let walk = self.walk.take().filter(|walk| walk.position == position);
         let (selection, limit) = (Selection::clone(&page.selection), page.limit);
-        let erasures = erase::count(&self.core);
+        let (erasures, system) = (erase::count(&self.core), self.core.node.system.clone());
         let (walk, (hooks, is_end)) = read(&self.core, TIMEOUT, move |store| {
-            let mut walk = walk.map_or_else(|| Walk::new(store, period, position), Ok)?;
+            let mut walk = walk.map_or_else(|| Walk::new(system, store, period, position), Ok)?;
             walk.note_erasures(store, erasures)?;
             let page = read_page(store, &mut walk, &selection, limit)?;
             Ok((walk, page))
@@ -226,7 +226,7 @@ fn read_page(
     selection: &Selection,
     limit: usize,
 ) -> Result<(Vec<Vec<u8>>, bool), ArchiveError> {
-    let (started, mut hooks, mut bytes) = (Instant::now(), Vec::new(), 0);
+    let (deadline, mut hooks, mut bytes) = (walk.system.deadline(PAGE_TIME), Vec::new(), 0);
     loop {
         match walk.step(store)? {
             Next::End => return Ok((hooks, true)),
@@ -241,7 +241,7 @@ fn read_page(
             _ => {}
         }
         let is_full = bytes > 0 && bytes + walk.next_body_bytes() > PAGE_BYTES;
-        if is_full || hooks.len() >= limit || started.elapsed() >= PAGE_TIME {
+        if is_full || hooks.len() >= limit || deadline.has_passed() {
             return Ok((hooks, false));
         }
     }

@@ -1,9 +1,9 @@
 //! Deletes objects that are older than `archive.retention_days`, on a thread of its own.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use ankusa_recovery::objects::BackupStore;
@@ -13,46 +13,48 @@ use super::layout::{self, ALWAYS, DAY_MS, Entry, HISTORY_PREFIX, HOUR_MS, Listin
 use crate::cores::archive::LastUploadError;
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
+use crate::platform::system::System;
 
 const INTERVAL: Duration = Duration::from_secs(600);
 /// Rounds between two that list all old hours again, for objects that were written late.
 const FULL_ROUND: u64 = 144;
 
 /// The wall clock, unless it has jumped ahead since startup. Such a jump must not delete anything.
-#[derive(Clone, Copy)]
 pub(crate) struct ExpiryClock {
+    system: System,
     started: Instant,
     started_ms: u64,
 }
 
-pub(crate) fn wall_ms() -> u64 {
-    jiff::Timestamp::now().as_millisecond().unsigned_abs()
-}
-
 impl ExpiryClock {
-    pub(crate) fn new() -> ExpiryClock {
+    pub(crate) fn new(system: &System) -> ExpiryClock {
         ExpiryClock {
-            started: Instant::now(),
-            started_ms: wall_ms(),
+            system: system.clone(),
+            started: system.now(),
+            started_ms: system.wall_ms(),
         }
     }
 
     /// The time `days` ago.
     pub(crate) fn cutoff_ms(&self, days: u64) -> u64 {
-        let steady_ms = self.started_ms + self.started.elapsed().as_millis() as u64;
-        wall_ms().min(steady_ms).saturating_sub(days * DAY_MS)
+        let steady_ms = self.started_ms + (self.system.now() - self.started).as_millis() as u64;
+        self.system
+            .wall_ms()
+            .min(steady_ms)
+            .saturating_sub(days * DAY_MS)
     }
 }
 
 /// Starts the thread. It deletes the objects of `node`, or of all nodes if that is `None`.
 pub(super) fn start(
+    system: &System,
     store: Arc<SharedStore>,
     days: u64,
     node: Option<String>,
     registry: Arc<Registry>,
     last_error: LastUploadError,
 ) -> io::Result<()> {
-    let clock = ExpiryClock::new();
+    let clock = ExpiryClock::new(system);
     let run = move || {
         let mut done = 0;
         for round in 0u64.. {
@@ -76,13 +78,10 @@ pub(super) fn start(
                     tracing::warn!(%error, "cannot delete old objects from the archive; this is retried")
                 }
             }
-            thread::sleep(INTERVAL);
+            clock.system.sleep(INTERVAL);
         }
     };
-    thread::Builder::new()
-        .name("archive-expire".into())
-        .spawn(run)
-        .map(drop)
+    system.spawn("archive-expire", run)
 }
 
 /// Deletes the objects of `hours` and returns their number.
@@ -112,7 +111,7 @@ pub(super) fn expire(
         deleted += own.len() as u64;
         // IMPORTANT: a marker must outlive every object that may contain its hook.
         if own.len() == hooks.len() + history.len() {
-            for id in listing.erased() {
+            for id in BTreeSet::from_iter(listing.erased()) {
                 layout::remove(store, &layout::marker_path(id))?;
             }
         }

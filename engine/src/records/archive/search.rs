@@ -2,9 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
-use std::io;
-use std::thread;
-use std::time::Instant;
 
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::HookId;
@@ -14,6 +11,7 @@ use super::layout::{self, Entry, HOUR_MS, Listing, Period};
 use super::line::Line;
 use super::object::{fingerprint, key_fingerprint};
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::system::Deadline;
 
 /// How many objects are read at once.
 const PARALLEL: usize = 16;
@@ -100,7 +98,7 @@ impl Wanted {
 pub(crate) fn fetch(
     store: &dyn BackupStore,
     id: HookId,
-    deadline: Instant,
+    deadline: &Deadline,
 ) -> Result<Option<Match>, ArchiveError> {
     let at_ms = received_ms(&id.0);
     let mut found = search(store, &Wanted::Id(id), &(at_ms..=at_ms), deadline)?;
@@ -116,10 +114,10 @@ pub(crate) fn search(
     store: &dyn BackupStore,
     wanted: &Wanted,
     period: &Period,
-    deadline: Instant,
+    deadline: &Deadline,
 ) -> Result<Found, ArchiveError> {
     let (mut hooks, mut stopped_at_ms, mut failure) = (Vec::<Match>::new(), None, None);
-    let is_over = |hooks: &[Match]| !hooks.is_empty() || Instant::now() >= deadline;
+    let is_over = |hooks: &[Match]| !hooks.is_empty() || deadline.has_passed();
     'hours: for hour in layout::hours(store, period)?.into_iter().rev() {
         if is_over(&hooks) {
             stopped_at_ms = Some((hour + 1) * HOUR_MS - 1);
@@ -133,7 +131,7 @@ pub(crate) fn search(
                 stopped_at_ms = Some(entries[0].last_ms);
                 break 'hours;
             }
-            for result in in_parallel(entries, |entry| {
+            for result in deadline.system.map_in_parallel(entries, |entry| {
                 wanted.find_in(store, entry, period, &erased)
             })? {
                 match result {
@@ -152,25 +150,5 @@ pub(crate) fn search(
     Ok(Found {
         hooks,
         stopped_at_ms,
-    })
-}
-
-fn in_parallel<T: Send>(
-    entries: &[Entry],
-    work: impl Fn(&Entry) -> T + Sync,
-) -> io::Result<Vec<T>> {
-    thread::scope(|scope| {
-        let work = &work;
-        let threads = entries
-            .iter()
-            .map(|entry| thread::Builder::new().spawn_scoped(scope, move || work(entry)));
-        let threads = threads.collect::<io::Result<Vec<_>>>()?.into_iter();
-        Ok(threads
-            .map(|thread| {
-                thread
-                    .join()
-                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-            })
-            .collect())
     })
 }

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_recovery::objects::LocalStore;
 use ankusa_wal::{Envelope, HookId, Verification};
@@ -12,6 +12,7 @@ use super::object::Builder;
 use super::search::{Wanted, fetch, search};
 use super::walk::{Next, Position, Walk};
 use super::*;
+use crate::platform::system::Deadline;
 
 /// 2027-01-01T00:00:00Z.
 const MIDNIGHT: u64 = 1_798_761_600_000;
@@ -55,8 +56,8 @@ fn put(store: &LocalStore, times: std::ops::Range<u64>, body_bytes: usize) -> St
     path
 }
 
-fn later() -> Instant {
-    Instant::now() + Duration::from_secs(3600)
+fn later() -> Deadline {
+    System::REAL.deadline(Duration::from_secs(3600))
 }
 
 #[test]
@@ -78,10 +79,17 @@ fn search_crosses_days_and_reports_where_it_stopped() {
     assert!(path.starts_with("date=2026-12-30/hour=18/"), "{path}");
     put(&store, MIDNIGHT..MIDNIGHT + 2, 0);
     let last = hook(old + 4199, 0);
-    assert_eq!(fetch(&store, last.id, later()).unwrap().unwrap().line, last);
-    assert!(fetch(&store, HookId([255; 16]), later()).unwrap().is_none());
+    assert_eq!(
+        fetch(&store, last.id, &later()).unwrap().unwrap().line,
+        last
+    );
+    assert!(
+        fetch(&store, HookId([255; 16]), &later())
+            .unwrap()
+            .is_none()
+    );
 
-    let find = |tenant: &str, period, deadline| {
+    let find = |tenant: &str, period, deadline: &Deadline| {
         let wanted = Wanted::Key {
             tenant: Some(tenant.into()),
             source: "app".into(),
@@ -90,11 +98,15 @@ fn search_crosses_days_and_reports_where_it_stopped() {
         let found = search(&store, &wanted, &period, deadline).unwrap();
         (found.hooks.len(), found.stopped_at_ms)
     };
-    assert_eq!(find("default", ALWAYS, later()), (1, Some(old - 1)));
-    assert_eq!(find("other", ALWAYS, later()), (0, None));
-    assert_eq!(find("default", 0..=old, later()), (0, None));
+    assert_eq!(find("default", ALWAYS, &later()), (1, Some(old - 1)));
+    assert_eq!(find("other", ALWAYS, &later()), (0, None));
+    assert_eq!(find("default", 0..=old, &later()), (0, None));
     assert_eq!(
-        find("default", 0..=MIDNIGHT, Instant::now()),
+        find(
+            "default",
+            0..=MIDNIGHT,
+            &System::REAL.deadline(Duration::ZERO)
+        ),
         (0, Some(MIDNIGHT))
     );
 }
@@ -110,14 +122,14 @@ fn damaged_object_is_never_misread_or_taken_for_absence() {
         for bytes in [&flipped, &sound[..at]] {
             fs::remove_file(&file).unwrap();
             fs::write(&file, bytes).unwrap();
-            match fetch(&store, expected.id, later()) {
+            match fetch(&store, expected.id, &later()) {
                 Ok(found) => assert_eq!(found.unwrap().line, expected),
                 Err(error) => assert!(matches!(error, ArchiveError::Damaged { .. }), "{error}"),
             }
         }
     }
     put(&store, 4..7, 10);
-    assert!(fetch(&store, expected.id, later()).unwrap().is_some());
+    assert!(fetch(&store, expected.id, &later()).unwrap().is_some());
 }
 
 #[test]
@@ -128,7 +140,7 @@ fn walk_resumes_at_every_position_and_skips_second_copies() {
     put(&store, MIDNIGHT + 2..MIDNIGHT + 5, 1);
     let period = MIDNIGHT - 3..=MIDNIGHT + 3;
     let times = |restarts: bool| {
-        let open = |position| Walk::new(&store, period.clone(), position).unwrap();
+        let open = |position| Walk::new(System::REAL, &store, period.clone(), position).unwrap();
         let (mut walk, mut times) = (open(Position::default()), Vec::new());
         loop {
             let before = walk.position.clone();
@@ -162,7 +174,7 @@ fn writers_with_the_same_name_and_period_keep_both_objects() {
 fn an_erased_hook_is_neither_found_nor_replayed() {
     let (_dir, store) = new_store();
     put(&store, MIDNIGHT..MIDNIGHT + 3, 1);
-    let mut walk = Walk::new(&store, ALWAYS, Position::default()).unwrap();
+    let mut walk = Walk::new(System::REAL, &store, ALWAYS, Position::default()).unwrap();
     let mut next = |erasures| loop {
         walk.note_erasures(&store, erasures).unwrap();
         match walk.step(&store).unwrap() {
@@ -175,9 +187,9 @@ fn an_erased_hook_is_neither_found_nor_replayed() {
     let id = hook(MIDNIGHT + 1, 1).id;
     erase::mark(&store, &[id]).unwrap();
     assert_eq!((next(1), next(1)), (Some(MIDNIGHT + 2), None));
-    assert!(fetch(&store, id, later()).unwrap().is_none());
+    assert!(fetch(&store, id, &later()).unwrap().is_none());
     let mut visited = 0;
-    batch::visit(&store, &[id], later(), |_| visited += 1).unwrap();
+    batch::visit(&store, &[id], &later(), |_| visited += 1).unwrap();
     assert_eq!(visited, 0);
 }
 

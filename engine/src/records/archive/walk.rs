@@ -12,6 +12,7 @@ use super::layout::{self, Entry, Listing, Period};
 use super::line::Line;
 use super::object::Frame;
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::system::System;
 
 /// At least this many recent ids are remembered, to skip hooks that were archived twice.
 const RECENT_IDS: usize = 100_000;
@@ -36,6 +37,7 @@ pub(super) enum Next {
 
 /// An iteration over hours, objects, frames and lines. After an error it must be dropped.
 pub(super) struct Walk {
+    pub(super) system: System,
     period: Period,
     pub(super) position: Position,
     hours: VecDeque<u64>,
@@ -55,6 +57,7 @@ pub(super) struct Walk {
 
 impl Walk {
     pub(super) fn new(
+        system: System,
         store: &dyn BackupStore,
         period: Period,
         position: Position,
@@ -62,6 +65,7 @@ impl Walk {
         let mut hours = layout::hours(store, &period)?;
         hours.retain(|hour| *hour >= position.hour);
         Ok(Walk {
+            system,
             period,
             position,
             hours: hours.into(),
@@ -90,7 +94,10 @@ impl Walk {
 
     /// Takes one line, or reads one frame, index or listing.
     pub(super) fn step(&mut self, store: &dyn BackupStore) -> Result<Next, ArchiveError> {
-        if self.listed.is_some_and(|at| at.elapsed() > MARKERS_AGE_MAX) {
+        if self
+            .listed
+            .is_some_and(|at| self.system.now() - at > MARKERS_AGE_MAX)
+        {
             self.list(store, self.position.hour)?;
         }
         if let Some(line) = self.lines.pop_front() {
@@ -127,7 +134,7 @@ impl Walk {
 
     fn list(&mut self, store: &dyn BackupStore, hour: u64) -> Result<Listing, ArchiveError> {
         let listing = Listing::of(store, hour)?;
-        (self.erased, self.listed) = (listing.erased(), Some(Instant::now()));
+        (self.erased, self.listed) = (listing.erased(), Some(self.system.now()));
         Ok(listing)
     }
 

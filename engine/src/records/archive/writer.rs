@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use ankusa_wal::Envelope;
@@ -24,6 +23,7 @@ use crate::cores::archive::LastUploadError;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::backoff::Backoff;
 use crate::platform::metrics::{Metric, Registry};
+use crate::platform::system::{Signal, System};
 
 /// The limit on batches that wait for the encoder. Each core may exceed it by one batch.
 const QUEUE_BYTES_MAX: usize = 12 << 20;
@@ -49,6 +49,9 @@ pub(super) struct Writer {
 struct Shared {
     queued_bytes: AtomicUsize,
     flush: AtomicBool,
+    /// The objects that the uploaders have not stored yet.
+    uploading: AtomicUsize,
+    uploaded: Signal,
 }
 
 /// A finished object, with one receipt for each of its hooks.
@@ -61,29 +64,40 @@ struct Upload {
 impl Writer {
     /// Starts the threads. They end when every handle is dropped.
     pub(super) fn start(
+        system: &System,
         config: &ArchiveConfig,
         node: &str,
         store: &Arc<SharedStore>,
         registry: &Arc<Registry>,
     ) -> io::Result<Writer> {
-        let (uploads, queue) = mpsc::sync_channel(0);
+        let (uploads, queue) = mpsc::channel();
         let (node, store, registry) = (node.to_owned(), Arc::clone(store), Arc::clone(registry));
         let last_error = LastUploadError::default();
         let upload_error = last_error.clone();
-        spawn_pool("archive-upload", UPLOADERS, queue, move |upload: Upload| {
-            upload.store(&node, &store, &registry, &upload_error);
-        })?;
-        let (batches, queue) = mpsc::channel();
         let shared = Arc::<Shared>::default();
+        let (own, state) = (system.clone(), Arc::clone(&shared));
+        spawn_pool(
+            system,
+            "archive-upload",
+            UPLOADERS,
+            queue,
+            move |upload: Upload| {
+                upload.store(&own, &node, &store, &registry, &upload_error);
+                state.uploading.fetch_sub(1, Ordering::Relaxed);
+                state.uploaded.set();
+            },
+        )?;
+        let (batches, queue) = mpsc::channel();
         let mut encoder = Encoder {
+            system: system.clone(),
             config: config.clone(),
             shared: Arc::clone(&shared),
             uploads,
             open: BTreeMap::new(),
             open_bytes: 0,
-            opened_at: Instant::now(),
+            opened_at: system.now(),
         };
-        thread::Builder::new().name("archive-encode".into()).spawn(move || {
+        system.spawn("archive-encode", move || {
             // The WAL has verified each envelope, so only a failed allocation is expected here.
             if let Err(error) = encoder.run(&queue) {
                 tracing::error!(%error, "the archive encoder failed; hooks stay in the WAL until the node is restarted");
@@ -117,9 +131,10 @@ impl Outlet for Writer {
 }
 
 struct Encoder {
+    system: System,
     config: ArchiveConfig,
     shared: Arc<Shared>,
-    uploads: SyncSender<Upload>,
+    uploads: Sender<Upload>,
     /// By hour.
     open: BTreeMap<u64, (Builder, Vec<Receipt>)>,
     open_bytes: usize,
@@ -129,7 +144,12 @@ struct Encoder {
 impl Encoder {
     fn run(&mut self, queue: &Receiver<Batch>) -> io::Result<()> {
         loop {
-            match queue.recv_timeout(TICK) {
+            let timeout = if self.open.is_empty() {
+                Duration::MAX
+            } else {
+                TICK
+            };
+            match self.system.recv_timeout(queue, timeout) {
                 Ok(batch) => {
                     for envelope in batch.envelopes() {
                         self.add(envelope, batch.receipt())?;
@@ -142,7 +162,7 @@ impl Encoder {
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
             let is_idle = self.shared.queued_bytes.load(Ordering::Relaxed) == 0;
-            if self.opened_at.elapsed() >= Duration::from_millis(self.config.roll_ms)
+            if self.system.now() - self.opened_at >= Duration::from_millis(self.config.roll_ms)
                 || (is_idle && self.shared.flush.swap(false, Ordering::Relaxed))
             {
                 self.roll()?;
@@ -153,7 +173,7 @@ impl Encoder {
     fn add(&mut self, envelope: &[u8], receipt: &Receipt) -> io::Result<()> {
         let hook = Envelope::parse(envelope).map_err(io::Error::other)?;
         if self.open.is_empty() {
-            self.opened_at = Instant::now();
+            self.opened_at = self.system.now();
         }
         let (builder, receipts) = match self.open.entry(received_ms(&hook.id.0) / HOUR_MS) {
             Entry::Occupied(entry) => entry.into_mut(),
@@ -172,6 +192,10 @@ impl Encoder {
         self.open_bytes = 0;
         for (builder, receipts) in std::mem::take(&mut self.open).into_values() {
             let (bytes, period) = builder.finish()?;
+            while self.shared.uploading.load(Ordering::Relaxed) == UPLOADERS {
+                self.shared.uploaded.wait(&self.system, TICK);
+            }
+            self.shared.uploading.fetch_add(1, Ordering::Relaxed);
             self.uploads
                 .send(Upload {
                     bytes,
@@ -187,6 +211,7 @@ impl Encoder {
 impl Upload {
     fn store(
         self,
+        system: &System,
         node: &str,
         store: &SharedStore,
         registry: &Registry,
@@ -200,7 +225,7 @@ impl Upload {
             tracing::warn!(store = store.get().describe(), %error,
                 "cannot write to the archive; hooks stay in the WAL and the write is retried");
             failures = failures.saturating_add(1);
-            thread::sleep(Duration::from_millis(RETRY.delay_ms(failures)));
+            system.sleep(Duration::from_millis(RETRY.delay_ms(failures)));
         }
         last_error.set(None);
         registry.node_add(Metric::ArchiveHooks, 0, self.receipts.len() as u64);
@@ -211,6 +236,7 @@ impl Upload {
 
 /// Starts threads that call `work` for each item of `queue`, until its senders are dropped.
 fn spawn_pool<T: Send + 'static>(
+    system: &System,
     name: &str,
     threads: usize,
     queue: Receiver<T>,
@@ -218,11 +244,10 @@ fn spawn_pool<T: Send + 'static>(
 ) -> io::Result<()> {
     let queue = Arc::new(Mutex::new(queue));
     for _ in 0..threads {
-        let (queue, work) = (Arc::clone(&queue), work.clone());
-        let items = std::iter::from_fn(move || queue.lock().ok()?.recv().ok());
-        thread::Builder::new()
-            .name(name.into())
-            .spawn(move || items.for_each(work))?;
+        let (own, queue, work) = (system.clone(), Arc::clone(&queue), work.clone());
+        let items =
+            std::iter::from_fn(move || own.recv_timeout(&own.lock(&queue), Duration::MAX).ok());
+        system.spawn(name, move || items.for_each(work))?;
     }
     Ok(())
 }

@@ -5,13 +5,14 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_wal::{HookId, Host};
 
 use super::{HistoryError, off_core};
 use crate::cores::{Core, ask};
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::system::Deadline;
 use crate::records::archive::batch;
 use crate::records::archive::readers::{self, Pacer};
 
@@ -33,7 +34,7 @@ pub(super) struct Mapped<T> {
 pub(super) async fn map<T: Send + 'static>(
     core: &Rc<Core>,
     ids: Vec<HookId>,
-    deadline: Instant,
+    deadline: &Deadline,
     map: impl Fn(HookId, Vec<u8>) -> T + Clone + Send + 'static,
 ) -> Result<Mapped<T>, HistoryError> {
     let (stored, map_stored) = (stored(core, ids.as_slice().into()).await?, map.clone());
@@ -61,12 +62,13 @@ pub(super) async fn map<T: Send + 'static>(
     if missing.is_empty() || core.archive.borrow().is_none() {
         return Ok(mapped);
     }
+    let deadline = deadline.clone();
     let archived = readers::read(core, TIMEOUT, move |store| {
         let mut results = Vec::new();
         let each = |line: &crate::records::archive::line::Line<'_>| {
             results.push((line.id, map(line.id, line.to_envelope())))
         };
-        let visited = batch::visit(store, &missing, deadline, each)?;
+        let visited = batch::visit(store, &missing, &deadline, each)?;
         Ok((results, visited))
     });
     let (results, visited) = archived.await?;

@@ -18,7 +18,7 @@ use super::{Shared, lock, seal};
 use crate::records::archive::layout::{self, ALWAYS, Entry, HISTORY_PREFIX, HOUR_MS};
 use crate::records::archive::object::Container;
 use crate::records::archive::readers::Pacer;
-use crate::records::archive::retention::{ExpiryClock, wall_ms};
+use crate::records::archive::retention::ExpiryClock;
 use crate::records::archive::{ArchiveError, SharedStore};
 
 /// This file holds the time of the last seal that is in the archive.
@@ -58,12 +58,12 @@ pub(super) fn start(
         node: format!("{node:.64}"),
         limits,
         shared: Arc::clone(shared),
-        started_ms: wall_ms(),
+        started_ms: shared.system.wall_ms(),
     };
     let (requests, queue) = mpsc::channel();
-    std::thread::Builder::new()
-        .name("history-upload".into())
-        .spawn(move || copies.run(&archive, &queue))?;
+    shared
+        .system
+        .spawn("history-upload", move || copies.run(&archive, &queue))?;
     Ok(requests)
 }
 
@@ -71,7 +71,7 @@ impl Copies {
     fn run(&self, archive: &SharedStore, queue: &Receiver<Sender<()>>) {
         let (mut uploaded_ms, mut delay) = (uploaded_ms(&self.local), Duration::ZERO);
         loop {
-            let request = queue.recv_timeout(delay);
+            let request = self.shared.system.recv_timeout(queue, delay);
             if matches!(request, Err(RecvTimeoutError::Disconnected)) {
                 return;
             }
@@ -188,7 +188,7 @@ impl Copies {
     /// Downloads this node's objects that are within the limits and not on the disk. Returns the time of
     /// the last seal among them.
     fn download(&self, archive: &dyn BackupStore) -> io::Result<u64> {
-        let cutoff_ms = ExpiryClock::new().cutoff_ms(self.limits.days);
+        let cutoff_ms = ExpiryClock::new(&self.shared.system).cutoff_ms(self.limits.days);
         let mut entries = seal::list(archive, HISTORY_PREFIX, &(cutoff_ms..=u64::MAX))?;
         entries.retain(|entry| entry.sealed().1 == self.node && entry.sealed().0 < self.started_ms);
         let own = seal::list(&self.local, "", &ALWAYS)?;

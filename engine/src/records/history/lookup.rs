@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_wal::HookId;
 
@@ -25,8 +25,9 @@ pub(crate) async fn by_ids(
     ids: BTreeSet<HookId>,
     limit: Duration,
 ) -> Result<BTreeMap<HookId, Trace>, HistoryError> {
+    let system = core.node.system.clone();
     read(core, place, move |reader| {
-        reader.find(&ids, Instant::now() + limit)
+        reader.find(&ids, &system.deadline(limit))
     })
     .await
 }
@@ -40,10 +41,11 @@ pub(crate) async fn by_key(
     key: String,
     limit: usize,
 ) -> Result<(BTreeSet<HookId>, bool), HistoryError> {
+    let system = core.node.system.clone();
     let search = read(core, place, move |reader| {
         let (ids, deadline) = (
             RefCell::new(BTreeSet::new()),
-            Instant::now() + KEY_SEARCH_LIMIT,
+            &system.deadline(KEY_SEARCH_LIMIT),
         );
         let add = |line: Trace| {
             let [tenant, source] =

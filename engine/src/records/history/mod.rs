@@ -24,7 +24,7 @@ use std::io;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ankusa_recovery::objects::LocalStore;
@@ -46,6 +46,7 @@ use crate::host_loss::backup::stores::prefix_of;
 use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
+use crate::platform::system::{System, lock};
 use crate::records::archive::readers::{self, read_on};
 use crate::records::archive::{ArchiveError, SharedStore};
 use crate::records::traces::Exporter;
@@ -95,6 +96,7 @@ pub(crate) struct History {
 /// What the threads of the history share. No lock is held during I/O.
 #[derive(Default)]
 struct Shared {
+    system: System,
     /// The blocks of the open file.
     open: Mutex<Vec<Arc<Block>>>,
     queued_bytes: AtomicUsize,
@@ -121,13 +123,10 @@ pub(crate) struct Status {
     pub(crate) upload_error: Option<String>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Starts the threads, unless the history is disabled. They read the directory, so that a slow disk
 /// does not delay startup.
 pub(crate) fn start(
+    system: &System,
     config: &Config,
     shards: usize,
     archive: Option<Arc<SharedStore>>,
@@ -149,21 +148,20 @@ pub(crate) fn start(
         prefix_of(config),
     );
     let shared = Arc::new(Shared {
+        system: system.clone(),
         traces: (config.extensions().traces.as_ref()).map(|traces| Exporter::new(traces, registry)),
         ..Shared::default()
     });
     let (messages, queue) = mpsc::channel();
     let writer = Writer::new(local.clone(), &node, limits, &shared, registry)?;
-    std::thread::Builder::new()
-        .name("history-write".into())
-        .spawn(move || writer.run(&queue))?;
+    system.spawn("history-write", move || writer.run(&queue))?;
     let archive = archive.filter(|_| config.archive.enabled);
     let uploads =
         archive.map(|archive| copies::start(local.clone(), archive, &node, limits, &shared));
     let history = History {
         messages,
         uploads: uploads.transpose()?,
-        readers: readers::start("history-read", &SharedStore::new(Arc::new(local)))?,
+        readers: readers::start(system, "history-read", &SharedStore::new(Arc::new(local)))?,
         shared,
     };
     Ok(Some(Arc::new(history)))
@@ -213,14 +211,14 @@ pub(crate) fn close(history: &History) {
     });
     history.reserve(writer::REQUEST_BYTES, true);
     let _ = history.messages.send(Message::Seal(sealed));
-    if result.recv_timeout(CLOSE_TIMEOUT) != Ok(true) {
+    if history.shared.system.recv_timeout(&result, CLOSE_TIMEOUT) != Ok(true) {
         tracing::warn!("the most recent events may be missing from the history");
     }
     if let Some(uploads) = &history.uploads {
         let (done, result) = mpsc::channel();
         let _ = uploads.send(done);
         // The next start continues an upload that has not ended.
-        let _ = result.recv_timeout(UPLOAD_TIMEOUT);
+        let _ = history.shared.system.recv_timeout(&result, UPLOAD_TIMEOUT);
     }
 }
 

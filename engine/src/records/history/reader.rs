@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::HookId;
@@ -17,6 +17,7 @@ use ankusa_wal::HookId;
 use super::block::{Block, FORMAT, key_fingerprint, times};
 use super::trace::{Trace, id_of};
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::system::Deadline;
 use crate::records::archive::ArchiveError;
 use crate::records::archive::layout::{
     self, ALWAYS, Entry, HISTORY_PREFIX, HOUR_MS, Listing, Period,
@@ -163,7 +164,7 @@ impl<'a> Reader<'a> {
     pub(super) fn find(
         &mut self,
         ids: &BTreeSet<HookId>,
-        deadline: Instant,
+        deadline: &Deadline,
     ) -> Result<BTreeMap<HookId, Trace>, ArchiveError> {
         let mut found = BTreeMap::<HookId, Trace>::new();
         let wanted_ms: BTreeSet<u64> = ids.iter().map(|id| time(*id)).collect();
@@ -199,7 +200,7 @@ impl<'a> Reader<'a> {
                     }
                 }
             }
-            if Instant::now() >= deadline {
+            if deadline.has_passed() {
                 break;
             }
         }
@@ -219,7 +220,7 @@ impl<'a> Reader<'a> {
     pub(super) fn find_key(
         &mut self,
         key: &str,
-        deadline: Instant,
+        deadline: &Deadline,
         mut each: impl FnMut(Trace) -> ControlFlow<()>,
     ) -> Result<bool, ArchiveError> {
         let fingerprint = key_fingerprint(key.as_bytes());
@@ -231,7 +232,7 @@ impl<'a> Reader<'a> {
             .collect();
         let mut is_done = false;
         while let Some(part) = parts.pop().filter(|_| !is_done) {
-            if Instant::now() >= deadline {
+            if deadline.has_passed() {
                 return Ok(false);
             }
             match part {
@@ -253,7 +254,7 @@ impl<'a> Reader<'a> {
     pub(super) fn scan(
         &mut self,
         range: &Range<'_>,
-        deadline: Instant,
+        deadline: &Deadline,
         mut each: impl FnMut(Trace) -> ControlFlow<()>,
     ) -> Result<Option<HookId>, ArchiveError> {
         let end = first_id(range.period.end().saturating_add(1));
@@ -271,7 +272,7 @@ impl<'a> Reader<'a> {
         &mut self,
         range: &Range<'_>,
         before: HookId,
-        deadline: Instant,
+        deadline: &Deadline,
         each: &mut impl FnMut(Trace) -> ControlFlow<()>,
     ) -> Result<Pass, ArchiveError> {
         let period = *range.period.start()..=time(before);
@@ -293,7 +294,7 @@ impl<'a> Reader<'a> {
             while let Some(id) = lines.peek().map(|(id, _)| *id).filter(|id| *id >= complete) {
                 let trace = self.pop_hook(id, &mut lines);
                 let is_erased = trace.erased_at.is_some() || self.is_erased(id);
-                if (!is_erased && each(trace).is_break()) || Instant::now() >= deadline {
+                if (!is_erased && each(trace).is_break()) || deadline.has_passed() {
                     let is_last = lines.is_empty() && complete == floor && !has_dropped;
                     return Ok(if is_last { Pass::End } else { Pass::Stop(id) });
                 }
@@ -305,7 +306,7 @@ impl<'a> Reader<'a> {
                     Pass::End
                 });
             };
-            if complete < before && Instant::now() >= deadline {
+            if complete < before && deadline.has_passed() {
                 return Ok(Pass::Stop(complete));
             }
             match part {

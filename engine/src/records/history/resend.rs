@@ -11,7 +11,7 @@ use std::error::Error;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::internal::wait_until;
@@ -203,7 +203,7 @@ impl Resend {
         }
         let mut bodies = HashMap::new();
         while !ids.is_empty() {
-            let deadline = Instant::now() + STEP_TIME;
+            let deadline = &self.core.node.system.deadline(STEP_TIME);
             let read =
                 bodies::map(&self.core, ids.clone(), deadline, |_, envelope| envelope).await?;
             bodies.extend(read.results);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Disk, Envelope, HookId, Host};
@@ -22,6 +22,7 @@ use crate::host_loss::backup::stores::prefix_of;
 use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::jobs::scan::history::{EventView, events_since};
+use crate::platform::system::Deadline;
 use crate::records::archive::ArchiveError;
 use crate::records::archive::layout::HOUR_MS;
 use crate::routing::{Condition, matches_event_type};
@@ -137,7 +138,7 @@ impl Search {
         if self.place == Place::Local {
             flush(core).await?;
         }
-        let deadline = Instant::now() + time_limit;
+        let deadline = &core.node.system.deadline(time_limit);
         let mut page = Page {
             next: before,
             ..Page::default()
@@ -162,7 +163,7 @@ impl Search {
             if page.next.is_none() || page.rows.len() == limit {
                 return Ok(page);
             }
-            if Instant::now() >= deadline {
+            if deadline.has_passed() {
                 page.is_cut = true;
                 return Ok(page);
             }
@@ -178,12 +179,12 @@ impl Search {
         &self,
         core: &Rc<Core>,
         count: usize,
-        deadline: Instant,
+        deadline: &Deadline,
         page: &mut Page,
     ) -> Result<Vec<Trace>, HistoryError> {
-        let (search, before) = (self.clone(), page.next);
+        let (search, before, until) = (self.clone(), page.next, deadline.clone());
         let work = move |reader: &mut Reader<'_>| {
-            search.scan(reader, [before, None], count, deadline, HashSet::new())
+            search.scan(reader, [before, None], count, &until, HashSet::new())
         };
         let mut found = read(core, self.place, work).await?;
         let has_archive = core.archive.borrow().is_some() && page.archive_error.is_none();
@@ -191,10 +192,10 @@ impl Search {
             && self.selection.ids.iter().all(|id| found.seen.contains(id));
         if let Some(writers) = self.copies.clone().filter(|_| has_archive && !has_all) {
             let (search, range, seen) = (self.clone(), [before, found.next], found.seen.clone());
-            let is_wanted = copies_filter(core, writers);
+            let (is_wanted, until) = (copies_filter(core, writers), deadline.clone());
             let archived = read(core, Place::Archive, move |reader| {
                 reader.is_wanted = Box::new(is_wanted);
-                search.scan(reader, range, count, deadline, seen)
+                search.scan(reader, range, count, &until, seen)
             });
             match archived.await {
                 Ok(more) => {
@@ -235,7 +236,7 @@ impl Search {
         reader: &mut Reader<'_>,
         [before, floor]: [Option<HookId>; 2],
         count: usize,
-        deadline: Instant,
+        deadline: &Deadline,
         mut seen: HashSet<HookId>,
     ) -> Result<Found, ArchiveError> {
         let (selection, mut traces, mut bytes) = (&self.selection, Vec::new(), 0);
@@ -265,7 +266,7 @@ impl Search {
             let left =
                 (selection.ids.iter().rev()).filter(|id| before.is_none_or(|before| **id < before));
             let ids: std::collections::BTreeSet<HookId> = left.take(count).copied().collect();
-            let found = reader.find(&ids, Instant::now() + super::READ_TIMEOUT)?;
+            let found = reader.find(&ids, &deadline.system.deadline(super::READ_TIMEOUT))?;
             let mut found = found
                 .into_values()
                 .rev()
@@ -473,7 +474,7 @@ async fn evaluate(
     condition: &Arc<Condition>,
     rows: Vec<Row>,
     room: usize,
-    deadline: Instant,
+    deadline: &Deadline,
     page: &mut Page,
 ) -> Result<Vec<Row>, HistoryError> {
     if rows.is_empty() {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::time::Instant;
 
 use ankusa_wal::{HookId, Seq, SinkName, SinkNo};
 
@@ -18,8 +17,8 @@ use crate::delivery::dispatch::Cause;
 use crate::delivery::history::{Event, EventKind, History as Memory};
 use crate::ingest::arrivals::{Arrival, Fate};
 use crate::platform::metrics::MetricsConfig;
+use crate::platform::system::Deadline;
 use crate::records::archive::layout::{self, ALWAYS, DAY_MS, HISTORY_PREFIX, HOUR_MS};
-use crate::records::archive::retention::wall_ms;
 
 /// 2027-01-01T00:00:00Z.
 const MIDNIGHT: u64 = 1_798_761_600_000;
@@ -141,12 +140,12 @@ fn sealing() -> Message {
     Message::Seal(Box::new(|is_stored| assert!(is_stored)))
 }
 
-fn later() -> Instant {
-    Instant::now() + Duration::from_secs(3600)
+fn later() -> Deadline {
+    System::REAL.deadline(Duration::from_secs(3600))
 }
 
 /// Every hook, read in pages that each end at `deadline`.
-fn scan(reader: &mut Reader<'_>, deadline: Instant) -> Vec<Trace> {
+fn scan(reader: &mut Reader<'_>, deadline: &Deadline) -> Vec<Trace> {
     let (mut traces, mut before) = (Vec::new(), None);
     loop {
         let range = Range {
@@ -168,7 +167,7 @@ fn scan(reader: &mut Reader<'_>, deadline: Instant) -> Vec<Trace> {
 fn all(dir: &Path) -> (Vec<Trace>, u64) {
     let store = local(dir);
     let mut reader = Reader::local(&store, Vec::new());
-    (scan(&mut reader, later()), reader.damaged)
+    (scan(&mut reader, &later()), reader.damaged)
 }
 
 /// One hook of each kind.
@@ -232,7 +231,7 @@ fn files_of_version_1_are_read_and_written_unchanged() {
     let name = format!(
         "date=2027-01-01/hour=00/{MIDNIGHT}-{}-{}-n-1-0.ndjson.zst",
         MIDNIGHT + 5,
-        wall_ms()
+        System::REAL.wall_ms()
     );
     fs::write(store.0.join(name), &fixture).unwrap();
     assert_eq!(all(dir.path()), expected);
@@ -263,7 +262,7 @@ fn a_scan_merges_late_events_and_makes_progress_after_its_deadline() {
     }
     let (shared, store) = (write(dir.path(), LIMITS, messages), local(dir.path()));
     let mut reader = Reader::local(&store, lock(&shared.open).clone());
-    let traces = scan(&mut reader, later());
+    let traces = scan(&mut reader, &later());
     assert!(
         traces
             .iter()
@@ -287,7 +286,9 @@ fn a_scan_merges_late_events_and_makes_progress_after_its_deadline() {
             ids.push(trace.id);
             ControlFlow::Continue(())
         };
-        before = reader.scan(&range(before), Instant::now(), each).unwrap();
+        before = reader
+            .scan(&range(before), &System::REAL.deadline(Duration::ZERO), each)
+            .unwrap();
         if before.is_none() {
             break;
         }
@@ -303,7 +304,7 @@ fn a_scan_merges_late_events_and_makes_progress_after_its_deadline() {
     );
 
     let found = reader
-        .find(&[id(times[0]), id(MIDNIGHT + HOUR_MS)].into(), later())
+        .find(&[id(times[0]), id(MIDNIGHT + HOUR_MS)].into(), &later())
         .unwrap();
     assert!(found.values().eq(traces.last()));
     let mut by_key = Vec::new();
@@ -311,7 +312,7 @@ fn a_scan_merges_late_events_and_makes_progress_after_its_deadline() {
         by_key.push(trace.id);
         ControlFlow::Continue(())
     };
-    assert!(reader.find_key(&keys[77], later(), each).unwrap());
+    assert!(reader.find_key(&keys[77], &later(), each).unwrap());
     assert_eq!((by_key, reader.damaged), (vec![id(times[77])], 0));
 }
 
@@ -415,7 +416,12 @@ fn the_oldest_objects_are_deleted_by_size_by_age_and_for_the_wal() {
     assert_eq!(lock(&shared.status).since_ms, MIDNIGHT + 5);
 
     let store = local(dir.path());
-    let old = seal::path("", &(5..=5), (wall_ms() - 2 * DAY_MS, "n-1"), b"");
+    let old = seal::path(
+        "",
+        &(5..=5),
+        (System::REAL.wall_ms() - 2 * DAY_MS, "n-1"),
+        b"",
+    );
     layout::put(&store, &old, b"").unwrap();
     write(dir.path(), Limits { days: 1, ..LIMITS }, Vec::new());
     assert_eq!((ids().len(), store.0.join(old).exists()), (7, false));
@@ -472,7 +478,7 @@ fn a_new_host_gets_the_history_from_the_archive_without_responses() {
 
     let (mut expected, _) = all(old.path());
     assert!(expected[4].events[0].response.take().is_some());
-    assert_eq!(scan(&mut Reader::archived(&archive), later()), expected);
+    assert_eq!(scan(&mut Reader::archived(&archive), &later()), expected);
     assert_eq!(all(new.path()), (expected, 0));
     assert_eq!(all(other.path()), (Vec::new(), 0));
 }

@@ -21,7 +21,7 @@ use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 use crate::records::archive::layout::{self, ALWAYS, TEMP_DIR};
 use crate::records::archive::readers::Pacer;
-use crate::records::archive::retention::{ExpiryClock, wall_ms};
+use crate::records::archive::retention::ExpiryClock;
 
 /// The name of the open file, with the version of its format.
 pub(super) const OPEN_FILE: &str = "open-v1.ndjson.zst";
@@ -99,15 +99,15 @@ impl Writer {
         shared: &Arc<Shared>,
         registry: &Arc<Registry>,
     ) -> io::Result<Writer> {
-        let now = Instant::now();
-        lock(&shared.status).since_ms = wall_ms();
+        let now = shared.system.now();
+        lock(&shared.status).since_ms = shared.system.wall_ms();
         Ok(Writer {
             store,
             node: node.into(),
             limits,
             shared: Arc::clone(shared),
             registry: Arc::clone(registry),
-            clock: ExpiryClock::new(),
+            clock: ExpiryClock::new(&shared.system),
             builder: BlockBuilder::new()?,
             file: None,
             open_bytes: 0,
@@ -130,7 +130,7 @@ impl Writer {
         self.attempt(Writer::recover);
         loop {
             self.maintain();
-            let bytes = match queue.recv_timeout(TICK) {
+            let bytes = match self.shared.system.recv_timeout(queue, TICK) {
                 Ok(Message::Batch(named)) => {
                     self.attempt(|writer| writer.append(&named));
                     if let Some(traces) = &self.shared.traces {
@@ -207,7 +207,7 @@ impl Writer {
             return Ok(());
         }
         if self.open_bytes == 0 {
-            self.due.seal_by_age = Instant::now() + SEAL_AGE;
+            self.due.seal_by_age = self.shared.system.now() + SEAL_AGE;
         }
         let (mut bytes, mut pacer) = (Vec::new(), Pacer::new());
         named.encode(&mut self.builder, |block| {
@@ -237,18 +237,18 @@ impl Writer {
     }
 
     fn sync_if_due(&mut self, is_wal_slow: bool) {
-        let now = Instant::now();
+        let now = self.shared.system.now();
         if is_wal_slow {
             self.due.sync = now + SYNC_SUSPENSION;
         } else if now >= self.due.sync && self.shared.needs_sync.swap(false, Ordering::Relaxed) {
             self.attempt(|writer| writer.file.as_ref().map_or(Ok(()), flush::sync_data));
             // Reports that were queued during a slow sync are out of date.
-            self.due.sync = Instant::now() + SYNC_INTERVAL;
+            self.due.sync = self.shared.system.now() + SYNC_INTERVAL;
         }
     }
 
     fn maintain(&mut self) {
-        let now = Instant::now();
+        let now = self.shared.system.now();
         let is_ripe = self.open_bytes > self.seal_bytes()
             || (self.open_bytes > 0 && now >= self.due.seal_by_age);
         if (is_ripe || self.error.is_some())
@@ -275,7 +275,7 @@ impl Writer {
     /// Stores the open blocks as objects, and deletes the open file.
     fn seal(&mut self) -> io::Result<()> {
         let blocks = lock(&self.shared.open).clone();
-        self.stamp_ms = wall_ms().max(self.stamp_ms + 1);
+        self.stamp_ms = self.shared.system.wall_ms().max(self.stamp_ms + 1);
         for (bytes, period) in seal::objects(&blocks, &mut self.builder)? {
             let path = seal::path("", &period, (self.stamp_ms, &self.node), &bytes);
             layout::put(&self.store, &path, &bytes)?;
@@ -284,7 +284,7 @@ impl Writer {
             .sealed_ms
             .store(self.stamp_ms, Ordering::Release);
         lock(&self.shared.open).clear();
-        (self.file, self.open_bytes, self.due.expiry) = (None, 0, Instant::now());
+        (self.file, self.open_bytes, self.due.expiry) = (None, 0, self.shared.system.now());
         match fs::remove_file(self.store.0.join(OPEN_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => self.error = None,
@@ -294,6 +294,10 @@ impl Writer {
 
     /// How many bytes must be freed for the WAL.
     fn shortage(&self) -> u64 {
+        if self.shared.system.simulator().is_some() {
+            // The free space of the real disk must not affect a seed.
+            return 0;
+        }
         let disk = rustix::fs::statvfs(self.store.0.parent().unwrap_or(&self.store.0));
         let free_bytes = disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         self.limits.free_bytes_min.saturating_sub(free_bytes)

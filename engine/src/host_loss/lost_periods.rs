@@ -23,6 +23,7 @@ use crate::dedupe::fleet::{
 };
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
+use crate::platform::system::System;
 
 const FILE: &str = "lost-periods.json";
 
@@ -111,7 +112,11 @@ impl LostPeriods {
 
     /// Adds a loss to the file, durably.
     pub(crate) fn record(dir: &Path, loss: Loss) -> Result<(), WriteError> {
-        LostPeriods::read(dir).with(loss, wall_ms()).write(dir)
+        LostPeriods::record_at(dir, loss, wall_ms())
+    }
+
+    pub(crate) fn record_at(dir: &Path, loss: Loss, now_ms: u64) -> Result<(), WriteError> {
+        LostPeriods::read(dir).with(loss, now_ms).write(dir)
     }
 
     fn with(mut self, loss: Loss, now_ms: u64) -> LostPeriods {
@@ -147,8 +152,8 @@ impl LostPeriods {
     }
 
     /// Ends the open period as the node starts, and returns the file.
-    pub(crate) fn close(config: &Config, facts: &StoreFacts) -> LostPeriods {
-        let (dir, now_ms) = (&config.node.data_dir, wall_ms());
+    pub(crate) fn close(system: &System, config: &Config, facts: &StoreFacts) -> LostPeriods {
+        let (dir, now_ms) = (&config.node.data_dir, system.wall_ms());
         let mut file = LostPeriods::read(dir);
         if let Some(open) = file.open.filter(|open| open.resend_from_ms > 0) {
             tracing::warn!("{}", open.advice());
@@ -199,6 +204,7 @@ impl LostPeriods {
     /// The node's entry in Redis. If that names another store, its hooks are recorded as lost.
     pub(crate) fn registration(
         &self,
+        system: &System,
         config: &Config,
         facts: &StoreFacts,
         registry: &Arc<Registry>,
@@ -208,7 +214,7 @@ impl LostPeriods {
         let is_compared = self.compared_store.as_ref() == Some(&store);
         let (mut file, dir) = (self.clone(), config.node.data_dir.clone());
         file.compared_store = Some(store.clone());
-        let (node, registry) = (name.clone(), Arc::clone(registry));
+        let (node, registry, system) = (name.clone(), Arc::clone(registry), system.clone());
         let record: RecordComparison = Box::new(move |is_replacement| {
             if is_replacement {
                 tracing::warn!(
@@ -216,7 +222,7 @@ impl LostPeriods {
                      hooks of any age may be lost. All existing dedupe keys in Redis count as \
                      absent. Ask the providers to resend the events that the consumers lack"
                 );
-                let now_ms = wall_ms();
+                let now_ms = system.wall_ms();
                 file = file.with(Loss::default(), now_ms);
                 file.end_open_period(now_ms);
                 file.set_gauges(&registry);
@@ -286,10 +292,10 @@ pub(crate) fn announce_set_aside(config: &Config) {
 }
 
 /// Publishes the loss of hooks that an incomplete rescue could not copy.
-pub(crate) fn publish_of_peer(config: &Config, loss: Loss) {
-    let periods = LostPeriods::default().with(loss, wall_ms()).periods;
+pub(crate) fn publish_of_peer(system: &System, config: &Config, loss: Loss) {
+    let periods = LostPeriods::default().with(loss, system.wall_ms()).periods;
     if let (DedupeScope::Fleet, Some(url)) = (config.dedupe.scope, &config.dedupe.redis_url)
-        && let Err(error) = Fleet::publish(url, &config.dedupe, periods)
+        && let Err(error) = Fleet::publish(system, url, &config.dedupe, periods)
     {
         tracing::warn!(
             "cannot write the lost period to Redis: {error}. Resent events are dropped as \
@@ -302,7 +308,7 @@ fn publish(config: &Config, periods: Periods) {
     let (DedupeScope::Fleet, Some(url)) = (config.dedupe.scope, &config.dedupe.redis_url) else {
         return;
     };
-    match Fleet::publish(url, &config.dedupe, periods) {
+    match Fleet::publish(&System::REAL, url, &config.dedupe, periods) {
         Ok(()) => eprintln!("Redis has the lost period, so all nodes accept the resent events"),
         Err(error) => eprintln!(
             "warning: cannot write the lost period to Redis: {error}. Until this node has started \
@@ -345,7 +351,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut config = crate::config::for_test("http: { ip: 127.0.0.1 }");
         config.node.data_dir = dir.path().into();
-        let close = || ranges(&LostPeriods::close(&config, &StoreFacts::fresh(1)).periods);
+        let close =
+            || ranges(&LostPeriods::close(&System::REAL, &config, &StoreFacts::fresh(1)).periods);
         assert_eq!(close(), []);
         let restored_ms = wall_ms() - 5 * HOUR_MS;
         let loss = Loss {

@@ -53,7 +53,7 @@ use crate::config::{Config, Cores, LogFormat, LogLevel};
 use crate::cores::backups::Backups;
 use crate::cores::node_state::NodeState;
 use crate::cores::reload::ReloadNo;
-use crate::dedupe::fleet::Fleet;
+use crate::dedupe::fleet::{Fleet, FleetError};
 use crate::delivery::sinks::FileWriters;
 use crate::fleet;
 use crate::fleet::reload::requests::Requests;
@@ -215,10 +215,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
             "cannot start the certificate reload thread: {error}"
         ));
     }
-    let lost = LostPeriods::close(&config, &home.facts());
-    lost.set_gauges(&registry);
-    let node = lost.registration(&config, &home.facts(), &registry);
-    let start_fleet = || Fleet::start(&config.dedupe, lost.periods, node, &registry);
+    let start_fleet = || start_dedupe(&System::REAL, &config, &home, &registry);
     let fleet = match cpus::within(&spared, start_fleet) {
         Ok(fleet) => fleet,
         Err(error) => return fail(&format!("cannot start fleet dedupe: {error}")),
@@ -281,6 +278,19 @@ pub fn serve(config: Config, log: &Log) -> Exit {
         fleet.stop();
     }
     exit
+}
+
+/// Reports the hooks that may be lost, and starts fleet dedupe if it is configured.
+fn start_dedupe(
+    system: &System,
+    config: &Config,
+    home: &HomeKeeper,
+    registry: &Arc<Registry>,
+) -> Result<Option<Fleet>, FleetError> {
+    let lost = LostPeriods::close(system, config, &home.facts());
+    lost.set_gauges(registry);
+    let node = lost.registration(system, config, &home.facts(), registry);
+    Fleet::start(system, &config.dedupe, lost.periods, node, registry)
 }
 
 fn new_registry(config: &Config, cores: usize) -> Arc<Registry> {
@@ -423,7 +433,9 @@ impl Node<'_> {
                 systemd::extend_timeout(self.watchdog.tick() * 4);
             }
             self.watchdog.ping_if_due(&self.beats);
-            process::sample(&self.registry);
+            if self.state.system.simulator().is_none() {
+                process::sample(&self.registry);
+            }
             match self
                 .state
                 .system

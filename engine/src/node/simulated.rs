@@ -9,13 +9,12 @@ use ankusa_net::dns::ResolverThreads;
 use ankusa_wal::data_dir::Home;
 
 use super::assemble::{self, Resources};
-use super::{fail, new_registry, restore};
+use super::{fail, new_registry, restore, start_dedupe};
 use crate::commit::log::Intake;
 use crate::config::{Config, descriptors};
 use crate::cores::message::{Event, Message};
 use crate::cores::node_state::{Network, NodeState};
 use crate::cores::outside::Outside;
-use crate::host_loss::lost_periods::LostPeriods;
 use crate::platform::exit::Exit;
 use crate::platform::mesh::Mesh;
 use crate::platform::system::System;
@@ -47,8 +46,11 @@ pub(crate) fn serve(config: Config, machine: Machine) -> Exit {
         new_registry(&config, cores),
         usize::from(home.facts().shards),
     );
-    LostPeriods::close(&config, &home.facts()).set_gauges(&registry);
-    assemble::run(Resources {
+    let dedupe = match start_dedupe(&system, &config, &home, &registry) {
+        Ok(dedupe) => dedupe,
+        Err(error) => return fail(&error.to_string()),
+    };
+    let exit = assemble::run(Resources {
         state: NodeState {
             network: Some(machine.network),
             ..NodeState::new(system, &config, shards)
@@ -70,7 +72,11 @@ pub(crate) fn serve(config: Config, machine: Machine) -> Exit {
         intake: machine.intake,
         port: None,
         health_body: "",
-        dedupe: None,
+        dedupe: dedupe.clone(),
         log: None,
-    })
+    });
+    if let Some(dedupe) = dedupe {
+        dedupe.stop();
+    }
+    exit
 }

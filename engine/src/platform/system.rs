@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::Host;
+use ankusa_wal::host::LocalFuture;
 use futures_util::FutureExt;
 
 /// The shortest and the longest pause of a simulated wait.
@@ -18,6 +19,8 @@ const POLL_INTERVALS: [Duration; 2] = [Duration::from_micros(500), Duration::fro
 pub(crate) trait Simulator: Send + Sync {
     /// The host of the process's cores.
     fn host(&self) -> Rc<dyn Host>;
+    /// Sends a command to the server of fleet dedupe.
+    fn redis(&self, command: redis::Cmd) -> LocalFuture<redis::RedisResult<redis::Value>>;
     fn now(&self) -> Instant;
     /// Suspends the calling thread, and lets the rest of the simulation run.
     fn sleep(&self, duration: Duration);

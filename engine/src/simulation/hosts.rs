@@ -40,6 +40,7 @@ pub(super) struct Host {
     pub(super) store: Link,
     pub(super) log: Link,
     pub(super) peers: Link,
+    pub(super) redis: Link,
     /// Counts the disks that the host has had.
     disk: Cell<u32>,
     process: RefCell<Option<Rc<Process>>>,
@@ -64,6 +65,7 @@ impl Host {
             store: Link::default(),
             log: Link::default(),
             peers: Link::default(),
+            redis: Link::default(),
             disk: Cell::new(0),
             process: RefCell::default(),
             requests_left: Cell::new(None),

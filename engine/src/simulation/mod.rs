@@ -15,6 +15,7 @@ mod ledger;
 pub(crate) mod log;
 mod network;
 mod process;
+pub(crate) mod redis;
 mod store;
 mod tests;
 
@@ -57,6 +58,7 @@ struct World {
     /// The bucket of the archive.
     archived: RefCell<BTreeMap<String, bytes::Bytes>>,
     records: RefCell<Vec<log::Record>>,
+    redis: RefCell<redis::Redis>,
     /// What the consumers answer.
     response: Cell<Response>,
     /// Replaces `response` and the ledger in the runs of [`groups`].
@@ -130,6 +132,7 @@ impl World {
             objects: RefCell::default(),
             archived: RefCell::default(),
             records: RefCell::default(),
+            redis: RefCell::default(),
             response: Cell::new(Response::Confirm),
             consumers: Default::default(),
             ledger: RefCell::default(),

@@ -141,6 +141,10 @@ impl Simulator for Handle {
         self.process()
     }
 
+    fn redis(&self, command: redis::Cmd) -> LocalFuture<redis::RedisResult<redis::Value>> {
+        Box::pin(super::redis::query(self.process().host, command))
+    }
+
     fn now(&self) -> Instant {
         let world = world();
         world.origin + Duration::from_micros(world.sim.now_us())

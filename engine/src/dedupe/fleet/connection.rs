@@ -20,8 +20,10 @@ use redis::{
 
 use super::FleetError;
 use super::aliases::{self, Address, Aliases};
+use super::timer::within;
 use crate::config::Secret;
 use crate::config::fleet::{FleetConfig, RedisMode};
+use crate::platform::system::System;
 
 /// Connecting takes several round trips, so it gets at least this long.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -31,6 +33,7 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 pub(super) enum Connection {
     Single(MultiplexedConnection),
     Cluster(ClusterConnection),
+    Simulated(System),
 }
 
 impl Connection {
@@ -42,11 +45,20 @@ impl Connection {
         match self.clone() {
             Connection::Single(mut single) => command.query_async(&mut single).await,
             Connection::Cluster(mut cluster) => command.query_async(&mut cluster).await,
+            Connection::Simulated(system) => {
+                let simulator = system
+                    .simulator()
+                    .ok_or((redis::ErrorKind::Io, "there is no simulation"))?;
+                Ok(redis::from_redis_value(
+                    simulator.redis(command.clone()).await?,
+                )?)
+            }
         }
     }
 }
 
 pub(super) struct Connector {
+    system: System,
     config: FleetConfig,
     /// The server of the URL, with the credentials and database of the data servers.
     url: ConnectionInfo,
@@ -56,11 +68,16 @@ pub(super) struct Connector {
 }
 
 impl Connector {
-    pub(super) fn new(url: &Secret, config: &FleetConfig) -> Result<Connector, FleetError> {
+    pub(super) fn new(
+        system: &System,
+        url: &Secret,
+        config: &FleetConfig,
+    ) -> Result<Connector, FleetError> {
         let url: ConnectionInfo = url.expose_str().parse()?;
         let login = with_password(url.redis_settings().clone(), config.password.as_ref());
         let tcp = TcpSettings::default().set_nodelay(true);
         Ok(Connector {
+            system: system.clone(),
             config: config.clone(),
             url: url.set_redis_settings(login).set_tcp_settings(tcp),
             next_sentinel: Cell::new(0),
@@ -74,6 +91,7 @@ impl Connector {
         self.next_sentinel.set(self.next_sentinel.get() + 1);
         let server = self.primary().await?;
         let connection = match self.config.mode {
+            _ if self.system.simulator().is_some() => Connection::Simulated(self.system.clone()),
             RedisMode::Cluster => self.open_cluster().await?,
             _ => self.open_member(server.clone()).await?.0,
         };
@@ -121,7 +139,7 @@ impl Connector {
         let mut command = redis::cmd("SENTINEL");
         command.arg("GET-MASTER-ADDR-BY-NAME").arg(master);
         let address: Option<(String, u16)> =
-            FleetError::within(self.timeout, connection.query(&command)).await?;
+            within(&self.system, self.timeout, connection.query(&command)).await?;
         let address = address.ok_or_else(|| FleetError::UnknownMaster(master.into()))?;
         Ok(self.server_at(address))
     }
@@ -160,10 +178,10 @@ impl Connector {
             .set_connection_timeout(None)
             .set_response_timeout(None);
         let connecting = client.get_multiplexed_async_connection_with_config(&config);
-        let connection = Connection::Single(FleetError::within(self.timeout, connecting).await?);
+        let connection = Connection::Single(within(&self.system, self.timeout, connecting).await?);
         // A server that wants a password says so only for short commands. A batch gets a protocol error.
         let ping = redis::cmd("PING");
-        match FleetError::within(self.timeout, connection.query::<()>(&ping)).await {
+        match within(&self.system, self.timeout, connection.query::<()>(&ping)).await {
             Ok(()) | Err(FleetError::Permission(_)) => Ok(connection),
             Err(error) => Err(error),
         }
@@ -187,7 +205,11 @@ impl Connector {
         }
         let client = builder.build()?;
         // Discovery waits for unreachable seeds, then for unreachable members.
-        let connection = FleetError::within(self.timeout * 4, client.get_async_connection());
+        let connection = within(
+            &self.system,
+            self.timeout * 4,
+            client.get_async_connection(),
+        );
         Ok(Connection::Cluster(connection.await?))
     }
 
@@ -201,7 +223,7 @@ impl Connector {
             let (connection, _) = self.open_member(seed).await?;
             let mut command = redis::cmd("CLUSTER");
             let slots = connection.query::<Vec<Vec<redis::Value>>>(command.arg("SLOTS"));
-            let slots = FleetError::within(self.timeout, slots).await?;
+            let slots = within(&self.system, self.timeout, slots).await?;
             Ok::<_, FleetError>(aliases::members(&slots, &host))
         };
         let seeds = self.seeds();

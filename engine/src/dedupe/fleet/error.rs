@@ -66,17 +66,6 @@ impl FleetError {
             Self::OutOfMemory(_) | Self::ReadOnly | Self::Timeout(_) | Self::Other(_)
         )
     }
-
-    /// Runs a request under a timeout.
-    pub(super) async fn within<T, E: Into<FleetError>>(
-        timeout: Duration,
-        request: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, FleetError> {
-        match tokio::time::timeout(timeout, request).await {
-            Ok(result) => result.map_err(Into::into),
-            Err(_) => Err(Self::Timeout(timeout)),
-        }
-    }
 }
 
 impl From<RedisError> for FleetError {

@@ -20,6 +20,7 @@ mod server_info;
 mod supervisor;
 #[cfg(test)]
 pub(crate) mod testing;
+mod timer;
 #[cfg(test)]
 mod with_valkey;
 mod worker;
@@ -27,7 +28,7 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_wal::HookId;
+use ankusa_wal::{HookId, TaskClass};
 use tokio::sync::{Notify, mpsc, watch};
 
 pub(crate) use client::FleetClient;
@@ -42,6 +43,7 @@ use self::supervisor::Supervisor;
 use self::worker::{Batch, Message, Worker};
 use crate::config::{DedupeConfig, DedupeScope, OnFleetDown};
 use crate::platform::metrics::Registry;
+use crate::platform::system::System;
 
 /// How long a shutdown waits for the remaining writes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,6 +73,7 @@ pub enum FleetAnswer {
 /// Handle to the node's Redis thread. The thread ends when the last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct Fleet {
+    system: System,
     /// Each core limits its unanswered claims, and the worker never stops reading.
     inbox: mpsc::UnboundedSender<Message>,
 }
@@ -83,6 +86,7 @@ impl Fleet {
     /// Fails only for errors that need a configuration change. During a Redis outage the node must
     /// still start, to deliver the hooks it has acknowledged.
     pub(crate) fn start(
+        system: &System,
         config: &DedupeConfig,
         lost: Periods,
         node: Option<Registration>,
@@ -91,30 +95,34 @@ impl Fleet {
         let (DedupeScope::Fleet, Some(url)) = (config.scope, &config.redis_url) else {
             return Ok(None);
         };
-        let connector = Connector::new(url, &config.fleet)?;
-        let protocol = Protocol::new(config, lost);
+        let connector = Connector::new(system, url, &config.fleet)?;
+        let protocol = Protocol::new(system, config, lost);
         let registry = Arc::clone(registry);
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = builder.enable_all().build().map_err(FleetError::Thread)?;
         let (inbox, messages) = mpsc::unbounded_channel();
         let (started, first_attempt) = std::sync::mpsc::channel();
-        let run = move || {
-            runtime.block_on(async {
-                let (publish, sessions) = watch::channel(None);
-                let keys_lost = Notify::new();
-                let supervisor =
-                    Supervisor::new(connector, &protocol, node, &registry, publish, &keys_lost);
-                tokio::select! {
-                    () = Worker::new(&protocol, &registry).run(messages, sessions, &keys_lost) => {}
-                    () = supervisor.run(started) => {}
-                }
-            });
+        let run = move || async move {
+            let (publish, sessions) = watch::channel(None);
+            let keys_lost = Notify::new();
+            let supervisor =
+                Supervisor::new(connector, &protocol, node, &registry, publish, &keys_lost);
+            let worker = Worker::new(&protocol, &registry).run(messages, sessions, &keys_lost);
+            // The supervisor is polled first, so that a busy worker cannot starve it.
+            futures_lite::future::or(supervisor.run(started), worker).await;
         };
-        let thread = std::thread::Builder::new().name("fleet-dedupe".into());
-        thread.spawn(run).map_err(FleetError::Thread)?;
-        match first_attempt.recv() {
+        if let Some(simulator) = system.simulator() {
+            simulator
+                .host()
+                .spawn(TaskClass::Maintenance, Box::pin(run()));
+        } else {
+            let runtime = new_runtime()?;
+            system
+                .spawn("fleet-dedupe", move || runtime.block_on(run()))
+                .map_err(FleetError::Thread)?;
+        }
+        let system = system.clone();
+        match system.recv_timeout(&first_attempt, Duration::MAX) {
             Ok(error) => Err(error),
-            Err(_closed) => Ok(Some(Fleet { inbox })),
+            Err(_closed) => Ok(Some(Fleet { system, inbox })),
         }
     }
 
@@ -124,10 +132,10 @@ impl Fleet {
         url: &crate::config::Secret,
         config: &DedupeConfig,
     ) -> Result<(String, redis::RedisResult<Vec<ServerInfo>>), FleetError> {
-        with_connection(url, config, async |connection, server| {
+        with_connection(&System::REAL, url, config, async |connection, server| {
             // Several keys, so that a cluster shows that it needs `fleet.mode: cluster`.
             let test: Vec<Op> = (0..16).flat_map(|_| Op::test_claim(unique_id())).collect();
-            let protocol = Protocol::new(config, Periods::default());
+            let protocol = Protocol::new(&System::REAL, config, Periods::default());
             for reply in protocol.run(connection, &test).await? {
                 protocol::parse_reply(&reply)?;
             }
@@ -137,12 +145,15 @@ impl Fleet {
 
     /// Adds lost periods to those in Redis, without a running node. Blocks.
     pub(crate) fn publish(
+        system: &System,
         url: &crate::config::Secret,
         config: &DedupeConfig,
         lost: Periods,
     ) -> Result<(), FleetError> {
-        with_connection(url, config, async |connection, _| {
-            Protocol::new(config, lost).share_lost(connection).await
+        with_connection(system, url, config, async |connection, _| {
+            Protocol::new(system, config, lost)
+                .share_lost(connection)
+                .await
         })
     }
 
@@ -156,7 +167,7 @@ impl Fleet {
     fn flush(&self, timeout: Duration) -> bool {
         let (done, result) = std::sync::mpsc::channel();
         let _ = self.inbox.send(Message::Flush(done));
-        result.recv_timeout(timeout).unwrap_or(false)
+        self.system.recv_timeout(&result, timeout).unwrap_or(false)
     }
 
     /// Writes the remaining promotions and releases. Call after the cores have stopped.
@@ -172,15 +183,23 @@ impl Fleet {
 
 /// Runs `work` with a new connection and the address of its server. Blocks.
 fn with_connection<T>(
+    system: &System,
     url: &crate::config::Secret,
     config: &DedupeConfig,
     work: impl AsyncFnOnce(&Connection, String) -> Result<T, FleetError>,
 ) -> Result<T, FleetError> {
-    let connector = Connector::new(url, &config.fleet)?;
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build().map_err(FleetError::Thread)?;
-    runtime.block_on(FleetError::within(connector.timeout * 2, async {
+    let connector = Connector::new(system, url, &config.fleet)?;
+    let request = timer::within(system, connector.timeout * 2, async {
         let (connection, server) = connector.connect().await?;
         work(&connection, server.to_string()).await
-    }))
+    });
+    match system.simulator() {
+        Some(_) => system.wait_for(request),
+        None => new_runtime()?.block_on(request),
+    }
+}
+
+fn new_runtime() -> Result<tokio::runtime::Runtime, FleetError> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().map_err(FleetError::Thread)
 }

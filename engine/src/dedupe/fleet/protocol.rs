@@ -20,8 +20,10 @@ use redis::{Cmd, ErrorKind, RedisResult, Script, ServerErrorKind};
 
 use super::connection::Connection;
 use super::lost::{LostKeys, Periods, Registration};
+use super::timer::within;
 use super::{FleetAnswer, FleetError, FleetKey};
 use crate::config::DedupeConfig;
+use crate::platform::system::System;
 
 const SCRIPT: &str = include_str!("claims.lua");
 const PENDING: &str = "pending:";
@@ -93,6 +95,7 @@ impl Op {
 
 /// Encodes and runs operations for one process.
 pub(super) struct Protocol {
+    pub(super) system: System,
     namespace: String,
     process: String,
     pending_prefix: String,
@@ -106,7 +109,7 @@ pub(super) struct Protocol {
 }
 
 impl Protocol {
-    pub(super) fn new(config: &DedupeConfig, lost: Periods) -> Protocol {
+    pub(super) fn new(system: &System, config: &DedupeConfig, lost: Periods) -> Protocol {
         let process = hex::encode(&unique_id().0[8..]);
         Protocol {
             namespace: config.fleet.namespace.clone(),
@@ -116,14 +119,15 @@ impl Protocol {
             pending_ttl_ms: config.pending_ttl_ms,
             timeout: config.fleet.timeout,
             script: Script::new(SCRIPT),
-            started: Instant::now(),
-            lost: LostKeys::new(&config.fleet.namespace, lost),
+            started: system.now(),
+            system: system.clone(),
+            lost: LostKeys::new(system, &config.fleet.namespace, lost),
         }
     }
 
     /// Monotonic time. Redis is only given durations, so clocks need not agree between hosts.
     pub(super) fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+        (self.system.now() - self.started).as_millis() as u64
     }
 
     /// Runs `ops` and returns the script's reply to each. After an error, any of them may or may not
@@ -147,7 +151,7 @@ impl Protocol {
             self.replace_lost(connection, ops, &mut replies).await?;
             RedisResult::Ok(replies)
         };
-        FleetError::within(self.timeout, steps).await
+        within(&self.system, self.timeout, steps).await
     }
 
     /// Tells Redis which store this node runs on.
@@ -156,12 +160,22 @@ impl Protocol {
         connection: &Connection,
         node: &Registration,
     ) -> Result<(), FleetError> {
-        FleetError::within(self.timeout, self.lost.register(connection, node)).await
+        within(
+            &self.system,
+            self.timeout,
+            self.lost.register(connection, node),
+        )
+        .await
     }
 
     /// Exchanges the lost periods with Redis.
     pub(super) async fn share_lost(&self, connection: &Connection) -> Result<(), FleetError> {
-        FleetError::within(self.timeout, self.lost.synchronize(connection)).await
+        within(
+            &self.system,
+            self.timeout,
+            self.lost.synchronize(connection),
+        )
+        .await
     }
 
     /// Repeats the claims that found the key of a lost hook, and updates their replies.

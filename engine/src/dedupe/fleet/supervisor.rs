@@ -9,13 +9,13 @@ use std::time::Duration;
 use ankusa_wal::HookId;
 use redis::ConnectionAddr;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
 
 use super::connection::{Connection, Connector};
 use super::protocol::{Action, Digest, Op, Protocol, parse_reply, unique_id};
 use super::reset::{Observation, Reset, ResetDetector};
 use super::server_info::ServerInfo;
-use super::{FleetAnswer, FleetError, Registration, wall_ms};
+use super::timer::{sleep, within};
+use super::{FleetAnswer, FleetError, Registration};
 use crate::platform::metrics::added::AddedMetric;
 use crate::platform::metrics::{Metric, Registry};
 
@@ -74,7 +74,7 @@ impl<'a> Supervisor<'a> {
     pub(super) async fn run(self, started: std::sync::mpsc::Sender<FleetError>) {
         let mut started = Some(started);
         loop {
-            let next_attempt = Instant::now() + RECONNECT_INTERVAL;
+            let next_attempt = sleep(&self.protocol.system, RECONNECT_INTERVAL);
             match (self.connect().await, started.take()) {
                 (Err(error), Some(started)) if error.is_misconfiguration() => {
                     let _ = started.send(error);
@@ -85,13 +85,14 @@ impl<'a> Supervisor<'a> {
                     let mut failures = self.report_up(&connection, &address);
                     drop(started);
                     tokio::select! {
+                        biased;
                         Some(error) = failures.recv() => self.report_down(&error),
                         error = self.check_until_failure(&connection) => self.report_down(&error),
                         () = self.primary_moved(&address) => {}
                     }
                 }
             }
-            sleep_until(next_attempt).await;
+            next_attempt.await;
         }
     }
 
@@ -138,7 +139,7 @@ impl<'a> Supervisor<'a> {
             );
         }
         loop {
-            sleep(CHECK_INTERVAL).await;
+            sleep(&self.protocol.system, CHECK_INTERVAL).await;
             if let Err(error) = self.check(connection).await {
                 return error;
             }
@@ -149,7 +150,7 @@ impl<'a> Supervisor<'a> {
     /// accepts writes for several more seconds, and then discards them.
     async fn primary_moved(&self, address: &ConnectionAddr) {
         loop {
-            sleep(CHECK_INTERVAL).await;
+            sleep(&self.protocol.system, CHECK_INTERVAL).await;
             // An unreachable Sentinel is no reason to leave a working primary.
             if self
                 .connector
@@ -207,8 +208,11 @@ impl<'a> Supervisor<'a> {
 
     fn report_reset(&self, reset: Reset) {
         self.registry.node_add(Metric::DedupeFleetResets, 0, 1);
-        self.registry
-            .node_set_series(AddedMetric::DedupeFleetLastReset, 0, wall_ms() / 1000);
+        self.registry.node_set_series(
+            AddedMetric::DedupeFleetLastReset,
+            0,
+            self.protocol.system.wall_ms() / 1000,
+        );
         crate::log_limited!(
             error,
             LOG_INTERVAL,
@@ -226,7 +230,11 @@ impl<'a> Supervisor<'a> {
         if self.is_info_denied.get() {
             return Vec::new();
         }
-        let info = FleetError::within(self.connector.timeout, ServerInfo::read(connection));
+        let info = within(
+            &self.protocol.system,
+            self.connector.timeout,
+            ServerInfo::read(connection),
+        );
         info.await.unwrap_or_else(|error| {
             if error.is_misconfiguration() {
                 self.is_info_denied.set(true);

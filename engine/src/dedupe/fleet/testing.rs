@@ -32,7 +32,8 @@ impl Member {
         );
         let registry = Registry::new(MetricsConfig::default());
         let config = crate::config::for_test(&yaml).dedupe;
-        let fleet = Fleet::start(&config, Periods::default(), None, &registry)?.unwrap();
+        let fleet =
+            Fleet::start(&System::REAL, &config, Periods::default(), None, &registry)?.unwrap();
         Ok(Member { fleet, registry })
     }
 

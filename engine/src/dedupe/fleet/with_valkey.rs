@@ -84,7 +84,13 @@ fn assert_lost_keys_are_replaced([a, b]: &[Member; 2], url: &str, settings: &str
         to_ms: u64::MAX,
     };
     lost.merge([period], 0);
-    Fleet::publish(config.redis_url.as_ref().unwrap(), &config, lost).unwrap();
+    Fleet::publish(
+        &super::System::REAL,
+        config.redis_url.as_ref().unwrap(),
+        &config,
+        lost,
+    )
+    .unwrap();
     for (n, id) in commit(b).into_iter().enumerate() {
         assert_eq!(a.peek(&format!("lost {n}")), Duplicate(id));
     }

@@ -3,19 +3,19 @@
 //! Claims are sent on arrival, without waiting for earlier calls. Other writes follow from the
 //! ledger's backlog. Runs on the Redis thread.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_wal::HookId;
 use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::MissedTickBehavior;
 
 use super::ledger::{Ledger, Request};
 use super::protocol::{CALL_OPS_MAX, Op, Protocol, parse_reply};
 use super::recent::RecentKeys;
 use super::supervisor::Session;
+use super::timer::sleep;
 use super::{FleetAnswer, FleetError};
 use crate::platform::metrics::{Metric, Registry};
 
@@ -90,22 +90,24 @@ impl<'a> Worker<'a> {
         keys_lost: &Notify,
     ) {
         let pending_ttl = Duration::from_millis(self.protocol.pending_ttl_ms);
-        let mut renewal = tokio::time::interval(pending_ttl / RENEWALS_PER_TTL);
-        renewal.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut rewrite = tokio::time::interval(REWRITE_INTERVAL);
-        rewrite.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (system, renewal_interval) = (&self.protocol.system, pending_ttl / RENEWALS_PER_TTL);
+        let mut renewal = std::pin::pin!(sleep(system, renewal_interval));
+        let mut rewrite = std::pin::pin!(sleep(system, REWRITE_INTERVAL));
         let mut keys_lost_once = std::pin::pin!(keys_lost.notified());
         let mut flushes = Vec::new();
         loop {
             tokio::select! {
                 biased;
                 Ok(()) = sessions.changed() => self.session = sessions.borrow_and_update().clone(),
-                _ = renewal.tick(), if self.session.is_some() => self.ledger.renew(),
+                () = &mut renewal, if self.session.is_some() => {
+                    renewal.set(sleep(system, renewal_interval));
+                    self.ledger.renew();
+                }
                 () = &mut keys_lost_once => {
                     keys_lost_once.set(keys_lost.notified());
                     self.recent.request_rewrite();
                 }
-                _ = rewrite.tick(), if self.recent.has_work() => {}
+                () = &mut rewrite, if self.recent.has_work() => rewrite.set(sleep(system, REWRITE_INTERVAL)),
                 Some(call) = self.calls.next() => self.finish(call),
                 message = messages.recv() => match message {
                     Some(Message::Batch(batch)) => self.accept(batch),
@@ -173,9 +175,9 @@ impl<'a> Worker<'a> {
     fn begin(&mut self, session: Session, ops: Vec<Op>, reply_to: Option<ReplyTo>) {
         let (protocol, registry) = (self.protocol, self.registry);
         self.calls.push(Box::pin(async move {
-            let started = Instant::now();
+            let started = protocol.system.now();
             let result = protocol.run(&session.connection, &ops).await;
-            let micros = started.elapsed().as_micros() as u64;
+            let micros = (protocol.system.now() - started).as_micros() as u64;
             registry.node_observe(Metric::DedupeFleetDuration, 0, micros);
             Call {
                 session,

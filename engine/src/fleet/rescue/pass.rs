@@ -225,7 +225,7 @@ fn copy_all(
             backup_ms,
             oldest_quarantined: None,
         };
-        lost_periods::publish_of_peer(&config, loss);
+        lost_periods::publish_of_peer(&fleet.system, &config, loss);
     }
     writer.finish()
 }

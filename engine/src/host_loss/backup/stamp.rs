@@ -68,7 +68,7 @@ pub(super) fn stamp_shards(
         }
         let dir = &config.node.data_dir;
         let recorded = if is_lossy {
-            LostPeriods::record(dir, loss)
+            LostPeriods::record_at(dir, loss, own.wall_ms())
         } else if quarantine.is_some() {
             let mut file = LostPeriods::read(dir);
             file.quarantine = quarantine;

@@ -26,6 +26,7 @@ pub(crate) use periods::{Period, Periods, wall_ms};
 pub(crate) use registration::{RecordComparison, Registration};
 
 use super::connection::Connection;
+use crate::platform::system::System;
 
 /// Sets `KEYS[1]` to `ARGV[2]` if it holds `ARGV[1]`. An empty string stands for no value.
 const COMPARE_AND_SET: &str = "if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end \
@@ -34,13 +35,15 @@ const COMPARE_AND_SET: &str = "if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] 
 
 /// This process's copy of the lost periods. It is written back whenever Redis lacks one of them.
 pub(super) struct LostKeys {
+    system: System,
     namespace: String,
     periods: RefCell<Periods>,
 }
 
 impl LostKeys {
-    pub(super) fn new(namespace: &str, periods: Periods) -> LostKeys {
+    pub(super) fn new(system: &System, namespace: &str, periods: Periods) -> LostKeys {
         LostKeys {
+            system: system.clone(),
             namespace: namespace.into(),
             periods: RefCell::new(periods),
         }
@@ -104,7 +107,7 @@ impl LostKeys {
         let stored = get(connection, self.list_key()).await?;
         let text = String::from_utf8_lossy(&stored).into_owned();
         let mut periods = self.periods.borrow_mut();
-        periods.merge(Periods::decode(&text), wall_ms());
+        periods.merge(Periods::decode(&text), self.system.wall_ms());
         Ok(stored)
     }
 

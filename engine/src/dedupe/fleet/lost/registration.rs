@@ -7,7 +7,7 @@ use std::cell::RefCell;
 
 use redis::RedisResult;
 
-use super::{Connection, LostKeys, Periods, get, wall_ms};
+use super::{Connection, LostKeys, Periods, get};
 
 /// Takes whether Redis named another store, records that durably, and returns the node's periods.
 pub(crate) type RecordComparison = Box<dyn FnOnce(bool) -> Periods + Send>;
@@ -33,7 +33,9 @@ impl LostKeys {
             if let Some(record) = node.record.take() {
                 // This blocks on the disk, but no claim uses the connection before its first check.
                 let periods = record(!known.is_empty() && known != node.store.as_bytes());
-                self.periods.borrow_mut().merge(periods.0, wall_ms());
+                self.periods
+                    .borrow_mut()
+                    .merge(periods.0, self.system.wall_ms());
             }
         }
         let mut set = redis::cmd("SET");

@@ -190,6 +190,18 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
             {
                 warn(format!("sources.{}.sinks[{i}].key", source.name), text);
             }
+            if let Some(broker) = sink.config.broker()
+                && broker.kind.inbox(&broker.destination).is_some()
+                && let Some(ttl @ ..86_400) = source.dedupe.as_ref().map(|own| own.ttl_seconds)
+            {
+                warn(
+                    format!("sources.{}.dedupe.ttl_seconds", source.name),
+                    format!(
+                        "does not apply to the table {}: a hook that repeats a key after {ttl} s adds no row while the first row exists",
+                        broker.destination
+                    ),
+                );
+            }
             let Some((key, url)) = sink.config.request_url() else {
                 continue;
             };

@@ -157,6 +157,9 @@ impl Direct {
         };
         self.metrics.delivery(sink.plan.label, result);
         self.metrics.sink_delivery(sink.label, result);
+        if report.is_skipped {
+            self.metrics.row_skipped(sink.label);
+        }
         let took_us = self.host.mono_us().saturating_sub(began_us);
         self.metrics
             .observe(Metric::DispatchAttemptDuration, took_us);

@@ -22,7 +22,8 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Client, Connector};
+use super::slot::Slot;
+use super::{Client, Connector, Failure, Sent};
 use crate::platform::system::lock;
 
 const BATCH_MESSAGES_MAX: usize = 512;
@@ -34,18 +35,19 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result for each message of a batch, in order.
-pub(super) type Results = Vec<Result<(), SendError>>;
+pub(super) type Results = Vec<Sent>;
 
 /// Any future may be dropped. The connection is then dropped too.
 pub(super) trait Protocol: Clone + Send + Sync + 'static {
     type Connection: Send;
     /// The error text for a timeout.
     const NO_ANSWER: &str;
-    /// The number of batches that are written to one destination at once.
+    /// The limit on connections to one destination, including those that have timed out.
     const CONNECTIONS: usize = 1;
 
     fn connect(
         &self,
+        slot: &Arc<Slot>,
         destination: &str,
         timeout: Duration,
     ) -> impl Future<Output = Result<Self::Connection, SendError>> + Send;
@@ -62,15 +64,31 @@ pub(super) trait Protocol: Clone + Send + Sync + 'static {
         connection: &mut Self::Connection,
         destination: &str,
     ) -> impl Future<Output = Result<Destination, SendError>> + Send;
+
+    /// Ends a connection that is no longer needed.
+    fn close(_: Self::Connection) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 }
 
-type Request = (Message<'static>, oneshot::Sender<Result<(), SendError>>);
+type Request = (Message<'static>, oneshot::Sender<Sent>);
+
+/// A slot that is not in use. If it is connected, the connection and the time of its last use.
+type Free<'a, P> = (
+    &'a Arc<Slot>,
+    Option<(<P as Protocol>::Connection, Instant)>,
+);
+
+struct Queue {
+    requests: mpsc::UnboundedSender<Request>,
+    slots: Arc<[Arc<Slot>]>,
+}
 
 struct Shared<P> {
     protocol: P,
     timeout: Duration,
     /// By destination.
-    queues: Mutex<HashMap<Arc<str>, mpsc::UnboundedSender<Request>>>,
+    queues: Mutex<HashMap<Arc<str>, Queue>>,
 }
 
 struct BatchClient<P> {
@@ -109,24 +127,40 @@ impl<P: Protocol> Client for BatchClient<P> {
         &'a self,
         message: Message<'a>,
         timeout: LocalFuture<()>,
-    ) -> LocalBoxFuture<'a, Result<(), SendError>> {
+    ) -> LocalBoxFuture<'a, Sent> {
         let (message, (reply, result)) = (into_owned(message), oneshot::channel());
         let mut queues = lock(&self.shared.queues);
         let queue = queues
             .entry(Arc::clone(&message.destination))
             .or_insert_with_key(|name| {
-                let (queue, requests) = mpsc::unbounded_channel();
+                let (requests, receiver) = mpsc::unbounded_channel();
+                let slots: Arc<[Arc<Slot>]> = (0..P::CONNECTIONS).map(|_| Arc::default()).collect();
+                let shared = Arc::clone(&self.shared);
                 self.runtime
-                    .spawn(Arc::clone(&self.shared).serve(Arc::clone(name), requests));
-                queue
+                    .spawn(shared.serve(Arc::clone(name), receiver, Arc::clone(&slots)));
+                Queue { requests, slots }
             });
         // A failure drops `reply`.
-        drop(queue.send((message, reply)));
-        let answered = async { result.await.unwrap_or_else(|_| no_answer::<P, _>()) };
-        Box::pin(answered.or(async {
-            timeout.await;
-            no_answer::<P, _>()
-        }))
+        drop(queue.requests.send((message, reply)));
+        let slots = Arc::clone(&queue.slots);
+        Box::pin(async move {
+            let answered = async { result.await.ok() }.or(async {
+                timeout.await;
+                None
+            });
+            match answered
+                .await
+                .unwrap_or_else(|| no_answer::<P, _>().map_err(Failure::Send))
+            {
+                Err(error @ Failure::Send(SendError::Timeout(_) | SendError::Broker(_))) => {
+                    // A shorter wait does not explain a timeout.
+                    let duration = self.shared.timeout / 2;
+                    let reason = slots.iter().find_map(|slot| slot.blocked_for(duration));
+                    Err(reason.map_or(error, Failure::Blocked))
+                }
+                sent => sent,
+            }
+        })
     }
 
     fn check<'a>(
@@ -135,8 +169,11 @@ impl<P: Protocol> Client for BatchClient<P> {
     ) -> LocalBoxFuture<'a, Result<Destination, SendError>> {
         let (protocol, destination) = (self.shared.protocol.clone(), destination.to_owned());
         let check = async move {
-            let mut connection = protocol.connect(&destination, CHECK_TIMEOUT).await?;
-            protocol.check(&mut connection, &destination).await
+            let slot = Arc::default();
+            let mut connection = protocol.connect(&slot, &destination, CHECK_TIMEOUT).await?;
+            let checked = protocol.check(&mut connection, &destination).await;
+            P::close(connection).await;
+            checked
         };
         let task = self
             .runtime
@@ -151,77 +188,105 @@ impl<P: Protocol> Shared<P> {
         self: Arc<Self>,
         destination: Arc<str>,
         mut requests: mpsc::UnboundedReceiver<Request>,
+        slots: Arc<[Arc<Slot>]>,
     ) {
-        let (mut unused, mut writes) = (Vec::new(), FuturesUnordered::new());
+        let mut free: Vec<Free<'_, P>> = slots.iter().map(|slot| (slot, None)).collect();
+        let mut busy = FuturesUnordered::new();
         loop {
-            let may_write = writes.len() < P::CONNECTIONS;
+            let may_write = !free.is_empty();
             let first = {
                 let mut request = pin!(timeout(IDLE_TIMEOUT, requests.recv()));
-                let next = poll_fn(|cx| match writes.poll_next_unpin(cx) {
-                    Poll::Ready(Some(connection)) => Poll::Ready(Either::Left(connection)),
+                let next = poll_fn(|cx| match busy.poll_next_unpin(cx) {
+                    Poll::Ready(Some(slot)) => Poll::Ready(Either::Left(slot)),
                     _ if may_write => request.as_mut().poll(cx).map(Either::Right),
                     _ => Poll::Pending,
                 });
                 match next.await {
-                    Either::Left(connection) => {
-                        unused.extend(connection);
+                    Either::Left(slot) => {
+                        free.push(slot);
                         continue;
                     }
                     Either::Right(request) => request.ok().flatten(),
                 }
             };
             let Some(first) = first else {
+                for slot in free.extract_if(.., |(_, connection)| connection.is_some()) {
+                    busy.push(Either::Left(self.close(slot)));
+                }
                 let mut queues = lock(&self.queues);
-                if requests.is_empty() && writes.is_empty() {
+                if requests.is_empty() && busy.is_empty() {
                     queues.remove(&destination);
                     return;
                 }
                 continue;
             };
             let batch = take_batch(first, &mut requests);
-            if !batch.is_empty() {
-                unused.retain(|(_, since): &(_, Instant)| since.elapsed() < IDLE_TIMEOUT);
-                writes.push(self.answer(unused.pop().map(|(connection, _)| connection), batch));
+            if !batch.is_empty()
+                && let Some(slot) = free.pop()
+            {
+                busy.push(Either::Right(self.answer(slot, batch)));
+            }
+            let is_idle = |(_, since): &(_, Instant)| since.elapsed() >= IDLE_TIMEOUT;
+            for slot in free.extract_if(.., |(_, connection)| {
+                connection.as_ref().is_some_and(is_idle)
+            }) {
+                busy.push(Either::Left(self.close(slot)));
             }
         }
     }
 
-    /// Writes a batch and reports the results. Returns the connection if it can be used again, and the time.
-    async fn answer(
-        &self,
-        connection: Option<P::Connection>,
-        batch: Vec<Request>,
-    ) -> Option<(P::Connection, Instant)> {
+    /// Writes a batch and reports the results.
+    async fn answer<'a>(&self, (slot, old): Free<'a, P>, batch: Vec<Request>) -> Free<'a, P> {
         let (batch, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-        let written = timeout(self.timeout, self.write(connection, &batch)).await;
-        let (connection, results) = match written.unwrap_or_else(|_| no_answer::<P, _>()) {
-            Ok((used, results)) => (Some((used, Instant::now())), results),
-            Err(error) => (None, vec![Err(error); batch.len()]),
+        let mut write = Box::pin(self.write(slot, old.map(|(old, _)| old), &batch));
+        let (connection, results) = match timeout(self.timeout, &mut write).await {
+            Ok(Ok((used, results))) => (Some((used, Instant::now())), results),
+            Ok(Err(error)) => (None, vec![Err(error.into()); batch.len()]),
+            Err(_) => {
+                drop(replies);
+                drop(slot.abandon(write).await);
+                slot.clear();
+                return (slot, None);
+            }
         };
         for (reply, result) in replies.into_iter().zip(results) {
             drop(reply.send(result));
         }
         if connection.is_none() {
+            slot.clear();
             sleep(RECONNECT_DELAY).await;
         }
-        connection
+        (slot, connection)
+    }
+
+    async fn close<'a>(&self, (slot, old): Free<'a, P>) -> Free<'a, P> {
+        if let Some((connection, _)) = old {
+            let mut close = Box::pin(P::close(connection));
+            if timeout(self.timeout, &mut close).await.is_err() {
+                drop(slot.abandon(close).await);
+            }
+        }
+        slot.clear();
+        (slot, None)
     }
 
     async fn write(
         &self,
+        slot: &Arc<Slot>,
         old: Option<P::Connection>,
         batch: &[Message<'static>],
     ) -> Result<(P::Connection, Results), SendError> {
         if let Some(mut old) = old {
+            let start = Instant::now();
             match self.protocol.write(&mut old, batch).await {
                 // The server may have closed the connection while it was idle.
-                Err(SendError::Connect(_)) => {}
+                Err(SendError::Connect(_)) if start.elapsed() < self.timeout => {}
                 results => return Ok((old, results?)),
             }
         }
         let mut new = self
             .protocol
-            .connect(&batch[0].destination, self.timeout)
+            .connect(slot, &batch[0].destination, self.timeout)
             .await?;
         let results = self.protocol.write(&mut new, batch).await?;
         Ok((new, results))

@@ -13,6 +13,7 @@ pub(crate) mod pull;
 mod rabbitmq;
 mod redis;
 mod server;
+mod slot;
 mod sqs;
 
 use std::fmt::Debug;
@@ -128,6 +129,28 @@ pub(crate) trait Connector {
     fn client(&self, timeout: Duration) -> io::Result<(Box<dyn Client>, Driver)>;
 }
 
+/// The result of sending one message.
+pub(crate) type Sent = Result<Stored, Failure>;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Stored {
+    New,
+    /// The destination already had a message with this idempotency key.
+    Skipped,
+}
+
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error(transparent)]
+    Send(#[from] SendError),
+    /// The server refuses this message for now, but may accept others.
+    #[error("{0}")]
+    Refused(String),
+    /// The server works, but makes all writers wait.
+    #[error("{0}")]
+    Blocked(String),
+}
+
 /// No method blocks, and the futures work on any executor.
 pub(crate) trait Client: Send + Sync {
     /// Succeeds only after the server has confirmed that it stores the message.
@@ -135,7 +158,7 @@ pub(crate) trait Client: Send + Sync {
         &'a self,
         message: Message<'a>,
         timeout: LocalFuture<()>,
-    ) -> LocalBoxFuture<'a, Result<(), SendError>>;
+    ) -> LocalBoxFuture<'a, Sent>;
 
     /// Logs in and looks up the destination. Stores nothing.
     fn check<'a>(
@@ -201,8 +224,11 @@ impl Client for Producer {
         &'a self,
         message: Message<'a>,
         timeout: LocalFuture<()>,
-    ) -> LocalBoxFuture<'a, Result<(), SendError>> {
-        Box::pin(Producer::send(self, message, timeout))
+    ) -> LocalBoxFuture<'a, Sent> {
+        Box::pin(async move {
+            Producer::send(self, message, timeout).await?;
+            Ok(Stored::New)
+        })
     }
 
     fn check<'a>(
@@ -235,6 +261,14 @@ fn identifier(key: &[u8], bytes_max: usize) -> String {
     match (1..=bytes_max).contains(&key.len()) && key.iter().all(u8::is_ascii_graphic) {
         true => String::from_utf8_lossy(key).into_owned(),
         false => hex::encode(digest(&SHA256, key)),
+    }
+}
+
+/// The result of a check that found these ways to lose confirmed messages.
+fn found_with_risks(found: String, risks: &[&str]) -> Destination {
+    match risks {
+        [] => Destination::Found(found),
+        _ => Destination::Unknown(risks.join("; ")),
     }
 }
 

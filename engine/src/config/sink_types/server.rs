@@ -121,12 +121,6 @@ impl Server {
         SendError::Connect(super::excerpt(&format!("{}: {cause}", self.address)))
     }
 
-    pub(super) async fn connect(&self) -> Result<TcpStream, SendError> {
-        let connected = TcpStream::connect(&self.address).await;
-        let connected = connected.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp));
-        connected.map_err(|error| self.failed(error))
-    }
-
     /// Starts TLS if it is configured.
     pub(super) async fn secure(&self, tcp: TcpStream) -> Result<Box<dyn Stream>, SendError> {
         if !self.uses_tls {

@@ -152,6 +152,7 @@ impl Gate {
             return;
         }
         let cause = match outcome {
+            Outcome::BLOCKED => Cause::Busy,
             Outcome::Retry { cause, .. } if pause_ms.is_none() => cause,
             Outcome::Permanent { cause } if cause.may_reject_every_hook() => cause,
             Outcome::Retry { .. }
@@ -182,7 +183,11 @@ impl Gate {
             }
             let limit = if may_open { policy.failures } else { u32::MAX };
             self.counted.push(row);
-            let hold = if holds_all { Hold::All } else { Hold::Recent };
+            let hold = match outcome {
+                _ if holds_all => Hold::All,
+                Outcome::REFUSED => Hold::Retries,
+                _ => Hold::Recent,
+            };
             self.health
                 .count_failure(limit, hold, ticket.is_retry, now_ms);
         }

@@ -36,6 +36,18 @@ impl Outcome {
         retry_after_ms: Some(0),
     };
 
+    /// A broker refused this hook for now, and may accept others. An open breaker then holds only retries.
+    pub(crate) const REFUSED: Outcome = Outcome::Retry {
+        cause: Cause::Broker,
+        retry_after_ms: Some(0),
+    };
+
+    /// A broker makes all writers wait. This uses no attempt, but counts toward the breaker.
+    pub(crate) const BLOCKED: Outcome = Outcome::NotMade {
+        cause: Cause::Broker,
+        again_ms: 100,
+    };
+
     /// The cause, if an attempt was made and failed.
     pub(super) fn failure(self) -> Option<Cause> {
         match self {

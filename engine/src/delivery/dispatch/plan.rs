@@ -98,6 +98,8 @@ pub(crate) struct Report {
     /// The status is 0 if there was no HTTP response.
     pub(crate) response: Response,
     pub(crate) error: Option<String>,
+    /// The table already had a row with the hook's idempotency key.
+    pub(crate) is_skipped: bool,
 }
 
 impl Report {
@@ -117,6 +119,7 @@ impl Report {
     pub(crate) fn clear(&mut self) {
         const KEPT_BYTES_MAX: usize = 1024;
         (self.response.status, self.error) = (0, None);
+        self.is_skipped = false;
         self.response.location = None;
         self.response.body.clear();
         self.response.body.shrink_to(KEPT_BYTES_MAX);

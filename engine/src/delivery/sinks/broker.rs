@@ -18,7 +18,7 @@ use super::pull::{Offer, Queue};
 use super::shaping::Additions;
 use super::{Delivery, ForwardRule, HttpSink, MESSAGE_VERSION, SinkContext, SinkError, message};
 use crate::config::broker_sinks::BrokerSinkConfig;
-use crate::config::sink_types::{HttpApi, Outgoing, Transport};
+use crate::config::sink_types::{Failure, HttpApi, Outgoing, Stored, Transport};
 use crate::config::{Config, SinkUrl, SourceConfig, resolved};
 use crate::dedupe::idempotency_key;
 use crate::delivery::dispatch::{Cause, Demand, Outcome, Report};
@@ -104,6 +104,11 @@ impl BrokerSink {
             Err(error) => error,
         };
         let text = report.error.insert(self.config.about(&error));
+        let error = match error {
+            Failure::Send(error) => error,
+            Failure::Refused(_) => return Outcome::REFUSED,
+            Failure::Blocked(_) => return Outcome::BLOCKED,
+        };
         match error {
             SendError::TooLarge(_) => {
                 *text += &format!(" by a message of {bytes} bytes");
@@ -165,23 +170,24 @@ impl BrokerSink {
         delivery: &Delivery<'_>,
         added: Additions<'_>,
         report: &mut Report,
-    ) -> Result<Outcome, SendError> {
+    ) -> Result<Outcome, Failure> {
         if message.value.len() > self.config.max_record_bytes {
-            return Err(SendError::TooLarge(
-                "the sink's max_record_bytes is exceeded".into(),
-            ));
+            return Err(
+                SendError::TooLarge("the sink's max_record_bytes is exceeded".into()).into(),
+            );
         }
         match (&self.link, self.config.kind.transport()) {
             (Link::Client(shared), Transport::Client(connector)) => {
                 let timeout = self
                     .host
                     .sleep(Duration::from_millis(self.config.timeout_ms));
-                shared.get(connector)?.send(message, timeout).await?;
+                let stored = shared.get(connector)?.send(message, timeout).await?;
+                report.is_skipped = stored == Stored::Skipped;
                 Ok(Outcome::Delivered)
             }
             // Boxed, so that its state does not enlarge the future of every other attempt.
             (Link::Http(http), Transport::Http(api)) => {
-                Box::pin(publish(http, api, &message, added, report)).await
+                Ok(Box::pin(publish(http, api, &message, added, report)).await?)
             }
             (Link::Pull(queue), _) => {
                 let offer = Offer {

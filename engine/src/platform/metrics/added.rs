@@ -86,6 +86,8 @@ families! {
         "The time from which providers should resend after that loss, or 0 if it is unknown.";
     SourceRefusals "ankusa_source_refusals_total" Counter, [Sources, Words("reason", SourceRefusal::WORDS)], false,
         "Requests that a source refused, by reason.";
+    SinkSkippedRows "ankusa_sink_skipped_rows_total" Counter, [SourceSinks], false,
+        "Deliveries that added no row, because the table already had their idempotency key.";
     SinkFilterResults "ankusa_sink_filter_results_total" Counter, [SourceSinks, Words("result", FilterResult::WORDS)], false,
         "New hooks that a sink's filter matched, skipped, or passed because of an error.";
     SourceRefusing "ankusa_source_refusing" GaugeMax(Whole), [Sources, Words("cause", RefusalCause::WORDS)], false,
@@ -197,6 +199,10 @@ impl CoreMetrics {
     pub(crate) fn filter_result(&self, sink: SourceSinkLabel, result: FilterResult) {
         let label = sink.0 as usize * FilterResult::WORDS.len() + result as usize;
         self.add_at(AddedMetric::SinkFilterResults, label, 1);
+    }
+
+    pub(crate) fn row_skipped(&self, sink: SourceSinkLabel) {
+        self.add_at(AddedMetric::SinkSkippedRows, sink.0 as usize, 1);
     }
 
     /// Sets one series of a gauge of this core.

@@ -89,9 +89,8 @@ pub(super) fn check(subject: Subject<'_>) -> Value {
     };
     let text = "é\0'); DROP TABLE ankusa_inbox; --\r\n";
     let until_failed_attempt = || {
-        let failures = || node.get("/v1/status").1["counters"]["failed_attempts"].as_u64();
-        let before = failures();
-        node.until("a failed attempt", || failures() > before);
+        let before = failed_attempts(&node);
+        node.until("a failed attempt", || failed_attempts(&node) > before);
     };
 
     // An outage.
@@ -165,4 +164,82 @@ pub(super) fn check(subject: Subject<'_>) -> Value {
     );
     assert!(!node.log().contains(WRONG_SECRET));
     message_of(&messages, &hooks[0].0, &hooks[0].1).clone()
+}
+
+/// The sockets that a server has not closed, including those that it has not accepted.
+fn connections(server: SocketAddr) -> usize {
+    const ESTABLISHED: &str = "01";
+    const CLOSE_WAIT: &str = "08";
+    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let local = format!("0100007F:{:04X}", server.port());
+    let rows = table
+        .lines()
+        .map(|line| Vec::from_iter(line.split_whitespace()));
+    let open = rows.filter(|row| row[1] == local && matches!(row[3], ESTABLISHED | CLOSE_WAIT));
+    std::collections::BTreeSet::from_iter(open.map(|row| row[2])).len()
+}
+
+/// While the server hangs, it has at most `limit` connections, and `status` shows `cause`. Returns
+/// the hooks, which are all delivered afterwards, and the number of attempts that the hang used.
+pub(super) fn check_hang(
+    keys: &str,
+    (server, limit): (SocketAddr, usize),
+    cause: &str,
+    mut set_hung: impl FnMut(bool),
+) -> (Vec<String>, u64) {
+    let node = start([("s", format!("{keys}, timeout_ms: 1s, pacing: off"))]);
+    let mut ids = vec![node.post("s", &json!({}))];
+    wait_delivered(&node, &ids[0]);
+    let before = failed_attempts(&node);
+    set_hung(true);
+    for _ in 0..5 {
+        let last_failure = || {
+            node.get(&sink_path("s")).1["last_failure_at"]
+                .as_u64()
+                .unwrap_or(0)
+        };
+        let previous = last_failure();
+        ids.extend([(); 2].map(|()| node.post("s", &json!({}))));
+        node.until("another timeout", || last_failure() > previous + 500);
+    }
+    let count = connections(server);
+    assert!((1..=limit).contains(&count), "{count} connections");
+    node.until(cause, || {
+        node.get("/v1/status").1["problems"]
+            .to_string()
+            .contains(cause)
+    });
+    let attempts = failed_attempts(&node) - before;
+    set_hung(false);
+    ids.iter().for_each(|id| wait_delivered(&node, id));
+    (ids, attempts)
+}
+
+/// The server refuses the hooks whose `key_from` does not give `good`. They neither fail their batch
+/// nor hold later hooks behind the breaker. Returns the node, and the IDs of the other hooks.
+pub(super) fn check_refusal(keys: &str, refused: &Value, cause: &str) -> (Node, Vec<String>) {
+    const NO_RETRY: &str = "wal: { segment_bytes: 2 MiB }
+dispatch: { breaker_open_ms: 5m, retry: { base_ms: 5m, max_ms: 5m } }\n";
+    let sources = source(
+        "s",
+        &[format!(
+            "{keys}, key_from: body.key, paused: true, pacing: off"
+        )],
+    );
+    let node = Node::start_as(free_port(), &[], NO_RETRY, &sources);
+    let good = || node.post("s", &json!({ "key": "good" }));
+    let mut ids = Vec::from_iter((0..10).map(|_| good()));
+    node.post("s", refused);
+    ids.extend((0..10).map(|_| good()));
+    expect(&node, "sink resume --source s", 0, &[]);
+    ids.iter().for_each(|id| wait_delivered(&node, id));
+    wait_error(&node, "s", cause);
+    for _ in 0..6 {
+        let before = failed_attempts(&node);
+        node.post("s", refused);
+        node.until("the refusal", || failed_attempts(&node) > before);
+    }
+    ids.push(good());
+    wait_delivered(&node, &ids[20]);
+    (node, ids)
 }

@@ -38,6 +38,18 @@ fn source(name: &str, sinks: &[String]) -> String {
     format!("  {name}: {{ verify: none, dedupe: {{ json: id }}, sinks: [{sinks}] }}\n")
 }
 
+/// A node with these sources, each with the keys of its one sink.
+fn start<const N: usize>(sinks: [(&str, String); N]) -> Node {
+    let sources = sinks.map(|(name, keys)| source(name, &[keys]));
+    Node::start_as(free_port(), &[], SETTINGS, &sources.concat())
+}
+
+fn failed_attempts(node: &Node) -> u64 {
+    node.get("/v1/status").1["counters"]["failed_attempts"]
+        .as_u64()
+        .unwrap()
+}
+
 fn sink_path(source: &str) -> String {
     format!("/v1/tenants/default/sources/{source}/sinks/out0")
 }

@@ -1,3 +1,5 @@
+mod durability;
+
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::process::CommandExt;
@@ -11,49 +13,60 @@ const NOBODY: u32 = 65534;
 
 /// A server on which the user `u` needs TLS and a password, and has only the documented privileges.
 struct Postgres {
-    _daemon: Daemon,
+    daemon: Option<Daemon>,
     address: SocketAddr,
     dir: tempfile::TempDir,
 }
 
 impl Postgres {
     fn start() -> Postgres {
+        let mut server = Postgres::with_data(
+            "initdb",
+            "-N -D data -U postgres -A trust -E UTF8 --no-locale",
+        );
+        let rules = "host all,replication postgres 127.0.0.1/32 trust\nhostssl all u 127.0.0.1/32 scram-sha-256\n";
+        std::fs::write(server.dir.path().join("data/pg_hba.conf"), rules).unwrap();
+        server.run();
+        server.sql("CREATE USER u PASSWORD 'p@ss/word'");
+        server.create("ankusa_inbox");
+        server
+    }
+
+    /// A stopped server whose data directory this program creates.
+    fn with_data(program: &str, args: &str) -> Postgres {
         let (dir, address) = (tempfile::tempdir().unwrap(), free_port());
         certificates(dir.path());
         let is_root = dir.path().metadata().unwrap().uid() == 0;
         for name in ["", "peer.key"] {
             chown(dir.path().join(name), is_root.then_some(NOBODY), None).unwrap();
         }
-        let command = |program: &str, args: &str| {
-            let mut command = Command::new(program);
-            if is_root {
-                command.uid(NOBODY).gid(NOBODY);
-            }
-            command.current_dir(&dir).args(args.split(' '));
-            command
-        };
-        output(&mut command(
-            "initdb",
-            "-N -D data -U postgres -A trust -E UTF8 --no-locale",
-        ));
-        let rules =
-            "host all postgres 127.0.0.1/32 trust\nhostssl all u 127.0.0.1/32 scram-sha-256\n";
-        std::fs::write(dir.path().join("data/pg_hba.conf"), rules).unwrap();
-        let args = format!(
-            "-D data -h 127.0.0.1 -p {} --unix_socket_directories= --synchronous_commit=off \
-             --ssl=on --ssl_cert_file=../peer.crt --ssl_key_file=../peer.key",
-            address.port()
-        );
-        let daemon = Daemon::spawn(&mut command("postgres", &args));
-        daemon.until_logged("ready to accept connections");
         let server = Postgres {
-            _daemon: daemon,
+            daemon: None,
             address,
             dir,
         };
-        server.sql("CREATE USER u PASSWORD 'p@ss/word'");
-        server.create("ankusa_inbox");
+        output(&mut server.command(program, args));
         server
+    }
+
+    fn command(&self, program: &str, args: &str) -> Command {
+        let mut command = Command::new(program);
+        if self.dir.path().metadata().unwrap().uid() == NOBODY {
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        command.current_dir(&self.dir).args(args.split(' '));
+        command
+    }
+
+    fn run(&mut self) {
+        let args = format!(
+            "-D data -h 127.0.0.1 -p {} --unix_socket_directories= --synchronous_commit=off \
+             --ssl=on --ssl_cert_file=../peer.crt --ssl_key_file=../peer.key",
+            self.address.port()
+        );
+        let daemon = Daemon::spawn(&mut self.command("postgres", &args));
+        daemon.until_logged("ready to accept");
+        self.daemon = Some(daemon);
     }
 
     fn create(&self, table: &str) {
@@ -226,4 +239,44 @@ fn faults_of_a_table_are_named_and_delay_no_other_table() {
     wait_error(&node, "ankusa_inbox", "2200H");
     server.sql("ALTER SEQUENCE n NO MAXVALUE");
     wait_delivered(&node, &id);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_refused_row_delays_no_other() {
+    let server = Postgres::start();
+    let raise = "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'no key' USING ERRCODE = 'AB123'; END $$;
+        CREATE TRIGGER f BEFORE INSERT ON raises FOR EACH ROW WHEN (NEW.key IS NULL) EXECUTE FUNCTION f()";
+    for (table, change, cause, dead) in [
+        (
+            "required",
+            "ALTER TABLE required ALTER key SET NOT NULL",
+            "23502",
+            7,
+        ),
+        (
+            "derived",
+            "ALTER TABLE derived ADD n text NOT NULL GENERATED ALWAYS AS (key) STORED",
+            "23502",
+            0,
+        ),
+        (
+            "secured",
+            "ALTER TABLE secured ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON secured USING (key = 'good')",
+            "42501",
+            0,
+        ),
+        ("raises", raise, "AB123", 0),
+    ] {
+        server.create(table);
+        server.sql(change);
+        let [keys] = server.sink(&format!(", table: {table}"));
+        let (node, ids) = conformance::check_refusal(&keys, &json!({}), cause);
+        assert_eq!(
+            server.sql(&format!("SELECT count(*) FROM {table}")),
+            ids.len().to_string()
+        );
+        assert_eq!(node.get("/v1/status").1["queue"]["dead"], dead, "{table}");
+        doctor(&node, [("s", "ok", "")]);
+    }
 }

@@ -1,8 +1,15 @@
 //! Inserts a batch in one transaction and one round trip. The rows travel as array parameters, so
 //! the content of a hook never becomes SQL. No state outlasts a transaction, which suits a pooler.
+//!
+//! A commit whose wait for a synchronous standby was interrupted is visible, but not replicated. The
+//! retry finds its rows and writes no WAL, so it would not wait. It therefore writes a logical message.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::error::Error as _;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use ankusa_intake::internal::Destination;
@@ -11,12 +18,13 @@ use futures_util::future::join3;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Config, Error, NoTls};
+use tokio_postgres::{AsyncMessage, Client, Config, Error, NoTls, SimpleQueryMessage};
 
 use super::Postgres;
 use crate::config::sink_types::batch::{Protocol, Results};
 use crate::config::sink_types::server::IoTask;
-use crate::config::sink_types::{excerpt, header};
+use crate::config::sink_types::slot::Slot;
+use crate::config::sink_types::{Failure, Stored, excerpt, header};
 
 /// The message `SSLRequest`: its length and its code.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
@@ -31,11 +39,26 @@ const TEXTS: [&str; 6] = [
     "ankusa_key",
 ];
 
+const WRITE_WAL_AND_COMMIT: &str =
+    "SELECT pg_logical_emit_message(true, 'ankusa', ''::text); COMMIT";
+
+/// A message and its position in the batch.
+type Row<'a> = (usize, &'a Message<'static>);
+
 pub(in crate::config::sink_types) struct Connection {
     client: Client,
     begin: String,
     insert: String,
+    slot: Arc<Slot>,
+    /// Set when the server has stopped waiting for a standby. The commit then succeeds with a warning.
+    is_unreplicated: Arc<AtomicBool>,
     _io: IoTask,
+}
+
+struct Committed {
+    /// The idempotency keys of the new rows.
+    keys: HashSet<String>,
+    has_standby: bool,
 }
 
 impl Protocol for Postgres {
@@ -44,9 +67,14 @@ impl Protocol for Postgres {
     /// The server inserts one batch while the other is sent or committed.
     const CONNECTIONS: usize = 2;
 
-    async fn connect(&self, table: &str, timeout: Duration) -> Result<Connection, SendError> {
+    async fn connect(
+        &self,
+        slot: &Arc<Slot>,
+        table: &str,
+        timeout: Duration,
+    ) -> Result<Connection, SendError> {
         let server = &self.0;
-        let mut tcp = server.connect().await?;
+        let mut tcp = slot.connect(server).await?;
         if server.uses_tls {
             tcp.write_all(&SSL_REQUEST)
                 .await
@@ -67,22 +95,38 @@ impl Protocol for Postgres {
             config.dbname(&server.path);
         }
         let connected = config.connect_raw(server.secure(tcp).await?, NoTls).await;
-        let (client, io) = connected.map_err(|error| server.failed(describe(&error)))?;
+        let (client, mut io) = connected.map_err(|error| server.failed(describe(&error)))?;
+        let is_unreplicated = Arc::<AtomicBool>::default();
+        let flag = Arc::clone(&is_unreplicated);
+        let io = async move {
+            while let Some(Ok(message)) = poll_fn(|cx| io.poll_message(cx)).await {
+                // The text depends on the server's language, and the code is that of any warning.
+                if matches!(message, AsyncMessage::Notice(notice) if notice.routine() == Some("SyncRepWaitForLSN"))
+                {
+                    flag.store(true, Relaxed);
+                }
+            }
+        };
+        let table = quote(table);
         Ok(Connection {
             client,
             // Without the timeout, a backend that waits for a lock would outlive its connection.
             begin: format!(
                 "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {}; \
+                 SET LOCAL client_min_messages = warning; \
                  SELECT set_config('synchronous_commit', 'on', true) \
-                 WHERE current_setting('synchronous_commit') = 'off'",
+                 WHERE current_setting('synchronous_commit') = 'off'; \
+                 SELECT 'standby' WHERE current_setting('synchronous_standby_names', true) <> ''",
                 timeout.as_millis() * 8 / 10
             ),
             insert: format!(
-                "INSERT INTO \"{}\" (idempotency_key, id, tenant_id, source_id, event_type, key, metadata, body) \
+                "INSERT INTO {table} (idempotency_key, id, tenant_id, source_id, event_type, key, metadata, body) \
                  SELECT unnest($1), unnest($2)::uuid, unnest($3), unnest($4), unnest($5), unnest($6), \
-                 unnest($7)::json, unnest($8) ON CONFLICT (idempotency_key) DO NOTHING",
-                table.replace('.', "\".\"")
+                 unnest($7)::json, unnest($8) ON CONFLICT (idempotency_key) DO NOTHING \
+                 RETURNING idempotency_key::text"
             ),
+            slot: Arc::clone(slot),
+            is_unreplicated,
             _io: IoTask::spawn(io),
         })
     }
@@ -95,10 +139,23 @@ impl Protocol for Postgres {
         // Two nodes that insert the same keys in different orders could deadlock.
         let mut rows = Vec::from_iter(batch.iter().enumerate());
         rows.sort_by_cached_key(|&(_, message)| header(message, TEXTS[0]));
-        let (mut results, mut parts) = (vec![Ok(()); batch.len()], vec![&rows[..]]);
+        let (mut results, mut parts) = (vec![Ok(Stored::New); batch.len()], vec![&rows[..]]);
         while let Some(part) = parts.pop() {
-            let Err(error) = connection.insert(part).await else {
-                continue;
+            let error = match connection.insert(part).await {
+                Ok(_) if connection.is_unreplicated.load(Relaxed) => {
+                    return Err(SendError::Broker(
+                        "the wait for the synchronous standby was canceled".into(),
+                    ));
+                }
+                Ok(mut new) => {
+                    for (index, message) in part {
+                        if !new.remove(&*text(header(message, TEXTS[0]).unwrap_or_default())) {
+                            results[*index] = Ok(Stored::Skipped);
+                        }
+                    }
+                    continue;
+                }
+                Err(error) => error,
             };
             let of_row = of_row(&error).ok_or_else(|| self.of_table(&error))?;
             match part {
@@ -109,14 +166,16 @@ impl Protocol for Postgres {
         Ok(results)
     }
 
-    async fn check(&self, connection: &mut Connection, _: &str) -> Result<Destination, SendError> {
+    async fn check(
+        &self,
+        connection: &mut Connection,
+        table: &str,
+    ) -> Result<Destination, SendError> {
         connection
-            .insert(&[])
+            .transact(&[], "COMMIT")
             .await
             .map_err(|error| self.of_table(&error))?;
-        Ok(Destination::Found(
-            "the table has the columns and the unique index, and the user may insert".into(),
-        ))
+        super::check::table(&connection.client, &quote(table)).await
     }
 }
 
@@ -130,7 +189,17 @@ impl Postgres {
 }
 
 impl Connection {
-    async fn insert(&self, rows: &[(usize, &Message<'static>)]) -> Result<(), Error> {
+    /// Returns the idempotency keys of the new rows.
+    async fn insert(&self, rows: &[Row<'_>]) -> Result<HashSet<String>, Error> {
+        let mut committed = self.transact(rows, "COMMIT").await?;
+        if committed.keys.is_empty() && committed.has_standby {
+            // With the rows, because a pooler may send this transaction to a new primary.
+            committed = self.transact(rows, WRITE_WAL_AND_COMMIT).await?;
+        }
+        Ok(committed.keys)
+    }
+
+    async fn transact(&self, rows: &[Row<'_>], commit: &str) -> Result<Committed, Error> {
         let messages = || rows.iter().map(|(_, message)| *message);
         let texts = TEXTS.map(|name| Vec::from_iter(messages().map(|m| header(m, name).map(text))));
         let metadata = Vec::from_iter(messages().map(|m| header(m, "metadata").map(json)));
@@ -140,19 +209,41 @@ impl Connection {
             parameters.push((column, Type::TEXT_ARRAY));
         }
         parameters.push((&bodies, Type::BYTEA_ARRAY));
+        let insert = async {
+            let inserted = self.client.query_typed(&self.insert, &parameters).await;
+            self.slot.block(
+                "a commit does not finish; check the synchronous standby and the server's disk",
+            );
+            inserted
+        };
         // The client sends requests in the order in which they are first polled.
         let (begun, inserted, committed) = join3(
-            self.client.batch_execute(&self.begin),
-            self.client.query_typed(&self.insert, &parameters),
-            self.client.batch_execute("COMMIT"),
+            self.client.simple_query(&self.begin),
+            insert,
+            self.client.batch_execute(commit),
         )
         .await;
-        begun.and(inserted).and(committed)
+        self.slot.unblock();
+        if committed.is_err() && commit == WRITE_WAL_AND_COMMIT {
+            // An error skips the rest of the query, so the transaction is still open.
+            self.client.batch_execute("ROLLBACK").await?;
+        }
+        let (begun, inserted, ()) = (begun?, inserted?, committed?);
+        Ok(Committed {
+            keys: inserted.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?,
+            has_standby: begun.iter().any(|message| {
+                matches!(message, SimpleQueryMessage::Row(row) if matches!(row.try_get(0), Ok(Some("standby"))))
+            }),
+        })
     }
 }
 
+fn quote(table: &str) -> String {
+    format!("\"{}\"", table.replace('.', "\".\""))
+}
+
 /// The error for one row, if the content of a row can have caused it.
-fn of_row(error: &Error) -> Option<SendError> {
+fn of_row(error: &Error) -> Option<Failure> {
     let refusal = error.as_db_error()?;
     Some(match refusal.code().code().get(..2)? {
         // An exhausted sequence, and the protection against a wraparound of IDs, concern every row.
@@ -164,18 +255,29 @@ fn of_row(error: &Error) -> Option<SendError> {
         {
             return None;
         }
-        "22" => SendError::Invalid(describe(error)),
-        // A missing partition and a NOT NULL column have no constraint name, and concern every row.
-        "23" if refusal.constraint().is_some() => SendError::Invalid(describe(error)),
-        "54" => SendError::TooLarge(describe(error)),
-        // An exception in a trigger.
-        "P0" => SendError::Broker(describe(error)),
+        "22" => SendError::Invalid(describe(error)).into(),
+        "23" if refusal.constraint().is_some()
+            || matches!(refusal.column(), Some("event_type" | "key")) =>
+        {
+            SendError::Invalid(describe(error)).into()
+        }
+        "54" => SendError::TooLarge(describe(error)).into(),
+        // These may be faults of the table, so they are retried: a missing partition, an added
+        // NOT NULL column, an exception in a trigger, and a row security policy.
+        "23" | "P0" => Failure::Refused(describe(error)),
+        _ if matches!(
+            refusal.routine(),
+            Some("exec_stmt_raise" | "ExecWithCheckOptions")
+        ) =>
+        {
+            Failure::Refused(describe(error))
+        }
         _ => return None,
     })
 }
 
 /// Leaves out the server's detail, which quotes the row.
-fn describe(error: &Error) -> String {
+pub(super) fn describe(error: &Error) -> String {
     match (error.as_db_error(), error.source()) {
         (Some(error), _) => format!(
             "{} (SQLSTATE {})",

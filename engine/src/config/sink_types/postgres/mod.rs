@@ -1,5 +1,6 @@
 //! `type: postgres`: one row per event in an inbox table.
 
+mod check;
 mod client;
 
 use super::server::Server;

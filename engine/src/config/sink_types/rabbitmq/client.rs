@@ -1,9 +1,11 @@
 //! Publishes a batch on one channel and waits for its confirms.
 //!
 //! The broker also confirms a message that no queue takes, after returning it. A returned message
-//! therefore stays failed. Heartbeats are off: every batch has a timeout, and an idle connection is closed.
+//! therefore stays failed. Heartbeats are off: TCP keepalive detects a dead host, and an idle connection is closed.
 
+use std::collections::{BTreeMap, HashSet};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_intake::internal::Destination;
@@ -16,8 +18,9 @@ use super::RabbitMq;
 use super::frame::{self, Method, field, long, short};
 use crate::config::Secret;
 use crate::config::sink_types::batch::{Protocol, Results};
-use crate::config::sink_types::header;
 use crate::config::sink_types::server::Stream;
+use crate::config::sink_types::slot::Slot;
+use crate::config::sink_types::{Failure, Sent, Stored, header};
 
 /// Content type, headers, delivery mode and message ID.
 const PROPERTY_FLAGS: u16 = 0x8000 | 0x2000 | 0x1000 | 0x0080;
@@ -25,6 +28,8 @@ const PERSISTENT: u8 = 2;
 const MANDATORY: u8 = 1;
 const PASSIVE: u8 = 1;
 const DURABLE: u8 = 2;
+const REPLY_SUCCESS: u16 = 200;
+const REFUSED_KEYS_MAX: usize = 1024;
 
 #[derive(Debug, thiserror::Error)]
 enum AmqpError {
@@ -42,23 +47,36 @@ pub(in crate::config::sink_types) struct Connection {
     frame_bytes: usize,
     /// The delivery tag of the next message.
     next_tag: u64,
+    /// The routing keys that a topic permission has refused.
+    refused_keys: HashSet<Vec<u8>>,
+    slot: Arc<Slot>,
 }
 
 /// A message, and its result once that is known.
-type Slot<'a> = (&'a Message<'static>, Option<Result<(), SendError>>);
+type Entry<'a> = (&'a Message<'static>, Option<Sent>);
 
 impl Protocol for RabbitMq {
     type Connection = Connection;
     const NO_ANSWER: &str = "no confirmation in time; check the broker for a memory or disk alarm";
 
-    async fn connect(&self, exchange: &str, _: Duration) -> Result<Connection, SendError> {
-        let stream = self.server.secure(self.server.connect().await?).await?;
+    async fn connect(
+        &self,
+        slot: &Arc<Slot>,
+        exchange: &str,
+        _: Duration,
+    ) -> Result<Connection, SendError> {
+        let stream = self
+            .server
+            .secure(slot.connect(&self.server).await?)
+            .await?;
         let (reader, writer) = tokio::io::split(stream);
         let mut connection = Connection {
             reader: BufReader::new(reader),
             writer,
             frame_bytes: frame::BYTES_MAX,
             next_tag: 1,
+            refused_keys: HashSet::new(),
+            slot: Arc::clone(slot),
         };
         connection
             .open(self, exchange)
@@ -72,43 +90,34 @@ impl Protocol for RabbitMq {
         connection: &mut Connection,
         batch: &[Message<'static>],
     ) -> Result<Results, SendError> {
-        let too_long = || {
-            Err(SendError::Invalid(
-                "the routing key is longer than 255 bytes".into(),
-            ))
-        };
-        let mut slots = Vec::new();
+        let too_long =
+            || Err(SendError::Invalid("the routing key is longer than 255 bytes".into()).into());
+        let mut entries = Vec::new();
         for message in batch {
-            slots.push((
+            entries.push((
                 message,
                 (routing_key(message).len() > frame::SHORT_BYTES_MAX).then(too_long),
             ));
         }
-        // An oversized message closes the channel. The others are published again on a new one.
-        while let Err(error) = connection.publish(&mut slots).await {
-            let (limit, mut is_explained) = (size_limit(&error).unwrap_or(usize::MAX), false);
-            for (message, result) in &mut slots {
-                if result.is_none() && message.value.len() > limit {
-                    let text =
-                        format!("the broker's max_message_size of {limit} bytes is exceeded");
-                    (*result, is_explained) = (Some(Err(SendError::TooLarge(text))), true);
-                }
-            }
-            if !is_explained {
-                return Err(self.failed(error));
-            }
-            connection
-                .reopen_channel()
-                .await
-                .map_err(|error| self.failed(error))?;
-        }
-        Ok(slots.into_iter().map_while(|(_, result)| result).collect())
+        connection
+            .publish_all(&mut entries)
+            .await
+            .map_err(|error| self.failed(error))?;
+        Ok(entries
+            .into_iter()
+            .map_while(|(_, result)| result)
+            .collect())
     }
 
     async fn check(&self, _: &mut Connection, _: &str) -> Result<Destination, SendError> {
         Ok(Destination::Found(
-            "the exchange exists; its bindings were not checked".into(),
+            "the exchange exists; its bindings were not checked, nor whether its queues are durable".into(),
         ))
+    }
+
+    async fn close(mut connection: Connection) {
+        let arguments: [&[u8]; 3] = [&REPLY_SUCCESS.to_be_bytes(), &short(""), &[0; 4]];
+        drop(connection.call(frame::CLOSE, &arguments).await);
     }
 }
 
@@ -122,11 +131,16 @@ impl RabbitMq {
 }
 
 /// The limit in "message size 20 is larger than configured max size 10".
-fn size_limit(error: &AmqpError) -> Option<usize> {
-    match error {
-        AmqpError::ChannelClosed(text) => text.rsplit_once(" max size ")?.1.parse().ok(),
-        _ => None,
+fn size_limit(text: &str) -> Option<usize> {
+    text.rsplit_once(" max size ")?.1.parse().ok()
+}
+
+fn group_by_key<'a, 'b>(entries: Vec<&'a mut Entry<'b>>) -> Vec<Vec<&'a mut Entry<'b>>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for entry in entries {
+        groups.entry(routing_key(entry.0)).or_default().push(entry);
     }
+    groups.into_values().collect()
 }
 
 fn routing_key<'a>(message: &'a Message<'_>) -> &'a [u8] {
@@ -142,11 +156,12 @@ impl Connection {
         let server = &settings.server;
         write(&mut self.writer, b"AMQP\0\0\x09\x01").await?;
         self.expect(frame::START).await?;
-        // Without this capability, a wrong password closes the socket without a reason.
-        let capability = [&short("authentication_failure_close")[..], b"t\x01"].concat();
+        // Without these, the broker gives no reason for a refused login or for a blocked connection.
+        let capabilities = ["authentication_failure_close", "connection.blocked"]
+            .map(|name| [&short(name)[..], b"t\x01"].concat());
         let properties = [
             field("product", b'S', b"ankusa"),
-            field("capabilities", b'F', &capability),
+            field("capabilities", b'F', &capabilities.concat()),
         ];
         let password = server.password.as_ref().map_or("", Secret::expose_str);
         let login = match server.user.as_str() {
@@ -216,23 +231,67 @@ impl Connection {
     }
 
     async fn expect(&mut self, expected: Method) -> Result<Bytes, AmqpError> {
-        match read_method(&mut self.reader).await? {
+        match read_method(&mut self.reader, &self.slot).await? {
             (method, arguments) if method == expected => Ok(arguments),
             _ => Err(frame::malformed().into()),
         }
     }
 
     /// Publishes the messages without a result. On success, all have one.
-    async fn publish(&mut self, slots: &mut [Slot<'_>]) -> Result<(), AmqpError> {
-        let mut open = Vec::from_iter(slots.iter_mut().filter(|(_, result)| result.is_none()));
+    ///
+    /// An oversized message or a forbidden routing key closes the channel. The unconfirmed messages
+    /// are then published again, which can duplicate them, so a key that was refused before goes alone.
+    async fn publish_all(&mut self, entries: &mut [Entry<'_>]) -> Result<(), AmqpError> {
+        let (suspect, others): (Vec<_>, Vec<_>) = entries
+            .iter_mut()
+            .partition(|entry| self.refused_keys.contains(routing_key(entry.0)));
+        let mut parts = group_by_key(suspect);
+        parts.push(others);
+        while let Some(mut part) = parts.pop() {
+            part.retain(|entry| entry.1.is_none());
+            let text = match self.publish(&mut part).await {
+                Ok(()) => continue,
+                Err(AmqpError::ChannelClosed(text)) => text,
+                Err(error) => return Err(error),
+            };
+            part.retain(|entry| entry.1.is_none());
+            if text.starts_with("ACCESS_REFUSED") && text.contains("access to topic") {
+                let mut groups = group_by_key(part);
+                if let [refused] = &mut groups[..] {
+                    if self.refused_keys.len() < REFUSED_KEYS_MAX {
+                        self.refused_keys.insert(routing_key(refused[0].0).into());
+                    }
+                    for entry in refused {
+                        entry.1 = Some(Err(Failure::Refused(text.clone())));
+                    }
+                } else {
+                    parts.extend(groups);
+                }
+            } else if let Some(limit) = size_limit(&text)
+                && part.iter().any(|entry| entry.0.value.len() > limit)
+            {
+                let text = format!("the broker's max_message_size of {limit} bytes is exceeded");
+                for entry in part.iter_mut().filter(|entry| entry.0.value.len() > limit) {
+                    entry.1 = Some(Err(SendError::TooLarge(text.clone()).into()));
+                }
+                parts.push(part);
+            } else {
+                return Err(AmqpError::ChannelClosed(text));
+            }
+            self.reopen_channel().await?;
+        }
+        Ok(())
+    }
+
+    async fn publish(&mut self, open: &mut [&mut Entry<'_>]) -> Result<(), AmqpError> {
         let (mut out, first_tag) = (Vec::new(), self.next_tag);
-        for (message, _) in open.iter().map(|slot| &**slot) {
+        for (message, _) in open.iter().map(|entry| &**entry) {
             encode(&mut out, message, self.frame_bytes);
         }
         self.next_tag += open.len() as u64;
         // Returned messages must be read during the write, or both sides could fill their buffers.
         let confirms = async {
-            match read_confirms(&mut self.reader, first_tag, &mut open).await {
+            match read_confirms(&mut self.reader, &self.slot, first_tag, open).await {
                 // The connection is used again, so the write must complete.
                 closed @ Err(AmqpError::ChannelClosed(_)) => Ok(closed),
                 other => other.map(Ok),
@@ -247,30 +306,46 @@ async fn write(to: &mut WriteHalf<Box<dyn Stream>>, bytes: &[u8]) -> Result<(), 
     Ok(to.flush().await?)
 }
 
-async fn read_method(from: &mut (impl AsyncRead + Unpin)) -> Result<(Method, Bytes), AmqpError> {
-    let mut payload = frame::read(from, frame::METHOD).await?;
-    match (payload.try_get_u16()?, payload.try_get_u16()?) {
-        frame::CLOSE => Err(io::Error::other(frame::take_reply(&mut payload)?).into()),
-        frame::CHANNEL_CLOSE => Err(AmqpError::ChannelClosed(frame::take_reply(&mut payload)?)),
-        method => Ok((method, payload)),
+async fn read_method(
+    from: &mut (impl AsyncRead + Unpin),
+    slot: &Slot,
+) -> Result<(Method, Bytes), AmqpError> {
+    loop {
+        let mut payload = frame::read(from, frame::METHOD).await?;
+        match (payload.try_get_u16()?, payload.try_get_u16()?) {
+            frame::BLOCKED => {
+                let reason = frame::take_short(&mut payload)?;
+                slot.block(format!(
+                    "the broker blocks publishers: {}",
+                    reason.escape_ascii()
+                ));
+            }
+            frame::UNBLOCKED => slot.unblock(),
+            frame::CLOSE => return Err(io::Error::other(frame::take_reply(&mut payload)?).into()),
+            frame::CHANNEL_CLOSE => {
+                return Err(AmqpError::ChannelClosed(frame::take_reply(&mut payload)?));
+            }
+            method => return Ok((method, payload)),
+        }
     }
 }
 
 async fn read_confirms(
     from: &mut (impl AsyncRead + Unpin),
+    slot: &Slot,
     first_tag: u64,
-    slots: &mut [&mut Slot<'_>],
+    entries: &mut [&mut Entry<'_>],
 ) -> Result<(), AmqpError> {
-    let mut is_confirmed = vec![false; slots.len()];
+    let mut is_confirmed = vec![false; entries.len()];
     while is_confirmed.contains(&false) {
-        let (method, mut arguments) = read_method(from).await?;
+        let (method, mut arguments) = read_method(from, slot).await?;
         let result = match method {
-            frame::ACK => Ok(()),
-            frame::NACK => Err(SendError::Broker(
+            frame::ACK => Ok(Stored::New),
+            frame::NACK => Err(Failure::Refused(
                 "the broker refused the message; a queue may be full or unavailable".into(),
             )),
             frame::RETURN => {
-                mark_returned(arguments, &frame::read(from, frame::HEADER).await?, slots)?;
+                mark_returned(arguments, &frame::read(from, frame::HEADER).await?, entries)?;
                 continue;
             }
             _ => return Err(frame::malformed().into()),
@@ -278,8 +353,11 @@ async fn read_confirms(
         let last = arguments.try_get_u64()?.wrapping_sub(first_tag) as usize;
         let is_multiple = arguments.try_get_u8()? & 1 == 1;
         let range = if is_multiple { 0..=last } else { last..=last };
-        for slot in slots.get_mut(range.clone()).ok_or_else(frame::malformed)? {
-            slot.1.get_or_insert_with(|| result.clone());
+        for entry in entries
+            .get_mut(range.clone())
+            .ok_or_else(frame::malformed)?
+        {
+            entry.1.get_or_insert_with(|| result.clone());
         }
         is_confirmed[range].fill(true);
     }
@@ -290,14 +368,14 @@ async fn read_confirms(
 fn mark_returned(
     mut arguments: Bytes,
     properties: &[u8],
-    slots: &mut [&mut Slot<'_>],
+    entries: &mut [&mut Entry<'_>],
 ) -> io::Result<()> {
     let (reason, _exchange) = (
         frame::take_reply(&mut arguments)?,
         frame::take_short(&mut arguments)?,
     );
     let (key, mut is_found) = (frame::take_short(&mut arguments)?, false);
-    for (message, result) in slots.iter_mut().map(|slot| &mut **slot) {
+    for (message, result) in entries.iter_mut().map(|entry| &mut **entry) {
         let id = message_id(message);
         let has_id = || (0..properties.len()).any(|at| properties[at..].starts_with(id));
         if routing_key(message) == key && has_id() {
@@ -305,7 +383,7 @@ fn mark_returned(
                 "no queue is bound for the routing key {} ({reason})",
                 key.escape_ascii()
             );
-            (*result, is_found) = (Some(Err(SendError::Broker(text))), true);
+            (*result, is_found) = (Some(Err(Failure::Refused(text))), true);
         }
     }
     is_found.then_some(()).ok_or_else(frame::malformed)
@@ -352,13 +430,14 @@ mod tests {
             headers: vec![("ankusa_id", id.as_bytes().into())],
             value: Bytes::new(),
         });
-        let mut slots = messages.each_ref().map(|message| (message, None));
+        let mut entries = messages.each_ref().map(|message| (message, None));
         drop(block_on(read_confirms(
             &mut frames,
+            &Slot::default(),
             5,
-            &mut slots.each_mut(),
+            &mut entries.each_mut(),
         )));
-        slots.map(|(_, result)| result == Some(Ok(())))
+        entries.map(|(_, result)| result == Some(Ok(Stored::New)))
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! `type: redis`: one entry per hook in a stream of Redis or Valkey.
 
+mod check;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_intake::internal::Destination;
@@ -9,9 +12,10 @@ use redis::{AsyncConnectionConfig, RedisConnectionInfo, RedisError, Value};
 
 use super::batch::{Protocol, Results};
 use super::server::{IoTask, Server, no_query};
-use super::{Registration, SinkType, Transport, excerpt};
+use super::slot::Slot;
+use super::{Failure, Registration, SinkType, Stored, Transport, excerpt};
 use crate::config::broker_sinks::BrokerSinkConfig;
-use crate::config::key::Key;
+use crate::config::key::{Key, Unit};
 use crate::config::problem::Fault;
 use crate::config::values::Reader;
 use crate::config::{DispatchConfig, Secret, SinkKind, text};
@@ -22,7 +26,9 @@ const NAMES: &[&str] = &["redis"];
 pub(super) const TYPE: Registration = Registration {
     names: NAMES,
     keys: &[
-        Key::text("sources.*.sinks.#.stream", &text::ANY, "The key of the [stream](../guides/queues.md#redis). The first entry creates it. The node never trims it.").required().types(NAMES).live(),
+        Key::text("sources.*.sinks.#.stream", &text::ANY, "The key of the [stream](../guides/queues.md#redis). The first entry creates it.").required().types(NAMES).live(),
+        Key::int("sources.*.sinks.#.wait_replicas", 0, 64, Unit::Of("replicas"), "The number of replicas that must have an entry before it counts as delivered. With 0, a failover can lose entries.").or("0").types(NAMES).live(),
+        Key::int("sources.*.sinks.#.max_length", 1, 1_000_000_000, Unit::Of("entries"), "Trims the stream to about this many entries. This deletes the oldest ones, even if no consumer has read them. If absent, the node never trims it.").types(NAMES).live(),
     ],
     shared_keys: &["url", "tls", "timeout_ms", "key_from", "max_record_bytes"],
     read,
@@ -32,6 +38,15 @@ pub(super) const TYPE: Registration = Registration {
 struct Redis {
     server: Server,
     database: u16,
+    wait_replicas: u64,
+    max_length: Option<u64>,
+}
+
+struct Connection {
+    commands: MultiplexedConnection,
+    /// The timeout of `WAIT`.
+    wait_ms: u64,
+    _io: IoTask,
 }
 
 fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
@@ -50,6 +65,8 @@ fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
     let redis = Redis {
         server,
         database: database.unwrap_or(0),
+        wait_replicas: r.int("wait_replicas"),
+        max_length: r.int_opt("max_length"),
     };
     BrokerSinkConfig::read(r, dispatch, redis, r.text("stream")).into_kind()
 }
@@ -73,10 +90,15 @@ impl SinkType for Redis {
 }
 
 impl Protocol for Redis {
-    type Connection = (MultiplexedConnection, IoTask);
+    type Connection = Connection;
     const NO_ANSWER: &str = "the server did not answer in time";
 
-    async fn connect(&self, _: &str, _: Duration) -> Result<Self::Connection, SendError> {
+    async fn connect(
+        &self,
+        slot: &Arc<Slot>,
+        _: &str,
+        timeout: Duration,
+    ) -> Result<Self::Connection, SendError> {
         let server = &self.server;
         let mut login = RedisConnectionInfo::default().set_db(self.database.into());
         if !server.user.is_empty() {
@@ -85,33 +107,45 @@ impl Protocol for Redis {
         if let Some(password) = &server.password {
             login = login.set_password(password.expose_str());
         }
-        let stream = server.secure(server.connect().await?).await?;
+        let stream = server.secure(slot.connect(server).await?).await?;
         let config = AsyncConnectionConfig::new().set_response_timeout(None);
         let connected = MultiplexedConnection::new_with_config(&login, stream, config).await;
-        let (connection, io) = connected.map_err(|error| server.failed(error))?;
-        Ok((connection, IoTask::spawn(io)))
+        let (commands, io) = connected.map_err(|error| server.failed(error))?;
+        let mut connection = Connection {
+            commands,
+            wait_ms: (timeout.as_millis() as u64 / 2).max(1),
+            _io: IoTask::spawn(io),
+        };
+        // Otherwise each retry would add another entry while a replica is down.
+        self.wait_for_replicas(&mut connection).await?;
+        Ok(connection)
     }
 
     async fn write(
         &self,
-        (connection, _): &mut Self::Connection,
+        connection: &mut Connection,
         batch: &[Message<'static>],
     ) -> Result<Results, SendError> {
         let mut pipeline = redis::pipe();
         for message in batch {
-            pipeline.cmd("XADD").arg(&*message.destination).arg("*");
+            pipeline.cmd("XADD").arg(&*message.destination);
+            if let Some(length) = self.max_length {
+                pipeline.arg("MAXLEN").arg("~").arg(length);
+            }
+            pipeline.arg("*");
             for (name, value) in &message.headers {
                 pipeline.arg(*name).arg(&value[..]);
             }
             pipeline.arg("message").arg(&message.value[..]);
         }
         let replies = connection
+            .commands
             .req_packed_commands(&pipeline, 0, batch.len())
             .await;
         let replies = replies.map_err(|error| self.server.failed(error))?;
-        let results = Results::from_iter(replies.into_iter().map(
+        let results = Vec::from_iter(replies.into_iter().map(
             |reply| match reply.extract_error() {
-                Ok(Value::BulkString(_)) => Ok(()),
+                Ok(Value::BulkString(_)) => Ok(Stored::New),
                 Ok(_) => Err(SendError::Broker("the reply is not an entry ID".into())),
                 Err(error) => Err(refused(error)),
             },
@@ -119,36 +153,44 @@ impl Protocol for Redis {
         match results.first() {
             // After a failover, only a new connection reaches the primary.
             Some(Err(error)) if results.iter().all(Result::is_err) => Err(error.clone()),
-            _ => Ok(results),
+            _ => {
+                self.wait_for_replicas(connection).await?;
+                Ok(results
+                    .into_iter()
+                    .map(|result| result.map_err(Failure::Send))
+                    .collect())
+            }
         }
     }
 
     async fn check(
         &self,
-        (connection, _): &mut Self::Connection,
+        connection: &mut Connection,
         stream: &str,
     ) -> Result<Destination, SendError> {
-        let length: Result<u64, _> = redis::cmd("XLEN").arg(stream).query_async(connection).await;
-        let length = match length {
-            Err(error) if error.code() == Some("NOPERM") => {
-                return Ok(Destination::Unknown(
-                    "the login works, but the user may not look up the stream".into(),
-                ));
-            }
-            length => length.map_err(refused)?,
-        };
-        let info: Result<String, _> = redis::cmd("INFO")
-            .arg("persistence")
-            .query_async(connection)
-            .await;
-        Ok(
-            match info.is_ok_and(|info| info.contains("aof_enabled:0")) {
-                true => Destination::Unknown(
-                    "appendonly is off, so a crash of the server loses confirmed entries".into(),
-                ),
-                false => Destination::Found(format!("the stream has {length} entries")),
-            },
-        )
+        check::stream(self, &mut connection.commands, stream).await
+    }
+}
+
+impl Redis {
+    /// Succeeds when enough replicas have all that this connection wrote.
+    async fn wait_for_replicas(&self, connection: &mut Connection) -> Result<(), SendError> {
+        let wanted = self.wait_replicas;
+        if wanted == 0 {
+            return Ok(());
+        }
+        let mut wait = redis::cmd("WAIT");
+        wait.arg(wanted).arg(connection.wait_ms);
+        let count: u64 = wait
+            .query_async(&mut connection.commands)
+            .await
+            .map_err(refused)?;
+        match count >= wanted {
+            true => Ok(()),
+            false => Err(SendError::Broker(format!(
+                "{count} of {wanted} replicas confirmed in time (wait_replicas)"
+            ))),
+        }
     }
 }
 

@@ -69,7 +69,7 @@ impl<B: Backlog + 'static> Inner<B> {
             Outcome::Retry { .. } => DeliveryResult::Retry,
             Outcome::Permanent { .. } => DeliveryResult::Permanent,
             Outcome::NotMade { cause, .. } => {
-                if cause == Cause::TOKEN && report.error.is_some() {
+                if matches!(cause, Cause::TOKEN | Cause::Broker) && report.error.is_some() {
                     self.note_failure(start.sink, cause, report.error.take(), None);
                 }
                 return (outcome, ended);
@@ -77,6 +77,9 @@ impl<B: Backlog + 'static> Inner<B> {
         };
         self.metrics.delivery(plan.label, result);
         self.metrics.sink_delivery(self.label(start.sink), result);
+        if report.is_skipped {
+            self.metrics.row_skipped(self.label(start.sink));
+        }
         let took_us = ended_us.saturating_sub(began_us);
         self.record(start, subject, outcome, report, ended.wall_ms, took_us);
         self.metrics

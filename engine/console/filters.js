@@ -8,8 +8,21 @@ const AGES = ["15m", "1h", "1d", "7d"];
 const SUGGESTIONS_MAX = 1000;
 /** @type {Record<string, string[]>} */
 const CHOICES = {
-  state: ["delivered", "waiting", "dead", "quarantined", "refused", "skipped", "superseded", "purged", "unknown"],
-  result: ["delivered", "failed", "purged", "skipped", "superseded"],
+  state: [
+    "delivered",
+    "waiting",
+    "dead",
+    "quarantined",
+    "refused",
+    "skipped",
+    "superseded",
+    "purged",
+    "discarded",
+    "expired",
+    "handed_over",
+    "unknown",
+  ],
+  result: ["delivered", "failed", "purged", "skipped", "superseded", "discarded", "expired", "handed_over"],
 };
 /** @type {Record<string, string>} */
 const PLACEHOLDERS = { since: "1h, or a date", where: "body.customer == 'cus_42'", status: "404, 5xx" };

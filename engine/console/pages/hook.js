@@ -138,6 +138,9 @@ function timeline({ received_at, events, deliveries, refusal_reason, quarantine_
       return step("muted", at, `Superseded for ${sink}`, link("hook", { id: superseded_by }, superseded_by));
     if (result === "skipped") return step("muted", at, "No sink's filter matched");
     if (result === "purged") return step("muted", at, sink ? `Purged for ${sink}` : "Deleted from quarantine");
+    if (result === "discarded") return step("bad", at, `Discarded for ${sink}: no consumer pulled it`);
+    if (result === "expired") return step("muted", at, "Expired in quarantine");
+    if (result === "handed_over") return step("muted", at, `Handed to another node for ${sink}`);
     const answer = [status ? `HTTP ${status}` : failure && words(failure), duration(duration_ms)].filter(Boolean);
     const text = result === "delivered" ? `Delivered to ${sink}` : `Attempt ${attempt} to ${sink} failed`;
     return step(result === "delivered" ? "good" : "bad", at, `${text}: ${answer.join(", ")}`, code(response || error));

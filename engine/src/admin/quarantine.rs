@@ -19,7 +19,7 @@ use super::reply::{self, Refused, Reply};
 use super::{ActionGuard, Admin, hooks};
 use crate::commit::rows::table;
 use crate::cores::Core;
-use crate::delivery::history::{Event, EventKind};
+use crate::delivery::end::End;
 use crate::ingest::is_kept;
 use crate::ingest::quarantine::{Entry, Usage};
 use crate::jobs::redrive::job::{Kind, Selection};
@@ -239,20 +239,9 @@ async fn purge(core: &Rc<Core>, selection: Selection, limit: usize) -> Result<Re
     let found = search(core, selection, Direction::OldestFirst, None, limit).await?;
     let rows = Arc::new(found.rows);
     check_no_release(core, Arc::clone(&rows)).await?;
-    let answers = try_every_shard(core, move |core, shard| async move {
-        let own: Vec<_> = rows
-            .iter()
-            .filter(|(id, _)| shard.store.state().quarantined(*id).is_some())
-            .collect();
+    let answers = try_every_shard(core, move |_, shard| async move {
         let ids: Vec<HookId> = rows.iter().map(|(id, _)| *id).collect();
-        let deleted = quarantine::delete(&shard, &ids).await?;
-        let (mut history, at_ms) = (shard.dispatch.history().borrow_mut(), core.host.wall_ms());
-        for (id, row) in own {
-            let entry = Entry::read(&id.0, row);
-            let event = Event::new(*id, at_ms, EventKind::PurgedFromQuarantine);
-            history.record(event, &[], &[entry.tenant, b"/", entry.source].concat());
-        }
-        Ok(deleted)
+        Ok(quarantine::delete(&shard, &ids, End::Purged).await?)
     });
     let deleted = answers.await?;
     Ok(reply::ok(&QuarantinePurge {

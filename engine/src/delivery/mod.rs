@@ -5,6 +5,7 @@
 
 pub(crate) mod direct;
 pub mod dispatch;
+pub(crate) mod end;
 pub(crate) mod history;
 mod replay_id;
 pub mod sinks;

@@ -16,14 +16,15 @@ use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
 use ankusa_wal::state::{DeadCursor, RowState};
 use ankusa_wal::{
-    Delivery, DeliveryState, Disk, Envelope, GroupBuilder, HookExtra, HookId, Host, Outcome,
-    Record, Resequenced, Seq, ShardId, SinkName, SinkNo, Store, TaskClass,
+    Disk, Envelope, GroupBuilder, HookExtra, HookId, Host, Outcome, Record, Resequenced, Seq,
+    ShardId, SinkName, SinkNo, Store, TaskClass,
 };
 
 use super::NO_SOURCE;
 use crate::commit::group::driver::Commit;
 use crate::config::Config;
 use crate::cores::Core;
+use crate::delivery::end::End;
 use crate::routing;
 use crate::shard::Shard;
 
@@ -296,14 +297,7 @@ fn missing<D: Disk>(store: &Store<D>, mark: Resequenced, waiting: SinkNo) -> Vec
         .resequenced(mark.old, mark.id)
         .is_some();
     let is_dead = id_of_dead(store, mark.old, waiting).is_some();
-    let end = Delivery {
-        seq: mark.old,
-        sink: waiting,
-        attempts: 0,
-        due_ms: 0,
-        state: DeliveryState::Discarded,
-        reason: 0,
-    };
+    let end = End::Moved.delivery(mark.old, waiting, 0, 0);
     let mark = (!is_marked).then_some(Record::Resequenced(mark));
     let end = is_dead.then_some(Record::Delivery(end));
     mark.into_iter().chain(end).collect()

@@ -396,10 +396,8 @@ async fn serve(
         ingest.quarantine.get_or_init(|| quarantine);
     }
     if let Ok(home) = core.home() {
-        let (host, metrics) = (Rc::clone(&core.host), Rc::clone(&core.observer.metrics));
-        ingest
-            .route_log
-            .get_or_init(|| home.route_log(host, metrics));
+        let metrics = Rc::clone(&core.observer.metrics);
+        ingest.route_log.get_or_init(|| home.route_log(metrics));
         ingest
             .hashed_keys
             .get_or_init(|| home.dispatch.hashed_keys());

@@ -11,11 +11,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ankusa_wal::internal::wait_until;
-use ankusa_wal::state::{Holds, HookSlot, RowState};
-use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, State};
+use ankusa_wal::state::{Holds, RowState};
+use ankusa_wal::{HookId, Host, Record, Seq};
 
 use crate::commit::rows::RowError;
 use crate::cores::{Core, ask};
+use crate::delivery::end::{End, Ending};
 use crate::platform::disk::NodeDisk;
 use crate::records::archive::{self, ArchiveError, readers};
 use crate::records::history::{self, HistoryError};
@@ -77,12 +78,13 @@ pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased,
     })
 }
 
-/// Durably removes the hooks with the sorted `ids`, or all hooks, from every shard. Returns those that
-/// were stored.
+/// Durably removes from every shard the erased hooks with the sorted `ids`, or else all hooks, which
+/// another node has taken over. Returns those that were stored.
 pub(crate) async fn remove(
     core: &Rc<Core>,
     ids: Option<Arc<[HookId]>>,
 ) -> Result<BTreeSet<HookId>, EraseError> {
+    let end = ids.as_ref().map_or(End::HandedOver, |_| End::Erased);
     let answers = ask::every_core(core, TIMEOUT, move |core| {
         let (ids, shards) = (ids.clone(), core.shards.borrow().clone());
         Box::pin(async move {
@@ -91,7 +93,7 @@ pub(crate) async fn remove(
                 let copies = copies(&*core.host, &shard, ids.as_deref()).await;
                 // Also without copies, because an earlier attempt may not be durable yet.
                 for copies in copies.chunks(SLICE_HOOKS).chain([&[][..]]) {
-                    clear(&*core.host, &shard, copies).await?;
+                    clear(&*core.host, &shard, copies, end).await?;
                 }
                 let history = shard.dispatch.history();
                 history
@@ -114,31 +116,41 @@ async fn clear(
     host: &dyn Host,
     shard: &Shard<NodeDisk>,
     copies: &[(HookId, Seq)],
+    end: End,
 ) -> Result<(), RowError> {
     let is_quarantined = |id: &HookId| shard.store.state().quarantined(*id).is_some();
     let ids = copies.iter().map(|(id, _)| *id);
-    quarantine::delete(shard, &ids.filter(is_quarantined).collect::<Vec<_>>()).await?;
-    let (mut records, mut due) = (Vec::new(), Vec::new());
-    {
+    quarantine::delete(shard, &ids.filter(is_quarantined).collect::<Vec<_>>(), end).await?;
+    let (fences, mut due, mut is_queued) = (shard.store.stats().fences, Vec::new(), true);
+    for &(_, seq) in copies {
         let state = shard.store.state();
-        for slot in copies.iter().filter_map(|(_, seq)| state.slot_of_seq(*seq)) {
-            records.extend(ending_records(&state, slot));
-            let rows = state.rows(slot).map(|id| (id, state.row(id)));
-            due.extend(
-                rows.filter(|(_, row)| matches!(row.state, RowState::Due { .. }))
-                    .map(|(id, row)| (id, row.sink)),
-            );
+        let Some(slot) = state.slot_of_seq(seq) else {
+            continue;
+        };
+        for (id, row) in state.rows(slot).map(|id| (id, state.row(id))) {
+            match row.state {
+                RowState::Finished => continue,
+                RowState::Due { .. } => due.push((id, row.sink)),
+                RowState::Dead { .. } => {}
+            }
+            is_queued &= shard
+                .dispatch
+                .end(Ending::delivery(seq, row.sink, row.attempts), end);
+        }
+        if state
+            .hook(slot)
+            .is_some_and(|hook| hook.holds.has(Holds::ARCHIVE))
+        {
+            is_queued &= shard.store.enqueue(Record::Archived(seq));
         }
     }
-    let fences = shard.store.stats().fences;
-    let is_queued = records
-        .into_iter()
-        .all(|record| shard.store.enqueue(record));
     shard.commit.nudge();
     let is_applied = || {
         let state = shard.store.state();
-        let mut slots = copies.iter().filter_map(|(_, seq)| state.slot_of_seq(*seq));
-        slots.all(|slot| ending_records(&state, slot).is_empty())
+        let mut hooks = copies
+            .iter()
+            .filter_map(|(_, seq)| state.hook(state.slot_of_seq(*seq)?));
+        hooks.all(|hook| hook.rows_open == 0 && !hook.holds.has(Holds::ARCHIVE))
     };
     // IMPORTANT: no timeout, because the finished rows must be unscheduled whenever that happens.
     while !wait_until(&shard.store, TIMEOUT, &is_applied).await && is_queued {}
@@ -178,29 +190,4 @@ async fn copies(
         host.yield_now().await;
     }
     found
-}
-
-/// The records that end the unfinished deliveries of a hook, and its wait for the archive.
-fn ending_records(state: &State, slot: HookSlot) -> Vec<Record> {
-    let Some(hook) = state.hook(slot) else {
-        return Vec::new();
-    };
-    let rows = state.rows(slot).map(|row| state.row(row));
-    let discards = rows
-        .filter(|row| row.state != RowState::Finished)
-        .map(|row| {
-            Record::Delivery(Delivery {
-                seq: hook.seq,
-                sink: row.sink,
-                attempts: row.attempts,
-                due_ms: 0,
-                state: DeliveryState::Discarded,
-                reason: 0,
-            })
-        });
-    let release = hook
-        .holds
-        .has(Holds::ARCHIVE)
-        .then_some(Record::Archived(hook.seq));
-    discards.chain(release).collect()
 }

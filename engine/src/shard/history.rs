@@ -2,25 +2,27 @@
 
 use std::rc::Rc;
 
-use ankusa_wal::{Disk, Host};
+use ankusa_wal::Disk;
 
 use super::Shard;
-use crate::delivery::history::{Event, EventKind};
+use crate::delivery::end::{End, Ending};
 use crate::ingest::arrivals::{Arrival, Arrivals};
 use crate::ingest::routes::{RouteLog, SkippedHook};
 use crate::platform::metrics::CoreMetrics;
 
 impl<D: Disk> Shard<D> {
     /// The log of the pipeline that commits to this shard.
-    pub(crate) fn route_log(&self, host: Rc<dyn Host>, metrics: Rc<CoreMetrics>) -> RouteLog {
+    pub(crate) fn route_log(&self, metrics: Rc<CoreMetrics>) -> RouteLog {
         let dispatch = self.dispatch.clone();
         let skipped = Box::new(move |hook: SkippedHook<'_>| {
-            let event = Event {
+            let ending = Ending::Hook {
+                id: hook.id,
+                tenant: &hook.source.tenant,
+                source: &hook.source.name,
+                dedupe_key: hook.dedupe_key,
                 body_bytes: hook.body_bytes as u32,
-                ..Event::new(hook.id, host.wall_ms(), EventKind::Skipped)
             };
-            let source = [&*hook.source.tenant, &*hook.source.name].join(&b'/');
-            (dispatch.history().borrow_mut()).record(event, hook.dedupe_key, &source);
+            dispatch.end(ending, End::Filtered);
         });
         RouteLog { metrics, skipped }
     }

@@ -55,7 +55,7 @@ responses! {
 
     pub(crate) struct EventDelivery {
         pub sink: String,
-        #[cfg_attr(test, schemars(extend("enum" = ["waiting", "delivered", "dead", "purged", "superseded", "unknown"])))]
+        #[cfg_attr(test, schemars(extend("enum" = ["waiting", "delivered", "dead", "purged", "superseded", "discarded", "handed_over", "unknown"])))]
         pub outcome: String,
         /// The attempts that the history has.
         pub attempts: u64,

@@ -172,7 +172,7 @@ responses! {
         pub finished_at: Option<u64>,
         /// Only in a hook's history.
         #[serde(skip_serializing_if = "Option::is_none")]
-        #[cfg_attr(test, schemars(extend("enum" = ["waiting", "delivered", "dead", "purged", "superseded", "unknown"])))]
+        #[cfg_attr(test, schemars(extend("enum" = ["waiting", "delivered", "dead", "purged", "superseded", "discarded", "handed_over", "unknown"])))]
         pub outcome: Option<String>,
         /// The newer hook that `debounce` delivers in place of this one.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -204,7 +204,7 @@ responses! {
 
     pub(crate) struct HookHistory {
         pub id: String,
-        #[cfg_attr(test, schemars(extend("enum" = ["waiting", "delivered", "dead", "purged", "quarantined", "skipped", "superseded", "refused", "erased", "unknown"])))]
+        #[cfg_attr(test, schemars(extend("enum" = ["waiting", "delivered", "dead", "purged", "quarantined", "skipped", "superseded", "discarded", "expired", "handed_over", "refused", "erased", "unknown"])))]
         pub state: String,
         #[cfg_attr(test, schemars(extend("items" = { "type": "string", "enum": ["store", "history", "quarantine", "archive", "dedupe"] })))]
         pub found_in: Vec<String>,

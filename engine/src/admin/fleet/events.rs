@@ -6,13 +6,16 @@ use serde_json::Value;
 use super::merge::{self, Answer};
 
 /// If several nodes know a hook, the row with the first of these states is shown.
-const STATES: [&str; 6] = [
+const STATES: [&str; 9] = [
     "dead",
     "waiting",
     "quarantined",
     "delivered",
     "purged",
     "superseded",
+    "discarded",
+    "expired",
+    "handed_over",
 ];
 
 pub(super) fn merge(answers: Vec<(String, Answer)>, limit: Option<usize>) -> (StatusCode, Value) {

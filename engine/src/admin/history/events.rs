@@ -92,7 +92,8 @@ fn event(
 ) -> Event {
     let delivery = |(sink, outcome): (String, &str)| {
         let own = trace.events.iter().filter(|step| {
-            step.sink.as_ref() == Some(&sink) && step.result != "purged" && step.by.is_none()
+            step.sink.as_ref() == Some(&sink)
+                && matches!(step.result.as_str(), "delivered" | "failed")
         });
         let (attempts, last) = (own.clone().count() as u64, own.clone().next_back());
         EventDelivery {

@@ -45,8 +45,9 @@ pub(super) fn resolve(view: &mut HookHistory, events: &[EventView]) {
             Some(state) => state,
             None if view.is_durable == Some(false) => "waiting",
             None if !skipped.is_empty() => "skipped",
-            None if !purged_from_quarantine.is_empty() => "purged",
-            None => "unknown",
+            None => purged_from_quarantine
+                .last()
+                .map_or("unknown", |end| &end.result),
         };
         view.state = state.into();
     }
@@ -59,7 +60,12 @@ fn resolve_delivery(delivery: &mut Delivery, events: &[&EventView]) {
             .rev()
             .filter(|event| event.sink == delivery.sink)
     };
-    let (last, attempt) = (own().next(), own().find(|event| event.result != "purged"));
+    let attempt = own().find(|event| matches!(event.result.as_str(), "delivered" | "failed"));
+    // A retired node records the handover at its next start, after the other node's result.
+    let result = own().find(|event| event.result != "handed_over");
+    let last = result
+        .filter(|event| event.failure.is_none())
+        .or(own().next());
     let outcome = match (delivery.state.as_str(), last) {
         ("due", _) => "waiting",
         ("dead", _) => "dead",

@@ -76,6 +76,13 @@ pub trait Backlog: Rows {
 
     /// Queues the outcome of an attempt.
     fn write(&self, delivery: Delivery);
+
+    /// Like `write`, and returns false if the queue is full. Not offered to other programs.
+    #[doc(hidden)]
+    fn try_write(&self, delivery: Delivery) -> bool {
+        self.write(delivery);
+        true
+    }
 }
 
 /// The [`Backlog`] of a shard's store. It notifies the committer of each queued record.
@@ -246,12 +253,17 @@ impl<D: Disk> Backlog for StoreBacklog<D> {
     }
 
     fn write(&self, delivery: Delivery) {
+        self.try_write(delivery);
+    }
+
+    fn try_write(&self, delivery: Delivery) -> bool {
         self.unapplied.borrow_mut().note(&delivery, |seq, sink| {
             let state = self.store.state();
             let row = state.row(state.row_of(seq, sink)?);
             matches!(row.state, RowState::Due { .. }).then_some(row.attempts)
         });
-        self.store.enqueue(Record::Delivery(delivery));
+        let is_queued = self.store.enqueue(Record::Delivery(delivery));
         (self.queued)();
+        is_queued
     }
 }

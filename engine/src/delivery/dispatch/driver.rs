@@ -35,6 +35,7 @@ use super::scheduler::{Decision, Limits, Scheduler, Start};
 use super::verdict::{DeadReason, Verdict};
 use crate::dedupe::HashedKeys;
 use crate::delivery::ReplayId;
+use crate::delivery::end::{End, Ending};
 use crate::delivery::history::History;
 use crate::ingest::throttle::Throttle;
 use crate::log_limited;
@@ -44,6 +45,7 @@ use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLa
 mod attempt;
 mod configure;
 mod discard;
+mod end;
 mod enqueue;
 mod record;
 mod scan;

@@ -1,4 +1,4 @@
-//! The recent delivery attempts and purges of one shard, in a bounded amount of memory.
+//! The recent delivery attempts and other ends of one shard, in a bounded amount of memory.
 //!
 //! Recording appends to a chunk and updates no index; lookups are rare and scan. Failed attempts
 //! have their own half of the memory, so a busy sink that works cannot evict them. Nothing is kept
@@ -13,6 +13,7 @@ use ankusa_wal::{HookId, Seq, SinkNo};
 
 use self::feed::Feed;
 use super::dispatch::Cause;
+use super::end::End;
 
 /// How much of a response body or an error text is kept.
 const TEXT_BYTES_MAX: usize = 256;
@@ -23,16 +24,27 @@ const CHUNK_BYTES: usize = 32 * 1024;
 pub(crate) enum EventKind {
     Delivered,
     Failed(Cause),
-    Purged,
-    /// The text is the id of the newer hook.
-    Superseded,
+    /// A delivery ended without a successful attempt. If it was superseded, the text is the id of the newer hook.
+    Ended(End),
     /// The hook has no sink, and the text is `tenant/source`.
-    PurgedFromQuarantine,
+    LeftQuarantine(End),
     /// No sink wants the hook. The text is `tenant/source`.
     Skipped,
 }
 
-/// One attempt, purge or skipped hook.
+impl EventKind {
+    /// The `result` in the history's files and responses.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            EventKind::Delivered => End::Delivered.word(),
+            EventKind::Failed(_) => "failed",
+            EventKind::Ended(end) | EventKind::LeftQuarantine(end) => end.word(),
+            EventKind::Skipped => End::Filtered.word(),
+        }
+    }
+}
+
+/// An attempt, or another end.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Event {
     pub id: HookId,
@@ -252,7 +264,7 @@ mod tests {
     #[test]
     fn a_disabled_history_keeps_nothing() {
         let mut history = History::new(0, 5);
-        history.record(event(6, EventKind::Purged), b"", b"");
+        history.record(event(6, EventKind::Ended(End::Purged)), b"", b"");
         assert_eq!(
             (history.since_ms(), history.snapshot()[0][0].bytes()),
             (None, 0)

@@ -11,16 +11,14 @@ use std::rc::Rc;
 use ankusa_wal::format::envelope;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::RowId;
-use ankusa_wal::{
-    Delivery, DeliveryState, Envelope, HookDraft, HookExtra, Host, ReadError, Record, Seq, SinkNo,
-    State,
-};
+use ankusa_wal::{Envelope, HookDraft, HookExtra, Host, ReadError, Record, Seq, SinkNo, State};
 
 use super::dead_letters::{SCAN_ROWS_MAX, is_selected};
 use super::job::{Page, Replayer, Selection, Step};
 use super::walk::Walk;
 use crate::commit::rows::Batch;
 use crate::cores::Core;
+use crate::delivery::end::End;
 use crate::ingest::SourceTable;
 use crate::jobs::revive::Reviver;
 use crate::platform::disk::NodeDisk;
@@ -106,14 +104,8 @@ impl Redirect {
             copies.hook(copy, to);
             step.moved += from.len() as u64;
             for sink in from {
-                step.batch.record(Record::Delivery(Delivery {
-                    seq,
-                    sink,
-                    attempts: 0,
-                    due_ms: self.core.host.wall_ms(),
-                    state: DeliveryState::Discarded,
-                    reason: 0,
-                }));
+                let end = End::Moved.delivery(seq, sink, 0, self.core.host.wall_ms());
+                step.batch.record(Record::Delivery(end));
             }
         }
         if step.moved == 0 {

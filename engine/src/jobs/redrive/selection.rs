@@ -16,7 +16,7 @@ const IDS_MAX: usize = 1000;
 /// The size limit of `event_type` and `where`.
 const TEXT_BYTES_MAX: usize = 4096;
 /// The values of the `state` filter.
-pub(crate) const STATES: [&str; 9] = [
+pub(crate) const STATES: [&str; 12] = [
     "waiting",
     "delivered",
     "dead",
@@ -24,6 +24,9 @@ pub(crate) const STATES: [&str; 9] = [
     "quarantined",
     "skipped",
     "superseded",
+    "discarded",
+    "expired",
+    "handed_over",
     "refused",
     "unknown",
 ];

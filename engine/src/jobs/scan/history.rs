@@ -26,7 +26,7 @@ pub(crate) struct EventView {
     pub dedupe_key: Option<String>,
     pub size: Option<u32>,
     pub at: u64,
-    #[cfg_attr(test, schemars(extend("enum" = ["delivered", "failed", "purged", "skipped", "superseded"])))]
+    #[cfg_attr(test, schemars(extend("enum" = ["delivered", "failed", "purged", "skipped", "superseded", "discarded", "expired", "handed_over"])))]
     pub result: String,
     pub attempt: u16,
     pub duration_ms: Option<u32>,
@@ -44,19 +44,17 @@ impl EventView {
     fn new(entry: &Entry<'_>, name: Option<&SinkName>) -> EventView {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let event = entry.event;
-        let (result, failure) = match event.kind {
-            EventKind::Delivered => ("delivered", None),
-            EventKind::Failed(cause) => ("failed", Some(cause.to_string())),
-            EventKind::Purged | EventKind::PurgedFromQuarantine => ("purged", None),
-            EventKind::Skipped => ("skipped", None),
-            EventKind::Superseded => ("superseded", None),
+        let result = event.kind.word();
+        let failure = match event.kind {
+            EventKind::Failed(cause) => Some(cause.to_string()),
+            _ => None,
         };
         let is_attempt = matches!(event.kind, EventKind::Delivered | EventKind::Failed(_));
         let has_response = event.status > 0;
         EventView {
             hook: event.id,
             sinks: event.sinks,
-            is_quarantine_purge: event.kind == EventKind::PurgedFromQuarantine,
+            is_quarantine_purge: matches!(event.kind, EventKind::LeftQuarantine(_)),
             id: event.id.to_string(),
             tenant: name.map(|name| text(&name.tenant)),
             source: name.map(|name| text(&name.source)),
@@ -88,7 +86,7 @@ impl EventView {
 fn source_without_sink(entry: &Entry<'_>) -> Option<SinkName> {
     if !matches!(
         entry.event.kind,
-        EventKind::PurgedFromQuarantine | EventKind::Skipped
+        EventKind::LeftQuarantine(_) | EventKind::Skipped
     ) {
         return None;
     }

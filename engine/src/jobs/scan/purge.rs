@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ankusa_wal::state::{DeadCursor, Hook, Row, RowId, RowState};
-use ankusa_wal::{Delivery, DeliveryState, Disk, HookId, Host, Record, State};
+use ankusa_wal::{Disk, HookId, Host, State};
 
 use super::dead_letters::DeadFilter;
-use crate::delivery::history::{Event, EventKind};
+use crate::delivery::end::{End, Ending};
 use crate::shard::Shard;
 
 /// How long the records of one slice may take to become durable.
@@ -69,7 +69,7 @@ fn select(state: &State, purge: &Purge, from: DeadCursor) -> (Vec<(Hook, Row)>, 
     (rows.into_iter().filter_map(selected).collect(), next)
 }
 
-/// Writes the purge and adds it to the history. Returns false if it may not be durable.
+/// Writes the purge. Returns false if it may not be durable.
 async fn write<D: Disk>(host: &dyn Host, shard: &Shard<D>, letters: &[(Hook, Row)]) -> bool {
     let Some((last_hook, last_row)) = letters.last() else {
         return true;
@@ -78,35 +78,14 @@ async fn write<D: Disk>(host: &dyn Host, shard: &Shard<D>, letters: &[(Hook, Row
         let row = state.row_of(last_hook.seq, last_row.sink);
         !row.is_some_and(|row| matches!(state.row(row).state, RowState::Dead { .. }))
     };
-    let records = letters.iter().map(|(hook, row)| {
-        Record::Delivery(Delivery {
-            seq: hook.seq,
-            sink: row.sink,
-            attempts: row.attempts,
-            due_ms: 0,
-            state: DeliveryState::Discarded,
-            reason: 0,
-        })
-    });
-    let is_durable = shard
-        .write(host, records.collect(), is_applied, WRITE_TIMEOUT)
-        .await;
-    // A write that timed out still takes effect once it is applied.
-    if is_applied(&shard.store.state()) {
-        let at_ms = host.wall_ms();
-        for (hook, row) in letters {
-            let event = Event {
-                sink: row.sink,
-                sinks: hook.rows,
-                attempt: row.attempts,
-                ..Event::new(hook.id, at_ms, EventKind::Purged)
-            };
-            shard
-                .dispatch
-                .history()
-                .borrow_mut()
-                .record(event, &[], &[]);
-        }
-    }
-    is_durable
+    let purge = |(hook, row): &(Hook, Row)| {
+        shard.dispatch.end(
+            Ending::delivery(hook.seq, row.sink, row.attempts),
+            End::Purged,
+        )
+    };
+    letters.iter().all(purge)
+        && shard
+            .write(host, Vec::new(), is_applied, WRITE_TIMEOUT)
+            .await
 }

@@ -106,6 +106,8 @@ families! {
         "Hooks for which group_by had no result.";
     Superseded "ankusa_superseded_total" Counter, [], false,
         "Deliveries that debounce replaced by that of a newer hook.";
+    SinkDiscarded "ankusa_sink_discarded_total" Counter, [SourceSinks], false,
+        "Deliveries that a pull queue without a consumer discarded after discard_after_ms.";
     SinkBlockedGroups "ankusa_sink_blocked_groups" GaugeSum(Whole), [SourceSinks], false,
         "Groups of an ordered sink that wait behind a dead letter.";
     HistoryDiskBytes "ankusa_history_disk_bytes" GaugeMax(Whole), [], false,
@@ -196,6 +198,10 @@ impl Registry {
 }
 
 impl CoreMetrics {
+    pub(crate) fn discarded(&self, sink: SourceSinkLabel) {
+        self.add_at(AddedMetric::SinkDiscarded, sink.0 as usize, 1);
+    }
+
     pub(crate) fn filter_result(&self, sink: SourceSinkLabel, result: FilterResult) {
         let label = sink.0 as usize * FilterResult::WORDS.len() + result as usize;
         self.add_at(AddedMetric::SinkFilterResults, label, 1);

@@ -71,7 +71,7 @@ impl Named {
 
     pub(super) fn name(&self, event: &Event) -> Option<&SinkName> {
         let name = self.names.get(&event.sink)?.as_ref();
-        name.filter(|_| event.kind != EventKind::PurgedFromQuarantine)
+        name.filter(|_| !matches!(event.kind, EventKind::LeftQuarantine(_)))
     }
 
     /// Writes one line, and returns the dedupe key in it.
@@ -134,7 +134,7 @@ impl Named {
                         }
                     }
                 }
-                Fact::Event { event, .. } if event.kind == EventKind::PurgedFromQuarantine => {
+                Fact::Event { event, .. } if matches!(event.kind, EventKind::LeftQuarantine(_)) => {
                     let mut names = second.splitn(2, |byte| *byte == b'/');
                     [head.tenant, head.source] =
                         [names.next(), names.next()].map(Option::unwrap_or_default);
@@ -146,8 +146,7 @@ impl Named {
                     if !is_known {
                         head.sinks = head.sinks.max(Some(event.sinks));
                     }
-                    if !is_known && !matches!(event.kind, EventKind::Purged | EventKind::Superseded)
-                    {
+                    if !is_known && !matches!(event.kind, EventKind::Ended(_)) {
                         (head.key, head.size) = (first, Some(event.body_bytes.into()));
                     }
                 }
@@ -160,12 +159,9 @@ impl Named {
 
     fn step(&self, event: &Event, text: &[u8], json: &mut Json<'_>) {
         let is_attempt = matches!(event.kind, EventKind::Delivered | EventKind::Failed(_));
-        json.raw(match event.kind {
-            EventKind::Delivered => &b"{\"result\":\"delivered\""[..],
-            EventKind::Failed(_) => b"{\"result\":\"failed\"",
-            EventKind::Superseded => b"{\"result\":\"superseded\"",
-            _ => b"{\"result\":\"purged\"",
-        });
+        json.raw(b"{\"result\":\"");
+        json.raw(event.kind.word().as_bytes());
+        json.raw(b"\"");
         json.text(
             ",\"sink\":",
             self.name(event).map_or(&[], |name| &name.name),
@@ -186,7 +182,7 @@ impl Named {
                 text,
             );
         }
-        if event.kind == EventKind::Superseded {
+        if let EventKind::Ended(_) = event.kind {
             json.text(",\"by\":", text);
         }
         json.number(",\"ms\":", is_attempt.then_some(event.duration_ms));

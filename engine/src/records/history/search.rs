@@ -35,11 +35,13 @@ const CORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Hooks that a core looks up or merges between two yields.
 const SLICE_HOOKS: usize = 128;
 /// The state of a hook is the first of these outcomes that any of its deliveries has.
-pub(crate) const PRECEDENCE: [&str; 6] = [
+pub(crate) const PRECEDENCE: [&str; 8] = [
     "dead",
     "waiting",
     "purged",
+    "discarded",
     "unknown",
+    "handed_over",
     "delivered",
     "superseded",
 ];
@@ -342,9 +344,7 @@ impl Row {
         }
         let mut outcomes = BTreeMap::new();
         for (sink, step) in trace.last_steps() {
-            let known = ["delivered", "purged", "superseded"]
-                .into_iter()
-                .find(|result| *result == step.result);
+            let known = PRECEDENCE.into_iter().find(|result| *result == step.result);
             outcomes.insert(sink.to_owned(), known.unwrap_or("unknown"));
         }
         let is_open = !live.open.is_empty();

@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use ankusa_wal::HookId;
 use serde::Deserialize;
 
+use super::search::PRECEDENCE;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::jobs::scan::history::EventView;
+
+const QUARANTINE_ENDS: [&str; 2] = ["purged", "expired"];
 
 /// The field names are part of the file format.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -126,10 +129,16 @@ impl Trace {
 
     /// The last event of each sink.
     pub(super) fn last_steps(&self) -> BTreeMap<&str, &Step> {
-        let steps = self.events.iter();
-        steps
-            .filter_map(|step| Some((step.sink.as_deref()?, step)))
-            .collect()
+        let mut last = BTreeMap::<&str, &Step>::new();
+        for step in &self.events {
+            let Some(sink) = &step.sink else { continue };
+            // A retired node records the handover at its next start, after the other node's result.
+            let own = last.entry(sink).or_insert(step);
+            if step.result != "handed_over" || own.failure.is_some() {
+                *own = step;
+            }
+        }
+        last
     }
 
     /// The state of the hook if its events alone show it, and `None` if that depends on the store.
@@ -139,21 +148,22 @@ impl Trace {
             .sinks
             .is_some_and(|sinks| last.len() >= usize::from(sinks));
         let is_finished = has_all && last.values().all(|step| step.failure.is_none());
-        let is_purged = |step: &Step| step.result == "purged";
+        let in_events = |end: &&str| self.events.iter().any(|step| step.result == *end);
         if self.refused.is_some() {
             Some("refused")
-        } else if self.sinks.is_none() && last.is_empty() && self.events.iter().any(is_purged) {
-            Some("purged")
+        } else if self.sinks.is_none()
+            && last.is_empty()
+            && let Some(end) = QUARANTINE_ENDS.into_iter().find(in_events)
+        {
+            Some(end)
         } else if !is_finished {
             None
         } else if last.is_empty() {
             Some("skipped")
-        } else if last.values().copied().any(is_purged) {
-            Some("purged")
-        } else if last.values().all(|step| step.by.is_some()) {
-            Some("superseded")
         } else {
-            Some("delivered")
+            PRECEDENCE
+                .into_iter()
+                .find(|end| last.values().any(|step| step.result == *end))
         }
     }
 
@@ -178,7 +188,7 @@ impl Trace {
         let view = |step: &Step| EventView {
             is_quarantine_purge: self.sinks.is_none()
                 && step.sink.is_none()
-                && step.result == "purged",
+                && QUARANTINE_ENDS.contains(&step.result.as_str()),
             sink: step.sink.clone(),
             at: received_ms.saturating_add_signed(step.after_ms),
             result: step.result.clone(),

@@ -14,6 +14,7 @@ pub(crate) use release::{Release, pending_release};
 
 use crate::commit::rows::{Batch, RowError, table};
 use crate::cores::Core;
+use crate::delivery::end::{End, Ending};
 use crate::ingest::quarantine::{Entry, Quarantine, QuarantineLimits, Usage};
 use crate::jobs::redrive::job::Selection;
 use crate::platform::disk::NodeDisk;
@@ -82,9 +83,8 @@ async fn expire(core: Rc<Core>) {
             // A failed deletion is repeated in the next round.
             if let Ok(Usage {
                 hooks: hooks @ 1.., ..
-            }) = delete(&shard, &ids).await
+            }) = delete(&shard, &ids, End::Expired).await
             {
-                core.observer.metrics.add(Metric::QuarantineExpired, hooks);
                 crate::log_limited!(
                     warn,
                     Duration::from_secs(60),
@@ -163,18 +163,45 @@ fn stored_bytes(state: &State, id: HookId) -> Option<u64> {
 }
 
 /// Permanently deletes those of the hooks that the shard has, and returns their number and size.
-pub(crate) async fn delete<D: Disk>(shard: &Shard<D>, ids: &[HookId]) -> Result<Usage, RowError> {
+pub(crate) async fn delete<D: Disk>(
+    shard: &Shard<D>,
+    ids: &[HookId],
+    end: End,
+) -> Result<Usage, RowError> {
     let mut deleted = Usage::default();
     for ids in ids.chunks(SLICE_ROWS) {
-        let mut batch = Batch::default();
+        let (mut batch, mut rows) = (Batch::default(), Vec::new());
         for &id in ids {
-            if let Some(bytes) = stored_bytes(&shard.store.state(), id) {
+            let state = shard.store.state();
+            if let Some(bytes) = stored_bytes(&state, id) {
+                rows.extend(
+                    state
+                        .table(table::QUARANTINE)
+                        .get(&id.0)
+                        .map(|row| (id, row.to_vec())),
+                );
                 batch.delete(table::QUARANTINE, id.0);
                 deleted.hooks += 1;
                 deleted.bytes += bytes;
             }
         }
         shard.commit.write_rows(batch).await?;
+        for (id, row) in rows {
+            let Entry {
+                tenant,
+                source,
+                size,
+                ..
+            } = Entry::read(&id.0, &row);
+            let ending = Ending::Hook {
+                id,
+                tenant,
+                source,
+                dedupe_key: &[],
+                body_bytes: size as u32,
+            };
+            shard.dispatch.end(ending, end);
+        }
     }
     Ok(deleted)
 }

@@ -149,7 +149,7 @@ impl<B: Backlog + 'static> Inner<B> {
                 let ready = self.scheduler.borrow().sink_load(sink).0;
                 self.throttle
                     .delivered(ready, now_ms * 1000, || self.backlog.sink_count(row));
-                self.write(row, sink, attempt, DeliveryState::Delivered, now.wall_ms, 0);
+                self.end_row(row, sink, attempt, End::Delivered, None, now.wall_ms);
             }
             Verdict::RetryIn { attempts, delay_ms } => {
                 let due_ms = now.wall_ms.saturating_add(delay_ms);
@@ -183,7 +183,8 @@ impl<B: Backlog + 'static> Inner<B> {
         );
     }
 
-    pub(super) fn write(
+    /// Stores a retry or a dead letter.
+    fn write(
         &self,
         row: RowId,
         sink: SinkNo,
@@ -195,9 +196,9 @@ impl<B: Backlog + 'static> Inner<B> {
         let Some(seq) = self.backlog.seq_of(row) else {
             return;
         };
-        if state != DeliveryState::Due {
+        if state == DeliveryState::Dead {
             if let Some(own) = self.sequence(sink) {
-                own.change(|sequence| sequence.end(seq, state == DeliveryState::Dead));
+                own.change(|sequence| sequence.end(seq, true));
             }
             self.replayed.forget(seq, sink);
         }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::delivery::history::{Event, EventKind};
 
 impl<B: Backlog + 'static> Dispatch<B> {
     /// Discards the sink's deliveries of these hooks, and returns their number. It leaves those that are in
@@ -28,19 +27,14 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 inner.moved.borrow_mut().push_back((seq, sink));
                 continue;
             }
-            if let Some(hook) = inner
-                .backlog
-                .with_state(|state| state.hook(state.row(row).slot))
-            {
-                let event = Event {
-                    sink,
-                    sinks: hook.rows,
-                    attempt: attempts as u16,
-                    ..Event::new(hook.id, inner.host.wall_ms(), EventKind::Purged)
-                };
-                inner.history.borrow_mut().record(event, &[], &[]);
-            }
-            inner.write(row, sink, attempts, DeliveryState::Discarded, 0, 0);
+            inner.end_row(
+                row,
+                sink,
+                attempts,
+                End::Discarded,
+                None,
+                inner.host.wall_ms(),
+            );
             count += 1;
         }
         inner.wake();

@@ -10,8 +10,6 @@ use futures_lite::FutureExt;
 use super::*;
 use crate::delivery::dispatch::plan::Grouping;
 use crate::delivery::dispatch::sequence::{Sequence, Step};
-use crate::delivery::history::{Event, EventKind};
-use crate::platform::metrics::added::AddedMetric;
 use crate::routing::{self, GroupKey};
 
 /// The chains that are checked in one sweep.
@@ -387,26 +385,15 @@ impl<B: Backlog + 'static> Inner<B> {
                 self.schedule(row, due_ms, self.clocks());
                 self.wake();
             }
-            (Some((row, _)), Step::Supersede(_, newest)) => self.supersede(row, own.sink, newest),
+            (Some((row, _)), Step::Supersede(_, newest)) => self.end_row(
+                row,
+                own.sink,
+                0,
+                End::Superseded,
+                Some(newest),
+                self.host.wall_ms(),
+            ),
         }
         true
-    }
-
-    fn supersede(&self, row: RowId, sink: SinkNo, newest: HookId) {
-        let (at_ms, mut text) = (self.host.wall_ms(), [0; 36]);
-        newest.write_text(&mut text);
-        if let Some(hook) = self
-            .backlog
-            .with_state(|state| state.hook(state.row(row).slot))
-        {
-            let event = Event {
-                sink,
-                sinks: hook.rows,
-                ..Event::new(hook.id, at_ms, EventKind::Superseded)
-            };
-            self.history.borrow_mut().record(event, &[], &text);
-        }
-        self.metrics.add_at(AddedMetric::Superseded, 0, 1);
-        self.write(row, sink, 0, DeliveryState::Discarded, at_ms, 0);
     }
 }

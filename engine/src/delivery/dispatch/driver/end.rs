@@ -1,0 +1,117 @@
+//! Ends deliveries and hooks in the store, the history and the counters. Runs on the shard's core.
+
+use ankusa_wal::HookId;
+
+use super::*;
+use crate::delivery::history::{Event, EventKind};
+use crate::platform::metrics::added::AddedMetric;
+
+impl<B: Backlog + 'static> Dispatch<B> {
+    /// Records an end. Returns false, and changes nothing, if the store's queue is full. For a waiting
+    /// delivery, call [`Dispatch::unschedule`] once the store has applied the record.
+    pub(crate) fn end(&self, ending: Ending<'_>, end: End) -> bool {
+        self.inner.end(ending, end, self.inner.host.wall_ms())
+    }
+}
+
+impl<B: Backlog + 'static> Inner<B> {
+    #[inline]
+    pub(super) fn end(&self, ending: Ending<'_>, end: End, at_ms: u64) -> bool {
+        match ending {
+            Ending::Delivery {
+                seq,
+                sink,
+                attempts,
+                by,
+            } => {
+                let record = end.delivery(seq, sink, attempts, at_ms);
+                if !self.backlog.try_write(record) {
+                    return false;
+                }
+                self.replayed.forget(seq, sink);
+                // The history has the successful attempt, hides an erased hook, and follows a moved one.
+                if !matches!(end, End::Delivered | End::Erased | End::Moved) {
+                    self.record_undelivered(&record, end, by);
+                }
+            }
+            Ending::Hook {
+                id,
+                tenant,
+                source,
+                dedupe_key,
+                body_bytes,
+            } => {
+                let kind = match end {
+                    End::Filtered => EventKind::Skipped,
+                    End::Purged | End::Expired => EventKind::LeftQuarantine(end),
+                    _ => return true,
+                };
+                if end == End::Expired {
+                    self.metrics.inc(Metric::QuarantineExpired);
+                }
+                let event = Event {
+                    body_bytes,
+                    ..Event::new(id, at_ms, kind)
+                };
+                (self.history.borrow_mut()).record(
+                    event,
+                    dedupe_key,
+                    &[tenant, source].join(&b'/'),
+                );
+            }
+        }
+        true
+    }
+
+    /// Ends a row that the dispatcher has taken, and lets its group continue.
+    pub(super) fn end_row(
+        &self,
+        row: RowId,
+        sink: SinkNo,
+        attempts: u32,
+        end: End,
+        by: Option<HookId>,
+        at_ms: u64,
+    ) {
+        let Some(seq) = self.backlog.seq_of(row) else {
+            return;
+        };
+        if let Some(own) = self.sequence(sink) {
+            own.change(|sequence| sequence.end(seq, false));
+        }
+        let attempts = attempts.min(u16::MAX.into()) as u16;
+        self.end(
+            Ending::Delivery {
+                seq,
+                sink,
+                attempts,
+                by,
+            },
+            end,
+            at_ms,
+        );
+    }
+
+    fn record_undelivered(&self, record: &Delivery, end: End, by: Option<HookId>) {
+        match end {
+            End::Superseded => self.metrics.add_at(AddedMetric::Superseded, 0, 1),
+            End::Discarded => self.metrics.discarded(self.label(record.sink)),
+            _ => {}
+        }
+        let Some(hook) =
+            (self.backlog).with_state(|state| state.hook(state.slot_of_seq(record.seq)?))
+        else {
+            return;
+        };
+        let event = Event {
+            sink: record.sink,
+            sinks: hook.rows,
+            attempt: record.attempts,
+            ..Event::new(hook.id, record.due_ms, EventKind::Ended(end))
+        };
+        let mut buffer = [0; 36];
+        by.inspect(|by| by.write_text(&mut buffer));
+        let text = by.map_or(&[][..], |_| &buffer);
+        self.history.borrow_mut().record(event, &[], text);
+    }
+}

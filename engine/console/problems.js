@@ -36,29 +36,20 @@ const PAGES = [
 ];
 
 /**
- * The tenant, source and sink that a problem is about. They are in the options of its command, or start its message.
- * @param {Problem} problem
- * @returns {Record<string, string>}
- */
-function namesOf({ message, next_step }) {
-  const options = [...next_step.matchAll(/--(tenant|source|sink)[ =]([\w-]+)/g)];
-  if (options.length) return Object.fromEntries(options.map(([, name, value]) => [name, value]));
-  const [, tenant = "default", source] = /^Source (?:([\w-]+)\/)?([\w-]+)[: ]/.exec(message) ?? [];
-  return source ? { tenant, source } : {};
-}
-
-/**
  * @param {Context} context
  * @param {Status} status
  * @param {Problem} problem
  */
 function controlOf(context, status, problem) {
-  const names = namesOf(problem);
+  // Nodes of earlier releases send no subject.
+  const { tenant, source, sink } = problem.subject ?? {};
+  /** @type {Record<string, string>} */
+  const names = { ...(tenant && { tenant }), ...(source && { source }), ...(sink && { sink }) };
   if (context.canAct && names.sink) {
     if (problem.code === "sink_paused") return changeSink(context, names, "Resume");
     if (problem.code === "sink_retry_after") return changeSink(context, names, "Retry now");
-    const source = buttonLink("source", { tenant: names.tenant ?? "default", source: names.source }, "View source");
-    if (problem.code === "sink_failing") return [source, changeSink(context, names, "Retry now")];
+    const view = buttonLink("source", { tenant: names.tenant, source: names.source }, "View source");
+    if (problem.code === "sink_failing") return [view, changeSink(context, names, "Retry now")];
   }
   const [, page, label, filter] = PAGES.find(([codes]) => codes.test(problem.code)) ?? [];
   if (!page || !label || (page === "fleet" && status.tenants)) return null;
@@ -133,6 +124,7 @@ function deadLetters({ sinks, queue }) {
  */
 export function problemBanners(context, status) {
   const others = status.problems.filter((problem) => problem.code !== "dead_letters");
+  const omitted = status.problems_total - status.problems.length;
   return [
     // Nodes of a fleet that report the same problem share a banner.
     [...Map.groupBy(others, ({ message }) => message).values()].map(([problem, ...same]) =>
@@ -150,5 +142,6 @@ export function problemBanners(context, status) {
       ),
     ),
     others.length < status.problems.length && deadLetters(status),
+    omitted > 0 && banner("info", `Not shown: ${plural(omitted, "more problem")}.`, null, null),
   ];
 }

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use ankusa_wal::{Disk, Host, SinkNo};
 
-use super::{Port, Warning};
+use super::Port;
 use crate::cores::Core;
 use crate::delivery::dispatch::LaneState;
 use crate::delivery::sinks::pull::{Queue, idle_time};
+use crate::health::problems::Problem;
 use crate::jobs::redrive::Wanted;
 use crate::jobs::scan::waiting;
 use crate::platform::system::lock;
@@ -59,9 +60,9 @@ pub(crate) async fn watch(core: Rc<Core>, port: Arc<Port>) {
         }
         if core.index == 0 {
             let warnings = super::warnings(&core);
-            let key = |warning: &Warning| (warning.code, warning.subject.clone());
+            let key = |warning: &Problem| (warning.code, warning.subject.clone());
             for new in warnings.iter().filter(|own| !logged.contains(&key(own))) {
-                tracing::warn!(code = new.code, "{} {}", new.message, new.next_step);
+                tracing::warn!(code = new.code.word(), "{} {}", new.message, new.next_step);
             }
             logged = warnings.iter().map(key).collect();
         }

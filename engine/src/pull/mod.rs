@@ -19,7 +19,7 @@ pub(crate) use idle::watch;
 #[cfg(test)]
 pub(crate) use server::respond;
 pub(crate) use signature::signed;
-pub(crate) use warnings::{Warning, tenant_warnings, warnings};
+pub(crate) use warnings::warnings;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

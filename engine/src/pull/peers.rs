@@ -12,10 +12,10 @@ use http::Request;
 use serde_json::Value;
 
 use super::transport::Transport;
-use super::warnings::{Subject, Warning};
 use crate::delivery::sinks::pull::Clock;
 use crate::fleet::Fleet;
 use crate::fleet::registry::NodeState;
+use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::http_client;
 use crate::platform::system::lock;
 
@@ -131,19 +131,19 @@ impl Peers {
     }
 
     /// A silent node has a warning of its own.
-    pub(super) fn warnings(&self) -> Vec<Warning> {
+    pub(super) fn warnings(&self) -> Vec<Problem> {
         let (peers, mut failures) = (self.all(), lock(&self.failures));
         failures.retain(|_, last| self.clock.now() - last.at < WARNING_TIME);
         let warning = |Peer { id, url, .. }: &Peer| {
-            Some(Warning {
-                code: "peer_pull_failing",
-                subject: Subject::Peer(id.clone()),
-                message: format!(
+            Some(Problem::warning(
+                Code::PeerPullFailing,
+                Subject::Peer(id.clone()),
+                format!(
                     "Consumers could not pull the hooks of node {id} at {url}: {}.",
                     failures.get(id)?.text
                 ),
-                next_step: "Check pull.ip, pull.advertise_url and pull.tls, and that both nodes have the sink with the same secret.",
-            })
+                "Check pull.ip, pull.advertise_url and pull.tls, and that both nodes have the sink with the same secret.",
+            ))
         };
         peers
             .iter()

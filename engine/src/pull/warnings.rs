@@ -8,6 +8,7 @@ use super::Port;
 use crate::config::full_name;
 use crate::cores::Core;
 use crate::delivery::sinks::pull::{Queue, QueueName, idle_time};
+use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::system::lock;
 
 /// How long a queue's last discard is reported.
@@ -17,27 +18,7 @@ const START_CONSUMER: &str = "Start the consumer, or remove the sink if it is no
 /// By queue: the number of discarded hooks, and the time of the last discard.
 pub(super) type Discards = BTreeMap<QueueName, (usize, Instant)>;
 
-pub(crate) struct Warning {
-    pub(crate) code: &'static str,
-    pub(crate) subject: Subject,
-    pub(crate) message: String,
-    pub(crate) next_step: &'static str,
-}
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Subject {
-    Sink(QueueName),
-    Peer(String),
-}
-
-/// The warnings about the pull sinks of the tenants that `sees` accepts.
-pub(crate) fn tenant_warnings(core: &Core, sees: impl Fn(&str) -> bool) -> Vec<Warning> {
-    let mut all = warnings(core);
-    all.retain(|own| matches!(&own.subject, Subject::Sink([tenant, ..]) if sees(tenant)));
-    all
-}
-
-pub(crate) fn warnings(core: &Core) -> Vec<Warning> {
+pub(crate) fn warnings(core: &Core) -> Vec<Problem> {
     let Some(port) = core.service::<Arc<Port>>() else {
         return Vec::new();
     };
@@ -50,14 +31,16 @@ pub(crate) fn warnings(core: &Core) -> Vec<Warning> {
     );
     let mut discards = lock(&port.discards);
     discards.retain(|_, (_, at)| now - *at < DISCARD_REPORT_TIME);
-    all.extend(discards.iter().map(|(name, (count, _))| Warning {
-        code: "sink_discarding",
-        subject: Subject::Sink(name.clone()),
-        message: format!(
-            "No consumer polled the sink {}. Discarded after discard_after_ms: {count}.",
-            shown(name)
-        ),
-        next_step: START_CONSUMER,
+    all.extend(discards.iter().map(|(name, (count, _))| {
+        Problem::warning(
+            Code::SinkDiscarding,
+            Subject::Sink(name.clone()),
+            format!(
+                "No consumer polled the sink {}. Discarded after discard_after_ms: {count}.",
+                shown(name)
+            ),
+            START_CONSUMER,
+        )
     }));
     all
 }
@@ -66,31 +49,29 @@ fn shown(name: &QueueName) -> String {
     full_name(&name.each_ref().map(String::as_str))
 }
 
-fn without_consumer(port: &Port, queue: &Queue, now: Instant) -> Option<Warning> {
+fn without_consumer(port: &Port, queue: &Queue, now: Instant) -> Option<Problem> {
     let waiting = Some(lock(&queue.usage).backlog()).filter(|count| *count > 0)?;
     let age = port.config().pull_sink(&queue.name)?.discard_after;
     let (usage, name) = (lock(&queue.usage), shown(&queue.name));
     let subject = Subject::Sink(queue.name.clone());
     if let Some(error) = usage.refusal(idle_time(age), now) {
-        return Some(Warning {
-            code: "sink_polls_refused",
+        return Some(Problem::warning(
+            Code::SinkPollsRefused,
             subject,
-            message: format!(
-                "Polls of the sink {name} are refused. {error} Waiting hooks: {waiting}."
-            ),
-            next_step: "Give the consumer the sink's current secret, and check its clock. Nothing is discarded meanwhile.",
-        });
+            format!("Polls of the sink {name} are refused. {error} Waiting hooks: {waiting}."),
+            "Give the consumer the sink's current secret, and check its clock. Nothing is discarded meanwhile.",
+        ));
     }
     let consequence = match age {
         Some(_) => "They will be discarded after discard_after_ms.",
         None => "They stay in the store.",
     };
-    usage.is_unpolled(idle_time(age)).then(|| Warning {
-        code: "sink_not_polled",
-        subject,
-        message: format!(
-            "No consumer polls the sink {name}. Waiting hooks: {waiting}. {consequence}"
-        ),
-        next_step: START_CONSUMER,
+    usage.is_unpolled(idle_time(age)).then(|| {
+        Problem::warning(
+            Code::SinkNotPolled,
+            subject,
+            format!("No consumer polls the sink {name}. Waiting hooks: {waiting}. {consequence}"),
+            START_CONSUMER,
+        )
     })
 }

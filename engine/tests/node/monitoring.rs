@@ -25,7 +25,7 @@ fn send(node: &Node, request: &str, headers: &str, body: &str) -> (u16, String, 
     read_whole(&mut stream).unwrap()
 }
 
-fn until_scraped(node: &Node, line: &str) {
+pub(super) fn until_scraped(node: &Node, line: &str) {
     let scrape = || node.call(node.admin, "GET", "/metrics", None).1;
     node.until(line, || scrape().lines().any(|own| own == line));
 }

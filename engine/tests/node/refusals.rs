@@ -206,3 +206,64 @@ fn a_managed_source_can_expect_hooks() {
         problems(&node).is_empty()
     });
 }
+
+#[test]
+fn acknowledged_problems_hide_no_other_and_only_the_response_is_cut() {
+    let source = |n| {
+        format!(
+            "  s{n}: {{ verify: {{ type: bearer, secret: the-right-secret }}, sinks: [{{ type: log, paused: true }}] }}\n"
+        )
+    };
+    let node = start(
+        "lifecycle: { problem_delay_ms: 300 }\n",
+        &String::from_iter((0..210).map(source)),
+    );
+    for n in 0..10 {
+        repeat(&node, 12, &format!("/webhooks/s{n}"), WRONG, 401);
+        let request = json!({ "id": format!("verification_failing:s{n}"), "for_ms": 600_000 });
+        assert_eq!(
+            node.order("POST", "/v1/status/acknowledgements", &request)
+                .0,
+            200
+        );
+    }
+    expect(&node, "status", 0, &[]);
+    repeat(&node, 10, "/webhooks/s10", WRONG, 401);
+    expect(
+        &node,
+        "status",
+        1,
+        &["[verification_failing:s10]", "215 more"],
+    );
+    let (_, status) = node.get("/v1/status");
+    assert_eq!(
+        (problems(&node).len(), &status["problems_total"]),
+        (200, &json!(221))
+    );
+    assert_eq!(status["problems"][0]["subject"]["source"], "s10");
+    for line in [
+        r#"ankusa_problems{code="sink_paused",severity="warning"} 210"#,
+        r#"ankusa_problems{code="verification_failing",severity="error"} 1"#,
+        r#"ankusa_problems_acknowledged{code="verification_failing",severity="error"} 10"#,
+    ] {
+        super::monitoring::until_scraped(&node, line);
+    }
+}
+
+#[test]
+fn each_unknown_path_has_its_own_id_and_the_released_id_covers_all() {
+    let node = start("", SOURCES);
+    repeat(&node, 3, "/webhooks/one", SIGNED, 404);
+    expect(&node, "status --ack unknown_source:/webhooks/one", 0, &[]);
+    repeat(&node, 3, "/webhooks/two", SIGNED, 404);
+    expect(&node, "status", 1, &["[unknown_source:/webhooks/two]"]);
+    expect(&node, "status --ack unknown_source", 0, &[]);
+    expect(&node, "status", 0, &[]);
+    expect(
+        &node,
+        "status --ack unknown_source:/webhooks/two --for 0",
+        0,
+        &[],
+    );
+    expect(&node, "status", 1, &[]);
+}

@@ -7,13 +7,13 @@ use ankusa_wal::Host;
 use serde_json::Value;
 
 use super::{Principal, forbidden};
-use crate::admin::api::{Problem, Severity};
 use crate::admin::guard::unauthorized;
 use crate::admin::reply::Refused;
 use crate::config::Config;
 use crate::config::access::{Oidc, TENANTS_MAX};
 use crate::config::jwt::JwtKeys;
 use crate::cores::Core;
+use crate::health::problems::{Code, Problem, Subject};
 use crate::ingest::verify::{KeySet, Reason, bearer_claims};
 
 const NAME_BYTES_MAX: usize = 255;
@@ -68,9 +68,7 @@ impl Issuer {
     pub(in crate::admin) fn problem(&self, config: &Config) -> Option<Problem> {
         config.extensions().access.oidc.as_ref()?;
         self.has_failed.get().then(|| {
-            Problem::new(
-                Severity::Warning,
-                "issuer_unavailable",
+            Problem::warning(Code::IssuerUnavailable, Subject::Node,
                 "The last download of admin.oidc.jwks_url failed. Tokens whose key is not cached are refused.",
                 "Search the node's log for \"cannot download\". The next OIDC request repeats the download.",
             )

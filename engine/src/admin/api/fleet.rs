@@ -59,6 +59,8 @@ responses! {
         pub faults: Vec<String>,
         /// What else may have been lost with the node. Empty once it has been accepted with `allow_gap`.
         pub warnings: Vec<String>,
+        /// The hooks that the faults and warnings concern.
+        pub loss: Option<crate::health::problems::Loss>,
     }
 
     pub(crate) struct SettingsLog {

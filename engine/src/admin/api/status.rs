@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::SinkFailure;
+pub(crate) use crate::health::problems::Severity;
+use crate::health::problems::{Listed, Loss};
 
 responses! {
     pub(crate) struct Status {
@@ -49,7 +50,10 @@ responses! {
         pub healthy: bool,
         /// The same, for the problems whose `scope` is `node`. Null if a node runs release 0.3.0.
         pub node_healthy: Option<bool>,
+        /// Up to 200: errors first, and acknowledged problems last.
         pub problems: Vec<Problem>,
+        /// Includes the problems that are left out of `problems`. They count for `healthy`.
+        pub problems_total: usize,
     }
 
     pub(crate) struct Counters {
@@ -166,12 +170,30 @@ responses! {
         pub code: String,
         pub message: String,
         pub next_step: String,
-        /// The code, and the source or sink that the problem is about. It names the problem in an acknowledgement.
+        /// The code and the name of the subject. It names the problem in an acknowledgement.
         pub id: String,
         /// Who has the problem: this node, a source and its provider, a sink and its consumer, or another node.
         #[cfg_attr(test, schemars(extend("enum" = ["node", "source", "sink", "fleet"])))]
         pub scope: String,
         pub acknowledged_until: Option<u64>,
+        /// Its id in release 0.4.0, if that differs. An acknowledgement of that id covers all problems that share it.
+        pub former_id: Option<String>,
+        pub subject: ProblemSubject,
+        /// Set if acknowledged hooks are or may be lost.
+        pub loss: Option<Loss>,
+    }
+
+    /// What a problem is about.
+    pub(crate) struct ProblemSubject {
+        #[cfg_attr(test, schemars(extend("enum" = [
+            "node", "peer", "tenant", "source", "sink", "lifecycle_sink", "replay", "certificate", "path",
+        ])))]
+        pub kind: String,
+        /// Null for the node itself.
+        pub name: Option<String>,
+        pub tenant: Option<String>,
+        pub source: Option<String>,
+        pub sink: Option<String>,
     }
 
     pub(crate) struct Acknowledgement {
@@ -181,34 +203,36 @@ responses! {
     }
 }
 
-/// `error` means that hooks are being refused, not delivered or not protected.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Severity {
-    Error,
-    // A command shows a severity that it does not know as a warning.
-    #[default]
-    #[serde(other)]
-    Warning,
+impl From<Listed> for Problem {
+    fn from(
+        Listed {
+            problem,
+            acknowledged_until,
+        }: Listed,
+    ) -> Problem {
+        let [tenant, source, sink] = [0, 1, 2].map(|at| problem.subject.owners().get(at).cloned());
+        Problem {
+            id: problem.id(),
+            severity: problem.severity,
+            code: problem.code.word().into(),
+            message: problem.message,
+            next_step: problem.next_step,
+            scope: problem.code.scope().word().into(),
+            acknowledged_until,
+            former_id: problem.former_id,
+            subject: ProblemSubject {
+                kind: problem.subject.kind().into(),
+                name: problem.subject.name(),
+                tenant,
+                source,
+                sink,
+            },
+            loss: problem.loss,
+        }
+    }
 }
 
 impl Problem {
-    pub(crate) fn new(
-        severity: Severity,
-        code: &str,
-        message: impl Into<String>,
-        next_step: impl Into<String>,
-    ) -> Problem {
-        Problem {
-            severity,
-            code: code.into(),
-            message: message.into(),
-            next_step: next_step.into(),
-            ..Problem::default()
-        }
-    }
-
     /// Whether it is an error that nobody has acknowledged.
     pub(crate) fn is_failure(&self) -> bool {
         self.severity == Severity::Error && self.acknowledged_until.is_none()

@@ -9,10 +9,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::totals::{Fold, fold, job_or_dry_run};
-use crate::admin::api::{self, NodeStatus, Problem, Scope, Severity, Unanswered, to_value};
+use crate::admin::api::{self, NodeStatus, Scope, Unanswered, to_value};
 use crate::admin::routes::Action;
-use crate::admin::status::TRAFFIC_PROBLEMS_MAX;
+use crate::admin::status::PROBLEMS_MAX;
 use crate::admin::traffic;
+use crate::health::problems::{Code, Listed, Problem, Subject};
+
+/// The most silent sources that a node of release 0.4.0 or earlier lists.
+const RELEASED_SILENT_MAX: usize = 10;
 
 /// A node's status code and JSON object, or why there is none.
 pub(super) type Answer = Result<(StatusCode, Value), String>;
@@ -310,12 +314,27 @@ fn is_about_peer(problem: &Value) -> bool {
     (problem["code"].as_str()).is_some_and(|code| code.starts_with("peer_"))
 }
 
-/// The source that a `source_silent` problem is about. Problems have no member for it.
+/// Whether another node's problem is the same as `own`. Release 0.3.0 sends no ids.
+fn is_same(own: &Value, other: &Value) -> bool {
+    let is_older = |a: &Value, b: &Value| {
+        a["id"].is_null() || a["subject"].is_null() && a["id"] == b["former_id"]
+    };
+    own["code"] == other["code"]
+        && (own["id"] == other["id"] || is_older(own, other) || is_older(other, own))
+}
+
+/// The number of problems that a node has left out of its status.
+fn omitted(body: &Value) -> usize {
+    (body["problems_total"].as_u64().unwrap_or(0) as usize)
+        .saturating_sub(rows(body, "problems").len())
+}
+
+/// The source that a `source_silent` problem is about. Releases up to 0.4.0 send no subject.
 fn silent_source(problem: &Value) -> Option<&str> {
-    let message = problem["message"]
-        .as_str()
-        .filter(|_| problem["code"] == "source_silent")?;
-    Some(message.split_once(" has received no hook")?.0)
+    if problem["code"] != Code::SourceSilent.word() {
+        return None;
+    }
+    (problem["subject"]["name"].as_str()).or_else(|| problem["message"].as_str()?.split(' ').nth(1))
 }
 
 /// A load balancer can leave a node without traffic, so a silent source is only a warning if another
@@ -323,12 +342,16 @@ fn silent_source(problem: &Value) -> Option<&str> {
 fn lower_silence(bodies: &mut [(String, Value)]) {
     let of_node = |(_, body): &(String, Value)| {
         let sources = rows(body, "problems").iter().filter_map(silent_source);
-        sources.map(String::from).collect::<BTreeSet<_>>()
+        let sources: BTreeSet<_> = sources.map(String::from).collect();
+        // A list that was cut may lack any source.
+        let is_cut = omitted(body) > 0
+            || body["problems_total"].is_null() && sources.len() >= RELEASED_SILENT_MAX;
+        (!is_cut).then_some(sources)
     };
-    let mut silent: Vec<_> = bodies.iter().map(of_node).collect();
-    // A list at its limit may lack any source.
-    silent.retain(|sources| sources.len() < TRAFFIC_PROBLEMS_MAX);
+    let silent: Vec<_> = bodies.iter().filter_map(of_node).collect();
     for (_, body) in bodies {
+        let may_omit_errors =
+            omitted(body) > 0 && rows(body, "problems").last().is_some_and(is_failure);
         let mut is_lowered = false;
         for problem in body
             .get_mut("problems")
@@ -342,7 +365,7 @@ fn lower_silence(bodies: &mut [(String, Value)]) {
                 (problem["severity"], is_lowered) = ("warning".into(), true);
             }
         }
-        if is_lowered {
+        if is_lowered && !may_omit_errors {
             body["healthy"] = (rows(body, "problems").iter().all(|p| !is_failure(p))).into();
         }
     }
@@ -351,6 +374,10 @@ fn lower_silence(bodies: &mut [(String, Value)]) {
 /// The first node's status, with the counts, sinks and problems of all.
 fn status(mut bodies: Vec<(String, Value)>, scope: &Scope) -> Value {
     lower_silence(&mut bodies);
+    let left_out = bodies
+        .iter()
+        .map(|(_, body)| omitted(body))
+        .fold(0, usize::saturating_add);
     let (mut nodes, mut sinks, mut problems) = (Vec::new(), Vec::new(), Vec::<Value>::new());
     let is_own_error = |problem: &Value| is_failure(problem) && !is_about_peer(problem);
     for (node, body) in &mut bodies {
@@ -365,29 +392,52 @@ fn status(mut bodies: Vec<(String, Value)>, scope: &Scope) -> Value {
         // Every node reports the same problems of the other nodes.
         let seen = problems.len();
         for problem in take_rows(body, "problems", node) {
-            if !is_about_peer(&problem)
-                || problems[..seen]
-                    .iter()
-                    .all(|own| own["code"] != problem["code"])
-            {
-                problems.push(problem);
+            let earlier = &problems[..if is_about_peer(&problem) { seen } else { 0 }];
+            match earlier.iter().position(|own| is_same(own, &problem)) {
+                Some(at) if is_failure(&problem) && !is_failure(&problems[at]) => {
+                    problems[at] = problem
+                }
+                Some(_) => {}
+                None => problems.push(problem),
             }
         }
     }
     for Unanswered { node, reason } in &scope.unanswered {
         let message = format!("Node {node} is missing from this status: {reason}.");
         let next_step = "Check that it runs, and that this node can reach its fleet.advertise_url.";
-        let mut problem = Problem::new(Severity::Warning, "node_unanswered", message, next_step);
-        crate::admin::status::complete(&mut problem, &BTreeMap::new());
-        problems.push(to_value(problem));
+        let listed = Listed {
+            problem: Problem::warning(
+                Code::NodeUnanswered,
+                Subject::Peer(node.clone()),
+                message,
+                next_step,
+            ),
+            acknowledged_until: None,
+        };
+        problems.push(to_value(api::Problem::from(listed)));
     }
-    problems.sort_by_key(|problem| (problem["acknowledged_until"].is_u64(), !is_failure(problem)));
+    // The first problem of each code precedes the repeats, so that the cut leaves out no code.
+    let (mut codes, mut ranked) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
+    for problem in problems {
+        let urgency = (
+            problem["acknowledged_until"].is_u64(),
+            !is_failure(&problem),
+        );
+        let is_repeat = !codes.insert((urgency, problem["code"].to_string()));
+        ranked
+            .entry((urgency, is_repeat))
+            .or_default()
+            .push(problem);
+    }
+    let mut problems: Vec<Value> = ranked.into_values().flatten().collect();
     sinks.sort_by_key(|sink| {
         let count = |name| sink[name].as_u64().unwrap_or(0);
         std::cmp::Reverse(count("waiting") + count("dead"))
     });
     let mut sum = add_up(fold::<api::Status>, &bodies);
     sum["sinks"] = sinks.into();
+    sum["problems_total"] = problems.len().saturating_add(left_out).into();
+    problems.truncate(PROBLEMS_MAX);
     (sum["problems"], sum["nodes"]) = (problems.into(), json!(nodes));
     sum
 }

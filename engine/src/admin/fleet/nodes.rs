@@ -156,6 +156,7 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
         total: record.total,
         paused: record.paused.clone(),
         faults: record.faults.clone(),
+        loss: record.loss(id),
         warnings: match record.is_gap_allowed {
             true => Vec::new(),
             false => record.warnings.clone(),

@@ -4,13 +4,13 @@
 
 use std::fmt::Write;
 
-use crate::admin::api::{FleetNode, Nodes, Problem, SettingsLog, Severity};
+use crate::admin::api::{FleetNode, Nodes, SettingsLog};
+use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::time;
 use crate::platform::metrics::added::PEER_FAMILIES;
 
 /// A node that has stopped cleanly and holds hooks is only a warning for this long.
 const RESTART_MS: u64 = 5 * 60 * 1000;
-const PROBLEMS_MAX: usize = 50;
 
 /// The other nodes that concern this one.
 fn others(nodes: &Nodes) -> impl Iterator<Item = &FleetNode> {
@@ -23,41 +23,28 @@ fn others(nodes: &Nodes) -> impl Iterator<Item = &FleetNode> {
 pub(in crate::admin) fn find(nodes: &Nodes) -> Vec<Problem> {
     let mut found: Vec<_> = nodes.settings.iter().flat_map(of_settings).collect();
     if let Some(error) = &nodes.error {
-        found.push(Problem::new(
-            Severity::Warning,
-            "heartbeat_failing",
+        found.push(Problem::warning(Code::HeartbeatFailing, Subject::Node,
             format!("This node cannot exchange heartbeats ({error}). Others may deliver its hooks a second time."),
             "Check backup.store with `ankusa doctor`.",
         ));
     }
     if let Some(error) = &nodes.erasures_error {
-        found.push(Problem::new(
-            Severity::Warning,
-            "erasures_not_applied",
+        found.push(Problem::warning(Code::ErasuresNotApplied, Subject::Node,
             format!("This node cannot apply the list of erased hooks ({error}). It may deliver hooks that were erased."),
             "Check backup.store with `ankusa doctor`. If an object is named, add its key to backup.signing_key, or delete it if it is forged.",
         ));
     }
     found.extend(others(nodes).flat_map(of_node));
-    let differing: Vec<_> = nodes
-        .items
-        .iter()
-        .filter(|node| node.sources_differ)
-        .collect();
-    if !differing.is_empty() {
-        let ids: Vec<_> = differing.iter().map(|node| node.id.as_str()).collect();
-        found.push(Problem::new(
-            Severity::Warning,
-            "peer_sources_differ",
+    for FleetNode { id, .. } in nodes.items.iter().filter(|node| node.sources_differ) {
+        found.push(Problem::warning(
+            Code::PeerSourcesDiffer,
+            Subject::Peer(id.clone()),
             format!(
-                "The sources in the configuration file of {} differ from those of other nodes.",
-                ids.join(", ")
+                "The sources in the configuration file of {id} differ from those of other nodes."
             ),
             "Give every node the same sources and secrets, and run `ankusa reload` there.",
         ));
     }
-    found.sort_by_key(|problem| problem.severity);
-    found.truncate(PROBLEMS_MAX);
     found
 }
 
@@ -77,31 +64,32 @@ fn of_settings(log: &SettingsLog) -> Vec<Problem> {
     let (severity, code, next_step) = match log.state.as_str() {
         "forked" => (
             Severity::Error,
-            "settings_forked",
+            Code::SettingsForked,
             "Run `ankusa node rejoin` on this node.",
         ),
         "invalid" => (
             Severity::Error,
-            "settings_invalid",
+            Code::SettingsInvalid,
             "Give every node the same backup.signing_key list and release, or restore the object.",
         ),
         _ if log.deliveries_held => (
             Severity::Error,
-            "settings_unavailable",
+            Code::SettingsUnavailable,
             "Check backup.store with `ankusa doctor`.",
         ),
         _ => (
             Severity::Warning,
-            "settings_unavailable",
+            Code::SettingsUnavailable,
             "Check backup.store with `ankusa doctor`.",
         ),
     };
-    let fault = (log.state != "current").then(|| Problem::new(severity, code, message, next_step));
+    let fault = (log.state != "current")
+        .then(|| Problem::new(severity, code, Subject::Node, message, next_step));
     let conflict = (!log.conflicts.is_empty()).then(|| {
         let shown = &log.conflicts[..log.conflicts.len().min(10)];
-        Problem::new(
-            Severity::Error,
-            "settings_conflict",
+        Problem::error(
+            Code::SettingsConflict,
+            Subject::Node,
             format!(
                 "This node keeps its own value of {}, which differs from the fleet's.",
                 shown.join(", ")
@@ -114,15 +102,31 @@ fn of_settings(log: &SettingsLog) -> Vec<Problem> {
 
 fn of_node(node: &FleetNode) -> Vec<Problem> {
     let (id, hooks, mut found) = (&node.id, node.undelivered.unwrap_or(0), Vec::new());
+    let rescue = node.rescue.clone().unwrap_or_default();
+    let (by, paused) = (rescue.by.unwrap_or_default(), rescue.paused);
     let mut add = |severity, code, message: String, next_step: String| {
-        found.push(Problem::new(severity, code, message, next_step));
+        let mut problem = Problem::new(
+            severity,
+            code,
+            Subject::Peer(id.clone()),
+            message,
+            next_step,
+        );
+        match code {
+            Code::PeerRescueRunning => problem.former_id = Some(format!("{}:{by}", code.word())),
+            Code::PeerRescueIncomplete | Code::PeerRescueWarning => {
+                problem.loss = rescue.loss.clone()
+            }
+            _ => {}
+        }
+        found.push(problem);
     };
     if let Some(error) = &node.error {
         let next_step =
             "Check backup.signing_key on both nodes, and who can write to backup.store.";
         add(
             Severity::Error,
-            "peer_invalid",
+            Code::PeerInvalid,
             format!("Node {id}: {error}."),
             next_step.into(),
         );
@@ -131,12 +135,10 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
     let deadline = deadline.map(|at| format!(" The intake log covers it until {}.", time(at)));
     let deadline = deadline.unwrap_or_default();
     let start = format!("Start or replace it, or run `ankusa node rescue {id}`.");
-    let rescue = node.rescue.clone().unwrap_or_default();
-    let (by, paused) = (rescue.by.unwrap_or_default(), rescue.paused);
     if !rescue.warnings.is_empty() && matches!(rescue.state.as_str(), "complete" | "incomplete") {
         add(
             Severity::Warning,
-            "peer_rescue_warning",
+            Code::PeerRescueWarning,
             format!(
                 "After the rescue of node {id}: {}.",
                 rescue.warnings.join("; ")
@@ -150,7 +152,7 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
         ("retired", ..) => {}
         (_, "incomplete", _) => add(
             Severity::Error,
-            "peer_rescue_incomplete",
+            Code::PeerRescueIncomplete,
             format!(
                 "The rescue of node {id} is incomplete: {}.",
                 rescue.faults.join("; ")
@@ -161,7 +163,7 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
         ),
         (_, _, Some(why)) => add(
             Severity::Error,
-            "peer_rescue_paused",
+            Code::PeerRescuePaused,
             format!(
                 "The rescue of node {id} is paused after {} hooks: {why}.{deadline}",
                 rescue.copied
@@ -170,7 +172,7 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
         ),
         (_, "running", _) => add(
             Severity::Warning,
-            "peer_rescue_running",
+            Code::PeerRescueRunning,
             format!(
                 "Node {by} is rescuing node {id}: {} of at most {} hooks.",
                 rescue.copied, rescue.total
@@ -188,7 +190,7 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
                 } else {
                     Severity::Error
                 },
-                "peer_silent",
+                Code::PeerSilent,
                 format!(
                     "Node {id} has been {verb} for {} s, and last reported {hooks} undelivered hooks.{deadline}",
                     silent_ms / 1000
@@ -198,13 +200,13 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
         }
         ("no_heartbeat", "reopened", _) => add(
             Severity::Warning,
-            "peer_rescue_reopened",
+            Code::PeerRescueReopened,
             format!("Node {id} has received hooks since its rescue."),
             format!("If it is not running now, run `ankusa node rescue {id}` again."),
         ),
         ("no_heartbeat", ..) if node.backup_at.is_some() && (hooks > 0 || !node.stopped) => add(
             Severity::Warning,
-            "peer_without_heartbeat",
+            Code::PeerWithoutHeartbeat,
             format!(
                 "Node {id} has backups but no heartbeat, so it shares no settings and is not rescued automatically.{deadline}"
             ),

@@ -157,3 +157,19 @@ fn a_source_fails_the_status_only_if_it_is_silent_on_every_node() {
         assert_eq!(status["healthy"], is_healthy, "{status}");
     }
 }
+
+#[test]
+fn problems_of_different_peers_are_kept_and_those_left_out_are_counted() {
+    let status = |peers: [&str; 2], total: u64| {
+        let problems =
+            peers.map(|peer| json!({ "code": "peer_silent", "id": format!("peer_silent:{peer}") }));
+        json!({ "problems": problems, "problems_total": total })
+    };
+    let answers = vec![
+        answer("a", 200, status(["c", "d"], 2)),
+        answer("b", 200, status(["d", "e"], 7)),
+    ];
+    let (_, status) = merge(Rule::Status, answers, None);
+    assert_eq!(status["problems"][2]["id"], "peer_silent:e");
+    assert_eq!(status["problems_total"], 8);
+}

@@ -78,7 +78,7 @@ totals! {
     Status {
         first: instance version tenants mode now started_at ready promise at_risk refusals ack_latency store
             intake backup history has_archive tenants_at_quota archive_error restart_needed
-            replacement_unsafe sinks problems,
+            replacement_unsafe sinks problems problems_total,
         nested: counters queue, extend: blocked_replays restored_replays, sum: sinks_total, all: healthy, known_all: node_healthy,
     }
     Counters { sum: accepted duplicate quarantined rejected unavailable delivered failed_attempts dead_lettered }

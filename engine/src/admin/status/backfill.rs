@@ -2,9 +2,9 @@
 
 use ankusa_wal::Host;
 
-use crate::admin::api::{Problem, Severity};
 use crate::config::{full_name, name_options};
 use crate::fleet::backfill::{GIVEN_UP_MAX, Worker};
+use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::duration;
 
 /// The failed runs in a row that make an error.
@@ -15,7 +15,13 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
     let (position, mut found) = (worker.position.borrow(), Vec::new());
     let mut add = |severity, code, text: String, next_step: &str| {
         let message = format!("Source {}: {text}.", full_name(&[tenant, source]));
-        found.push(Problem::new(severity, code, message, next_step));
+        found.push(Problem::new(
+            severity,
+            code,
+            Subject::source([tenant, source]),
+            message,
+            next_step,
+        ));
     };
     if let Some(error) = worker
         .last
@@ -31,7 +37,7 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
         let next_step = "Check the webhook, the token and its permissions in the source's backfill, and the egress rules.";
         add(
             severity,
-            "backfill_failing",
+            Code::BackfillFailing,
             format!("the backfill failed: {error}"),
             next_step,
         );
@@ -43,7 +49,7 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
         );
         add(
             Severity::Warning,
-            "backfill_rate_limited",
+            Code::BackfillRateLimited,
             text,
             "If this recurs, lower backfill.rate or use a token that nothing else uses.",
         );
@@ -64,7 +70,7 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
         );
         add(
             Severity::Warning,
-            "backfill_gave_up",
+            Code::BackfillGaveUp,
             format!("events that the backfill gave up on: {count}{or_more}"),
             &next_step,
         );
@@ -74,7 +80,7 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
         let text = format!("the backfill could not examine the deliveries from {from} to {to} ago");
         add(
             Severity::Warning,
-            "backfill_gap",
+            Code::BackfillGap,
             text,
             "Hooks that failed in that period are missing. Read the current state from GitHub's API.",
         );

@@ -7,17 +7,11 @@ use crate::admin::api::TenantAtQuota;
 use crate::cores::Core;
 use crate::jobs::redrive::{ReplayState, job, parts};
 
-/// The most tenants in a response.
-const TENANTS_MAX: usize = 20;
-
 /// The tenants of the `active` sinks that have no room for another hook of their average size.
 pub(super) async fn tenants(core: &Core, active: &[(Name, SinkRow)]) -> Vec<TenantAtQuota> {
     let (mut seen, mut full) = (BTreeSet::new(), Vec::new());
     for ([tenant, ..], _) in active {
         yield_if_due(&*core.host).await;
-        if full.len() == TENANTS_MAX {
-            break;
-        }
         if !seen.insert(tenant) {
             continue;
         }

@@ -3,30 +3,30 @@
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::admin::access::Principal;
-use crate::admin::api::{Problem, Severity};
+use ankusa_wal::Host;
+
+use super::sinks::yield_if_due;
 use crate::config::routing::SinkRouting;
 use crate::config::{Config, full_name, name_options};
+use crate::health::problems::{Code, Problem, Set, Subject};
 
-/// The most problems that are listed. Those of the configuration file come first.
-const PROBLEMS_MAX: usize = 20;
 /// A filter that matches nothing is reported after this many hooks. One that selects a tenth of the
 /// hooks gets this far in 0.5 % of cases.
 const SKIPPED_MIN: u64 = 50;
 /// How long an evaluation error is reported.
 const ERROR_SHOWN_MS: u64 = 24 * 3_600_000;
 
-pub(super) fn problems(config: &Config, now_ms: u64, who: &Principal) -> Vec<Problem> {
+pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: &mut Set) {
     let managed = config.managed.all();
     let in_file = (config.sources.iter()).map(|s| (&*s.tenant, &*s.name, config.routing(&s.name)));
     let sources = in_file.chain(managed.iter().map(|s| (s.tenant(), s.name(), s.routing())));
-    let mut found = Vec::new();
-    for (tenant, source, routing) in sources.filter(|(tenant, ..)| who.sees(tenant)) {
-        let Some(routing) = routing.filter(|_| found.len() < PROBLEMS_MAX) else {
+    for (tenant, source, routing) in sources {
+        yield_if_due(host).await;
+        let Some(routing) = routing else {
             continue;
         };
         if !config.archive.enabled && routing.key_that_needs_archive().is_some() {
-            found.push(ignored(&full_name(&[tenant, source])));
+            found.report(ignored([tenant, source]));
         }
         found.extend(super::groups::of_source(
             config,
@@ -40,14 +40,13 @@ pub(super) fn problems(config: &Config, now_ms: u64, who: &Principal) -> Vec<Pro
             found.extend(errors(&names, sink, now_ms));
         }
     }
-    found.truncate(PROBLEMS_MAX);
-    found
 }
 
-fn ignored(source: &str) -> Problem {
-    Problem::new(
-        Severity::Warning,
-        "filter_ignored",
+fn ignored(names: [&str; 2]) -> Problem {
+    let source = full_name(&names);
+    Problem::warning(
+        Code::FilterIgnored,
+        Subject::source(names),
         format!(
             "The filters of source {source} are ignored, because the archive is disabled. Its sinks receive every hook."
         ),
@@ -55,7 +54,7 @@ fn ignored(source: &str) -> Problem {
     )
 }
 
-fn matches_nothing(names: &[&str], sink: &SinkRouting, has_archive: bool) -> Option<Problem> {
+fn matches_nothing(names: &[&str; 3], sink: &SinkRouting, has_archive: bool) -> Option<Problem> {
     let counts = &sink.counts;
     let skipped = counts.skipped.load(Relaxed);
     if skipped < SKIPPED_MIN || counts.matched.load(Relaxed) > 0 {
@@ -66,9 +65,7 @@ fn matches_nothing(names: &[&str], sink: &SinkRouting, has_archive: bool) -> Opt
         .map(|event| format!(" The latest had the type {event:?}."))
         .unwrap_or_default();
     let (sink, options) = (full_name(names), name_options(names));
-    Some(Problem::new(
-        Severity::Warning,
-        "filter_matches_nothing",
+    Some(Problem::warning(Code::FilterMatchesNothing, Subject::sink(*names),
         format!(
             "The filter of sink {sink} has matched none of the hooks since it was loaded. Skipped: {skipped}.{example}"
         ),
@@ -81,16 +78,14 @@ fn matches_nothing(names: &[&str], sink: &SinkRouting, has_archive: bool) -> Opt
     ))
 }
 
-fn errors(names: &[&str], sink: &SinkRouting, now_ms: u64) -> Option<Problem> {
+fn errors(names: &[&str; 3], sink: &SinkRouting, now_ms: u64) -> Option<Problem> {
     let counts = &sink.counts;
     let latest = counts.latest.lock().unwrap_or_else(PoisonError::into_inner);
     let (at_ms, error) = latest.error.as_ref()?;
     let (sink, options) = (full_name(names), name_options(names));
     let count = counts.errors.load(Relaxed).max(1);
     (now_ms.saturating_sub(*at_ms) < ERROR_SHOWN_MS).then(|| {
-        Problem::new(
-            Severity::Warning,
-            "filter_errors",
+        Problem::warning(Code::FilterErrors, Subject::sink(*names),
             format!(
                 "Hooks that were queued for sink {sink} because its filter could not be evaluated: {count}. The latest error: {error}."
             ),

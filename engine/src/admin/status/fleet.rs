@@ -1,6 +1,6 @@
 //! Reports that Redis has recently lost dedupe keys.
 
-use crate::admin::api::{Problem, Severity};
+use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 
@@ -10,16 +10,9 @@ const WINDOW_S: u64 = 3600;
 pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
     let reset_s = registry.total(AddedMetric::DedupeFleetLastReset, 0);
     let age_s = (now_ms / 1000).saturating_sub(reset_s);
-    (reset_s > 0 && age_s < WINDOW_S).then(|| Problem {
-        severity: Severity::Warning,
-        code: "fleet_keys_lost".into(),
-        message: format!(
+    (reset_s > 0 && age_s < WINDOW_S).then(|| Problem::warning(Code::FleetKeysLost, Subject::Node, format!(
             "Redis may have lost dedupe keys {age_s} seconds ago, in an eviction, restart, failover \
              or flush. No hook is lost, but a retry at another node may be delivered again."
-        ),
-        next_step: "Read the cause in the node's log and run `ankusa doctor`. Redis needs enough \
-                    maxmemory, maxmemory-policy noeviction and appendonly yes."
-            .into(),
-        ..Problem::default()
-    })
+        ), "Read the cause in the node's log and run `ankusa doctor`. Redis needs enough \
+                    maxmemory, maxmemory-policy noeviction and appendonly yes."))
 }

@@ -1,22 +1,16 @@
 //! Reports batches that are not split, hooks without a group, and groups that cannot advance.
 
-use std::collections::BTreeMap;
-use std::rc::Rc;
-
-use super::CORE_TIMEOUT;
-use crate::admin::access::Principal;
-use crate::admin::api::{Problem, Severity, lossy};
+use crate::admin::api::lossy;
 use crate::config::routing::RoutingConfig;
 use crate::config::{Config, full_name, name_options};
-use crate::cores::{Core, ask};
+use crate::cores::Core;
 use crate::delivery::dispatch::driver::GroupStatus;
-
-const PROBLEMS_MAX: usize = 20;
+use crate::health::problems::{Code, Problem, Subject};
 
 /// The problems of a source that have occurred after `since_ms`.
 pub(super) fn of_source(
     config: &Config,
-    names: &[&str],
+    names: &[&str; 2],
     routing: &RoutingConfig,
     since_ms: u64,
 ) -> Vec<Problem> {
@@ -36,9 +30,9 @@ pub(super) fn of_source(
         let text = format!(
             "Batches that source {source} stored whole: {count}. The latest could not be split: {error}."
         );
-        found.push(Problem::new(
-            Severity::Warning,
-            "batch_unsplit",
+        found.push(Problem::warning(
+            Code::BatchUnsplit,
+            Subject::source(*names),
             text,
             try_it(),
         ));
@@ -52,9 +46,9 @@ pub(super) fn of_source(
         let text = format!(
             "Hooks of source {source} for which group_by had no result: {count}. They share one group and are not debounced. The latest error: {error}."
         );
-        found.push(Problem::new(
-            Severity::Warning,
-            "group_missing",
+        found.push(Problem::warning(
+            Code::GroupMissing,
+            Subject::source(*names),
             text,
             try_it(),
         ));
@@ -65,9 +59,9 @@ pub(super) fn of_source(
             "The hooks of source {} are not delivered in order.",
             full_name(names)
         );
-        found.push(Problem::new(
-            Severity::Error,
-            "sink_order_not_kept",
+        found.push(Problem::error(
+            Code::SinkOrderNotKept,
+            Subject::source(*names),
             text,
             format!("{key} {why}."),
         ));
@@ -75,27 +69,14 @@ pub(super) fn of_source(
     found
 }
 
-pub(super) async fn of_sinks(core: &Rc<Core>, who: &Principal) -> Vec<Problem> {
-    let who = who.clone();
-    let answers = ask::every_core(core, CORE_TIMEOUT, move |core| {
-        let who = who.clone();
-        Box::pin(async move {
-            let mut found = Vec::new();
-            for (index, shard) in core.shards.borrow().iter().enumerate() {
-                let sinks = shard.dispatch.group_status().into_iter();
-                found.extend(
-                    sinks
-                        .filter(|status| who.sees(&lossy(&status.sink.tenant)))
-                        .filter_map(|sink| problem(sink, index > 0))
-                        .take(PROBLEMS_MAX),
-                );
-            }
-            found
-        })
-    });
-    let found = answers.await.into_iter().flatten().flatten();
-    let distinct = BTreeMap::from_iter(found.map(|problem| (problem.message.clone(), problem)));
-    distinct.into_values().take(PROBLEMS_MAX).collect()
+/// The problems of the sinks in this core's shards.
+pub(super) fn of_sinks(core: &Core) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for (index, shard) in core.shards.borrow().iter().enumerate() {
+        let sinks = shard.dispatch.group_status().into_iter();
+        found.extend(sinks.filter_map(|sink| problem(sink, index > 0)));
+    }
+    found
 }
 
 fn problem(status: GroupStatus, is_draining: bool) -> Option<Problem> {
@@ -104,9 +85,9 @@ fn problem(status: GroupStatus, is_draining: bool) -> Option<Problem> {
     let names = names.each_ref().map(String::as_str);
     let (sink, options) = (full_name(&names), name_options(&names));
     Some(if let Some((count, id)) = status.blocked {
-        Problem::new(
-            Severity::Error,
-            "sink_groups_blocked",
+        Problem::error(
+            Code::SinkGroupsBlocked,
+            Subject::sink(names),
             format!(
                 "Groups of sink {sink} that wait behind a dead letter: {count}. The oldest such hook is {id}."
             ),
@@ -115,18 +96,18 @@ fn problem(status: GroupStatus, is_draining: bool) -> Option<Problem> {
             ),
         )
     } else if status.is_full {
-        Problem::new(
-            Severity::Warning,
-            "sink_groups_full",
+        Problem::warning(
+            Code::SinkGroupsFull,
+            Subject::sink(names),
             format!(
                 "Sink {sink} is at its limit of groups with waiting hooks. Later hooks wait until a group is finished."
             ),
             "Let the consumer catch up, or shorten debounce.",
         )
     } else if is_draining && status.has_ordered_rows {
-        Problem::new(
-            Severity::Warning,
-            "sink_order_not_kept",
+        Problem::warning(
+            Code::SinkOrderNotKept,
+            Subject::sink(names),
             format!(
                 "Sink {sink} still has hooks that were accepted with more cores. New hooks can overtake them."
             ),

@@ -1,7 +1,8 @@
 //! Reports the history on disk, and the deletion of old archive objects.
 
-use crate::admin::api::{HistoryStatus, Problem, Severity};
+use crate::admin::api::HistoryStatus;
 use crate::cores::Core;
+use crate::health::problems::{Code, Problem, Subject};
 use crate::records::archive::Archive;
 use crate::records::history;
 
@@ -17,25 +18,25 @@ pub(super) fn problems(core: &Core) -> impl Iterator<Item = Problem> + use<> {
     let found = [
         (
             history::traces(core).and_then(|traces| traces.error()),
-            "traces_failing",
+            Code::TracesFailing,
             "Traces are not exported",
             "Check the collector and the OTEL_EXPORTER_OTLP variables. Hooks are not affected.",
         ),
         (
             status.write_error,
-            "history_failing",
+            Code::HistoryFailing,
             "New events are not written to the history",
             "Free disk space, or check the data directory. Hooks are still accepted and delivered.",
         ),
         (
             status.upload_error,
-            "history_not_archived",
+            Code::HistoryNotArchived,
             "The history is not copied to the archive",
             "Check that archive.store is reachable and writable. The node keeps retrying.",
         ),
         (
             (core.service::<Archive>()).and_then(|archive| archive.retention_error.get()),
-            "archive_retention_failing",
+            Code::ArchiveRetentionFailing,
             "Old objects are not deleted from the archive",
             "Check that the node may list and delete objects in archive.store. The node keeps retrying.",
         ),
@@ -43,9 +44,9 @@ pub(super) fn problems(core: &Core) -> impl Iterator<Item = Problem> + use<> {
     found
         .into_iter()
         .filter_map(|(error, code, message, next_step)| {
-            Some(Problem::new(
-                Severity::Warning,
+            Some(Problem::warning(
                 code,
+                Subject::Node,
                 format!("{message}: {}.", error?),
                 next_step,
             ))

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use super::CORE_TIMEOUT;
-use super::problems::Problems;
 use crate::admin::api::Status;
 use crate::cores::{Core, ask};
+use crate::health::problems::{Code, Problem, Subject};
 use crate::jobs::redrive::restored;
 use crate::records::quarantine::unprotected;
 
@@ -59,9 +59,14 @@ fn at_risk(others: &str, count: u64) -> String {
     }
 }
 
-pub(super) fn check(status: &Status, found: &mut Problems) {
-    for id in &status.restored_replays {
+pub(super) fn problems(status: &Status) -> impl Iterator<Item = Problem> {
+    status.restored_replays.iter().map(|id| {
         let (message, next_step) = (restored::message(id), restored::next_step(id));
-        found.warning("replay_restored", &message, &next_step);
-    }
+        Problem::warning(
+            Code::ReplayRestored,
+            Subject::Replay(id.clone()),
+            message,
+            next_step,
+        )
+    })
 }

@@ -1,14 +1,15 @@
 //! Reports acknowledged hooks that may already be lost.
 
-use crate::admin::api::{Problem, Severity, Status};
+use crate::admin::api::Status;
 use crate::cores::Core;
+use crate::health::problems::{Code, Loss, Problem, Subject};
 use crate::host_loss::backup::text::time;
 use crate::host_loss::lost_periods::{QuarantineLoss, WARNING_MS};
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 
 /// The request to resend, for a limited time after a loss.
-pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
+pub(super) fn problem(registry: &Registry, node: &str, now_ms: u64) -> Option<Problem> {
     let [since_ms, from_ms] = [
         AddedMetric::PossibleLoss,
         AddedMetric::PossibleLossResendFrom,
@@ -32,35 +33,48 @@ pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
             format!("all events since {}", time(from_ms)),
         ),
     };
-    Some(Problem {
-        severity: Severity::Warning,
-        code: "hooks_may_be_lost".into(),
-        message: format!(
-            "{hooks} may be lost. This warning ends at {}.",
-            time(end_ms)
-        ),
-        next_step: format!("Ask the providers to resend {events}."),
-        ..Problem::default()
-    })
+    let loss = Loss {
+        node: node.into(),
+        from: Some(from_ms).filter(|ms| *ms > 0),
+        // The gauge is rounded down to a second.
+        until: Some(since_ms + 999),
+        only_quarantined: false,
+    };
+    Some(
+        Problem::warning(
+            Code::HooksMayBeLost,
+            Subject::Node,
+            format!(
+                "{hooks} may be lost. This warning ends at {}.",
+                time(end_ms)
+            ),
+            format!("Ask the providers to resend {events}."),
+        )
+        .with_loss(loss),
+    )
 }
 
 /// The same for the quarantined hooks of a lost host, which the intake log does not have.
-pub(super) fn quarantine_problem(core: &Core, now_ms: u64) -> Option<Problem> {
+pub(super) fn quarantine_problem(core: &Core, node: &str, now_ms: u64) -> Option<Problem> {
     let loss = core.service::<QuarantineLoss>()?;
     let (since, end_ms) = (
         time(loss.backup_ms),
         loss.restored_ms.saturating_add(WARNING_MS),
     );
     (now_ms < end_ms && core.config.borrow().may_quarantine()).then(|| {
-        Problem::new(
-            Severity::Warning,
-            "quarantine_may_be_lost",
+        Problem::warning(Code::QuarantineMayBeLost, Subject::Node,
             format!(
                 "This node was restored, so any hooks that it quarantined after {since} are lost. This warning ends at {}.",
                 time(end_ms)
             ),
             format!("If a source was failing to verify genuine hooks, ask its provider to resend the events since {since}."),
         )
+        .with_loss(Loss {
+            node: node.into(),
+            from: Some(loss.backup_ms),
+            until: Some(loss.restored_ms),
+            only_quarantined: true,
+        })
     })
 }
 

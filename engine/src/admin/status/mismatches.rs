@@ -3,15 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::admin::api::{Problem, Severity};
 use crate::config::{Config, full_name};
 use crate::dedupe::KeyPlan;
+use crate::health::problems::{Code, Problem, Subject};
 use crate::shard::mismatches::Mismatch;
-
-const CODE: &str = "dedupe_mismatch";
-
-/// The most sources that get a problem of their own.
-const SOURCES_MAX: usize = 20;
 
 /// One problem per source, the most recent first. `records` are those of all cores.
 pub(super) fn problems(config: &Config, mut records: Vec<Mismatch>, now_ms: u64) -> Vec<Problem> {
@@ -26,18 +21,10 @@ pub(super) fn problems(config: &Config, mut records: Vec<Mismatch>, now_ms: u64)
     }
     let mut sources: Vec<_> = by_source.into_values().collect();
     sources.sort_by_key(|record| Reverse(record.at_ms));
-    let listed = sources.iter().take(SOURCES_MAX);
-    let mut found: Vec<_> = listed.map(|record| problem(config, record)).collect();
-    if let more @ 1.. = sources.len().saturating_sub(SOURCES_MAX) {
-        found.push(Problem {
-            severity: Severity::Warning,
-            code: CODE.into(),
-            message: format!("Further sources with dedupe mismatches: {more}."),
-            next_step: "Search the node's log for \"discarded as a duplicate\".".into(),
-            ..Problem::default()
-        });
-    }
-    found
+    sources
+        .iter()
+        .map(|record| problem(config, record))
+        .collect()
 }
 
 /// Whether the source now has another key or ignores mismatches. Removing or renaming a source
@@ -73,17 +60,14 @@ fn problem(config: &Config, record: &Mismatch) -> Problem {
             "If they are different events, add the event type or `{ body: sha256 }` to the source's dedupe.parts, and have the provider resend them"
         }
     };
-    Problem {
-        severity: Severity::Warning,
-        code: CODE.into(),
-        message: format!(
+    Problem::warning(
+        Code::DedupeMismatch,
+        Subject::source([tenant, source]),
+        format!(
             "Requests to source {name} that were discarded as duplicates although their body differed: {count}. The latest had the key {key:?} of hook {original}."
         ),
-        next_step: format!(
-            "{remedy}. If the provider's retries differ, set dedupe.on_mismatch: ignore."
-        ),
-        ..Problem::default()
-    }
+        format!("{remedy}. If the provider's retries differ, set dedupe.on_mismatch: ignore."),
+    )
 }
 
 #[cfg(test)]
@@ -114,13 +98,5 @@ mod tests {
             assert!(found[0].message.contains(text), "{found:?}");
         }
         assert!(find(REPORTED_MS + 9).is_empty());
-    }
-
-    #[test]
-    fn sources_beyond_the_limit_are_counted() {
-        let records = (0..SOURCES_MAX + 3).map(|source| record(source, 1));
-        let found = problems(&Config::tryout(), records.collect(), 1);
-        assert_eq!(found.len(), SOURCES_MAX + 1);
-        assert!(found[SOURCES_MAX].message.ends_with(": 3."));
     }
 }

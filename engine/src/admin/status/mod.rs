@@ -4,6 +4,7 @@
 mod acknowledged;
 mod backfill;
 mod blocked;
+mod checks;
 mod filters;
 mod fleet;
 mod groups;
@@ -12,14 +13,14 @@ mod host_loss;
 mod loss;
 mod mismatches;
 mod problems;
+mod quarantine;
 mod restart;
 mod sinks;
 mod tenant;
 mod traffic;
 mod watch;
 
-pub(super) use acknowledged::{acknowledge, complete};
-pub(super) use traffic::PROBLEMS_MAX as TRAFFIC_PROBLEMS_MAX;
+pub(super) use acknowledged::acknowledge;
 pub(super) use watch::Watch;
 
 use std::collections::BTreeMap;
@@ -31,72 +32,100 @@ use hdrhistogram::Histogram;
 
 use super::Admin;
 use super::access::Principal;
-use super::api::{
-    AckLatency, BackupStatus, Counters, IntakeStatus, Problem, Severity, Status, StoreStatus,
-};
+use super::api::{AckLatency, BackupStatus, Counters, IntakeStatus, Status, StoreStatus};
 use super::reply::{self, Reply};
 use crate::commit::log::Intake;
-use crate::config::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
 use crate::config::{Config, IntakeType, WalType};
+use crate::cores::ask;
 use crate::cores::backups::Backups;
-use crate::cores::{Core, ask};
+use crate::health::problems::{Listed, Problem, Scope};
 use crate::health::readiness;
 use crate::platform::metrics::added::SourceRefusal;
 use crate::platform::metrics::recent::{self, RecentLatency};
 use crate::platform::metrics::{DeliveryResult, IngestOutcome, Metric, RefusedReason, Registry};
+use crate::records::quarantine::by_source;
+use crate::shard::mismatches::Mismatch;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most problems, and the most tenants at their quota, in a response.
+pub(super) const PROBLEMS_MAX: usize = 200;
+const TENANTS_MAX: usize = 20;
 
 /// Two counts for each tenant.
 type TenantCounts = BTreeMap<String, [u64; 2]>;
 
-pub(super) async fn show(admin: &Admin, who: &Principal) -> Reply {
-    reply::ok(&match who.is_limited() {
-        true => tenant::gather(admin, who).await,
-        false => {
-            gather(admin, who, [problems::PROBLEMS_MAX, traffic::PROBLEMS_MAX])
-                .await
-                .0
-        }
-    })
+struct CoreReport {
+    acks: Histogram<u64>,
+    mismatches: Vec<Mismatch>,
+    archive_error: Option<String>,
+    active: Vec<(sinks::Name, sinks::SinkRow)>,
+    replays: Vec<(String, String)>,
+    problems: Vec<Problem>,
+    quarantined: Vec<by_source::Quarantined>,
 }
 
-/// The status of the whole node, and the backlog of each tenant. The limits apply to the problems of the
-/// node and its sinks, and to each kind of problem of its sources.
-async fn gather(admin: &Admin, who: &Principal, limits: [usize; 2]) -> (Status, TenantCounts) {
-    let (core, monitor, backfills) = (&admin.core, &admin.traffic, &admin.backfills);
+pub(super) async fn show(admin: &Admin, who: &Principal) -> Reply {
+    let (mut view, problems, _) = gather(admin, who).await;
+    let failures = || problems.iter().filter(|listed| listed.is_failure());
+    view.healthy = failures().next().is_none();
+    view.node_healthy = Some(failures().all(|listed| listed.problem.code.scope() != Scope::Node));
+    view.problems_total = problems.len();
+    view.problems = problems
+        .into_iter()
+        .take(PROBLEMS_MAX)
+        .map(Into::into)
+        .collect();
+    view.sinks.truncate(sinks::SINKS_MAX);
+    view.tenants_at_quota.truncate(TENANTS_MAX);
+    reply::ok(&view)
+}
+
+/// What `who` may see: the status without its health, all problems, and the backlog of each tenant.
+async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantCounts) {
+    let core = &admin.core;
     let reports = ask::every_core(core, CORE_TIMEOUT, |core| {
         Box::pin(async move {
             let acks = core.observer.acks.borrow().snapshot();
             let mismatches = core.observer.mismatches.borrow().snapshot();
             let archive_error = core.archive_error.borrow().get();
-            (
+            CoreReport {
                 acks,
-                sinks::active(&core).await,
-                blocked::replays(&core),
-                archive_error,
                 mismatches,
-            )
+                archive_error,
+                active: sinks::active(&core).await,
+                replays: blocked::replays(&core),
+                problems: groups::of_sinks(&core),
+                quarantined: by_source::of_core(core).await,
+            }
         })
     });
-    let reports = futures_util::future::join3(
+    let (ready, reports, host_loss, mut traffic) = futures_util::future::join4(
+        readiness::whole(core),
         reports,
         host_loss::Report::gather(core),
-        groups::of_sinks(core, who),
-    );
-    let (ready, (reports, host_loss, groups), traffic) =
-        futures_util::future::join3(readiness::whole(core), reports, monitor.report()).await;
-    let silent_cores = reports.iter().filter(|report| report.is_err()).count();
-    let (acks, active, replays, archive_errors, mismatches): (
-        Vec<_>,
-        Vec<_>,
-        Vec<_>,
-        Vec<_>,
-        Vec<_>,
-    ) = reports.into_iter().flatten().collect();
-    let mismatches = mismatches.into_iter().flatten().collect();
-    let replays: BTreeMap<_, _> = replays.into_iter().flatten().collect();
-    let active: Vec<_> = active.into_iter().flatten().collect();
+        admin.traffic.report(),
+    )
+    .await;
+    traffic.sources.retain(|source| who.sees(&source.name[0]));
+    traffic.unknown_paths.retain(|_| !who.is_limited());
+    let mut inputs = checks::Inputs {
+        silent_cores: reports.iter().filter(|report| report.is_err()).count(),
+        traffic,
+        ..checks::Inputs::default()
+    };
+    let (mut acks, mut active, mut quarantined) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut replays, mut archive_error) = (BTreeMap::new(), None);
+    for report in reports.into_iter().flatten() {
+        acks.push(report.acks);
+        active.extend(report.active);
+        quarantined.push(report.quarantined);
+        replays.extend(report.replays);
+        archive_error = archive_error.or(report.archive_error);
+        inputs.mismatches.extend(report.mismatches);
+        inputs.of_cores.extend(report.problems);
+    }
+    active.retain(|([tenant, ..], _)| who.sees(tenant));
+    inputs.quarantined = by_source::sum(quarantined);
     let config = Arc::clone(&core.config.borrow());
     let registry = core.observer.metrics.registry();
     let gauge = |metric| registry.total(metric, 0);
@@ -119,6 +148,7 @@ async fn gather(admin: &Admin, who: &Principal, limits: [usize; 2]) -> (Status, 
     let mut view = Status {
         instance: config.node.name.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
+        tenants: who.tenants.clone(),
         mode: mode.into(),
         now: now_ms,
         started_at: admin.started_at_ms,
@@ -126,7 +156,7 @@ async fn gather(admin: &Admin, who: &Principal, limits: [usize; 2]) -> (Status, 
         promise: promise.into(),
         at_risk: at_risk(&config, core.backups.word(now_ms)).into(),
         counters: counters(registry),
-        refusals: traffic::view(&traffic),
+        refusals: traffic::view(&inputs.traffic),
         ack_latency: latency(&recent::merge(&acks)),
         store,
         intake: core.intake.as_deref().map(intake),
@@ -136,7 +166,7 @@ async fn gather(admin: &Admin, who: &Principal, limits: [usize; 2]) -> (Status, 
         queue,
         tenants_at_quota,
         blocked_replays: replays,
-        archive_error: archive_errors.into_iter().flatten().next(),
+        archive_error,
         sinks_total,
         sinks,
         ..Status::default()
@@ -144,62 +174,15 @@ async fn gather(admin: &Admin, who: &Principal, limits: [usize; 2]) -> (Status, 
     loss::add_gap(&mut view);
     restart::add_to(&mut view, &config.extensions().pending_restart);
     host_loss.add_to(&mut view);
-    let mut problems = problems::find(&view, silent_cores, gauge);
-    problems.truncate(limits[0]);
-    problems.extend(admin.watch.problems());
-    problems.extend(admin.issuer.problem(&config));
-    problems.extend(mismatches::problems(&config, mismatches, now_ms));
-    problems.extend(filters::problems(&config, now_ms, who));
-    problems.extend(traffic::problems(&traffic, limits[1]));
-    problems.extend(groups);
-    problems.extend(history::problems(core));
-    problems.extend(crate::pull::warnings(core).into_iter().map(pull_problem));
-    for worker in backfills.workers() {
-        problems.extend(backfill::problems(&worker, &*core.host));
+    if who.is_limited() {
+        let own = inputs
+            .quarantined
+            .iter()
+            .filter(|count| who.sees(&count.tenant));
+        view = tenant::narrow(view, own.map(|count| count.hooks).sum());
     }
-    problems.extend(loss::problem(registry, now_ms));
-    problems.extend(loss::quarantine_problem(core, now_ms));
-    problems.extend(fleet::problem(registry, now_ms));
-    problems.extend(super::fleet::problems::find(&super::fleet::nodes::cached(
-        core,
-    )));
-    restart::explain_data_dir(&mut problems, &config, &view.queue);
-    if config.lacks_fleet_dedupe() {
-        problems.push(Problem::new(
-            Severity::Warning,
-            "dedupe_per_node",
-            NODE_DEDUPE,
-            NODE_DEDUPE_STEP,
-        ));
-    }
-    (with_problems(core, view, problems), backlogs)
-}
-
-/// Applies the acknowledgements, and sets the problems and the health of `view`.
-fn with_problems(core: &Core, mut view: Status, mut problems: Vec<Problem>) -> Status {
-    let mut acknowledged = acknowledged::stored(core);
-    acknowledged.retain(|_, until_ms| *until_ms > view.now);
-    (problems.iter_mut()).for_each(|problem| complete(problem, &acknowledged));
-    problems.sort_by_key(|p| {
-        (
-            p.acknowledged_until.is_some(),
-            p.severity,
-            p.scope != "node",
-        )
-    });
-    view.healthy = !problems.iter().any(Problem::is_failure);
-    view.node_healthy = Some(!problems.iter().any(|p| p.is_failure() && p.scope == "node"));
-    view.problems = problems;
-    view
-}
-
-fn pull_problem(warning: crate::pull::Warning) -> Problem {
-    Problem::new(
-        Severity::Warning,
-        warning.code,
-        warning.message,
-        warning.next_step,
-    )
+    let problems = checks::run(admin, &view, inputs).await;
+    (view, problems, backlogs)
 }
 
 /// The name of the mode, and what a 2xx response guarantees in it.

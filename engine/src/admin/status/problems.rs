@@ -1,10 +1,11 @@
 //! Finds the problems in a status view, each with the operator's next step. Pure.
 
 use crate::admin::api::{
-    BackupStatus, IntakeStatus, Problem, Severity, SinkStatus, Status, StoreStatus, TenantAtQuota,
+    BackupStatus, IntakeStatus, SinkStatus, Status, StoreStatus, TenantAtQuota,
 };
 use crate::config::{full_name, name_options};
 use crate::delivery::dispatch::LONG_PAUSE_MS;
+use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::duration;
 use crate::jobs::backlog;
 use crate::platform::metrics::Metric;
@@ -13,12 +14,11 @@ use crate::platform::metrics::Metric;
 const BACKLOG_AGE_MS: u64 = 15 * 60 * 1000;
 const CERTIFICATE_WARNING_S: u64 = 14 * 24 * 3600;
 const RECENT_FAILURE_MS: u64 = 60_000;
-pub(super) const PROBLEMS_MAX: usize = 50;
 
 #[derive(Default)]
-pub(super) struct Problems(Vec<Problem>);
+struct Problems(Vec<Problem>);
 
-/// The problems of the node, errors first.
+/// The problems of the node, apart from its sinks.
 pub(super) fn find(
     status: &Status,
     silent_cores: usize,
@@ -36,11 +36,11 @@ pub(super) fn find(
             .iter()
             .all(|problem| problem.severity != Severity::Error)
     {
-        found.error("not_ready", "The node is not ready to receive hooks.", "Check the node's log. It may be starting, stopping, or waiting for a backup or a broker.");
+        found.error(Code::NotReady, "The node is not ready to receive hooks.", "Check the node's log. It may be starting, stopping, or waiting for a backup or a broker.");
     }
     if silent_cores > 0 {
         found.error(
-            "core_unavailable",
+            Code::CoreUnavailable,
             &format!("Cores that do not respond and are missing from the counts: {silent_cores}."),
             "Check the node's log and the CPU load of the host.",
         );
@@ -49,32 +49,37 @@ pub(super) fn find(
         .backup
         .iter()
         .for_each(|backup| found.check_backup(backup));
-    found.0.extend(super::restart::problem(status));
     found.check_blocked(status);
-    super::host_loss::check(status, &mut found);
     found.check_gauges(status.now / 1000, gauge);
-    for sink in &status.sinks {
-        match status.mode == "none" {
-            true => found.check_direct_sink(sink, status.now),
-            false => found.check_sink(sink, status.now),
-        }
+    found.0
+}
+
+pub(super) fn of_sink(status: &Status, sink: &SinkStatus) -> Vec<Problem> {
+    let mut found = Problems::default();
+    match status.mode == "none" {
+        true => found.check_direct_sink(sink, status.now),
+        false => found.check_sink(sink, status.now),
     }
-    found.0.sort_by_key(|problem| problem.severity);
     found.0
 }
 
 impl Problems {
-    fn error(&mut self, code: &'static str, message: &str, next_step: &str) {
+    fn error(&mut self, code: Code, message: &str, next_step: &str) {
         self.add(Severity::Error, code, message, next_step);
     }
 
-    pub(super) fn warning(&mut self, code: &'static str, message: &str, next_step: &str) {
+    fn warning(&mut self, code: Code, message: &str, next_step: &str) {
         self.add(Severity::Warning, code, message, next_step);
     }
 
-    fn add(&mut self, severity: Severity, code: &'static str, message: &str, next_step: &str) {
-        self.0
-            .push(Problem::new(severity, code, message, next_step));
+    fn add(&mut self, severity: Severity, code: Code, message: &str, next_step: &str) {
+        self.0.push(Problem::new(
+            severity,
+            code,
+            Subject::Node,
+            message,
+            next_step,
+        ));
     }
 
     fn check_store(&mut self, store: &StoreStatus) {
@@ -82,18 +87,18 @@ impl Problems {
         let (free, min_free) = (store.free_bytes, store.min_free_bytes);
         match store.state.as_str() {
             "full" => self.error(
-                "store_full",
+                Code::StoreFull,
                 "Hooks are refused: the disk is full or wal.max_live_hooks is reached.",
                 free_space,
             ),
             "up" if free > 0 && free / 2 < min_free => self.warning(
-                "disk_low",
+                Code::DiskLow,
                 "Free disk space is below twice wal.min_free_bytes.",
                 free_space,
             ),
             "up" => {}
             state => self.error(
-                "store_unavailable",
+                Code::StoreUnavailable,
                 &format!("The store is {state}."),
                 "Check the node's log and the kernel log for disk errors.",
             ),
@@ -114,14 +119,14 @@ impl Problems {
                 "Check the brokers with `ankusa doctor`."
             };
             self.error(
-                "intake_unavailable",
+                Code::IntakeUnavailable,
                 &format!("Hooks are refused: the intake log is {state}{reason}."),
                 next_step,
             );
         }
         if let stuck @ 1.. = intake.stuck {
             self.error(
-                "intake_stuck",
+                Code::IntakeStuck,
                 &format!("Hooks whose commit cannot be completed: {stuck}."),
                 "Check the node's log for the failing write or publish.",
             );
@@ -133,7 +138,7 @@ impl Problems {
             "Check the backup stores with `ankusa doctor`, then run `ankusa backup now`.";
         if backup.state == "stale" {
             self.error(
-                "backup_stale",
+                Code::BackupStale,
                 "The newest backup is older than backup.max_age_ms.",
                 next_step,
             );
@@ -146,7 +151,7 @@ impl Problems {
             };
             self.add(
                 severity,
-                "backup_failed",
+                Code::BackupFailed,
                 &format!("The last backup failed: {error}"),
                 next_step,
             );
@@ -155,22 +160,24 @@ impl Problems {
 
     fn check_blocked(&mut self, status: &Status) {
         for TenantAtQuota { tenant, key, limit } in &status.tenants_at_quota {
-            self.error(
-                "tenant_at_quota",
-                &format!("Hooks are refused: tenant {tenant} is at its {key} ({limit})."),
+            self.0.push(Problem::error(
+                Code::TenantAtQuota,
+                Subject::Tenant(tenant.clone()),
+                format!("Hooks are refused: tenant {tenant} is at its {key} ({limit})."),
                 "Raise the limit, fix the tenant's sinks, or replay or purge its dead letters.",
-            );
+            ));
         }
         for (id, error) in &status.blocked_replays {
-            self.warning(
-                "replay_blocked",
-                &format!("Replay {id} is blocked: {error}."),
-                &format!("The node keeps retrying it. Check it with `ankusa replay show {id}`."),
-            );
+            self.0.push(Problem::warning(
+                Code::ReplayBlocked,
+                Subject::Replay(id.clone()),
+                format!("Replay {id} is blocked: {error}."),
+                format!("The node keeps retrying it. Check it with `ankusa replay show {id}`."),
+            ));
         }
         if let Some(error) = &status.archive_error {
             self.error(
-                "archive_failing",
+                Code::ArchiveFailing,
                 &format!("Writes to the archive fail, so hooks stay in the WAL: {error}"),
                 "Check that archive.store is reachable and writable. The node keeps retrying.",
             );
@@ -180,28 +187,21 @@ impl Problems {
     fn check_gauges(&mut self, now_s: u64, gauge: impl Fn(Metric) -> u64) {
         if gauge(Metric::DedupeFleetDown) > 0 {
             self.error(
-                "fleet_dedupe_down",
+                Code::FleetDedupeDown,
                 "Redis is unavailable. Hooks with a new dedupe key are refused with 503, unless their source has dedupe.on_fleet_down: node.",
                 "Check Redis with `ankusa doctor`.",
             );
         }
         if gauge(Metric::ConfigReloadFailed) > 0 {
             self.warning(
-                "reload_failed",
+                Code::ReloadFailed,
                 "The last reload failed. The previous configuration is in effect.",
                 "Run `ankusa check-config`, fix the file and reload.",
             );
         }
-        if let count @ 1.. = gauge(Metric::QuarantineHooks) {
-            self.warning(
-                "quarantined",
-                &format!("Hooks in quarantine: {count}."),
-                "Run `ankusa quarantine list`.",
-            );
-        }
         if let age_ms @ BACKLOG_AGE_MS.. = gauge(Metric::OldestUndeliveredAge) {
             self.warning(
-                "backlog_old",
+                Code::BacklogOld,
                 &format!(
                     "The oldest undelivered hook is {} minutes old.",
                     age_ms / 60_000
@@ -211,28 +211,30 @@ impl Problems {
         }
         if let age_ms @ BACKLOG_AGE_MS.. = gauge(Metric::ArchiveOldestPending) {
             self.warning(
-                "archive_behind",
+                Code::ArchiveBehind,
                 &format!("The archive is {} minutes behind.", age_ms / 60_000),
                 "Check the archive store with `ankusa doctor`.",
             );
         }
-        for (metric, owner) in [
-            (Metric::IngestCertificateEnd, "ingest port"),
-            (Metric::IntakeCertificateEnd, "intake client"),
+        for (metric, name, owner) in [
+            (Metric::IngestCertificateEnd, "ingest", "ingest port"),
+            (Metric::IntakeCertificateEnd, "intake", "intake client"),
         ] {
             let next_step = "Replace the certificate files.";
             match gauge(metric) {
                 0 => {}
-                end_s if end_s <= now_s => self.error(
-                    "certificate_expired",
-                    &format!("The certificate of the {owner} has expired."),
+                end_s if end_s <= now_s => self.0.push(Problem::error(
+                    Code::CertificateExpired,
+                    Subject::Certificate(name.into()),
+                    format!("The certificate of the {owner} has expired."),
                     next_step,
-                ),
-                end_s if end_s < now_s + CERTIFICATE_WARNING_S => self.warning(
-                    "certificate_expiring",
-                    &format!("The certificate of the {owner} expires within 14 days."),
+                )),
+                end_s if end_s < now_s + CERTIFICATE_WARNING_S => self.0.push(Problem::warning(
+                    Code::CertificateExpiring,
+                    Subject::Certificate(name.into()),
+                    format!("The certificate of the {owner} expires within 14 days."),
                     next_step,
-                ),
+                )),
                 _ => {}
             }
         }
@@ -246,28 +248,31 @@ impl Problems {
             let sink = full_name(&view.names());
             let message =
                 format!("Sink {sink} failed in the last minute ({cause}), so hooks were refused.");
-            self.error(
-                "sink_failing",
-                &message,
+            self.0.push(Problem::error(
+                Code::SinkFailing,
+                Subject::sink(view.names()),
+                message,
                 "Check the sink with `ankusa doctor`.",
-            );
+            ));
         }
     }
 
     fn check_sink(&mut self, view: &SinkStatus, now_ms: u64) {
         let (sink, flags) = (full_name(&view.names()), name_options(&view.names()));
         if let Some(address) = &view.forbidden_broker {
-            self.error(
-                "sink_forbidden",
-                &format!("Sink {sink} cannot publish: {address} is not in egress.brokers."),
+            self.0.push(Problem::error(
+                Code::SinkForbidden,
+                Subject::sink(view.names()),
+                format!("Sink {sink} cannot publish: {address} is not in egress.brokers."),
                 "Add the address to egress.brokers and reload, or change the source.",
-            );
+            ));
         } else if view.paused {
-            self.warning(
-                "sink_paused",
-                &format!("Sink {sink} is paused."),
-                &format!("Run `ankusa sink resume {flags}`."),
-            );
+            self.0.push(Problem::warning(
+                Code::SinkPaused,
+                Subject::sink(view.names()),
+                format!("Sink {sink} is paused."),
+                format!("Run `ankusa sink resume {flags}`."),
+            ));
         } else if view.breaker != "closed" && view.kind.is_some() {
             let cause = last_cause(view).unwrap_or("cause unknown");
             let response = match (&view.failure.last_response, cause.starts_with("redirect")) {
@@ -276,29 +281,28 @@ impl Problems {
                 (None, _) => String::new(),
             };
             let source = name_options(&view.names()[..2]);
-            self.error(
-                "sink_failing",
-                &format!("Sink {sink} is failing ({cause}).{response}"),
-                &format!(
+            self.0.push(Problem::error(
+                Code::SinkFailing,
+                Subject::sink(view.names()),
+                format!("Sink {sink} is failing ({cause}).{response}"),
+                format!(
                     "{}, then run `ankusa sink retry {flags}`.",
                     remedy(view, &source)
                 ),
-            );
+            ));
         } else if waits_for_token(view, now_ms) {
             let cause = last_cause(view).unwrap_or("cause unknown");
-            self.error(
-                "sink_without_token",
-                &format!("Sink {sink} has no valid token ({cause})."),
+            self.0.push(Problem::error(Code::SinkWithoutToken, Subject::sink(view.names()),
+                format!("Sink {sink} has no valid token ({cause})."),
                 "Check the sink's auth settings, and the token endpoint or file. Hooks wait until then.",
-            );
+            ));
         }
         let pause_ms = view.retry_after_until.unwrap_or(0).saturating_sub(now_ms);
         if pause_ms >= LONG_PAUSE_MS && !view.paused {
-            self.warning(
-                "sink_retry_after",
-                &format!("Sink {sink} has asked for a pause with Retry-After, which ends in {}.", duration(pause_ms)),
-                &format!("If that is too long, set the sink's max_retry_after_ms, then run `ankusa sink retry {flags}`."),
-            );
+            self.0.push(Problem::warning(Code::SinkRetryAfter, Subject::sink(view.names()),
+                format!("Sink {sink} has asked for a pause with Retry-After, which ends in {}.", duration(pause_ms)),
+                format!("If that is too long, set the sink's max_retry_after_ms, then run `ankusa sink retry {flags}`."),
+            ));
         }
         if let dead @ 1.. = view.dead {
             let mut next_step = format!(
@@ -311,11 +315,12 @@ impl Problems {
                      the source in its old tenant again and replay."
                 );
             }
-            self.warning(
-                "dead_letters",
-                &format!("Dead letters of sink {sink}: {dead}."),
-                &next_step,
-            );
+            self.0.push(Problem::warning(
+                Code::DeadLetters,
+                Subject::sink(view.names()),
+                format!("Dead letters of sink {sink}: {dead}."),
+                next_step,
+            ));
         }
     }
 }
@@ -368,6 +373,12 @@ mod tests {
     use super::Severity::{Error, Warning};
     use super::*;
 
+    fn find(status: &Status, silent_cores: usize, gauge: impl Fn(Metric) -> u64) -> Vec<Problem> {
+        let mut found = super::find(status, silent_cores, gauge);
+        found.extend(status.sinks.iter().flat_map(|sink| of_sink(status, sink)));
+        found
+    }
+
     /// The status of a ready node, with `members` changed.
     fn status_with(members: &Value) -> Status {
         let mut status: Status = serde_json::from_value(members.clone()).expect("a status");
@@ -417,50 +428,50 @@ mod tests {
         let sink =
             |paused| json!({ "sinks": [{ "type": "http", "breaker": "open", "paused": paused }] });
         for (status, code, severity) in [
-            (json!({ "ready": false }), "not_ready", Error),
+            (json!({ "ready": false }), Code::NotReady, Error),
             (
                 json!({ "ready": false, "store": { "state": "full" } }),
-                "store_full",
+                Code::StoreFull,
                 Error,
             ),
             (
                 json!({ "store": { "state": "stalled" } }),
-                "store_unavailable",
+                Code::StoreUnavailable,
                 Error,
             ),
             (
                 json!({ "store": { "state": "up", "free_bytes": 15, "min_free_bytes": 10 } }),
-                "disk_low",
+                Code::DiskLow,
                 Warning,
             ),
             (
                 json!({ "ready": false, "intake": { "state": "down" } }),
-                "intake_unavailable",
+                Code::IntakeUnavailable,
                 Error,
             ),
             (
                 json!({ "backup": { "state": "stale" } }),
-                "backup_stale",
+                Code::BackupStale,
                 Error,
             ),
             (
                 json!({ "backup": { "state": "none", "error": "x" } }),
-                "backup_failed",
+                Code::BackupFailed,
                 Error,
             ),
             (
                 json!({ "backup": { "state": "fresh", "error": "x" } }),
-                "backup_failed",
+                Code::BackupFailed,
                 Warning,
             ),
-            (sink(false), "sink_failing", Error),
-            (sink(true), "sink_paused", Warning),
+            (sink(false), Code::SinkFailing, Error),
+            (sink(true), Code::SinkPaused, Warning),
         ] {
             let found: Vec<_> = find(&status_with(&status), 0, |_| 0)
                 .into_iter()
                 .map(|p| (p.code, p.severity))
                 .collect();
-            assert_eq!(found, [(code.to_string(), severity)], "{status}");
+            assert_eq!(found, [(code, severity)], "{status}");
         }
     }
 }

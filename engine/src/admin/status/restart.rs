@@ -1,9 +1,10 @@
 //! Shows the changes of the last reload that are not in effect until a restart. Pure.
 
-use crate::admin::api::{Problem, Queue, Severity, Status};
+use crate::admin::api::Status;
 use crate::config::Config;
 use crate::config::extensions::PendingRestart;
 use crate::fleet::reload::data_dir;
+use crate::health::problems::{Code, Problem, Severity, Subject};
 
 /// Adds the keys to a status view, and corrects its `at_risk`.
 pub(super) fn add_to(view: &mut Status, pending: &PendingRestart) {
@@ -24,31 +25,27 @@ pub(super) fn add_to(view: &mut Status, pending: &PendingRestart) {
     view.at_risk = risk;
 }
 
-pub(super) fn problem(status: &Status) -> Option<Problem> {
+pub(super) fn problem(status: &Status, config: &Config) -> Option<Problem> {
     let keys = status.restart_needed.join(", ");
     let unsafe_keys = status.replacement_unsafe.join(", ");
-    let mut problem = Problem {
-        severity: Severity::Warning,
-        code: "restart_needed".into(),
-        message: format!("These keys were changed and are not in effect until a restart: {keys}."),
-        next_step: "Restart the node, or change the file back and run `ankusa reload`.".into(),
-        ..Problem::default()
-    };
+    let mut problem = Problem::warning(
+        Code::RestartNeeded,
+        Subject::Node,
+        format!("These keys were changed and are not in effect until a restart: {keys}."),
+        "Restart the node, or change the file back and run `ankusa reload`.",
+    );
     if !unsafe_keys.is_empty() {
         problem.severity = Severity::Error;
         problem.message += &format!(
             " A replacement host would miss hooks, because it would use the new {unsafe_keys}."
         );
     }
-    (!keys.is_empty()).then_some(problem)
-}
-
-/// Replaces the advice to restart if a restart would leave the stored hooks behind.
-pub(super) fn explain_data_dir(problems: &mut [Problem], config: &Config, queue: &Queue) {
-    let problem = problems.iter_mut().find(|p| p.code == "restart_needed");
-    if let Some((problem, dir)) = problem.zip(data_dir::left_behind(config)) {
+    // A restart would leave the stored hooks behind.
+    if let Some(dir) = data_dir::left_behind(config) {
+        let queue = &status.queue;
         let counts = [queue.waiting, queue.dead, queue.quarantined];
         problem.message += &format!(" {}", data_dir::message(&dir, Some(counts)));
         problem.next_step = data_dir::NEXT_STEP.into();
     }
+    (!keys.is_empty()).then_some(problem)
 }

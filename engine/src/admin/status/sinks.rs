@@ -14,7 +14,7 @@ use crate::cores::Core;
 use crate::shard::Shard;
 
 /// The most sinks in a response.
-const SINKS_MAX: usize = 1000;
+pub(super) const SINKS_MAX: usize = 1000;
 
 /// Tenant, source and sink.
 pub(super) type Name = [String; 3];
@@ -89,8 +89,8 @@ fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(Name, SinkRow)
     ))
 }
 
-/// Adds up the shards and adds the idle sinks. Returns the number of sinks and the views of those
-/// that most need attention.
+/// Adds up the shards and adds the idle sinks. Returns the number of sinks and their views, those that
+/// most need attention first. Only idle sinks are left out.
 pub(super) async fn views(
     host: &dyn Host,
     config: &Config,
@@ -149,7 +149,7 @@ pub(super) async fn views(
         Reverse((is_failing, row.dead > 0, row.load.is_paused))
     });
     let mut views = Vec::new();
-    for ([tenant, source, sink], row) in rows.iter().take(SINKS_MAX) {
+    for ([tenant, source, sink], row) in &rows {
         let mut failure = row.load.failure();
         failure.last_response.take_if(|_| !who.reads_content());
         views.push(SinkStatus {

@@ -2,16 +2,15 @@
 
 use std::cmp::Reverse;
 
-use crate::admin::api::{self, Problem, Refusals, Severity, SourceRefusals};
+use crate::admin::api::{self, Refusals, SourceRefusals};
 use crate::config::full_name;
+use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::health::traffic::{Finding, Name, Report, Silent, UnknownPath, WINDOW_MS};
 use crate::host_loss::backup::text::duration;
 use crate::platform::metrics::added::{RefusalCause as Cause, SourceRefusal as Refusal};
 
 const SOURCES_MAX: usize = 1000;
 const PATHS_MAX: usize = 20;
-/// The limit on each kind of problem. Anyone can cause refusals, and they must not hide other faults.
-pub(in crate::admin) const PROBLEMS_MAX: usize = 10;
 
 /// The `refusals` member of the view. Sources with the most refusals come first.
 pub(super) fn view(report: &Report) -> Refusals {
@@ -39,25 +38,23 @@ pub(super) fn view(report: &Report) -> Refusals {
     }
 }
 
-pub(super) fn problems(report: &Report, limit: usize) -> Vec<Problem> {
+pub(super) fn problems(report: &Report) -> impl Iterator<Item = Problem> {
     let of_sources = report.sources.iter();
     let mut findings: Vec<_> = of_sources
         .flat_map(|source| source.findings.iter().map(|found| (&source.name, found)))
         .collect();
     findings.sort_by_key(|(_, found)| Reverse((found.is_ongoing, found.refused)));
-    let refusing = findings.into_iter().take(limit);
+    let refusing = findings.into_iter();
     let misdirected = report.unknown_paths.iter().filter(|path| path.is_problem);
-    let misdirected = misdirected.take(limit);
     (refusing.map(|(name, found)| refusing_source(name, found)))
-        .chain(report.silent.iter().take(limit).map(silent_source))
+        .chain(report.silent.iter().map(silent_source))
         .chain(misdirected.map(|path| unknown_path(path, report.accepted)))
-        .collect()
 }
 
 fn refusing_source([tenant, source]: &Name, found: &Finding) -> Problem {
     let (code, result, remedy) = match found.cause {
         Cause::Verification => (
-            "verification_failing",
+            Code::VerificationFailing,
             format!("failed verification ({}) and got 401", found.reason.word()),
             match found.reason {
                 Refusal::TimestampTooOld | Refusal::TimestampInFuture => {
@@ -75,27 +72,27 @@ fn refusing_source([tenant, source]: &Name, found: &Finding) -> Problem {
             },
         ),
         Cause::TooLarge => (
-            "hooks_too_large",
+            Code::HooksTooLarge,
             "exceeded the body limit and got 413".into(),
             "Raise the limit that the node's log names.",
         ),
         Cause::RateLimited => (
-            "hooks_rate_limited",
+            Code::HooksRateLimited,
             "exceeded a limit and got 429".into(),
             "Raise the limit in rate_limits; the node's log names its scope.",
         ),
         Cause::ProviderUnavailable => (
-            "provider_unavailable",
+            Code::ProviderUnavailable,
             "got 503, because the node could not download the provider's certificate or key, or confirm a subscription".into(),
             "Search the node's log for \"cannot download\" or \"cannot confirm\"; it names the cause.",
         ),
         Cause::QuarantineLimit => (
-            "quarantine_refusing",
+            Code::QuarantineRefusing,
             "failed verification and were refused, because the quarantine is at a limit".into(),
             "Check the source's secret, and raise the limits in quarantine.",
         ),
         Cause::Unavailable => (
-            "hooks_unavailable",
+            Code::HooksUnavailable,
             "got 503 or 409, because the node could not commit them".into(),
             "Look in the node's log for an outage or overload.",
         ),
@@ -114,15 +111,21 @@ fn refusing_source([tenant, source]: &Name, found: &Finding) -> Problem {
         false => Severity::Warning,
     };
     let next_step = format!("{remedy} Then resend from the provider what it does not retry.");
-    Problem::new(severity, code, message, next_step)
+    Problem::new(
+        severity,
+        code,
+        Subject::source([tenant, source]),
+        message,
+        next_step,
+    )
 }
 
 fn silent_source(silent: &Silent) -> Problem {
     let name = full_name(&[&silent.name[0], &silent.name[1]]);
     let (silence, limit) = (duration(silent.silent_ms), duration(silent.expect_every_ms));
-    Problem::new(
-        Severity::Error,
-        "source_silent",
+    Problem::error(
+        Code::SourceSilent,
+        Subject::Source(silent.name.clone()),
         format!(
             "Source {name} has received no hook on this node for {silence}; its expect_every_ms is {limit}."
         ),
@@ -134,12 +137,9 @@ fn unknown_path(unknown: &UnknownPath, accepted: u64) -> Problem {
     // The console shows text between backticks as a command.
     let (path, requests) = (unknown.path.replace('`', "%60"), unknown.requests);
     Problem::new(
-        if accepted == 0 {
-            Severity::Error
-        } else {
-            Severity::Warning
-        },
-        "unknown_source",
+        Severity::error_if(accepted == 0),
+        Code::UnknownSource,
+        Subject::Path(unknown.path.clone()),
         format!("{requests} hooks for \"{path}\" got 404: no source on this node has that path."),
         "Correct the URL at the provider, or add the source on every node. Then resend from the provider what it does not retry.",
     )

@@ -11,18 +11,16 @@ use serde_json::json;
 
 use crate::admin::Admin;
 use crate::admin::access::Principal;
-use crate::admin::api::{Problem, Severity, Status};
+use crate::admin::api;
 use crate::config::access::Role;
 use crate::health::notifications::{self, Notice, Notices, Notifier};
+use crate::health::problems::{Code, Listed, Problem, Severity, Subject};
 use crate::platform::metrics::added::{STATUS_FAMILIES, TENANT_SERIES_MAX};
 
 const INTERVAL_MS_MIN: u64 = 200;
 const INTERVAL_MS_MAX: u64 = 5000;
 /// Without notifications, the checks end this long after the last scrape.
 const SCRAPE_AGE_US_MAX: u64 = 600_000_000;
-/// Higher than the limits of a response, in which a problem that is left out would seem to have cleared.
-const LIMITS: [usize; 2] = [3000, 500];
-const NOTIFICATION_FAILING: &str = "notification_failing";
 
 #[derive(Default)]
 pub(in crate::admin) struct Watch {
@@ -49,9 +47,9 @@ impl Watch {
 
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
         self.notifier.failures().into_iter().map(|(sink, error)| {
-            Problem::new(
-                Severity::Warning,
-                NOTIFICATION_FAILING,
+            Problem::warning(
+                Code::NotificationFailing,
+                Subject::LifecycleSink(sink.clone()),
                 format!("Lifecycle sink {sink} does not take problem notifications ({error})."),
                 "Check its URL and transform in lifecycle.sinks. The node keeps retrying.",
             )
@@ -86,54 +84,65 @@ async fn run(admin: Rc<Admin>) {
             watch.metrics.take();
             continue;
         }
-        let (status, backlogs) = super::gather(&admin, &viewer, LIMITS).await;
-        watch.metrics.replace(metrics(
-            &status.problems,
-            backlogs,
-            &admin.traffic.tenant_totals(),
-        ));
+        let (status, problems, backlogs) = super::gather(&admin, &viewer).await;
+        watch
+            .metrics
+            .replace(metrics(&problems, backlogs, &admin.traffic.tenant_totals()));
         // The problems of a core that does not respond are unknown, and have not cleared.
-        if status
-            .problems
+        if problems
             .iter()
-            .all(|problem| problem.code != "core_unavailable")
+            .all(|listed| listed.problem.code != Code::CoreUnavailable)
         {
             current.clear();
         }
-        current.extend(notices(&status));
+        for listed in problems {
+            if listed.problem.code != Code::NotificationFailing {
+                current.insert(listed.problem.id(), notice(&status.instance, listed.into()));
+            }
+            super::sinks::yield_if_due(&*core.host).await;
+        }
         watch.notifier.observe(core, &current);
     }
 }
 
-/// In reverse order, so that of several problems with one id, a map keeps the most severe.
-fn notices(status: &Status) -> impl Iterator<Item = (String, Notice)> {
-    let problems = status.problems.iter().rev();
-    problems.filter(|problem| problem.code != NOTIFICATION_FAILING).map(|problem| {
-        let notice = Notice {
-            is_error: problem.severity == Severity::Error,
-            is_acknowledged: problem.acknowledged_until.is_some(),
-            data: json!({
-                "node": status.instance, "id": problem.id, "code": problem.code, "scope": problem.scope,
-                "severity": problem.severity, "message": problem.message, "next_step": problem.next_step,
-            }),
-        };
-        (problem.id.clone(), notice)
-    })
+fn notice(node: &str, problem: api::Problem) -> Notice {
+    Notice {
+        is_error: problem.severity == Severity::Error,
+        is_acknowledged: problem.acknowledged_until.is_some(),
+        data: json!({
+            "node": node, "id": problem.id, "code": problem.code, "scope": problem.scope,
+            "severity": problem.severity, "message": problem.message, "next_step": problem.next_step,
+            "subject": problem.subject, "loss": problem.loss,
+        }),
+    }
 }
 
 /// Codes and the names of tenants need no escaping.
 fn metrics(
-    problems: &[Problem],
+    problems: &[Listed],
     backlogs: super::TenantCounts,
     requests: &super::TenantCounts,
 ) -> String {
-    let mut counts = BTreeMap::<String, u64>::new();
-    for Problem { code, severity, .. } in problems.iter().filter(|p| p.acknowledged_until.is_none())
-    {
-        *counts
-            .entry(format!("code=\"{code}\",severity={}", json!(severity)))
-            .or_default() += 1;
-    }
+    let count = |is_acknowledged: bool| {
+        let mut counts = BTreeMap::<_, u64>::new();
+        for Listed {
+            problem,
+            acknowledged_until,
+        } in problems
+        {
+            if acknowledged_until.is_some() == is_acknowledged {
+                *counts
+                    .entry((problem.code.word(), problem.severity))
+                    .or_default() += 1;
+            }
+        }
+        let labels = |code, severity| format!("code=\"{code}\",severity={}", json!(severity));
+        BTreeMap::from_iter(
+            counts
+                .into_iter()
+                .map(|((code, severity), count)| (labels(code, severity), count)),
+        )
+    };
     let idle = requests
         .keys()
         .filter(|tenant| !backlogs.contains_key(*tenant));
@@ -150,7 +159,8 @@ fn metrics(
             .collect()
     };
     let series = [
-        counts,
+        count(false),
+        count(true),
         column(&queues, 0),
         column(&queues, 1),
         column(&requests, 0),

@@ -20,7 +20,7 @@ pub struct StatusArgs {
     /// Ignore the problems of sources, sinks and other nodes in the exit code; for health checks
     #[arg(long, value_name = "WHAT", value_parser = ["node"])]
     only: Option<String>,
-    /// Acknowledge the problem with this id, so that it does not fail the status for a time
+    /// Acknowledge the problem with this id, so that for a time it does not fail the status, notify or fire AnkusaProblem
     #[arg(long, value_name = "ID", conflicts_with = "only")]
     ack: Option<String>,
     /// How long, up to 30d; 0 ends the acknowledgement [default: 24h]
@@ -38,8 +38,13 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
 
 fn acknowledge(context: &mut Context<'_>, id: &str, args: &StatusArgs) -> Result<(), Failure> {
     let for_ms = args.for_ms.unwrap_or(86_400_000);
-    let problems = context.get::<Status>("/v1/status")?.body.problems;
-    if for_ms > 0 && problems.iter().all(|problem| problem.id != id) {
+    let status = context.get::<Status>("/v1/status")?.body;
+    let is_cut = status.problems_total > status.problems.len();
+    let mut ids = status
+        .problems
+        .iter()
+        .flat_map(|problem| problem.former_id.iter().chain([&problem.id]));
+    if for_ms > 0 && !is_cut && ids.all(|current| current != id) {
         return Err(Failure::Failed(
             "no current problem has this id; `ankusa status` prints each id in brackets",
         ));
@@ -141,7 +146,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
             ),
         };
     }
-    screen += &omitted(problems.len(), PROBLEMS_SHOWN);
+    screen += &omitted(problems.len().max(status.problems_total), PROBLEMS_SHOWN);
     let printed = context.print(format, &status.json, screen);
     // A closed pipe must not hide the exit code.
     let is_node_healthy = status.node_healthy.unwrap_or(status.healthy);

@@ -11,7 +11,7 @@ use ankusa_wal::state::{Holds, RowState};
 use ankusa_wal::{Envelope, Seq, TableId, mutations};
 
 use super::held::Held;
-use super::record::{self, BackupFacts, LogFacts, Range, Record, Step};
+use super::record::{self, BackupFacts, LogFacts, Missing, Range, Record, Step};
 use super::scratch::{self, BackupShard, Scratch};
 use super::store::Copy;
 use super::writer::Writer;
@@ -56,7 +56,12 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
             (record.heartbeat, record.backups) = (node.beat, found.numbers);
         }
         let unusable = found.invalid.iter().chain(&faults);
-        unusable.for_each(|why| record.add_fault(format!("a newer backup cannot be used: {why}")));
+        unusable.for_each(|why| {
+            record.add_fault(
+                Missing::SinceBackup,
+                format!("a newer backup cannot be used: {why}"),
+            )
+        });
         let heartbeat = node.heartbeat.unwrap_or_default();
         let if_restarted =
             add_quarantine_loss(record, &heartbeat, backup.as_ref(), &fleet.config());
@@ -114,11 +119,12 @@ fn add_quarantine_loss(
         )
     };
     if count > 0 && backup.is_none_or(was_counted) {
-        record.add_fault(format!(
-            "at least {count} hooks that were quarantined {since} were in no backup"
-        ));
+        record.add_fault(
+            Missing::QuarantinedSinceBackup,
+            format!("at least {count} hooks that were quarantined {since} were in no backup"),
+        );
     } else if let Some(warning) = warning {
-        record.add_warning(warning);
+        record.add_warning(Some(Missing::QuarantinedSinceBackup), warning);
     }
     None
 }
@@ -206,7 +212,7 @@ fn copy_all(
                 continue;
             }
             if let Some(warning) = if_restarted.take() {
-                writer.add_warning(warning);
+                writer.add_warning(Some(Missing::QuarantinedSinceBackup), warning);
             }
             if !Arc::ptr_eq(&router.config, &fleet.config()) {
                 router = Router::of(fleet.config());
@@ -217,7 +223,7 @@ fn copy_all(
         }
     }
     for warning in unfinished.iter().flat_map(Unfinished::warnings) {
-        writer.add_warning(warning);
+        writer.add_warning(None, warning);
     }
     if writer.has_faults() {
         // Otherwise Redis would make all nodes drop the events that the providers send again.
@@ -293,7 +299,7 @@ fn spool(
             }
         }
         for (position, why) in unreadable {
-            record.add_fault(format!(
+            record.add_fault(Missing::SinceBackup, format!(
                 "the record at position {position} of partition {partition} cannot be read ({why})"
             ));
         }
@@ -327,9 +333,10 @@ fn copy_backup(
         match envelope.and_then(|envelope| from_backup(&stored.state, seq, envelope)) {
             Some(copy) => writer.add(step(seq), copy)?,
             None => {
-                writer.add_fault(format!(
-                    "seq {seq} of shard {shard} is damaged in the backup"
-                ));
+                writer.add_fault(
+                    Missing::AnyAge,
+                    format!("seq {seq} of shard {shard} is damaged in the backup"),
+                );
                 damaged.push(seq);
             }
         }

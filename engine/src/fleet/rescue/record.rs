@@ -8,6 +8,7 @@ use ankusa_recovery::backup::Manifest;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::place::Backup;
+use crate::health::problems::Loss;
 use crate::host_loss::backup::text::time;
 
 const FAULTS_MAX: usize = 20;
@@ -25,6 +26,15 @@ pub(crate) enum Stage {
     LaterRecords,
     /// The node has made a backup or sent a heartbeat since.
     Returned,
+}
+
+/// Which hooks may be missing. Each variant includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Missing {
+    QuarantinedSinceBackup,
+    SinceBackup,
+    AnyAge,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,6 +59,8 @@ pub(crate) struct Record {
     /// What else may have been lost with the node. Unlike a fault, this leaves the rescue complete.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) missing: Option<Missing>,
     /// The operator has accepted the faults and warnings.
     pub(crate) is_gap_allowed: bool,
     /// Why the holder makes no progress.
@@ -165,11 +177,32 @@ fn add_new(list: &mut Vec<String>, text: String) -> bool {
 }
 
 impl Record {
-    pub(super) fn add_fault(&mut self, fault: String) {
+    /// Release 0.4.0 records faults without their extent.
+    fn extent(&self) -> Option<Missing> {
+        self.missing
+            .or((!self.faults.is_empty()).then_some(Missing::AnyAge))
+    }
+
+    /// The hooks that the rescue of `node` may lack.
+    pub(crate) fn loss(&self, node: &str) -> Option<Loss> {
+        let (missing, backup) = (self.extent()?, self.cursor.backup.as_ref());
+        Some(Loss {
+            node: node.into(),
+            from: backup
+                .filter(|_| missing < Missing::AnyAge)
+                .map(|id| id.began_at_ms),
+            until: self.completed_at_ms,
+            only_quarantined: missing == Missing::QuarantinedSinceBackup,
+        })
+    }
+
+    pub(super) fn add_fault(&mut self, missing: Missing, fault: String) {
+        self.missing = self.extent().max(Some(missing));
         self.is_gap_allowed &= !add_new(&mut self.faults, fault);
     }
 
-    pub(super) fn add_warning(&mut self, warning: String) {
+    pub(super) fn add_warning(&mut self, missing: Option<Missing>, warning: String) {
+        self.missing = self.extent().max(missing);
         self.is_gap_allowed &= !add_new(&mut self.warnings, warning);
     }
 
@@ -183,7 +216,7 @@ impl Record {
             && self.cursor.log == identity.cloned().unwrap_or_default();
         if !is_same {
             (self.faults, self.copied, self.cursor) = (Vec::new(), 0, Cursor::default());
-            self.warnings.clear();
+            (self.warnings, self.missing) = (Vec::new(), None);
         }
         if self.cursor.next.is_none() {
             let done = std::mem::take(&mut self.cursor.ranges);
@@ -206,7 +239,7 @@ impl Record {
             };
         }
         for fault in self.cursor.find_faults(backup, log) {
-            self.add_fault(fault);
+            self.add_fault(Missing::SinceBackup, fault);
         }
     }
 }

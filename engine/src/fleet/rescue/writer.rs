@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::held::Held;
-use super::record::{Stage, Step};
+use super::record::{Missing, Stage, Step};
 use super::scratch::Scratch;
 use super::store::{self, Copy, Limit, Written};
 use super::{Lease, RescueError};
@@ -75,12 +75,12 @@ impl<'a, 'f> Writer<'a, 'f> {
         }
     }
 
-    pub(super) fn add_fault(&mut self, fault: String) {
-        self.lease.record.add_fault(fault);
+    pub(super) fn add_fault(&mut self, missing: Missing, fault: String) {
+        self.lease.record.add_fault(missing, fault);
     }
 
-    pub(super) fn add_warning(&mut self, warning: String) {
-        self.lease.record.add_warning(warning);
+    pub(super) fn add_warning(&mut self, missing: Option<Missing>, warning: String) {
+        self.lease.record.add_warning(missing, warning);
     }
 
     pub(super) fn has_faults(&self) -> bool {

@@ -12,7 +12,7 @@ const ATTEMPTS_MAX: usize = 20;
 const WINDOW_MS: u64 = 60_000;
 const RETRY_MS_MIN: u64 = 1000;
 const RETRY_MS_MAX: u64 = 300_000;
-/// The limit on the problems that a sink knows of. Further ones wait until some have cleared.
+/// The limit on the problems that a sink knows of. Further warnings wait until some have cleared.
 const KNOWN_MAX: usize = 5000;
 
 /// An event that the sink has not confirmed.
@@ -81,10 +81,9 @@ impl Ledger {
             return None;
         }
         let has_room = |id| self.known.len() < KNOWN_MAX || self.known.contains_key(id);
-        let due = self
-            .changes
-            .values()
-            .filter(|change| change.due_ms <= now_ms && has_room(&change.id));
+        let due = self.changes.values().filter(|change| {
+            change.due_ms <= now_ms && (change.notice.is_error || has_room(&change.id))
+        });
         due.min_by_key(|change| (change.failures, !change.notice.is_error, change.due_ms))
             .cloned()
     }

@@ -144,8 +144,9 @@ pub(crate) const TENANT_SERIES_MAX: usize = 1000;
 
 /// The name, type and help of the families that the admin port renders from its periodic status.
 #[rustfmt::skip]
-pub(crate) const STATUS_FAMILIES: [(&str, &str, &str); 5] = [
+pub(crate) const STATUS_FAMILIES: [(&str, &str, &str); 6] = [
     ("ankusa_problems", "gauge", "The problems of status that are not acknowledged."),
+    ("ankusa_problems_acknowledged", "gauge", "The problems of status that are acknowledged."),
     ("ankusa_tenant_backlog", "gauge", "The tenant's waiting deliveries."),
     ("ankusa_tenant_dead_letters", "gauge", "The tenant's dead letters."),
     ("ankusa_tenant_accepted_total", "counter", "New hooks and duplicates of the tenant's sources."),

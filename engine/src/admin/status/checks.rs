@@ -1,0 +1,93 @@
+//! The one list of checks, for every caller, the metrics and the notifications. A check reports all that
+//! it finds, for all tenants. The set hides what the caller may not see, and only a response is cut.
+
+use std::sync::Arc;
+
+use ankusa_wal::Host;
+
+use super::sinks::yield_if_due;
+use super::{
+    acknowledged, backfill, filters, fleet, history, host_loss, loss, mismatches, problems,
+    quarantine, restart, traffic,
+};
+use crate::admin::api::Status;
+use crate::admin::{self, Admin};
+use crate::config::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
+use crate::health::problems::{Code, Listed, Problem, Set, Subject};
+use crate::health::traffic::Report;
+use crate::records::quarantine::by_source::Quarantined;
+use crate::shard::mismatches::Mismatch;
+
+/// What the checks need from the cores, apart from the status view.
+#[derive(Default)]
+pub(super) struct Inputs {
+    pub(super) silent_cores: usize,
+    pub(super) traffic: Report,
+    pub(super) mismatches: Vec<Mismatch>,
+    pub(super) quarantined: Vec<Quarantined>,
+    /// The problems that each core finds in its own shards.
+    pub(super) of_cores: Vec<Problem>,
+}
+
+pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Listed> {
+    let (core, host, now_ms) = (&admin.core, &*admin.core.host, view.now);
+    let (config, registry) = (
+        Arc::clone(&core.config.borrow()),
+        core.observer.metrics.registry(),
+    );
+    let nodes = admin::fleet::nodes::cached(core);
+    let mut acknowledged = acknowledged::stored(core);
+    acknowledged.retain(|_, until_ms| *until_ms > now_ms);
+    let mut set = Set::new(view.tenants.clone(), acknowledged);
+
+    set.extend(problems::find(view, inputs.silent_cores, |metric| {
+        registry.total(metric, 0)
+    }));
+    set.extend(restart::problem(view, &config));
+    set.extend(host_loss::problems(view));
+    set.extend(admin.issuer.problem(&config));
+    set.extend(history::problems(core));
+    set.extend(loss::problem(registry, &nodes.node, now_ms));
+    set.extend(loss::quarantine_problem(core, &nodes.node, now_ms));
+    set.extend(fleet::problem(registry, now_ms));
+    if config.lacks_fleet_dedupe() {
+        set.report(Problem::warning(
+            Code::DedupePerNode,
+            Subject::Node,
+            NODE_DEDUPE,
+            NODE_DEDUPE_STEP,
+        ));
+    }
+
+    report_many(
+        host,
+        &mut set,
+        inputs.quarantined.iter().map(quarantine::problem),
+    )
+    .await;
+    let of_sinks = view
+        .sinks
+        .iter()
+        .flat_map(|sink| problems::of_sink(view, sink));
+    report_many(host, &mut set, of_sinks).await;
+    set.extend(admin.watch.problems());
+    set.extend(mismatches::problems(&config, inputs.mismatches, now_ms));
+    filters::check(host, &config, now_ms, &mut set).await;
+    report_many(host, &mut set, traffic::problems(&inputs.traffic)).await;
+    report_many(host, &mut set, inputs.of_cores).await;
+    report_many(host, &mut set, crate::pull::warnings(core)).await;
+    for worker in admin.backfills.workers() {
+        set.extend(backfill::problems(&worker, host));
+    }
+
+    set.extend(admin::fleet::problems::find(&nodes));
+    set.into_sorted()
+}
+
+/// For a check that can find a problem in every source or sink.
+async fn report_many(host: &dyn Host, set: &mut Set, problems: impl IntoIterator<Item = Problem>) {
+    for problem in problems {
+        set.report(problem);
+        yield_if_due(host).await;
+    }
+}

@@ -1,0 +1,112 @@
+//! A problem is a condition that needs an operator. It is identified by its code and its subject; its
+//! text is only for people. The checks in `admin::status` report all problems into one [`Set`].
+
+mod code;
+mod set;
+mod subject;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use code::{Code, Scope};
+pub(crate) use set::{Listed, Set};
+pub(crate) use subject::{Subject, is_in_name};
+
+/// `error` means that hooks are being refused, not delivered or not protected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Severity {
+    Error,
+    // A command shows a severity that it does not know as a warning.
+    #[default]
+    #[serde(other)]
+    Warning,
+}
+
+/// The acknowledged hooks that are or may be lost.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub(crate) struct Loss {
+    /// The id of the node that held them.
+    pub(crate) node: String,
+    /// The start of the period in which they were acknowledged. Null if they can be of any age.
+    pub(crate) from: Option<u64>,
+    /// The end of that period. Null if it is not known.
+    pub(crate) until: Option<u64>,
+    pub(crate) only_quarantined: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Problem {
+    pub(crate) severity: Severity,
+    pub(crate) code: Code,
+    pub(crate) subject: Subject,
+    pub(crate) message: String,
+    pub(crate) next_step: String,
+    pub(crate) loss: Option<Loss>,
+    /// Its ID in release 0.4.0, if that differs. An acknowledgement of either ID applies.
+    pub(crate) former_id: Option<String>,
+}
+
+impl Severity {
+    pub(crate) fn error_if(is_error: bool) -> Severity {
+        if is_error {
+            Severity::Error
+        } else {
+            Severity::Warning
+        }
+    }
+}
+
+impl Problem {
+    pub(crate) fn new(
+        severity: Severity,
+        code: Code,
+        subject: Subject,
+        message: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Problem {
+        Problem {
+            severity,
+            code,
+            subject,
+            message: message.into(),
+            next_step: next_step.into(),
+            loss: None,
+            former_id: code.was_an_id().then(|| code.word().into()),
+        }
+    }
+
+    pub(crate) fn error(
+        code: Code,
+        subject: Subject,
+        message: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Problem {
+        Problem::new(Severity::Error, code, subject, message, next_step)
+    }
+
+    pub(crate) fn warning(
+        code: Code,
+        subject: Subject,
+        message: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Problem {
+        Problem::new(Severity::Warning, code, subject, message, next_step)
+    }
+
+    pub(crate) fn with_loss(self, loss: Loss) -> Problem {
+        Problem {
+            loss: Some(loss),
+            ..self
+        }
+    }
+
+    pub(crate) fn id(&self) -> String {
+        match self.subject.name_in_id() {
+            Some(name) => format!("{}:{name}", self.code.word()),
+            None => self.code.word().into(),
+        }
+    }
+}

@@ -1,6 +1,5 @@
 //! The state that all cores and threads of one node share.
 
-use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
@@ -11,7 +10,6 @@ use bytes::Bytes;
 
 use super::share::NodeLimits;
 use crate::config::Config;
-use crate::delivery::dispatch::SinkTable;
 use crate::platform::system::{System, lock};
 
 pub(crate) struct NodeState {
@@ -47,8 +45,6 @@ impl NodeState {
 
 /// The outgoing connections of a simulated node.
 pub(crate) trait Network: Send + Sync {
-    /// Replaces the destinations of the configured sinks.
-    fn sinks(&self, configured: Rc<dyn SinkTable>) -> Rc<dyn SinkTable>;
     /// Sends a request to the admin port of another node.
     fn call(
         &self,

@@ -63,11 +63,7 @@ impl Core {
         _is_home: bool,
     ) -> (Rc<dyn SinkTable>, Limits) {
         let limits = dispatch::limits(&config.dispatch, self.outside.shares.inflight(config), 1);
-        let sinks = Rc::clone(sinks) as Rc<dyn SinkTable>;
-        match &self.node.network {
-            Some(network) => (network.sinks(sinks), limits),
-            None => (sinks, limits),
-        }
+        (Rc::clone(sinks) as Rc<dyn SinkTable>, limits)
     }
 
     /// Counts a newly opened shard in the node's limits.

@@ -15,22 +15,27 @@ use crate::config::{Config, descriptors};
 use crate::cores::message::{Event, Message};
 use crate::cores::node_state::{Network, NodeState};
 use crate::cores::outside::Outside;
+use crate::delivery::sinks::FileWriters;
+use crate::delivery::sinks::simulated::Endpoints;
 use crate::platform::exit::Exit;
 use crate::platform::mesh::Mesh;
 use crate::platform::system::System;
 use crate::shard::home::HomeKeeper;
 
 /// What the simulation gives a process.
-pub(crate) struct Machine {
+pub(crate) struct Machine<N> {
     pub(crate) system: System,
-    pub(crate) network: Box<dyn Network>,
+    pub(crate) network: N,
     pub(crate) intake: Option<Arc<Intake>>,
     pub(crate) resolver: ResolverThreads,
     pub(crate) mesh: Mesh<Message>,
     pub(crate) events: (Sender<Event>, Receiver<Event>),
 }
 
-pub(crate) fn serve(config: Config, machine: Machine) -> Exit {
+pub(crate) fn serve(
+    config: Config,
+    machine: Machine<impl Network + Endpoints + Copy + 'static>,
+) -> Exit {
     let (system, cores) = (machine.system, machine.mesh.cores());
     if let ControlFlow::Break(exit) = restore::if_empty(&system, &config, &machine.events.1) {
         return exit;
@@ -50,18 +55,23 @@ pub(crate) fn serve(config: Config, machine: Machine) -> Exit {
         Ok(dedupe) => dedupe,
         Err(error) => return fail(&error.to_string()),
     };
+    let outside = Outside {
+        shares: descriptors::share_out(65_536, &config, cores, shards),
+        resolver: machine.resolver,
+        tls: None,
+        files: FileWriters::with_endpoints(Box::new(machine.network)),
+    };
+    let (mut state, config) = (NodeState::new(system, &config, shards), Arc::new(config));
+    state.network = Some(Box::new(machine.network));
+    if let Some(port) =
+        crate::pull::Port::simulated(&config, &outside, &state.system, Box::new(machine.network))
+    {
+        state.services.insert(port);
+    }
     let exit = assemble::run(Resources {
-        state: NodeState {
-            network: Some(machine.network),
-            ..NodeState::new(system, &config, shards)
-        },
-        outside: Outside {
-            shares: descriptors::share_out(65_536, &config, cores, shards),
-            resolver: machine.resolver,
-            tls: None,
-            files: Default::default(),
-        },
-        config: Arc::new(config),
+        state,
+        outside,
+        config,
         home,
         cpus: vec![None; cores],
         spared: Vec::new(),

@@ -1,150 +1,95 @@
-//! What happens in a run: the provider's hooks, the faults, and the operator's commands.
+//! The history of a run: rounds of requests, each followed by a fault or a command.
 
 use std::rc::Rc;
 
-use ankusa_net::server::{Handler, HeadDecision, Request};
-use ankusa_wal::HookId;
-use aws_lc_rs::hmac;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::hosts::{File, SECRET};
-use super::ledger::Hook;
-use super::network::Response;
+use super::consumers::BEHAVIORS;
 use super::process::Process;
-use super::{RESCUE_AFTER_MS, World, world};
+use super::setup::{DISCARD_AFTER_MS, File};
+use super::{RESCUE_AFTER_MS, World};
 
-const ACTIONS: usize = 8;
-const PAUSED_SINK: &str = "/v1/tenants/default/sources/app/sinks/main";
+const ROUNDS: usize = 8;
 /// Long enough for a rescue to begin and end.
-const ABSENCE_MS: u64 = RESCUE_AFTER_MS + 1_500;
-/// How long the fleet may take to deliver everything once all faults have ended.
-const SETTLE_MS: u64 = 90_000;
-
-/// Signs a request, and passes it to the pipeline of a core.
-pub(super) fn post(
-    core: &crate::cores::Core,
-    source: &str,
-    body: String,
-) -> impl Future<Output = ankusa_net::server::Response> + use<> {
-    let key = hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes());
-    let head = format!(
-        "POST {}/{source} HTTP/1.1\r\nhost: node\r\ncontent-length: {}\r\nx-hub-signature-256: sha256={}\r\n\r\n",
-        core.config.borrow().http.prefix,
-        body.len(),
-        hex::encode(hmac::sign(&key, body.as_bytes()))
-    );
-    let request = Request::of(head.into(), body.into(), ([127, 0, 0, 1], 40_000).into()).unwrap();
-    let ingest = core.ingest.borrow().clone().unwrap();
-    async move {
-        match ingest.on_head(&request.head()) {
-            HeadDecision::Body { admitted, .. } => ingest.handle(request, admitted).await,
-            HeadDecision::Refuse(response) => response,
-        }
-    }
-}
+pub(super) const ABSENCE_MS: u64 = RESCUE_AFTER_MS + 1_500;
+/// A step of all wall clocks. It exceeds the margin of a lost period.
+const AGING_MS: i64 = 20 * 60 * 1000;
+/// The features that are actions, with their weights.
+const ACTIONS: [(&str, usize); 16] = [
+    ("lose", 3),
+    ("kill", 3),
+    ("stop", 1),
+    ("retire", 1),
+    ("takeover", 1),
+    ("maintenance", 1),
+    ("cut", 3),
+    ("redis_reset", 1),
+    ("erase", 3),
+    ("purge", 1),
+    ("replay", 1),
+    ("release", 3),
+    ("reload", 2),
+    ("pause", 1),
+    ("backup", 1),
+    ("consumers", 2),
+];
 
 impl World {
-    fn any_file(&self) -> File {
-        File {
-            cores: if self.below(5) == 0 { 2 } else { 1 },
-            has_audit_sink: self.below(2) == 0,
-            has_right_secret: self.below(2) == 0,
-        }
-    }
-
     /// Plays one seed.
     pub(super) async fn play(&self) {
         (0..3).for_each(|at| self.start(at, self.any_file()));
         let has_backup =
-            |process: &Rc<Process>| process.cores.borrow()[0].backups.newest().is_some();
+            |process: &&Rc<Process>| process.cores.borrow()[0].backups.newest().is_some();
         if !self
             .until(10_000, || {
-                self.serving().iter().filter(|p| has_backup(p)).count() == 3
+                self.serving().iter().filter(has_backup).count() == 3
             })
             .await
         {
             return self.violate("the nodes do not start".into());
         }
-        let source = json!({ "name": "shop", "verify": { "type": "none" }, "sinks": [{ "name": "main", "type": "log" }] });
-        self.command("POST", "/v1/tenants/acme/sources", source)
-            .await
-            .unwrap();
-        self.response.set(
-            self.pick(&[Response::Unavailable, Response::Reject])
-                .unwrap(),
-        );
-        for _ in 0..ACTIONS {
-            self.send_hooks().await;
+        for source in self.setup.sources.iter().filter(|source| source.is_managed) {
+            let path = format!("/v1/tenants/{}/sources", source.tenant);
+            self.command("POST", &path, source.settings(&self.setup, File::default()))
+                .await
+                .unwrap();
+        }
+        self.start_pull_consumers();
+        self.change_consumers();
+        let mut aged_ms = 0;
+        for _ in 0..ROUNDS {
+            self.send_requests().await;
+            if self.setup.choices.has("old_hooks") && self.below(3) == 0 {
+                aged_ms += AGING_MS;
+                self.age(aged_ms).await;
+            }
             self.act().await;
-            self.sleep_ms(self.pick(&[0, 10, 200, 1_000]).unwrap())
-                .await;
-            self.check_copies();
-            if !self.ledger.borrow().violations.is_empty() {
+            self.sleep_ms(self.pick(&[0, 10, 200, 700]).unwrap()).await;
+            self.check_stores();
+            if self.has_failed() {
                 return;
             }
+        }
+        if self.setup.sinks().any(|(_, sink)| sink.discards()) {
+            self.sleep_ms(DISCARD_AFTER_MS).await;
         }
         self.settle().await;
     }
 
-    /// Sends a request to any node that serves.
-    async fn command(&self, method: &str, path: &str, body: Value) -> Option<Value> {
-        self.pick(&self.serving())?
-            .command(method, path, body)
-            .await
-    }
-
-    async fn read_status(&self, process: &Process) {
-        let began_ms = self.now_ms();
-        if let Some(status) = process.command("GET", "/v1/status", Value::Null).await {
-            self.check_status(process, began_ms, &status);
-        }
-    }
-
-    async fn send_hooks(&self) {
+    /// Stands for a quiet period, in which the nodes take backups.
+    async fn age(&self, total_ms: i64) {
+        self.sleep_ms(50).await;
+        self.note("clocks advance", format_args!("{AGING_MS} ms"));
+        self.sim.shift_wall_ms(total_ms);
         for process in self.serving() {
-            for _ in 0..self.below(3) {
-                self.send_hook(&process);
-            }
+            process.command("POST", "/v1/backups", json!({})).await;
         }
-        self.sim.sleep_us(self.below(12_000)).await;
+        self.sleep_ms(150).await;
     }
 
-    fn send_hook(&self, process: &Rc<Process>) {
-        let (source, sinks) = match self.below(4) {
-            0 => ("signed", vec!["main"]),
-            1 => ("acme/shop", vec!["main"]),
-            _ if process.file.has_audit_sink => ("app", vec!["main", "audit"]),
-            _ => ("app", vec!["main"]),
-        };
-        let (core, host) = (self.pick(&process.cores.borrow()).unwrap(), process.host);
-        let body = format!("{{\"number\":{}}}", self.sim.random());
-        let sent = post(&core, source, body);
-        let is_quarantined = source == "signed" && !process.file.has_right_secret;
-        core.host.start(ankusa_wal::TaskClass::Ingest, async move {
-            let response = sent.await;
-            if response.status() / 100 == 2 {
-                let (world, body): (_, Value) =
-                    (world(), serde_json::from_slice(response.body()).unwrap());
-                let id = HookId::parse(body["id"].as_str().unwrap()).unwrap();
-                let event = if is_quarantined {
-                    "quarantined"
-                } else {
-                    "accepted"
-                };
-                world.note(
-                    event,
-                    format_args!("{id} for {source} on {}", world.hosts[host].id),
-                );
-                let accepted_ms = world.now_ms();
-                (world.ledger.borrow_mut().hooks).push(Hook {
-                    id,
-                    host,
-                    sinks,
-                    is_quarantined,
-                    accepted_ms,
-                });
-            }
-        });
+    fn change_consumers(&self) {
+        self.behavior.set(self.pick(&BEHAVIORS).unwrap());
+        self.note("consumers", format_args!("{:?}", self.behavior.get()));
     }
 
     async fn act(&self) {
@@ -152,60 +97,88 @@ impl World {
         let Some(process) = self.hosts[at].process() else {
             return self.act_on_absent(at).await;
         };
-        let id = self.hosts[at].id;
-        match self.below(20) {
-            0 | 1 => self.lose(at),
-            2 => self.hosts[at].requests_left.set(Some(self.below(150))),
-            3 => {
+        let is_useful = |action| match action {
+            "redis_reset" => self.setup.has_fleet_dedupe,
+            "release" => self
+                .setup
+                .sources
+                .iter()
+                .any(|source| source.on_verify_failure == Some("quarantine")),
+            _ => true,
+        };
+        let actions = ACTIONS
+            .into_iter()
+            .filter(|(action, _)| self.setup.choices.has(action) && is_useful(*action));
+        let actions = Vec::from_iter(
+            actions.flat_map(|(action, weight)| std::iter::repeat_n(action, weight)),
+        );
+        let Some(action) = self.pick(&actions) else {
+            return;
+        };
+        self.perform(action, &process).await;
+        // What a command has just changed is in no backup.
+        let fault = self.pick(&["lose", "lose", "kill"]).unwrap();
+        if ["erase", "replay", "release", "reload"].contains(&action)
+            && self.below(3) == 0
+            && actions.contains(&fault)
+        {
+            self.sleep_ms(self.pick(&[1, 30, 300]).unwrap()).await;
+            self.perform(fault, &process).await;
+        }
+    }
+
+    async fn perform(&self, action: &str, process: &Rc<Process>) {
+        let (at, id) = (process.host, process.id());
+        match action {
+            "lose" if self.below(4) == 0 => self.hosts[at].requests_left.set(Some(self.below(150))),
+            "lose" => self.lose(at),
+            "kill" => {
                 self.note("kill", id);
                 process.kill();
+                if self.below(3) > 0 {
+                    self.restart(at).await;
+                }
             }
-            4 => {
-                self.read_status(&process).await;
-                self.stop(&process).await;
+            "stop" => {
+                self.stop(process).await;
                 if self.below(2) == 0 {
                     self.retire_by_peer(at).await;
                 }
             }
-            5 => {
-                self.read_status(&process).await;
+            "retire" => {
                 self.note("retire", id);
-                process
+                if process
                     .command("POST", "/v1/fleet/retire", json!({ "drain_ms": 100 }))
-                    .await;
+                    .await
+                    .is_some()
+                {
+                    process.is_leaving.set(true);
+                }
                 self.until(self.below(4_000), || process.is_dead.get())
                     .await;
             }
-            6 => self.take_over(process).await,
-            7 => self.maintain().await,
-            8..=10 => self.cut(at),
-            11..=13 => self.erase().await,
-            14 => {
-                let kind = self.pick(&["dlq", "quarantine"]).unwrap();
-                self.note("replay", kind);
-                self.command("POST", "/v1/replays", json!({ "kind": kind }))
-                    .await;
+            "takeover" => self.take_over(process).await,
+            "maintenance" => self.maintain().await,
+            "cut" => self.cut(at),
+            "redis_reset" => {
+                self.note("Redis loses its keys", "");
+                self.redis.take();
             }
-            15 => {
-                let paused = self.below(2) == 0;
-                self.note("pause", paused);
-                self.command("PATCH", PAUSED_SINK, json!({ "paused": paused }))
-                    .await;
+            "erase" => self.erase().await,
+            "purge" => self.purge().await,
+            "replay" => self.replay("dlq").await,
+            "release" => self.release(process).await,
+            "reload" => self.reload(process, self.any_file()).await,
+            "pause" => {
+                let (source, sink) = self.pick(&Vec::from_iter(self.setup.sinks())).unwrap();
+                self.pause(source, sink, self.below(3) > 0).await;
             }
-            16 => {
+            "backup" => {
                 self.note("backup", id);
                 process.command("POST", "/v1/backups", json!({})).await;
             }
-            17 => {
-                let response =
-                    self.pick(&[Response::Confirm, Response::Unavailable, Response::Reject]);
-                self.note("consumers", format_args!("{response:?}"));
-                self.response.set(response.unwrap());
-            }
-            _ => {
-                process.kill();
-                self.restart(at).await;
-            }
+            "consumers" => self.change_consumers(),
+            _ => unreachable!("{action} is not an action"),
         }
     }
 
@@ -213,7 +186,7 @@ impl World {
         match self.below(6) {
             0 => self.sleep_ms(ABSENCE_MS).await,
             1 => self.retire_by_peer(at).await,
-            2 => self.erase().await,
+            2 if self.setup.choices.has("erase") => self.erase().await,
             _ => self.restart(at).await,
         }
     }
@@ -246,7 +219,7 @@ impl World {
         let is_serving = || host.process().is_some_and(|process| process.is_serving());
         if self.until(7_000, is_serving).await {
             self.note("unseen return", host.id);
-            self.send_hook(&host.process().unwrap());
+            self.send_request(&host.process().unwrap());
             self.sleep_ms(100).await;
             self.lose(at);
         }
@@ -254,7 +227,7 @@ impl World {
 
     /// Starts a host that has no process, sometimes during an outage.
     async fn restart(&self, at: usize) {
-        if self.below(3) == 0 {
+        if self.below(3) == 0 && self.setup.choices.has("cut") {
             self.cut(at);
         }
         self.start(at, self.any_file());
@@ -276,9 +249,14 @@ impl World {
                 "with all others from the store",
                 self.hosts.iter().map(|host| &host.store).collect(),
             ),
-            3 => ("from the log", vec![&host.log]),
+            3 => self
+                .pick(&[
+                    ("from the log", vec![&host.log]),
+                    ("from Redis", vec![&host.redis]),
+                ])
+                .unwrap(),
             4 => ("from its peers", vec![&host.peers]),
-            _ => ("from everything", vec![&host.store, &host.log, &host.peers]),
+            _ => ("from everything", host.links().into()),
         };
         self.note(
             "cut",
@@ -289,37 +267,15 @@ impl World {
             .for_each(|link| link.0.set(link.0.get().max(until_ms)));
     }
 
-    async fn erase(&self) {
-        let mut ids: Vec<HookId> = self
-            .ledger
-            .borrow()
-            .hooks
-            .iter()
-            .map(|hook| hook.id)
-            .collect();
-        ids.retain(|_| self.below(4) == 0);
-        if ids.is_empty() {
-            return;
-        }
-        self.ledger.borrow_mut().unwanted.extend(&ids);
-        let texts: Vec<_> = ids.iter().map(HookId::to_string).collect();
-        if let Some(response) = self
-            .command("POST", "/v1/erasures", json!({ "ids": texts }))
-            .await
-        {
-            self.record_erasure(&ids, &response);
-        }
-    }
-
     /// Starts a replacement while the old process still accepts hooks, and then loses the old one.
-    async fn take_over(&self, old: Rc<Process>) {
+    async fn take_over(&self, old: &Rc<Process>) {
         self.note("takeover", self.hosts[old.host].id);
         self.replace_disk(old.host);
         self.start(old.host, self.any_file());
         for _ in 0..=self.below(6) {
             self.sleep_ms(self.below(600)).await;
             if old.is_serving() {
-                self.send_hook(&old);
+                self.send_request(old);
             }
         }
         old.kill();
@@ -329,72 +285,16 @@ impl World {
     async fn maintain(&self) {
         self.note("maintenance", "");
         for process in self.serving() {
-            self.read_status(&process).await;
             self.stop(&process).await;
             self.sleep_ms(ABSENCE_MS).await;
-            self.start(process.host, process.file);
+            self.start(process.host, process.file.get());
             self.until(2_000, || {
                 self.hosts[process.host]
                     .process()
                     .is_some_and(|new| new.is_serving())
             })
             .await;
-            self.check_copies();
+            self.check_stores();
         }
-    }
-
-    /// Ends the faults and finishes the rollout. Some nodes never return. The operator then replays the
-    /// dead letters and releases the quarantine until everything has arrived.
-    async fn settle(&self) {
-        self.note("settle", "");
-        for host in &self.hosts {
-            host.requests_left.set(None);
-            for link in [&host.store, &host.log, &host.peers] {
-                link.0.set(link.0.get().min(self.now_ms()));
-            }
-        }
-        if self.hosts.iter().any(|host| host.process().is_none()) {
-            self.sleep_ms(self.below(2) * ABSENCE_MS).await;
-        }
-        self.response.set(Response::Confirm);
-        let (survivor, end_ms) = (self.below(3) as usize, self.now_ms() + SETTLE_MS);
-        let file = File {
-            cores: 1,
-            has_audit_sink: true,
-            has_right_secret: true,
-        };
-        for (at, host) in self.hosts.iter().enumerate() {
-            let old = host.process();
-            old.iter().for_each(|old| old.kill());
-            if old.is_some() || at == survivor || self.below(3) == 0 {
-                self.start(at, file);
-            } else {
-                self.replace_disk(at);
-            }
-        }
-        self.sleep_ms(500).await;
-        while self.now_ms() < end_ms {
-            self.command("PATCH", PAUSED_SINK, json!({ "paused": false }))
-                .await;
-            for kind in ["dlq", "quarantine"] {
-                self.command("POST", "/v1/replays", json!({ "kind": kind }))
-                    .await;
-            }
-            self.sleep_ms(700).await;
-            if let Some(process) = self.pick(&self.serving()) {
-                self.read_status(&process).await;
-            }
-            self.check_copies();
-            if self.ledger.borrow().missing().is_empty() {
-                return;
-            }
-            self.sleep_ms(1_000).await;
-        }
-        if let Some(process) = self.pick(&self.serving()) {
-            let status = process.command("GET", "/v1/status", Value::Null).await;
-            self.note("problems", &status.unwrap_or_default()["problems"]);
-        }
-        let missing = self.ledger.borrow().missing();
-        missing.into_iter().for_each(|text| self.violate(text));
     }
 }

@@ -9,16 +9,16 @@ use std::rc::Rc;
 use ankusa_net::dns::ResolverThreads;
 use serde_json::{Value, json};
 
-use super::hosts::{File, node_settings};
+use super::setup::{File, SKEWS_MS, Setup, http_sink, node_settings, to_yaml};
 use super::tests::{on_executor, setting};
-use super::{World, actions, world};
+use super::{World, provider, world};
 use crate::config::Config;
-use crate::delivery::dispatch::{Cause, Outcome};
 
 const FILE: File = File {
     cores: 1,
-    has_audit_sink: false,
-    has_right_secret: true,
+    is_revised: false,
+    has_wrong_secret: false,
+    is_repaired: false,
 };
 const TIMEOUT_MS: u64 = 60_000;
 
@@ -48,7 +48,7 @@ pub(super) struct Consumers {
 }
 
 impl Consumers {
-    pub(super) async fn receive(&self, process: usize, sink: &str, body: &[u8]) -> Outcome {
+    pub(super) async fn receive(&self, process: usize, sink: &str, body: &[u8]) -> u16 {
         let number = serde_json::from_slice::<Value>(body).unwrap()["n"]
             .as_u64()
             .unwrap();
@@ -58,7 +58,7 @@ impl Consumers {
         let travel = async || world().sim.sleep_us(1_000 + world().below(3_000)).await;
         travel().await;
         if sink == "ordered" && number == 0 && !self.has_failed.replace(true) {
-            return Outcome::retry(Cause::Status(500));
+            return 500;
         }
         self.confirmed
             .borrow_mut()
@@ -66,7 +66,7 @@ impl Consumers {
             .or_default()
             .push((process, number));
         travel().await;
-        Outcome::Delivered
+        200
     }
 
     fn of(&self, sink: &str) -> Vec<(usize, u64)> {
@@ -86,18 +86,21 @@ impl Consumers {
 }
 
 /// The configuration of each node.
-fn configs(fault: Fault, sinks: &str) -> Vec<Config> {
-    let hosts = ["a", "b"]
-        .into_iter()
-        .take(1 + usize::from(fault == Fault::Rescue));
-    let parse = |(at, id)| {
-        let node = node_settings(at, id, fault != Fault::DiskCrash, fault == Fault::Rescue);
+fn configs(fault: Fault, sinks: &Value) -> Vec<Config> {
+    let parse = |at| {
+        let node = to_yaml(&node_settings(
+            at,
+            fault != Fault::DiskCrash,
+            fault == Fault::Rescue,
+        ));
         super::hosts::parse_text(&format!(
             "{node}sources:
-  app: {{ verify: none, split: $, dedupe: {{ json: n }}, group_by: body.g, on_no_match: discard, retry: {{ base_ms: 10 }}, sinks: [{sinks}] }}"
+  app: {{ verify: none, split: $, dedupe: {{ json: n }}, group_by: body.g, on_no_match: discard, retry: {{ base_ms: 10 }}, sinks: {sinks} }}"
         ))
     };
-    hosts.enumerate().map(parse).collect()
+    (0..=usize::from(fault == Fault::Rescue))
+        .map(parse)
+        .collect()
 }
 
 impl World {
@@ -106,7 +109,14 @@ impl World {
         resolver: &ResolverThreads,
         configs: &[Config],
     ) -> (Rc<World>, Rc<Consumers>) {
-        let world = World::enter(seed, resolver);
+        let world = World::enter(
+            seed,
+            Setup {
+                skews_ms: &SKEWS_MS,
+                ..Setup::default()
+            },
+            resolver,
+        );
         let consumers = Rc::clone(world.consumers.get_or_init(Rc::default));
         for (at, config) in configs.iter().enumerate() {
             world.start_with(at, FILE, config.clone());
@@ -152,7 +162,7 @@ impl World {
             if let Some(process) = self.serving().first() {
                 let core = Rc::clone(&process.cores.borrow()[0]);
                 let response = process
-                    .call(actions::post(&core, "app", body.clone()))
+                    .call(provider::post(&core, "app", body.clone()))
                     .await;
                 if response.is_some_and(|response| response.status() == 201) {
                     return;
@@ -208,9 +218,13 @@ fn run_with_fault(resolver: &ResolverThreads, configs: &[Config], fault: Fault, 
 #[test]
 fn batches_and_groups_survive_a_fault_at_any_step() {
     let resolver = ResolverThreads::start().unwrap();
-    let sinks = "{ name: plain, type: log }, { name: ordered, type: log, ordered: true }, { name: debounced, type: log, debounce: 40 }";
+    let sinks = json!([
+        http_sink("plain", json!({})),
+        http_sink("ordered", json!({ "ordered": true })),
+        http_sink("debounced", json!({ "debounce": 40 }))
+    ]);
     for fault in FAULTS {
-        let mut configs = configs(fault, sinks);
+        let mut configs = configs(fault, &sinks);
         // A batch does not fit, so its first attempt stores only a part.
         configs
             .iter_mut()
@@ -230,7 +244,10 @@ fn a_quiet_group_overtakes_a_backlog_after_each_fault() {
     let resolver = ResolverThreads::start().unwrap();
     for fault in FAULTS {
         on_executor(|| {
-            let configs = configs(fault, "{ name: plain, type: log, concurrency: 1 }");
+            let configs = configs(
+                fault,
+                &json!([http_sink("plain", json!({ "concurrency": 1 }))]),
+            );
             let (world, consumers) = World::with_nodes(1, &resolver, &configs);
             consumers.is_hanging.set(true);
             world

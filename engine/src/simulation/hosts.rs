@@ -1,35 +1,24 @@
 //! The three hosts: their configuration files, their faults, and the start and end of their processes.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use super::log::SimulatedLog;
 use super::process::{Handle, Process};
-use super::{HEARTBEAT_MS, RESCUE_AFTER_MS, World, world};
+use super::setup::{File, to_yaml};
+use super::{World, world};
 use crate::commit::dual::{DualSettings, NodeLog};
 use crate::commit::log::{Adapter, Intake, Topic};
-use crate::config::Config;
+use crate::config::{Config, Origin};
 use crate::cores::Core;
 use crate::cores::message::{Event, Message};
 use crate::node::simulated::{Machine, serve};
 use crate::platform::exit::Exit;
 use crate::platform::mesh::Mesh;
 use crate::platform::system::System;
-
-/// The secret with which the provider signs.
-pub(super) const SECRET: &str = "sixteen-byte-key";
-
-/// What differs between configuration files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct File {
-    pub(super) cores: usize,
-    pub(super) has_audit_sink: bool,
-    /// Otherwise the node quarantines the provider's hooks.
-    pub(super) has_right_secret: bool,
-}
 
 /// A host's connection to something. Holds the time until which it is cut.
 #[derive(Default)]
@@ -42,7 +31,7 @@ pub(super) struct Host {
     pub(super) peers: Link,
     pub(super) redis: Link,
     /// Counts the disks that the host has had.
-    disk: Cell<u32>,
+    pub(super) disk: Cell<u32>,
     process: RefCell<Option<Rc<Process>>>,
     /// The host is lost after this many more steps of its requests to the store.
     pub(super) requests_left: Cell<Option<u64>>,
@@ -72,53 +61,16 @@ impl Host {
         }
     }
 
+    pub(super) fn links(&self) -> [&Link; 4] {
+        [&self.store, &self.log, &self.peers, &self.redis]
+    }
+
     pub(super) fn process(&self) -> Option<Rc<Process>> {
         self.process
             .borrow()
             .clone()
             .filter(|process| !process.is_dead.get())
     }
-}
-
-/// A host's file up to its sources.
-pub(super) fn node_settings(at: usize, id: &str, is_dual: bool, is_shared: bool) -> String {
-    let url = address(at);
-    let (mode, intake) = match is_dual {
-        true => ("dual", format!("intake: {{ type: memory, node_id: {id} }}")),
-        false => ("disk", String::new()),
-    };
-    format!("node: {{ name: {id}, data_dir: /unused, cores: 1, shutdown_ms: 1000 }}
-http: {{ ip: 127.0.0.1, max_body_bytes: 16 KiB }}
-wal: {{ type: {mode}, segment_bytes: 1 MiB, group_max_bytes: 64 KiB }}
-{intake}
-backup: {{ enabled: true, interval_ms: 20s, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: /unused }} }}
-fleet: {{ shared: {is_shared}, advertise_url: 'http://{url}', heartbeat_ms: {HEARTBEAT_MS}, rescue_after_ms: {RESCUE_AFTER_MS} }}
-history: {{ max_bytes: 0, max_disk_bytes: 0 }}
-quarantine: {{ burst: 1000 }}
-source_store: {{ type: persistent }}
-dispatch: {{ breaker_open_ms: 500, breaker_max_open_ms: 500, retry: {{ max_ms: 500, max_attempts: 4095 }} }}
-")
-}
-
-/// Parses a host's file, without its data directory.
-fn parse(at: usize, id: &str, file: File) -> Config {
-    let node = node_settings(at, id, true, true);
-    let audit = if file.has_audit_sink {
-        ", { name: audit, type: log }"
-    } else {
-        ""
-    };
-    let secret = if file.has_right_secret {
-        SECRET
-    } else {
-        "an-outdated-secret"
-    };
-    parse_text(&format!(
-            "{node}sources:
-  app: {{ verify: {{ type: none }}, sinks: [ {{ name: main, type: log }}{audit} ] }}
-  signed: {{ verify: {{ type: github, secret: {secret} }}, on_verify_failure: quarantine, sinks: [ {{ name: main, type: log }} ] }}
-"
-))
 }
 
 pub(super) fn parse_text(text: &str) -> Config {
@@ -129,19 +81,32 @@ pub(super) fn parse_text(text: &str) -> Config {
 }
 
 impl World {
+    pub(super) fn any_file(&self) -> File {
+        let choices = self.setup.choices;
+        File {
+            cores: if choices.has("cores") {
+                self.pick(&[1, 1, 2, 3]).unwrap()
+            } else {
+                1
+            },
+            is_revised: self.below(2) == 0 && choices.has("rollout"),
+            has_wrong_secret: self.below(2) == 0,
+            is_repaired: false,
+        }
+    }
+
+    pub(super) fn file_path(&self, at: usize) -> PathBuf {
+        self.dir.path().join(format!("{at}.yml"))
+    }
+
+    pub(super) fn file_text(&self, at: usize, file: File) -> String {
+        to_yaml(&self.setup.file(at, file))
+    }
+
     /// Starts a process on the host's current disk.
     pub(super) fn start(&self, at: usize, file: File) {
-        thread_local! {
-            /// Parsing for each start would take an eighth of the time.
-            static PARSED: RefCell<HashMap<(usize, File), Config>> = RefCell::default();
-        }
-        let host = &self.hosts[at];
-        let config = PARSED.with_borrow_mut(|parsed| {
-            (parsed
-                .entry((at, file))
-                .or_insert_with(|| parse(at, host.id, file)))
-            .clone()
-        });
+        let mut config = parse_text(&self.file_text(at, file));
+        config.origin = Origin::File(self.file_path(at));
         self.start_with(at, file, config);
     }
 
@@ -157,18 +122,17 @@ impl World {
         let (mesh, events) = (Mesh::new(file.cores), channel());
         // The kernel would have released the lock of a killed process.
         drop(std::fs::remove_file(config.node.data_dir.join("lock")));
-        // A due time up to an hour ahead is kept, because it may come from `Retry-After`. The offsets
-        // avoid that range, in which a delivery is late but not lost.
-        let skew_ms = self
-            .pick(&[0, 0, 0, -7_200_000, -2_000, 2_000, 7_200_000])
-            .unwrap();
+        let skew_ms = self.pick(self.setup.skews_ms).unwrap();
         self.note(
             "start",
             format_args!("{} {file:?}, clock {skew_ms:+} ms", self.hosts[at].id),
         );
         let process = Rc::new(Process {
             host: at,
-            file,
+            disk: host.disk.get(),
+            file: Cell::new(file),
+            is_reloading: Cell::new(false),
+            is_leaving: Cell::new(false),
             tasks: self.sim.host(),
             skew_ms,
             started_ms: self.now_ms(),
@@ -189,7 +153,7 @@ impl World {
         }
         let machine = Machine {
             system: system.clone(),
-            network: Box::new(handle),
+            network: handle,
             intake: config.intake.as_ref().map(|settings| {
                 Arc::new(Intake {
                     adapter: Adapter::Simulated(SimulatedLog(at)),
@@ -206,8 +170,15 @@ impl World {
         };
         let main = move || {
             let (exit, world) = (serve(config, machine), world());
-            let event = if exit == Exit::Ok { "exit" } else { "failed" };
-            world.note(event, world.hosts[at].id);
+            let process = handle.process();
+            world.note("exit", format_args!("{} {exit:?}", process.id()));
+            let is_explained = match exit {
+                Exit::Ok => process.is_leaving.get(),
+                _ => process.has_lost_disk(),
+            };
+            if !is_explained {
+                world.violate(format!("node {} has exited with {exit:?}", process.id()));
+            }
             world.sim.after(0, move || handle.process().kill());
         };
         system.spawn("main", main).unwrap();
@@ -216,6 +187,7 @@ impl World {
     /// Sends SIGTERM, and waits until the process has ended.
     pub(super) async fn stop(&self, process: &Process) {
         self.note("stop", self.hosts[process.host].id);
+        process.is_leaving.set(true);
         drop(process.events.send(Event::Signal(libc::SIGTERM)));
         if !self.until(120_000, || process.is_dead.get()).await {
             self.violate(format!(
@@ -230,7 +202,6 @@ impl World {
         let host = &self.hosts[at];
         host.disk.set(host.disk.get() + 1);
         host.requests_left.set(None);
-        self.ledger.borrow_mut().record_disk_loss(at, self.now_ms());
     }
 
     pub(super) fn lose(&self, at: usize) {

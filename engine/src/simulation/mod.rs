@@ -1,22 +1,33 @@
 //! The fleet simulation: three whole nodes in one thread, on a virtual clock.
 //!
 //! Each node runs the production code from its restore to its exit, with its cores, its blocking threads
-//! and its admin API. The scheduler, the backup store, the intake log, the sockets and the consumers are
-//! simulated. A seed determines every choice. `docs/internals/simulation.md` lists the actions and the
-//! invariants.
+//! and its admin API. The scheduler, the backup store, the intake log, Redis, the sockets and the consumers are
+//! simulated. A seed determines the configuration and every other choice. `docs/internals/simulation.md`
+//! lists the actions and the invariants.
 
 #![allow(clippy::unwrap_used)]
 
 mod actions;
+mod consumers;
 pub(crate) mod disk;
+mod ends;
+mod features;
 mod groups;
 mod hosts;
+mod invariants;
+mod keys;
 mod ledger;
 pub(crate) mod log;
 mod network;
+mod operator;
 mod process;
+mod provider;
+mod pull;
 pub(crate) mod redis;
+mod settle;
+mod setup;
 mod store;
+mod stored;
 mod tests;
 
 use std::cell::{Cell, RefCell};
@@ -27,11 +38,13 @@ use std::time::Instant;
 use ankusa_net::dns::ResolverThreads;
 use ankusa_wal::sim::SimWorld;
 
+use self::consumers::Behavior;
 use self::hosts::Host;
 use self::ledger::Ledger;
-use self::network::Response;
 use self::process::Process;
+use self::setup::Setup;
 
+const NODES: [&str; 3] = ["a", "b", "c"];
 const HEARTBEAT_MS: u64 = 300;
 const RESCUE_AFTER_MS: u64 = 1500;
 
@@ -46,6 +59,7 @@ fn world() -> Rc<World> {
 
 struct World {
     sim: SimWorld,
+    setup: Setup,
     origin: Instant,
     /// Holds the data directories.
     dir: tempfile::TempDir,
@@ -59,20 +73,23 @@ struct World {
     archived: RefCell<BTreeMap<String, bytes::Bytes>>,
     records: RefCell<Vec<log::Record>>,
     redis: RefCell<redis::Redis>,
-    /// What the consumers answer.
-    response: Cell<Response>,
-    /// Replaces `response` and the ledger in the runs of [`groups`].
+    behavior: Cell<Behavior>,
+    /// The faults have ended.
+    is_settling: Cell<bool>,
+    /// Replaces `behavior` and the ledger in the runs of [`groups`].
     consumers: std::cell::OnceCell<Rc<groups::Consumers>>,
     ledger: RefCell<Ledger>,
-    trace: RefCell<Vec<String>>,
-    /// How often each event of the trace has occurred.
+    /// Each line with the provider's events that it is about.
+    trace: RefCell<Vec<(Vec<usize>, String)>>,
+    /// How often each kind of line has occurred.
     counts: RefCell<BTreeMap<&'static str, u64>>,
 }
 
 /// The result of one seed.
+#[derive(Default)]
 struct Report {
     violations: Vec<String>,
-    trace: Vec<String>,
+    trace: Vec<(Vec<usize>, String)>,
     counts: BTreeMap<&'static str, u64>,
 }
 
@@ -106,20 +123,75 @@ impl World {
         *self.counts.borrow_mut().entry(event).or_default() += 1;
     }
 
-    fn note(&self, event: &'static str, detail: impl std::fmt::Display) {
-        self.count(event);
-        let line = format!("{:>6} ms {event}: {detail}", self.now_ms());
+    fn note(&self, kind: &'static str, detail: impl std::fmt::Display) {
+        self.note_events([], kind, detail);
+    }
+
+    fn note_events(
+        &self,
+        events: impl IntoIterator<Item = usize>,
+        kind: &'static str,
+        detail: impl std::fmt::Display,
+    ) {
+        self.count(kind);
+        let events = Vec::from_iter(events);
+        let line = match events.is_empty() {
+            true => format!("{:>6} ms {kind}: {detail}", self.now_ms()),
+            false => format!("{:>6} ms {kind} {events:?}: {detail}", self.now_ms()),
+        };
         tracing::warn!("{line}");
-        self.trace.borrow_mut().push(line);
+        self.trace.borrow_mut().push((events, line));
+    }
+
+    fn has_failed(&self) -> bool {
+        !self.ledger.borrow().violations.is_empty()
     }
 
     fn violate(&self, text: String) {
-        self.note("violation", &text);
-        self.ledger.borrow_mut().violations.push(text);
+        self.explain(None, &text);
+    }
+
+    /// `text` continues the sentence "event 7 ...".
+    fn violate_for(&self, event: usize, text: String) {
+        let (source, body) = (
+            self.source_of(event).name,
+            self.ledger.borrow().request_of(event).body.clone(),
+        );
+        self.explain(
+            Some(event),
+            &format!("event {event} of {source} {text}\nrequest: {body}"),
+        );
+    }
+
+    /// Records a violation with the drawn settings, the faults and commands so far, and the story of its event.
+    fn explain(&self, event: Option<usize>, text: &str) {
+        let file = setup::File {
+            is_revised: self.setup.choices.has("rollout"),
+            ..Default::default()
+        };
+        let (mut drawn, common) = (
+            self.setup.file(0, file),
+            setup::node_settings(0, false, true),
+        );
+        drawn
+            .as_object_mut()
+            .unwrap()
+            .retain(|key, value| key != "sources" && common[key] != *value);
+        for source in &self.setup.sources {
+            drawn[format!("source {}", source.name)] = source.settings(&self.setup, file);
+        }
+        let mut lines = vec![text.into(), setup::to_yaml(&drawn)];
+        for (events, line) in self.trace.borrow().iter() {
+            if events.is_empty() || event.is_some_and(|event| events.contains(&event)) {
+                lines.push(line.clone());
+            }
+        }
+        self.note("violation", text);
+        self.ledger.borrow_mut().violations.push(lines.join("\n"));
     }
 
     /// Creates the world of this thread.
-    fn enter(seed: u64, resolver: &ResolverThreads) -> Rc<World> {
+    fn enter(seed: u64, setup: Setup, resolver: &ResolverThreads) -> Rc<World> {
         // The nodes sync their metadata, which is slow on a disk.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let world = Rc::new(World {
@@ -127,13 +199,15 @@ impl World {
             origin: Instant::now(),
             dir: dir.unwrap(),
             resolver: resolver.clone(),
-            hosts: ["a", "b", "c"].map(Host::new),
+            hosts: NODES.map(Host::new),
             processes: RefCell::default(),
             objects: RefCell::default(),
             archived: RefCell::default(),
             records: RefCell::default(),
             redis: RefCell::default(),
-            response: Cell::new(Response::Confirm),
+            setup,
+            behavior: Cell::new(Behavior::Confirm),
+            is_settling: Cell::new(false),
             consumers: Default::default(),
             ledger: RefCell::default(),
             trace: RefCell::default(),
@@ -153,11 +227,14 @@ impl World {
 }
 
 fn run(seed: u64, resolver: &ResolverThreads) -> Report {
-    let world = World::enter(seed, resolver);
+    let world = World::enter(seed, Setup::draw(seed), resolver);
+    // After a panic, the tasks are leaked, because dropping them could panic again.
+    let leak = std::mem::ManuallyDrop::new(Rc::clone(&world));
     if let Err(stuck) = world.sim.block_on(world.play()) {
         world.violate(stuck.to_string());
     }
     world.leave();
+    drop(std::mem::ManuallyDrop::into_inner(leak));
     Report {
         violations: world.ledger.take().violations,
         trace: world.trace.take(),

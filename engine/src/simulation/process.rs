@@ -15,7 +15,7 @@ use ankusa_wal::{Host, TaskClass};
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 
-use super::hosts::File;
+use super::setup::File;
 use super::world;
 use crate::admin::Admin;
 use crate::cores::Core;
@@ -32,7 +32,12 @@ thread_local! {
 pub(super) struct Process {
     /// The index of its host.
     pub(super) host: usize,
-    pub(super) file: File,
+    /// The number of its disk on that host.
+    pub(super) disk: u32,
+    pub(super) file: Cell<File>,
+    pub(super) is_reloading: Cell<bool>,
+    /// It was told to stop or to retire.
+    pub(super) is_leaving: Cell<bool>,
     pub(super) tasks: Rc<SimHost>,
     /// The error of its wall clock.
     pub(super) skew_ms: i64,
@@ -56,9 +61,23 @@ impl Handle {
 }
 
 impl Process {
+    pub(super) fn id(&self) -> &'static str {
+        super::NODES[self.host]
+    }
+
+    /// The file in effect. `None` during a reload.
+    pub(super) fn settled_file(&self) -> Option<File> {
+        (!self.is_reloading.get()).then(|| self.file.get())
+    }
+
+    /// Whether its host was lost or replaced.
+    pub(super) fn has_lost_disk(&self) -> bool {
+        world().hosts[self.host].disk.get() != self.disk
+    }
+
     pub(super) fn is_serving(&self) -> bool {
         let cores = self.cores.borrow();
-        let is_serving = cores.len() == self.file.cores
+        let is_serving = cores.len() == self.file.get().cores
             && (cores.iter()).all(|core| core.is_serving() && !core.is_stopping());
         if is_serving && self.served_ms.get().is_none() {
             self.served_ms.set(Some(world().now_ms()));
@@ -87,6 +106,9 @@ impl Process {
         &self,
         work: impl Future<Output = T> + 'static,
     ) -> Option<T> {
+        if self.is_dead.get() {
+            return None;
+        }
         let (done, result) = futures_channel::oneshot::channel();
         let task = async move { drop(done.send(work.await)) };
         self.tasks.spawn(TaskClass::Dispatch, Box::pin(task));

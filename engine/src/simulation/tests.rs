@@ -10,6 +10,9 @@ use ankusa_net::dns::ResolverThreads;
 use super::Report;
 
 const THREADS: usize = 2;
+/// What a hundred seeds must reach.
+const REACHED: &str = "duplicate, limited, pulled, reload, takeover, retire, maintenance, unseen return, \
+    end: delivered, end: erased, end: superseded, end: lost, end: quarantined, end: dead, end: blocked";
 
 pub(super) fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))
@@ -22,7 +25,18 @@ pub(super) fn on_executor<T>(work: impl FnOnce() -> T) -> T {
 }
 
 fn run(seed: u64, resolver: &ResolverThreads) -> Report {
-    on_executor(|| super::run(seed, resolver))
+    // A panic names its thread.
+    let thread = std::thread::Builder::new()
+        .name(format!("seed {seed}"))
+        .stack_size(8 << 20);
+    let log = tracing::dispatcher::get_default(Clone::clone);
+    let work =
+        || tracing::dispatcher::with_default(&log, || on_executor(|| super::run(seed, resolver)));
+    let report = std::thread::scope(|scope| thread.spawn_scoped(scope, work).unwrap().join());
+    report.unwrap_or_else(|_| Report {
+        violations: vec!["panicked".into()],
+        ..Report::default()
+    })
 }
 
 #[test]
@@ -38,6 +52,7 @@ fn the_fleet_keeps_its_invariants() {
     );
     let work = || {
         let log = tracing_subscriber::fmt()
+            .with_max_level(tracing::Level::DEBUG)
             .without_time()
             .with_target(false)
             .with_ansi(false);
@@ -60,24 +75,14 @@ fn the_fleet_keeps_its_invariants() {
     std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(work))));
     let (failures, counts) = (failures.into_inner().unwrap(), counts.into_inner().unwrap());
     println!("{counts:?}");
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    if seeds < 100 || super::features::are_switched() {
+        return;
+    }
     // Each deletion leaves a marker in a versioned bucket, and `nodes/` is listed forever.
-    assert!(seeds < 100 || counts["deleted announcement"] * 10 < counts["deleted heartbeat"]);
-    for event in [
-        "accepted",
-        "quarantined",
-        "lose",
-        "takeover",
-        "retire",
-        "erased",
-        "maintenance",
-        "loss named",
-        "unseen return",
-    ] {
-        assert!(
-            seeds < 100 || counts.contains_key(event),
-            "no seed has reached `{event}`"
-        );
+    assert!(counts["deleted announcement"] * 10 < counts["deleted heartbeat"]);
+    for kind in REACHED.split(", ") {
+        assert!(counts.contains_key(kind), "no seed has reached `{kind}`");
     }
 }
 

@@ -214,6 +214,12 @@ impl HttpSink {
         added: Additions<'_>,
         response: &mut Response,
     ) -> Result<(), AttemptError> {
+        #[cfg(test)]
+        if let Some(endpoints) = self.context.files.registry.endpoints.get() {
+            let sent = endpoints.post(&self.url.path_and_query, &delivery.hook, self.timeout_ms);
+            *response = sent.await.map_err(SendError::Call)?;
+            return Ok(());
+        }
         let (host, body) = (&*self.context.host, delivery.hook.body);
         let mut id = [0; 36];
         delivery.hook.id.write_text(&mut id);

@@ -27,6 +27,8 @@ pub(crate) mod pull;
 mod registry;
 mod request;
 mod shaping;
+#[cfg(test)]
+pub(crate) mod simulated;
 mod stamp;
 mod table;
 #[cfg(test)]

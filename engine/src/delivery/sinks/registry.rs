@@ -26,6 +26,8 @@ pub(crate) struct Registry {
     health: Mutex<BTreeMap<SinkKey, Weak<SinkHealth>>>,
     tokens: Mutex<TokenCaches>,
     pub(super) brokers: Clients,
+    #[cfg(test)]
+    pub(super) endpoints: std::sync::OnceLock<Box<dyn super::simulated::Endpoints>>,
     pub(super) queues: Arc<super::pull::Queues>,
 }
 

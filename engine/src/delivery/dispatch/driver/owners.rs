@@ -1,0 +1,19 @@
+//! Lets the fleet simulation check that each due row has one owner.
+
+use super::*;
+
+impl<B: Backlog + 'static> Dispatch<B> {
+    /// Whether a due row is on its way to the scheduler, or else in either the scheduler or its group's queue.
+    /// A row has no owner from the end of its attempt until the store has applied the outcome.
+    pub(crate) fn has_one_owner(&self, row: RowId, seq: Seq, sink: SinkNo) -> bool {
+        let inner = &self.inner;
+        if inner.scheduler.borrow().has(row) {
+            return self.group_wait(seq, sink).is_none();
+        }
+        !inner.is_started.get()
+            || inner.named.borrow().is_some()
+            || inner.durable.borrow().iter().any(|(first, last, _)| (*first..=*last).contains(&seq))
+            || inner.moved.borrow().contains(&(seq, sink))
+            || self.group_wait(seq, sink).is_some()
+    }
+}

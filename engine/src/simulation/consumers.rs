@@ -1,0 +1,194 @@
+//! The consumers: HTTP endpoints that confirm, fail or reject, and programs that poll a queue.
+
+use ankusa_net::client::CallError;
+use ankusa_net::internal::Response;
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::{Envelope, HookId};
+
+use super::ledger::{Answer, Receipt};
+use super::process::{Handle, Process};
+use super::provider::events_in;
+use super::setup::{DISCARD_AFTER_MS, SINK_SECRET, Sink, Source};
+use super::{World, world};
+use crate::delivery::sinks::simulated::Endpoints;
+
+/// What all consumers do at present.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Behavior {
+    Confirm,
+    Fail,
+    Reject,
+    /// Each request gets any answer.
+    Mixed,
+    /// Endpoints refuse connections, and nobody polls.
+    Offline,
+}
+
+pub(super) const BEHAVIORS: [Behavior; 5] = [
+    Behavior::Confirm,
+    Behavior::Fail,
+    Behavior::Reject,
+    Behavior::Mixed,
+    Behavior::Offline,
+];
+
+impl Endpoints for Handle {
+    fn post(
+        &self,
+        path: &str,
+        hook: &Envelope<'_>,
+        timeout_ms: u64,
+    ) -> LocalFuture<Result<Response, CallError>> {
+        let (sender, world, sink) = (*self, world(), path[1..].to_owned());
+        let (id, source, body) = (hook.id, hook.source.to_vec(), hook.body.to_vec());
+        Box::pin(async move {
+            let mut response = Response::default();
+            if let Some(consumers) = world.consumers.get() {
+                response.status = consumers.receive(sender.0, &sink, &body).await;
+                return Ok(response);
+            }
+            let is_named =
+                |(of, own): &(&Source, &Sink)| of.name.as_bytes() == source && own.name == sink;
+            let (_, sink) = world.setup.sinks().find(is_named).unwrap();
+            let (answer, is_offline) = (world.answer(), world.behavior.get() == Behavior::Offline);
+            world.receive(Some(&sender.process()), sink, id, &body, answer);
+            world.sim.sleep_us(200 + world.below(5_000)).await;
+            // 0 is a timeout.
+            let statuses: &[u16] = match (answer, sink.choices.has("statuses")) {
+                _ if is_offline => {
+                    return Err(CallError::Connect(
+                        std::io::ErrorKind::ConnectionRefused.into(),
+                    ));
+                }
+                (Answer::Confirmed, _) => &[200],
+                (Answer::Failed, false) => &[503, 503, 500, 429, 409, 0],
+                (Answer::Failed, true) => &[503, 404, 200],
+                (Answer::Rejected, false) => &[422, 404],
+                (Answer::Rejected, true) => &[422, 409],
+            };
+            response.status = world.pick(statuses).unwrap();
+            response.retry_after = (response.status == 429).then(|| b"60"[..].into());
+            response.body = if answer == Answer::Confirmed {
+                "ok"
+            } else {
+                "no"
+            }
+            .into();
+            if response.status == 0 {
+                world.sleep_ms(timeout_ms).await;
+                return Err(CallError::Timeout(timeout_ms));
+            }
+            Ok(response)
+        })
+    }
+}
+
+impl World {
+    fn answer(&self) -> Answer {
+        match self.behavior.get() {
+            Behavior::Confirm => Answer::Confirmed,
+            Behavior::Fail | Behavior::Offline => Answer::Failed,
+            Behavior::Reject => Answer::Rejected,
+            Behavior::Mixed => self
+                .pick(&[Answer::Confirmed, Answer::Failed, Answer::Rejected])
+                .unwrap(),
+        }
+    }
+
+    /// Checks and records a hook that reaches a consumer. The sender of a pulled message is not known.
+    fn receive(
+        &self,
+        sender: Option<&Process>,
+        sink: &Sink,
+        id: HookId,
+        body: &[u8],
+        answer: Answer,
+    ) {
+        let (events, from) = (events_in(body), sender.map_or("a queue", Process::id));
+        let kind = if sink.is_pull { "pulled" } else { "received" };
+        self.note_events(
+            events.iter().copied(),
+            kind,
+            format_args!("{id} at {} from {from}: {answer:?}", sink.name),
+        );
+        for &event in &events {
+            self.check_receipt(sender, sink, id, event);
+            let receipt = Receipt {
+                sink: sink.name,
+                id,
+                answer,
+            };
+            self.ledger.borrow_mut().events[event]
+                .receipts
+                .push(receipt);
+        }
+        self.ledger.borrow_mut().contents.insert(id, events);
+    }
+
+    pub(super) fn start_pull_consumers(&self) {
+        for (at, _) in self
+            .setup
+            .sinks()
+            .enumerate()
+            .filter(|(_, (_, sink))| sink.is_pull)
+        {
+            self.sim.spawn(async move {
+                let world = world();
+                let (source, sink) = world.setup.sinks().nth(at).unwrap();
+                world.poll_queue(source, sink).await;
+            });
+        }
+    }
+
+    /// A slow consumer takes one message at a time, often enough that nothing may be discarded.
+    async fn poll_queue(&self, source: &Source, sink: &Sink) {
+        let queue = format!("{}/{}/{}", source.tenant, source.name, sink.name);
+        let mut is_busy = false;
+        loop {
+            let is_slow =
+                sink.choices.pick("slow", &[true, true, false]) && !self.is_settling.get();
+            let (count, pause_ms) = if is_slow {
+                (1, DISCARD_AFTER_MS * 2 / 5)
+            } else {
+                (10, 500)
+            };
+            self.sleep_ms(if std::mem::take(&mut is_busy) && !is_slow {
+                10
+            } else {
+                pause_ms
+            })
+            .await;
+            let Some(process) = self
+                .pick(&self.serving())
+                .filter(|_| self.behavior.get() != Behavior::Offline)
+            else {
+                continue;
+            };
+            let began_ms = self.now_ms();
+            let Some(messages) = process.receive(&queue, SINK_SECRET, count, 0).await else {
+                continue;
+            };
+            tracing::debug!("{began_ms} ms: polled {queue} at {}", process.id());
+            self.ledger
+                .borrow_mut()
+                .polls_ms
+                .entry((source.name, sink.name))
+                .or_default()
+                .push(began_ms);
+            let mut confirmed = Vec::new();
+            for pulled in messages {
+                let id = HookId::parse(pulled.message["id"].as_str().unwrap()).unwrap();
+                let answer = if self.answer() == Answer::Confirmed {
+                    Answer::Confirmed
+                } else {
+                    Answer::Failed
+                };
+                self.receive(None, sink, id, &pulled.body, answer);
+                confirmed.extend((answer == Answer::Confirmed).then_some(pulled.receipt));
+            }
+            for receipt in confirmed {
+                is_busy = process.delete(&queue, SINK_SECRET, &receipt).await;
+            }
+        }
+    }
+}

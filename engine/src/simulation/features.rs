@@ -1,0 +1,113 @@
+//! The features that a seed can have.
+//!
+//! Each choice depends only on the seed and its own name, so switching one feature leaves the others as they
+//! were. `ANKUSA_SIM_WITH` and `ANKUSA_SIM_WITHOUT` list names that are switched on or off in every seed.
+
+use std::sync::LazyLock;
+
+use siphasher::sip::SipHasher13;
+
+/// Each feature, and how often it is drawn, in percent.
+const FEATURES: &[(&str, u64)] = &[
+    // Of the fleet
+    ("dual", 50),
+    ("fleet_dedupe", 50),
+    ("archive", 35),
+    ("history", 35),
+    ("cores", 30),
+    ("quota", 20),
+    ("rate_limit", 10),
+    ("small_queue", 15),
+    ("small_quarantine", 15),
+    ("frequent_backups", 20),
+    ("skew", 35),
+    ("old_hooks", 50),
+    ("managed", 30),
+    ("second_source", 30),
+    ("rollout", 50),
+    // Of a source
+    ("quarantine", 50),
+    ("flag", 15),
+    ("dedupe", 70),
+    ("split", 55),
+    ("nested_split", 0),
+    ("groups", 65),
+    ("few_attempts", 20),
+    ("wrong_shapes", 50),
+    ("retries", 50),
+    // Of a sink
+    ("pull", 20),
+    ("discard", 70),
+    ("filter", 40),
+    ("transform", 15),
+    ("debounce", 30),
+    ("ordered", 45),
+    ("block", 60),
+    ("pacing", 30),
+    ("statuses", 25),
+    // Of the history. A run without some kinds of action has more of the others.
+    ("lose", 85),
+    ("kill", 70),
+    ("stop", 70),
+    ("retire", 70),
+    ("takeover", 50),
+    ("maintenance", 40),
+    ("cut", 70),
+    ("redis_reset", 30),
+    ("erase", 60),
+    ("purge", 30),
+    ("replay", 70),
+    ("release", 85),
+    ("reload", 70),
+    ("pause", 40),
+    ("backup", 70),
+    ("consumers", 80),
+];
+
+fn percent(feature: &str) -> u64 {
+    let found = FEATURES.iter().find(|(name, _)| *name == feature);
+    found
+        .unwrap_or_else(|| panic!("{feature} is not one of {FEATURES:?}"))
+        .1
+}
+
+/// Whether the environment switches a feature on or off.
+static SWITCHES: LazyLock<Vec<(String, bool)>> = LazyLock::new(|| {
+    let mut switches = Vec::new();
+    for (variable, is_on) in [("ANKUSA_SIM_WITHOUT", false), ("ANKUSA_SIM_WITH", true)] {
+        for name in std::env::var(variable)
+            .unwrap_or_default()
+            .split_terminator(',')
+        {
+            percent(name);
+            switches.push((name.into(), is_on));
+        }
+    }
+    switches
+});
+
+pub(super) fn are_switched() -> bool {
+    !SWITCHES.is_empty()
+}
+
+/// The choices for the fleet, a source or a sink.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Choices(pub(super) u64);
+
+impl Choices {
+    /// The choices for a part.
+    pub(super) fn of(self, name: &str) -> Choices {
+        Choices(SipHasher13::new_with_keys(self.0, 0).hash(name.as_bytes()))
+    }
+
+    pub(super) fn has(self, feature: &str) -> bool {
+        match SWITCHES.iter().find(|(name, _)| name == feature) {
+            Some((_, is_on)) => *is_on,
+            None => self.of(feature).0 % 100 < percent(feature),
+        }
+    }
+
+    pub(super) fn pick<T: Clone>(self, name: &str, items: &[T]) -> T {
+        items[(self.of(name).0 >> 32) as usize % items.len()].clone()
+    }
+}

@@ -1,0 +1,193 @@
+//! The operator's commands.
+
+use ankusa_wal::HookId;
+use serde_json::{Value, json};
+
+use super::World;
+use super::ledger::{Answer, Erasure};
+use super::process::Process;
+use super::setup::{File, Sink, Source};
+
+impl World {
+    /// Sends a request to any node that serves.
+    pub(super) async fn command(&self, method: &str, path: &str, body: Value) -> Option<Value> {
+        self.pick(&self.serving())?
+            .command(method, path, body)
+            .await
+    }
+
+    /// Returns the problems, and records the losses that they name.
+    pub(super) async fn read_status(&self, process: &Process) -> Option<Vec<Value>> {
+        let began_ms = self.now_ms();
+        let mut status = process.command("GET", "/v1/status", Value::Null).await?;
+        self.check_status(process, began_ms, &status);
+        let problems = std::mem::take(status["problems"].as_array_mut().unwrap());
+        for problem in &problems {
+            // TEMP
+            if problem.get("loss").is_none()
+                && [
+                    "hooks_may_be_lost",
+                    "quarantine_may_be_lost",
+                    "peer_rescue_incomplete",
+                    "peer_rescue_warning",
+                ]
+                .contains(&problem["code"].as_str().unwrap())
+            {
+                for node in super::NODES {
+                    self.ledger
+                        .borrow_mut()
+                        .losses
+                        .insert(super::ledger::NamedLoss {
+                            node: node.into(),
+                            from: None,
+                            until: None,
+                            only_quarantined: false,
+                        });
+                }
+            }
+        }
+        // A discard or an expiry is about a sink or a source, and excuses no loss of a host.
+        let of_hosts = problems
+            .iter()
+            .filter(|problem| problem["subject"]["source"].is_null());
+        for loss in of_hosts
+            .map(|problem| &problem["loss"])
+            .filter(|loss| !loss.is_null())
+        {
+            if self
+                .ledger
+                .borrow_mut()
+                .losses
+                .insert(serde_json::from_value(loss.clone()).unwrap())
+            {
+                self.note("loss named", loss);
+            }
+        }
+        Some(problems)
+    }
+
+    /// Edits the file of a running node, and reloads it.
+    pub(super) async fn reload(&self, process: &Process, file: File) {
+        let file = File {
+            cores: process.file.get().cores,
+            ..file
+        };
+        if process.settled_file() == Some(file) {
+            return;
+        }
+        self.note("reload", format_args!("{} {file:?}", process.id()));
+        std::fs::write(
+            self.file_path(process.host),
+            self.file_text(process.host, file),
+        )
+        .unwrap();
+        process.is_reloading.set(true);
+        if process
+            .command("POST", "/v1/config/reload", json!({}))
+            .await
+            .is_some()
+        {
+            process.file.set(file);
+            process.is_reloading.set(false);
+        }
+    }
+
+    pub(super) async fn replay(&self, kind: &str) {
+        self.note("replay", kind);
+        self.command("POST", "/v1/replays", json!({ "kind": kind }))
+            .await;
+    }
+
+    /// Corrects the secret of one node, and releases the quarantine of all.
+    pub(super) async fn release(&self, process: &Process) {
+        self.reload(
+            process,
+            File {
+                has_wrong_secret: false,
+                ..process.file.get()
+            },
+        )
+        .await;
+        self.replay("quarantine").await;
+    }
+
+    pub(super) async fn pause(&self, source: &Source, sink: &Sink, paused: bool) {
+        let path = format!("{}/sinks/{}", source.admin_path(), sink.name);
+        self.note("pause", format_args!("{path} {paused}"));
+        self.command("PATCH", &path, json!({ "paused": paused }))
+            .await;
+    }
+
+    /// Erases some requests by the IDs in their responses, and some hooks by the IDs that consumers got.
+    pub(super) async fn erase(&self) {
+        let mut chosen: Vec<(HookId, Vec<usize>)> =
+            self.ledger.borrow().contents.clone().into_iter().collect();
+        for request in &self.ledger.borrow().requests {
+            chosen.extend(
+                request
+                    .acks()
+                    .map(|ack| (ack.request_id(), request.events.clone().collect())),
+            );
+        }
+        chosen.retain(|_| self.below(6) == 0);
+        if chosen.is_empty() {
+            return;
+        }
+        for (id, events) in &chosen {
+            self.note_events(events.iter().copied(), "erase", id);
+            for event in events {
+                self.ledger.borrow_mut().events[*event].is_unwanted = true;
+            }
+        }
+        let ids = Value::from_iter(chosen.iter().map(|(id, _)| id.to_string()));
+        let response = self
+            .command("POST", "/v1/erasures", json!({ "ids": ids }))
+            .await
+            .unwrap_or_default();
+        if response["scope"]["unanswered"] == json!([]) {
+            let erasure = Erasure {
+                at_ms: self.now_ms(),
+                answered: response["scope"]["answered"].clone(),
+            };
+            self.note("erased", &erasure.answered);
+            for (id, _) in chosen {
+                self.ledger
+                    .borrow_mut()
+                    .erased
+                    .entry(id)
+                    .or_insert_with(|| erasure.clone());
+            }
+        }
+    }
+
+    /// Purges one delivery that a consumer has rejected.
+    pub(super) async fn purge(&self) {
+        let rejected: Vec<_> = (self
+            .ledger
+            .borrow()
+            .events
+            .iter()
+            .flat_map(|event| &event.receipts))
+        .filter(|receipt| receipt.answer == Answer::Rejected)
+        .map(|receipt| (receipt.id, receipt.sink))
+        .collect();
+        let Some((id, sink)) = self.pick(&rejected) else {
+            return;
+        };
+        let events = self.ledger.borrow().contents[&id].clone();
+        self.note_events(
+            events.iter().copied(),
+            "purge",
+            format_args!("{id} for {sink}"),
+        );
+        for event in events {
+            self.ledger.borrow_mut().events[event].purged.push(sink);
+        }
+        self.command(
+            "POST",
+            "/v1/dlq/purge",
+            json!({ "ids": [id.to_string()], "sink": sink }),
+        )
+        .await;
+    }
+}

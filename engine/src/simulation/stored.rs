@@ -1,0 +1,109 @@
+//! Reads what the stores of the running nodes hold.
+
+use std::rc::Rc;
+
+use ankusa_wal::state::{Holds, RowState};
+use ankusa_wal::{Envelope, HookId, Seq};
+
+use super::World;
+use super::process::Process;
+use super::provider::events_in;
+use crate::platform::disk::NodeDisk;
+use crate::shard::Shard;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Due,
+    /// Behind a dead letter of its group.
+    Blocked,
+    Dead,
+    Quarantined,
+}
+
+/// An unfinished delivery or a quarantined hook.
+pub(super) struct Stored {
+    pub(super) host: usize,
+    pub(super) id: HookId,
+    pub(super) seq: Seq,
+    /// Empty for a quarantined hook.
+    pub(super) sink: String,
+    pub(super) stage: Stage,
+    shard: Rc<Shard<NodeDisk>>,
+}
+
+impl Process {
+    pub(super) fn shards(&self) -> Vec<Rc<Shard<NodeDisk>>> {
+        self.cores
+            .borrow()
+            .iter()
+            .flat_map(|core| core.shards.borrow().clone())
+            .collect()
+    }
+
+    pub(super) fn stored(&self) -> Vec<Stored> {
+        let mut found = Vec::new();
+        for shard in self.shards() {
+            let state = shard.store.state();
+            for (slot, hook) in state
+                .hooks()
+                .filter_map(|slot| Some((slot, state.hook(slot)?)))
+            {
+                let mut add = |sink: &[u8], stage| {
+                    let sink = String::from_utf8_lossy(sink).into();
+                    found.push(Stored {
+                        host: self.host,
+                        id: hook.id,
+                        seq: hook.seq,
+                        sink,
+                        stage,
+                        shard: Rc::clone(&shard),
+                    });
+                };
+                if hook.holds.has(Holds::QUARANTINE) {
+                    add(b"", Stage::Quarantined);
+                }
+                for row in state.rows(slot).map(|row| state.row(row)) {
+                    let stage = match row.state {
+                        RowState::Finished => continue,
+                        RowState::Dead { .. } => Stage::Dead,
+                        _ if shard.dispatch.group_wait(hook.seq, row.sink)
+                            == Some("dead_letter") =>
+                        {
+                            Stage::Blocked
+                        }
+                        _ => Stage::Due,
+                    };
+                    add(&state.names().get(row.sink).unwrap().name, stage);
+                }
+            }
+        }
+        found
+    }
+}
+
+impl World {
+    /// What all serving nodes hold, once for each event in a hook.
+    pub(super) async fn stored_events(&self) -> Vec<(usize, Rc<Stored>)> {
+        let mut found = Vec::new();
+        for process in self.serving() {
+            for stored in process.stored().into_iter().map(Rc::new) {
+                if !self.ledger.borrow().contents.contains_key(&stored.id) {
+                    let own = Rc::clone(&stored);
+                    let read =
+                        process.call(async move { own.shard.store.read(own.seq).await.ok() });
+                    let Some(bytes) = read.await.flatten() else {
+                        continue;
+                    };
+                    let events = events_in(Envelope::parse(&bytes).unwrap().body);
+                    self.ledger.borrow_mut().contents.insert(stored.id, events);
+                }
+                found.extend(
+                    self.ledger.borrow().contents[&stored.id]
+                        .iter()
+                        .map(|event| (*event, Rc::clone(&stored))),
+                );
+            }
+        }
+        found
+    }
+}

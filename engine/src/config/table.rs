@@ -69,22 +69,22 @@ pub(super) fn join(parent: &str, name: &str) -> String {
 
 /// The keys allowed in the map at `pattern`, in table order.
 pub(super) fn children(pattern: &str) -> Vec<&'static str> {
-    let mut names = Vec::new();
-    for key in rows() {
-        let rest = match pattern {
-            "" => Some(key.path),
-            _ => key
-                .path
-                .strip_prefix(pattern)
-                .and_then(|rest| rest.strip_prefix('.')),
-        };
-        if let Some(name) = rest.and_then(|rest| rest.split('.').next())
-            && !names.contains(&name)
-        {
-            names.push(name);
+    static BY_PARENT: LazyLock<BTreeMap<&str, Vec<&str>>> = LazyLock::new(|| {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for key in rows() {
+            let mut path = key.path;
+            while !path.is_empty() {
+                let (parent, name) = path.rsplit_once('.').unwrap_or(("", path));
+                let names = all.entry(parent).or_default();
+                if !names.contains(&name) {
+                    names.push(name);
+                }
+                path = parent;
+            }
         }
-    }
-    names
+        all
+    });
+    BY_PARENT.get(pattern).cloned().unwrap_or_default()
 }
 
 /// Whether the key at `pattern` is valid when its sibling `type` is `kind`.

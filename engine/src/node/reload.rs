@@ -8,7 +8,7 @@ use std::time::Duration;
 use ankusa_wal::TaskClass;
 
 use super::{Node, add_labels, level, systemd};
-use crate::config::Origin;
+use crate::config::{Env, Origin};
 use crate::cores::message::Event;
 use crate::cores::reload::{ReloadNo, Round};
 use crate::fleet::reload::requests::{Outcome, ReloadError, Report};
@@ -50,11 +50,15 @@ impl Node<'_> {
     fn apply_file(&mut self) -> Outcome {
         self.reload = self.reload.next();
         let number = self.reload;
+        let env = match self.state.system.simulator() {
+            Some(_) => Env::default(),
+            None => Env::process(),
+        };
         let Next {
             config,
             diff,
             mut warnings,
-        } = reload::read(&self.config, self.body_bytes_held_max)
+        } = reload::read_with(&self.config, self.body_bytes_held_max, &env)
             .map_err(|error| ReloadError::Refused(error.to_string()))?;
         add_labels(&self.registry, &config);
         let config = Arc::new(config);

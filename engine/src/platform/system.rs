@@ -5,12 +5,12 @@ use std::io;
 use std::rc::Rc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::Host;
 use ankusa_wal::host::LocalFuture;
-use futures_util::FutureExt;
 
 /// The shortest and the longest pause of a simulated wait.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_micros(500), Duration::from_millis(200)];
@@ -134,11 +134,19 @@ impl System {
 
     /// Blocks until `future` completes.
     pub(crate) fn wait_for<T>(&self, future: impl Future<Output = T>) -> T {
-        let Some(simulator) = self.simulator() else {
+        if self.simulator().is_none() {
             return ankusa_intake::wait_for(future);
-        };
+        }
         let mut future = std::pin::pin!(future);
-        poll_forever(simulator, || future.as_mut().now_or_never())
+        let woken = Arc::new(Signal::default());
+        let waker = Waker::from(Arc::clone(&woken));
+        loop {
+            match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+                Poll::Ready(result) => return result,
+                Poll::Pending => self.sleep(POLL_INTERVALS[0]),
+            }
+            woken.wait(self, Duration::MAX);
+        }
     }
 
     /// Blocks until `flag` is set.
@@ -205,6 +213,12 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) struct Signal {
     is_set: Mutex<bool>,
     changed: Condvar,
+}
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.set();
+    }
 }
 
 impl Signal {

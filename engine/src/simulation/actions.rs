@@ -9,7 +9,7 @@ use super::process::Process;
 use super::setup::{DISCARD_AFTER_MS, File};
 use super::{RESCUE_AFTER_MS, World};
 
-const ROUNDS: usize = 8;
+const ROUNDS: usize = 7;
 /// Long enough for a rescue to begin and end.
 pub(super) const ABSENCE_MS: u64 = RESCUE_AFTER_MS + 1_500;
 /// A step of all wall clocks. It exceeds the margin of a lost period.
@@ -37,12 +37,12 @@ const ACTIONS: [(&str, usize); 16] = [
 impl World {
     /// Plays one seed.
     pub(super) async fn play(&self) {
-        (0..3).for_each(|at| self.start(at, self.any_file()));
+        (0..self.setup.nodes).for_each(|at| self.start(at, self.any_file()));
         let has_backup =
             |process: &&Rc<Process>| process.cores.borrow()[0].backups.newest().is_some();
         if !self
             .until(10_000, || {
-                self.serving().iter().filter(has_backup).count() == 3
+                self.serving().iter().filter(has_backup).count() == self.setup.nodes
             })
             .await
         {
@@ -64,7 +64,7 @@ impl World {
                 self.age(aged_ms).await;
             }
             self.act().await;
-            self.sleep_ms(self.pick(&[0, 10, 200, 700]).unwrap()).await;
+            self.sleep_ms(self.pick(&[0, 10, 100, 600]).unwrap()).await;
             self.check_stores();
             if self.has_failed() {
                 return;
@@ -93,7 +93,7 @@ impl World {
     }
 
     async fn act(&self) {
-        let at = self.below(3) as usize;
+        let at = self.below(self.setup.nodes as u64) as usize;
         let Some(process) = self.hosts[at].process() else {
             return self.act_on_absent(at).await;
         };
@@ -242,7 +242,7 @@ impl World {
     }
 
     fn cut(&self, at: usize) {
-        let (host, until_ms) = (&self.hosts[at], self.now_ms() + 200 + self.below(6_000));
+        let (host, until_ms) = (&self.hosts[at], self.now_ms() + 200 + self.below(4_000));
         let (what, links) = match self.below(6) {
             0 | 1 => ("from the store", vec![&host.store]),
             2 => (

@@ -118,7 +118,7 @@ impl World {
             || seen.count(sink, Answer::Failed) >= source.max_attempts
             // A lease also expires if its message is lost between two nodes.
             || (sink.is_pull && source.choices.has("few_attempts"))
-            || (sink.choices.has("transform") && ledger.request_of(event).shape == Shape::NotJson)
+            || (sink.choices.has("transform") && !ledger.request_of(event).is_regular(source))
             || sink.is_added
     }
 

@@ -10,6 +10,7 @@ use siphasher::sip::SipHasher13;
 /// Each feature, and how often it is drawn, in percent.
 const FEATURES: &[(&str, u64)] = &[
     // Of the fleet
+    ("third_node", 50),
     ("dual", 50),
     ("fleet_dedupe", 50),
     ("archive", 35),
@@ -51,7 +52,7 @@ const FEATURES: &[(&str, u64)] = &[
     ("stop", 70),
     ("retire", 70),
     ("takeover", 50),
-    ("maintenance", 40),
+    ("maintenance", 30),
     ("cut", 70),
     ("redis_reset", 30),
     ("erase", 60),

@@ -1,11 +1,12 @@
 //! What must hold at every moment of a run.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use ankusa_wal::HookId;
 use serde_json::{Value, json};
 
-use super::ledger::{Answer, Erasure};
+use super::ledger::{Answer, Attempt, Erasure, Shape};
 use super::process::Process;
 use super::setup::Sink;
 use super::stored::Stage;
@@ -21,6 +22,25 @@ const COPIES_MAX: usize = 2;
 
 fn names(nodes: &Value, id: &str) -> bool {
     nodes.as_array().unwrap().iter().any(|node| node == id)
+}
+
+/// A row may be between two owners for a moment.
+async fn check_owners(process: Rc<Process>) {
+    let (world, mut rows) = (super::world(), process.misowned());
+    for _ in 0..10 {
+        if rows.is_empty() {
+            return;
+        }
+        world.sleep_ms(50).await;
+        let now = process.misowned();
+        rows.retain(|row| now.contains(row));
+    }
+    if let Some((id, sink)) = rows.first() {
+        world.violate(format!(
+            "on node {}, the row of hook {id} for {sink:?} does not have one owner",
+            process.id()
+        ));
+    }
 }
 
 impl World {
@@ -162,6 +182,38 @@ impl World {
         })
     }
 
+    /// Checks an attempt whose events were all stored as new.
+    pub(super) fn check_dedupe(&self, request: usize, attempt: usize) {
+        let ledger = self.ledger.borrow();
+        let request = &ledger.requests[request];
+        let (source, own, first) = (
+            &self.setup.sources[request.source],
+            &request.sends[attempt],
+            request.events.start,
+        );
+        let has_seen = |kinds: &[&str]| {
+            kinds
+                .iter()
+                .any(|kind| self.counts.borrow().contains_key(*kind))
+        };
+        let is_shared = self.setup.has_fleet_dedupe
+            && !has_seen(&["cut", "kill", "lose", "takeover", "Redis loses its keys"]);
+        let has_key = source.choices.has("dedupe")
+            && source.on_verify_failure != Some("accept_flag")
+            && request.shape == Shape::Expected
+            && ledger.events[first].has_id
+            && !ledger.events[first].is_unwanted
+            && !has_seen(&["clocks advance"]);
+        let is_known = |earlier: &Attempt| {
+            earlier.ack.is_some_and(|ack| ack.is_new())
+                && (is_shared || Rc::ptr_eq(&earlier.process, &own.process))
+        };
+        if has_key && request.sends.iter().any(is_known) {
+            drop(ledger);
+            self.violate_for(first, "was not recognized as a duplicate".into());
+        }
+    }
+
     /// Checks the response of `asked` to a `status` that began at `began_ms`.
     pub(super) fn check_status(&self, asked: &Process, began_ms: u64, status: &Value) {
         if status["scope"]["unanswered"] != json!([]) {
@@ -184,9 +236,10 @@ impl World {
         }
     }
 
-    /// Checks that no node holds too many copies of a delivery.
+    /// Checks that no node holds too many copies of a delivery, and that each due one has one owner.
     pub(super) fn check_stores(&self) {
         for process in self.serving() {
+            self.sim.spawn(check_owners(Rc::clone(&process)));
             let mut copies = BTreeMap::<_, usize>::new();
             for stored in process.stored() {
                 *copies.entry((stored.id, stored.sink)).or_default() += 1;

@@ -23,7 +23,7 @@ mod operator;
 mod process;
 mod provider;
 mod pull;
-pub(crate) mod redis;
+mod redis;
 mod settle;
 mod setup;
 mod store;
@@ -233,6 +233,10 @@ fn run(seed: u64, resolver: &ResolverThreads) -> Report {
     if let Err(stuck) = world.sim.block_on(world.play()) {
         world.violate(stuck.to_string());
     }
+    world
+        .counts
+        .borrow_mut()
+        .insert("simulated ms", world.now_ms());
     world.leave();
     drop(std::mem::ManuallyDrop::into_inner(leak));
     Report {

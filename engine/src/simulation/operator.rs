@@ -22,30 +22,6 @@ impl World {
         let mut status = process.command("GET", "/v1/status", Value::Null).await?;
         self.check_status(process, began_ms, &status);
         let problems = std::mem::take(status["problems"].as_array_mut().unwrap());
-        for problem in &problems {
-            // TEMP
-            if problem.get("loss").is_none()
-                && [
-                    "hooks_may_be_lost",
-                    "quarantine_may_be_lost",
-                    "peer_rescue_incomplete",
-                    "peer_rescue_warning",
-                ]
-                .contains(&problem["code"].as_str().unwrap())
-            {
-                for node in super::NODES {
-                    self.ledger
-                        .borrow_mut()
-                        .losses
-                        .insert(super::ledger::NamedLoss {
-                            node: node.into(),
-                            from: None,
-                            until: None,
-                            only_quarantined: false,
-                        });
-                }
-            }
-        }
         // A discard or an expiry is about a sink or a source, and excuses no loss of a host.
         let of_hosts = problems
             .iter()

@@ -173,6 +173,9 @@ impl World {
             outcome,
             format_args!("by {}: {status} {body}", process.id()),
         );
+        if ack.is_some_and(|ack| ack.is_new()) {
+            self.check_dedupe(number, at);
+        }
         let mut ledger = self.ledger.borrow_mut();
         let send = &mut ledger.requests[number].sends[at];
         (send.ended_ms, send.ack) = (self.now_ms(), ack);

@@ -8,7 +8,7 @@ use super::world;
 
 /// The keys, each with its value and the time of its expiry.
 #[derive(Default)]
-pub(crate) struct Redis {
+pub(super) struct Redis {
     keys: HashMap<String, (String, u64)>,
     now_ms: u64,
 }
@@ -25,7 +25,7 @@ impl Redis {
         Value::Okay
     }
 
-    pub(crate) fn execute(&mut self, command: &Cmd, now_ms: u64) -> Value {
+    fn execute(&mut self, command: &Cmd, now_ms: u64) -> Value {
         self.now_ms = now_ms;
         let words = Vec::from_iter(command.args_iter().map(|word| match word {
             Arg::Simple(bytes) => str::from_utf8(bytes).unwrap(),
@@ -92,5 +92,37 @@ pub(super) async fn query(host: usize, command: Cmd) -> RedisResult<Value> {
     match reply.filter(|_| !link.is_cut()) {
         Some(reply) => Ok(reply),
         None => std::future::pending().await,
+    }
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn the_simulated_script_agrees_with_valkey() {
+    const SCRIPT: &str = include_str!("../dedupe/fleet/claims.lua");
+    let server = ankusa_harness::valkey::Valkey::start("").unwrap();
+    let mut real = redis::Client::open(server.url())
+        .unwrap()
+        .get_connection()
+        .unwrap();
+    let hash: String = redis::cmd("SCRIPT")
+        .arg("LOAD")
+        .arg(SCRIPT)
+        .query(&mut real)
+        .unwrap();
+    let (mut simulated, mut random) = (Redis::default(), ankusa_wal::sim::SimRng::new(1));
+    for step in 0..2_000 {
+        let mut command = redis::cmd("EVALSHA");
+        command.arg(&hash).arg(1).arg(step / 10);
+        for words in [
+            "pending:a: pending:b:",
+            "claim replace:one renew promote release mark count",
+            "one two",
+            "600000",
+        ] {
+            let words = Vec::from_iter(words.split(' '));
+            command.arg(words[random.below(words.len() as u64) as usize]);
+        }
+        let expected: Value = command.query(&mut real).unwrap();
+        assert_eq!(simulated.execute(&command, 0), expected, "step {step}");
     }
 }

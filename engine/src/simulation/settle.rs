@@ -12,13 +12,16 @@ use super::setup::File;
 use super::stored::{Stage, Stored};
 use crate::delivery::dispatch::LaneState;
 
-/// How long each of the two phases may take.
-const TIMEOUT_MS: u64 = 45_000;
+/// How long each of the two phases may go without progress.
+const TIMEOUT_MS: u64 = 15_000;
 /// The errors that describe the past, and so remain after the repair.
-const LASTING_ERRORS: [&str; 3] = [
-    "peer_rescue_incomplete",
+const LASTING_ERRORS: [&str; 6] = [
     "sink_discarding",
-    "source_refusing",
+    "verification_failing",
+    "hooks_rate_limited",
+    "hooks_unavailable",
+    "quarantine_refusing",
+    "fleet_keys_lost",
 ];
 
 fn has(problems: &[Value], code: &str) -> bool {
@@ -45,7 +48,7 @@ impl World {
             }
         }
         self.sleep_ms(1).await;
-        let survivor = self.below(3) as usize;
+        let survivor = self.below(self.setup.nodes as u64) as usize;
         if self.staying() == 0 {
             // A retiring node waits for a peer.
             self.hosts[survivor]
@@ -53,13 +56,13 @@ impl World {
                 .inspect(|process| process.kill());
             self.start(survivor, self.any_file());
         }
-        for at in (0..3).filter(|at| self.hosts[*at].process().is_none()) {
+        for at in (0..self.setup.nodes).filter(|at| self.hosts[*at].process().is_none()) {
             match self.below(3) {
                 0 => self.start(at, self.any_file()),
                 _ => self.lose(at),
             }
         }
-        if self.staying() < 3 {
+        if self.staying() < self.setup.nodes {
             self.sleep_ms(self.below(2) * super::actions::ABSENCE_MS)
                 .await;
         }
@@ -77,7 +80,7 @@ impl World {
     }
 
     async fn judge(&self, is_repairing: bool) {
-        let began_ms = self.now_ms();
+        let (mut progress_ms, mut fewest_faults) = (self.now_ms(), usize::MAX);
         if is_repairing {
             self.note("repair", "");
             self.ask_for_resends().await;
@@ -87,9 +90,9 @@ impl World {
             if is_repairing {
                 self.repair().await;
             }
-            self.sleep_ms(300 + (self.now_ms() - began_ms) / 3).await;
+            self.sleep_ms(300 + (self.now_ms() - progress_ms) / 3).await;
             self.check_stores();
-            let is_late = self.now_ms() > began_ms + TIMEOUT_MS;
+            let is_late = self.now_ms() > progress_ms + TIMEOUT_MS;
             let status = async { self.read_status(&*self.pick(&self.serving())?).await };
             let Some(problems) = status.await else {
                 if is_late {
@@ -102,15 +105,19 @@ impl World {
             }
             let stored = self.stored_events().await;
             let faults = self.faults(&stored, &problems, is_repairing);
+            tracing::debug!("{} ms: waiting for {faults:?}", self.now_ms());
             if faults.is_empty() {
                 let ends = self.ends(&stored).into_iter().filter_map(|(.., end)| end);
                 return ends
                     .filter(|_| !is_repairing)
                     .for_each(|end| self.count(end.name()));
             }
-            if is_late {
+            if faults.len() < fewest_faults {
+                (progress_ms, fewest_faults) = (self.now_ms(), faults.len());
+            } else if is_late {
                 problems
                     .iter()
+                    .filter(|problem| problem["severity"] == "error")
                     .for_each(|problem| self.note("problem", &problem["message"]));
                 match faults.into_iter().next().unwrap() {
                     (Some(event), text) => self.violate_for(event, text),

@@ -29,6 +29,8 @@ pub(super) struct File {
 #[derive(Default)]
 pub(super) struct Setup {
     pub(super) choices: Choices,
+    /// Two or three.
+    pub(super) nodes: usize,
     pub(super) is_dual: bool,
     pub(super) has_archive: bool,
     pub(super) has_history: bool,
@@ -108,7 +110,7 @@ pub(super) fn node_settings(at: usize, is_dual: bool, is_shared: bool) -> Value 
     add(
         &mut file,
         is_dual,
-        json!({ "intake": { "type": "memory", "node_id": id } }),
+        json!({ "intake": { "type": "memory", "node_id": id, "publish_timeout_ms": 500, "reconcile_deadline_ms": 1000 } }),
     );
     file
 }
@@ -132,6 +134,7 @@ impl Setup {
         let sources = names.into_iter().filter(|(.., exists)| *exists);
         let mut setup = Setup {
             choices,
+            nodes: 2 + usize::from(choices.has("third_node")),
             is_dual: choices.has("dual"),
             has_archive: choices.has("archive"),
             has_history: choices.has("history"),
@@ -171,7 +174,7 @@ impl Setup {
             json!({ "dedupe": { "scope": "fleet" } }),
         );
         let redis =
-            json!({ "redis_url": "redis://127.0.0.1", "timeout_ms": 200, "pending_ttl_ms": 1000 });
+            json!({ "redis_url": "redis://127.0.0.1", "timeout_ms": 200, "pending_ttl_ms": 1200 });
         add(&mut all["fleet"], self.has_fleet_dedupe, redis);
         add(
             &mut all["backup"],

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use ankusa_wal::state::{Holds, RowState};
-use ankusa_wal::{Envelope, HookId, Seq};
+use ankusa_wal::{Envelope, HookId, Seq, SinkNo};
 
 use super::World;
 use super::process::Process;
@@ -38,6 +38,23 @@ impl Process {
             .iter()
             .flat_map(|core| core.shards.borrow().clone())
             .collect()
+    }
+
+    /// The due rows that the dispatcher has lost track of, or holds in two places.
+    pub(super) fn misowned(&self) -> Vec<(HookId, SinkNo)> {
+        let mut found = Vec::new();
+        for shard in self.shards().into_iter().filter(|_| self.is_serving()) {
+            let state = shard.store.state();
+            for id in state.hooks().flat_map(|slot| state.rows(slot)) {
+                let (row, hook) = (state.row(id), state.hook(state.row(id).slot).unwrap());
+                if matches!(row.state, RowState::Due { .. })
+                    && !shard.dispatch.has_one_owner(id, hook.seq, row.sink)
+                {
+                    found.push((hook.id, row.sink));
+                }
+            }
+        }
+        found
     }
 
     pub(super) fn stored(&self) -> Vec<Stored> {

@@ -47,6 +47,8 @@ mod configure;
 mod discard;
 mod end;
 mod enqueue;
+#[cfg(test)]
+mod owners;
 mod record;
 mod scan;
 mod sequences;

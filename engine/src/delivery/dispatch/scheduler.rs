@@ -273,6 +273,11 @@ impl Scheduler {
         removed
     }
 
+    #[cfg(test)]
+    pub(super) fn has(&self, row: RowId) -> bool {
+        !self.links.is_free(row.0)
+    }
+
     /// Empties the sink's lane, and returns its rows.
     pub(crate) fn take_all_ready(&mut self, sink: SinkNo) -> Vec<RowId> {
         let mut rows = Vec::new();

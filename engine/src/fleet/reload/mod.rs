@@ -48,11 +48,19 @@ pub struct Next {
 /// `body_bytes_held_max` is the body buffer limit with which each core's listener started. The listener
 /// cannot accept a larger body.
 pub fn read(current: &Config, body_bytes_held_max: u64) -> Result<Next, ConfigError> {
+    read_with(current, body_bytes_held_max, &Env::process())
+}
+
+pub(crate) fn read_with(
+    current: &Config,
+    body_bytes_held_max: u64,
+    env: &Env,
+) -> Result<Next, ConfigError> {
     let file = match &current.origin {
         Origin::Tryout => None,
         Origin::File(file) => Some(file.as_path()),
     };
-    let loaded = config::load(file, &Env::process())?;
+    let loaded = config::load(file, env)?;
     // The file was validated for a WAL, so it may use features that this node cannot provide.
     if loaded.config.has_wal() && !current.has_wal() {
         return Err(ConfigError {

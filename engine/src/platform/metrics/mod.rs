@@ -57,7 +57,7 @@ struct Block {
 
 impl Block {
     fn new(cells: usize) -> Block {
-        let line = || Line(std::array::from_fn(|_| AtomicU64::new(0)));
+        let line = || Line([const { AtomicU64::new(0) }; CELLS_PER_LINE]);
         let lines = (0..cells.div_ceil(CELLS_PER_LINE))
             .map(|_| line())
             .collect();

@@ -12,7 +12,11 @@ impl<B: Backlog + 'static> Dispatch<B> {
         }
         !inner.is_started.get()
             || inner.named.borrow().is_some()
-            || inner.durable.borrow().iter().any(|(first, last, _)| (*first..=*last).contains(&seq))
+            || inner
+                .durable
+                .borrow()
+                .iter()
+                .any(|(first, last, _)| (*first..=*last).contains(&seq))
             || inner.moved.borrow().contains(&(seq, sink))
             || self.group_wait(seq, sink).is_some()
     }

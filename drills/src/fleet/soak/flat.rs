@@ -2,7 +2,14 @@
 
 /// The fewest samples that give a verdict: three for each third of the run.
 pub(super) const SAMPLES_MIN: usize = 9;
+/// Memory rises with each seal of the history until about this many.
+pub(super) const WARM_UP_SEALS: usize = 130;
 const GROWTH_PERCENT: u64 = 5;
+
+/// The samples that were taken after `warm_up_seals` seals of the history. Each has the number of seals so far.
+pub(super) fn after_warm_up<T>(samples: &[(usize, T)], warm_up_seals: usize) -> &[(usize, T)] {
+    &samples[samples.partition_point(|(seals, _)| *seals < warm_up_seals)..]
+}
 
 /// The level of a resource in the middle and last third of a run.
 #[derive(Debug)]
@@ -69,6 +76,22 @@ mod tests {
             assert!(is_flat(margin, |n| if n > 40 { limit } else { 1000 }));
             assert!(!is_flat(margin, |n| if n > 40 { limit + 1 } else { 1000 }));
         }
+    }
+
+    #[test]
+    fn memory_is_judged_only_after_the_warm_up() {
+        let verdict = |seals: usize, warm_up, level: fn(usize) -> usize| {
+            let samples: Vec<_> = (0..seals).map(|n| (n, level(n) as u64)).collect();
+            let judged = after_warm_up(&samples, warm_up)
+                .iter()
+                .map(|sample| sample.1);
+            Trend::of(&Vec::from_iter(judged), 8).map(|trend| trend.is_flat())
+        };
+        let levels_off = |n: usize| 100 + n.min(130);
+        assert_eq!(verdict(200, 0, levels_off), Some(false));
+        assert_eq!(verdict(200, WARM_UP_SEALS, levels_off), Some(true));
+        assert_eq!(verdict(200, WARM_UP_SEALS, |n| 100 + n), Some(false));
+        assert_eq!(verdict(32, WARM_UP_SEALS, levels_off), None);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use ankusa_harness::{node::metric, process};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use self::flat::{SAMPLES_MIN, Trend};
+use self::flat::{SAMPLES_MIN, Trend, WARM_UP_SEALS, after_warm_up};
 use super::provider::{Provider, Traffic};
 use super::{in_directory, until};
 use crate::client::post;
@@ -34,6 +34,10 @@ const ROUND_MAX: Duration = Duration::from_secs(20);
 const BODY_BYTES: [usize; 8] = [30, 300, 2_000, 300, 20_000, 2_000, 300, 200_000];
 /// This many hooks of 100 kB fill the WAL's read cache and create its working set of segments.
 const WARM_UP_HOOKS: usize = 480;
+/// The default of `history.max_disk_bytes`, and two seals.
+const HISTORY_KIB_MAX: u64 = (1024 + 8) << 10;
+/// The node seals its history at least every ten minutes.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 /// Each resource, and the growth that is allowed at any level.
 const RESOURCES: [(&str, u64); 3] = [
     ("memory_kib", 8 << 10),
@@ -47,12 +51,15 @@ pub struct SoakOptions {
     /// The ankusa binary
     #[arg(long)]
     binary: PathBuf,
-    /// How long to run, such as 90s, 30m or 24h; at least 1m
+    /// How long to run after the warm-up, such as 90s, 30m or 24h; at least 1m
     #[arg(long, default_value = "30m", value_parser = parse_duration)]
     duration: Duration,
     /// Hooks with a dedupe key per second; about 10 others of mixed sizes are added
     #[arg(long, default_value = "200")]
     rate: NonZeroU32,
+    /// The warm-up lasts until the history has been sealed this often, which takes millions of hooks
+    #[arg(long, default_value_t = WARM_UP_SEALS)]
+    warm_up_seals: usize,
 }
 
 fn parse_duration(text: &str) -> Result<Duration> {
@@ -87,16 +94,25 @@ pub fn run(options: &SoakOptions) -> Result<bool> {
         soak.warm_up()?;
         let started = Instant::now();
         let mut samples = Vec::new();
-        while started.elapsed() < options.duration || samples.len() < SAMPLES_MIN {
+        let (warm_up_seals, mut warm_since) = (options.warm_up_seals, started);
+        while warm_since.elapsed() < options.duration
+            || after_warm_up(&samples, warm_up_seals).len() < SAMPLES_MIN
+        {
             let fault = FAULTS[samples.len() % FAULTS.len()];
             soak.round(fault).with_context(|| format!("{fault:?}"))?;
             let sample @ [memory, descriptors, disk] = soak.sample()?;
+            let history = soak.sample_history()?;
+            let seals = soak.seals.len();
+            if seals < warm_up_seals {
+                warm_since = Instant::now();
+            }
             println!(
-                "soak: {} s {fault:?}: acked={} memory_kib={memory} descriptors={descriptors} disk_kib={disk}",
+                "soak: {} s {fault:?}: acked={} seals={seals}/{warm_up_seals} memory_kib={memory} \
+                 descriptors={descriptors} disk_kib={disk} history_kib={history}",
                 started.elapsed().as_secs(),
                 soak.acked
             );
-            samples.push(sample);
+            samples.push((seals, sample));
         }
         soak.round(Fault::Kill).context("Kill")?;
         ensure!(soak.node.stop()?, "unclean shutdown");
@@ -104,9 +120,10 @@ pub fn run(options: &SoakOptions) -> Result<bool> {
             "soak: all {} acked hooks were delivered and archived",
             soak.acked
         );
+        let samples = after_warm_up(&samples, warm_up_seals);
         let mut passed = true;
         for (column, (name, margin)) in RESOURCES.into_iter().enumerate() {
-            let series: Vec<u64> = samples.iter().map(|sample| sample[column]).collect();
+            let series: Vec<u64> = samples.iter().map(|(_, sample)| sample[column]).collect();
             let trend = Trend::of(&series, margin).context("too few samples")?;
             let verdict = if trend.is_flat() { "flat" } else { "GROWING" };
             println!(
@@ -130,12 +147,15 @@ struct Soak {
     next_keyed: u64,
     next_plain: u64,
     acked: usize,
+    /// The times at which the history was sealed.
+    seals: BTreeSet<u64>,
+    last_seal: Instant,
 }
 
 impl Soak {
     fn start(options: &SoakOptions, dir: &Path) -> Result<Soak> {
         let sink = Sink::start()?;
-        // The limits are small, so that the node reaches them early in the run.
+        // The key table grows until it is full, which must happen during the warm-up.
         let keys = (u64::from(options.rate.get()) * 20).max(1000);
         let plan = NodePlan {
             binary: options.binary.canonicalize().context("--binary")?,
@@ -146,7 +166,6 @@ impl Soak {
             keyed_paused: false,
             more: format!(
                 "dedupe: {{ max_keys: {keys} }}\n\
-                 history: {{ max_bytes: 128 KiB, max_disk_bytes: 2 MiB }}\n\
                  archive: {{ roll_ms: 300, store: {{ type: local, root: ./archive }} }}\n\
                  backup: {{ enabled: true, interval_ms: 10s, signing_key: only-for-a-drill, \
                  store: {{ type: local, root: ./backup }} }}"
@@ -166,6 +185,8 @@ impl Soak {
             next_keyed: 1,
             next_plain: 1 << 48,
             acked: 0,
+            seals: BTreeSet::new(),
+            last_seal: Instant::now(),
         })
     }
 
@@ -297,10 +318,48 @@ impl Soak {
             .skip_while(|word| *word != "RssAnon:");
         let memory = words.nth(1).context("no RssAnon")?.parse()?;
         let descriptors = fs::read_dir(proc.join("fd"))?.count() as u64;
-        let files = files(&self.plan.data_dir())?;
-        let sizes = files.iter().flat_map(fs::metadata).map(|file| file.len());
-        Ok([memory, descriptors, sizes.sum::<u64>() >> 10])
+        let mut files = files(&self.plan.data_dir())?;
+        files.retain(|file| !file.starts_with(self.history_dir()));
+        Ok([memory, descriptors, size_kib(&files)])
     }
+
+    /// Counts the seals, and returns the size of the history. It may grow, but only to its limit.
+    fn sample_history(&mut self) -> Result<u64> {
+        let files = files(&self.history_dir())?;
+        // The name of an object is FIRST-LAST-SEALED-NODE-HASH.
+        let sealed_ms = |file: &PathBuf| {
+            file.file_name()?
+                .to_str()?
+                .split('-')
+                .nth(2)?
+                .parse::<u64>()
+                .ok()
+        };
+        for time in files.iter().filter_map(sealed_ms) {
+            if self.seals.insert(time) {
+                self.last_seal = Instant::now();
+            }
+        }
+        ensure!(
+            self.last_seal.elapsed() < SEAL_TIMEOUT,
+            "the history is no longer sealed"
+        );
+        let size = size_kib(&files);
+        ensure!(
+            size <= HISTORY_KIB_MAX,
+            "the history exceeds its limit: {size} KiB"
+        );
+        Ok(size)
+    }
+
+    fn history_dir(&self) -> PathBuf {
+        self.plan.data_dir().join("history")
+    }
+}
+
+fn size_kib(files: &[PathBuf]) -> u64 {
+    let sizes = files.iter().flat_map(fs::metadata).map(|file| file.len());
+    sizes.sum::<u64>() >> 10
 }
 
 /// Atomically points the archive's root at `target`.

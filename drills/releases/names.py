@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Records or checks the commands, flags, configuration keys and defaults, admin routes and metrics of a build.
+"""Records or checks the commands, flags, configuration keys and defaults, admin routes, metrics and alerts of a build.
 
 Usage: names.py check BIN_DIR
        names.py record BIN_DIR VERSION
@@ -26,13 +26,14 @@ from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 Json = Any
 Names = defaultdict[str, set[str]]
 
 RECORDED = Path(__file__).parent / "recorded" / "names.txt"
 RECORDED_DEFAULTS = RECORDED.with_name("defaults.txt")
+ALERT_RULES = Path(__file__).resolve().parents[2] / "docs" / "ops"
 PROGRAMS = ["ankusa", "ankusa-bench", "ankusa-drills"]
 # Commands that are offered to users, but not listed by --help.
 HIDDEN_COMMANDS = ["ankusa man"]
@@ -162,15 +163,21 @@ def add_metrics(names: Names, exposition: str) -> None:
                 words.add(f"{label}=*" if label in VARIABLE_LABELS else f"{label}={value}")
 
 
-def fetch(url: str) -> str:
+class Node(NamedTuple):
+    ingest: str
+    admin: str
+    directory: Path
+
+
+def fetch(url: str | urllib.request.Request) -> str:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     with opener.open(url, timeout=TIMEOUT_S) as response:
         return str(response.read().decode())
 
 
 @contextmanager
-def running_node(binaries: Path) -> Iterator[str]:
-    """Runs a node in a temporary directory, and yields the URL of its admin port."""
+def running_node(binaries: Path) -> Iterator[Node]:
+    """Runs a node in a temporary directory."""
     with socket.create_server(("127.0.0.1", 0)) as ingest, socket.create_server(("127.0.0.1", 0)) as admin:
         ports = {"ingest_port": ingest.getsockname()[1], "admin_port": admin.getsockname()[1]}
     url = f"http://127.0.0.1:{ports['admin_port']}"
@@ -190,7 +197,7 @@ def running_node(binaries: Path) -> Iterator[str]:
                     if node.poll() is not None or time.monotonic() > deadline:
                         sys.exit(f"the node did not become ready:\n{log.read_text()}")
                     time.sleep(0.1)
-            yield url
+            yield Node(f"http://127.0.0.1:{ports['ingest_port']}", url, Path(directory))
         finally:
             node.kill()
             node.wait()
@@ -201,9 +208,11 @@ def offered(binaries: Path) -> Names:
     for command in PROGRAMS + HIDDEN_COMMANDS:
         add_command(names, binaries, command)
     add_keys(names, json.loads(run(binaries, ["ankusa", "config-schema"]).stdout), "$")
-    with running_node(binaries) as url:
-        add_routes(names, json.loads(fetch(f"{url}/openapi.json")))
-        add_metrics(names, fetch(f"{url}/metrics"))
+    for rules in ALERT_RULES.glob("alerts*.yml"):
+        names["alerts"].update(re.findall(r"- alert: (\w+)", rules.read_text()))
+    with running_node(binaries) as node:
+        add_routes(names, json.loads(fetch(f"{node.admin}/openapi.json")))
+        add_metrics(names, fetch(f"{node.admin}/metrics"))
     return names
 
 
@@ -246,10 +255,14 @@ def recorded_defaults() -> dict[str, str]:
     return {setting: value for setting, _, value in (line.partition(" = ") for line in lines)}
 
 
-def record_defaults(binaries: Path) -> None:
+def preset_names(binaries: Path) -> set[str]:
     names: Names = defaultdict(set)
     add_keys(names, json.loads(run(binaries, ["ankusa", "config-schema"]).stdout), "$")
-    presets = {word.removeprefix("provider=") for word in names["keys $.sources.*"] if word.startswith("provider=")}
+    return {word.removeprefix("provider=") for word in names["keys $.sources.*"] if word.startswith("provider=")}
+
+
+def record_defaults(binaries: Path) -> None:
+    presets = preset_names(binaries)
     known, current = recorded_defaults(), key_defaults(binaries) | preset_defaults(binaries, presets)
     # A required key can gain a default without changing any working configuration.
     new = {setting: value for setting, value in current.items() if setting not in known and value != "(required)"}

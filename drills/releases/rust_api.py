@@ -21,6 +21,8 @@ Key = tuple[str, int]  # A crate's name and an item's id in it.
 
 RECORDED = Path(__file__).parent / "recorded"
 FORMAT_VERSION = 57
+# Crates that serve only the workspace, and can change in any release.
+INTERNAL_CRATES = {"ankusa_releases", "ankusa_ring", "ankusa_sim"}
 ELIDED = re.compile(r"&(?!')|'_")
 TYPE_KINDS = {"struct", "enum", "trait", "type_alias"}
 AUTO_TRAITS = {"Send", "Sync"}
@@ -121,7 +123,7 @@ class Api:
         return globbed | named
 
     def walk(self, with_hidden: bool) -> None:
-        queue = deque((name, (name, crate["root"])) for name, crate in self.crates.items())
+        queue = deque((name, (name, crate["root"])) for name, crate in self.crates.items() if name not in INTERNAL_CRATES)
         while queue:
             path, module = queue.popleft()
             for (name, kind), key in sorted(self.members(module, with_hidden).items()):
@@ -463,7 +465,10 @@ class Signatures:
         for item in self.items(trait["items"]):
             kind, inner = tagged(item["inner"])
             if kind == "function":
-                self.lines.append(function_check(caller, item, f"<This as {name}>", params, []))
+                try:
+                    self.lines.append(function_check(caller, item, f"<This as {name}>", params, []))
+                except Unnameable as error:
+                    print(f"not checked: {name}::{item['name']} uses {error}, which has no public path", file=sys.stderr)
                 if not inner["has_body"]:
                     required.append(self.required_method(p, item))
             elif kind == "assoc_type":

@@ -384,3 +384,10 @@ paths!(ankusa_fuzzing::jwt { check check_key_set });
 paths!(ankusa_recovery { CurrentSource CurrentSources });
 paths!(ankusa_recovery::apply { CurrentSource CurrentSources });
 paths!(ankusa_wal::disk::preflight { inspect });
+
+// Since 0.4.0
+paths!(ankusa_drills::mutations { all });
+paths!(ankusa_engine::delivery::dispatch::plan { Grouping });
+paths!(ankusa_engine::dispatch::plan { Grouping });
+paths!(ankusa_harness { elasticmq });
+paths!(ankusa_harness::elasticmq { command });

@@ -44,6 +44,7 @@ mod purged;
 mod quarantine;
 mod refusals;
 mod release_0_3;
+mod release_0_4;
 mod reload;
 mod reload_warnings;
 mod renames;

@@ -13,20 +13,24 @@ const ARCHIVED_HOUR: &str = "archive/date=2090-01-01/hour=00";
 const HELD: &str =
     "  held: { verify: { type: none }, sinks: [ { name: out, type: log, paused: true } ] }\n";
 
+pub(crate) fn unpack(name: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let archive = format!(
+        "{}/tests/fixtures/{name}.tar.gz",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    let mut tar = Command::new("tar");
+    tar.args(["-xmzf", &archive]).current_dir(&dir);
+    assert!(tar.status().unwrap().success());
+    dir
+}
+
 /// An unpacked copy of the fixture.
 struct Fixture(tempfile::TempDir);
 
 impl Fixture {
     fn unpack() -> Fixture {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let archive = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/tests/fixtures/fleet-0.3.0.tar.gz"
-        );
-        let mut tar = Command::new("tar");
-        tar.args(["-xmzf", archive]).current_dir(&dir);
-        assert!(tar.status().unwrap().success());
-        Fixture(dir)
+        Fixture(unpack("fleet-0.3.0"))
     }
 
     /// Starts a node without the old signing key, so only the snapshot has the first two settings.
@@ -66,7 +70,7 @@ fn pick(value: &Value, pointers: &str) -> Value {
 }
 
 /// Applies [`pick`] to each item of a list.
-fn list(node: &Node, path: &str, pointers: &str) -> Value {
+pub(crate) fn list(node: &Node, path: &str, pointers: &str) -> Value {
     let (status, page) = node.get(path);
     assert_eq!(status, 200, "{page}");
     let items = page["items"].as_array().unwrap().iter();

@@ -30,7 +30,7 @@ jobs:
         run: |
           rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
           rustup default 1.95
-      # The gate installs MinIO, Valkey and nginx with micromamba.
+      # The second tier needs it for nginx, RabbitMQ and Kubernetes.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -122,7 +122,7 @@ def google_grants(key, forms):
     from google.auth import jwt
 
     public = load_pem_private_key(key["private_key"].encode(), None).public_key()
-    pem, claims = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo), {}
+    pem, claims = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo), dict[str, str]()
     for form in (dict(parse_qsl(text)) for text in forms):
         assert form["grant_type"] == "urn:ietf:params:oauth:grant-type:jwt-bearer"
         claims |= jwt.decode(form["assertion"], pem, audience=key["token_uri"])
@@ -159,7 +159,7 @@ def pull_hold(address, secret):
 
 def pull_all(first_url, second_url, secret, count, ca):
     """Receives `count` hooks at one URL, and extends and deletes them at another. Returns their sorted IDs."""
-    (first, second), ids = [aws(url, ["app", secret], ca=ca) for url in (first_url, second_url)], set()
+    (first, second), ids = [aws(url, ["app", secret], ca=ca) for url in (first_url, second_url)], set[str]()
     while int(first.get_queue_attributes(QueueUrl=QUEUE)["Attributes"]["ApproximateNumberOfMessages"]) != count:
         time.sleep(0.1)
     while len(ids) < count:

@@ -1,4 +1,7 @@
 //! The system calls of a core per hook, counted by strace, on its own ring and without it.
+//!
+//! This is the best case: hooks follow each other without a pause, the ring's clock is slowed to make up for
+//! strace and the debug build, and the best of eight rounds counts. A hook on an idle core takes more calls.
 
 use std::io::Write;
 use std::process::Command;

@@ -1,0 +1,111 @@
+"""Tests the selection, the summary and the use of sudo in drills/check. The build and sudo are stubs."""
+
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+# A test program. $TESTS and $IGNORED have the names that the filters select.
+PROGRAM = """case "$*" in
+  --list*--ignored*) for name in $IGNORED; do echo "$name: test"; done ;;
+  --list*) for name in $TESTS $IGNORED; do echo "$name: test"; done ;;
+  *) exit "${STATUS:-0}" ;;
+esac"""
+# Asks for a password without -n, and accepts it unless $REFUSE is set. It runs no command.
+SUDO = """case $1 in
+  -n) [ -e granted ] ;;
+  *) echo prompt >>calls && [ -z "$REFUSE" ] && touch granted ;;
+esac"""
+
+
+class Gate(unittest.TestCase):
+    def setUp(self) -> None:
+        self.root = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, self.root)
+        program = str(self.root / "program")
+        built = {"profile": {"test": True}, "target": {"name": "node"}, "manifest_path": program, "executable": program}
+        self.stub("program", PROGRAM)
+        self.stub("drills/cargo", f"echo '{json.dumps(built)}'")
+        self.stub("target/debug/ankusa-drills", "true")
+        self.stub("bin/id", "echo 1000")
+        self.stub("bin/sudo", SUDO)
+        self.stub("bin/dpkg-query", "false")
+        for installer in ("bin/apt-get", "bin/micromamba", "bin/rustup", "target/python/bin/pip", "drills/kafka"):
+            self.stub(installer, f"echo {installer} >>calls")
+        for script in ("check", "tools"):
+            shutil.copy(Path(__file__).with_name(script), self.root / "drills")
+        (self.root / "calls").touch()
+
+    def stub(self, name: str, script: str) -> None:
+        file = self.root / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"#!/bin/sh\n{script}\n")
+        file.chmod(0o755)
+
+    def calls(self) -> list[str]:
+        return (self.root / "calls").read_text().split()
+
+    def check(self, status: int, *arguments: str, **variables: str) -> str:
+        environment = {"PATH": f"{self.root}/bin:{os.environ['PATH']}", **variables}
+        command = [str(self.root / "drills/check"), *arguments]
+        result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=600)
+        self.assertEqual(result.returncode, status, result.stdout + result.stderr)
+        return result.stderr + result.stdout
+
+    def only(self, status: int, parts: str, **variables: str) -> str:
+        return self.check(status, "--no-install", "--full", "--only", f"^({parts})$", **variables)
+
+    def test_a_selection_without_parts_fails(self) -> None:
+        self.assertIn("no part matches", self.check(64, "--only", "mistyped"))
+
+    def test_every_filter_needs_a_test_that_runs(self) -> None:
+        part, most = "tests without the ring", "http1::a web::a dead_letters_are_listed"
+        self.only(0, part, TESTS=f"{most} port::a")
+        self.only(1, part, TESTS=f"{most} port::a", STATUS="101")
+        self.assertIn("no test matches: port::", self.only(1, part, TESTS=most, IGNORED="port::a"))
+        self.assertIn("no test matches", self.only(1, "tests, node"))
+        self.only(0, "HTTP sink conformance", IGNORED="with_http_consumer::a")
+        self.only(1, "HTTP sink conformance")
+
+    def test_a_run_of_cargo_needs_a_test_and_no_failure(self) -> None:
+        for passed, exit_code, status in ((1, 0, 0), (0, 0, 1), (1, 101, 1)):
+            self.stub("bin/cargo", f"echo 'test result: ok. {passed} passed'; exit {exit_code}")
+            self.assertIn("test result", self.only(status, "default features"))
+
+    def test_a_missing_server_is_counted_and_not_installed(self) -> None:
+        self.assertRegex(self.only(0, "cores|host-loss|fleet"), r"0 parts failed, 2 not run\n$")
+        self.only(1, "cores|host-loss", CI="true")
+        self.only(1, "host-loss")
+        self.assertEqual(self.calls(), [])
+
+    def test_the_parts_after_a_failed_build_are_counted(self) -> None:
+        self.stub("drills/cargo", "false")
+        self.assertRegex(self.only(1, "cores|kill"), r"1 parts failed, 2 not run\n$")
+
+    def test_sudo_asks_once(self) -> None:
+        self.assertIn("sudo is needed to install gcc", self.check(0, "--full", "--only", "^(cores|power-fuse|disk)$"))
+        self.assertEqual(self.calls().count("prompt"), 1)
+
+    def test_a_refused_sudo_is_not_blamed_on_the_host(self) -> None:
+        self.assertIn("disk: NOT RUN, sudo was refused", self.only(0, "cores|power-fuse|disk", REFUSE="1"))
+        self.assertEqual(self.calls(), ["prompt"])
+        self.only(1, "cores|power-fuse", REFUSE="1", CI="true")
+        self.assertIn("or pass --no-install", self.check(1, "--only", "cores", REFUSE="1"))
+
+    def test_the_list_has_unique_names_and_no_side_effects(self) -> None:
+        names = self.check(0, "--full", "--list").splitlines()
+        self.assertCountEqual(names, set(names))
+        self.assertEqual(self.calls(), [])
+        self.assertRegex(self.check(0, "--list"), "delivery to a pull queue(?s:.*)delivery to PostgreSQL")
+
+    def test_the_settings_of_sinks_select_their_servers(self) -> None:
+        for area, part in (("broker_sinks", "tests on Kafka"), ("sink_auth", "tests on an OAuth2 server")):
+            self.stub("bin/git", f"echo engine/src/config/areas/{area}.rs")
+            self.assertIn(part, self.check(0, "--changed", "main", "--list"))
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -41,8 +41,14 @@ pub(super) fn place_frames(
     let mut before: Option<SegmentId> = None;
     for piece in &chain {
         let header = &piece.header;
-        if header.first_lsn > reached.next() {
-            let missing = (reached.next(), header.first_lsn.prev());
+        // In a header that the store wrote, the LSNs after the cut belonged to fenced groups and were never
+        // acked. A header that a repair rebuilt has no time, and there they are lost.
+        let needed = match header.made_at_ms == 0 || header.has_gap() {
+            true => header.first_lsn.prev(),
+            false => header.cut.lsn,
+        };
+        if needed > reached {
+            let missing = (reached.next(), needed);
             if header.has_gap() {
                 out.given_up.push(missing);
             } else {
@@ -159,6 +165,10 @@ fn walk_piece(slot: &SlotScan, piece: &Piece, out: &mut Judgement, gaps: &mut Ve
 
 /// Reports a gap as damage, or only as a note if the checkpoint covers all of it.
 fn report_gap(scan: &ShardScan, replay_from: Lsn, gap: Gap, out: &mut Judgement) {
+    if gap.last <= replay_from && gap.absent.is_some() {
+        // The slot was reused or deleted. A segment that the checkpoint needs is checked separately.
+        return;
+    }
     if gap.last <= replay_from {
         out.notes.push(format!(
             "{}: damaged before the checkpoint's start. Only its live hooks are still needed; \

@@ -78,12 +78,26 @@ pub use data_dir as home;
 /// Items for the other crates of this workspace. They are not offered and may change at any time.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::disk::sim::shared_cache::share_cache;
     pub use crate::disk::sys::is_memlock_unlimited;
     pub use crate::disk::write_cache::{WriteCache, flush_error_warning};
     pub use crate::hash_index::{Compact, Index, Tuning};
     pub use crate::open::survey::segment_files;
     pub use crate::store::read::envelope_of_record;
+    pub use crate::store::sink_names::{free_sink_name, reuse_sink_numbers, sink_has_rows};
     pub use crate::store::wait::wait_until;
+
+    /// The names of all mutations in this crate.
+    pub fn mutation_names() -> impl Iterator<Item = &'static str> {
+        crate::mutations::NAMES
+            .into_iter()
+            .chain(["ack_before_other_syncs"])
+    }
+
+    /// Whether `name` is that of a slot's file.
+    pub fn is_slot_file(name: &str) -> bool {
+        crate::slots::SlotNo::parse(name).is_some()
+    }
 
     /// The size of the envelope that `bytes` begins with, if it has the version of this release.
     pub fn envelope_len(bytes: &[u8]) -> Option<usize> {

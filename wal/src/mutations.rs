@@ -4,7 +4,7 @@
 //! is `false` at compile time. One mutation is active at a time. It is selected by `ANKUSA_MUTATION` or, in
 //! the simulation, set per thread.
 
-/// The names of all mutations in this crate.
+/// The names of the mutations that this crate had in release 0.4.0.
 pub const NAMES: [&str; 15] = [
     "ack_before_sync",
     "ack_before_write",

@@ -9,13 +9,14 @@
 //! This module tracks the state of each slot, and `store/housekeeping.rs` does the I/O. Runs on the shard core.
 
 pub(crate) mod list;
+mod surplus;
 
 use crate::checkpoint::SegmentUse;
 use crate::disk::Disk;
 use crate::format::segment::SEGMENT_DATA_OFFSET;
 use crate::ids::{Lsn, SegmentId};
 
-/// The number in a slot's file name. Slots are numbered from 0 without gaps.
+/// The number in a slot's file name. A deleted slot leaves a gap, which the next new slot fills.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SlotNo(pub u32);
 
@@ -73,6 +74,8 @@ pub enum SlotUse {
     Free,
     /// A write or sync failed. Reuse requires a new descriptor and a probe write.
     Suspect,
+    /// Its file is about to be deleted. It may be missing from `slots.list`, so it is never used again.
+    Deleting,
 }
 
 /// A slot, its descriptor and the segment that it holds.
@@ -95,6 +98,8 @@ pub struct Slot<D: Disk> {
     pub end: u64,
     /// The segment's last LSN, once it is sealed.
     pub last_lsn: Option<Lsn>,
+    /// The checkpoints completed since the open, or since the last one that listed the slot was begun.
+    pub omitted_by: usize,
 }
 
 impl<D: Disk> Slot<D> {
@@ -227,18 +232,17 @@ impl<D: Disk> Slots<D> {
         self.slots.iter().map(of).sum()
     }
 
-    /// The numbers of all slots.
-    pub fn numbers(&self) -> Vec<u32> {
-        self.slots.iter().map(|slot| slot.no.0).collect()
-    }
-
     /// The entries to write to `slots.list`.
     pub fn listed(&self) -> Vec<ListedSlot> {
         let listed = |slot: &Slot<D>| ListedSlot {
             no: slot.no.0,
             bytes: slot.bytes,
         };
-        self.slots.iter().map(listed).collect()
+        let kept = self
+            .slots
+            .iter()
+            .filter(|slot| slot.use_ != SlotUse::Deleting);
+        kept.map(listed).collect()
     }
 
     /// Records that a new, empty segment starts in slot `no`.
@@ -323,6 +327,7 @@ mod tests {
                     move_id: 0,
                     end: 0,
                     last_lsn: None,
+                    omitted_by: 0,
                 });
             }
             slots.next_no().0

@@ -9,6 +9,7 @@ pub mod nats;
 pub mod node;
 mod ports;
 pub mod process;
+pub mod stopped_thread;
 #[cfg(test)]
 mod tests;
 pub mod valkey;

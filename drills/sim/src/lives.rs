@@ -194,6 +194,7 @@ impl Run {
             let config = faults::disk_config(&mut self.rng);
             *disk = SimDisk::with_image(&self.world, config, &snapshot.image(&mode));
         }
+        ankusa_wal::internal::share_cache(&self.disks);
         self.plug();
     }
 

@@ -270,6 +270,7 @@ impl Run {
         let disks = (0..SHARDS)
             .map(|_| SimDisk::new(world, faults::disk_config(&mut rng)))
             .collect::<Vec<_>>();
+        ankusa_wal::internal::share_cache(&disks);
         let dual = plan
             .dual
             .then(|| Dual::new(SimLog::new(world, trace, plan.seed), book));

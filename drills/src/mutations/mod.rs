@@ -47,7 +47,12 @@ pub fn all() -> impl Iterator<Item = &'static Mutation> {
 const GROUPS_SIM: NoticedBy =
     Test("simulation::groups::batches_and_groups_survive_a_fault_at_any_step");
 
-const ADDED: [Mutation; 11] = [
+const ADDED: [Mutation; 12] = [
+    of(
+        "ack_before_other_syncs",
+        Sim(2_000),
+        "acks while the failed flush of another shard is not reported yet",
+    ),
     of(
         "batch_ignores_failure",
         GROUPS_SIM,
@@ -295,7 +300,7 @@ mod tests {
     /// The store's own simulation tries only the mutations in its list.
     #[test]
     fn every_mutation_of_the_store_is_in_its_own_list() {
-        let listed = ankusa_wal::mutations::NAMES.map(str::to_owned);
-        assert_eq!(asked_in(&["wal"]), BTreeSet::from(listed));
+        let listed = ankusa_wal::internal::mutation_names().map(str::to_owned);
+        assert_eq!(asked_in(&["wal"]), listed.collect());
     }
 }

@@ -147,7 +147,7 @@ impl Checker {
             binary: self.binary.clone(),
             dir: self.dir.clone(),
             sink: sink.address(),
-            cores: 1,
+            cores: 2,
             segment_bytes: self.segment_bytes,
             keyed_paused: false,
             more: String::new(),

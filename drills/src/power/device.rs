@@ -196,7 +196,7 @@ pub struct Device {
     delay: Duration,
     is_hung: bool,
     /// Selects the writes that do not complete for now.
-    is_held: fn(&Write) -> bool,
+    is_held: Box<dyn Fn(&Write) -> bool + Send>,
     flush_hold: FlushHold,
 }
 
@@ -223,7 +223,7 @@ impl Device {
             recording: None,
             delay: Duration::ZERO,
             is_hung: false,
-            is_held: |_| false,
+            is_held: Box::new(|_| false),
             flush_hold: FlushHold::Off,
         }
     }
@@ -249,8 +249,8 @@ impl Device {
     }
 
     /// Delays the completion of the writes that `is_held` selects, and releases all others.
-    pub(super) fn hold_writes(&mut self, is_held: fn(&Write) -> bool) {
-        self.is_held = is_held;
+    pub(super) fn hold_writes(&mut self, is_held: impl Fn(&Write) -> bool + Send + 'static) {
+        self.is_held = Box::new(is_held);
     }
 
     /// The writes in the cache, in order of arrival.
@@ -265,7 +265,7 @@ impl Device {
 
     /// Calls [`Device::completed`] unless the write is held. Returns whether it did.
     pub(super) fn try_complete(&mut self, number: u64) -> bool {
-        let is_held = self.unflushed.get(&number).is_some_and(self.is_held);
+        let is_held = self.unflushed.get(&number).is_some_and(&self.is_held);
         if !is_held {
             self.completed(number);
         }

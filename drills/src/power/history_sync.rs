@@ -32,7 +32,7 @@ const FRAME_MAGIC: [u8; 4] = [0x28, 0xB5, 0x2F, 0xFD];
 /// The node's warning when the history gets an error.
 const WARNING: &str = "cannot write the history";
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that the WAL gets to request its flush. The block layer does not pass it on while another runs.
 const QUEUE_TIME: Duration = Duration::from_millis(100);
 /// A block holds several appends, so one of this many needs no new block.
@@ -102,7 +102,7 @@ fn is_append(write: &Write) -> bool {
     !write.is_log() && !write.is_journal() && memmem::find(&write.data, &FRAME_MAGIC).is_some()
 }
 
-fn wait_for_device(rig: &mut Rig, what: &str, is_so: fn(&Device) -> bool) -> Result<()> {
+pub(super) fn wait_for_device(rig: &mut Rig, what: &str, is_so: fn(&Device) -> bool) -> Result<()> {
     rig.wait(what, TIMEOUT, |rig| Ok(is_so(&rig.device.lock())))
 }
 
@@ -135,7 +135,7 @@ fn hold_committed_append(rig: &mut Rig) -> Result<()> {
     bail!("each of {APPENDS_MAX} appends to the history needed a new block")
 }
 
-fn commit_journal(dir: &Path) -> Result<()> {
+pub(super) fn commit_journal(dir: &Path) -> Result<()> {
     Ok(flush::sync_all(&File::create(dir.join("drill-commit"))?)?)
 }
 
@@ -159,6 +159,16 @@ fn fail_flush(rig: &mut Rig) -> Result<Answer> {
         device.flush_hold() == FlushHold::Held
     })?;
 
+    let dropped = discard_cache(rig)?;
+    ensure!(
+        dropped.iter().any(|data| has_hook(data)),
+        "the device did not discard the hook: NOTHING PROVEN"
+    );
+    request.wait()
+}
+
+/// Completes the held writes of the WAL, and then fails the held flush. Returns the discarded writes.
+pub(super) fn discard_cache(rig: &mut Rig) -> Result<Vec<Vec<u8>>> {
     rig.device.lock().hold_writes(|_| false);
     wait_for_device(rig, "the WAL's write completes", |device| {
         device.unflushed().all(|w| w.is_complete || !w.is_log())
@@ -169,10 +179,5 @@ fn fail_flush(rig: &mut Rig) -> Result<Answer> {
     wait_for_device(rig, "the flush fails", |device| {
         device.counts().flushes_failed > 0
     })?;
-    let dropped = rig.device.lock().take_dropped();
-    ensure!(
-        dropped.iter().any(|data| has_hook(data)),
-        "the device did not discard the hook: NOTHING PROVEN"
-    );
-    request.wait()
+    Ok(rig.device.lock().take_dropped())
 }

@@ -21,6 +21,7 @@ pub mod host;
 mod journal_load;
 pub mod pages;
 pub mod rig;
+mod shard_sync;
 mod single;
 
 #[cfg(test)]
@@ -68,7 +69,7 @@ pub struct PowerPlan {
     /// Subsets of the writes between two flushes to test
     #[arg(long, default_value_t = 20)]
     pub subsets: usize,
-    /// Skip the faults under load; with --history 0, also every control except skip_sync
+    /// Skip the faults under load; with --history 0, also the controls that take many cuts
     #[arg(long)]
     pub without_faults: bool,
     /// Skip the negative controls
@@ -77,7 +78,7 @@ pub struct PowerPlan {
     /// Run only the negative controls
     #[arg(long, conflicts_with = "without_controls")]
     pub only_controls: bool,
-    /// Use dual mode on two cores, with the intake log on an unaffected disk
+    /// Use dual mode, with the intake log on an unaffected disk
     #[arg(long)]
     pub dual: bool,
     /// Install missing packages with apt
@@ -128,6 +129,7 @@ pub fn run(plan: &PowerPlan) -> Result<bool> {
             holds &= log_lost("power-fuse", &rig_plan, plan.seed)?;
         } else if !plan.without_controls {
             holds &= skip_sync(&rig_plan)?;
+            holds &= shard_sync::control(&rig_plan)?;
             // The other controls take many cuts.
             if plan.without_faults && plan.history == 0 && !plan.only_controls {
                 continue;
@@ -165,6 +167,7 @@ fn on_fs(plan: &PowerPlan, rig_plan: &RigPlan) -> Result<bool> {
     if plan.cuts > 0 && !plan.dual {
         holds &= single::check(&on("single"))?;
         holds &= history_sync::check(&on("history-sync"))?;
+        holds &= shard_sync::check(&on("shard-sync"))?;
     }
     if !plan.without_faults {
         let started = Instant::now();

@@ -1,4 +1,4 @@
-//! A node on an emulated disk (FUSE file, loop device and file system), with a client and a sink.
+//! A node with two shards on an emulated disk (FUSE file, loop device and file system), with a client and a sink.
 //!
 //! The sink of the source `keyed` is paused, so half of the acked hooks are undelivered at every cut and must
 //! be found on the image. The other half are delivered, so that the WAL also holds delivery results.
@@ -51,7 +51,7 @@ pub struct RigPlan {
     pub segment_bytes: u64,
     /// The body size in bytes.
     pub body_bytes: usize,
-    /// Whether to use `dual` mode on two cores, with a file-backed test log on another disk.
+    /// Whether to use `dual` mode, with a file-backed test log on another disk.
     pub dual: bool,
     /// Environment variables that set configuration keys.
     pub env: Vec<(&'static str, String)>,
@@ -86,6 +86,10 @@ pub(super) struct Request {
 }
 
 impl Request {
+    pub(super) fn has_ended(&self) -> bool {
+        self.thread.is_finished()
+    }
+
     /// Waits until the response is in the ledger.
     pub(super) fn wait(self) -> Result<Answer> {
         let answer = self.thread.join();
@@ -242,7 +246,7 @@ impl Rig {
             binary: self.plan.binary.clone(),
             dir: self.plan.dir.join("node"),
             sink: self.sink.address(),
-            cores: 1,
+            cores: 2,
             segment_bytes: self.plan.segment_bytes,
             keyed_paused: true,
             more: String::new(),

@@ -261,8 +261,11 @@ impl OpenPeriod {
 /// the data directory removes the mark.
 pub(crate) fn record_abandoned_shards(dir: &Path) -> Result<(), WriteError> {
     let shards = Home::peek(dir).map_or(0, |facts| facts.shards);
-    let is_abandoned =
-        |shard: PathBuf| shard.join("start-anew").exists() && !shard.join("slot-0000.wal").exists();
+    let has_slot = |shard: &Path| {
+        let mut files = std::fs::read_dir(shard).into_iter().flatten().flatten();
+        files.any(|file| ankusa_wal::internal::is_slot_file(&file.file_name().to_string_lossy()))
+    };
+    let is_abandoned = |shard: PathBuf| shard.join("start-anew").exists() && !has_slot(&shard);
     if (0..shards).any(|shard| is_abandoned(shard_dir(dir, ShardId(shard)))) {
         LostPeriods::record(dir, Loss::default())?;
     }

@@ -407,7 +407,7 @@ fn core_that_does_not_answer_is_named_by_readiness_and_the_others_go_on() {
     let env = [("ANKUSA_HTTP_LIMITS_FIRST_BYTE_TIMEOUT_MS", "5m")];
     let mut node = Node::start_with(sink.address, &env);
     let mut streams: Vec<TcpStream> = (0..32).map(|_| connect(node.ingest)).collect();
-    let stuck = super::stopped_core::Stuck::thread(&node, "core-1");
+    let stuck = super::stopped_core::stop_second_core(&node);
     let why = node.until_some("unready, with core 0 up", || {
         let (status, why) = node.get("/ready");
         (status == 503 && why["cores"][0]["store"] == "up").then_some(why)

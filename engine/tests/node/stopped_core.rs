@@ -1,43 +1,25 @@
 //! The admin port and the commands while one core does not respond.
 
+use std::time::Duration;
+
+use ankusa_harness::http;
+use ankusa_harness::stopped_thread::StoppedThread;
 use serde_json::{Value, json};
 
 use super::described::agrees;
 use super::harness::*;
 
-/// Stops one thread of the node until it is dropped.
-pub(super) struct Stuck(libc::pid_t);
-
-impl Stuck {
-    pub(super) fn thread(node: &Node, name: &str) -> Stuck {
-        let tasks = format!("/proc/{}/task", node.child.id());
-        let is_it = |task: &std::fs::DirEntry| {
-            let comm = std::fs::read_to_string(task.path().join("comm"));
-            comm.is_ok_and(|comm| comm.starts_with(name))
-        };
-        let task = std::fs::read_dir(tasks).unwrap().flatten().find(is_it);
-        let thread = task.unwrap().file_name().to_str().unwrap().parse().unwrap();
-        trace(libc::PTRACE_SEIZE, thread);
-        trace(libc::PTRACE_INTERRUPT, thread);
-        #[expect(unsafe_code, reason = "std waits for whole processes")]
-        // SAFETY: the thread is traced by this one; nothing is written.
-        let stopped = unsafe { libc::waitpid(thread, std::ptr::null_mut(), libc::__WALL) };
-        assert_eq!(stopped, thread);
-        Stuck(thread)
-    }
-}
-
-impl Drop for Stuck {
-    fn drop(&mut self) {
-        trace(libc::PTRACE_DETACH, self.0);
-    }
-}
-
-fn trace(request: libc::c_uint, thread: libc::pid_t) {
-    #[expect(unsafe_code, reason = "only a tracer stops one thread of a process")]
-    // SAFETY: these requests take no memory of ours.
-    let done = unsafe { libc::ptrace(request, thread, 0, 0) };
-    assert_eq!(done, 0, "{}", std::io::Error::last_os_error());
+/// Stops core 1 between two syncs. During one, the commits of core 0 would wait for its result.
+pub(super) fn stop_second_core(node: &Node) -> StoppedThread {
+    node.until_some("core 1 stops outside a sync", || {
+        let stopped = StoppedThread::named(&node.child, "core-1").unwrap();
+        let (path, body) = (
+            "/v1/status/acknowledgements",
+            r#"{"id":"quarantined","for_ms":0}"#,
+        );
+        let commit = http::request(node.admin, "POST", path, body, Duration::from_secs(1));
+        matches!(commit, Ok((200, _))).then_some(stopped)
+    })
 }
 
 #[test]
@@ -69,7 +51,7 @@ fn no_partial_result_looks_complete() {
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     // Each request waits for its timeout, so they run concurrently.
-    let stuck = Stuck::thread(&node, "core-1");
+    let stuck = stop_second_core(&node);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let wal = call("GET", "/v1/wal", None);

@@ -146,7 +146,7 @@ pub async fn write<D: Disk>(
         Ok(bytes) if mutations::is("checkpoint_rename_without_sync") => Ok(bytes),
         Ok(bytes) => {
             mutations::point("checkpoint.written");
-            let sync = disk.sync_data(&file).await;
+            let sync = disk.sync_in_background(&file).await;
             sync.map(|()| bytes)
                 .map_err(io_error("syncing the checkpoint"))
         }

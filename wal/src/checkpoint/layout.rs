@@ -121,7 +121,7 @@ pub struct End {
     pub gone: u64,
     /// The segments that the checkpoint needs, in ascending order.
     pub segments: Vec<SegmentNeed>,
-    /// The numbers of all slots of the shard.
+    /// The numbers of the slots that must exist. Those that the shard may delete are omitted.
     pub slots: Vec<u32>,
     /// The dedupe generations, in ascending order.
     pub generations: Vec<GenerationRef>,

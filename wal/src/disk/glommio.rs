@@ -23,7 +23,8 @@ use ankusa_ring::Ring;
 use glommio::GlommioError;
 use glommio::io::{DmaBuffer, DmaFile, OpenOptions, ReadResult};
 
-use super::flush::{self, Unsynced};
+use super::device_cache::Unsynced;
+use super::flush::{self, CACHE};
 use super::side_thread::SideThread;
 use super::sys::{self, check_name};
 use super::{BLOCK_BYTES, DirEntry, Disk, DiskBuf, IO_BYTES_MAX, Space};
@@ -142,6 +143,14 @@ fn plain(error: GlommioError<()>) -> io::Error {
         Some(errno) => io::Error::from_raw_os_error(errno),
         None => error.into(),
     }
+}
+
+/// A second descriptor for an open file, which another thread can use. Does not block.
+fn duplicate(file: &DmaFile) -> io::Result<File> {
+    #[expect(unsafe_code, reason = "glommio's files do not implement AsFd")]
+    // SAFETY: the descriptor stays open while `file` is borrowed.
+    let fd = unsafe { std::os::fd::BorrowedFd::borrow_raw(file.as_raw_fd()) };
+    fd.try_clone_to_owned().map(Into::into)
 }
 
 fn invalid() -> io::Error {
@@ -289,20 +298,24 @@ impl Disk for GlommioDisk {
     ) -> io::Result<usize> {
         let buf = buf.to_write();
         check_io(pos, buf.len())?;
-        file.unsynced.writing();
-        let written = match Ring::current() {
-            Some(ring) => ring.write_at(Rc::clone(&file.file), buf, pos).await,
-            None => file.file.write_rc_at(buf, pos).await.map_err(plain),
+        let write = async {
+            file.unsynced.writing(&CACHE);
+            let written = match Ring::current() {
+                Some(ring) => ring.write_at(Rc::clone(&file.file), buf, pos).await,
+                None => file.file.write_rc_at(buf, pos).await.map_err(plain),
+            };
+            file.unsynced.written();
+            written
         };
-        file.unsynced.written();
-        if file.is_dsync {
-            let covered = file.unsynced.covered();
-            let written = flush::record_result(flush::confirmed(file.file.as_raw_fd(), written))?;
-            flush::others_ended().await;
-            file.unsynced.synced(covered)?;
-            return Ok(written);
+        if !file.is_dsync {
+            return write.await;
         }
-        written
+        let write = async { flush::confirmed(file.file.as_raw_fd(), write.await) };
+        let written = CACHE.flush(write).await?;
+        CACHE
+            .confirm(&file.unsynced, file.unsynced.covered())
+            .await?;
+        Ok(written)
     }
 
     async fn read_at(
@@ -332,14 +345,26 @@ impl Disk for GlommioDisk {
             glommio::timer::sleep(delay).await;
         }
         let covered = file.unsynced.covered();
-        #[expect(clippy::disallowed_methods, reason = "the result is recorded")]
-        let synced = match Ring::current() {
-            Some(ring) => ring.sync_data(Rc::clone(&file.file)).await,
-            None => file.file.fdatasync().await.map_err(plain),
+        let sync = async {
+            #[expect(clippy::disallowed_methods, reason = "the result is recorded")]
+            let synced = match Ring::current() {
+                Some(ring) => ring.sync_data(Rc::clone(&file.file)).await,
+                None => file.file.fdatasync().await.map_err(plain),
+            };
+            flush::confirmed(file.file.as_raw_fd(), synced)
         };
-        flush::record_result(flush::confirmed(file.file.as_raw_fd(), synced))?;
-        flush::others_ended().await;
-        file.unsynced.synced(covered)
+        CACHE.flush(sync).await?;
+        CACHE.confirm(&file.unsynced, covered).await
+    }
+
+    async fn sync_in_background(&self, file: &GlommioFile) -> io::Result<()> {
+        let covered = file.unsynced.covered();
+        // Without a free descriptor, the task syncs the file itself.
+        let Ok(copy) = duplicate(&file.file) else {
+            return self.sync_data(file).await;
+        };
+        self.0.side.run(move || flush::sync_data(&copy)).await?;
+        CACHE.confirm(&file.unsynced, covered).await
     }
 
     async fn reopen_dsync(&self, name: &str) -> io::Result<GlommioFile> {

@@ -20,6 +20,8 @@ pub mod rings;
 
 pub mod flush;
 
+mod device_cache;
+
 mod running_syncs;
 
 mod side_thread;
@@ -112,6 +114,13 @@ pub trait Disk: Clone + 'static {
     /// After an error, any unsynced write to the file may be lost, and a later successful sync does not prove
     /// otherwise. Never retry a failed sync.
     fn sync_data(&self, file: &Self::File) -> impl Future<Output = io::Result<()>>;
+
+    /// Like [`Disk::sync_data`], for a task of low priority or one that may be cancelled. Commits wait for
+    /// the result of every sync, so this one records it without the task. Not offered to other programs.
+    #[doc(hidden)]
+    fn sync_in_background(&self, file: &Self::File) -> impl Future<Output = io::Result<()>> {
+        self.sync_data(file)
+    }
 
     /// Reopens an open file so that every write is itself synced (`O_DSYNC`).
     fn reopen_dsync(&self, name: &str) -> impl Future<Output = io::Result<Self::File>>;

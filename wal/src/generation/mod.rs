@@ -413,7 +413,7 @@ impl<D: Disk> Generations<D> {
             }
         }
         mutations::point("generation.written");
-        self.disk.sync_data(&current.file).await?;
+        self.disk.sync_in_background(&current.file).await?;
         mutations::point("generation.synced");
         if is_new {
             // IMPORTANT: the directory entry must also be durable before a checkpoint lists the file.

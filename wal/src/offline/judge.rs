@@ -55,7 +55,7 @@ pub struct CheckpointClaim {
     pub end_lsn: Lsn,
     /// The segments that the checkpoint needs.
     pub needs: Vec<SegmentNeed>,
-    /// The numbers of the slots that existed when the checkpoint was taken.
+    /// The numbers of the slots that must exist.
     pub slots: Vec<u32>,
 }
 

@@ -456,6 +456,7 @@ fn slots_of<D: Disk>(
             bytes: slot.bytes,
             file: is_current.then(|| file.clone()),
             is_tainted: false,
+            omitted_by: 0,
             salt: held.map_or(header.salt, |held| held.salt),
             move_id: held.map_or(header.moved.id, |held| held.move_id),
             end: held.map_or(SEGMENT_DATA_OFFSET, |held| held.end),

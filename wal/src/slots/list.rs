@@ -1,9 +1,9 @@
 //! `slots.list` records a shard's slots and their lengths, to detect a missing or truncated file.
 //!
-//! A slot is listed before a segment starts in it, and is never removed. No checkpoint may list the newest
-//! segment yet, so without this list the deletion of its file would go unnoticed. The list is replaced
-//! atomically: write a temporary file, sync, rename, sync the directory. A missing list is not an error, and
-//! the next open writes one.
+//! A slot is listed before a segment starts in it, and leaves the list before its file is deleted. No
+//! checkpoint may list the newest segment yet, so without this list the loss of its file would go unnoticed.
+//! The list is replaced atomically: write a temporary file, sync, rename, sync the directory. A missing list
+//! is not an error, and the next open writes one.
 //!
 //! The file is one sealed block ([`crate::checkpoint::block`]) of kind 1. Its payload is the magic `ANKASLT2`
 //! (8), format version (4), shard (2), zero (2), store uuid (16), then for each slot its number (4) and its
@@ -63,7 +63,7 @@ pub(crate) async fn write<D: Disk>(
     let _ = disk.remove(TEMP_NAME).await;
     let file = create(disk, TEMP_NAME).await?;
     let written = match write_all(disk, &file, Rc::new(buf), 0).await {
-        Ok(()) => disk.sync_data(&file).await,
+        Ok(()) => disk.sync_in_background(&file).await,
         Err(error) => Err(error),
     };
     disk.close(file).await;

@@ -60,6 +60,11 @@ impl State {
             backlog.hooks += 1;
             backlog.bytes += u64::from(hook.location().len);
         }
+        let mut rows = vec![0; self.by_sink.len()];
+        for row in self.hooks().flat_map(|slot| self.rows(slot)) {
+            rows[usize::from(self.row(row).sink.0)] += 1;
+        }
+        assert!(self.by_sink.iter().map(|sink| sink.rows).eq(rows));
         assert!(self.backlogs.by_sink.iter().map(|sink| sink.0).eq(expected));
     }
 }

@@ -238,7 +238,7 @@ pub struct State {
     durable: Lsn,
     applied: Lsn,
     counts: Counts,
-    by_sink: Vec<SinkCounts>,
+    by_sink: Vec<sink_counts::SinkRows>,
     dedupe_ready: Vec<DedupeRow>,
     /// Live hooks that wait for the watermark. The limit on pending hooks also bounds this set.
     log_held: BTreeSet<Seq>,
@@ -246,7 +246,7 @@ pub struct State {
     tables: BTreeMap<TableId, Table>,
     quarantined_bytes: u64,
     names: SinkNames,
-    /// One past the highest sink number that any hook has used.
+    /// One past the highest sink number that any hook or freed name has used.
     sinks_end: u32,
     watch: Option<Watch>,
     fences: u64,
@@ -330,7 +330,14 @@ impl State {
         source: &[u8],
         name: &[u8],
     ) -> Result<(SinkNo, Option<Record>), NamesFull> {
-        let (sink, new) = self.names.assign(tenant, source, name, self.sinks_end)?;
+        let has_rows = |no: SinkNo| {
+            self.by_sink
+                .get(usize::from(no.0))
+                .is_some_and(|sink| sink.rows > 0)
+        };
+        let (sink, new) = self
+            .names
+            .assign(tenant, source, name, self.sinks_end, has_rows)?;
         Ok((sink, new.map(Record::SinkName)))
     }
 
@@ -404,7 +411,7 @@ impl State {
             + self.by_seq.memory_bytes()
             + self.by_id.memory_bytes()
             + self.dead.memory_bytes()
-            + self.by_sink.capacity() * size_of::<SinkCounts>()
+            + self.by_sink.capacity() * size_of::<sink_counts::SinkRows>()
             + self.finished.memory_bytes()
             + self.in_flight.memory_bytes()
             + self.meta.memory_bytes()

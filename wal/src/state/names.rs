@@ -1,15 +1,17 @@
 //! Maps sink numbers to names and back.
 //!
-//! A number is never reassigned to another name, so a shard can have at most 65,536 names in its lifetime.
+//! A shard has at most 65,536 names. Numbers are assigned in ascending order. When they run out, those of
+//! freed names are reused.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 
+use super::State;
 use crate::ids::SinkNo;
 use crate::record::SinkName;
 
-/// The error when every sink number of the shard has been assigned.
+/// The error when every sink number of the shard is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("all 65,536 sink numbers of the shard are in use")]
 pub struct NamesFull;
@@ -21,6 +23,10 @@ type Key = (Box<[u8]>, Box<[u8]>, Box<[u8]>);
 pub struct SinkNames {
     by_no: BTreeMap<SinkNo, SinkName>,
     by_name: BTreeMap<Key, SinkNo>,
+    /// The numbers of freed names that a retained checkpoint may still contain.
+    withheld: BTreeSet<SinkNo>,
+    /// Where the search for a reusable number continues.
+    reuse_from: u16,
 }
 
 impl SinkNames {
@@ -56,30 +62,54 @@ impl SinkNames {
         self.by_no.range(from..).next().map(|(_, name)| name)
     }
 
+    /// Replaces the number's earlier name and the name's earlier number. Freeing a name writes no record,
+    /// so an open can find both.
     pub(super) fn put(&mut self, name: &SinkName) {
-        if let Some(old) = self.by_no.insert(name.sink, name.clone()) {
+        self.remove(name.sink);
+        let key = (name.tenant.clone(), name.source.clone(), name.name.clone());
+        if let Some(old) = self.by_name.insert(key, name.sink) {
+            self.by_no.remove(&old);
+        }
+        self.by_no.insert(name.sink, name.clone());
+    }
+
+    fn remove(&mut self, sink: SinkNo) {
+        if let Some(old) = self.by_no.remove(&sink) {
             self.by_name.remove(&(old.tenant, old.source, old.name));
         }
-        let key = (name.tenant.clone(), name.source.clone(), name.name.clone());
-        self.by_name.insert(key, name.sink);
+    }
+
+    fn reusable(&mut self, has_rows: impl Fn(SinkNo) -> bool) -> Result<SinkNo, NamesFull> {
+        let mut numbers = (0..=u16::MAX).map(|n| SinkNo(self.reuse_from.wrapping_add(n)));
+        let is_free = |no: &SinkNo| {
+            !self.by_no.contains_key(no) && !self.withheld.contains(no) && !has_rows(*no)
+        };
+        let sink = numbers.find(is_free).ok_or(NamesFull)?;
+        self.reuse_from = sink.0;
+        Ok(sink)
     }
 
     /// Returns the number of a name, assigning one if necessary. A new number is above every named one and at
-    /// least `free_from`. A repair may have discarded a name's record while hooks still use its number, and
-    /// reassigning that number would deliver them to the wrong sink.
+    /// least `free_from`, or else one without a name and without rows. A repair may have discarded a name's
+    /// record while hooks still use its number, and reassigning that number would deliver them to the wrong
+    /// sink.
     pub(super) fn assign(
         &mut self,
         tenant: &[u8],
         source: &[u8],
         name: &[u8],
         free_from: u32,
+        has_rows: impl Fn(SinkNo) -> bool,
     ) -> Result<(SinkNo, Option<SinkName>), NamesFull> {
         if let Some(sink) = self.find(tenant, source, name) {
             return Ok((sink, None));
         }
         let last = self.by_no.last_key_value();
         let next = last.map_or(0, |(last, _)| u32::from(last.0) + 1);
-        let sink = SinkNo(u16::try_from(next.max(free_from)).map_err(|_| NamesFull)?);
+        let sink = match u16::try_from(next.max(free_from)) {
+            Ok(next) => SinkNo(next),
+            Err(_) => self.reusable(has_rows)?,
+        };
         let new = SinkName {
             sink,
             tenant: tenant.into(),
@@ -95,5 +125,35 @@ impl SinkNames {
             2 * (n.tenant.len() + n.source.len() + n.name.len()) + 2 * size_of::<SinkName>() + 64
         };
         self.by_no.values().map(one).sum()
+    }
+}
+
+impl State {
+    /// Whether a live hook has a delivery to `sink`, finished or not.
+    pub(crate) fn has_rows(&self, sink: SinkNo) -> bool {
+        self.by_sink
+            .get(usize::from(sink.0))
+            .is_some_and(|sink| sink.rows > 0)
+    }
+
+    /// Removes the name of `sink` unless it has rows, and withholds its number from reuse.
+    pub(crate) fn free_name(&mut self, sink: SinkNo) {
+        if !self.has_rows(sink) {
+            self.names.remove(sink);
+            self.names.withheld.insert(sink);
+            self.sinks_end = self.sinks_end.max(u32::from(sink.0) + 1);
+        }
+    }
+
+    /// The numbers of freed names that may not be reused yet.
+    pub(crate) fn withheld(&self) -> Vec<SinkNo> {
+        self.names.withheld.iter().copied().collect()
+    }
+
+    /// Allows withheld numbers to be assigned again.
+    pub(crate) fn allow_reuse(&mut self, sinks: &[SinkNo]) {
+        for sink in sinks {
+            self.names.withheld.remove(sink);
+        }
     }
 }

@@ -13,23 +13,32 @@ pub struct SinkCounts {
     pub dead: u64,
 }
 
+#[derive(Clone, Copy, Default)]
+pub(super) struct SinkRows {
+    unfinished: SinkCounts,
+    /// The rows of live hooks, including finished rows.
+    pub(super) rows: u64,
+}
+
 impl State {
     /// The unfinished deliveries of `sink`. Takes constant time.
     pub fn sink_counts(&self, sink: SinkNo) -> SinkCounts {
         self.by_sink
             .get(usize::from(sink.0))
-            .copied()
+            .map(|sink| sink.unfinished)
             .unwrap_or_default()
     }
 
     pub(super) fn count_for_sink(&mut self, row: RowFields, change: i64) {
         let index = usize::from(row.sink.0);
         if self.by_sink.len() <= index {
-            self.by_sink.resize(index + 1, SinkCounts::default());
+            self.by_sink.resize(index + 1, SinkRows::default());
         }
+        let sink = &mut self.by_sink[index];
+        sink.rows = sink.rows.saturating_add_signed(change);
         let count = match row.tag {
-            RowTag::Due => &mut self.by_sink[index].waiting,
-            RowTag::Dead => &mut self.by_sink[index].dead,
+            RowTag::Due => &mut sink.unfinished.waiting,
+            RowTag::Dead => &mut sink.unfinished.dead,
             RowTag::Finished => return,
         };
         *count = count.saturating_add_signed(change);

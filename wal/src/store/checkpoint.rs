@@ -150,16 +150,17 @@ impl<D: Disk> Drop for Taken<'_, D> {
 
 impl<D: Disk> Inner<D> {
     /// Starts a checkpoint if enough has been written since the last one, or if it may free a slot and either
-    /// space is short or reuse is cheaper than a new slot. Otherwise only writes the dedupe rows, if many are
-    /// pending.
-    pub(crate) fn checkpoint_if_due(self: &Rc<Self>) {
+    /// space is short or reuse is cheaper than a new slot, or if the shard `has_surplus` slots to delete.
+    /// Otherwise only writes the dedupe rows, if many are pending.
+    pub(crate) fn checkpoint_if_due(self: &Rc<Self>, has_surplus: bool) {
         let since = self.writer.borrow().since_checkpoint;
         let is_long = since.0 >= self.config.checkpoint_log_bytes
             || since.1 >= self.config.checkpoint_segments;
         let is_short = self.is_short_of_space.get() || self.is_slotless.get();
         let is_rested = self.host.mono_us() >= self.maintenance.borrow().rest_until_us;
         let wants_slot = is_short || self.is_reuse_cheaper(since.0);
-        let is_due = is_rested && (is_long || wants_slot && self.has_dead_segment());
+        let is_due =
+            is_rested && (is_long || has_surplus || wants_slot && self.dead_segments() > 0);
         let has_rows = self.maintenance.borrow().dedupe_rows.len() >= DEDUPE_ROWS_MAX;
         if self.maintenance.borrow().is_running || !is_due && !has_rows {
             return;
@@ -210,18 +211,19 @@ impl<D: Disk> Inner<D> {
         }
     }
 
-    /// Whether some sealed segment has no live hook and no pin, so that two checkpoints would free its slot.
-    fn has_dead_segment(&self) -> bool {
+    /// The number of sealed segments without a live hook or a pin. Two checkpoints would free their slots.
+    pub(super) fn dead_segments(&self) -> usize {
         let state = self.state.borrow();
         let maintenance = self.maintenance.borrow();
         let pins = maintenance.pins.borrow();
         let segments = self.slots.borrow().segments();
-        segments.iter().any(|segment| {
+        let dead = segments.iter().filter(|segment| {
             segment.last_lsn.is_some_and(|last| last <= state.durable())
                 && state.live_in(segment.segment).hooks == 0
                 && !self.is_end(segment.segment)
                 && !pins.iter().flatten().any(|pin| pin.has(segment))
-        })
+        });
+        dead.count()
     }
 
     pub(crate) fn is_end(&self, segment: SegmentId) -> bool {
@@ -254,8 +256,10 @@ impl<D: Disk> Inner<D> {
         };
         let rest = async |_: Lsn| {
             let generations = self.flush_dedupe().await?;
-            let slots = self.slots.borrow();
-            Ok((self.durable_segments(), slots.numbers(), generations))
+            let is_live =
+                |segment| self.is_end(segment) || self.state.borrow().live_in(segment).hooks > 0;
+            let slots = self.slots.borrow_mut().list_in_checkpoint(is_live);
+            Ok((self.durable_segments(), slots, generations))
         };
         let unnamed = checkpoint::write(&self.disk, &*self.host, &self.state, start, rest).await?;
         let bytes = unnamed.bytes();
@@ -277,6 +281,7 @@ impl<D: Disk> Inner<D> {
             tracing::warn!(shard = %self.config.shard, %error, "cannot remove old checkpoints");
         }
         mutations::point("checkpoint.pruned");
+        self.slots.borrow_mut().checkpoint_completed(&end.slots);
         let slots_freed = {
             let mut maintenance = self.maintenance.borrow_mut();
             maintenance.kept.insert(0, Needs::of(start.start_lsn, &end));

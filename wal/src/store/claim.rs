@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::inner::Inner;
 use super::submit::Purpose;
 use crate::disk::Disk;
+use crate::error::Refusal;
 use crate::host::TaskClass;
 use crate::ids::Lsn;
 
@@ -56,6 +57,24 @@ impl<D: Disk> Inner<D> {
                 return false;
             }
         }
+        self.submit_empty_frame()
+    }
+
+    /// Writes an empty frame if that lets a full shard free a slot. After an open or a fence, the WAL ends
+    /// in the previous segment until a group is written, and an empty shard that refuses hooks writes none.
+    pub(super) fn leave_previous_segment(self: &Rc<Self>) {
+        let writer = self.writer.borrow();
+        let end = writer.durable_end.segment;
+        let is_held = end != writer.current.segment
+            && writer.pipeline.inflight() == 0
+            && self.slots.borrow().of_segment(end).is_some();
+        drop(writer);
+        if is_held && self.admit() == Err(Refusal::Full) {
+            self.submit_empty_frame();
+        }
+    }
+
+    fn submit_empty_frame(self: &Rc<Self>) -> bool {
         match self.begin(0, 0, Purpose::Claim) {
             Some(group) => {
                 self.submit(group, true);

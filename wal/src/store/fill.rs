@@ -50,7 +50,7 @@ pub(super) async fn fill<D: Disk>(
         write_all(disk, file, Rc::clone(zeros), pos).await?;
         pos += bytes;
         if pos - synced >= UNSYNCED_BYTES_MAX && pos < span.end {
-            disk.sync_data(file).await?;
+            disk.sync_in_background(file).await?;
             synced = pos;
         }
         size = pace(span.end - pos).await;

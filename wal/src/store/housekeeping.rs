@@ -1,5 +1,5 @@
-//! The housekeeping task of a shard. It monitors free space, and keeps one spare slot ready and one more for
-//! the next open.
+//! The housekeeping task of a shard. It monitors free space, keeps one spare slot ready and one more for
+//! the next open, and deletes surplus slots.
 //!
 //! The task ends when the store is closed or its last handle is dropped. It retries a failed step after a
 //! pause. If no slot can be prepared, the store refuses hooks but does not fail.
@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::fill::fill;
 use super::inner::Inner;
 use super::reserve::FILES_HELD;
+use super::shrink::Demand;
 use crate::config::SyncMode;
 use crate::disk::{BLOCK_BYTES, Disk, Space, create, no_inode};
 use crate::host::TaskClass;
@@ -34,13 +35,16 @@ pub(crate) fn start<D: Disk>(inner: &Rc<Inner<D>>) {
 }
 
 async fn run<D: Disk>(weak: Weak<Inner<D>>) {
+    let mut demand = Demand::default();
     loop {
         let Some(inner) = weak.upgrade() else { return };
         if inner.is_closed.get() {
             return;
         }
         inner.check_free_space().await;
-        inner.checkpoint_if_due();
+        inner.leave_previous_segment();
+        let has_surplus = inner.shrink(&mut demand).await;
+        inner.checkpoint_if_due(has_surplus);
         inner.relocate_if_due();
         let mut failed = false;
         while !failed && !inner.slots.borrow().has_spare() && !inner.is_closed.get() {
@@ -82,7 +86,7 @@ async fn run<D: Disk>(weak: Weak<Inner<D>>) {
 }
 
 /// A guard that clears `is_preparing` when preparing a slot completes, fails or is cancelled.
-struct Preparing<'a, D: Disk>(&'a Inner<D>);
+pub(super) struct Preparing<'a, D: Disk>(&'a Inner<D>);
 
 impl<D: Disk> Drop for Preparing<'_, D> {
     fn drop(&mut self) {
@@ -107,7 +111,7 @@ impl<D: Disk> Inner<D> {
 
     /// Whether the remaining space must be kept for delivery results and checkpoints.
     ///
-    /// Slot files are never deleted, so a reusable slot counts as free space. Otherwise a store that was full
+    /// A shard keeps some unused slots, so a reusable slot counts as free space. Otherwise a store that was full
     /// once would stay full even after all its hooks were delivered. Space that checkpoints need does not
     /// count, and no free space counts if there are too few inodes.
     fn is_short(&self, space: Space) -> bool {
@@ -122,12 +126,17 @@ impl<D: Disk> Inner<D> {
         for_slots + reusable_bytes < self.config.min_free_bytes && reusable < enough
     }
 
-    /// Prepares one spare slot: a free one, a suspect one that passes a probe write, or a new one.
-    pub(crate) async fn prepare_slot(&self) -> io::Result<SlotNo> {
-        // Run one at a time. Two tasks would create the same slot, and the second would overwrite the first.
+    /// Waits until no other task creates, prepares or deletes a slot. Two tasks would create the same slot,
+    /// and the second would overwrite the first.
+    pub(super) async fn lock_slots(&self) -> Preparing<'_, D> {
         let is_free = || !self.is_preparing.replace(true);
         self.progress.until(|| is_free().then_some(())).await;
-        let _preparing = Preparing(self);
+        Preparing(self)
+    }
+
+    /// Prepares one spare slot: a free one, a suspect one that passes a probe write, or a new one.
+    pub(crate) async fn prepare_slot(&self) -> io::Result<SlotNo> {
+        let _preparing = self.lock_slots().await;
         let next = self.slots.borrow().to_prepare();
         let ready = match next {
             Some((no, was)) => Ok(self.reuse_slot(no, was).await?),
@@ -224,7 +233,7 @@ impl<D: Disk> Inner<D> {
             return Err(io::Error::from(io::ErrorKind::StorageFull));
         }
         fill(&self.disk, file, have..wanted, self.fill_pace()).await?;
-        self.disk.sync_data(file).await?;
+        self.disk.sync_in_background(file).await?;
         Ok(wanted)
     }
 
@@ -233,7 +242,7 @@ impl<D: Disk> Inner<D> {
         let mut block = self.disk.alloc(BLOCK_BYTES);
         block.as_mut().fill(0);
         write_all(&self.disk, file, Rc::new(block), 0).await?;
-        self.disk.sync_data(file).await
+        self.disk.sync_in_background(file).await
     }
 
     /// The free space that creating a slot must leave.
@@ -288,6 +297,7 @@ impl<D: Disk> Inner<D> {
             move_id: 0,
             end: 0,
             last_lsn: None,
+            omitted_by: 0,
         };
         self.slots.borrow_mut().push(slot);
         self.unlisted.set(None);
@@ -320,14 +330,12 @@ impl<D: Disk> Inner<D> {
 impl<D: Disk> Inner<D> {
     /// Rewrites the slot list. It waits until no slot is being prepared, because that also writes the list.
     async fn rewrite_slot_list(&self) -> io::Result<()> {
-        let is_free = || !self.is_preparing.replace(true);
-        self.progress.until(|| is_free().then_some(())).await;
-        let _preparing = Preparing(self);
+        let _preparing = self.lock_slots().await;
         self.list_slots(None).await
     }
 
     /// Writes the slot list with all existing slots and, if given, a new one.
-    async fn list_slots(&self, new: Option<ListedSlot>) -> io::Result<()> {
+    pub(super) async fn list_slots(&self, new: Option<ListedSlot>) -> io::Result<()> {
         let mut slots = self.slots.borrow().listed();
         slots.extend(new);
         slots.sort_unstable_by_key(|slot| slot.no);
@@ -363,7 +371,7 @@ pub(crate) async fn create_slot<D: Disk>(
     mutations::point("slot.filled");
     // IMPORTANT: sync the content, rename, then sync the directory, so that a `.wal` file is always complete.
     let synced = match filled {
-        Ok(()) => disk.sync_data(&file).await,
+        Ok(()) => disk.sync_in_background(&file).await,
         Err(error) => Err(error),
     };
     disk.close(file).await;

@@ -15,6 +15,10 @@ pub(crate) mod housekeeping;
 
 mod reserve;
 
+mod shrink;
+
+pub(crate) mod sink_names;
+
 mod claim;
 
 mod relocate;

@@ -25,13 +25,16 @@ const BYTES_PER_HOOK: u64 = 64;
 const BYTES_MIN: u64 = 32 << 10;
 
 impl<D: Disk> Inner<D> {
-    /// Estimates the space for the next checkpoint, plus the same amount for dedupe rows.
+    /// Estimates the space for the next checkpoint, plus the same amount for dedupe rows, or more if more are
+    /// pending.
     pub(super) fn next_checkpoint(&self) -> u64 {
         let state = self.state.borrow();
         let live = state.live_hooks() * BYTES_PER_HOOK + state.table_bytes() as u64;
         let maintenance = self.maintenance.borrow();
         let last = maintenance.newest.as_ref().map_or(0, |named| named.bytes);
-        self.disk.create_bytes() + 2 * (BYTES_MIN + live.max(last))
+        let checkpoint = BYTES_MIN + live.max(last);
+        let rows = (maintenance.dedupe_rows.len() * crate::generation::ROW_BYTES) as u64;
+        self.disk.create_bytes() + checkpoint + checkpoint.max(BYTES_MIN + rows)
     }
 
     /// The free space that new slots must leave for the next two checkpoints, less what is already reserved.

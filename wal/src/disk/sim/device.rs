@@ -14,6 +14,8 @@ use std::task::{Poll, Waker};
 use super::contents::{Contents, Ino, Inode};
 use super::crash::{SimImage, SimSnapshot};
 use super::fault::{Fault, FaultPlan, OpKind, SimCounters};
+use super::shared_cache::Membership;
+use crate::disk::device_cache::Unsynced;
 use crate::disk::{BLOCK_BYTES, DiskBuf};
 use crate::sim::{SimRng, SimWorld};
 
@@ -83,6 +85,7 @@ pub(super) struct Handle {
     pub(super) name: Rc<str>,
     pub(super) dsync: bool,
     pub(super) sync_failed: Cell<bool>,
+    pub(super) unsynced: Unsynced,
     pub(super) closed: Cell<bool>,
     shared: Rc<Shared>,
 }
@@ -140,7 +143,8 @@ pub enum FlushEdge {
 type Observer = Rc<dyn Fn(FlushEdge, SimSnapshot)>;
 
 pub(super) struct Shared {
-    world: SimWorld,
+    pub(super) world: SimWorld,
+    pub(super) cache: Membership,
     io_us: Range<u64>,
     sync_us: Range<u64>,
     pub(super) capacity_bytes: Cell<u64>,
@@ -211,6 +215,7 @@ impl SimDisk {
         let rng = |label| RefCell::new(SimRng::stream(config.seed, label));
         SimDisk(Rc::new(Shared {
             world: world.clone(),
+            cache: Membership::default(),
             io_us: config.io_us,
             sync_us: config.sync_us,
             capacity_bytes: Cell::new(config.capacity_bytes),
@@ -328,6 +333,7 @@ impl SimDisk {
             name: Rc::from(name),
             dsync,
             sync_failed: Cell::new(false),
+            unsynced: Unsynced::default(),
             closed: Cell::new(false),
             shared: Rc::clone(&self.0),
         }))

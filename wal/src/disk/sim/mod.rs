@@ -8,7 +8,7 @@
 //! durable the file's length and every write to it that *completed before the sync was issued*. Directory
 //! entries are durable only after `sync_dir`. A failed sync leaves each unflushed sector either durable or
 //! permanently lost, and no later sync changes that. A power cut (module `crash`) keeps any subset of the
-//! unflushed sectors. Module `fault` defines the faults.
+//! unflushed sectors. Module `fault` defines the faults, and `shared_cache` extends them to other shards.
 //!
 //! The disk also detects violations of the [`Disk`](super::Disk) contract and counts them in [`SimCounters`]:
 //! overlapping writes in flight, a sync retried after a failure, and a descriptor that is never closed.
@@ -18,6 +18,7 @@ mod crash;
 mod device;
 mod fault;
 mod ops;
+pub(crate) mod shared_cache;
 #[cfg(test)]
 mod tests;
 

@@ -74,10 +74,10 @@ impl SimDisk {
         };
         shared.count(|c| c.sectors_lost += lost);
         if durable {
+            if let Some((code, fate)) = error.zip(fate) {
+                self.fail_cache(code, fate);
+            }
             self.edge(FlushEdge::After);
-            file.0
-                .sync_failed
-                .set(file.0.sync_failed.get() || error.is_some());
         }
         match error {
             Some(code) => Err(errno(code)),
@@ -109,14 +109,11 @@ impl SimDisk {
         if matches!(t.fault, Some(Fault::Late(_))) && error.is_none() {
             shared.contents.borrow_mut().inode(ino).late_error = true;
         }
-        self.edge(FlushEdge::After);
-        match error {
-            Some(code) => {
-                file.0.sync_failed.set(true);
-                Err(errno(code))
-            }
-            None => Ok(()),
+        if let Some((code, fate)) = error.zip(fails) {
+            self.fail_cache(code, fate);
         }
+        self.edge(FlushEdge::After);
+        error.map_or(Ok(()), |code| Err(errno(code)))
     }
 
     async fn name_op<T: 'static>(
@@ -229,13 +226,17 @@ impl Disk for SimDisk {
             let landed = disk.finish_write(&target, id.get(), pos, bytes as u64, t)?;
             Ok((landed, landed as usize))
         };
-        self.run(
+        let write = self.run(
             OpKind::Write,
             (Rc::clone(&file.0.name), pos, bytes),
             issue,
             effect,
-        )
-        .await
+        );
+        let written = self.tracked_write(file, write).await;
+        if file.0.dsync && written.is_err() {
+            file.0.sync_failed.set(true);
+        }
+        written
     }
 
     async fn read_at(&self, file: &SimFile, pos: u64, bytes: usize) -> io::Result<(SimBuf, usize)> {
@@ -285,13 +286,14 @@ impl Disk for SimDisk {
             let covered = covered.take().ok_or_else(|| errno(libc::EIO))?;
             disk.finish_sync(&target, &covered, t).map(|()| (0, ()))
         };
-        self.run(
+        let sync = self.run(
             OpKind::SyncData,
             (Rc::clone(&file.0.name), 0, 0),
             issue,
             effect,
-        )
-        .await
+        );
+        let synced = self.tracked_sync(file, sync).await;
+        synced.inspect_err(|_| file.0.sync_failed.set(true))
     }
 
     async fn reopen_dsync(&self, name: &str) -> io::Result<SimFile> {
@@ -334,7 +336,10 @@ impl Disk for SimDisk {
             match t.fault {
                 // NOTE: after a failed directory sync the changes stay unflushed. A power cut keeps or loses
                 // each one independently.
-                Some(Fault::Error(code, _)) => return Err(errno(code)),
+                Some(Fault::Error(code, fate)) => {
+                    disk.fail_cache(code, fate);
+                    return Err(errno(code));
+                }
                 Some(Fault::Lie) => return Ok((0, ())),
                 _ => {}
             }
@@ -343,8 +348,8 @@ impl Disk for SimDisk {
             disk.edge(FlushEdge::After);
             Ok((0, ()))
         };
-        self.run(OpKind::SyncDir, (Rc::from(""), 0, 0), issue, effect)
-            .await
+        let sync = self.run(OpKind::SyncDir, (Rc::from(""), 0, 0), issue, effect);
+        self.tracked_flush(sync).await
     }
 
     async fn hold(&self, name: &str, bytes: u64) -> io::Result<()> {

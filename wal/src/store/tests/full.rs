@@ -225,7 +225,7 @@ pub(super) fn bytes_of(image: &SimImage) -> u64 {
     bytes.map(|file| file.len() as u64).sum()
 }
 
-fn slots_of(image: &SimImage) -> usize {
+pub(super) fn slots_of(image: &SimImage) -> usize {
     let names = image.names();
     names.iter().filter(|name| name.ends_with(".wal")).count()
 }
@@ -464,5 +464,22 @@ fn a_fence_on_a_full_disk_ends_when_the_disk_is_well_again() {
         rig.disk.set_faults(FaultPlan::none());
         rig.world.run_for(Duration::from_secs(60));
         assert!(!rig.store.is_fenced(), "{blocks}");
+    }
+}
+
+#[test]
+fn an_empty_shard_on_a_full_disk_takes_hooks_after_each_restart() {
+    let config = StoreConfig {
+        min_free_bytes: 1 << 40,
+        ..config()
+    };
+    let mut rig = open_image(6, None, disk_of(1 << 30), config.clone()).unwrap();
+    for turn in 0..4 {
+        let hooks = fill(&rig, turn * 1_000);
+        assert!(!hooks.is_empty(), "turn {turn}");
+        delivered(&rig, &hooks);
+        rig.world.run_for(Duration::from_secs(5));
+        rig = opens_as_it_is(&rig, &config, 1 << 30, "emptied");
+        rig.world.run_for(Duration::from_secs(5));
     }
 }

@@ -18,6 +18,12 @@ mod given_up;
 
 mod pinned;
 
+mod shared_cache;
+
+mod shrink;
+
+mod sink_names;
+
 mod keyed;
 
 mod marks;

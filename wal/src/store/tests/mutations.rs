@@ -11,7 +11,11 @@ use crate::sim::SimWorld;
 use crate::{HookExtra, Outcome, SinkNo, Store, mutations};
 
 /// The scenario that detects each mutation.
-const NOTICED_BY: [(&str, fn()); mutations::NAMES.len()] = [
+const NOTICED_BY: &[(&str, fn())] = &[
+    (
+        "ack_before_other_syncs",
+        super::shared_cache::a_failed_flush_fences_every_shard_whose_write_it_lost,
+    ),
     ("ack_before_sync", an_ack_outlives_a_power_cut),
     ("ack_before_write", an_ack_outlives_a_power_cut),
     ("undo_at_mark", a_fence_leaves_the_group_acked_last),
@@ -58,7 +62,7 @@ impl Drop for Mutated {
 
 #[test]
 fn every_mutation_is_noticed() {
-    for name in mutations::NAMES {
+    for name in crate::internal::mutation_names() {
         let (_, history) = NOTICED_BY
             .iter()
             .find(|(noticed, _)| *noticed == name)

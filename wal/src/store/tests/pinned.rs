@@ -9,7 +9,7 @@ use crate::disk::sim::{Fault, FaultPlan, OpKind, SimDiskConfig};
 use crate::{BackupSource, Refusal, Seq, StoreConfig};
 
 /// The segment bytes that a backup would copy.
-fn copied(rig: &Rig, source: &BackupSource) -> Vec<Vec<u8>> {
+pub(super) fn copied(rig: &Rig, source: &BackupSource) -> Vec<Vec<u8>> {
     let image = as_seen(rig);
     let segments = source.segments.iter();
     let part = |file: &str, end: u64| image.read(file).unwrap()[..end as usize].to_vec();

@@ -1,36 +1,58 @@
 //! Loads stored dedupe keys at startup in large batches.
 //!
 //! Indexing keys in file order costs a cache miss per key. A batch is indexed table by table instead.
-//! The result is the same as that of [`Claims::restore`] for each row in order.
+//! For one shard, the result is the same as that of [`Claims::restore`] for each row in order. The rows of
+//! several shards arrive in no order of age, so they are sorted before any is evicted, and at the end.
 
 use ankusa_wal::HookId;
 
 use super::{Claims, KeyHash};
 
 /// Rows in a batch. A full batch takes 56 MiB while it is indexed.
-const BATCH_ROWS: usize = 1 << 20;
+pub(super) const BATCH_ROWS: usize = 1 << 20;
 
 /// Rows that were read but are not in the table yet.
 #[derive(Debug, Default)]
 pub(super) struct Loader {
     rows: Vec<(KeyHash, HookId, u32)>,
     now_s: u32,
+    /// Whether the rows come from more than one shard.
+    pub(super) is_mixed: bool,
 }
 
 impl Loader {
+    /// A loader for the rows of several shards.
+    pub(super) fn mixed() -> Loader {
+        Loader {
+            is_mixed: true,
+            ..Loader::default()
+        }
+    }
+
     /// Adds a row. It takes effect by the next [`Loader::flush`] at the latest.
     pub(super) fn push(&mut self, claims: &mut Claims, row: (KeyHash, HookId, u32), now_s: u32) {
         let (key, id, expiry_s) = row;
         self.now_s = now_s;
         // A removal or an eviction depends on the rows before it.
-        if expiry_s == 0 || self.rows.len() >= claims.rows.room() {
+        if expiry_s == 0 || !self.is_mixed && self.rows.len() >= claims.rows.room() {
             self.flush(claims);
             claims.restore(key, id, expiry_s, now_s);
         } else if expiry_s > now_s {
             self.rows.push(row);
-            if self.rows.len() == BATCH_ROWS {
+            if claims.rows.would_overflow(self.rows.len()) {
+                self.sort(claims);
+            } else if self.rows.len() == BATCH_ROWS {
                 self.flush(claims);
             }
+        }
+    }
+
+    /// Moves the pending rows into the table, and leaves it in order of age and within its limit.
+    pub(super) fn sort(&mut self, claims: &mut Claims) {
+        self.flush(claims);
+        if self.is_mixed {
+            self.rows.shrink_to_fit();
+            claims.rows.keep_newest(self.now_s);
         }
     }
 

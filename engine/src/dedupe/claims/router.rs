@@ -107,7 +107,8 @@ impl ClaimRouter {
             questions: RefCell::default(),
             next_number: Cell::new(0),
             rows_done: RefCell::new(vec![false; cores]),
-            loader: RefCell::new(None),
+            // Another core's rows can arrive before this core has opened its shards.
+            loader: RefCell::new((cores > 1).then(Loader::mixed)),
             deadline_us,
             ttl_max_s: Cell::new(u32::MAX),
             fleet: OnceCell::new(),
@@ -234,12 +235,14 @@ impl ClaimRouter {
         self.settle(key, now_s, message);
     }
 
-    /// Prepares for about `keys` more restored keys. From now until all cores have read their rows,
+    /// Prepares for about `keys` keys of one shard. From now until all cores have read their rows,
     /// restored keys are loaded in batches.
     pub(crate) fn begin_restore(&self, keys: usize) {
         self.claims.borrow_mut().rows.reserve(keys);
         if !self.has_all_rows() {
-            self.loader.borrow_mut().get_or_insert_default();
+            let mut loader = self.loader.borrow_mut();
+            let has_other_shards = loader.is_some();
+            loader.get_or_insert_default().is_mixed = has_other_shards;
         }
     }
 
@@ -327,7 +330,10 @@ impl ClaimRouter {
                 if let Some(done) = self.rows_done.borrow_mut().get_mut(usize::from(core)) {
                     *done = true;
                 }
-                if self.has_all_rows() && self.loader.take().is_some() {
+                if self.has_all_rows()
+                    && let Some(mut loader) = self.loader.take()
+                {
+                    loader.sort(&mut claims);
                     claims.rows.shrink();
                 }
                 return;
@@ -577,6 +583,56 @@ mod tests {
         assert_eq!(restored().holder(KEY, 0), Some(id(7)));
         let found = block_on(restored().claim(KEY, id(8), 0, 0));
         assert_eq!(found, Claimed::Duplicate(id(7)));
+    }
+
+    #[test]
+    fn the_newest_keys_survive_whichever_shard_loads_first() {
+        let key = |n: u128| {
+            KeyHash(
+                n.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)
+                    .to_be_bytes(),
+            )
+        };
+        let id = |n: u128| HookId(n.to_be_bytes());
+        // Below the limit of 100, above it, and so far above that loading must trim the table.
+        for (cores, count) in [1, 2, 4]
+            .into_iter()
+            .flat_map(|n| [(n, 90), (n, 500), (n, 3_000)])
+        {
+            let (routers, wire) = routers(cores);
+            let owner = &routers[cores - 1];
+            let own: Vec<u128> = (1..)
+                .filter(|n| key(*n).owner(cores) == cores - 1)
+                .take(count + 50)
+                .collect();
+            for shard in 0..4 {
+                let router = &routers[shard % cores];
+                router.begin_restore(count / 4);
+                for &n in own[..count].iter().skip(shard).step_by(4) {
+                    router.restore(key(n), id(n), 100, 0);
+                }
+                pump(&routers, &wire);
+            }
+            routers.iter().for_each(|router| router.rows_done());
+            pump(&routers, &wire);
+            let held = || {
+                Vec::from_iter(
+                    own.iter()
+                        .copied()
+                        .filter(|n| owner.holder(key(*n), 0) == Some(id(*n))),
+                )
+            };
+            let evicted = count.saturating_sub(100);
+            assert_eq!(held(), own[evicted..count], "{cores} cores");
+            assert_eq!(owner.counts().2, evicted as u64);
+            for &n in &own[count..] {
+                let Some(Claimed::Granted(claim)) = owner.claim_own(key(n), id(n), 0) else {
+                    panic!("granted")
+                };
+                owner.promote(claim, 100, 0);
+            }
+            assert_eq!(held(), own[count - 50..], "{cores} cores");
+        }
     }
 
     #[test]

@@ -6,6 +6,8 @@
 //! compacts each chunk that it has passed. The oldest chunk is not compacted: if all keys have the same TTL,
 //! it is the only chunk with gaps and will soon be empty. An empty chunk is freed at once. Pure.
 
+mod reorder;
+
 use std::collections::VecDeque;
 
 use ankusa_wal::HookId;
@@ -126,10 +128,9 @@ impl KeyTable {
         self.index.insert(key.table_hash(), position, hash_of);
     }
 
-    /// Adds unexpired rows at startup. Of two rows with the same key, the newer hook's is kept. The
-    /// rows must fit into [`KeyTable::room`].
+    /// Adds unexpired rows at startup. Of two rows with the same key, the newer hook's is kept. If the
+    /// rows exceed [`KeyTable::room`], [`KeyTable::keep_newest`] must follow.
     pub(super) fn load_all(&mut self, rows: &[(KeyHash, HookId, u32)], now_s: u32) {
-        assert!(rows.len() <= self.room(), "a batch must not evict keys");
         let positions: Vec<u32> = rows
             .iter()
             .map(|&(key, id, expiry_s)| self.push_row(key, id, expiry_s))

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_wal::{Host, SinkNo, State};
+use ankusa_wal::{Host, SinkNo, State, TaskClass};
 use serde_json::{Value, json};
 
 use crate::commit::rows::{Batch, RowError, table};
@@ -20,16 +20,18 @@ use crate::dedupe::KeyPlan;
 use crate::delivery::sinks::SinkError;
 use crate::fleet::settings::{self, Proposal, SettingsError, pauses};
 use crate::fleet::source_cipher::{SourceCipher, Unreadable};
-use crate::ingest::SourceTable;
 use crate::ingest::managed::Binding;
 use crate::ingest::verify::Verifier;
-use crate::jobs::backlog;
+use crate::ingest::{Source, SourceTable};
+use crate::jobs::{backlog, redrive};
 use crate::platform::disk::NodeDisk;
 use crate::shard::Shard;
 use crate::shard::observe::CoreObserver;
 
-/// A shard has 65,536 sink numbers and never reuses one. The rest is reserved for the file's sinks.
+/// A shard has 65,536 sink numbers. The rest is reserved for the file's sinks.
 const SINK_NUMBERS_MAX: usize = 60_000;
+/// At that limit, unused names are freed down to this number.
+const SINK_NAMES_KEPT: usize = 57_000;
 /// The timeout of one step on another core.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTUP_POLL: Duration = Duration::from_millis(1);
@@ -50,7 +52,9 @@ pub(crate) enum ChangeError {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the store has reached its limit of {SINK_NUMBERS_MAX} sink names")]
+#[error(
+    "the store has reached its limit of {SINK_NUMBERS_MAX} sink names; delete unused sources and purge the dead letters of removed sinks"
+)]
 pub(crate) struct TooManySinks;
 
 /// The creation, update or deletion of a source.
@@ -137,16 +141,56 @@ async fn number_new_sinks(
 ) -> Result<(), SettingsError> {
     let home = core.home().map_err(|_| RowError::Unavailable)?;
     for source in sources.iter() {
-        let missing = source.sink_names().count() - sink_numbers(&home, source).len();
-        if missing > 0 && home.store.state().names().len() + missing > SINK_NUMBERS_MAX {
+        let fits = || {
+            let missing = source.sink_names().count() - sink_numbers(&home, source).len();
+            missing == 0 || home.store.state().names().len() + missing <= SINK_NUMBERS_MAX
+        };
+        if !fits() {
+            free_sink_names(&core, &home).await;
+        }
+        if !fits() {
             return Err(TooManySinks.into());
         }
-        number_sinks(&home, source)?;
+        if number_sinks(&home, source).is_err() {
+            home.reuse_sink_numbers().await;
+            number_sinks(&home, source)?;
+        }
     }
     match home.commit.flush(STEP_TIMEOUT).await {
         true => Ok(()),
         false => Err(RowError::Unavailable.into()),
     }
+}
+
+/// Frees unused sink names if the file's sinks have begun to use their reserve.
+pub(crate) async fn make_room_for_sinks(core: &Core) {
+    let is_crowded =
+        |home: &Rc<Shard<NodeDisk>>| home.store.state().names().len() > SINK_NUMBERS_MAX;
+    if let Some(home) = core.home().ok().filter(is_crowded) {
+        free_sink_names(core, &home).await;
+    }
+}
+
+/// Frees the unused sink names of the home shard. Their numbers become reusable in the background.
+async fn free_sink_names(core: &Core, home: &Rc<Shard<NodeDisk>>) {
+    // Until then, recovery holds numbers, and the sources have not claimed theirs.
+    if !core.is_serving() {
+        return;
+    }
+    let of_job = |(_, part): (_, redrive::Part)| match part.filter {
+        redrive::Filter::Like { sink, .. } => Some(sink),
+        _ => None,
+    };
+    let kept = redrive::parts(&home.store.state())
+        .filter_map(of_job)
+        .collect();
+    let names = home.store.state().names().len();
+    home.free_sink_names(names.saturating_sub(SINK_NAMES_KEPT), kept)
+        .await;
+    let home = Rc::clone(home);
+    core.host.start(TaskClass::Maintenance, async move {
+        home.reuse_sink_numbers().await
+    });
 }
 
 /// Puts stored changes into the catalog and into effect on every core.
@@ -166,10 +210,11 @@ pub(crate) async fn activate(core: &Rc<Core>, changes: Vec<Change>) -> Result<()
     refreshed.await.into_iter().collect()
 }
 
-/// Gives each sink of the source a number. The caller flushes them before it accepts hooks.
+/// Gives each sink of the source a number, which it keeps while the source exists. The caller flushes them
+/// before it accepts hooks.
 pub(crate) fn number_sinks(
     home: &Shard<NodeDisk>,
-    source: &ManagedSource,
+    source: &Arc<ManagedSource>,
 ) -> Result<(), TooManySinks> {
     for sink in source.sink_names() {
         home.sink_no(
@@ -179,6 +224,8 @@ pub(crate) fn number_sinks(
         )
         .map_err(|_| TooManySinks)?;
     }
+    let user = Arc::downgrade(source);
+    home.keep_sink_names(&sink_numbers(home, source), move || user.strong_count() > 0);
     Ok(())
 }
 
@@ -382,11 +429,16 @@ pub(crate) fn warn_of_hidden_sources(config: &Config) {
     }
 }
 
-/// Adds the managed sources to a core's table of sources.
+/// Adds the managed sources to a core's table of sources, and keeps the sink names of all.
 pub(crate) fn attach(core: &Core, config: &Config, sources: &SourceTable) {
     if let Ok(home) = core.home() {
         let observer = Rc::clone(&core.observer);
-        sources.set_managed(config, Box::new(CoreBinding { home, observer }));
+        let binding = CoreBinding { home, observer };
+        sources
+            .all
+            .iter()
+            .for_each(|source| binding.keep_sinks(source));
+        sources.set_managed(config, Box::new(binding));
     }
 }
 
@@ -398,6 +450,12 @@ struct CoreBinding {
 impl Binding for CoreBinding {
     fn index(&self, key: &str) -> usize {
         self.observer.managed_index(key)
+    }
+
+    fn keep_sinks(&self, source: &Rc<Source>) {
+        let user = Rc::downgrade(source);
+        self.home
+            .keep_sink_names(&source.sinks, move || user.strong_count() > 0);
     }
 
     fn sink_no(&self, tenant: &[u8], source: &[u8], sink: &[u8]) -> Option<SinkNo> {

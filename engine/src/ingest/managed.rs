@@ -17,6 +17,8 @@ pub(crate) trait Binding {
     fn index(&self, key: &str) -> usize;
     /// The number of a sink in the home shard.
     fn sink_no(&self, tenant: &[u8], source: &[u8], sink: &[u8]) -> Option<SinkNo>;
+    /// Keeps the numbers of the source's sinks for as long as a request may use it.
+    fn keep_sinks(&self, source: &Rc<Source>);
 }
 
 pub(super) struct ManagedTable {
@@ -91,6 +93,7 @@ impl ManagedTable {
             );
         });
         let source = table.ok()?.all.pop()?;
+        self.binding.keep_sinks(&source);
         self.built
             .borrow_mut()
             .insert(key.as_bytes().into(), Rc::clone(&source));

@@ -9,6 +9,7 @@ mod history;
 pub mod home;
 pub(crate) mod mismatches;
 pub mod observe;
+mod sink_names;
 #[cfg(test)]
 mod tests;
 
@@ -61,6 +62,7 @@ pub struct Shard<D: Disk> {
     /// Dedupe rows of hooks that are not confirmed in the intake log.
     deferred: RefCell<Vec<DedupeRow>>,
     listener: Rc<ShardListener<D>>,
+    sink_users: sink_names::SinkUsers,
 }
 
 impl<D: Disk> Drop for Shard<D> {
@@ -192,6 +194,7 @@ impl<D: Disk> Shard<D> {
             segment_bytes,
             work,
             deferred: RefCell::default(),
+            sink_users: Default::default(),
             listener,
         })
     }
@@ -339,6 +342,7 @@ impl<D: Disk> Shard<D> {
     /// durable before any hook that refers to it.
     pub fn sink_no(&self, tenant: &[u8], source: &[u8], name: &[u8]) -> Result<SinkNo, NamesFull> {
         let (sink, new) = self.store.state_mut().sink_no(tenant, source, name)?;
+        self.sink_users.requested(sink);
         if let Some(new) = new {
             self.store.enqueue(new);
             self.commit.nudge();

@@ -8,6 +8,7 @@ mod host_loss;
 mod hostile;
 
 mod archive;
+mod at_limits;
 
 mod backfill;
 mod backups;

@@ -110,6 +110,13 @@ pub struct PendingSet {
 }
 
 impl PendingSet {
+    /// The sinks of all records.
+    pub(super) fn sinks(&self) -> impl Iterator<Item = ankusa_wal::SinkNo> {
+        self.entries
+            .values()
+            .flat_map(|entry| entry.kept.sinks.iter().copied())
+    }
+
     /// Adds a record with the given halves done. Returns false and leaves the existing entry
     /// unchanged if the seq is already in the set.
     pub fn carry(&mut self, seq: Seq, kept: Kept, local: bool, log: bool) -> bool {

@@ -194,6 +194,11 @@ impl ShardLog {
         self.pending.borrow()
     }
 
+    /// The sinks of the pending hooks.
+    pub(crate) fn pending_sinks(&self) -> Vec<ankusa_wal::SinkNo> {
+        self.pending().sinks().collect()
+    }
+
     pub(crate) fn close(&self) {
         self.closed.set(true);
         self.wake_work();

@@ -17,8 +17,9 @@ pub(super) struct Usage {
     budgets: Arc<Budgets>,
     queue: Lease,
     live: Lease,
-    /// Leases of the tenants' backlogs, by the first sink of the hooks.
-    backlogs: BTreeMap<SinkNo, Lease>,
+    /// Leases of the tenants' backlogs, by the first sink of the hooks. Each has its tenant, because a
+    /// sink number can be reused.
+    backlogs: BTreeMap<SinkNo, (Box<[u8]>, Lease)>,
 }
 
 impl Usage {
@@ -65,18 +66,22 @@ impl Usage {
             0,
         ));
         while let Some((sink, backlog)) = state.take_changed_backlog() {
-            // Only a repair can leave hooks whose sink has no name.
+            // The name was freed, or a repair discarded it.
             let Some(name) = state.names().get(sink) else {
+                self.backlogs.remove(&sink);
                 continue;
             };
             let new = || {
-                Lease::new(
-                    self.budgets
-                        .get(Resource::TenantBacklog(name.tenant.clone())),
-                )
+                let budget = self
+                    .budgets
+                    .get(Resource::TenantBacklog(name.tenant.clone()));
+                (name.tenant.clone(), Lease::new(budget))
             };
-            let lease = self.backlogs.entry(sink).or_insert_with(new);
-            lease.set(Amount::new(backlog.hooks, backlog.bytes));
+            let entry = self.backlogs.entry(sink).or_insert_with(new);
+            if entry.0 != name.tenant {
+                *entry = new();
+            }
+            entry.1.set(Amount::new(backlog.hooks, backlog.bytes));
         }
         // Last, so that a hook is never missing from its tenant's backlog.
         if building == 0 {

@@ -197,6 +197,7 @@ fn merge(old: &Config, mut new: Config, diff: &Diff) -> Config {
 /// # Errors
 /// A source or sink cannot be built, or the new sink numbers cannot be stored.
 pub async fn prepare(core: &Rc<Core>, config: &Arc<Config>) -> Result<Prepared, String> {
+    crate::fleet::managed::make_room_for_sinks(core).await;
     let sources = source_table(core, config)?;
     let sinks = core.sinks(config)?;
     // Write only if there are new sinks, so that a secret can be rotated while the store cannot write.

@@ -176,6 +176,7 @@ pub(super) async fn write(
         }
         batch.copy(copy.envelope.clone(), deliveries, copy.needs_archive);
     }
+    let _sink_names = home.hold_sink_names();
     // The number of a sink must be durable before a hook that refers to it.
     if home.store.has_names_queued() && !home.commit.flush(FLUSH_TIMEOUT).await {
         return Err(RowError::Unavailable.into());

@@ -119,6 +119,8 @@ impl<D: Disk> Task<D> {
             true => job::cursor_of(&self.shard.store.state(), id).to_vec(),
             false => self.cursor.clone(),
         };
+        let home = self.core.as_ref().and_then(|core| core.home().ok());
+        let sink_names = home.map(|home| home.hold_sink_names());
         let page = Page {
             selection: Rc::clone(&self.selection),
             started_at_ms: part.started_at_ms,
@@ -169,6 +171,7 @@ impl<D: Disk> Task<D> {
         let written = self.shard.commit.write_rows_with(batch, on_delivery).await;
         // IMPORTANT: also after an error, because a failed write does not take back delivery records.
         self.schedule(&step.made_due);
+        drop(sink_names);
         written?;
         for (seq, sink) in deliveries.take() {
             self.watched.add(seq, sink);

@@ -2,6 +2,19 @@
 
 use super::*;
 
+impl<B: Backlog + 'static> Dispatch<B> {
+    /// Forgets a removed sink without rows, so that another sink can take its number. Returns false if the
+    /// sink is still configured or has an attempt in flight.
+    pub(crate) fn forget_sink(&self, sink: SinkNo) -> bool {
+        self.refresh(sink);
+        let is_forgotten = self.inner.scheduler.borrow_mut().forget_sink(sink);
+        if is_forgotten {
+            self.inner.failures.borrow_mut().remove(&sink);
+        }
+        is_forgotten
+    }
+}
+
 impl<B: Backlog + 'static> Inner<B> {
     /// Applies the current configuration to all sinks, except unused ones that are built on demand.
     pub(super) fn learn_all(&self) {

@@ -8,7 +8,7 @@ impl<B: Backlog + 'static> Inner<B> {
         if self.scheduler.borrow().sink(sink) == LaneState::Unknown {
             self.learn(sink);
             if self.backlog.sink_name(sink).is_none() {
-                // A repair discarded this sink's name, and the number is never reused, so the hook's
+                // A repair discarded this sink's name, and a number with rows is not reused, so the hook's
                 // destination is unknown. Make it a dead letter, where the operator can see it.
                 let mut scheduler = self.scheduler.borrow_mut();
                 scheduler.set_sink(sink, LaneState::Gone);

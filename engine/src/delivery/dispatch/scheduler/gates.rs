@@ -9,6 +9,7 @@ use ankusa_wal::SinkNo;
 use super::{BreakerPolicy, BreakerState, RowId, Rows, Scheduler, Wheel};
 use crate::delivery::dispatch::gate::Gate;
 use crate::delivery::dispatch::health::SinkHealth;
+use crate::delivery::dispatch::lanes::LaneState;
 
 /// A "retry now" in progress. A timer wheel cannot be searched by sink, so it is replaced, and the
 /// old one is emptied in slices.
@@ -26,6 +27,19 @@ impl Scheduler {
         if !Arc::ptr_eq(self.health(sink), &health) {
             self.attach(sink, health);
         }
+    }
+
+    /// Resets the lane of a removed sink. Returns false if it is still in use.
+    pub(crate) fn forget_sink(&mut self, sink: SinkNo) -> bool {
+        if self.sink(sink) == LaneState::Gone && self.sink_load(sink) == (0, 0) {
+            self.attach(sink, Arc::default());
+            self.lanes.get_mut(sink).pace = Default::default();
+            self.set_sink(sink, LaneState::Unknown);
+            if let Some(windows) = &mut self.windows {
+                windows.forget(sink);
+            }
+        }
+        self.sink(sink) == LaneState::Unknown
     }
 
     pub(crate) fn health(&mut self, sink: SinkNo) -> &Arc<SinkHealth> {

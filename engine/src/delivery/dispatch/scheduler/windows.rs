@@ -31,6 +31,11 @@ pub(super) struct Windows {
 }
 
 impl Windows {
+    /// Drops the leases of a sink whose number will be reused.
+    pub(super) fn forget(&mut self, sink: SinkNo) {
+        self.sinks.remove(&sink);
+    }
+
     /// Calls `visit` with each lease that a delivery uses.
     pub(super) fn each(&mut self, sink: SinkNo, is_retry: bool, visit: impl Fn(&mut FairLease)) {
         let Some(leases) = self.sinks.get_mut(&sink) else {

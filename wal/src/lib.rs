@@ -99,6 +99,12 @@ pub mod internal {
         crate::slots::SlotNo::parse(name).is_some()
     }
 
+    /// The hourly counts of a shard.
+    pub mod tally {
+        pub use crate::state::tally::*;
+    }
+    pub use crate::writer::group::{CopyKind, add_copy};
+
     /// The size of the envelope that `bytes` begins with, if it has the version of this release.
     pub fn envelope_len(bytes: &[u8]) -> Option<usize> {
         crate::format::envelope::stated_len(bytes)

@@ -64,7 +64,7 @@ pub struct Delivery {
     pub due_ms: u64,
     /// Whether the delivery is due, delivered, dead or discarded.
     pub state: DeliveryState,
-    /// For a dead letter, a reason code that the engine defines. Otherwise 0.
+    /// For a dead letter or a discarded delivery, a reason code that the engine defines. Otherwise 0.
     pub reason: u8,
 }
 

@@ -37,6 +37,7 @@ mod reload;
 mod replay_target;
 mod replays;
 mod reply;
+mod report;
 mod routes;
 mod source_plan;
 mod sources;
@@ -208,6 +209,7 @@ impl Admin {
             Action::QuarantinePurge => self.purge_quarantine(request, &query).await?,
             Action::ReplayList => replays::list(core, &query, who).await?,
             Action::ReplayShow => replays::show(core, name(0), who).await?,
+            Action::Report => report::show(core, &query).await?,
             Action::TenantList => tenants::list(core, &query, who).await?,
             Action::SourceList => sources::list(core, name(0), &query).await?,
             Action::SourceShow => sources::show(core, [name(0), name(1)], &query, is_admin).await?,

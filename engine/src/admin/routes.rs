@@ -35,6 +35,7 @@ pub enum Action {
     HookPreview,
     Erase,
     Traffic,
+    Report,
     QuarantineList,
     QuarantineShow,
     QuarantinePurge,
@@ -147,6 +148,9 @@ const fn route(
 }
 
 const PAGE: &[&str] = &["limit", "cursor"];
+const REPORT: &[&str] = &[
+    "tenant", "source", "sink", "since", "until", "hourly", "limit", "cursor",
+];
 const HISTORY: &[&str] = &["limit", "tenant", "source", "sink"];
 const WAITING: &[&str] = &["limit", "tenant", "source", "sink", "details"];
 const DLQ: &[&str] = &[
@@ -173,6 +177,7 @@ const REPLAY: &[&str] = &[
     "event_type",
     "group",
     "batch",
+    "outcome",
     "state",
     "where",
     "per_second",
@@ -185,6 +190,7 @@ pub(super) const EVENTS: &[&str] = &[
     "event_type",
     "group",
     "batch",
+    "outcome",
     "state",
     "status",
     "reason",
@@ -248,6 +254,7 @@ pub const ROUTES: &[Route] = &[
     route("GET", "/v1/events", EVENTS, Action::Events).allow(Viewer, Filter),
     with_body("POST", "/v1/erasures", &["ids"], Action::Erase).allow(Admin, Denied),
     route("GET", "/v1/traffic", &[], Action::Traffic).allow(Viewer, Owner),
+    route("GET", "/v1/report", REPORT, Action::Report).allow(Viewer, Filter),
     route("GET", "/v1/history", HISTORY, Action::History).allow(Viewer, Filter),
     route(
         "GET",

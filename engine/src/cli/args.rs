@@ -166,6 +166,9 @@ pub(super) enum OperatorCommand {
     /// Show the health, backlog and latency of the running node; exits with code 1 if unhealthy
     #[command(display_order = 0)]
     Status(super::operator::status::StatusArgs),
+    /// Count what became of the hooks of a period; exits with code 1 if any is unaccounted for
+    #[command(display_order = 0)]
+    Report(super::operator::report::ReportArgs),
     /// Make the running node reread its configuration and print the changes; exits with code 78 if
     /// the node refuses the file
     #[command(display_order = 1)]

@@ -8,6 +8,8 @@ const EXAMPLES: &[&str] = &[
     "status",
     "status --only node",
     "status --ack sink_failing:payments/app --for 2h",
+    "report --since 24h",
+    "report --source payments --since 7d --hourly",
     "reload",
     "reload --pid 4711",
     "doctor --config ankusa.yml",

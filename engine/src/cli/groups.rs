@@ -6,7 +6,9 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Run and check",
-        &["serve", "status", "reload", "doctor", "send", "node"],
+        &[
+            "serve", "status", "report", "reload", "doctor", "send", "node",
+        ],
     ),
     (
         "Hooks and sources",

@@ -115,6 +115,9 @@ fn operator_command(
         OperatorCommand::Status(args) => operator::run(admin(), out, |context| {
             operator::status::run(context, &args)
         }),
+        OperatorCommand::Report(args) => {
+            operator::run(admin(), out, |context| operator::report::run(context, args))
+        }
         OperatorCommand::Init(args) => {
             let named = matches.get_one::<PathBuf>("config");
             init::run(named.map(PathBuf::as_path), &args, out)

@@ -12,7 +12,15 @@ use crate::admin::api::Scope;
 use crate::platform::exit::{Exit, SpecialExit};
 
 /// The commands that cover all nodes by default.
-const COMMANDS: [&str; 6] = ["status", "hook", "dlq", "replay", "sink", "quarantine"];
+const COMMANDS: [&str; 7] = [
+    "status",
+    "report",
+    "hook",
+    "dlq",
+    "replay",
+    "sink",
+    "quarantine",
+];
 const OPTION: &str = "only_node";
 
 /// The value of `--node`. It is empty for the node that the command calls.

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
 use ankusa_wal::host::LocalFuture;
+use ankusa_wal::internal::{CopyKind, add_copy};
 use ankusa_wal::{
     Delivery, DeliveryState, Disk, GroupBuilder, HookExtra, KeyedRow, Outcome, Record, Seq, SinkNo,
     Store, TableId,
@@ -69,7 +70,8 @@ enum Change {
     Hook(Vec<u8>, Vec<SinkNo>),
     /// An envelope, its deliveries, and whether it must be archived.
     Copy(Vec<u8>, Vec<Delivery>, bool),
-    Quarantined(Vec<u8>),
+    /// An envelope, and whether it comes from another node.
+    Quarantined(Vec<u8>, bool),
 }
 
 /// Changes that are committed in one group.
@@ -117,10 +119,19 @@ impl Batch {
 
     /// Stores a valid envelope as a quarantined hook, with `entry` as its row in the index.
     pub fn quarantine(&mut self, envelope: Vec<u8>, entry: &[u8]) {
+        self.add_quarantined(envelope, entry, false);
+    }
+
+    /// Like [`Batch::quarantine`], for a hook of another node.
+    pub(crate) fn quarantine_copy(&mut self, envelope: Vec<u8>, entry: &[u8]) {
+        self.add_quarantined(envelope, entry, true);
+    }
+
+    fn add_quarantined(&mut self, envelope: Vec<u8>, entry: &[u8], is_copy: bool) {
         let (id, ..) = envelope::peek(&envelope);
         self.bytes += hook_len(&extra(&[]), envelope.len());
         self.has_hooks = true;
-        self.changes.push(Change::Quarantined(envelope));
+        self.changes.push(Change::Quarantined(envelope, is_copy));
         self.put(table::QUARANTINE, id.0, entry);
     }
 
@@ -185,7 +196,7 @@ impl Batch {
                 Change::Record(record) => group.record_with_rows(record),
                 Change::Hook(mut bytes, sinks) => {
                     let seq = assign(&mut bytes);
-                    group.hook_again(seq, &bytes, &extra(&sinks));
+                    add_copy(group, seq, &bytes, &extra(&sinks), CopyKind::Replayed);
                     sinks.iter().for_each(|sink| on_delivery(seq, *sink));
                 }
                 Change::Copy(mut bytes, deliveries, archive) => {
@@ -195,16 +206,25 @@ impl Batch {
                         archive,
                         ..extra(&sinks)
                     };
-                    group.hook_again(seq, &bytes, &extra);
+                    add_copy(group, seq, &bytes, &extra, CopyKind::TakenOver);
                     for delivery in deliveries {
                         if delivery.attempts > 0 || delivery.state != DeliveryState::Due {
                             group.record(Record::Delivery(Delivery { seq, ..delivery }));
                         }
                     }
                 }
-                Change::Quarantined(mut bytes) => {
+                Change::Quarantined(mut bytes, is_copy) => {
                     let seq = assign(&mut bytes);
-                    group.quarantined_hook(seq, &bytes);
+                    match is_copy {
+                        true => add_copy(
+                            group,
+                            seq,
+                            &bytes,
+                            &extra(&[]),
+                            CopyKind::QuarantineTakenOver,
+                        ),
+                        false => group.quarantined_hook(seq, &bytes),
+                    }
                 }
             }
         }

@@ -40,6 +40,8 @@ pub(crate) enum Ending<'a> {
         /// The newer hook, for [`End::Superseded`].
         by: Option<HookId>,
     },
+    /// A delivery that is never stored, because the sink does not want the hook.
+    Unwanted { id: HookId, sink: SinkNo },
     /// A hook without deliveries: no sink wants it, or it has been deleted from quarantine.
     Hook {
         id: HookId,
@@ -62,6 +64,11 @@ impl Ending<'_> {
 }
 
 impl End {
+    /// Its number in the hourly counts.
+    pub(crate) fn counter(self) -> u8 {
+        ankusa_wal::internal::tally::ENDED + self as u8
+    }
+
     /// The name in the history and in the `state` filter.
     pub(crate) fn word(self) -> &'static str {
         match self {

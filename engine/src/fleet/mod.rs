@@ -9,6 +9,7 @@
 //! May import: `records` and the modules below it.
 
 pub(crate) mod backfill;
+pub(crate) mod counts;
 pub(crate) mod erasures;
 pub(crate) mod inspect;
 mod keys;

@@ -191,6 +191,7 @@ fn try_finish(fleet: &Fleet) -> Result<bool, RetireError> {
             }
         }
     }
+    super::counts::save_own(fleet, &backup);
     write_mark(&fleet.config())?;
     write(fleet, &fleet.id, &own, found.numbers, false)?;
     Ok(true)

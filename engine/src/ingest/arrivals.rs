@@ -232,8 +232,11 @@ impl Arrivals {
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Reports a refused request, if the sample has room for it.
+    /// Counts a refused request, and reports it if the sample has room.
     pub(super) fn sample_refusal(&self, refused: Refused<'_>) {
+        if let Some(source) = refused.source {
+            self.count_refused(source);
+        }
         let Some(arrivals) = self.arrivals.get() else {
             return;
         };

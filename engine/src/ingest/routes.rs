@@ -25,6 +25,8 @@ pub(crate) struct SkippedHook<'a> {
 pub(crate) struct RouteLog {
     pub(crate) metrics: Rc<CoreMetrics>,
     pub(crate) skipped: Box<dyn Fn(SkippedHook<'_>)>,
+    /// Called for each sink that does not want a hook.
+    pub(crate) filtered: Box<dyn Fn(ankusa_wal::HookId, ankusa_wal::SinkNo)>,
 }
 
 /// Applies the filters without an allocation. Gives up if the task has to yield first.
@@ -82,6 +84,15 @@ impl RouteLog {
             return;
         };
         filters.count(decision, &self.metrics, item.received_at_ms);
+        for (_, sink) in item
+            .source
+            .sinks
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| decision.skips(*at))
+        {
+            (self.filtered)(item.id, *sink);
+        }
         if item.skipped.keep(&item.source.sinks).next().is_none() {
             (self.skipped)(SkippedHook {
                 id: item.id,

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
+use ankusa_wal::internal::{CopyKind, add_copy};
 use ankusa_wal::state::{DeadCursor, RowState};
 use ankusa_wal::{
     Disk, Envelope, GroupBuilder, HookExtra, HookId, Host, Outcome, Record, Resequenced, Seq,
@@ -248,7 +249,7 @@ async fn copy<D: Disk>(
             archive,
             ..HookExtra::default()
         };
-        group.hook_again(fresh, &value, &extra);
+        add_copy(group, fresh, &value, &extra, CopyKind::Replayed);
         fresh_seq.set(Some(fresh));
         let mark = Record::Resequenced(Resequenced {
             old: seq,

@@ -364,6 +364,7 @@ async fn serve(
     for source in config.managed.all() {
         managed::number_sinks(&*home()?, &source)?;
     }
+    crate::records::counts::upkeep::start(core);
     // IMPORTANT: a hook may be acknowledged only when the numbers of its sinks are durable. Each group takes
     // only some of the queued records, so without this flush a hook could overtake them.
     while let Acceptor::Wal(commit) = &commit

@@ -88,6 +88,7 @@ pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option
                 shard.id
             ));
         }
+        crate::records::counts::upkeep::stop(core, &shard);
         if let Err(error) = shard.store.close().await {
             faults.push(format!("shard {}: {error}", shard.id));
         }

@@ -24,7 +24,15 @@ impl<D: Disk> Shard<D> {
             };
             dispatch.end(ending, End::Filtered);
         });
-        RouteLog { metrics, skipped }
+        let dispatch = self.dispatch.clone();
+        let filtered = Box::new(move |id, sink| {
+            dispatch.end(Ending::Unwanted { id, sink }, End::Filtered);
+        });
+        RouteLog {
+            metrics,
+            skipped,
+            filtered,
+        }
     }
 
     /// Where that pipeline reports its requests. `None` if the history is not kept on disk.

@@ -58,6 +58,8 @@ pub struct Shard<D: Disk> {
     pub report: OpenReport,
     /// The size of one segment.
     pub segment_bytes: u64,
+    /// By how much the hourly counts do not add up, by `tenant/source` and sink.
+    pub(crate) differences: RefCell<Vec<((String, String), u64)>>,
     work: Option<Rc<Work<D>>>,
     /// Dedupe rows of hooks that are not confirmed in the intake log.
     deferred: RefCell<Vec<DedupeRow>>,
@@ -195,6 +197,7 @@ impl<D: Disk> Shard<D> {
             work,
             deferred: RefCell::default(),
             sink_users: Default::default(),
+            differences: RefCell::default(),
             listener,
         })
     }

@@ -50,6 +50,7 @@ mod reload;
 mod reload_warnings;
 mod renames;
 mod replays;
+mod report;
 mod routing;
 
 mod messages;

@@ -10,11 +10,13 @@
 //! to [`Builder::end_lsn`] is durable. This module does no I/O.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::format::bytes::Put;
 use crate::format::record::{encode_record, record_len};
 use crate::format::row::KeyedRow;
 use crate::ids::{Lsn, SegmentId, Seq};
+use crate::state::tally::{self, Series};
 use crate::state::{HookSlot, RecordCursor, State};
 
 use super::block::{BlockHead, Payload, seal};
@@ -84,6 +86,8 @@ pub struct Builder {
     /// The keyed row that was written last.
     last_row: Option<KeyedRow>,
     gone: Vec<Seq>,
+    /// The hourly counts at the end LSN that are still to be written.
+    counts: Vec<Arc<Series>>,
     live_in: BTreeSet<SegmentId>,
     end: End,
     fences: u64,
@@ -108,6 +112,7 @@ impl Builder {
             stream_at: 0,
             last_row: None,
             gone: Vec::new(),
+            counts: Vec::new(),
             live_in: BTreeSet::new(),
             end: End::default(),
             fences: state.fences(),
@@ -203,12 +208,17 @@ impl Builder {
             Stage::Gone(from) => self.write_gone(from, &mut payload),
             Stage::LastRecords => {
                 self.kind = kind::RECORDS;
-                if self.drain_stream(&mut payload) {
+                if !self.drain_stream(&mut payload) {
+                    Next::Full
+                } else if let Some(series) = self.counts.pop() {
+                    let mut body = Vec::new();
+                    series.encode(&mut body);
+                    self.push_record(&tally::record(body));
+                    Next::Same
+                } else {
                     self.stream.resize(layout::end_bytes(&self.end), 0);
                     layout::encode_end(&self.end, &mut Put::new(&mut self.stream));
                     Next::Stage(Stage::End)
-                } else {
-                    Next::Full
                 }
             }
             Stage::End => {
@@ -355,6 +365,7 @@ impl Builder {
             self.push_record(&record);
         }
         self.end.end_lsn = state.applied();
+        self.counts = state.tally.snapshot();
         Next::Stage(Stage::Captured)
     }
 

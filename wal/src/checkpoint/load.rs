@@ -108,6 +108,7 @@ impl Loader {
             return Err(bad("checkpoint is incomplete"));
         }
         self.state.sort_dead_letters();
+        self.state.tally.loaded_lsn = end.end_lsn;
         Ok(Loaded {
             state: self.state,
             start,

@@ -5,7 +5,7 @@
 //! | 0 | 4 | CRC-32 of the rest of the record |
 //! | 4 | 4 | body bytes |
 //! | 8 | 1 | kind |
-//! | 9 | 1 | flags: 1 = a relocated hook, 2 = a quarantined hook |
+//! | 9 | 1 | flags: 1 = a relocated hook, 2 = a quarantined hook, 4 = a replayed copy, 8 = a copy from another node |
 //! | 10 | 2 | zero |
 //! | 12 | 4 | hook: bytes of the extra part that precedes the envelope; else zero |
 //!
@@ -30,6 +30,9 @@ pub const RECORD_CRC_BYTES: usize = 4;
 pub const RECORD_FLAG_RELOCATED: u8 = 1;
 /// Flag: the hook is quarantined. Requires store format 2.
 pub const RECORD_FLAG_QUARANTINED: u8 = 2;
+/// Flags that only affect the hourly counts. Earlier releases ignore them.
+pub(crate) const RECORD_FLAG_REPLAYED: u8 = 4;
+pub(crate) const RECORD_FLAG_TAKEN_OVER: u8 = 8;
 /// Offset of the flags in the header.
 pub(crate) const RECORD_FLAGS_OFFSET: usize = 9;
 

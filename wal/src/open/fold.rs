@@ -1,7 +1,6 @@
 //! Applying an intact frame's records to the state.
 
 use crate::error::OpenError;
-use crate::format::envelope::writer_of;
 use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::format::record::{self as codec, RECORD_FLAG_RELOCATED, kind};
 use crate::format::row::KeyedRow;
@@ -37,9 +36,8 @@ pub(crate) fn apply_frame(
                 lsn: header.lsn,
             };
             let relocated = raw.flags & RECORD_FLAG_RELOCATED != 0;
-            let is_quarantined = raw.flags & codec::RECORD_FLAG_QUARANTINED != 0;
             let facts = envelope.facts(relocated);
-            state.apply_hook_of(writer_of(raw.body), is_quarantined, &facts, &extra, at);
+            state.apply_hook_record(raw.body, raw.flags, &facts, &extra, at);
         } else if raw.kind == kind::ROW {
             let row = KeyedRow::decode(raw.body).map_err(unknown)?;
             state.defer(Deferred::Row(row), header.lsn);

@@ -3,6 +3,8 @@
 //! A record about something that the state does not contain, such as a delivery of a finished hook, has no
 //! effect. This is normal at startup, where the checkpoint can be newer than the record.
 
+use crate::format::envelope::writer_of;
+use crate::format::record::RECORD_FLAG_QUARANTINED;
 use crate::hook::{HookExtra, HookFacts};
 use crate::ids::{Lsn, Seq, WriterId};
 use crate::record::{DedupeRow, Delivery, DeliveryState, Location, Record, Resequenced};
@@ -79,6 +81,24 @@ impl State {
         inserted
     }
 
+    /// Applies and counts a hook record that has these header `flags`.
+    pub(crate) fn apply_hook_record(
+        &mut self,
+        envelope: &[u8],
+        flags: u8,
+        facts: &HookFacts,
+        extra: &HookExtra<'_>,
+        at: Location,
+    ) {
+        let is_quarantined = flags & RECORD_FLAG_QUARANTINED != 0;
+        let is_release =
+            self.quarantined_bytes > 0 && !is_quarantined && self.quarantined(facts.id).is_some();
+        let inserted = self.apply_hook_of(writer_of(envelope), is_quarantined, facts, extra, at);
+        if matches!(inserted, Inserted::New(_) | Inserted::Passed) {
+            self.count_hook(envelope, flags, extra.sinks, is_release, at.lsn);
+        }
+    }
+
     /// Applies a record of the group `lsn`. Records must be applied in LSN order.
     pub fn apply(&mut self, record: &Record, lsn: Lsn) {
         let mut has_more = self.apply_in_steps(record, lsn);
@@ -98,7 +118,7 @@ impl State {
         self.applied = self.applied.max(lsn);
         match record {
             Record::Delivery(delivery) => {
-                self.apply_delivery(delivery);
+                self.apply_delivery(delivery, lsn);
             }
             Record::Finished { first, last } => self.finish_range(*first, *last),
             Record::Dedupe(row) => self.note_dedupe(lsn, *row),
@@ -120,8 +140,15 @@ impl State {
                 self.meta.watermark = mark.clone();
                 return self.release_passed();
             }
-            Record::SinkName(name) => self.names.put(name),
-            Record::GivenUp(seq) => self.give_up(*seq),
+            Record::SinkName(name) => {
+                self.tally.forget_sink(name.sink);
+                self.names.put(name);
+            }
+            Record::GivenUp(seq) => {
+                self.count_damaged(*seq, lsn);
+                self.give_up(*seq);
+            }
+            Record::Audit(row) if row.no == 0 => self.tally.load(&row.body),
             other => self.meta.apply(other),
         }
         false
@@ -143,15 +170,17 @@ impl State {
         self.meta.forget_resequenced(mark);
     }
 
-    fn apply_delivery(&mut self, delivery: &Delivery) -> HookEnd {
+    fn apply_delivery(&mut self, delivery: &Delivery, lsn: Lsn) -> HookEnd {
         let Some(row) = self.row_of(delivery.seq, delivery.sink) else {
             return HookEnd::Lives;
         };
         // IMPORTANT: a finished row stays finished. Otherwise an older record applied over a newer checkpoint
         // could create a state that never existed and finish the hook wrongly.
-        if self.row(row).state == RowState::Finished {
+        let old = self.row(row);
+        if old.state == RowState::Finished {
             return HookEnd::Lives;
         }
+        self.count_end(old.slot, delivery, lsn);
         let state = match delivery.state {
             DeliveryState::Due => RowState::Due {
                 due_ms: delivery.due_ms,

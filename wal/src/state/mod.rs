@@ -35,6 +35,7 @@ mod rows;
 mod segments;
 mod sink_counts;
 mod table;
+pub(crate) mod tally;
 #[cfg(test)]
 mod tests;
 mod writers;
@@ -244,6 +245,7 @@ pub struct State {
     log_held: BTreeSet<Seq>,
     meta: Meta,
     tables: BTreeMap<TableId, Table>,
+    pub(crate) tally: tally::Tally,
     quarantined_bytes: u64,
     names: SinkNames,
     /// One past the highest sink number that any hook or freed name has used.
@@ -285,6 +287,7 @@ impl State {
             applied: Lsn(0),
             counts: Counts::default(),
             by_sink: Vec::new(),
+            tally: tally::Tally::default(),
             dedupe_ready: Vec::new(),
             log_held: BTreeSet::new(),
             meta: Meta::default(),
@@ -416,6 +419,7 @@ impl State {
             + self.in_flight.memory_bytes()
             + self.meta.memory_bytes()
             + self.table_bytes()
+            + self.tally.memory_bytes()
             + self.names.memory_bytes()
             + self.log_held.len() * 16
             + self.dedupe_ready.capacity() * size_of::<DedupeRow>()

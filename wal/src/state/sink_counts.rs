@@ -1,7 +1,7 @@
 //! Counts the unfinished deliveries of each sink. Derived from the rows and never stored.
 
-use super::State;
 use super::rows::{RowFields, RowTag};
+use super::{State, tally};
 use crate::ids::SinkNo;
 
 /// The unfinished deliveries of one sink in one shard.
@@ -42,5 +42,12 @@ impl State {
             RowTag::Finished => return,
         };
         *count = count.saturating_add_signed(change);
+        let counter = if row.tag == RowTag::Due {
+            tally::WAITING
+        } else {
+            tally::DEAD
+        };
+        self.tally
+            .count_live(self.hooks.at(row.slot).id, row.sink, counter, change);
     }
 }

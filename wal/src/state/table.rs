@@ -389,6 +389,7 @@ impl State {
     pub fn settle(&mut self, durable: Lsn) {
         assert!(durable >= self.durable, "durable never falls");
         self.durable = durable;
+        self.tally.settle(durable);
         self.applied = self.applied.max(durable);
         while let Some(mut group) = self.in_flight.pop_durable(durable) {
             for change in group.changes.drain(..) {
@@ -423,6 +424,7 @@ impl State {
     pub fn undo_above(&mut self, durable: Lsn) -> Vec<Undone> {
         self.settle(durable);
         self.fences += 1;
+        self.tally.roll_back();
         let mut undone = Vec::new();
         while let Some(group) = self.in_flight.pop_newest() {
             assert!(group.lsn > self.durable, "a durable group is never undone");

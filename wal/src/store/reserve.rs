@@ -29,7 +29,8 @@ impl<D: Disk> Inner<D> {
     /// pending.
     pub(super) fn next_checkpoint(&self) -> u64 {
         let state = self.state.borrow();
-        let live = state.live_hooks() * BYTES_PER_HOOK + state.table_bytes() as u64;
+        let live = state.live_hooks() * BYTES_PER_HOOK
+            + (state.table_bytes() + state.tally.memory_bytes()) as u64;
         let maintenance = self.maintenance.borrow();
         let last = maintenance.newest.as_ref().map_or(0, |named| named.bytes);
         let checkpoint = BYTES_MIN + live.max(last);

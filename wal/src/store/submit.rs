@@ -7,7 +7,7 @@ use super::inner::{Applied, Current, Inner, LogEnd, Writer};
 use super::{StoreStats, settle};
 use crate::disk::{BLOCK_BYTES, Disk, DiskBuf, IO_BYTES_MAX};
 use crate::error::Refusal;
-use crate::format::envelope::{facts_of, writer_of};
+use crate::format::envelope::facts_of;
 use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::format::record::RECORD_HEADER_BYTES;
 use crate::format::segment::{Cut, Moved, SEGMENT_DATA_OFFSET, SegmentHeader};
@@ -159,6 +159,13 @@ impl<D: Disk> Inner<D> {
         }
         if is_callers {
             writer.wanted_bytes = 0;
+        }
+        if is_callers
+            && planned > 0
+            && let Ok(mut state) = self.state.try_borrow_mut()
+            && let Some(counts) = crate::state::tally::take_unsaved(&mut state)
+        {
+            writer.queue(counts);
         }
         writer.is_building = true;
         writer.put_in_front = 0;
@@ -438,8 +445,7 @@ impl<D: Disk> Inner<D> {
                 lsn: end.lsn,
             };
             let flags = frame[entry.offset as usize + codec::RECORD_FLAGS_OFFSET];
-            let is_quarantined = flags & codec::RECORD_FLAG_QUARANTINED != 0;
-            state.apply_hook_of(writer_of(envelope), is_quarantined, &facts, &extra, at);
+            state.apply_hook_record(envelope, flags, &facts, &extra, at);
             if mutations::is("undo_at_mark") {
                 applied.hooks.push(facts.seq);
             }

@@ -511,3 +511,33 @@ impl<D: Disk> Drop for GroupBuilder<D> {
             .end_building(entries, std::mem::take(&mut self.scratch), queued);
     }
 }
+
+/// Why a hook that was already accepted or quarantined is stored under a new seq.
+#[derive(Clone, Copy, Debug)]
+pub enum CopyKind {
+    /// A replay delivers it again, or to another sink.
+    Replayed,
+    /// It comes from another node.
+    TakenOver,
+    /// It comes from another node's quarantine.
+    QuarantineTakenOver,
+}
+
+/// Like [`GroupBuilder::hook_again`], for a copy that must not be counted as a new hook.
+pub fn add_copy<D: Disk>(
+    group: &mut GroupBuilder<D>,
+    seq: Seq,
+    envelope: &[u8],
+    extra: &HookExtra<'_>,
+    kind: CopyKind,
+) {
+    let flags = match kind {
+        CopyKind::Replayed => codec::RECORD_FLAG_REPLAYED,
+        CopyKind::TakenOver => codec::RECORD_FLAG_TAKEN_OVER,
+        CopyKind::QuarantineTakenOver => {
+            codec::RECORD_FLAG_TAKEN_OVER | codec::RECORD_FLAG_QUARANTINED
+        }
+    };
+    group.begin_envelope(seq, envelope, extra, flags);
+    group.hook_step(envelope, usize::MAX);
+}

@@ -27,11 +27,12 @@ mod fleet;
 mod hooks;
 mod jobs;
 mod node;
+mod report;
 mod sources;
 mod status;
 
 pub(crate) use self::{
-    backfill::*, events::*, fleet::*, hooks::*, jobs::*, node::*, sources::*, status::*,
+    backfill::*, events::*, fleet::*, hooks::*, jobs::*, node::*, report::*, sources::*, status::*,
 };
 
 responses! {

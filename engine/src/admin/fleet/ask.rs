@@ -55,7 +55,7 @@ pub(super) struct Asker<'a> {
 /// Whether the answer to a request depends on hooks that have been delivered.
 pub(super) fn reads_history(action: Action, body: &Map<String, Value>) -> bool {
     match action {
-        Action::Events | Action::Search | Action::History => true,
+        Action::Events | Action::Search | Action::History | Action::Report => true,
         Action::Hook | Action::HookHistory | Action::HookPreview => true,
         Action::ReplayStart => body.get("kind").is_some_and(|kind| kind == "events"),
         _ => false,
@@ -258,6 +258,9 @@ impl Asker<'_> {
             && (question.query.get("cursor"))
                 .is_none_or(|text| ankusa_wal::HookId::parse(text).is_some());
         let (status, mut merged) = match rule {
+            _ if route.action == Action::Report => {
+                self.report(route, rule, nodes, &question).await?
+            }
             _ if is_by_id => {
                 let limit = pages::limit(&question);
                 let questions = nodes.into_iter().map(|id| (id, question.clone()));

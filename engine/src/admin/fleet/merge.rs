@@ -63,6 +63,11 @@ pub(in crate::admin) fn rule(action: Action) -> Option<Rule> {
         Action::History => Rows(Descending("at"), fold::<api::History>),
         Action::Waiting => Rows(Ascending("received_at"), fold::<api::Waiting>),
         Action::ReplayList => Keyed(Descending("id"), fold::<api::Replays>, fold::<api::Replay>),
+        Action::Report => Keyed(
+            Ascending("name"),
+            fold::<api::Report>,
+            fold::<api::ReportSource>,
+        ),
         Action::TenantList => Keyed(
             Ascending("tenant"),
             fold::<api::Tenants>,

@@ -8,6 +8,7 @@ pub(super) mod nodes;
 mod pages;
 pub(super) mod peer;
 pub(super) mod problems;
+mod report;
 #[cfg(test)]
 mod tests;
 mod totals;

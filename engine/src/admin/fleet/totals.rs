@@ -58,6 +58,18 @@ totals! {
         first: items next, all: complete, sum: damaged unevaluated, max: kept_since,
         extend: departed, some: archive_error,
     }
+    Report { first: since until items next, max: kept_since, nested: requests deliveries, extend: inexact, by_hour: hours }
+    ReportHour { first: at, nested: requests deliveries }
+    ReportSource { first: name tenant source, nested: requests, extend: filters, by_sink: sinks }
+    ReportSink { first: sink, nested: deliveries, extend: filters }
+    RequestCounts {
+        sum: accepted skipped duplicates refused quarantined taken_over in_quarantine released expired purged
+            erased handed_over difference,
+    }
+    DeliveryCounts {
+        sum: accepted replayed taken_over delivered waiting dead filtered superseded discarded purged erased
+            handed_over moved damaged difference,
+    }
     Replays { first: items next }
     Tenants { first: items next, max: total }
     Tenant { first: tenant, any: configured, sum: waiting dead quarantined }
@@ -160,6 +172,24 @@ fn optional<T: Total>(own: &mut Option<T>, other: Option<T>) {
         (Some(own), Some(other)) => own.add(other),
         (_, other) => some(own, other),
     }
+}
+
+/// Merges lists that are sorted by `key`.
+fn by_key<T: Total, K: Ord>(own: &mut Vec<T>, other: Vec<T>, key: fn(&T) -> K) {
+    for row in other {
+        match own.binary_search_by_key(&key(&row), key) {
+            Ok(at) => own[at].add(row),
+            Err(at) => own.insert(at, row),
+        }
+    }
+}
+
+fn by_hour(own: &mut Vec<api::ReportHour>, other: Vec<api::ReportHour>) {
+    by_key(own, other, |hour| hour.at);
+}
+
+fn by_sink(own: &mut Vec<api::ReportSink>, other: Vec<api::ReportSink>) {
+    by_key(own, other, |sink| sink.sink.clone());
 }
 
 fn job_state(own: &mut String, other: String) {

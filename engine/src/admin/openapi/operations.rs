@@ -69,6 +69,9 @@ pub(super) fn operation(action: Action) -> Operation {
             .requires(&["ids"])
             .fails("503", "`erasure_incomplete`: repeat the request."),
         A::Traffic => ok::<Traffic>("Get the requests of the last hour, by source and over time"),
+        A::Report => ok::<crate::admin::api::Report>("Count what became of the hooks of a period, by source and sink")
+            .details("The period is extended to whole hours, and is the last 24 by default. `sink` selects only among the \
+                deliveries. With `scope=fleet`, rescued and retired nodes are included."),
         A::AllSources => ok::<Sources>("List the sources of all tenants"),
         A::Providers => ok::<Providers>("List the provider presets"),
         A::SourcePlan => ok::<SourcePlan>("Check the settings of a managed source and compare them with the stored ones")
@@ -169,13 +172,15 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (A::Audit, "cursor") => (json!({ "type": "string", "pattern": "^[0-9]{1,19}$" }), NEXT),
         (A::ReplayList, "cursor") => (json!({ "type": "string", "pattern": "^[0-9a-f]{16}$" }), NEXT),
         (A::TenantList | A::SourceList | A::RateLimitList, "cursor") => (name(), NEXT),
-        (A::AllSources, "cursor") => (json!({ "type": "string", "pattern": "^[A-Za-z0-9_-]{1,64}/[A-Za-z0-9_-]{1,64}$" }), NEXT),
+        (A::AllSources | A::Report, "cursor") => (json!({ "type": "string", "pattern": "^[A-Za-z0-9_-]{1,64}/[A-Za-z0-9_-]{1,64}$" }), NEXT),
         (A::BackfillStart, "since") => (time, "The start of the period, in milliseconds or RFC 3339."),
         (_, "backfill") => (json!({}), "Always refused: it is allowed only in the configuration file."),
         (_, "keep_secrets") => (boolean, "Keeps the stored value wherever the body has the redacted value of `definition`."),
         (A::Events | A::ReplayStart, "state") => (one_of(&crate::jobs::redrive::job::STATES), "For events: the state of the hook."),
         (A::Events, "status") => (string, "A status (404), class (5xx) or cause (timeout) of any failed attempt."),
         (A::Events, "reason") => (string, "Why the request was refused or put in quarantine."),
+        (_, "hourly") => (boolean, "Also returns the totals of each hour."),
+        (_, "outcome") => (one_of(&crate::jobs::redrive::job::OUTCOMES), "For events: a count of the report that includes the hook, at `sink` or at any sink."),
         (_, "group") => (string, "For events: the result of the source's `group_by`."),
         (_, "batch") => (string, "For events: the id of a request that was split."),
         (_, "event_type") => (string, "For events: event types or patterns such as `invoice.*`, separated by commas."),

@@ -5,6 +5,7 @@ mod acknowledged;
 mod backfill;
 mod blocked;
 mod checks;
+mod counts;
 mod filters;
 mod fleet;
 mod groups;
@@ -94,7 +95,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
                 archive_error,
                 active: sinks::active(&core).await,
                 replays: blocked::replays(&core),
-                problems: groups::of_sinks(&core),
+                problems: [groups::of_sinks(&core), counts::problems(&core)].concat(),
                 quarantined: by_source::of_core(core).await,
             }
         })

@@ -14,7 +14,7 @@ use crate::cli::args::{hook_id, name, sink_name, source_name};
 use crate::config::parse_duration_ms;
 use crate::delivery::dispatch::dead_code::StatusFilter;
 use crate::expression::SyntaxError;
-use crate::jobs::redrive::job::STATES;
+use crate::jobs::redrive::job::{OUTCOMES, STATES};
 use crate::routing::Condition;
 
 #[derive(Debug, Args)]
@@ -70,6 +70,9 @@ pub struct EventFilter {
     /// Filter by the state of the hook
     #[arg(long, value_parser = STATES)]
     state: Option<String>,
+    /// Only the hooks behind this count of `ankusa report`, at --sink or at any sink
+    #[arg(long, value_parser = OUTCOMES)]
+    outcome: Option<String>,
     /// Only hooks with an attempt that failed with this status (404), class (5xx) or cause (timeout)
     #[arg(long, value_parser = status)]
     status: Option<Value>,
@@ -147,6 +150,7 @@ impl EventFilter {
             group: self.group,
             batch: self.batch,
             state: self.state,
+            outcome: self.outcome,
             condition: self.condition,
             ..filter
         }

@@ -10,6 +10,7 @@ pub(super) mod node;
 pub(super) mod quarantine;
 pub(super) mod replay;
 mod replay_checks;
+pub(super) mod report;
 mod requests;
 pub(super) mod sink;
 mod sink_test;

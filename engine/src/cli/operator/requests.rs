@@ -19,6 +19,7 @@ pub(super) struct Filter {
     pub group: Option<String>,
     pub batch: Option<String>,
     pub state: Option<String>,
+    pub outcome: Option<String>,
     #[serde(rename = "where")]
     pub condition: Option<String>,
 }

@@ -62,6 +62,10 @@ pub trait Backlog: Rows {
         None
     }
 
+    /// Changes the store's hourly counts, if it has any. Not offered to other programs.
+    #[doc(hidden)]
+    fn change_state(&self, _change: impl FnOnce(&mut ankusa_wal::State)) {}
+
     /// The number of dead letters.
     fn dead_count(&self) -> u64;
 
@@ -237,6 +241,10 @@ impl<D: Disk> Backlog for StoreBacklog<D> {
 
     fn with_state<T>(&self, read: impl FnOnce(&ankusa_wal::State) -> Option<T>) -> Option<T> {
         read(&self.store.state())
+    }
+
+    fn change_state(&self, change: impl FnOnce(&mut ankusa_wal::State)) {
+        change(&mut self.store.state_mut());
     }
 
     fn dead_count(&self) -> u64 {

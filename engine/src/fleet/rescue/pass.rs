@@ -195,6 +195,7 @@ fn copy_all(
             if shard == 0 {
                 unfinished.get_or_insert_with(|| Unfinished::of(&config, &loaded.state));
             }
+            crate::fleet::counts::save_rescued(fleet, backup, shard, &loaded.state);
             stored = Some(loaded);
         }
         let damaged = match &mut stored {

@@ -149,7 +149,7 @@ pub(super) async fn write(
                 .get(&id.0)
                 .is_none()
             {
-                batch.quarantine(copy.envelope.clone(), entry);
+                batch.quarantine_copy(copy.envelope.clone(), entry);
             }
             continue;
         }

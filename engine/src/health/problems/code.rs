@@ -118,6 +118,7 @@ codes! {
     FilterIgnored = "filter_ignored", Sink, General;
     FilterMatchesNothing = "filter_matches_nothing", Sink, General;
     NotificationFailing = "notification_failing", Sink, General;
+    CountsDiffer = "counts_differ", Node, General;
     SinkDiscarding = "sink_discarding", Sink, General;
     SinkFailing = "sink_failing", Sink, Own;
     SinkForbidden = "sink_forbidden", Sink, General;

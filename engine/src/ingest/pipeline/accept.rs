@@ -177,6 +177,7 @@ impl<D: Disk> Ingest<D> {
             Verdict::Committed => {
                 let micros = self.host.mono_us().saturating_sub(submitted.queued_us);
                 self.observer.committed(micros);
+                self.count_acknowledged(item);
                 if let Some((decision, log)) = decision.as_ref().zip(self.route_log.get()) {
                     log.committed(item, decision);
                 }
@@ -249,6 +250,7 @@ impl<D: Disk> Ingest<D> {
         id: HookId,
         original: HookId,
     ) -> NotStored {
+        self.count_duplicate(source, id);
         if fingerprint::differ(original, id) && !source.endpoint.config.options.ignores_mismatch {
             let (key, now_ms) = (dedupe.key.as_bytes(), self.host.wall_ms());
             self.observer.mismatched();

@@ -3,6 +3,7 @@
 
 pub(super) mod accept;
 mod batch;
+pub(crate) mod counts;
 mod handler;
 mod previous_key;
 mod screening;

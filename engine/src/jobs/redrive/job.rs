@@ -10,7 +10,9 @@ use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Seq, SinkNo, State};
 use serde_json::Value;
 
-pub(crate) use super::selection::{Kind, STATES, Selection, is_sink_name, sink_name, time_ms};
+pub(crate) use super::selection::{
+    Kind, OUTCOMES, STATES, Selection, is_sink_name, sink_name, time_ms,
+};
 use super::{Filter, Part, ReplayId, ReplayState, slot_for_new};
 use crate::commit::rows::{Batch, table};
 use crate::jobs::scan::dead_letters::received_ms;

@@ -31,6 +31,22 @@ pub(crate) const STATES: [&str; 12] = [
     "unknown",
 ];
 
+/// The values of the `outcome` filter, which are counts of the report. Unlike a state, an outcome belongs to
+/// one delivery, or stays true when the hook moves on.
+pub(crate) const OUTCOMES: [&str; 11] = [
+    "accepted",
+    "quarantined",
+    "released",
+    "delivered",
+    "waiting",
+    "dead",
+    "filtered",
+    "superseded",
+    "discarded",
+    "purged",
+    "handed_over",
+];
+
 /// Where a job takes its hooks from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -107,6 +123,8 @@ pub(crate) struct Selection {
     pub batch: Option<String>,
     /// One of [`STATES`].
     pub state: Option<String>,
+    /// One of [`OUTCOMES`].
+    pub outcome: Option<String>,
     /// The text of `where`.
     pub condition: Option<String>,
 }
@@ -215,6 +233,9 @@ impl Selection {
             state: member(members, "state", |v| {
                 text(v).filter(|word| STATES.contains(&word.as_str()))
             })?,
+            outcome: member(members, "outcome", |v| {
+                text(v).filter(|word| OUTCOMES.contains(&word.as_str()))
+            })?,
             condition: member(members, "where", text)?,
         };
         selection.ids.extend(member(members, "id", hook_id)?);
@@ -244,6 +265,7 @@ impl Selection {
             ("group", json!(self.group)),
             ("batch", json!(self.batch)),
             ("state", json!(self.state)),
+            ("outcome", json!(self.outcome)),
             ("where", json!(self.condition)),
         ];
         let set = members.into_iter().filter(|(_, value)| !value.is_null());

@@ -372,10 +372,33 @@ impl Row {
             .state
             .as_ref()
             .is_none_or(|state| state == self.state)
+            && selection.sink.as_ref().is_none_or(|sink| {
+                is_resend || selection.outcome.is_some() || self.outcomes.contains_key(sink)
+            })
             && selection
-                .sink
+                .outcome
                 .as_ref()
-                .is_none_or(|sink| is_resend || self.outcomes.contains_key(sink))
+                .is_none_or(|outcome| self.has_outcome(outcome, selection.sink.as_ref()))
+    }
+
+    fn has_outcome(&self, outcome: &str, sink: Option<&String>) -> bool {
+        let Trace {
+            sinks, quarantined, ..
+        } = &self.trace;
+        let mut own = self
+            .outcomes
+            .iter()
+            .filter(|(name, _)| sink.is_none_or(|sink| sink == *name));
+        match outcome {
+            "accepted" => sinks.is_some() || !self.outcomes.is_empty(),
+            "quarantined" => quarantined.is_some() || self.state == "quarantined",
+            "released" => quarantined.is_some() && (sinks.is_some() || self.state == "unknown"),
+            "filtered" => {
+                own.next().is_none()
+                    && sinks.is_some_and(|sinks| self.outcomes.len() >= sinks.into())
+            }
+            _ => own.any(|(_, own)| *own == outcome),
+        }
     }
 }
 

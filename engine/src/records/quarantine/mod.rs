@@ -185,6 +185,9 @@ pub(crate) async fn delete<D: Disk>(
                 deleted.bytes += bytes;
             }
         }
+        if rows.is_empty() {
+            continue;
+        }
         shard.commit.write_rows(batch).await?;
         for (id, row) in rows {
             let Entry {

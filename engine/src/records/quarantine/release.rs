@@ -8,15 +8,15 @@ use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, SinkName, SinkNo};
 use futures_util::future::join_all;
 
 use super::{Direction, SLICE_ROWS, is_selected, scan, stored_bytes};
-use crate::commit::rows::table;
 use crate::cores::Core;
 use crate::delivery::ReplayId;
+use crate::delivery::end::End;
 use crate::ingest::quarantine::{Entry, NotReleased};
 use crate::jobs::redrive::job::{self, Kind, Page, Replayer, Step};
 use crate::jobs::redrive::parts;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::disk::NodeDisk;
-use crate::platform::metrics::Metric;
+use crate::platform::metrics::{IngestOutcome, Metric};
 use crate::shard::Shard;
 
 /// The hooks of a step are committed concurrently, unless a sink is `ordered`. These limits bound its memory.
@@ -86,14 +86,13 @@ impl Release {
             is_end: ids.is_empty(),
             ..Step::default()
         };
-        let mut failure = None;
+        let (mut failure, mut released) = (None, Vec::new());
         for (id, result) in ids.into_iter().zip(results) {
             match result {
                 Ok(deliveries) => {
                     step.moved += 1;
                     step.deliveries.extend(deliveries);
-                    // Needed for a duplicate, and if the hook moved to the core's home shard.
-                    step.batch.delete(table::QUARANTINE, id.0);
+                    released.push(id);
                 }
                 Err(NotReleased::Unverified) => step.skipped += u64::from(failure.is_none()),
                 Err(error) => failure = Some(error),
@@ -103,6 +102,9 @@ impl Release {
             }
         }
         if !page.dry_run {
+            // Needed for a duplicate, a batch, and a hook that moved to the core's home shard.
+            (super::delete(&self.shard, &released, End::Moved).await)
+                .map_err(|_| NotReleased::Refused(IngestOutcome::StoreUnavailable))?;
             self.core
                 .observer
                 .metrics

@@ -4,6 +4,7 @@ mod backfill;
 mod events;
 mod groups;
 mod pull;
+mod report;
 mod rescue;
 mod returning;
 mod settings;

@@ -28,6 +28,8 @@ mod keyed;
 
 mod marks;
 
+mod tally;
+
 mod reads;
 
 mod unreadable;

@@ -1,6 +1,7 @@
 //! Ends deliveries and hooks in the store, the history and the counters. Runs on the shard's core.
 
 use ankusa_wal::HookId;
+use ankusa_wal::internal::tally::{self, Owner};
 
 use super::*;
 use crate::delivery::history::{Event, EventKind};
@@ -17,13 +18,19 @@ impl<B: Backlog + 'static> Dispatch<B> {
 impl<B: Backlog + 'static> Inner<B> {
     #[inline]
     pub(super) fn end(&self, ending: Ending<'_>, end: End, at_ms: u64) -> bool {
+        let count = |owner: Owner<'_>, id| {
+            self.backlog
+                .change_state(|state| tally::add(state, owner, tally::hour_of(id), end.counter()))
+        };
         match ending {
+            Ending::Unwanted { id, sink } => count(Owner::Sink(sink), id),
             Ending::Delivery {
                 seq,
                 sink,
                 attempts,
                 by,
             } => {
+                // The store counts the record when it applies it, and so only the first end of a delivery.
                 let record = end.delivery(seq, sink, attempts, at_ms);
                 if !self.backlog.try_write(record) {
                     return false;
@@ -41,6 +48,7 @@ impl<B: Backlog + 'static> Inner<B> {
                 dedupe_key,
                 body_bytes,
             } => {
+                count(Owner::Source(tenant, source), id);
                 let kind = match end {
                     End::Filtered => EventKind::Skipped,
                     End::Purged | End::Expired => EventKind::LeftQuarantine(end),

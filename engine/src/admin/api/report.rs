@@ -1,0 +1,116 @@
+//! The response of `GET /v1/report`.
+
+use std::collections::BTreeMap;
+
+responses! {
+    /// What became of the hooks that were received in a period of whole hours.
+    pub(crate) struct Report {
+        /// The first millisecond of the period.
+        pub since: u64,
+        /// The last millisecond of the period.
+        pub until: u64,
+        /// Counts before this time have been deleted.
+        pub kept_since: u64,
+        /// The total of all pages.
+        pub requests: RequestCounts,
+        /// The total of all pages.
+        pub deliveries: DeliveryCounts,
+        pub inexact: Vec<InexactPeriod>,
+        /// With `hourly`, the totals of each hour that has counts, oldest first.
+        pub hours: Vec<ReportHour>,
+        /// The sources that have counts, sorted by name.
+        pub items: Vec<ReportSource>,
+        pub next: Option<String>,
+    }
+
+    pub(crate) struct ReportSource {
+        /// `TENANT/SOURCE`.
+        pub name: String,
+        pub tenant: String,
+        pub source: String,
+        pub requests: RequestCounts,
+        /// For each count above 0 whose hooks the history has, the query of `GET /v1/events` that lists them.
+        pub filters: BTreeMap<String, String>,
+        pub sinks: Vec<ReportSink>,
+    }
+
+    pub(crate) struct ReportSink {
+        pub sink: String,
+        pub deliveries: DeliveryCounts,
+        /// As for a source.
+        pub filters: BTreeMap<String, String>,
+    }
+
+    pub(crate) struct ReportHour {
+        /// The start of the hour.
+        pub at: u64,
+        pub requests: RequestCounts,
+        pub deliveries: DeliveryCounts,
+    }
+
+    pub(crate) struct RequestCounts {
+        /// New hooks, including released ones. Each element of a batch is one hook.
+        pub accepted: u64,
+        /// The accepted hooks that every sink's filter has skipped.
+        pub skipped: u64,
+        pub duplicates: u64,
+        pub refused: u64,
+        /// Requests that were put in quarantine.
+        pub quarantined: u64,
+        /// Quarantined requests that a rescue has copied from another node.
+        pub taken_over: u64,
+        /// Requests that are still in quarantine.
+        pub in_quarantine: u64,
+        /// Quarantined requests that were released.
+        pub released: u64,
+        /// Quarantined requests that were deleted after `quarantine.retention_days`.
+        pub expired: u64,
+        /// Quarantined requests that an operator has purged.
+        pub purged: u64,
+        /// Quarantined requests that an operator has erased.
+        pub erased: u64,
+        /// Quarantined requests that a retired or rescued node has left to another.
+        pub handed_over: u64,
+        /// Acknowledged hooks of which the store has no record. It must be 0.
+        pub difference: u64,
+    }
+
+    /// `accepted`, `replayed` and `taken_over` add up to the other counts.
+    pub(crate) struct DeliveryCounts {
+        /// The hooks that the source accepted while it had this sink.
+        pub accepted: u64,
+        /// Copies from a resend, an archive replay, or a replay to another sink.
+        pub replayed: u64,
+        /// Copies from a rescue of another node.
+        pub taken_over: u64,
+        pub delivered: u64,
+        pub waiting: u64,
+        pub dead: u64,
+        pub filtered: u64,
+        /// Replaced by a newer hook under `debounce`.
+        pub superseded: u64,
+        /// Dropped by a pull queue after `discard_after_ms`.
+        pub discarded: u64,
+        pub purged: u64,
+        pub erased: u64,
+        /// Left to another node by a retired or rescued one.
+        pub handed_over: u64,
+        /// Dead letters that a replay has replaced by copies.
+        pub moved: u64,
+        /// Removed from the store by a repair.
+        pub damaged: u64,
+        /// By how much the counts do not add up. It must be 0.
+        pub difference: u64,
+    }
+
+    pub(crate) struct InexactPeriod {
+        /// Null for a node without backups.
+        pub node: Option<String>,
+        pub from: u64,
+        pub until: u64,
+        /// After a `crash`, only the counts of duplicates, refusals, filtered hooks and the ends of quarantined
+        /// requests can be too low. With another cause, any count can be wrong.
+        #[cfg_attr(test, schemars(extend("enum" = ["crash", "host_loss", "data_loss", "not_counted"])))]
+        pub cause: String,
+    }
+}

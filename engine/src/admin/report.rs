@@ -1,0 +1,286 @@
+//! `GET /v1/report`: what became of the hooks of a period, by source and sink.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_wal::Host;
+use ankusa_wal::internal::tally::{self, HOUR_MS};
+use serde_json::Map;
+
+use super::api::{
+    DeliveryCounts, InexactPeriod, Report, ReportHour, ReportSink, ReportSource, RequestCounts,
+};
+use super::gather::every_shard;
+use super::input::{Query, invalid};
+use super::replays::parse_selection;
+use super::reply::{self, Refused, Reply};
+use crate::cores::Core;
+use crate::delivery::end::End;
+use crate::fleet::{self, Fleet};
+use crate::ingest::counts::{DUPLICATES, REFUSED};
+use crate::records::counts::{self, Counts, Scope, Sum};
+use crate::routing::yield_if_due;
+
+const PERIOD_DEFAULT_MS: u64 = 24 * HOUR_MS;
+const STORE_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Clone)]
+struct Question {
+    scope: Scope,
+    is_hourly: bool,
+    after: String,
+    limit: usize,
+}
+
+pub(super) async fn show(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Refused> {
+    let (host, question) = (&*core.host, Question::parse(query, core.host.wall_ms())?);
+    if !core.is_serving() {
+        return Err(Refused::unavailable("starting"));
+    }
+    let shards = every_shard(
+        core,
+        question.scope.clone(),
+        |core, shard, scope| async move { counts::sum(&*core.host, &shard, &scope).await },
+    );
+    let mut sum = Sum::default();
+    for shard in shards.await? {
+        sum.kept_from = sum.kept_from.max(shard.kept_from);
+        sum.gaps.extend(shard.gaps);
+        for (hour, counts) in shard.hours {
+            add_both(sum.hours.entry(hour).or_default(), &counts);
+        }
+        for (name, counts) in shard.rows {
+            sum.rows.entry(name).or_default().add(&counts);
+            yield_if_due(host).await;
+        }
+    }
+    let mut report = question
+        .answer(host, sum, fleet::get(core).map(|fleet| &*fleet.id))
+        .await;
+    let (hours, items) = (
+        std::mem::take(&mut report.hours),
+        std::mem::take(&mut report.items),
+    );
+    let json = reply::fill(host, reply::encode(&report), "hours", hours).await;
+    Ok(reply::json_text(
+        http::StatusCode::OK,
+        reply::fill(host, json, "items", items).await,
+    ))
+}
+
+/// The reports of the nodes that have left the fleet, or why one cannot be read.
+pub(super) async fn of_departed(
+    host: &dyn Host,
+    fleet: &Arc<Fleet>,
+    query: &Query<'_>,
+) -> Result<Vec<(String, Result<Report, String>)>, Refused> {
+    let (question, mut reports) = (Question::parse(query, host.wall_ms())?, Vec::new());
+    let end_us = host.mono_us() + STORE_TIMEOUT.as_micros() as u64;
+    for (id, node) in fleet::counts::departed(fleet, &question.scope) {
+        let (own_id, scope) = (id.clone(), question.scope.clone());
+        let left = Duration::from_micros(end_us.saturating_sub(host.mono_us()));
+        let read = fleet.off_core(host, left, move |fleet| {
+            fleet::counts::read(fleet, &own_id, &node, &scope)
+        });
+        let report = match read.await {
+            Ok(Ok(sum)) => Ok(question.answer(host, sum, Some(&id)).await),
+            Ok(Err(error)) => {
+                // The error names the store, which a tenant must not see.
+                tracing::warn!(node = id, "the report lacks a node: {error}");
+                Err("it has left the fleet, and its counts cannot be read from backup.store".into())
+            }
+            Err(timeout) => Err(timeout.to_string()),
+        };
+        reports.push((id, report));
+    }
+    Ok(reports)
+}
+
+fn add_both(sums: &mut [Counts; 2], counts: &[Counts; 2]) {
+    sums.iter_mut()
+        .zip(counts)
+        .for_each(|(sum, counts)| sum.add(counts));
+}
+
+fn start_ms(hour: u32) -> u64 {
+    u64::from(hour) * HOUR_MS
+}
+
+impl Question {
+    fn parse(query: &Query<'_>, now_ms: u64) -> Result<Question, Refused> {
+        let given = ["since", "until"]
+            .into_iter()
+            .filter_map(|key| Some((key, query.get(key)?)));
+        let members = given
+            .chain([("kind", "events")])
+            .map(|(key, value)| (key.into(), value.into()));
+        let period = parse_selection(&Map::from_iter(members), |key| key)?;
+        let until = period.until.unwrap_or(now_ms);
+        let since = period
+            .since
+            .unwrap_or(until.saturating_sub(PERIOD_DEFAULT_MS));
+        let [first, last] = [since, until].map(|ms| (ms / HOUR_MS).min(1 << 21) as u32);
+        if first > last {
+            return Err(invalid("since").with("reason", "the period begins after its end"));
+        }
+        Ok(Question {
+            scope: Scope {
+                hours: first..last + 1,
+                wanted: query.wanted()?,
+            },
+            is_hourly: query.flag("hourly")?,
+            after: query.get("cursor").unwrap_or_default().into(),
+            limit: query.limit()?,
+        })
+    }
+
+    async fn answer(&self, host: &dyn Host, sum: Sum, node: Option<&str>) -> Report {
+        let (hours, mut totals) = (&self.scope.hours, <[Counts; 2]>::default());
+        sum.hours
+            .values()
+            .for_each(|counts| add_both(&mut totals, counts));
+        let inexact = sum.gaps_in(hours).into_iter().map(|gap| InexactPeriod {
+            node: node.map(String::from),
+            from: start_ms(gap.first),
+            until: start_ms(gap.last + 1) - 1,
+            cause: gap.cause.word().into(),
+        });
+        let hourly = sum
+            .hours
+            .iter()
+            .filter(|_| self.is_hourly)
+            .map(|(hour, [sources, sinks])| ReportHour {
+                at: start_ms(*hour),
+                requests: requests(sources),
+                deliveries: deliveries(sinks),
+            });
+        let mut report = Report {
+            since: start_ms(hours.start),
+            until: start_ms(hours.end) - 1,
+            kept_since: start_ms(sum.kept_from),
+            requests: requests(&totals[0]),
+            deliveries: deliveries(&totals[1]),
+            inexact: inexact.collect(),
+            hours: hourly.collect(),
+            ..Report::default()
+        };
+        let period = format!("since={}&until={}", report.since, report.until);
+        for ((name, sink), counts) in sum
+            .rows
+            .into_iter()
+            .filter(|((name, _), _)| *name > self.after)
+        {
+            let mut item = match report.items.pop_if(|last| last.name == name) {
+                Some(item) => item,
+                None if report.items.len() == self.limit => {
+                    report.next = report.items.last().map(|last| last.name.clone());
+                    break;
+                }
+                None => {
+                    let (tenant, source) = name.split_once('/').unwrap_or_default();
+                    ReportSource {
+                        tenant: tenant.into(),
+                        source: source.into(),
+                        name,
+                        ..ReportSource::default()
+                    }
+                }
+            };
+            add_row(&mut item, sink, &counts, &period);
+            report.items.push(item);
+            yield_if_due(host).await;
+        }
+        report
+    }
+}
+
+/// Adds the counts of a sink, or of the source itself, with the filters that list their hooks.
+fn add_row(item: &mut ReportSource, sink: String, counts: &Counts, period: &str) {
+    let names = [
+        ("tenant", &item.tenant),
+        ("source", &item.source),
+        ("sink", &sink),
+    ];
+    let names = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(names.into_iter().filter(|(_, name)| !name.is_empty()))
+        .finish();
+    let filters =
+        |members: &[(&str, u64, &str)]| {
+            let listed = members.iter().filter(|(_, count, _)| *count > 0);
+            BTreeMap::from_iter(listed.map(|(member, _, filter)| {
+                (member.to_string(), format!("{names}&{filter}&{period}"))
+            }))
+        };
+    if sink.is_empty() {
+        let own = requests(counts);
+        item.filters = filters(&[
+            ("accepted", own.accepted, "outcome=accepted"),
+            ("skipped", own.skipped, "state=skipped"),
+            ("refused", own.refused, "state=refused"),
+            ("quarantined", own.quarantined, "outcome=quarantined"),
+            ("in_quarantine", own.in_quarantine, "state=quarantined"),
+            ("released", own.released, "outcome=released"),
+            ("expired", own.expired, "state=expired"),
+            ("purged", own.purged, "outcome=quarantined&state=purged"),
+        ]);
+        item.requests = own;
+        return;
+    }
+    let own = deliveries(counts);
+    let filters = filters(&[
+        ("accepted", own.accepted, "outcome=accepted"),
+        ("delivered", own.delivered, "outcome=delivered"),
+        ("waiting", own.waiting, "outcome=waiting"),
+        ("dead", own.dead, "outcome=dead"),
+        ("filtered", own.filtered, "outcome=filtered"),
+        ("superseded", own.superseded, "outcome=superseded"),
+        ("discarded", own.discarded, "outcome=discarded"),
+        ("purged", own.purged, "outcome=purged"),
+        ("handed_over", own.handed_over, "outcome=handed_over"),
+    ]);
+    item.sinks.push(ReportSink {
+        sink,
+        deliveries: own,
+        filters,
+    });
+}
+
+fn requests(counts: &Counts) -> RequestCounts {
+    RequestCounts {
+        accepted: counts.get(tally::ACCEPTED),
+        skipped: counts.ended(End::Filtered),
+        duplicates: counts.get(DUPLICATES),
+        refused: counts.get(REFUSED),
+        quarantined: counts.get(tally::QUARANTINED),
+        taken_over: counts.get(tally::TAKEN_OVER),
+        in_quarantine: counts.get(tally::WAITING),
+        released: counts.get(tally::RELEASED) + counts.ended(End::Moved),
+        expired: counts.ended(End::Expired),
+        purged: counts.ended(End::Purged),
+        erased: counts.ended(End::Erased),
+        handed_over: counts.ended(End::HandedOver),
+        difference: counts.difference,
+    }
+}
+
+fn deliveries(counts: &Counts) -> DeliveryCounts {
+    DeliveryCounts {
+        accepted: counts.get(tally::ACCEPTED) + counts.ended(End::Filtered),
+        replayed: counts.get(tally::REPLAYED),
+        taken_over: counts.get(tally::TAKEN_OVER),
+        delivered: counts.ended(End::Delivered),
+        waiting: counts.get(tally::WAITING),
+        dead: counts.get(tally::DEAD),
+        filtered: counts.ended(End::Filtered),
+        superseded: counts.ended(End::Superseded),
+        discarded: counts.ended(End::Discarded),
+        purged: counts.ended(End::Purged),
+        erased: counts.ended(End::Erased),
+        handed_over: counts.ended(End::HandedOver),
+        moved: counts.ended(End::Moved),
+        damaged: counts.get(tally::DAMAGED),
+        difference: counts.difference,
+    }
+}

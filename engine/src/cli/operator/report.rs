@@ -1,0 +1,329 @@
+//! `ankusa report`: what became of the hooks of a period.
+
+use clap::Args;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::filters::HookFilter;
+use super::requests::Filter;
+use super::{Context, Failure, Format};
+use crate::admin::api::{InexactPeriod, Report, to_value};
+use crate::cli::admin_client::{CallError, Response};
+use crate::cli::args::sink_name;
+use crate::cli::output::{date, escape, path, table};
+use crate::cli::scope;
+
+const PAGE_SOURCES: usize = 500;
+/// The `hook list` commands that are printed without `--filters`.
+const COMMANDS_MAX: usize = 20;
+
+#[derive(Debug, Args)]
+#[command(mut_arg("since", |arg| arg.help("The start of the period, rounded down to the hour: an age (2h, 7d), a date in UTC, or RFC 3339 [default: 24h]")))]
+#[command(mut_arg("until", |arg| arg.help("The end of the period, rounded up to the hour; a date includes the whole day")))]
+#[command(mut_arg("tenant", |arg| arg.help("Filter by tenant")))]
+pub struct ReportArgs {
+    #[command(flatten)]
+    hooks: HookFilter,
+    /// Count only the deliveries to this sink
+    #[arg(long, value_parser = sink_name)]
+    sink: Option<String>,
+    /// Also show the totals of each hour
+    #[arg(long)]
+    hourly: bool,
+    /// Print the `hook list` command of every count, and not only for hooks that were not delivered
+    #[arg(long)]
+    filters: bool,
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Serialize)]
+struct Query {
+    #[serde(flatten)]
+    filter: Filter,
+    hourly: bool,
+    limit: usize,
+    cursor: Option<String>,
+}
+
+pub(in crate::cli) fn run(context: &mut Context<'_>, args: ReportArgs) -> Result<(), Failure> {
+    let mut filter = args.hooks.into_filter();
+    filter.names.sink = args.sink;
+    let report = match read(context, filter.clone(), args.hourly) {
+        Err(CallError::Refused { status: 404, .. }) if scope::is_fleet() => {
+            return Err(Failure::Failed(
+                "the node is older than this command and has no report",
+            ));
+        }
+        read => read?,
+    };
+    if report.items.iter().all(|item| item.sinks.is_empty()) {
+        context.warn_if_unknown(&filter.names);
+    }
+    let text = context.config.in_commands(&render(&report, args.filters));
+    context.print(args.format, &report.json, text)?;
+    match report.requests.difference + report.deliveries.difference {
+        0 => Ok(()),
+        _ => Err(Failure::Failed(
+            "the counts do not add up, so hooks may be lost; see `ankusa status`",
+        )),
+    }
+}
+
+/// Reads all pages.
+fn read(
+    context: &Context<'_>,
+    filter: Filter,
+    hourly: bool,
+) -> Result<Response<Report>, CallError> {
+    let mut query = Query {
+        filter,
+        hourly,
+        limit: PAGE_SOURCES,
+        cursor: None,
+    };
+    let mut items = Vec::new();
+    loop {
+        let mut page = context.call::<Report>("GET", "/v1/report", &query)?;
+        items.extend(page.json["items"].as_array().into_iter().flatten().cloned());
+        if page.next.is_none() {
+            page.json["items"] = items.into();
+            return Response::parse(page.json);
+        }
+        (query.filter.since, query.filter.until) = (Some(page.since), Some(page.until));
+        query.cursor = page.body.next;
+    }
+}
+
+/// The members of `counts` that are above 0 and not `shown`, such as `3 filtered, 1 purged`.
+fn others(counts: &Value, shown: &[&str]) -> String {
+    let members = counts.as_object().into_iter().flatten();
+    let rest = members.filter(|(name, count)| **count != 0 && !shown.contains(&name.as_str()));
+    let parts = Vec::from_iter(rest.map(|(name, count)| match name.as_str() {
+        "difference" => format!("{count} UNACCOUNTED FOR"),
+        name => format!("{count} {}", name.replace('_', " ")),
+    }));
+    if parts.is_empty() {
+        "-".into()
+    } else {
+        parts.join(", ")
+    }
+}
+
+fn requests_table(title: &str, rows: impl Iterator<Item = (String, Value)>) -> String {
+    const SHOWN: [&str; 4] = ["accepted", "duplicates", "quarantined", "refused"];
+    let rows = rows.map(|(name, counts)| {
+        let [accepted, duplicates, quarantined, refused] =
+            SHOWN.map(|member| counts[member].to_string());
+        [
+            name,
+            accepted,
+            duplicates,
+            quarantined,
+            refused,
+            others(&counts, &SHOWN),
+        ]
+    });
+    table(
+        [
+            title,
+            "ACCEPTED",
+            "DUPLICATES",
+            "QUARANTINED",
+            "REFUSED",
+            "DETAILS",
+        ],
+        rows,
+    )
+}
+
+fn deliveries_table(title: &str, rows: impl Iterator<Item = (String, Value)>) -> String {
+    const SHOWN: [&str; 6] = [
+        "accepted",
+        "replayed",
+        "taken_over",
+        "delivered",
+        "waiting",
+        "dead",
+    ];
+    let rows = rows.map(|(name, counts)| {
+        let [accepted, replayed, taken_over, delivered, waiting, dead] =
+            SHOWN.map(|member| counts[member].to_string());
+        let [replayed, taken_over] =
+            [replayed, taken_over].map(|count| if count == "0" { "-".into() } else { count });
+        [
+            name,
+            accepted,
+            replayed,
+            taken_over,
+            delivered,
+            waiting,
+            dead,
+            others(&counts, &SHOWN),
+        ]
+    });
+    table(
+        [
+            title,
+            "ACCEPTED",
+            "REPLAYED",
+            "TAKEN OVER",
+            "DELIVERED",
+            "WAITING",
+            "DEAD",
+            "OTHER ENDS",
+        ],
+        rows,
+    )
+}
+
+fn render(report: &Report, has_all_filters: bool) -> String {
+    let mut parts = vec![format!(
+        "Hooks received from {} to {}",
+        date(report.since),
+        date(report.until)
+    )];
+    let (sources, hours) = (|| report.items.iter(), || report.hours.iter());
+    let sinks = sources().flat_map(|item| {
+        let sinks = item.sinks.iter();
+        sinks.map(|own| {
+            (
+                path([&item.tenant, &item.source, &own.sink]),
+                to_value(&own.deliveries),
+            )
+        })
+    });
+    parts.extend([
+        requests_table(
+            "SOURCE",
+            sources().map(|item| (path([&item.tenant, &item.source]), to_value(&item.requests))),
+        ),
+        deliveries_table("SINK", sinks),
+        requests_table(
+            "HOUR",
+            hours().map(|hour| (date(hour.at), to_value(&hour.requests))),
+        ),
+        deliveries_table(
+            "HOUR",
+            hours().map(|hour| (date(hour.at), to_value(&hour.deliveries))),
+        ),
+        commands(report, has_all_filters),
+    ]);
+    let mut notes = Vec::from_iter(report.inexact.iter().map(inexact));
+    if report.kept_since > report.since {
+        notes.push(format!(
+            "Counts before {} are no longer kept.",
+            date(report.kept_since)
+        ));
+    }
+    notes.push(summary(report));
+    parts.push(notes.join("\n"));
+    parts.retain(|part| !part.trim().is_empty());
+    parts.join("\n\n")
+}
+
+fn summary(report: &Report) -> String {
+    let (requests, deliveries) = (&report.requests, &report.deliveries);
+    let missing = serde_json::json!({
+        "difference": requests.difference + deliveries.difference,
+        "waiting": deliveries.waiting,
+        "dead": deliveries.dead,
+        "discarded": deliveries.discarded,
+        "damaged": deliveries.damaged,
+        "purged": deliveries.purged + requests.purged,
+        "erased": deliveries.erased + requests.erased,
+        "in_quarantine": requests.in_quarantine,
+        "expired": requests.expired,
+        "handed_over": if scope::is_fleet() { 0 } else { deliveries.handed_over + requests.handed_over },
+    });
+    let is_complete = !scope::is_partial()
+        && report.kept_since <= report.since
+        && report.inexact.iter().all(|period| period.cause == "crash");
+    match others(&missing, &[]).as_str() {
+        "-" if report.items.is_empty() => "No requests were counted.".into(),
+        "-" if !is_complete => "No counted hook is missing, but the counts are incomplete.".into(),
+        "-" if deliveries.accepted + deliveries.delivered == 0 => {
+            "There was nothing to deliver.".into()
+        }
+        "-" if deliveries.filtered + deliveries.superseded == 0 => {
+            "Every accepted hook was delivered.".into()
+        }
+        "-" => "Every accepted hook was delivered, filtered or superseded.".into(),
+        missing => format!("Not delivered: {missing}."),
+    }
+}
+
+fn inexact(period: &InexactPeriod) -> String {
+    let node = period
+        .node
+        .as_ref()
+        .map_or_else(|| "the node".into(), |id| format!("node {id}"));
+    let cause = match period.cause.as_str() {
+        "crash" => {
+            "crashed. The counts of duplicates, refusals, filtered hooks and ends in quarantine may be too low"
+        }
+        "host_loss" => {
+            "was restored or rescued from a backup. Later hooks may be missing or counted twice"
+        }
+        "data_loss" => "lost stored data, as in a repair. Hooks may be missing or counted twice",
+        _ => "has no complete counts of this period, as before an upgrade",
+    };
+    escape(&format!(
+        "Inexact from {} to {}: {node} {cause}.",
+        date(period.from),
+        date(period.until)
+    ))
+}
+
+/// The commands that list the hooks behind the counts.
+fn commands(report: &Report, has_all: bool) -> String {
+    let mut lines = Vec::new();
+    for item in &report.items {
+        let sinks = item
+            .sinks
+            .iter()
+            .map(|sink| (&sink.filters, to_value(&sink.deliveries)));
+        for (filters, counts) in [(&item.filters, to_value(&item.requests))]
+            .into_iter()
+            .chain(sinks)
+        {
+            for (member, query) in filters {
+                if has_all
+                    || !["accepted", "delivered", "quarantined", "released"]
+                        .contains(&member.as_str())
+                {
+                    let (count, name) = (&counts[member], member.replace('_', " "));
+                    lines.push(escape(&format!(
+                        "{count} {name}: `ankusa hook list {}`",
+                        options(query)
+                    )));
+                }
+            }
+        }
+    }
+    if !has_all && lines.len() > COMMANDS_MAX {
+        lines.truncate(COMMANDS_MAX);
+        lines.push("For the other counts, add --filters.".into());
+    }
+    lines.join("\n")
+}
+
+/// The options of `hook list` for a query of `GET /v1/events`.
+fn options(query: &str) -> String {
+    let target = scope::target(&format!("?{query}"));
+    let mut all = Vec::from_iter(form_urlencoded::parse(&target.as_bytes()[1..]).map(
+        |(key, value)| {
+            let time = value
+                .parse()
+                .ok()
+                .filter(|_| key == "since" || key == "until");
+            match time.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()) {
+                Some(time) => format!("--{key} {time}"),
+                None if value.starts_with(char::is_alphanumeric) => format!("--{key} {value}"),
+                None => format!("--{key}='{value}'"),
+            }
+        },
+    ));
+    all.extend((!scope::is_fleet() && target[1..] == *query).then(|| "--node".into()));
+    all.join(" ")
+}

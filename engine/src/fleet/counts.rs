@@ -1,0 +1,174 @@
+//! Keeps the counts of rescued and retired nodes in `fleet=shared/counts/`, so that the fleet's report
+//! still has them. An object is named `ID=SHARD-MS` and holds one shard. Blocking.
+
+use std::collections::BTreeMap;
+
+use ankusa_wal::State;
+use ankusa_wal::internal::tally::{HOUR_MS, hour_at};
+use serde::{Deserialize, Serialize};
+
+use super::Fleet;
+use super::objects::{Objects, StoreError};
+use super::place::{Backup, SHARED};
+use super::registry::{Node, NodeState};
+use crate::cores::ask;
+use crate::records::counts::{Cause, Gap, RETENTION_HOURS, Saved, Scope, Sum};
+
+const DIR: &str = "counts";
+
+#[derive(Serialize, Deserialize)]
+struct Object {
+    /// How many shards the node had.
+    shards: usize,
+    /// The counts include all hooks before this time.
+    at_ms: u64,
+    /// Whether they are those of a clean stop.
+    is_final: bool,
+    counts: Saved,
+}
+
+/// The node, the shard and the time of an object.
+type Key = (String, u16, u64);
+
+fn path((id, shard, at_ms): &Key) -> String {
+    format!("{DIR}/{id}={shard}-{at_ms}")
+}
+
+/// The objects, oldest first for each shard.
+fn list(objects: &Objects) -> Result<Vec<Key>, StoreError> {
+    let parse = |name: String| {
+        let (id, rest) = name.split_once('=')?;
+        let (shard, at_ms) = rest.split_once('-')?;
+        Some((id.to_owned(), shard.parse().ok()?, at_ms.parse().ok()?))
+    };
+    let mut keys = Vec::from_iter(objects.list(DIR)?.into_iter().filter_map(parse));
+    keys.sort();
+    Ok(keys)
+}
+
+/// A failure does not delay the hooks. The report then marks the node's counts as missing.
+fn save(fleet: &Fleet, id: &str, shard: u16, object: &Object) {
+    let (place, key) = (fleet.place(), (id.to_owned(), shard, object.at_ms));
+    let objects = place.objects(SHARED);
+    let oldest_ms = fleet
+        .system
+        .wall_ms()
+        .saturating_sub(u64::from(RETENTION_HOURS + 24) * HOUR_MS);
+    let write = || -> Result<(), StoreError> {
+        // The old objects go first, so that a failure cannot leave them as the current ones.
+        for old in list(&objects)? {
+            if old != key && (old.2 < oldest_ms || (old.0 == id && old.1 == shard)) {
+                objects.remove(&path(&old))?;
+            }
+        }
+        objects
+            .create(&path(&key), &place.keys.sign(&path(&key), object))
+            .map(drop)
+    };
+    if fleet.is_shared
+        && let Err(error) = write()
+    {
+        tracing::warn!(
+            node = id,
+            "the report will lack the counts of a node: {error}"
+        );
+    }
+}
+
+/// Saves the counts of one shard of a node that is being rescued.
+pub(super) fn save_rescued(fleet: &Fleet, backup: &Backup, shard: u16, state: &State) {
+    let manifest = &backup.manifest;
+    let object = Object {
+        shards: manifest.shards.len(),
+        at_ms: manifest.began_at_ms,
+        is_final: backup.is_final(),
+        counts: Saved::handed_over(state, manifest.began_at_ms),
+    };
+    save(fleet, &manifest.node, shard, &object);
+}
+
+/// Saves the counts of this node, which has stopped and is retiring.
+pub(super) fn save_own(fleet: &Fleet, backup: &Backup) {
+    let (at_ms, shards) = (backup.manifest.began_at_ms, backup.manifest.shards.len());
+    for index in 0..fleet.node.cores {
+        let read = fleet.on_core_at(index, ask::TIMEOUT, move |core| {
+            let own = core.shards.borrow().clone().into_iter();
+            let own = Vec::from_iter(
+                own.map(|shard| (shard.id.0, Saved::handed_over(&shard.store.state(), at_ms))),
+            );
+            Box::pin(async { own })
+        });
+        for (shard, counts) in read.unwrap_or_default() {
+            save(
+                fleet,
+                &fleet.id,
+                shard,
+                &Object {
+                    shards,
+                    at_ms,
+                    is_final: true,
+                    counts,
+                },
+            );
+        }
+    }
+}
+
+/// The last time at which a departed node may have accepted a hook. It can outlive its heartbeats.
+fn ran_until_ms(fleet: &Fleet, node: &Node) -> u64 {
+    let rescued_ms = node
+        .rescue
+        .as_ref()
+        .and_then(|record| record.completed_at_ms);
+    let beat_ms = node.heartbeat.as_ref().map(|beat| beat.at_ms);
+    beat_ms
+        .max(rescued_ms)
+        .unwrap_or_else(|| fleet.system.wall_ms())
+}
+
+/// The nodes that have left the fleet and may have counts in `scope`. Does not block.
+pub(crate) fn departed(fleet: &Fleet, scope: &Scope) -> Vec<(String, Node)> {
+    let view = fleet.registry.view();
+    let nodes = view.iter().filter(|(id, node)| {
+        **id != fleet.id
+            && matches!(node.state(), NodeState::Rescued | NodeState::Retired)
+            && hour_at(ran_until_ms(fleet, node)) >= scope.hours.start
+    });
+    nodes.map(|(id, node)| (id.clone(), node.clone())).collect()
+}
+
+/// Adds up the saved counts of a departed node.
+pub(crate) fn read(fleet: &Fleet, id: &str, node: &Node, scope: &Scope) -> Result<Sum, StoreError> {
+    let (place, mut sum) = (fleet.place(), Sum::default());
+    let (objects, last) = (place.objects(SHARED), hour_at(ran_until_ms(fleet, node)));
+    let own = list(&objects)?.into_iter().filter(|key| key.0 == id);
+    let (mut found, mut shards) = (0, 1);
+    for path in BTreeMap::from_iter(own.map(|key| (key.1, path(&key)))).values() {
+        let bytes = objects.get(path)?.unwrap_or_default();
+        let Ok(object) = place.keys.open::<Object>(path, &bytes) else {
+            continue;
+        };
+        (found, shards) = (found + 1, shards.max(object.shards));
+        sum.add_marks(&object.counts.marks);
+        sum.add(scope, &object.counts.marks, &object.counts.rows);
+        let is_last = |beat: &super::registry::Heartbeat| {
+            beat.is_stopped && beat.backup.is_none_or(|(_, at_ms)| at_ms <= object.at_ms)
+        };
+        if !(object.is_final && node.heartbeat.as_ref().is_some_and(is_last)) {
+            let first = hour_at(object.at_ms);
+            sum.gaps.insert(Gap {
+                cause: Cause::HostLoss,
+                first,
+                last: last.max(first),
+            });
+        }
+    }
+    if found < shards {
+        sum.gaps.insert(Gap {
+            cause: Cause::NotCounted,
+            first: 0,
+            last,
+        });
+    }
+    Ok(sum)
+}

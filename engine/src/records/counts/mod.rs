@@ -1,0 +1,136 @@
+//! The hourly counts behind `ankusa report`. The store keeps them (`ankusa_wal::internal::tally`); this
+//! module reads, checks and expires them.
+
+mod marks;
+mod sum;
+pub(crate) mod upkeep;
+
+use ankusa_wal::internal::tally;
+use ankusa_wal::{Disk, HookId, Host, State, TableId};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::marks::{Cause, Gap, Marks, RETENTION_HOURS};
+pub(crate) use self::sum::{Counts, Scope, Sum};
+use crate::delivery::end::End;
+use crate::ingest::quarantine::Entry;
+use crate::routing::yield_if_due;
+use crate::shard::Shard;
+
+/// Quarantined hooks that are read without a yield.
+const SLICE_ROWS: usize = 256;
+
+/// For a tenant, source and sink: each hour, counter and value, sorted by hour. A source has an empty sink,
+/// and its quarantined hooks count as waiting.
+type Rows = Vec<([String; 3], Vec<(u32, u8, u64)>)>;
+
+/// The counts of one shard of a node that has left the fleet.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Saved {
+    pub(crate) marks: Marks,
+    pub(crate) rows: Rows,
+}
+
+/// A position in the counts of a shard.
+#[derive(Default)]
+struct Cursor {
+    series: usize,
+    quarantined: Option<HookId>,
+}
+
+fn texts(names: [&[u8]; 3]) -> [String; 3] {
+    names.map(|name| String::from_utf8_lossy(name).into())
+}
+
+impl Cursor {
+    fn next(&mut self, state: &State, scope: &Scope) -> Option<Rows> {
+        self.next_series(state, scope)
+            .or_else(|| self.next_quarantined(state, scope))
+    }
+
+    /// All counts of a sink are read at one moment, so that they can be compared.
+    fn next_series(&mut self, state: &State, scope: &Scope) -> Option<Rows> {
+        let (series, live) = tally::series(state, self.series)?;
+        self.series += 1;
+        if !scope.has(series.names()) {
+            return Some(Rows::new());
+        }
+        let parts = [&series.counts].into_iter().chain(live);
+        let mut entries = Vec::from_iter(parts.flat_map(|part| part.range(scope.hours.clone())));
+        entries.sort();
+        Some(vec![(texts(series.names()), entries)])
+    }
+
+    fn next_quarantined(&mut self, state: &State, scope: &Scope) -> Option<Rows> {
+        let (from, mut rows) = (self.quarantined, Rows::new());
+        let index = state
+            .table(TableId::QUARANTINE)
+            .after(from.as_ref().map(|id| &id.0[..]));
+        let hooks = Vec::from_iter(
+            index
+                .take(SLICE_ROWS)
+                .map(|(key, value)| Entry::read(key, value)),
+        );
+        self.quarantined = Some(hooks.last()?.id);
+        let mut keys = Vec::from_iter(
+            hooks
+                .iter()
+                .map(|hook| ([hook.tenant, hook.source, b""], tally::hour_of(hook.id))),
+        );
+        keys.sort_unstable();
+        for same in keys
+            .chunk_by(|a, b| a == b)
+            .filter(|same| scope.has(same[0].0))
+        {
+            let (names, hour) = same[0];
+            rows.push((
+                texts(names),
+                vec![(hour, tally::WAITING, same.len() as u64)],
+            ));
+        }
+        Some(rows)
+    }
+}
+
+/// Adds up the counts of one shard.
+pub(crate) async fn sum<D: Disk>(host: &dyn Host, shard: &Shard<D>, scope: &Scope) -> Sum {
+    sum_by(host, shard, scope, Cursor::next).await
+}
+
+async fn sum_by<D: Disk>(
+    host: &dyn Host,
+    shard: &Shard<D>,
+    scope: &Scope,
+    next: fn(&mut Cursor, &State, &Scope) -> Option<Rows>,
+) -> Sum {
+    let read_marks = || Marks::read(&shard.store.state(), tally::hour_at(host.wall_ms()));
+    loop {
+        let (marks, mut cursor, mut sum) = (read_marks(), Cursor::default(), Sum::default());
+        sum.add_marks(&marks);
+        let mut next = || next(&mut cursor, &shard.store.state(), scope);
+        while let Some(rows) = next() {
+            sum.add(scope, &marks, &rows);
+            yield_if_due(host).await;
+        }
+        // Otherwise some of these hours were deleted meanwhile.
+        if read_marks().kept_from <= marks.kept_from.max(scope.hours.start) {
+            return sum;
+        }
+    }
+}
+
+impl Saved {
+    /// The counts of a shard whose hooks another node takes over. It does not yield.
+    pub(crate) fn handed_over(state: &State, now_ms: u64) -> Saved {
+        let (mut cursor, scope) = (Cursor::default(), Scope::all());
+        let mut rows = Rows::from_iter(std::iter::from_fn(|| cursor.next(state, &scope)).flatten());
+        for (_, counter, _) in rows.iter_mut().flat_map(|(_, entries)| entries) {
+            if matches!(*counter, tally::WAITING | tally::DEAD) {
+                *counter = End::HandedOver.counter();
+            }
+        }
+        Saved {
+            marks: Marks::read(state, tally::hour_at(now_ms)),
+            rows,
+        }
+    }
+}

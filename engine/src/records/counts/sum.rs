@@ -1,0 +1,213 @@
+//! Adds up counts, and compares what entered a sink with what ended or is still stored. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use ankusa_wal::internal::tally::{
+    ACCEPTED, CALLER, DAMAGED, DEAD, ENDED, REPLAYED, TAKEN_OVER, WAITING,
+};
+
+use super::Rows;
+use super::marks::{Cause, Gap, Marks};
+use crate::delivery::end::End;
+use crate::ingest::counts::{ACKNOWLEDGED, REFUSED};
+use crate::jobs::redrive::Wanted;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counts {
+    by_counter: [u64; REFUSED as usize + 1],
+    /// Summed over hours and shards, so that two differences do not cancel out.
+    pub(crate) difference: u64,
+}
+
+/// Which counts to read.
+#[derive(Clone)]
+pub(crate) struct Scope {
+    pub(crate) hours: Range<u32>,
+    pub(crate) wanted: Wanted,
+}
+
+#[derive(Default)]
+pub(crate) struct Sum {
+    /// By `tenant/source` and sink. The source's own counts have an empty sink.
+    pub(crate) rows: BTreeMap<(String, String), Counts>,
+    /// The counts of all sources, and of all sinks.
+    pub(crate) hours: BTreeMap<u32, [Counts; 2]>,
+    pub(crate) gaps: BTreeSet<Gap>,
+    pub(crate) kept_from: u32,
+}
+
+impl Counts {
+    pub(crate) fn get(&self, counter: u8) -> u64 {
+        self.by_counter[usize::from(counter)]
+    }
+
+    pub(crate) fn ended(&self, end: End) -> u64 {
+        self.get(end.counter())
+    }
+
+    pub(crate) fn add(&mut self, other: &Counts) {
+        for (own, other) in self.by_counter.iter_mut().zip(other.by_counter) {
+            *own += other;
+        }
+        self.difference += other.difference;
+    }
+
+    fn compare(&self, is_sink: bool) -> u64 {
+        if !is_sink {
+            // A hook can be stored without being acknowledged.
+            return self.get(ACKNOWLEDGED).saturating_sub(self.get(ACCEPTED));
+        }
+        let entered: u64 = [ACCEPTED, REPLAYED, TAKEN_OVER]
+            .map(|counter| self.get(counter))
+            .iter()
+            .sum();
+        // A filtered hook never has a delivery in the store.
+        let ends = (ENDED..CALLER).filter(|counter| *counter != End::Filtered.counter());
+        entered.abs_diff(
+            ends.chain([WAITING, DEAD, DAMAGED])
+                .map(|counter| self.get(counter))
+                .sum(),
+        )
+    }
+}
+
+impl Scope {
+    pub(super) fn all() -> Scope {
+        Scope {
+            hours: 0..u32::MAX,
+            wanted: Wanted::default(),
+        }
+    }
+
+    pub(super) fn has(&self, [tenant, source, sink]: [&[u8]; 3]) -> bool {
+        let is = |wanted: &Option<String>, name| {
+            wanted.as_ref().is_none_or(|own| own.as_bytes() == name)
+        };
+        !source.is_empty()
+            && is(&self.wanted.tenant, tenant)
+            && is(&self.wanted.source, source)
+            && (sink.is_empty() || is(&self.wanted.sink, sink))
+    }
+}
+
+impl Sum {
+    pub(crate) fn add_marks(&mut self, marks: &Marks) {
+        self.gaps.extend(&marks.gaps);
+        self.kept_from = self.kept_from.max(marks.kept_from);
+    }
+
+    /// Adds the rows of a shard with these `marks`.
+    pub(crate) fn add(&mut self, scope: &Scope, marks: &Marks, rows: &Rows) {
+        for (names @ [tenant, source, sink], entries) in rows {
+            if !scope.has(names.each_ref().map(String::as_bytes)) {
+                continue;
+            }
+            let mut total = None;
+            for of_hour in entries.chunk_by(|a, b| a.0 == b.0) {
+                let (hour, mut counts) = (of_hour[0].0, Counts::default());
+                if hour < marks.kept_from || !scope.hours.contains(&hour) {
+                    continue;
+                }
+                for &(_, counter, value) in of_hour {
+                    if let Some(count) = counts.by_counter.get_mut(usize::from(counter)) {
+                        *count += value;
+                    }
+                }
+                if marks.is_complete(hour) {
+                    counts.difference = counts.compare(!sink.is_empty());
+                }
+                if counts.get(DAMAGED) > 0 {
+                    self.gaps.insert(Gap {
+                        cause: Cause::DataLoss,
+                        first: hour,
+                        last: hour,
+                    });
+                }
+                self.hours.entry(hour).or_default()[usize::from(!sink.is_empty())].add(&counts);
+                total.get_or_insert_with(Counts::default).add(&counts);
+            }
+            if let Some(total) = total {
+                self.rows
+                    .entry((format!("{tenant}/{source}"), sink.clone()))
+                    .or_default()
+                    .add(&total);
+            }
+        }
+    }
+
+    /// The gaps within `hours`. Those of one cause that touch are joined.
+    pub(crate) fn gaps_in(&self, hours: &Range<u32>) -> Vec<Gap> {
+        let mut all = Vec::<Gap>::new();
+        for gap in self
+            .gaps
+            .iter()
+            .filter(|gap| gap.last >= hours.start && gap.first < hours.end)
+        {
+            let (first, last) = (gap.first.max(hours.start), gap.last.min(hours.end - 1));
+            match all.last_mut() {
+                Some(open) if open.cause == gap.cause && first <= open.last + 1 => {
+                    open.last = open.last.max(last)
+                }
+                _ => all.push(Gap {
+                    first,
+                    last,
+                    ..*gap
+                }),
+            }
+        }
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_difference_is_never_balanced_by_another_hour() {
+        let filtered = End::Filtered.counter();
+        let cases: [(&str, &[_], u64); 7] = [
+            (
+                "app",
+                &[
+                    (5, ACCEPTED, 3),
+                    (5, REPLAYED, 1),
+                    (5, ENDED, 2),
+                    (5, DEAD, 2),
+                    (5, filtered, 9),
+                ],
+                0,
+            ),
+            ("app", &[(5, ACCEPTED, 3), (5, ENDED, 2)], 1),
+            ("app", &[(5, ACCEPTED, 1), (6, ENDED, 1)], 2),
+            // Before the counts began, and in a crash's hour.
+            ("app", &[(3, WAITING, 7)], 0),
+            ("app", &[(4, WAITING, 7)], 7),
+            ("", &[(5, ACCEPTED, 2), (5, ACKNOWLEDGED, 3)], 1),
+            ("", &[(5, ACCEPTED, 3), (5, ACKNOWLEDGED, 2)], 0),
+        ];
+        let gaps = [(Cause::NotCounted, 3), (Cause::Crash, 4)].map(|(cause, last)| Gap {
+            cause,
+            first: 0,
+            last,
+        });
+        let marks = Marks {
+            kept_from: 1,
+            gaps: gaps.into(),
+        };
+        for (sink, entries, difference) in cases {
+            let mut sum = Sum::default();
+            sum.add(
+                &Scope::all(),
+                &marks,
+                &vec![(["t", "s", sink].map(String::from), entries.to_vec())],
+            );
+            assert_eq!(
+                sum.rows[&("t/s".into(), sink.into())].difference,
+                difference,
+                "{entries:?}"
+            );
+        }
+    }
+}

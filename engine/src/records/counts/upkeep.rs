@@ -1,0 +1,144 @@
+//! Saves, expires and checks the counts of a core's shards. Runs on that core.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_wal::internal::tally;
+use ankusa_wal::{Disk, Host, State, TaskClass};
+
+use super::marks::{self, Marks, RETENTION_HOURS};
+use super::{Cursor, Scope, sum_by};
+use crate::cores::Core;
+use crate::platform::metrics::added::AddedMetric;
+use crate::routing::yield_if_due;
+use crate::shard::Shard;
+
+/// How often changed counts are added to a group.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The counts are checked after this many saves, and after one more for each `ENTRIES_PER_SAVE` counts.
+const SAVES_PER_CHECK: usize = 10;
+const ENTRIES_PER_SAVE: usize = 2000;
+/// The limit on the counts of a shard. Above it, the oldest hours are deleted early.
+const ENTRIES_MAX: usize = 1 << 21;
+/// How long `status` shows a difference that does not change.
+const VISIBLE_HOURS: u32 = 24;
+
+/// Call it before the core accepts requests.
+pub(crate) fn start(core: &Rc<Core>) {
+    let (now, incarnation) = (
+        tally::hour_at(core.host.wall_ms()),
+        core.keeper.facts().incarnation,
+    );
+    for shard in core.shards.borrow().iter() {
+        let mut state = shard.store.state_mut();
+        let is_new = state.live_hooks() == 0 && state.finished().parts() == 0;
+        tally::add_live_sinks(&mut state);
+        marks::start(&mut state, now, incarnation, is_new);
+        note_loss(core, &mut state);
+        tally::request_save(&mut state);
+        // The start is written even if no hook follows. Otherwise a crash would look like the last clean stop.
+        while let Some(record) = tally::take_unsaved(&mut state) {
+            shard.store.enqueue(record);
+        }
+        shard.commit.nudge();
+        core.host.start(
+            TaskClass::Maintenance,
+            run(Rc::clone(core), Rc::clone(shard), now),
+        );
+    }
+}
+
+/// Marks a loss of unknown extent that `status` reports. A restore has its own mark.
+fn note_loss(core: &Core, state: &mut State) {
+    let gauge = |metric| core.observer.metrics.registry().total(metric, 0);
+    let at_s = gauge(AddedMetric::PossibleLoss);
+    if at_s > 0 && gauge(AddedMetric::PossibleLossResendFrom) == 0 {
+        marks::data_loss(state, tally::hour_at(at_s * 1000));
+    }
+}
+
+/// Call it before the final checkpoint.
+pub(crate) fn stop<D: Disk>(core: &Core, shard: &Shard<D>) {
+    // A node that has not served has not examined the previous run.
+    if core.ingest.borrow().is_some() {
+        marks::stop(
+            &mut shard.store.state_mut(),
+            tally::hour_at(core.host.wall_ms()),
+        );
+    }
+}
+
+async fn run<D: Disk>(core: Rc<Core>, shard: Rc<Shard<D>>, mut hour: u32) {
+    let (host, mut saves_left) = (&*core.host, 0);
+    while !core.is_stopping() {
+        let now = tally::hour_at(host.wall_ms());
+        if std::mem::replace(&mut hour, now) != now {
+            marks::run(&mut shard.store.state_mut(), now);
+        }
+        if saves_left == 0 {
+            note_loss(&core, &mut shard.store.state_mut());
+            // The earlier of both clocks, so that a jump of the wall clock deletes nothing.
+            expire(host, &shard, now.min(tally::hour_at(host.steady_ms()))).await;
+            check(host, &shard, now).await;
+            saves_left = SAVES_PER_CHECK + tally::entries(&shard.store.state()) / ENTRIES_PER_SAVE;
+        }
+        saves_left -= 1;
+        tally::request_save(&mut shard.store.state_mut());
+        host.sleep(SAVE_INTERVAL).await;
+    }
+}
+
+/// The hour before which counts must be deleted next, if any.
+fn next_cutoff(kept_from: u32, now: u32, entries: usize) -> Option<u32> {
+    let oldest = now.saturating_sub(RETENTION_HOURS);
+    match kept_from < oldest {
+        true => Some(oldest),
+        false => (entries > ENTRIES_MAX && kept_from < now)
+            .then(|| kept_from + (now - kept_from).div_ceil(16)),
+    }
+}
+
+async fn expire<D: Disk>(host: &dyn Host, shard: &Shard<D>, now: u32) {
+    let mut kept_from = Marks::read(&shard.store.state(), now).kept_from;
+    let entries = || tally::entries(&shard.store.state());
+    while let Some(cutoff) = next_cutoff(kept_from, now, entries()) {
+        kept_from = cutoff;
+        marks::keep_from(&mut shard.store.state_mut(), cutoff);
+        for _ in (0..).take_while(|at| tally::trim(&mut shard.store.state_mut(), *at, cutoff)) {
+            yield_if_due(host).await;
+        }
+    }
+}
+
+async fn check<D: Disk>(host: &dyn Host, shard: &Shard<D>, now: u32) {
+    let sum = sum_by(host, shard, &Scope::all(), Cursor::next_series).await;
+    let rows = sum
+        .rows
+        .into_iter()
+        .map(|(name, counts)| (name, counts.difference));
+    let mut found = Vec::from_iter(rows.filter(|(_, difference)| *difference > 0));
+    let total = found.iter().map(|(_, difference)| difference).sum();
+    if total > 0
+        && marks::difference_since(&mut shard.store.state_mut(), now, total) + VISIBLE_HOURS < now
+    {
+        found.clear();
+    }
+    shard.differences.replace(found);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_are_kept_for_90_days_unless_they_exceed_their_limit() {
+        let (now, oldest) = (500_000, 500_000 - 2160);
+        assert_eq!(next_cutoff(oldest - 1, now, 0), Some(oldest));
+        assert_eq!(next_cutoff(oldest, now, ENTRIES_MAX), None);
+        assert_eq!(
+            next_cutoff(oldest, now, ENTRIES_MAX + 1),
+            Some(oldest + 135)
+        );
+        assert_eq!(next_cutoff(now, now, usize::MAX), None);
+    }
+}

@@ -1,0 +1,78 @@
+//! The report of a fleet whose nodes are lost, rescued, replaced and retired.
+
+use super::*;
+use crate::commands::expect;
+use crate::monitoring::access;
+use crate::report::{causes, until_counts};
+
+#[test]
+fn the_counts_of_a_lost_host_survive_in_its_backup() {
+    let fleet = Fleet::new(422);
+    let [mut a, b] = fleet.pair();
+    make_dead_letters(&a, 3);
+    make_dead_letters(&b, 1);
+    let dead = |count| json!({ "app": { "accepted": count }, "app/out": { "accepted": count, "dead": count } });
+    assert!(causes(&until_counts(&b, "scope=fleet", &dead(4))).is_empty());
+    expect(&a, "backup now", 0, &[]);
+    remove_host(&mut a);
+    let partial = until_counts(&b, "scope=fleet", &dead(1));
+    assert_eq!(partial["scope"]["unanswered"][0]["node"], "a");
+
+    until_state(&b, "a", "silent");
+    expect(&b, "node rescue a --allow-gap", 0, &[]);
+    until_state(&b, "a", "rescued");
+    let mut rescued = dead(4);
+    (
+        rescued["app/out"]["taken_over"],
+        rescued["app/out"]["handed_over"],
+    ) = (3.into(), 3.into());
+    assert_eq!(
+        causes(&until_counts(&b, "scope=fleet", &rescued)),
+        ["host_loss"]
+    );
+    expect(
+        &b,
+        "report",
+        0,
+        &["node a was restored or rescued", "Not delivered: 4 dead."],
+    );
+
+    run_again(&mut a);
+    assert_eq!(causes(&until_counts(&a, "", &dead(3))), ["host_loss"]);
+}
+
+#[test]
+fn a_retired_node_stays_in_the_report_and_a_tenant_sees_only_its_part() {
+    let fleet = Fleet::new(200);
+    let [a, b] = fleet.pair();
+    assert_eq!(a.order("POST", SOURCES, &source(&fleet.sink)).0, 201);
+    for node in [&a, &b] {
+        node.post("app", &json!(1));
+        node.post("acme/pay", &json!(2));
+    }
+    let (accepted, delivered) = (
+        json!({ "accepted": 2 }),
+        json!({ "accepted": 2, "delivered": 2 }),
+    );
+    let all =
+        json!({ "app": accepted, "app/out": delivered, "pay": accepted, "pay/out": delivered });
+    until_counts(&b, "scope=fleet", &all);
+    expect(&a, "node retire", 0, &[]);
+    until_state(&b, "a", "retired");
+    assert!(causes(&until_counts(&b, "scope=fleet", &all)).is_empty());
+    expect(&b, "report", 0, &["Every accepted hook was delivered."]);
+
+    access::add_credentials(&b);
+    let own = access::get(&b, "acme-viewer", "/v1/report?scope=fleet&hourly=true").1;
+    assert_eq!(
+        crate::report::counts(&own),
+        json!({ "pay": accepted, "pay/out": delivered })
+    );
+    assert_eq!(own["requests"]["accepted"], 2);
+
+    fs::remove_dir_all(fleet.path("fleet=shared/counts")).unwrap();
+    assert_eq!(
+        causes(&access::get(&b, "viewer", "/v1/report?scope=fleet").1),
+        ["not_counted"]
+    );
+}

@@ -123,9 +123,10 @@ export class PagedList {
   }
 
   #showRows() {
-    const { items, next } = this.#page;
+    const { items, next, complete } = this.#page;
     const { columns, whenEmpty } = this.#options;
-    const text = next || this.#cursors.length ? "Nothing on this page." : whenEmpty;
+    const none = complete === false ? "No match so far; the search is incomplete." : whenEmpty;
+    const text = next || this.#cursors.length ? "Nothing on this page." : none;
     if (!this.#buttons.length) return patch(this.#body, table(items, columns, text));
     items.forEach((item, index) => {
       this.#boxes.set(item, h("input", { type: "checkbox", "aria-label": `Select row ${index + 1}` }));

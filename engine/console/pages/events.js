@@ -81,6 +81,8 @@ async function search(filter, cursor, timeoutMs, size = PAGE_SIZE) {
     unevaluated: 0,
     kept_since: null,
     departed: [],
+    undecided: [],
+    other_writers: [],
   };
   do {
     /** @type {Api["Events"]} */
@@ -89,6 +91,8 @@ async function search(filter, cursor, timeoutMs, size = PAGE_SIZE) {
     all.complete &&= !page.scope?.unanswered.length;
     all.damaged += page.damaged;
     all.unevaluated += page.unevaluated;
+    all.undecided = [...all.undecided, ...(page.undecided ?? [])].slice(0, 5);
+    all.other_writers = [...new Set([...all.other_writers, ...(page.other_writers ?? [])])];
     all.departed = page.departed ?? [];
     if (page.archive_error) all.archive_error = page.archive_error;
     all.next = page.next;
@@ -97,7 +101,7 @@ async function search(filter, cursor, timeoutMs, size = PAGE_SIZE) {
 }
 
 /** @param {Api["Events"]} page */
-function warnings({ items, next, damaged, unevaluated, departed, archive_error }) {
+function warnings({ items, next, damaged, unevaluated, undecided, departed, other_writers, archive_error }) {
   return [
     !!next &&
       items.length < PAGE_SIZE &&
@@ -106,11 +110,13 @@ function warnings({ items, next, damaged, unevaluated, departed, archive_error }
     !!archive_error && notice("warn", "The archive was not searched.", archive_error),
     departed.length > 0 &&
       notice("warn", "Some events may be missing.", `These nodes have left the fleet: ${departed.join(", ")}.`),
+    other_writers.length > 0 &&
+      notice("info", "The archived hooks of other nodes were not searched.", other_writers.join(", ")),
     unevaluated > 0 &&
       notice(
         "warn",
-        `The condition could not be evaluated for ${plural(unevaluated, "hook")}.`,
-        "The body is no longer stored, or the expression fails. These hooks are not listed.",
+        `A filter could not be evaluated for ${plural(unevaluated, "hook")}.`,
+        ["These hooks are not listed.", ...undecided.map(({ id, reason }) => `${id}: ${reason}.`)].join(" "),
       ),
   ];
 }
@@ -148,7 +154,7 @@ export async function events(context) {
         "source",
         page.items.map((event) => event.source),
       );
-      return page;
+      return { ...page, complete: page.complete && !warnings(page).some(Boolean) };
     },
     columns: COLUMNS,
     whenEmpty: filters.isSet ? "No events match this filter." : "No hooks have arrived yet.",
@@ -159,13 +165,15 @@ export async function events(context) {
   const resendAll = async () => (await replayMatching(context, "events", filters.values)) && list.show([]);
   const eraseAll = async () => {
     const found = await search(await withTenant(filters.values), null, Infinity, ERASE_MAX);
-    if (!found.items.length) toast("Nothing matches.", "info");
-    else if (await erase(context, found.items)) await list.show([]);
-    else return;
+    if (found.items.length) {
+      if (!(await erase(context, found.items))) return;
+      await list.show([]);
+    }
     if (found.next) throw new Error("More hooks may match. Erase again to continue.");
     if (!found.complete || warnings(found).some(Boolean)) {
       throw new Error("The search was incomplete, so matching hooks may remain.");
     }
+    if (!found.items.length) toast("Nothing matches.", "info");
   };
   const controls = [
     button("Live", toggle, { "aria-pressed": String(isLive) }),

@@ -41,6 +41,7 @@ struct Job {
     error: Option<String>,
     /// A restore has paused it.
     is_restored: bool,
+    has_gap: bool,
     /// Never empty.
     parts: Vec<Part>,
 }
@@ -350,6 +351,7 @@ async fn jobs(core: &Rc<Core>, who: &Principal) -> Result<BTreeMap<u64, Job>, Re
                         job::selection_of(&state, &part),
                         job::error_of(&state, part.id),
                         restored::is_restored(&state, slot, &part),
+                        job::has_gap(&state, part.id),
                     )
                 })
                 .collect()
@@ -360,11 +362,12 @@ async fn jobs(core: &Rc<Core>, who: &Principal) -> Result<BTreeMap<u64, Job>, Re
         }
     });
     let mut jobs: BTreeMap<u64, Job> = BTreeMap::new();
-    for (part, selection, error, is_restored) in answers.await?.into_iter().flatten() {
+    for (part, selection, error, is_restored, has_gap) in answers.await?.into_iter().flatten() {
         let job = jobs.entry(part.id.0).or_default();
         job.selection = job.selection.take().or(selection);
         job.error = job.error.take().or(error);
         job.is_restored |= is_restored;
+        job.has_gap |= has_gap;
         job.parts.push(part);
     }
     jobs.retain(|_, job| who.sees_owner(job.selection.as_ref().and_then(|s| s.tenant.as_deref())));
@@ -414,6 +417,7 @@ impl Job {
             updated_at: updated_at.unwrap_or(0),
             finished_at: updated_at.filter(|_| state.is_ended()),
             error: self.error.clone(),
+            incomplete: self.has_gap,
             scanned: sum(|p| p.moved + p.skipped),
             moved: sum(|p| p.moved),
             skipped: sum(|p| p.skipped),

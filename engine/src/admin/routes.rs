@@ -197,6 +197,7 @@ pub(super) const EVENTS: &[&str] = &[
     "since",
     "until",
     "where",
+    "key",
     "archived",
     "limit",
     "cursor",

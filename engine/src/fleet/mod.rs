@@ -117,11 +117,15 @@ pub(crate) fn is_leader(core: &Core) -> bool {
     get(core).is_none_or(|fleet| fleet.is_leader())
 }
 
-/// Whose copies of the history in the archive this node searches. The first live node covers the absent.
+/// Whose objects in the archive this node searches. The first live node covers the absent.
 pub(crate) fn history_writers(core: &Core) -> Writers {
     match shared(core).map(|fleet| (fleet.live_nodes(), fleet)) {
-        Some((live, fleet)) if live.first() == Some(&fleet.id) => Writers::AllExcept(live),
-        _ => Writers::Own,
+        Some((live, fleet)) if live.first() == Some(&fleet.id) => {
+            Writers::AllExcept(live[1..].into())
+        }
+        _ => Writers::Only(crate::host_loss::backup::stores::prefix_of(
+            &core.config.borrow(),
+        )),
     }
 }
 

@@ -61,7 +61,7 @@ pub(crate) async fn count(
         }
     };
     let replayer = replayer.ok_or_else(|| format!("the {} is not configured", kind.word()))?;
-    let mut cursor = Vec::new();
+    let (mut cursor, mut has_gap) = (Vec::new(), false);
     let mut count = Count {
         is_complete: !kind.runs_on(shard.id.0),
         ..Count::default()
@@ -76,11 +76,13 @@ pub(crate) async fn count(
             replay: None,
         };
         let step = Rc::clone(&replayer).step(page).await?;
+        has_gap |= step.has_gap;
         count.matched += step.moved;
         count.skipped += step.skipped;
         (cursor, count.is_complete) = (step.cursor, step.is_end);
         host.yield_now().await;
     }
+    count.is_complete &= !has_gap;
     Ok(count)
 }
 

@@ -185,7 +185,12 @@ impl State {
 
     /// A live hook with this id that is not quarantined. If several seqs have the id, any of them.
     pub fn slot_of_id(&self, id: HookId) -> Option<HookSlot> {
-        self.find_id(id, false)
+        // A replay can store a copy while the finished original still waits for the archive.
+        let unfinished = self.by_id.find(hash_id(&self.hasher, id), |slot| {
+            let is_open = |row| self.row(row).state != RowState::Finished;
+            self.hooks.at(HookSlot(slot)).id == id && self.rows(HookSlot(slot)).any(is_open)
+        });
+        unfinished.map(HookSlot).or_else(|| self.find_id(id, false))
     }
 
     pub(super) fn find_id(&self, id: HookId, is_quarantined: bool) -> Option<HookSlot> {

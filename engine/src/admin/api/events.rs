@@ -13,16 +13,26 @@ responses! {
         pub complete: bool,
         /// Parts of the history or the archive that could not be read and were skipped.
         pub damaged: u64,
-        /// Hooks that are left out because `where` has no result for them: the request is no longer
-        /// kept, or the expression failed.
+        /// Hooks that are left out because a filter has no result for them: the request is no longer kept,
+        /// the expression failed, or only some events of a whole batch may match.
         pub unevaluated: u64,
+        /// Up to 20 of those hooks for each node.
+        pub undecided: Vec<UndecidedHook>,
+        /// Other nodes that have objects in the archive, which were not searched. `archived=true` searches them.
+        pub other_writers: Vec<String>,
         /// About the time of the oldest event on the node's disk. Null with `archived`.
         pub kept_since: Option<u64>,
-        /// With `scope=fleet`, the rescued and retired nodes whose history of the period was not searched.
+        /// With `scope=fleet`, the rescued and retired nodes whose history of the period the search needs and lacks.
         pub departed: Vec<String>,
-        /// Why the copies of the history in the archive were not searched.
+        /// Why the archive was not searched.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub archive_error: Option<String>,
+    }
+
+    pub(crate) struct UndecidedHook {
+        pub id: String,
+        /// Why it is not known whether the hook matches. The wording can change.
+        pub reason: String,
     }
 
     /// An accepted or quarantined hook, or a refused request.

@@ -29,6 +29,8 @@ responses! {
         pub finished_at: Option<u64>,
         /// Why the last step failed. The job retries it.
         pub error: Option<String>,
+        /// True if the search of the job could not examine some hooks, so that it may have missed matches.
+        pub incomplete: bool,
         /// The sum of `moved` and `skipped`.
         pub scanned: u64,
         pub moved: u64,
@@ -50,7 +52,7 @@ responses! {
         pub kind: String,
         pub matched: u64,
         pub skipped: u64,
-        /// False if counting stopped at its time limit.
+        /// False if counting stopped at its time limit, or could not examine some hooks.
         pub complete: bool,
         /// True if the job would upgrade the store to format 2, which release 0.1.0 cannot open. False for a
         /// store that a release after 0.3.0 has created.

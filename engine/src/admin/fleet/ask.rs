@@ -229,6 +229,9 @@ impl Asker<'_> {
             .max(core.host.wall_ms().saturating_sub(retention_ms));
         // A clean stop copies the rest of the history to the archive.
         let has_archive = core.config.borrow().archive.enabled;
+        if has_archive && !crate::admin::history::needs_history(&search.query_text()) {
+            return Vec::new();
+        }
         let view = self.fleet.registry.view();
         let departed = view.iter().filter(|(id, node)| {
             let ran_until = |beat: &Heartbeat| beat.at_ms.saturating_add(beat.interval_ms);

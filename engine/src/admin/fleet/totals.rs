@@ -56,7 +56,7 @@ totals! {
     Quarantine { first: items next, sum: total bytes }
     Events {
         first: items next, all: complete, sum: damaged unevaluated, max: kept_since,
-        extend: departed, some: archive_error,
+        extend: departed undecided, common: other_writers, some: archive_error,
     }
     Report { first: since until items next, max: kept_since, nested: requests deliveries, extend: inexact, by_hour: hours }
     ReportHour { first: at, nested: requests deliveries }
@@ -75,7 +75,7 @@ totals! {
     Tenant { first: tenant, any: configured, sum: waiting dead quarantined }
     Replay {
         first: id kind names filter per_second started_at, job_state: state, some: reason error,
-        max: updated_at, known_max: finished_at, sum: scanned moved skipped, nested: shards,
+        max: updated_at, known_max: finished_at, sum: scanned moved skipped, nested: shards, any: incomplete,
     }
     ReplayShards { sum: running paused done cancelled }
     DryRun { first: dry_run kind, sum: matched skipped, all: complete, any: upgrades_store }
@@ -161,6 +161,10 @@ fn everywhere<T>(own: &mut Option<T>, other: Option<T>) {
 
 fn extend<T: IntoIterator + Extend<T::Item>>(own: &mut T, other: T) {
     own.extend(other);
+}
+
+fn common(own: &mut Vec<String>, other: Vec<String>) {
+    own.retain(|name| other.contains(name));
 }
 
 fn nested<T: Total>(own: &mut T, other: T) {

@@ -7,7 +7,7 @@ use ankusa_net::types::StatusCode;
 use ankusa_wal::HookId;
 use serde_json::Map;
 
-use crate::admin::api::{Event, EventDelivery, Events, LastAttempt};
+use crate::admin::api::{Event, EventDelivery, Events, LastAttempt, UndecidedHook};
 use crate::admin::input::{Query, invalid};
 use crate::admin::invalid::invalid_because;
 use crate::admin::replays::parse_selection;
@@ -41,7 +41,7 @@ pub(in crate::admin) fn compile(selection: Selection, place: Place) -> Result<Se
     Search::new(selection, place).map_err(|error| invalid_because("where", error.to_string()))
 }
 
-pub(in crate::admin) async fn events(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Refused> {
+fn selection(query: &Query<'_>) -> Result<Selection, Refused> {
     let mut members = Map::new();
     members.insert("kind".into(), Kind::Events.word().into());
     members.extend(
@@ -50,14 +50,32 @@ pub(in crate::admin) async fn events(core: &Rc<Core>, query: &Query<'_>) -> Resu
             .filter(|key| !PAGE_KEYS.contains(key))
             .filter_map(|key| Some((key.to_string(), query.get(key)?.into()))),
     );
+    parse_selection(&members, |key| key)
+}
+
+/// Whether a search with this query misses the hooks that are archived but not in a history.
+pub(in crate::admin) fn needs_history(query: &str) -> bool {
+    let Ok(query) = Query::parse(query, EVENTS) else {
+        return true;
+    };
+    query.get("archived").is_some()
+        || selection(&query).is_ok_and(|own| own.depends_on_history() || own.sink.is_some())
+}
+
+pub(in crate::admin) async fn events(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Refused> {
+    let key = query
+        .get("key")
+        .map(|_| super::search::key_of(query))
+        .transpose()?;
+    let key = key.map(|key| crate::admin::api::lossy(key.as_bytes()));
     let place = if query.flag("archived")? {
         Place::Archive
     } else {
         Place::Local
     };
-    let mut search = compile(parse_selection(&members, |key| key)?, place)?;
+    let mut search = compile(selection(query)?, place)?.with_key(key);
     if query.get("archived").is_none() {
-        search = search.with_copies(crate::fleet::history_writers(core));
+        search = search.with_archive(crate::fleet::history_writers(core));
     }
     let cursor = query
         .get("cursor")
@@ -71,10 +89,19 @@ pub(in crate::admin) async fn events(core: &Rc<Core>, query: &Query<'_>) -> Resu
     let view = Events {
         items: Vec::new(),
         next: page.next.map(|id| id.to_string()),
-        complete: !page.is_cut && page.damaged == 0 && page.archive_error.is_none(),
+        complete: !page.is_cut && !page.has_gap(),
         archive_error: page.archive_error.map(|error| error.to_string()),
         damaged: page.damaged,
         unevaluated: page.unevaluated,
+        undecided: page
+            .undecided
+            .iter()
+            .map(|(id, why)| UndecidedHook {
+                id: id.to_string(),
+                reason: why.to_string(),
+            })
+            .collect(),
+        other_writers: page.other_writers.into_iter().collect(),
         kept_since: history::status(core)
             .filter(|_| place == Place::Local)
             .map(|status| status.since_ms),

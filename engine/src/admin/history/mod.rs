@@ -16,7 +16,7 @@ use ankusa_net::types::StatusCode;
 use ankusa_wal::state::SINKS_PER_HOOK_MAX;
 use ankusa_wal::{HookId, Host};
 
-pub(super) use self::events::{compile, events as list_events};
+pub(super) use self::events::{compile, events as list_events, needs_history};
 pub(super) use search::search;
 
 use super::access::Principal;

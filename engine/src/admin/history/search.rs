@@ -24,7 +24,7 @@ use crate::records::history::{self, HistoryError};
 const RESULTS_MAX: usize = 20;
 /// The most matching events that are read from a shard's history, per kind.
 const EVENTS_MAX: usize = 1000;
-/// How long each core may read stored hooks.
+/// The time limit of a scan.
 const SCAN_US: u64 = 3_000_000;
 
 /// A place that has a matching hook and that [`lookup`] does not read.
@@ -35,28 +35,32 @@ enum Place {
 
 type Matches = BTreeMap<HookId, Option<Place>>;
 
-/// Searches the history and the dedupe table, then the stored hooks, then the archive, and stops at the
-/// first step that has a match.
+pub(super) fn key_of(query: &Query<'_>) -> Result<DedupeKey, Refused> {
+    let key = query
+        .get("key")
+        .and_then(|key| DedupeKey::of_bytes(key.as_bytes()));
+    key.ok_or_else(|| invalid("key"))
+}
+
+/// Looks the whole key up in the dedupe table and the history. If they lack it, searches all places for it,
+/// also as a part.
 pub(in crate::admin) async fn search(
     core: &Rc<Core>,
     query: &Query<'_>,
     is_admin: bool,
 ) -> Result<Reply, Refused> {
-    let key = query
-        .get("key")
-        .and_then(|key| DedupeKey::of_bytes(key.as_bytes()));
-    let (key, wanted) = (key.ok_or_else(|| invalid("key"))?, query.wanted()?);
+    let (key, wanted) = (key_of(query)?, query.wanted()?);
     let mut matches = in_memory(core, &wanted, &key).await?;
-    let mut is_complete =
-        in_history(core, history::Place::Local, &wanted, &key, &mut matches).await;
-    if matches.is_empty() {
-        is_complete &= in_store(core, &wanted, &key, &mut matches).await?;
+    let mut whole = Matches::new();
+    let mut is_complete = in_history(core, &wanted, &key, &mut whole).await;
+    if whole.is_empty() && matches.values().all(Option::is_none) {
+        is_complete = everywhere(core, &wanted, &key, &mut matches).await?;
     }
-    if matches.is_empty() {
-        is_complete &= in_archive(core, &wanted, &key, &mut matches).await;
+    for id in whole.into_keys() {
+        matches.entry(id).or_default();
     }
-    if matches.is_empty() && core.archive.borrow().is_some() {
-        is_complete &= in_history(core, history::Place::Archive, &wanted, &key, &mut matches).await;
+    if matches.is_empty() && !is_complete {
+        is_complete = in_archive(core, &wanted, &key, &mut matches).await;
     }
     if matches.is_empty()
         && let Err(refused) = check_known(core, &wanted).await
@@ -77,6 +81,12 @@ pub(in crate::admin) async fn search(
                 view.add_place(id, "dedupe", Some(tenant), Some(source), key);
             }
             Some(Place::Archive(hook)) => view.add_archived(id, *hook),
+            None if view.found_in.is_empty() || view.history_archived.is_some() => {
+                match archive::by_id(core, id, false).await {
+                    Ok(Some(hook)) => view.add_archived(id, hook),
+                    other => is_complete &= other.is_ok(),
+                }
+            }
             None => {}
         }
         items.push(view.to_json());
@@ -114,7 +124,6 @@ async fn in_memory(core: &Rc<Core>, wanted: &Wanted, key: &DedupeKey) -> Result<
 /// Returns false if the history could not be searched to its end.
 async fn in_history(
     core: &Rc<Core>,
-    place: history::Place,
     wanted: &Wanted,
     key: &DedupeKey,
     matches: &mut Matches,
@@ -123,7 +132,7 @@ async fn in_history(
         history::flush(core).await?;
         history::lookup::by_key(
             core,
-            place,
+            history::Place::Local,
             wanted.clone(),
             lossy(key.as_bytes()),
             RESULTS_MAX,
@@ -139,6 +148,41 @@ async fn in_history(
         }
         Err(error) => matches!(error, HistoryError::Disabled),
     }
+}
+
+/// Reads the first page of a search by key. Returns whether that has examined every hook.
+async fn everywhere(
+    core: &Rc<Core>,
+    wanted: &Wanted,
+    key: &DedupeKey,
+    matches: &mut Matches,
+) -> Result<bool, Refused> {
+    let (selection, mut is_complete) = (wanted.clone().into(), true);
+    let search = if history::status(core).is_some() {
+        super::compile(selection, history::Place::Local)?.with_archive(history::Writers::ALL)
+    } else {
+        is_complete = in_store(core, wanted, key, matches).await?;
+        if core.archive.borrow().is_none() {
+            return Ok(is_complete);
+        }
+        super::compile(selection, history::Place::Archive)?
+    };
+    let search = search.with_key(Some(lossy(key.as_bytes())));
+    let Ok(page) = search
+        .page(
+            core,
+            None,
+            RESULTS_MAX + 1,
+            std::time::Duration::from_micros(SCAN_US),
+        )
+        .await
+    else {
+        return Ok(false);
+    };
+    for row in &page.rows {
+        matches.entry(row.trace.id).or_default();
+    }
+    Ok(is_complete && page.next.is_none() && !page.has_gap())
 }
 
 /// Looks the key up in this core's part of the dedupe table, once for each selected source.
@@ -177,21 +221,22 @@ async fn in_dedupe_table(core: &Core, wanted: &Wanted, key: &DedupeKey) -> Match
     matches
 }
 
-/// Returns false if there is an archive that could not be searched to its end or a match.
+/// Looks the whole key up in the index of each archived object, which is faster than a scan. Returns
+/// whether it has found a hook.
 async fn in_archive(core: &Core, wanted: &Wanted, key: &DedupeKey, matches: &mut Matches) -> bool {
     let Some(source) = &wanted.source else {
-        return core.config.borrow().archive.store.is_none();
+        return false;
     };
     let key = String::from_utf8_lossy(key.as_bytes());
     let found = match archive::by_key(core, wanted.tenant.as_deref(), source, &key).await {
         Ok(Some(found)) => found,
-        other => return other.is_ok(),
+        _ => return false,
     };
     for hook in found.hooks {
         let id = HookId::parse(&hook.id);
         matches.extend(id.map(|id| (id, Some(Place::Archive(hook.into())))));
     }
-    found.complete || !matches.is_empty()
+    !matches.is_empty()
 }
 
 /// Returns whether every stored hook was examined.

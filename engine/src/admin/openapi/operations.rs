@@ -185,7 +185,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "batch") => (string, "For events: the id of a request that was split."),
         (_, "event_type") => (string, "For events: event types or patterns such as `invoice.*`, separated by commas."),
         (_, "where") => (string, "For events: an expression that must be true for the request. Requires the role `operator`."),
-        (_, "archived") => (boolean, "Reads the history that all nodes have copied to the archive, in place of this node's disk. `false` skips the archive."),
+        (_, "archived") => (boolean, "Reads the hooks and the history that all nodes have archived, in place of this node's disk. `false` skips the archive."),
         (A::Erase, "ids") => (json!({ "type": "array", "items": string, "minItems": 1, "maxItems": crate::admin::erase::IDS_MAX }), ""),
         (A::SourceCreate | A::SourceReplace | A::SourcePlan, _) => (json!({}), ""),
         (A::RateLimitSet, "rate") => (json!({ "type": ["number", "null"] }), "Hooks per second. Requires `burst`."),

@@ -1,23 +1,21 @@
 //! `hook list | tail | erase`: searches and follows the history.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::filters::{Page, confirm_deletion, counted};
 use super::requests::{Filter, Query};
+use super::search::{collect, warn_of_gaps};
 use super::{Context, Failure, Format};
-use crate::admin::api::{Erasure, Event, Events};
+use crate::admin::api::{Erasure, Event};
 use crate::cli::admin_client::{CallError, Response};
 use crate::cli::output::{date, is_narrow, last_result, path, short_date, table, text};
 use crate::cli::progress::Progress;
-use crate::cli::scope::node_of;
+use crate::cli::scope::{self, node_of};
 use crate::platform::escape;
 
-const ROUTE: &str = "/v1/events";
-/// `hook list` requests no further page after this time.
-const LIST_TIME: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How far back a poll looks. A hook is listed when it is committed, which is later than its time.
 const LOOKBACK_MS: u64 = 5000;
@@ -26,13 +24,15 @@ const STATE_LOOKBACK_MS: u64 = 15 * 60_000;
 /// The hooks that `hook tail` prints at its start, and the most that it reads in one poll.
 const TAIL_FIRST: usize = 10;
 const TAIL_MAX: usize = 10_000;
-const PAGE_MAX: usize = 1000;
 /// The hooks that one command erases, and that one request does.
 const ERASE_MAX: usize = 100_000;
 const ERASE_BATCH: usize = 100;
 
 #[derive(Debug, clap::Args)]
 pub struct EraseArgs {
+    /// Only the hooks with this event id of the provider, as in `hook find`
+    #[arg(long, requires = "source", conflicts_with = "ids", allow_hyphen_values = true, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    key: Option<String>,
     /// Only count the hooks
     #[arg(long)]
     dry_run: bool,
@@ -41,37 +41,6 @@ pub struct EraseArgs {
     yes: bool,
     #[command(flatten)]
     format: Format,
-}
-
-/// Reads pages until there are `limit` hooks, there are no more, or `time` has passed.
-fn search(
-    context: &Context<'_>,
-    mut query: Query,
-    limit: usize,
-    time: Duration,
-) -> Result<Response<Events>, CallError> {
-    let (started, mut items, mut damaged, mut unevaluated) = (Instant::now(), Vec::new(), 0, 0);
-    let mut archive_error = None;
-    loop {
-        query.limit = Some((limit - items.len()).min(PAGE_MAX));
-        let Response { mut json, body } = context.call::<Events>("GET", ROUTE, &query)?;
-        items.append(json["items"].as_array_mut().unwrap_or(&mut Vec::new()));
-        (damaged, unevaluated) = (body.damaged.max(damaged), unevaluated + body.unevaluated);
-        archive_error = archive_error.or(body.archive_error);
-        let is_whole = items.len() >= limit || body.next.is_none();
-        if is_whole || started.elapsed() >= time {
-            json["items"] = items.into();
-            json["complete"] =
-                (is_whole && damaged == 0 && body.departed.is_empty() && archive_error.is_none())
-                    .into();
-            if let Some(error) = archive_error {
-                json["archive_error"] = error.into();
-            }
-            (json["damaged"], json["unevaluated"]) = (damaged.into(), unevaluated.into());
-            return Response::parse(json);
-        }
-        query.cursor = body.next;
-    }
 }
 
 pub(super) fn list(
@@ -87,9 +56,7 @@ pub(super) fn list(
         cursor: page.cursor.clone(),
         ..filter.into()
     };
-    let mut progress = Progress::new("searching");
-    let found = search(context, query, page.limit.into(), LIST_TIME)?;
-    progress.end();
+    let found = collect(context, query, page.limit.into(), None)?;
     let is_narrow = is_narrow();
     let rows = found.items.iter().enumerate().map(|(row, item)| {
         let node = node_of(&found.json, "items", row);
@@ -115,18 +82,17 @@ pub(super) fn list(
         ],
         rows,
     );
-    context.print_list(
-        format,
-        &Response::<super::List<Value>>::parse(found.json.clone())?,
-        &names,
-        table,
-    )?;
-    if found.next.is_some() && found.items.len() < page.limit.into() {
-        let next = text(&found.next);
-        eprintln!(
-            "warning: the search is incomplete: it reached its time limit. To continue, add --cursor {next}"
-        );
+    if found.items.is_empty() && (!found.complete || scope::is_partial()) {
+        context.print(
+            format,
+            &found.json,
+            "No match so far; the search is incomplete.",
+        )?;
+    } else {
+        let list = Response::<super::List<Value>>::parse(found.json.clone())?;
+        context.print_list(format, &list, &names, table)?;
     }
+    note_other_writers(&found.other_writers);
     warn_of_gaps(&found);
     let starts_earlier =
         |kept_since: &u64| since.map_or(found.items.is_empty(), |since| since < *kept_since);
@@ -147,28 +113,44 @@ fn note_start(kept_since: u64) {
     );
 }
 
-fn warn_of_gaps(found: &Events) {
-    if let Some(error) = &found.archive_error {
-        eprintln!(
-            "warning: the search is incomplete: it lacks the archive ({})",
-            text(error)
-        );
+/// The ids of all hooks that match, and whether the search was complete.
+fn to_erase(
+    context: &Context<'_>,
+    filter: Filter,
+    key: Option<String>,
+) -> Result<(Vec<String>, bool), Failure> {
+    let (mut ids, mut is_complete) = (BTreeSet::new(), true);
+    // A replay of the archive also sends the hooks of other nodes, and those of an earlier name of this one.
+    for archived in [None, Some(true)] {
+        let query = Query {
+            key: key.clone(),
+            archived,
+            ..filter.clone().into()
+        };
+        let found = collect(context, query, ERASE_MAX + 1, None)?.body;
+        warn_of_gaps(&found);
+        found.kept_since.into_iter().for_each(note_start);
+        is_complete &= found.complete;
+        ids.extend(found.items.into_iter().map(|item| item.id));
+        if ids.len() > ERASE_MAX {
+            return Err(Failure::Failed(
+                "more than 100,000 hooks match; narrow the filter with --since and --until",
+            ));
+        }
+        // The archive does not have the current state of another node's hook.
+        if found.other_writers.is_empty() || !scope::is_fleet() || filter.state.is_some() {
+            note_other_writers(&found.other_writers);
+            break;
+        }
     }
-    if found.damaged > 0 {
+    Ok((ids.into_iter().rev().collect(), is_complete))
+}
+
+fn note_other_writers(nodes: &[String]) {
+    if !nodes.is_empty() {
         eprintln!(
-            "warning: the search is incomplete: it skipped damaged data, which the node's log names"
-        );
-    }
-    if !found.departed.is_empty() {
-        eprintln!(
-            "warning: the search is incomplete: nodes that have left the fleet ({}) took their history with them. An archive has all of it but the last 10 minutes",
-            text(found.departed.join(", "))
-        );
-    }
-    if found.unevaluated > 0 {
-        let hooks = counted(found.unevaluated, "hook");
-        eprintln!(
-            "warning: --where has no result for {hooks}: the body is not kept, or the expression fails on it. Only the archive keeps delivered bodies"
+            "note: the archive also has hooks of other nodes ({}). `ankusa hook list --archived` searches them",
+            text(nodes.join(", "))
         );
     }
 }
@@ -177,7 +159,7 @@ fn warn_of_gaps(found: &Events) {
 pub(super) fn erase(
     context: &mut Context<'_>,
     mut ids: Vec<String>,
-    filter: Filter,
+    mut filter: Filter,
     args: &EraseArgs,
 ) -> Result<(), Failure> {
     let mut is_complete = true;
@@ -190,23 +172,16 @@ pub(super) fn erase(
         (false, false) => return Err(Failure::Usage("hook ids cannot be combined with a filter")),
         (false, true) => {}
         (true, false) => {
-            let mut progress = Progress::new("searching");
-            let found = search(context, filter.into(), ERASE_MAX + 1, Duration::MAX)?;
-            progress.end();
-            if found.items.len() > ERASE_MAX {
-                return Err(Failure::Failed(
-                    "more than 100,000 hooks match; narrow the filter with --since and --until",
-                ));
+            if args.key.is_some() {
+                context.resolve_tenant(&mut filter.names)?;
             }
-            warn_of_gaps(&found);
-            found.kept_since.into_iter().for_each(note_start);
-            is_complete = found.complete && found.unevaluated == 0;
-            ids = found.items.iter().map(|item| item.id.clone()).collect();
+            (ids, is_complete) = to_erase(context, filter, args.key.clone())?;
         }
     }
     let hooks = counted(ids.len() as u64, "hook");
     if args.dry_run {
-        let json = json!({ "dry_run": true, "ids": ids, "complete": is_complete });
+        let json =
+            json!({ "dry_run": true, "ids": ids, "complete": is_complete && !scope::is_partial() });
         return context.print(args.format, &json, format!("Would erase {hooks}."));
     }
     if !args.yes && !ids.is_empty() {
@@ -214,11 +189,14 @@ pub(super) fn erase(
         confirm_deletion(&format!("Permanently erase {hooks}?"), usage)?;
     }
     let (mut json, mut erased, mut removed) = (json!({ "marked": false }), Vec::new(), 0);
+    let (mut progress, total) = (Progress::new("erasing"), ids.len() as u64);
     for ids in ids.chunks(ERASE_BATCH) {
+        progress.show(erased.len() as u64, total);
         let done = context.call::<Erasure>("POST", "/v1/erasures", json!({ "ids": ids }))?;
         erased.extend(done.body.ids);
         (json, removed) = (done.json, removed + done.body.removed);
     }
+    progress.end();
     let marked = if json["marked"] == true {
         " Marked in the archive."
     } else {
@@ -291,7 +269,7 @@ pub(super) fn tail(context: &mut Context<'_>, filter: &Filter, json: bool) -> Re
             archived: Some(false),
             ..filter.clone().into()
         };
-        match search(context, query, limit, POLL_INTERVAL * 2) {
+        match collect(context, query, limit, Some(POLL_INTERVAL * 2)) {
             Ok(found) => {
                 let raw = found.json["items"].as_array().into_iter().flatten();
                 for (item, raw) in found

@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::filters::{EventFilter, NameArgs, Page};
 use super::replay::{self, JobArgs};
 use super::requests::{Filter, Query, ReplayRequest};
+use super::search::{collect, warn_of_gaps};
 use super::{Context, Failure, Format, List, events, hook_view};
 use crate::admin::api::{HookHistory, Names, Search, WaitingDelivery};
 use crate::cli::admin_client::{CallError, Response, key_value_lines};
@@ -17,13 +18,16 @@ use crate::cli::args::{hook_id, sink_name};
 use crate::cli::output::{block, date, last_result, path, table, text};
 use crate::cli::progress::Progress;
 
+/// The most hooks that a search by key returns.
+const FOUND_MAX: usize = 20;
+
 #[derive(Debug, Subcommand)]
 pub enum HookCommand {
     /// List or search the hooks in the store, the history and the archive, newest first
     List {
         #[command(flatten)]
         filter: Box<EventFilter>,
-        /// Read the history that all nodes have copied to the archive, including lost nodes
+        /// Search only the archive, for the hooks of all nodes, including lost nodes
         #[arg(long)]
         archived: bool,
         #[command(flatten)]
@@ -124,6 +128,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Re
                 filter: filter.into_filter(),
                 ..ReplayRequest::default()
             };
+            let mut is_complete = true;
             if let Some(key) = key {
                 context.resolve_tenant(&mut request.filter.names)?;
                 let names = Names {
@@ -132,9 +137,11 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Re
                 };
                 let found = search(context, key, names)?;
                 check_found(&found)?;
+                is_complete = found.complete;
                 job.ids = Some(found.items.iter().map(|hook| hook.id.clone()).collect());
             }
-            replay::start(context, request, &job)
+            replay::start(context, request, &job)?;
+            is_complete.then_some(()).ok_or(replay::INCOMPLETE)
         }
         HookCommand::Erase { ids, filter, args } => {
             events::erase(context, ids, filter.into_filter(), &args)
@@ -163,7 +170,29 @@ fn search(context: &Context<'_>, key: String, names: Names) -> Result<Response<S
     let mut progress = Progress::new("searching");
     let found = context.call::<Search>("GET", "/v1/search", &query)?;
     progress.end();
-    Ok(found)
+    if found.complete || found.items.len() >= FOUND_MAX {
+        return Ok(found);
+    }
+    let all = match collect(context, query, FOUND_MAX + 1, None) {
+        // The node is of an older release, or has no history on disk.
+        Err(CallError::Refused {
+            status: 400 | 409, ..
+        }) => return Ok(found),
+        all => all?,
+    };
+    warn_of_gaps(&all);
+    let mut items = found.json["items"].as_array().cloned().unwrap_or_default();
+    for hook in all.items.iter().take(FOUND_MAX) {
+        if found.items.iter().all(|known| known.id != hook.id) {
+            items.push(history(context, hook.id.clone(), false)?.json);
+        }
+    }
+    let mut json = found.json;
+    (json["items"], json["complete"]) = (
+        items.into(),
+        (all.complete && all.items.len() <= FOUND_MAX).into(),
+    );
+    Ok(Response::parse(json)?)
 }
 
 fn find(
@@ -185,10 +214,13 @@ fn find(
 fn check_found(found: &Response<Search>) -> Result<(), Failure> {
     if !found.complete {
         eprintln!(
-            "warning: the search is incomplete: it reached a limit, a read failed, or the archive was skipped because --source is missing"
+            "warning: the search is incomplete: more than {FOUND_MAX} hooks match, or it could not examine every hook"
         );
     }
     match found.items.is_empty() {
+        true if !found.complete => Err(Failure::Failed(
+            "the key is not among the hooks that were examined",
+        )),
         true => Err(Failure::NoKey(match found.json["scope"].is_object() {
             true => {
                 "no node that answered has a record of that key, so the outcome is unknown. The event may have"

@@ -12,6 +12,7 @@ pub(super) mod replay;
 mod replay_checks;
 pub(super) mod report;
 mod requests;
+mod search;
 pub(super) mod sink;
 mod sink_test;
 pub(super) mod source;
@@ -84,9 +85,7 @@ pub(super) enum Failure {
         "the node has no hook {0} and no record of it: whether it was delivered, purged or never received is unknown. If this is the provider's id, use `ankusa hook find --key {0}`"
     )]
     NoHook(String),
-    #[error(
-        "{0} been rejected or expired, or the source may have no dedupe setting. If this is one part of a composite key, give the whole key: a part matches only while the hook is stored or in the history"
-    )]
+    #[error("{0} been rejected or expired, or the source may have no dedupe setting")]
     NoKey(&'static str),
     #[error("nothing was done: {0}")]
     SeveralTenants(String),

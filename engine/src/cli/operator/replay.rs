@@ -19,6 +19,8 @@ use crate::cli::progress::Progress;
 use crate::jobs::redrive::restored;
 
 const ROUTE: &str = "/v1/replays";
+pub(super) const INCOMPLETE: Failure =
+    Failure::Failed("the search was incomplete, so other matching hooks may not have been resent");
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The members of a job in piped output, in order.
@@ -204,10 +206,11 @@ pub(super) fn start(
             ),
         );
     }
-    let mut total = None;
+    let (mut total, mut is_complete) = (None, true);
     if args.wait || asks || needs_match(&request) {
         let count = count(context, &request)?;
-        if needs_match(&request) {
+        is_complete = kind != "events" || is_search_complete(context, &request, &count)?;
+        if needs_match(&request) && is_complete {
             check_match(context, &request, &count)?;
         }
         if !args.wait {
@@ -232,9 +235,26 @@ pub(super) fn start(
     }
     let view = context.call("POST", ROUTE, &request)?;
     match args.wait {
-        true => follow(context, view, total, args.format),
-        false => print(context, &view, args.format),
+        true => follow(context, view, total, args.format)?,
+        false => print(context, &view, args.format)?,
     }
+    is_complete.then_some(()).ok_or(INCOMPLETE)
+}
+
+/// Whether a resend can examine every hook. If its dry run does not show that, runs the search to its end.
+fn is_search_complete(
+    context: &Context<'_>,
+    request: &ReplayRequest,
+    count: &DryRun,
+) -> Result<bool, CallError> {
+    let mut filter = request.filter.clone();
+    // A dry run does not know of the outcomes that were lost with a node.
+    let needs_outcomes = filter.state.is_some() || filter.status.is_some();
+    if request.ids.is_some() || (count.complete && !needs_outcomes) {
+        return Ok(count.complete);
+    }
+    filter.names.sink.take_if(|_| !needs_outcomes);
+    super::search::is_complete(context, filter.into())
 }
 
 /// What a dry run would send, such as `at least 5 hooks`.
@@ -281,6 +301,7 @@ fn follow(
     progress.end();
     print(context, &job, format)?;
     match job.state.as_str() {
+        "done" if job.incomplete => Err(INCOMPLETE),
         "done" if job.moved == 0 => Err(Failure::Failed(
             "the replay finished without queuing a hook",
         )),
@@ -297,6 +318,11 @@ fn follow(
 fn print(context: &mut Context<'_>, job: &Response<Replay>, format: Format) -> Result<(), Failure> {
     if job.error.is_some() {
         eprintln!("warning: {}", text(&job.error));
+    }
+    if job.incomplete {
+        eprintln!(
+            "warning: the job could not examine every hook; `ankusa hook list` with the same filters says why"
+        );
     }
     warn_if_skipped(context, &job.names, &job.kind, job.skipped);
     if format.is_key_value() {

@@ -40,7 +40,7 @@ pub(super) fn check_match(
     } else if request.kind == "quarantine" {
         "no job was started: no quarantined hook matches"
     } else if request.kind == "events" {
-        "no job was started: no hook in the history matches. For an id of the provider, use --key. For older hooks, add --since or --id to `ankusa replay start --archive`"
+        "no job was started: no hook matches. For an id of the provider, use --key. For the archived hooks of other nodes, add --since or --id to `ankusa replay start --archive`"
     } else if request.to_sink.is_some() && names.sink.is_none() {
         "no job was started: no dead letter of a removed sink matches. To move those of a configured sink, name it with --sink"
     } else if ids > 0 {

@@ -40,6 +40,8 @@ pub(crate) struct Step {
     pub moved: u64,
     pub skipped: u64,
     pub is_end: bool,
+    /// The job could not examine some hooks, which may match.
+    pub has_gap: bool,
     /// Deliveries that the step created outside of `batch`.
     pub deliveries: Vec<(Seq, SinkNo)>,
     /// The dead letters that `batch` makes due.
@@ -61,6 +63,18 @@ pub(super) fn key(id: ReplayId) -> [u8; 8] {
 /// The key of a job's last error in the table of cursors.
 pub(super) fn error_key(id: ReplayId) -> Vec<u8> {
     [&key(id)[..], b"error"].concat()
+}
+
+/// The key of the row in the table of cursors that records [`Step::has_gap`].
+pub(super) fn gap_key(id: ReplayId) -> Vec<u8> {
+    [&key(id)[..], b"gap"].concat()
+}
+
+pub(crate) fn has_gap(state: &State, id: ReplayId) -> bool {
+    state
+        .table(table::REPLAY_CURSORS)
+        .get(&gap_key(id))
+        .is_some()
 }
 
 /// What a job selects, or `None` if it selects nothing in this shard.
@@ -115,6 +129,7 @@ pub(crate) fn create(
         batch.delete(table::REPLAYS, key(old.id));
         batch.delete(table::REPLAY_CURSORS, key(old.id));
         batch.delete(table::REPLAY_CURSORS, error_key(old.id));
+        batch.delete(table::REPLAY_CURSORS, gap_key(old.id));
     }
     if selection.is_by_name() {
         part.filter = Filter::of(&selection.wanted(), state.names());

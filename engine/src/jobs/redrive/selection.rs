@@ -296,6 +296,21 @@ impl Selection {
         self.kind != Kind::Dlq || self.has_target()
     }
 
+    /// Whether `state` selects only hooks that are in the store.
+    pub(crate) fn has_stored_state(&self) -> bool {
+        matches!(
+            self.state.as_deref(),
+            Some("waiting" | "dead" | "quarantined")
+        )
+    }
+
+    /// Whether a search selects by outcomes that only the history records.
+    pub(crate) fn depends_on_history(&self) -> bool {
+        let has_end =
+            self.state.as_ref().is_some_and(|state| state != "unknown") && !self.has_stored_state();
+        has_end || self.status.is_some() || self.reason.is_some()
+    }
+
     /// Whether the filters by id and time match.
     pub(crate) fn has_hook(&self, id: HookId, time_ms: u64) -> bool {
         (self.ids.is_empty() || self.ids.contains(&id))

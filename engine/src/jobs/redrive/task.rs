@@ -153,6 +153,9 @@ impl<D: Disk> Task<D> {
         if !self.selection.is_by_name() {
             batch.delete(table::REPLAY_CURSORS, job::error_key(id));
         }
+        if step.has_gap {
+            batch.put(table::REPLAY_CURSORS, job::gap_key(id), "1");
+        }
         part.moved += step.moved;
         part.skipped += step.skipped;
         batch.record(part.count_record(slot, now_ms));

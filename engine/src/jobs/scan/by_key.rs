@@ -18,7 +18,24 @@ pub(crate) fn has_key(stored: &[u8], key: &DedupeKey) -> bool {
 
 pub(crate) fn has_part(stored: &[u8], key: &[u8]) -> bool {
     stored == key
-        || (stored.len() > key.len() && stored.split(|byte| *byte == b':').any(|part| part == key))
+        || (stored.len() > key.len()
+            && parts(stored).any(|part| part == key || unescape(part) == key))
+}
+
+pub(crate) fn parts(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    key.split(|byte| *byte == b':')
+}
+
+/// A part of a composite key, as the provider sent it.
+pub(crate) fn unescape(part: &[u8]) -> std::borrow::Cow<'_, [u8]> {
+    match part.contains(&b'%') {
+        true => String::from_utf8_lossy(part)
+            .replace("%3A", ":")
+            .replace("%25", "%")
+            .into_bytes()
+            .into(),
+        false => part.into(),
+    }
 }
 
 /// Adds the matching hooks to `found`. Returns false if a hook was unreadable or `end_us` passed.

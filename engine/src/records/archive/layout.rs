@@ -44,6 +44,10 @@ pub(crate) struct Listing {
     files: Vec<(String, u64)>,
 }
 
+pub(crate) fn hour_period(hour: u64) -> Period {
+    hour * HOUR_MS..=(hour + 1) * HOUR_MS - 1
+}
+
 fn hour_dir(ms: u64) -> String {
     let at = i64::try_from(ms)
         .ok()

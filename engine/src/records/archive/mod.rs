@@ -17,7 +17,7 @@ mod redrive;
 pub(crate) mod retention;
 pub(crate) mod search;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod walk;
 mod writer;
 

@@ -150,6 +150,13 @@ pub(crate) struct Frame {
     pub(crate) hooks: Vec<[u32; 2]>,
 }
 
+impl Frame {
+    /// Its place in the object.
+    pub(crate) fn bytes(&self) -> std::ops::Range<u64> {
+        self.offset..self.offset + u64::from(self.size)
+    }
+}
+
 impl Entry {
     pub(super) fn damaged(&self, cause: impl ToString) -> ArchiveError {
         ArchiveError::Damaged {
@@ -158,7 +165,7 @@ impl Entry {
         }
     }
 
-    fn read(
+    pub(crate) fn read(
         &self,
         store: &dyn BackupStore,
         offset: u64,
@@ -180,7 +187,7 @@ impl Entry {
     }
 
     /// Reads and verifies the index of an object of hooks.
-    pub(super) fn frames(&self, store: &dyn BackupStore) -> Result<Vec<Frame>, ArchiveError> {
+    pub(crate) fn frames(&self, store: &dyn BackupStore) -> Result<Vec<Frame>, ArchiveError> {
         self.index(store, FORMAT)
     }
 
@@ -225,8 +232,11 @@ impl Entry {
         store: &dyn BackupStore,
         frame: &Frame,
     ) -> Result<Vec<u8>, ArchiveError> {
-        let bytes = self.compressed(store, frame)?;
-        let text = zstd::bulk::decompress(&bytes, frame.text_size.min(READ_BYTES_MAX) as usize);
+        self.decompress(frame, &self.compressed(store, frame)?)
+    }
+
+    pub(crate) fn decompress(&self, frame: &Frame, bytes: &[u8]) -> Result<Vec<u8>, ArchiveError> {
+        let text = zstd::bulk::decompress(bytes, frame.text_size.min(READ_BYTES_MAX) as usize);
         text.map_err(|error| self.damaged(error))
     }
 

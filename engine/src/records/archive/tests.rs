@@ -45,7 +45,7 @@ fn new_store() -> (tempfile::TempDir, LocalStore) {
 }
 
 /// Writes one hook per millisecond, and returns the object's path.
-fn put(store: &LocalStore, times: std::ops::Range<u64>, body_bytes: usize) -> String {
+pub(crate) fn put(store: &LocalStore, times: std::ops::Range<u64>, body_bytes: usize) -> String {
     let mut builder = Builder::new().unwrap();
     for at_ms in times {
         builder.push(&hook(at_ms, body_bytes)).unwrap();

@@ -19,6 +19,15 @@ use crate::records::archive::readers::{self, Pacer};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A core yields after copying this many hooks.
 const SLICE_HOOKS: usize = 16;
+/// The cores together copy no further hook after this many bytes.
+const COPY_BYTES: usize = 8 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Search,
+    /// Leaves out quarantined hooks, which are not verified.
+    Delivery,
+}
 
 /// The results for some hooks.
 pub(super) struct Mapped<T> {
@@ -29,15 +38,20 @@ pub(super) struct Mapped<T> {
     pub(super) damaged: u64,
 }
 
-/// Applies `map` to the id and the envelope of each of `ids`, which are sorted newest first. The caller
-/// limits their total size.
+/// Applies `map` to the id and the envelope of each of `ids`, which are sorted newest first. The archive is
+/// read until `deadline`, and not at all without one.
 pub(super) async fn map<T: Send + 'static>(
     core: &Rc<Core>,
-    ids: Vec<HookId>,
-    deadline: &Deadline,
+    mut ids: Vec<HookId>,
+    purpose: Purpose,
+    deadline: Option<&Deadline>,
     map: impl Fn(HookId, Vec<u8>) -> T + Clone + Send + 'static,
 ) -> Result<Mapped<T>, HistoryError> {
-    let (stored, map_stored) = (stored(core, ids.as_slice().into()).await?, map.clone());
+    let ((stored, done), map_stored) = (
+        stored(core, ids.as_slice().into(), purpose == Purpose::Search).await?,
+        map.clone(),
+    );
+    ids.truncate(done);
     let mut mapped = Mapped {
         results: HashMap::new(),
         done: ids.len(),
@@ -59,10 +73,10 @@ pub(super) async fn map<T: Send + 'static>(
         .copied()
         .filter(|id| !mapped.results.contains_key(id))
         .collect();
-    if missing.is_empty() || core.archive.borrow().is_none() {
+    let reads_archive = !missing.is_empty() && core.archive.borrow().is_some();
+    let Some(deadline) = deadline.filter(|_| reads_archive).cloned() else {
         return Ok(mapped);
-    }
-    let deadline = deadline.clone();
+    };
     let archived = readers::read(core, TIMEOUT, move |store| {
         let mut results = Vec::new();
         let each = |line: &crate::records::archive::line::Line<'_>| {
@@ -82,24 +96,32 @@ pub(super) async fn map<T: Send + 'static>(
     Ok(mapped)
 }
 
-/// The envelopes of the hooks that a shard has. Quarantined hooks are not verified and are left out.
+/// The envelopes of the hooks that a shard has, and how many of `ids` were looked up.
 async fn stored(
     core: &Rc<Core>,
     ids: Arc<[HookId]>,
-) -> Result<Vec<(HookId, Vec<u8>)>, HistoryError> {
+    with_quarantine: bool,
+) -> Result<(Vec<(HookId, Vec<u8>)>, usize), HistoryError> {
+    let bytes_max = COPY_BYTES / usize::from(core.facts.shards).max(1);
     let answers = ask::every_core(core, TIMEOUT, move |core| {
         let (ids, shards) = (Arc::clone(&ids), core.shards.borrow().clone());
         Box::pin(async move {
-            let mut found = Vec::new();
-            for shard in shards {
-                for id in ids.iter() {
-                    let hook = {
+            let (mut found, mut bytes) = (Vec::new(), 0);
+            for (done, id) in ids.iter().enumerate() {
+                if bytes >= bytes_max {
+                    return (found, done);
+                }
+                for shard in &shards {
+                    let seq = {
                         let state = shard.store.state();
-                        state.slot_of_id(*id).and_then(|slot| state.hook(slot))
+                        let hook = state.slot_of_id(*id).and_then(|slot| state.hook(slot));
+                        hook.map(|hook| hook.seq)
+                            .or_else(|| state.quarantined(*id).filter(|_| with_quarantine))
                     };
-                    if let Some(hook) = hook
-                        && let Ok(envelope) = shard.store.read(hook.seq).await
+                    if let Some(seq) = seq
+                        && let Ok(envelope) = shard.store.read(seq).await
                     {
+                        bytes += envelope.len();
                         found.push((*id, envelope.to_vec()));
                         if found.len() % SLICE_HOOKS == 0 || core.host.must_yield() {
                             core.host.yield_now().await;
@@ -107,12 +129,14 @@ async fn stored(
                     }
                 }
             }
-            found
+            (found, ids.len())
         })
     });
-    let mut found = Vec::new();
+    let (mut found, mut done) = (Vec::new(), usize::MAX);
     for answer in answers.await {
-        found.extend(answer?);
+        let (more, count) = answer?;
+        found.extend(more);
+        done = done.min(count);
     }
-    Ok(found)
+    Ok((found, done))
 }

@@ -7,16 +7,22 @@
 
 mod block;
 mod bodies;
+mod candidates;
+mod content;
 mod copies;
 mod encode;
 pub(crate) mod lookup;
 mod reader;
+mod requests;
 mod resend;
+mod resend_order;
+mod scan;
 mod seal;
 pub(crate) mod search;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod times;
 pub(crate) mod trace;
 mod writer;
 
@@ -101,6 +107,7 @@ struct Shared {
     open: Mutex<Vec<Arc<Block>>>,
     queued_bytes: AtomicUsize,
     spares: Spares,
+    frame_periods: Arc<requests::FramePeriods>,
     /// Whether the open file has blocks that are not synced.
     needs_sync: AtomicBool,
     /// The time of the last complete seal. No two seals have the same time.
@@ -268,17 +275,61 @@ async fn wait_for_writer(
 pub(crate) enum Place {
     /// This node's disk.
     Local,
-    /// The copies in the archive, of every node that shares it.
+    /// The objects in the archive, of every node that shares it.
     Archive,
 }
 
-/// The nodes whose copies in the archive a node searches besides its own disk.
+/// The nodes whose objects in the archive a node searches besides its own disk.
 #[derive(Clone, Debug)]
 pub(crate) enum Writers {
-    /// Its own, which outlast those on its disk.
-    Own,
+    Only(String),
     /// All but these, which search their own.
     AllExcept(Vec<String>),
+}
+
+impl Writers {
+    pub(crate) const ALL: Writers = Writers::AllExcept(Vec::new());
+
+    /// `writer` is a node as the name of an object has it.
+    fn contains(&self, writer: &str) -> bool {
+        let is_writer = |node: &String| node.get(..64).unwrap_or(node) == writer;
+        match self {
+            Writers::Only(node) => is_writer(node),
+            Writers::AllExcept(nodes) => !nodes.iter().any(is_writer),
+        }
+    }
+}
+
+/// Gives `work` a reader that knows the node's erasures and uses its caches.
+fn with_node_state<T, W: FnOnce(&mut Reader<'_>) -> T + Send>(
+    core: &Core,
+    work: W,
+) -> impl FnOnce(Reader<'_>) -> T + Send + use<T, W> {
+    let erased = Arc::clone(&core.node.erased);
+    let periods = of(core).map(|history| Arc::clone(&history.shared.frame_periods));
+    move |mut reader: Reader<'_>| {
+        (reader.recorded, reader.frame_periods) = (erased.all(), periods.unwrap_or_default());
+        work(&mut reader)
+    }
+}
+
+/// Like [`read`], for the disk and the objects of `writers` in the archive together.
+async fn read_both<T: Send + 'static>(
+    core: &Core,
+    writers: Writers,
+    work: impl FnOnce(&mut Reader<'_>) -> Result<T, ArchiveError> + Send + 'static,
+) -> Result<T, HistoryError> {
+    let (history, work) = (
+        of(core).ok_or(HistoryError::Disabled)?,
+        with_node_state(core, work),
+    );
+    let (local, open) = (history.readers.store.get(), history.open_blocks());
+    let read = readers::read(core, READ_TIMEOUT, move |archive| {
+        let mut reader = Reader::local(&*local, open);
+        (reader.archive, reader.writers) = (Some(archive), writers);
+        work(reader)
+    });
+    Ok(read.await?)
 }
 
 /// Runs `work` on a reader thread and waits for its result.
@@ -287,19 +338,17 @@ async fn read<T: Send + 'static>(
     place: Place,
     work: impl FnOnce(&mut Reader<'_>) -> Result<T, ArchiveError> + Send + 'static,
 ) -> Result<T, HistoryError> {
-    let erased = Arc::clone(&core.node.erased);
+    let work = with_node_state(core, work);
     if place == Place::Archive {
         let read = readers::read(core, READ_TIMEOUT, move |store| {
-            work(&mut Reader::archived(store).hiding(erased.all()))
+            work(Reader::archived(store))
         });
         return Ok(read.await?);
     }
     let history = of(core).ok_or(HistoryError::Disabled)?;
-    let shared = Arc::clone(&history.shared);
+    let open = history.open_blocks();
     let read = read_on(&history.readers, &*core.host, READ_TIMEOUT, move |store| {
-        // IMPORTANT: before the objects are listed. A concurrent seal then repeats events and hides none.
-        let open = lock(&shared.open).clone();
-        work(&mut Reader::local(store, open).hiding(erased.all()))
+        work(Reader::local(store, open))
     });
     read.await.map_err(|error| match error {
         ArchiveError::Busy => HistoryError::Busy,
@@ -324,6 +373,11 @@ pub(crate) async fn off_core<T: Send + 'static>(
 }
 
 impl History {
+    /// IMPORTANT: call it before the objects are listed. A concurrent seal then repeats events and hides none.
+    fn open_blocks(&self) -> Vec<Arc<Block>> {
+        lock(&self.shared.open).clone()
+    }
+
     fn send(&self, shard: &Shard<NodeDisk>, registry: &Registry) {
         let batch = shard
             .dispatch

@@ -5,7 +5,7 @@
 //! skipped. Any other accepted hook is stored again, from the store or the archive. Runs on shard 0, and
 //! its cursor is the id of the last hook that it has handled, followed by one more byte if it runs oldest first.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::error::Error;
 use std::ops::Range;
@@ -18,6 +18,7 @@ use ankusa_wal::internal::wait_until;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkName, SinkNo};
 
+use super::resend_order::LastCopies;
 use super::search::{Row, Search};
 use super::{HistoryError, Place, Writers, bodies};
 use crate::cores::{Core, ask};
@@ -36,6 +37,9 @@ const COUNT_BYTES: u64 = 8 << 20;
 /// What a hook is assumed to take in addition to its body.
 const HEAD_BYTES: u64 = 1024;
 const CORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A job reports that it waits for an earlier hook after this time.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
+const ORDER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The state of one job between its steps.
 pub(crate) struct Resend {
@@ -45,7 +49,14 @@ pub(crate) struct Resend {
     shard: Rc<Shard<NodeDisk>>,
     /// For a job that runs oldest first, the hooks that remain, newest first.
     remaining: Cell<Option<Vec<HookId>>>,
+    copies: RefCell<LastCopies>,
+    /// The search has met something that it could not examine.
+    has_gap: Cell<bool>,
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("waiting for the delivery of hook {0}, which precedes a dead letter of its group")]
+struct WaitsForCopy(HookId);
 
 type Rows = (Vec<Row>, Option<HookId>);
 
@@ -68,7 +79,7 @@ fn action(row: &Row, selection: &Selection) -> Action {
     };
     if has("dead") {
         Action::Retry
-    } else if has("waiting") || row.trace.sinks.is_none() {
+    } else if has("waiting") || !row.is_accepted() {
         Action::Skip
     } else {
         Action::Copy
@@ -87,11 +98,13 @@ impl Resend {
         Some(Resend {
             search: Search::new(selection.clone(), Place::Local)
                 .ok()?
-                .with_copies(writers)
+                .with_archive(writers)
                 .for_resend(),
             target: Target::new(Rc::clone(&core), Rc::clone(&shard)),
             shard,
             remaining: Cell::default(),
+            copies: RefCell::default(),
+            has_gap: Cell::new(false),
             core,
         })
     }
@@ -102,10 +115,11 @@ impl Resend {
             .search
             .page(&self.core, Some(before), limit, STEP_TIME)
             .await?;
-        match found.archive_error {
-            Some(error) => Err(error.into()),
-            None => Ok((found.rows, found.next)),
+        if let Some(error) = found.archive_error {
+            return Err(error.into());
         }
+        self.has_gap.set(self.has_gap.get() || found.has_gap());
+        Ok((found.rows, found.next))
     }
 
     /// The first `limit` hooks between two ids, oldest first, and where to continue.
@@ -118,7 +132,14 @@ impl Resend {
         let mut ids = match self.remaining.take() {
             Some(ids) => ids,
             None => {
-                self.all_in(after..before, STEP_HOOKS, |row| row.trace.id)
+                // Copies from before a restart may still be waiting.
+                let note = |row: Row| {
+                    if row.trace.id <= after && self.is_waiting(row.trace.id) {
+                        self.copies.borrow_mut().add(&row.trace);
+                    }
+                    row.trace.id
+                };
+                self.all_in(HookId::default()..before, STEP_HOOKS, note)
                     .await?
             }
         };
@@ -140,7 +161,7 @@ impl Resend {
         &self,
         ids: Range<HookId>,
         page_hooks: usize,
-        map: fn(Row) -> T,
+        map: impl Fn(Row) -> T,
     ) -> Result<Vec<T>, Box<dyn Error>> {
         let (mut all, mut next) = (Vec::new(), Some(ids.end));
         while let Some(before) = next.filter(|next| *next > ids.start) {
@@ -149,10 +170,54 @@ impl Resend {
             all.extend(
                 rows.into_iter()
                     .filter(|row| row.trace.id >= ids.start)
-                    .map(map),
+                    .map(&map),
             );
         }
         Ok(all)
+    }
+
+    /// Whether an `ordered` sink is about to deliver a hook. A node with such a sink has one shard.
+    fn is_waiting(&self, id: HookId) -> bool {
+        let (state, dispatch) = (self.shard.store.state(), &self.shard.dispatch);
+        let rows = state
+            .slot_of_id(id)
+            .into_iter()
+            .flat_map(|slot| state.rows(slot));
+        rows.map(|row| state.row(row)).any(|row| {
+            // Only the retry of the dead letter unblocks such a row.
+            let cause = state
+                .hook(row.slot)
+                .and_then(|hook| dispatch.group_wait(hook.seq, row.sink));
+            matches!(row.state, RowState::Due { .. })
+                && dispatch.is_ordered(row.sink)
+                && cause != Some("dead_letter")
+        })
+    }
+
+    /// How many of the first rows a step can send without breaking the order of a group.
+    async fn in_order(&self, rows: &[Row], selection: &Selection) -> Result<usize, WaitsForCopy> {
+        self.copies.borrow_mut().retain(|id| self.is_waiting(id));
+        for (count, row) in rows.iter().enumerate() {
+            let earlier = self.copies.borrow().before(&row.trace);
+            match (action(row, selection), earlier) {
+                (Action::Copy, _) => self.copies.borrow_mut().add(&row.trace),
+                (Action::Retry, Some(_)) if count > 0 => return Ok(count),
+                (Action::Retry, Some(id)) => self.wait_for(id).await?,
+                _ => {}
+            }
+        }
+        Ok(rows.len())
+    }
+
+    async fn wait_for(&self, id: HookId) -> Result<(), WaitsForCopy> {
+        let deadline = self.core.node.system.deadline(ORDER_TIMEOUT);
+        while self.is_waiting(id) {
+            if deadline.has_passed() {
+                return Err(WaitsForCopy(id));
+            }
+            self.core.host.sleep(ORDER_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn next_page(&self, page: Page) -> Result<Step, Box<dyn Error>> {
@@ -191,6 +256,10 @@ impl Resend {
             },
         );
         truncate(&mut rows, count);
+        if is_ordered {
+            let count = self.in_order(&rows, wanted).await?;
+            truncate(&mut rows, count);
+        }
 
         let is_copy = |row: &&Row| matches!(action(row, &page.selection), Action::Copy);
         let mut ids: Vec<HookId> = rows
@@ -204,9 +273,16 @@ impl Resend {
         let mut bodies = HashMap::new();
         while !ids.is_empty() {
             let deadline = &self.core.node.system.deadline(STEP_TIME);
-            let read =
-                bodies::map(&self.core, ids.clone(), deadline, |_, envelope| envelope).await?;
+            let read = bodies::map(
+                &self.core,
+                ids.clone(),
+                bodies::Purpose::Delivery,
+                Some(deadline),
+                |_, envelope| envelope,
+            )
+            .await?;
             bodies.extend(read.results);
+            self.has_gap.set(self.has_gap.get() || read.damaged > 0);
             ids.drain(..read.done);
             // Bodies are read newest first, so only a job in that order can leave the rest to its next step.
             if let Some(unread) = ids.first().filter(|_| !is_ordered) {
@@ -226,6 +302,7 @@ impl Resend {
         (step.cursor, step.is_end) = (next.unwrap_or_default().0.into(), next.is_none());
         step.cursor
             .extend((is_ordered && !step.is_end).then_some(1));
+        step.has_gap = self.has_gap.get();
         let (mut dead, mut copies) = (Vec::new(), Vec::new());
         for row in &rows {
             match (action(row, &page.selection), bodies.remove(&row.trace.id)) {

@@ -1,36 +1,37 @@
 //! Lists the hooks that match a selection, newest first, within a time limit.
 //!
-//! Candidates come from the history on disk, its copies in the archive, and the store. The shards then say
-//! which of them are waiting, dead or quarantined, because only the store knows that. Last, `where` is evaluated on the requests.
+//! Candidates come from the store, the history and the archived requests, and any one of them is enough
+//! to find a hook. The shards then say which are waiting, dead or quarantined, because only the store
+//! knows that.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::ops::ControlFlow;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::state::RowState;
-use ankusa_wal::{Disk, Envelope, HookId, Host};
+use ankusa_wal::{Disk, HookId, Host};
 
-use super::reader::Range;
-use super::reader::Reader;
+use super::candidates::{Candidate, Candidates, Round};
+use super::content::{ContentFilter, Undecided};
 use super::trace::Trace;
-use super::{HistoryError, Place, Writers, bodies, flush, read, stored};
+use super::{HistoryError, Place, Writers, bodies, flush, read, read_both, stored};
 use crate::cores::{Core, ask};
 use crate::expression::SyntaxError;
-use crate::host_loss::backup::stores::prefix_of;
 use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::jobs::scan::history::{EventView, events_since};
-use crate::platform::system::Deadline;
-use crate::records::archive::ArchiveError;
-use crate::records::archive::layout::HOUR_MS;
-use crate::routing::{Condition, matches_event_type};
+use crate::routing::Condition;
 use crate::shard::Shard;
 
-/// The limits on the candidates of one round, and on their bodies.
+/// The limit on the candidates of one round.
 const ROUND_HOOKS: usize = 1000;
-const ROUND_BYTES: u64 = 8 << 20;
+/// The stored hooks that a page lists at first, and in each further pass over the store.
+const STORED_HOOKS: [usize; 2] = if cfg!(test) { [8, 32] } else { [4096, 32_768] };
+/// The time of a round after the archive has failed.
+const FALLBACK_TIME: Duration = Duration::from_secs(1);
+/// The undecided hooks that a page names.
+const NAMED_MAX: usize = 20;
 const CORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Hooks that a core looks up or merges between two yields.
 const SLICE_HOOKS: usize = 128;
@@ -51,21 +52,12 @@ pub(crate) const PRECEDENCE: [&str; 8] = [
 pub(crate) struct Search {
     selection: Arc<Selection>,
     condition: Option<Arc<Condition>>,
+    key: Option<String>,
     place: Place,
-    /// The copies in the archive that are searched besides the disk.
-    copies: Option<Writers>,
+    /// The objects in the archive that are searched besides the disk.
+    writers: Option<Writers>,
     /// The sink of the selection is a destination, which a hook need not have had.
     is_resend: bool,
-}
-
-/// The candidates of one place.
-#[derive(Default)]
-struct Found {
-    traces: Vec<Trace>,
-    /// Every hook that was examined.
-    seen: HashSet<HookId>,
-    next: Option<HookId>,
-    damaged: u64,
 }
 
 /// A listed hook.
@@ -86,10 +78,20 @@ pub(crate) struct Page {
     pub(crate) is_cut: bool,
     /// Parts of the history or the archive that could not be read.
     pub(crate) damaged: u64,
-    /// Hooks for which `where` has no result, because the request is not kept or the expression failed.
+    /// The number of hooks of which it is not known whether they match, and the first of them.
     pub(crate) unevaluated: u64,
-    /// Why the copies in the archive were not searched.
+    pub(crate) undecided: Vec<(HookId, Undecided)>,
+    /// The nodes whose objects in the archive were left out.
+    pub(crate) other_writers: BTreeSet<String>,
+    /// Why the archive was not searched.
     pub(crate) archive_error: Option<HistoryError>,
+}
+
+impl Page {
+    /// Whether the period of the page may have further matches.
+    pub(crate) fn has_gap(&self) -> bool {
+        self.damaged > 0 || self.unevaluated > 0 || self.archive_error.is_some()
+    }
 }
 
 /// What the shards know about a hook.
@@ -109,17 +111,21 @@ impl Search {
             condition: condition.transpose()?.map(Arc::new),
             selection: Arc::new(selection),
             place,
-            copies: None,
+            key: None,
+            writers: None,
             is_resend: false,
         })
     }
 
-    /// Also searches the copies of these nodes in the archive, if there is one.
-    pub(crate) fn with_copies(self, writers: Writers) -> Search {
-        let is_stored = |state: &str| matches!(state, "waiting" | "dead" | "quarantined");
-        let copies =
-            Some(writers).filter(|_| !self.selection.state.as_deref().is_some_and(is_stored));
-        Search { copies, ..self }
+    /// Also searches the objects of these nodes in the archive, if there is one.
+    pub(crate) fn with_archive(self, writers: Writers) -> Search {
+        let writers = Some(writers);
+        Search { writers, ..self }
+    }
+
+    /// Selects the hooks whose dedupe key is `key`, or has it as a part.
+    pub(crate) fn with_key(self, key: Option<String>) -> Search {
+        Search { key, ..self }
     }
 
     /// Makes `sink` name a destination. With `state`, it still selects the deliveries to that sink.
@@ -136,180 +142,138 @@ impl Search {
         limit: usize,
         time_limit: Duration,
     ) -> Result<Page, HistoryError> {
+        // IMPORTANT: the store first. A hook that has left it is in the history or the archive by then.
+        let stored = self.stored(core, before, STORED_HOOKS[0]).await?;
         let flushed_ms = core.host.wall_ms();
         if self.place == Place::Local {
             flush(core).await?;
         }
-        let deadline = &core.node.system.deadline(time_limit);
-        let mut page = Page {
-            next: before,
-            ..Page::default()
+        let filter = Arc::new(ContentFilter {
+            selection: Arc::clone(&self.selection),
+            condition: self.condition.clone(),
+            key: self.key.clone(),
+            config: Arc::clone(&core.config.borrow()),
+            key_plans: Default::default(),
+        });
+        let mut round = Round {
+            filter,
+            stored,
+            is_resend: self.is_resend,
+            before,
+            // A search that finds enough early should not pay for a full round.
+            count: limit,
+            deadline: core.node.system.deadline(time_limit),
         };
-        let s = &self.selection;
-        let is_exact = self.condition.is_none() && s.state.is_none() && s.sink.is_none();
-        // A search that finds enough early should not pay for a full round.
-        let mut count = limit;
+        let mut page = Page::default();
         loop {
-            let traces = self.candidates(core, count, deadline, &mut page).await?;
-            let mut rows = resolve(core, traces, flushed_ms).await?;
-            rows.retain(|row| row.is_selected(s, self.is_resend));
-            let room = limit - page.rows.len();
-            if let Some(condition) = &self.condition {
-                rows = evaluate(core, condition, rows, room, deadline, &mut page).await?;
-            }
-            if rows.len() > room {
-                rows.truncate(room);
-                page.next = rows.last().map(|row| row.trace.id);
-            }
-            page.rows.extend(rows);
+            let mut found = self.candidates(core, &round, &mut page).await?;
+            let has_archive = page.archive_error.is_none();
+            decide(core, &round.filter, &mut found, time_limit, has_archive).await?;
+            (page.next, page.damaged) = (found.next, page.damaged.max(found.damaged));
+            page.other_writers.append(&mut found.other_writers);
+            self.add(core, found.hooks, flushed_ms, limit, &mut page)
+                .await?;
             if page.next.is_none() || page.rows.len() == limit {
                 return Ok(page);
             }
-            if deadline.has_passed() {
+            if round.deadline.has_passed() {
                 page.is_cut = true;
                 return Ok(page);
             }
-            count = match is_exact {
-                true => limit - page.rows.len(),
-                false => (count * 4).min(ROUND_HOOKS),
-            };
+            (round.before, round.count) = (page.next, (round.count * 4).min(ROUND_HOOKS));
+            if page.next == round.stored.floor {
+                round.stored = self.stored(core, page.next, STORED_HOOKS[1]).await?;
+            }
         }
     }
 
-    /// The next hooks that may match, each once. Advances `page.next`.
-    async fn candidates(
+    async fn stored(
         &self,
         core: &Rc<Core>,
+        before: Option<HookId>,
         count: usize,
-        deadline: &Deadline,
+    ) -> Result<Arc<stored::Stored>, HistoryError> {
+        Ok(Arc::new(match self.place {
+            Place::Local => stored::list(core, Arc::clone(&self.selection), before, count).await?,
+            Place::Archive => stored::Stored::default(),
+        }))
+    }
+
+    /// Runs a round. If the archive fails, the rest of the page does without it.
+    async fn candidates(
+        &self,
+        core: &Core,
+        round: &Round,
         page: &mut Page,
-    ) -> Result<Vec<Trace>, HistoryError> {
-        let (search, before, until) = (self.clone(), page.next, deadline.clone());
-        let work = move |reader: &mut Reader<'_>| {
-            search.scan(reader, [before, None], count, &until, HashSet::new())
-        };
-        let mut found = read(core, self.place, work).await?;
-        let has_archive = core.archive.borrow().is_some() && page.archive_error.is_none();
-        let has_all = !self.selection.ids.is_empty()
-            && self.selection.ids.iter().all(|id| found.seen.contains(id));
-        if let Some(writers) = self.copies.clone().filter(|_| has_archive && !has_all) {
-            let (search, range, seen) = (self.clone(), [before, found.next], found.seen.clone());
-            let (is_wanted, until) = (copies_filter(core, writers), deadline.clone());
-            let archived = read(core, Place::Archive, move |reader| {
-                reader.is_wanted = Box::new(is_wanted);
-                search.scan(reader, range, count, &until, seen)
-            });
-            match archived.await {
-                Ok(more) => {
-                    found.traces.extend(more.traces);
-                    (found.seen, found.next) = (more.seen, found.next.max(more.next));
-                    found.damaged += more.damaged;
-                }
+    ) -> Result<Candidates, HistoryError> {
+        let reads_archive = core.archive.borrow().is_some()
+            && page.archive_error.is_none()
+            && !round.selects_only_stored();
+        if let Some(writers) = self.writers.clone().filter(|_| reads_archive) {
+            let round = round.clone();
+            match read_both(core, writers, move |reader| round.run(reader)).await {
+                Ok(found) => return Ok(found),
                 Err(error) => page.archive_error = Some(error),
             }
         }
-        if self.place == Place::Local {
-            let wanted = stored::Wanted {
-                selection: Arc::clone(&self.selection),
-                ids: found.next.unwrap_or_default()..before.unwrap_or(HookId([u8::MAX; 16])),
-                seen: Arc::new(found.seen),
-                count,
-            };
-            let (mut more, next) = stored::find(core, wanted).await?;
-            more.retain(|trace| {
-                is_candidate(&self.selection, trace) && !core.node.erased.contains(trace.id)
-            });
-            found.traces.extend(more);
-            found.next = found.next.max(next);
+        let mut round = round.clone();
+        if page.archive_error.is_some() {
+            // The archive may have used up the time.
+            round.deadline = core.node.system.deadline(FALLBACK_TIME);
         }
-        // Below `next`, some place has not been searched yet.
-        found.traces.retain(|trace| Some(trace.id) >= found.next);
-        found
-            .traces
-            .sort_by_key(|trace| std::cmp::Reverse(trace.id));
-        found.traces.dedup_by_key(|trace| trace.id);
-        (page.next, page.damaged) = (found.next, page.damaged.max(found.damaged));
-        Ok(found.traces)
+        read(core, self.place, move |reader| round.run(reader)).await
     }
 
-    /// Reads one place from below `before` down to `floor`, and skips the hooks in `seen`. Blocking.
-    fn scan(
+    /// Adds the matches to a page. Moves `page.next` back if it is full before the last candidate.
+    async fn add(
         &self,
-        reader: &mut Reader<'_>,
-        [before, floor]: [Option<HookId>; 2],
-        count: usize,
-        deadline: &Deadline,
-        mut seen: HashSet<HookId>,
-    ) -> Result<Found, ArchiveError> {
-        let (selection, mut traces, mut bytes) = (&self.selection, Vec::new(), 0);
-        let bytes_max = self.condition.as_ref().map_or(u64::MAX, |_| ROUND_BYTES);
-        let mut each = |trace: Trace| {
-            if seen.insert(trace.id) && is_candidate(selection, &trace) {
-                bytes += trace.size.unwrap_or(0).min(ROUND_BYTES);
-                traces.push(trace);
+        core: &Rc<Core>,
+        mut hooks: Vec<Candidate>,
+        flushed_ms: u64,
+        limit: usize,
+        page: &mut Page,
+    ) -> Result<(), HistoryError> {
+        hooks.retain(|hook| {
+            !matches!(hook.verdict, Some(Ok(false))) && is_candidate(&self.selection, &hook.trace)
+        });
+        let (traces, verdicts): (_, Vec<_>) = hooks
+            .into_iter()
+            .map(|hook| (hook.trace, hook.verdict))
+            .unzip();
+        for (row, verdict) in resolve(core, traces, flushed_ms)
+            .await?
+            .into_iter()
+            .zip(verdicts)
+        {
+            if page.rows.len() == limit {
+                page.next = page.rows.last().map(|row| row.trace.id);
+                break;
             }
-            match traces.len() >= count || bytes >= bytes_max {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            match verdict.unwrap_or(Err(Undecided::NoRequest)) {
+                _ if !row.is_selected(&self.selection, self.is_resend) => {}
+                Ok(_) => page.rows.push(row),
+                // Nothing is left of a hook that was deleted from quarantine, and none in it can be resent.
+                Err(_)
+                    if !row.is_accepted()
+                        && (self.is_resend || row.trace.final_state().is_some()) => {}
+                Err(why) => {
+                    page.unevaluated += 1;
+                    page.undecided.push((row.trace.id, why));
+                }
             }
-        };
-        let next = if selection.ids.is_empty() {
-            let name = selection.source.as_ref().map(|name| ("source", name));
-            let name = name.or(selection.tenant.as_ref().map(|name| ("tenant", name)));
-            let needle = name.map(|(member, name)| format!("\"{member}\":\"{name}\""));
-            let since = selection.since.max(floor.map(|id| received_ms(&id.0)));
-            let range = Range {
-                period: since.unwrap_or(0)..=selection.until.unwrap_or(u64::MAX),
-                before,
-                needle: needle.as_deref(),
-            };
-            reader.scan(&range, deadline, each)?
-        } else {
-            let left =
-                (selection.ids.iter().rev()).filter(|id| before.is_none_or(|before| **id < before));
-            let ids: std::collections::BTreeSet<HookId> = left.take(count).copied().collect();
-            let found = reader.find(&ids, &deadline.system.deadline(super::READ_TIMEOUT))?;
-            let mut found = found
-                .into_values()
-                .rev()
-                .filter(|trace| trace.erased_at.is_none());
-            let stop = found.find_map(|trace| Some(trace.id).filter(|_| each(trace).is_break()));
-            (stop.or(ids.first().copied())).filter(|id| Some(id) != selection.ids.first())
-        };
-        let damaged = reader.damaged;
-        Ok(Found {
-            traces,
-            seen,
-            next,
-            damaged,
-        })
+        }
+        // An operator can act on the others.
+        page.undecided
+            .sort_by_key(|(_, why)| matches!(why, Undecided::NoRequest));
+        page.undecided.truncate(NAMED_MAX);
+        Ok(())
     }
 }
 
-/// Selects the objects of `writers`, except this node's recent ones, which are on its disk.
-fn copies_filter(core: &Core, writers: Writers) -> impl Fn((u64, &str)) -> bool + Send + use<> {
-    let own = format!("{:.64}", prefix_of(&core.config.borrow()));
-    let on_disk_ms =
-        super::status(core).map_or(u64::MAX, |status| status.since_ms.saturating_add(HOUR_MS));
-    move |(sealed_ms, node)| match &writers {
-        _ if node == own => sealed_ms <= on_disk_ms,
-        Writers::Own => false,
-        Writers::AllExcept(others) => others.iter().all(|other| format!("{other:.64}") != node),
-    }
-}
-
-/// Whether a hook can match, as far as the history alone shows.
-fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
+/// Whether a hook can match the filters that do not depend on its content.
+pub(super) fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
     let [tenant, source] =
         [&trace.tenant, &trace.source].map(|name| name.as_deref().unwrap_or_default().as_bytes());
-    let has_type = |patterns: &str| {
-        let event = trace.event_type.as_deref();
-        event.is_some_and(|event| {
-            patterns
-                .split(',')
-                .any(|pattern| matches_event_type(pattern.trim(), event))
-        })
-    };
     let has_state = |state: &str| match trace.final_state() {
         Some(own) => own == state,
         None => !matches!(state, "skipped" | "refused"),
@@ -322,10 +286,7 @@ fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
     selection.has_hook(trace.id, received_ms(&trace.id.0))
         && selection.has_source(tenant, source)
         && selection.has_reason(reason.map_or(&[], |reason| reason.as_bytes()))
-        && selection.event_type.as_deref().is_none_or(has_type)
-        && (selection.group.is_none() || selection.group == trace.group)
-        && (selection.batch.is_none() || selection.batch == trace.batch)
-        && selection.state.as_deref().is_none_or(has_state)
+        && (selection.has_stored_state() || selection.state.as_deref().is_none_or(has_state))
         && (selection.condition.is_none() || trace.refused.is_none())
         && selection.status.is_none_or(|status| {
             attempts.any(|step| {
@@ -365,6 +326,10 @@ impl Row {
             state,
             outcomes,
         }
+    }
+
+    pub(super) fn is_accepted(&self) -> bool {
+        self.trace.sinks.is_some() || self.trace.is_archived
     }
 
     fn is_selected(&self, selection: &Selection, is_resend: bool) -> bool {
@@ -490,47 +455,50 @@ async fn live<D: Disk>(
     found
 }
 
-/// The first `room` rows for which the condition is true. Moves `page.next` back if it did not examine
-/// all rows.
-async fn evaluate(
+/// Reads the requests of the candidates that have no verdict. Drops those that it does not reach.
+///
+/// It has a time limit of its own, so that it does not undo a scan that has used up the page's.
+async fn decide(
     core: &Rc<Core>,
-    condition: &Arc<Condition>,
-    rows: Vec<Row>,
-    room: usize,
-    deadline: &Deadline,
-    page: &mut Page,
-) -> Result<Vec<Row>, HistoryError> {
-    if rows.is_empty() {
-        return Ok(rows);
-    }
-    let (ids, condition) = (
-        rows.iter().map(|row| row.trace.id).collect(),
-        Arc::clone(condition),
+    filter: &Arc<ContentFilter>,
+    found: &mut Candidates,
+    time_limit: Duration,
+    has_archive: bool,
+) -> Result<(), HistoryError> {
+    let open = found.hooks.iter().filter(|hook| hook.verdict.is_none());
+    let traces = BTreeMap::from_iter(open.map(|hook| (hook.trace.id, hook.trace.clone())));
+    let (ids, traces, own) = (
+        Vec::from_iter(traces.keys().rev().copied()),
+        Arc::new(traces),
+        Arc::clone(filter),
     );
-    let types = rows
-        .iter()
-        .filter_map(|row| Some((row.trace.id, row.trace.event_type.clone()?)));
-    let types: Arc<HashMap<HookId, String>> = Arc::new(types.collect());
-    let is_true = move |id, envelope: Vec<u8>| {
-        let hook = Envelope::parse(&envelope).ok()?;
-        condition
-            .is_true(&hook, types.get(&id).map(String::as_str))
-            .ok()
+    let examine = move |id: HookId, envelope: Vec<u8>| {
+        let mut trace = traces[&id].clone();
+        let verdict = Some(own.by_request(&mut trace, &envelope));
+        Candidate { trace, verdict }
     };
-    let mapped = bodies::map(core, ids, deadline, is_true).await?;
-    page.damaged = page.damaged.max(mapped.damaged);
-    let (total, mut matching) = (rows.len(), Vec::new());
-    for (index, row) in rows.into_iter().enumerate() {
-        let id = row.trace.id;
-        match mapped.results.get(&id) {
-            Some(Some(true)) => matching.push(row),
-            Some(Some(false)) => {}
-            _ => page.unevaluated += 1,
-        }
-        if index + 1 < total && (index + 1 == mapped.done || matching.len() == room) {
-            page.next = Some(id);
-            break;
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let deadline = core.node.system.deadline(time_limit);
+    let mut mapped = bodies::map(
+        core,
+        ids.clone(),
+        bodies::Purpose::Search,
+        has_archive.then_some(&deadline),
+        examine,
+    )
+    .await?;
+    found.damaged += mapped.damaged;
+    if let Some(unread) = ids.get(mapped.done) {
+        found.hooks.retain(|hook| hook.trace.id > *unread);
+        found.next = found.hooks.last().map(|hook| hook.trace.id);
+    }
+    for hook in found.hooks.iter_mut().filter(|hook| hook.verdict.is_none()) {
+        match mapped.results.remove(&hook.trace.id) {
+            Some(examined) => *hook = examined,
+            None => hook.verdict = (!filter.is_set()).then_some(Ok(true)),
         }
     }
-    Ok(matching)
+    Ok(())
 }

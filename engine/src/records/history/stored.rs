@@ -1,100 +1,104 @@
-//! Finds the stored hooks that the history lacks: those that are older than it, or were rescued.
+//! Lists the stored hooks for a search, from the index of each shard. It reads no request.
 
-use std::collections::{BTreeMap, HashSet};
-use std::ops::Range;
+use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_wal::state::HookSlot;
-use ankusa_wal::{Envelope, HookId, Host, State};
+use ankusa_wal::state::{HookSlot, RowState};
+use ankusa_wal::{HookId, Host, SinkNo, State};
 
 use super::HistoryError;
-use super::trace::Trace;
+use super::times::time;
+use super::trace::{Trace, lossy};
 use crate::commit::rows::table;
 use crate::cores::{Core, ask};
 use crate::ingest::quarantine::Entry;
 use crate::jobs::redrive::job::Selection;
-use crate::jobs::scan::dead_letters::received_ms;
-use crate::platform::disk::NodeDisk;
-use crate::routing::{self, EventType, Request};
-use crate::shard::Shard;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The hooks that are examined between two yields.
 const SLICE_HOOKS: usize = 1024;
-/// A shard reads no further hook after this many bytes.
-const READ_BYTES: u64 = 8 << 20;
+/// Each core lists at least this many hooks, if it has them.
+const CORE_HOOKS_MIN: usize = if cfg!(test) { 8 } else { 256 };
 
-#[derive(Clone)]
-pub(super) struct Wanted {
-    pub(super) selection: Arc<Selection>,
-    pub(super) ids: Range<HookId>,
-    /// The hooks that the history has.
-    pub(super) seen: Arc<HashSet<HookId>>,
-    pub(super) count: usize,
+/// The newest stored hooks that may match.
+#[derive(Default)]
+pub(super) struct Stored {
+    /// Newest first, with what the index knows about each. Hooks share a trace, whose id is not set. It has
+    /// no source if the hook has no sink.
+    pub(super) hooks: Vec<(HookId, Arc<Trace>)>,
+    /// There may be more below this id.
+    pub(super) floor: Option<HookId>,
 }
 
-/// The newest wanted hooks of each shard, and the id below which there may be more.
-pub(super) async fn find(
+impl Stored {
+    fn keep_newest(&mut self, count: usize) {
+        if self.hooks.len() > count {
+            let (_, last, _) = self
+                .hooks
+                .select_nth_unstable_by_key(count - 1, newest_first);
+            self.floor = Some(last.0);
+            self.hooks.truncate(count);
+        }
+    }
+}
+
+fn newest_first(hook: &(HookId, Arc<Trace>)) -> Reverse<u128> {
+    Reverse(u128::from_be_bytes(hook.0.0))
+}
+
+/// About `count` hooks below the id `before`.
+pub(super) async fn list(
     core: &Rc<Core>,
-    wanted: Wanted,
-) -> Result<(Vec<Trace>, Option<HookId>), HistoryError> {
+    selection: Arc<Selection>,
+    before: Option<HookId>,
+    count: usize,
+) -> Result<Stored, HistoryError> {
+    let count = (count / usize::from(core.facts.shards).max(1)).max(CORE_HOOKS_MIN);
     let answers = ask::every_core(core, TIMEOUT, move |core| {
-        let (wanted, shards) = (wanted.clone(), core.shards.borrow().clone());
+        let (selection, shards) = (Arc::clone(&selection), core.shards.borrow().clone());
         Box::pin(async move {
-            let mut found = Vec::new();
+            let mut found = Stored::default();
             for shard in shards {
-                found.push(in_shard(&core, &shard, &wanted).await);
+                let mut from = Some(0);
+                while let Some(at) = from {
+                    from = scan(&shard.store.state(), at, &selection, before, &mut found);
+                    if found.hooks.len() > 2 * count {
+                        found.keep_newest(count);
+                    }
+                    core.host.yield_now().await;
+                }
             }
+            found.keep_newest(count);
             found
         })
     });
-    let (mut traces, mut next) = (Vec::new(), None);
+    let mut all = Stored::default();
     for answer in answers.await {
-        for (more, below) in answer? {
-            traces.extend(more);
-            next = next.max(below);
-        }
+        let found = answer?;
+        all.floor = all.floor.max(found.floor);
+        all.hooks.extend(found.hooks);
     }
-    Ok((traces, next))
+    all.hooks.retain(|(id, _)| Some(*id) >= all.floor);
+    all.hooks.sort_unstable_by_key(newest_first);
+    all.hooks.dedup_by_key(|(id, _)| *id);
+    Ok(all)
 }
 
-async fn in_shard(
-    core: &Core,
-    shard: &Shard<NodeDisk>,
-    wanted: &Wanted,
-) -> (Vec<Trace>, Option<HookId>) {
-    let (mut newest, mut from) = (BTreeMap::new(), Some(0));
-    while let Some(at) = from {
-        from = scan(&shard.store.state(), at, wanted, &mut newest);
-        core.host.yield_now().await;
-    }
-    let (mut traces, mut bytes) = (Vec::<Trace>::new(), 0);
-    for (seq, mut trace) in newest.into_values().rev() {
-        if traces.len() == wanted.count || bytes >= READ_BYTES {
-            let next = traces.last().map(|last| last.id);
-            return (traces, next);
-        }
-        if trace.quarantined.is_none()
-            && let Ok(stored) = shard.store.read(seq).await
-            && let Ok(hook) = Envelope::parse(&stored)
-        {
-            bytes += stored.len() as u64;
-            describe(core, &hook, &mut trace).await;
-        }
-        traces.push(trace);
-    }
-    (traces, None)
-}
+/// The trace of the hooks with this first sink and this number of sinks. `None` if they are not selected.
+type Outlines = HashMap<(Option<SinkNo>, usize), Option<Arc<Trace>>, foldhash::fast::RandomState>;
 
-/// Examines one slice, and keeps one hook more than is wanted. Returns the slot at which to continue.
+/// Examines one slice. Returns the slot at which to continue.
 fn scan(
     state: &State,
     mut at: u32,
-    wanted: &Wanted,
-    newest: &mut BTreeMap<HookId, (ankusa_wal::Seq, Trace)>,
+    selection: &Selection,
+    before: Option<HookId>,
+    found: &mut Stored,
 ) -> Option<u32> {
+    let mut outlines = Outlines::default();
     for _ in 0..SLICE_HOOKS {
         let slot = match state.next_hook(at) {
             Ok(slot) => slot?,
@@ -103,62 +107,65 @@ fn scan(
         at = slot.0 + 1;
         if let Some(hook) = state.hook(slot)
             && hook.is_durable
-            && wanted.ids.contains(&hook.id)
-            && wanted.selection.has_hook(hook.id, received_ms(&hook.id.0))
-            && !wanted.seen.contains(&hook.id)
-            && let Some(trace) = outline(state, slot, hook.id, &wanted.selection)
+            && Some(hook.id) > found.floor
+            && before.is_none_or(|before| hook.id < before)
+            && selection.has_hook(hook.id, time(hook.id))
+            && let Some(trace) = outline(state, slot, hook.id, selection, &mut outlines)
         {
-            newest.insert(hook.id, (hook.seq, trace));
-            if newest.len() > wanted.count + 1 {
-                newest.pop_first();
-            }
+            found.hooks.push((hook.id, trace));
         }
     }
     Some(at)
 }
 
-fn text(bytes: &[u8]) -> Option<String> {
-    Some(String::from_utf8_lossy(bytes).into())
-}
-
-/// What the index knows about a hook, if it is of a selected source.
-fn outline(state: &State, slot: HookSlot, id: HookId, selection: &Selection) -> Option<Trace> {
-    let mut trace = Trace::new(id);
-    let (tenant, source) = match state.table(table::QUARANTINE).get(&id.0) {
-        Some(row) => {
-            let entry = Entry::read(&id.0, row);
-            (trace.size, trace.quarantined) = (Some(entry.size), text(entry.reason));
-            (entry.tenant, entry.source)
-        }
-        None => {
-            let name = state
-                .names()
-                .get(state.row(state.rows(slot).next()?).sink)?;
-            trace.sinks = Some(state.rows(slot).count() as u16);
-            (&*name.tenant, &*name.source)
-        }
+/// What the index knows about a hook, unless that excludes it.
+fn outline(
+    state: &State,
+    slot: HookSlot,
+    id: HookId,
+    selection: &Selection,
+    outlines: &mut Outlines,
+) -> Option<Arc<Trace>> {
+    let rows = || state.rows(slot).map(|row| state.row(row));
+    let first_sink = rows().next().map(|row| row.sink);
+    let quarantined = match first_sink {
+        None => state.table(table::QUARANTINE).get(&id.0),
+        Some(_) => None,
     };
-    selection.has_source(tenant, source).then(|| Trace {
-        tenant: text(tenant),
-        source: text(source),
-        ..trace
-    })
-}
-
-/// Adds what only the request has. The event type and the group follow the current settings of the source.
-async fn describe(core: &Core, hook: &Envelope<'_>, trace: &mut Trace) {
-    (trace.size, trace.key) = (Some(hook.body.len() as u64), hook.dedupe_key.and_then(text));
-    let settings = core.config.borrow().routing_of(hook.tenant, hook.source);
-    trace.batch = hook
-        .headers()
-        .find(|(name, _)| *name == crate::syntax::BATCH_ID)
-        .and_then(|(_, id)| text(id));
-    if let Some(settings) = settings {
-        let (request, pause) = (Request::stored(hook), || routing::yield_if_due(&*core.host));
-        let event = EventType::read(&settings.event_type, &request, &pause).await;
-        let group = routing::group(&settings, &request, pause).await;
-        let known = |text: &str| (!text.is_empty()).then(|| text.into());
-        trace.event_type = event.ok().and_then(|event| known(event.as_str()));
-        trace.group = group.ok().and_then(|group| known(group.as_str()));
+    let has_state = match selection.state.as_deref() {
+        Some("dead") => rows().any(|row| matches!(row.state, RowState::Dead { .. })),
+        Some("waiting") => rows().any(|row| matches!(row.state, RowState::Due { .. })),
+        Some("quarantined") => quarantined.is_some(),
+        _ => true,
+    };
+    if !has_state {
+        return None;
     }
+    let of_source = |tenant: &[u8], source: &[u8], trace: Trace| {
+        let is_selected = selection.has_source(tenant, source);
+        is_selected.then(|| {
+            Arc::new(Trace {
+                tenant: lossy(tenant),
+                source: lossy(source),
+                ..trace
+            })
+        })
+    };
+    if let Some(row) = quarantined {
+        let (entry, mut trace) = (Entry::read(&id.0, row), Trace::default());
+        (trace.size, trace.quarantined) = (Some(entry.size), lossy(entry.reason));
+        return of_source(entry.tenant, entry.source, trace);
+    }
+    let sinks = rows().count();
+    let outline = outlines.entry((first_sink, sinks)).or_insert_with(|| {
+        let trace = Trace {
+            sinks: Some(sinks as u16),
+            ..Trace::default()
+        };
+        match first_sink.and_then(|sink| state.names().get(sink)) {
+            Some(name) => of_source(&name.tenant, &name.source, trace),
+            None => Some(Arc::new(trace)),
+        }
+    });
+    outline.clone()
 }

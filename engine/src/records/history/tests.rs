@@ -9,7 +9,8 @@ use ankusa_wal::{HookId, Seq, SinkName, SinkNo};
 
 use super::block::BlockBuilder;
 use super::copies::Copies;
-use super::reader::{PENDING_LINES_MAX, Range};
+use super::scan::{PENDING_LINES_MAX, Range};
+use super::times::Times;
 use super::trace::Trace;
 use super::writer::OPEN_FILE;
 use super::*;
@@ -149,11 +150,12 @@ fn scan(reader: &mut Reader<'_>, deadline: &Deadline) -> Vec<Trace> {
     let (mut traces, mut before) = (Vec::new(), None);
     loop {
         let range = Range {
-            period: ALWAYS,
+            times: Times::from_iter([ALWAYS]),
             before,
             needle: Some("\"source\":\"pay\""),
+            ..Range::default()
         };
-        let each = |trace| {
+        let each = |trace, _: Option<&str>| {
             traces.push(trace);
             ControlFlow::Continue(())
         };
@@ -276,13 +278,13 @@ fn a_scan_merges_late_events_and_makes_progress_after_its_deadline() {
     );
 
     let range = |before| Range {
-        period: MIDNIGHT - 2..=MIDNIGHT + 1,
+        times: Times::from_iter([MIDNIGHT - 2..=MIDNIGHT + 1]),
         before,
-        needle: None,
+        ..Range::default()
     };
     let (mut before, mut ids) = (None, Vec::new());
     for _ in 0..10 {
-        let each = |trace: Trace| {
+        let each = |trace: Trace, _: Option<&str>| {
             ids.push(trace.id);
             ControlFlow::Continue(())
         };
@@ -481,4 +483,52 @@ fn a_new_host_gets_the_history_from_the_archive_without_responses() {
     assert_eq!(scan(&mut Reader::archived(&archive), &later()), expected);
     assert_eq!(all(new.path()), (expected, 0));
     assert_eq!(all(other.path()), (Vec::new(), 0));
+}
+
+#[test]
+fn pages_advance_through_the_disk_and_the_archive_together_and_read_no_copy_twice() {
+    let (dir, mut events, mut messages) = (tempfile::tempdir().unwrap(), Events::new(), Vec::new());
+    let (store, archive) = (local(dir.path()), LocalStore(dir.path().join("archive")));
+    let first_ms = System::REAL.wall_ms() / DAY_MS * DAY_MS - DAY_MS;
+    for object in 0..4 {
+        let times = first_ms + 100 * object..first_ms + 100 * (object + 1);
+        // These are of another source.
+        crate::records::archive::tests::put(&archive, times.clone(), 10);
+        events.accept(times.start + 50);
+        messages.extend([Message::Batch(events.take()), sealing()]);
+    }
+    write(dir.path(), LIMITS, messages);
+    for entry in seal::list(&store, "", &ALWAYS).unwrap() {
+        let path = seal::path(
+            HISTORY_PREFIX,
+            &(entry.first_ms..=entry.last_ms),
+            entry.sealed(),
+            b"",
+        );
+        layout::put(&archive, &path, b"reading this would count as damage").unwrap();
+    }
+    let (mut before, mut found, mut pages) = (None, Vec::new(), 0);
+    while pages == 0 || before.is_some() {
+        let mut reader = Reader::local(&store, Vec::new());
+        reader.archive = Some(&archive);
+        let range = Range {
+            times: Times::from_iter([0..=first_ms + 1000]),
+            before,
+            with_requests: true,
+            needle: Some("\"source\":\"pay\""),
+            ..Range::default()
+        };
+        let scanned = reader.scan(
+            &range,
+            &System::REAL.deadline(Duration::ZERO),
+            |trace, _| {
+                found.push(trace.id);
+                ControlFlow::Continue(())
+            },
+        );
+        (before, pages) = (scanned.unwrap(), pages + 1);
+        assert_eq!(reader.damaged, 0);
+        assert!(pages <= 16, "a page must advance by objects, not by hooks");
+    }
+    assert_eq!(found, [350, 250, 150, 50].map(|ms| id(first_ms + ms)));
 }

@@ -17,6 +17,9 @@ const QUARANTINE_ENDS: [&str; 2] = ["purged", "expired"];
 pub(crate) struct Trace {
     #[serde(skip)]
     pub(crate) id: HookId,
+    /// A search has found its request in the archive, so it was accepted.
+    #[serde(skip)]
+    pub(crate) is_archived: bool,
     pub(crate) tenant: Option<String>,
     pub(crate) source: Option<String>,
     pub(crate) key: Option<String>,
@@ -56,6 +59,11 @@ pub(crate) struct Step {
     pub(crate) ms: Option<u32>,
     /// From the time in the hook's id to the end of the attempt.
     pub(crate) after_ms: i64,
+}
+
+/// The value of a member. `None` if it is empty.
+pub(super) fn lossy(bytes: &[u8]) -> Option<String> {
+    (!bytes.is_empty()).then(|| String::from_utf8_lossy(bytes).into())
 }
 
 /// The id of a line, which is always its first member.

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::*;
 
-const SETTINGS: &str = "wal: { segment_bytes: 2 MiB }\narchive: { roll_ms: 100, store: { type: local, root: archive } }\n";
+pub(super) const SETTINGS: &str = "wal: { segment_bytes: 2 MiB }\narchive: { roll_ms: 100, store: { type: local, root: archive } }\n";
 
 /// The source `pay`, whose sink `api` is at `sink`, and the source `signed`, which refuses everything.
 fn sources(sink: std::net::SocketAddr) -> String {
@@ -26,7 +26,7 @@ fn sources(sink: std::net::SocketAddr) -> String {
 }
 
 /// The ids that `hook list` prints with these filters.
-fn listed(node: &Node, filters: &str) -> Vec<String> {
+pub(super) fn listed(node: &Node, filters: &str) -> Vec<String> {
     let page = json_of(node, format!("hook list {filters}").trim_end());
     let items = page["items"]
         .as_array()
@@ -43,7 +43,7 @@ fn until_archived(node: &Node, id: &str) {
     });
 }
 
-fn start_again(node: &mut Node) {
+pub(super) fn start_again(node: &mut Node) {
     node.child = node.run_again();
     node.until("ready", || node.get("/ready").0 == 200);
 }
@@ -128,7 +128,7 @@ fn hooks_are_found_by_every_filter_after_a_restart_a_crash_and_a_host_loss() {
         &node,
         "hook list --where body.customer.x+1",
         0,
-        &["None found", "no result for 4 hooks"],
+        &["No match so far", "no result for 4 hooks"],
     );
     expect(
         &node,
@@ -237,7 +237,7 @@ fn tail_follows_and_resend_sends_each_selected_hook_once() {
         &node,
         "hook resend --type none --yes",
         1,
-        &["no hook in the history matches"],
+        &["no hook matches"],
     );
     expect(
         &node,

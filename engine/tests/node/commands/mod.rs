@@ -5,6 +5,7 @@ mod history;
 mod init;
 mod problems;
 mod replays;
+mod searches;
 mod send;
 mod sources;
 pub(crate) mod tenants;

@@ -279,6 +279,23 @@ fn an_outage_makes_no_dead_letters_of_an_ordered_group() {
 }
 
 #[test]
+fn a_resend_of_delivered_hooks_and_dead_letters_runs_oldest_first() {
+    let mut rig = Rig::start("ordered: true");
+    // The originals are still stored beside their copies.
+    edit(&rig.node, "roll_ms: 100", "roll_ms: 5m");
+    rig.restart();
+    rig.refused.lock().unwrap().extend([(4, 422), (7, 422)]);
+    rig.send("a", 0..10);
+    rig.until_confirmed(8);
+    rig.node.until("the outcome", || {
+        rig.node.get("/v1/hooks").1["items"] == json!([])
+    });
+    rig.refused.lock().unwrap().clear();
+    expect(&rig.node, "hook resend --group a --yes --wait", 0, &[]);
+    assert_eq!(rig.until_confirmed(18)[8..], Vec::from_iter(0..10));
+}
+
+#[test]
 fn settings_that_would_break_a_promise_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     for (source, sink, error) in [

@@ -1,0 +1,130 @@
+//! Follows the cursor of a search, and reports what the search could not examine.
+
+use std::time::{Duration, Instant};
+
+use ankusa_wal::HookId;
+use serde_json::{Value, json};
+
+use super::Context;
+use super::filters::counted;
+use super::requests::Query;
+use crate::admin::api::Events;
+use crate::cli::admin_client::{CallError, Response};
+use crate::cli::output::{date, text};
+use crate::cli::progress::Progress;
+use crate::jobs::scan::dead_letters::received_ms;
+
+const PAGE_MAX: usize = 1000;
+/// The undecided hooks that a command names.
+const NAMED_MAX: usize = 20;
+
+/// Reads pages until there are `limit` hooks or no more. It also stops after `timeout`, and without one
+/// shows its progress.
+pub(super) fn collect(
+    context: &Context<'_>,
+    query: Query,
+    limit: usize,
+    timeout: Option<Duration>,
+) -> Result<Response<Events>, CallError> {
+    let mut items = Vec::new();
+    let mut json = follow(context, query, limit, timeout, |more| items.append(more))?;
+    json["items"] = items.into();
+    Response::parse(json)
+}
+
+/// Runs a search to its end, warns of its gaps, and returns whether it has none.
+pub(super) fn is_complete(context: &Context<'_>, query: Query) -> Result<bool, CallError> {
+    let found = Response::<Events>::parse(follow(context, query, usize::MAX, None, Vec::clear)?)?;
+    warn_of_gaps(&found);
+    Ok(found.complete)
+}
+
+/// Passes the rows of each page to `take`. Returns the last page, with the gaps of all.
+fn follow(
+    context: &Context<'_>,
+    mut query: Query,
+    limit: usize,
+    timeout: Option<Duration>,
+    mut take: impl FnMut(&mut Vec<Value>),
+) -> Result<Value, CallError> {
+    let (started, mut count, mut all) = (Instant::now(), 0, Events::default());
+    let mut progress = timeout.is_none().then(|| Progress::new("searching"));
+    loop {
+        query.limit = Some((limit - count).min(PAGE_MAX));
+        let Response { mut json, body } = context.call::<Events>("GET", "/v1/events", &query)?;
+        take(json["items"].as_array_mut().unwrap_or(&mut Vec::new()));
+        count += body.items.len();
+        if let Some(progress) = &mut progress {
+            show(progress, &query, &body, count);
+        }
+        (all.damaged, all.unevaluated) = (
+            all.damaged.max(body.damaged),
+            all.unevaluated + body.unevaluated,
+        );
+        all.undecided.extend(body.undecided);
+        all.undecided.truncate(NAMED_MAX);
+        all.other_writers.extend(body.other_writers);
+        all.other_writers.sort();
+        all.other_writers.dedup();
+        all.archive_error = all.archive_error.or(body.archive_error);
+        let is_whole = count >= limit || body.next.is_none();
+        if is_whole || timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
+            let has_gap = all.damaged + all.unevaluated > 0
+                || !body.departed.is_empty()
+                || all.archive_error.is_some();
+            json["complete"] = (is_whole && !has_gap).into();
+            if let Some(error) = all.archive_error {
+                json["archive_error"] = error.into();
+            }
+            (json["damaged"], json["unevaluated"]) = (all.damaged.into(), all.unevaluated.into());
+            (json["undecided"], json["other_writers"]) =
+                (json!(all.undecided), json!(all.other_writers));
+            return Ok(json);
+        }
+        query.cursor = body.next;
+    }
+}
+
+/// Shows how much of the period has been searched. The archive can reach further back than the bar.
+fn show(progress: &mut Progress, query: &Query, page: &Events, count: usize) {
+    let Some(next) = page.next.as_deref().and_then(HookId::parse) else {
+        return;
+    };
+    let (at_ms, now_ms) = (
+        received_ms(&next.0),
+        jiff::Timestamp::now().as_millisecond().unsigned_abs(),
+    );
+    progress.rename(&format!("searching: {count} found since {}", date(at_ms)));
+    if let Some(first_ms) = query.filter.since.or(page.kept_since) {
+        let last_ms = query.filter.until.unwrap_or(now_ms);
+        progress.show(
+            last_ms.saturating_sub(at_ms),
+            last_ms.saturating_sub(first_ms),
+        );
+    }
+}
+
+pub(super) fn warn_of_gaps(found: &Events) {
+    let warn = |cause: &str| eprintln!("warning: the search is incomplete: {cause}");
+    if let Some(error) = &found.archive_error {
+        warn(&format!("it lacks the archive ({})", text(error)));
+    }
+    if found.damaged > 0 {
+        warn("it skipped damaged data, which the node's log names");
+    }
+    if !found.departed.is_empty() {
+        warn(&format!(
+            "nodes that have left the fleet ({}) took their history with them. An archive has their hooks, but not the outcomes of their last 10 minutes",
+            text(found.departed.join(", "))
+        ));
+    }
+    if found.unevaluated > 0 {
+        warn(&format!(
+            "a filter has no result for {}",
+            counted(found.unevaluated, "hook")
+        ));
+    }
+    for hook in &found.undecided {
+        eprintln!("  {}: {}", text(&hook.id), text(&hook.reason));
+    }
+}

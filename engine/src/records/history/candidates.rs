@@ -1,0 +1,165 @@
+//! One round of a search: merges the stored hooks into a scan, and keeps the hooks that may match. Blocking.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use ankusa_wal::{HookId, mutations};
+
+use super::content::{ContentFilter, Undecided, Verdict};
+use super::reader::Reader;
+use super::scan::Range;
+use super::search::is_candidate;
+use super::stored::Stored;
+use super::times::{Times, time};
+use super::trace::Trace;
+use crate::platform::system::Deadline;
+use crate::records::archive::ArchiveError;
+use crate::records::archive::layout::ALWAYS;
+use crate::records::archive::line::Line;
+
+pub(super) struct Candidate {
+    pub(super) trace: Trace,
+    /// `None` if its request must still be read.
+    pub(super) verdict: Option<Verdict>,
+}
+
+#[derive(Default)]
+pub(super) struct Candidates {
+    /// Newest first.
+    pub(super) hooks: Vec<Candidate>,
+    /// The search continues below this id.
+    pub(super) next: Option<HookId>,
+    pub(super) damaged: u64,
+    pub(super) other_writers: BTreeSet<String>,
+}
+
+#[derive(Clone)]
+pub(super) struct Round {
+    pub(super) filter: Arc<ContentFilter>,
+    pub(super) stored: Arc<Stored>,
+    /// The sink of the selection is a destination, which a hook need not have had.
+    pub(super) is_resend: bool,
+    pub(super) before: Option<HookId>,
+    /// The round ends at this many candidates.
+    pub(super) count: usize,
+    pub(super) deadline: Deadline,
+}
+
+impl Round {
+    /// Whether no other hook than a stored one can match.
+    pub(super) fn selects_only_stored(&self) -> bool {
+        let s = &self.filter.selection;
+        s.has_stored_state() || (!s.ids.is_empty() && s.ids.len() == self.stored.hooks.len())
+    }
+
+    fn stored(&self) -> impl DoubleEndedIterator<Item = &(HookId, Arc<Trace>)> {
+        let hooks = self.stored.hooks.iter();
+        hooks.filter(|(id, _)| self.before.is_none_or(|before| *id < before))
+    }
+
+    fn range<'a>(&'a self, needle: Option<&'a str>) -> Range<'a> {
+        let s = &self.filter.selection;
+        let exempt = Times::of_ids(self.stored().map(|(id, _)| *id));
+        let times = match s.ids.is_empty() {
+            _ if self.selects_only_stored() => exempt.clone(),
+            true => Times::from_iter([ALWAYS]),
+            false => Times::of_ids(s.ids.iter().copied()),
+        };
+        let since = s.since.max(self.stored.floor.map(time)).unwrap_or(0);
+        let needs_history = s.depends_on_history() || (s.sink.is_some() && !self.is_resend);
+        // The history tells the source of such a hook at less cost than its request does.
+        let oldest_unnamed = self.stored().rfind(|(_, trace)| trace.source.is_none());
+        Range {
+            times: times.within(since..=s.until.unwrap_or(u64::MAX)).collect(),
+            before: self.before,
+            with_requests: (self.filter.is_set() || !needs_history)
+                && !mutations::is("search_trusts_history"),
+            needle,
+            needle_ends_ms: oldest_unnamed.map(|(id, _)| time(*id)),
+            in_any_line: self.filter.key_text(),
+            exempt,
+        }
+    }
+
+    pub(super) fn run(&self, reader: &mut Reader<'_>) -> Result<Candidates, ArchiveError> {
+        let s = &self.filter.selection;
+        let name = s.source.as_ref().map(|name| ("source", name));
+        let name = name.or(s.tenant.as_ref().map(|name| ("tenant", name)));
+        let needle = name.map(|(member, name)| format!("\"{member}\":\"{name}\""));
+        let (mut hooks, mut stored) = (Vec::new(), self.stored().peekable());
+        let only_stored = |(id, outline): &(HookId, Arc<Trace>)| {
+            self.examine(Trace::new(*id), Some(outline), None)
+        };
+        let scanned = reader.scan(
+            &self.range(needle.as_deref()),
+            &self.deadline,
+            |trace, request| {
+                while hooks.len() <= self.count
+                    && let Some(hook) = stored.next_if(|(id, _)| *id > trace.id)
+                {
+                    hooks.extend(only_stored(hook));
+                }
+                let outline = stored
+                    .next_if(|(id, _)| *id == trace.id)
+                    .map(|(_, outline)| &**outline);
+                hooks.extend(self.examine(trace, outline, request));
+                match hooks.len() >= self.count {
+                    true => ControlFlow::Break(()),
+                    false => ControlFlow::Continue(()),
+                }
+            },
+        )?;
+        let mut next = scanned.max(self.stored.floor);
+        let room = (self.count + 1).saturating_sub(hooks.len());
+        hooks.extend(stored.filter_map(only_stored).take(room));
+        hooks.retain(|hook| Some(hook.trace.id) >= next);
+        if hooks.len() > self.count {
+            hooks.truncate(self.count);
+            next = hooks.last().map(|hook| hook.trace.id);
+        }
+        hooks.retain(|hook| !reader.is_erased(hook.trace.id));
+        Ok(Candidates {
+            hooks,
+            next,
+            damaged: reader.damaged,
+            other_writers: std::mem::take(&mut reader.other_writers),
+        })
+    }
+
+    /// Combines the history of a hook, its outline in the store and its archived line. `None` if it does not match.
+    fn examine(
+        &self,
+        mut trace: Trace,
+        outline: Option<&Trace>,
+        request: Option<&str>,
+    ) -> Option<Candidate> {
+        let (filter, is_stored) = (&self.filter, outline.is_some());
+        if (!is_stored && self.selects_only_stored())
+            || !filter.selection.has_hook(trace.id, time(trace.id))
+        {
+            return None;
+        }
+        let is_described = trace.size.is_some() || !(is_stored || request.is_some());
+        if let Some(outline) = outline {
+            trace.merge(outline.clone());
+        }
+        trace.is_archived = request.is_some();
+        if (is_described || trace.source.is_some()) && !is_candidate(&filter.selection, &trace) {
+            return None;
+        }
+        let verdict = match (
+            is_described.then(|| filter.by_history(&trace)).flatten(),
+            request,
+        ) {
+            (Some(matches), _) => Some(Ok(matches)),
+            (None, Some(line)) => Some(match serde_json::from_str::<Line<'_>>(line) {
+                Ok(line) => filter.by_request(&mut trace, &line.to_envelope()),
+                Err(_) => Err(Undecided::NoRequest),
+            }),
+            (None, None) if is_stored || filter.condition.is_some() => None,
+            (None, None) => return None,
+        };
+        (!matches!(verdict, Some(Ok(false)))).then_some(Candidate { trace, verdict })
+    }
+}

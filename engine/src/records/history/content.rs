@@ -1,0 +1,197 @@
+//! The filters of a search that depend on the content of a request. Blocking.
+//!
+//! The history has the key, the event type, the group and the batch of most hooks. What it lacks is read
+//! from the request, with the current settings of the source.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use ankusa_wal::Envelope;
+use futures_lite::future::block_on;
+
+use super::trace::{Trace, lossy};
+use crate::config::Config;
+use crate::config::routing::RoutingConfig;
+use crate::dedupe::KeyPlan;
+use crate::jobs::redrive::job::Selection;
+use crate::jobs::scan::by_key::has_part;
+use crate::platform::system::lock;
+use crate::routing::{
+    self, Condition, EventType, Request, RoutingError, matches_event_type, never_yield,
+};
+use crate::syntax::{BATCH_ID, Lookup};
+
+/// Why it is not known whether a hook matches.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Undecided {
+    #[error(
+        "its request is not kept, or cannot be read. Only the archive keeps delivered requests"
+    )]
+    NoRequest,
+    #[error("it is a batch that is stored whole, and some of its events may match")]
+    WholeBatch,
+    #[error(transparent)]
+    Condition(#[from] RoutingError),
+}
+
+/// Whether a hook matches.
+pub(super) type Verdict = Result<bool, Undecided>;
+
+pub(super) struct ContentFilter {
+    pub(super) selection: Arc<Selection>,
+    pub(super) condition: Option<Arc<Condition>>,
+    /// A dedupe key, or a part of one.
+    pub(super) key: Option<String>,
+    pub(super) config: Arc<Config>,
+    /// The plans that have been built, by `tenant/source`.
+    pub(super) key_plans: Mutex<HashMap<String, Option<Arc<KeyPlan>>>>,
+}
+
+fn names(trace: &Trace) -> [&str; 2] {
+    [&trace.tenant, &trace.source].map(|name| name.as_deref().unwrap_or_default())
+}
+
+/// What a request says about its hook.
+pub(super) fn describe(hook: &Envelope<'_>, settings: Option<&RoutingConfig>) -> Trace {
+    let batch = hook.headers().find(|(name, _)| *name == BATCH_ID);
+    let mut trace = Trace {
+        tenant: lossy(hook.tenant),
+        source: lossy(hook.source),
+        size: Some(hook.body.len() as u64),
+        key: hook.dedupe_key.and_then(lossy),
+        batch: batch.and_then(|(_, id)| lossy(id)),
+        ..Trace::new(hook.id)
+    };
+    if let Some(settings) = settings {
+        let request = Request::stored(hook);
+        let event = block_on(EventType::read(
+            &settings.event_type,
+            &request,
+            &never_yield,
+        ));
+        let group = block_on(routing::group(settings, &request, never_yield));
+        trace.event_type = event
+            .ok()
+            .and_then(|event| lossy(event.as_str().as_bytes()));
+        trace.group = group
+            .ok()
+            .and_then(|group| lossy(group.as_str().as_bytes()));
+    }
+    trace
+}
+
+impl ContentFilter {
+    pub(super) fn is_set(&self) -> bool {
+        let s = &self.selection;
+        [&s.event_type, &s.group, &s.batch, &s.condition, &self.key]
+            .iter()
+            .any(|filter| filter.is_some())
+    }
+
+    /// The longest piece of the key that no line escapes.
+    pub(super) fn key_text(&self) -> Option<&str> {
+        let pieces = self
+            .key
+            .as_ref()?
+            .split(|c: char| !c.is_ascii_graphic() || ":%\"\\".contains(c));
+        pieces.max_by_key(|piece| piece.len())
+    }
+
+    fn settings(&self, trace: &Trace) -> Option<Arc<RoutingConfig>> {
+        let [tenant, source] = names(trace);
+        self.config.routing_of(tenant.as_bytes(), source.as_bytes())
+    }
+
+    fn key_plan(&self, trace: &Trace) -> Option<Arc<KeyPlan>> {
+        let [tenant, source] = names(trace);
+        let build = || {
+            let source = self.config.find_source(tenant, source)?;
+            KeyPlan::build(&source.dedupe.as_ref()?.key)
+                .ok()
+                .map(Arc::new)
+        };
+        lock(&self.key_plans)
+            .entry(format!("{tenant}/{source}"))
+            .or_insert_with(build)
+            .clone()
+    }
+
+    /// The results for the type, the group, the key and the batch. `None` if the trace lacks a member that the
+    /// request may have.
+    fn compare(&self, trace: &Trace) -> [Option<bool>; 4] {
+        let has = |setting: fn(&RoutingConfig) -> bool| {
+            self.settings(trace).is_some_and(|own| setting(&own))
+        };
+        let compare = |wanted: &Option<String>,
+                       own: &Option<String>,
+                       matches: fn(&str, &str) -> bool,
+                       may_have: &dyn Fn() -> bool| match (wanted, own) {
+            (None, _) => Some(true),
+            (Some(wanted), Some(own)) => Some(matches(wanted, own)),
+            (Some(_), None) => (trace.refused.is_some() || !may_have()).then_some(false),
+        };
+        let has_type = |patterns: &str, own: &str| {
+            patterns
+                .split(',')
+                .any(|pattern| matches_event_type(pattern.trim(), own))
+        };
+        let has_key = |key: &str, own: &str| has_part(own.as_bytes(), key.as_bytes());
+        let (s, splits) = (&self.selection, || has(|own| own.split.is_some()));
+        let key = compare(&self.key, &trace.key, has_key, &|| {
+            self.key_plan(trace).is_some()
+        });
+        [
+            compare(&s.event_type, &trace.event_type, has_type, &|| {
+                has(|own| !own.event_type.is_empty())
+            }),
+            compare(&s.group, &trace.group, |a, b| a == b, &|| {
+                has(|own| own.group_by.is_some())
+            }),
+            // The key of a whole batch is not that of its events.
+            key.filter(|matches| *matches || trace.batch.is_some() || !splits()),
+            compare(&s.batch, &trace.batch, |a, b| a == b, &splits),
+        ]
+    }
+
+    /// Whether a hook matches, or `None` if that depends on its request.
+    pub(super) fn by_history(&self, trace: &Trace) -> Option<bool> {
+        match self.compare(trace) {
+            results if results.contains(&Some(false)) => Some(false),
+            results if results.contains(&None) || self.condition.is_some() => None,
+            _ => Some(true),
+        }
+    }
+
+    /// Completes a trace from the request, and decides whether the hook matches.
+    pub(super) fn by_request(&self, trace: &mut Trace, envelope: &[u8]) -> Verdict {
+        let hook = Envelope::parse(envelope).map_err(|_| Undecided::NoRequest)?;
+        let settings = self.config.routing_of(hook.tenant, hook.source);
+        trace.merge(describe(&hook, settings.as_deref()));
+        // A quarantined or flagged hook is stored without its key.
+        if self.key.is_some()
+            && trace.key.is_none()
+            && let Some(plan) = self.key_plan(trace)
+        {
+            let header = |name: &str| Lookup::of(name, hook.headers());
+            let key = block_on(plan.extract(header, hook.body, never_yield));
+            trace.key = key.ok().and_then(|key| lossy(key.as_bytes()));
+        }
+        let is_whole_batch =
+            trace.batch.is_none() && settings.as_ref().is_some_and(|own| own.split.is_some());
+        let [event_type, group, key, batch] = self.compare(trace);
+        let is_in_body =
+            |text: &str| !str::from_utf8(hook.body).is_ok_and(|body| !body.contains(text));
+        let may_match = event_type.unwrap_or(is_whole_batch)
+            && group.unwrap_or(is_whole_batch)
+            && key.unwrap_or_else(|| is_whole_batch && self.key_text().is_some_and(is_in_body))
+            && batch == Some(true);
+        let may_match = match self.condition.as_ref().filter(|_| may_match) {
+            Some(condition) => condition.is_true(&hook, trace.event_type.as_deref())?,
+            None => may_match,
+        };
+        match may_match && [event_type, group, key].contains(&None) {
+            true => Err(Undecided::WholeBatch),
+            false => Ok(may_match),
+        }
+    }
+}

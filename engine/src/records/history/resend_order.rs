@@ -1,0 +1,37 @@
+//! Keeps a resend to an `ordered` sink in order when it both retries dead letters and stores copies. Pure.
+//!
+//! A sink delivers a group in the order of storage. A retried dead letter keeps its old place, so it would
+//! overtake the copy of an older hook. The job therefore retries it only after that copy has been delivered.
+
+use std::collections::HashMap;
+
+use ankusa_wal::HookId;
+
+use super::trace::Trace;
+
+/// The last copy of each tenant, source and group.
+#[derive(Default)]
+pub(super) struct LastCopies(HashMap<[Option<String>; 3], HookId>);
+
+fn group_of(trace: &Trace) -> [Option<String>; 3] {
+    [&trace.tenant, &trace.source, &trace.group].map(Clone::clone)
+}
+
+impl LastCopies {
+    pub(super) fn add(&mut self, trace: &Trace) {
+        let last = self.0.entry(group_of(trace)).or_default();
+        *last = trace.id.max(*last);
+    }
+
+    /// The copy that must be delivered before this hook.
+    pub(super) fn before(&self, trace: &Trace) -> Option<HookId> {
+        self.0
+            .get(&group_of(trace))
+            .copied()
+            .filter(|id| *id < trace.id)
+    }
+
+    pub(super) fn retain(&mut self, is_waiting: impl Fn(HookId) -> bool) {
+        self.0.retain(|_, id| is_waiting(*id));
+    }
+}

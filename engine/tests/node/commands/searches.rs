@@ -1,0 +1,214 @@
+//! Searches, resends and erasures where the history is not enough.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::SeqCst;
+
+use serde_json::json;
+
+use super::events::{SETTINGS, listed, start_again};
+use super::*;
+
+/// `pay` has a composite key, and `held` quarantines everything.
+fn start(sink: &Sink) -> Node {
+    let sources = format!(
+        "  pay:
+    verify: none
+    dedupe: {{ parts: [ {{ json: id }}, {{ json: type }} ] }}
+    event_type: {{ json: type }}
+    group_by: body.customer
+    sinks: [ {{ type: http, url: 'http://{}/', allow_unsigned: true }} ]
+  held:
+    verify: {{ type: github, secret: a-secret-of-some-length }}
+    on_verify_failure: quarantine
+    dedupe: {{ json: id }}
+    sinks: [ {{ type: log }} ]
+",
+        sink.address
+    );
+    let settings = format!("node: {{ name: first, data_dir: ./data, cores: 1 }}\n{SETTINGS}");
+    Node::start_as(sink.address, &[], &settings, &sources)
+}
+
+/// Posts events, and waits until only the archive has them.
+fn pay(node: &Node, customer: &str, numbers: std::ops::Range<u32>) -> Vec<String> {
+    let event = |n| json!({ "id": format!("urn:evt_{n}"), "type": "paid", "customer": customer });
+    let ids = numbers.map(|n| node.post("pay", &event(n))).collect();
+    node.until("an empty store", || {
+        node.get("/v1/wal").1["wal"]["hooks"] == 0
+    });
+    ids
+}
+
+/// The files below `dir` whose names start with `prefix`.
+fn files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.path().is_dir() {
+            found.extend(files(&entry.path(), prefix));
+        } else if entry.file_name().to_str().unwrap().starts_with(prefix) {
+            found.push(entry.path());
+        }
+    }
+    found
+}
+
+/// Starts the node with an empty disk, and without a copy of its history.
+fn replace_host(node: &mut Node, name: &str) {
+    ankusa_harness::process::kill(&mut node.child).unwrap();
+    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
+    assert!(files(&node.dir.path().join("archive"), ".history").is_empty());
+    let file = fs::read_to_string(node.file()).unwrap();
+    fs::write(
+        node.file(),
+        file.replace("name: first", &format!("name: {name}")),
+    )
+    .unwrap();
+    start_again(node);
+}
+
+#[test]
+fn archived_hooks_are_found_resent_and_erased_without_their_history() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink);
+    let (lost, other) = (pay(&node, "a", 0..20), pay(&node, "b", 50..51));
+    replace_host(&mut node, "first");
+    pay(&node, "a", 20..25);
+    let of_a = "--where body.customer=='a'";
+    for (filters, count) in [
+        (of_a, 25),
+        ("--group a", 25),
+        ("--source pay --type paid", 26),
+        ("--state unknown", 21),
+        ("--tenant other", 0),
+    ] {
+        assert_eq!(
+            listed(&node, &format!("--limit 100 {filters}")).len(),
+            count,
+            "{filters}"
+        );
+    }
+    expect(
+        &node,
+        "hook find --source pay --key urn:evt_0",
+        0,
+        &[&lost[0]],
+    );
+    let missing = expect(&node, "hook find --key urn:evt_99", 1, &["no record"]);
+    assert!(!missing.contains("incomplete"), "{missing}");
+
+    expect(&node, &format!("hook resend {of_a} --yes --wait"), 0, &[]);
+    expect(
+        &node,
+        "hook resend --source pay --key urn:evt_50 --wait",
+        0,
+        &[],
+    );
+    node.until("the resent hooks", || sink.hits.load(SeqCst) == 52);
+    // The history now has their attempts, but not their group.
+    assert_eq!(listed(&node, "--group b"), other);
+    expect(
+        &node,
+        &format!("hook erase {of_a} --yes"),
+        0,
+        &["Erased 25 hooks"],
+    );
+    expect(
+        &node,
+        "replay start --archive --since 1h --dry-run",
+        0,
+        &["Would send 1 hook "],
+    );
+}
+
+#[test]
+fn an_erasure_covers_what_was_archived_under_another_node_name() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink);
+    pay(&node, "a", 0..3);
+    replace_host(&mut node, "second");
+    expect(&node, "hook list", 0, &["other nodes (first)"]);
+    expect(&node, "hook erase --group a --yes", 0, &["Erased 3 hooks"]);
+}
+
+#[test]
+fn a_command_that_rests_on_an_incomplete_search_fails() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink);
+    pay(&node, "a", 0..1);
+    let damaged = files(&node.dir.path().join("archive"), "1").remove(0);
+    fs::write(damaged, "damaged").unwrap();
+    replace_host(&mut node, "first");
+    let text = expect(&node, "hook list --group a", 0, &["damaged data"]);
+    assert!(!text.contains("None found"), "{text}");
+    expect(
+        &node,
+        "hook find --key urn:evt_0",
+        1,
+        &["damaged data", "that were examined"],
+    );
+
+    pay(&node, "a", 1..2);
+    for option in ["--yes", "--yes --wait"] {
+        expect(
+            &node,
+            &format!("hook resend --group a {option}"),
+            1,
+            &["may not have been resent"],
+        );
+    }
+    assert_eq!(node.get("/v1/replays").1["items"][0]["incomplete"], true);
+    expect(
+        &node,
+        "hook erase --group a --yes",
+        1,
+        &["Erased 1 hook", "may remain"],
+    );
+}
+
+#[test]
+fn quarantined_hooks_are_searched_and_erased_but_not_resent() {
+    let sink = Sink::start(200);
+    let node = start(&sink);
+    for (id, customer) in [(1, "a"), (2, "a"), (3, "b"), (4, "b")] {
+        let body = json!({ "id": id, "customer": customer });
+        assert_eq!(
+            node.call(node.ingest, "POST", "/webhooks/held", Some(&body))
+                .0,
+            202
+        );
+    }
+    let of_a = "--where body.customer=='a'";
+    expect(
+        &node,
+        &format!("hook resend {of_a} --yes"),
+        1,
+        &["2 skipped"],
+    );
+    expect(
+        &node,
+        &format!("hook erase {of_a} --yes"),
+        0,
+        &["Erased 2 hooks"],
+    );
+    expect(
+        &node,
+        "hook erase --source held --key 3 --yes",
+        0,
+        &["Erased 1 hook"],
+    );
+    assert_eq!(node.get("/v1/quarantine").1["total"], 1);
+    let left = listed(&node, "--state quarantined --where body.id==4").remove(0);
+    expect(
+        &node,
+        &format!("quarantine purge --id {left} --yes"),
+        0,
+        &[],
+    );
+    expect(
+        &node,
+        &format!("hook erase {of_a} --yes"),
+        0,
+        &["Erased 0 hooks"],
+    );
+}

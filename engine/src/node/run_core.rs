@@ -333,6 +333,10 @@ async fn begin(
         core.host.start(TaskClass::Dispatch, jobs);
     }
     lifecycle::start(core);
+    core.host.start(
+        TaskClass::Dispatch,
+        crate::health::problems::drops::maintain(Rc::clone(core)),
+    );
     if core.index == 0 && core.direct.is_none() {
         settings::pauses::follow_file(core, None);
     }

@@ -11,7 +11,8 @@ use super::Port;
 use crate::cores::Core;
 use crate::delivery::dispatch::LaneState;
 use crate::delivery::sinks::pull::{Queue, idle_time};
-use crate::health::problems::Problem;
+use crate::health::problems::drops::{self, Cause, Dropped};
+use crate::health::problems::{Code, Problem};
 use crate::jobs::redrive::Wanted;
 use crate::jobs::scan::waiting;
 use crate::platform::system::lock;
@@ -130,16 +131,25 @@ impl<D: Disk> Pass<'_, D> {
         if hooks == SCAN_ROWS_MAX || hooks < expired.len() {
             lock(&self.queue.usage).request_check();
         }
-        let (name, mut discards) = (&self.queue.name, lock(&self.port.discards));
-        let earlier = discards.get(name).map_or(0, |(count, _)| *count);
-        discards.insert(name.clone(), (earlier + hooks, self.began_at));
-        let [tenant, source, sink] = name;
+        let [tenant, source, sink] = &self.queue.name;
         tracing::warn!(
+            code = Code::SinkDiscarding.word(),
             tenant,
             source,
             sink,
             hooks,
             "discarded hooks that no consumer pulled within discard_after_ms"
         );
+        let times_ms = || oldest.keys().take(expired.len()).map(|(at_ms, _)| *at_ms);
+        let dropped = Dropped {
+            hooks: hooks as u64,
+            from_ms: times_ms().min().unwrap_or(0),
+            until_ms: times_ms().max().unwrap_or(before_ms),
+            at_ms: core.host.wall_ms(),
+        };
+        let row = [(Cause::Discarded(self.queue.name.clone()), dropped)].into();
+        while drops::record(self.shard, &row).await.is_err() && !core.is_stopping() {
+            core.host.sleep(Duration::from_secs(1)).await;
+        }
     }
 }

@@ -58,7 +58,6 @@ pub(crate) struct Port {
     peers: Peers,
     identity: Option<CurrentIdentity>,
     is_serving: AtomicBool,
-    discards: Mutex<warnings::Discards>,
 }
 
 impl Port {
@@ -87,7 +86,6 @@ impl Port {
             queues,
             shares: outside.shares,
             identity,
-            discards: Mutex::default(),
             is_serving: AtomicBool::new(false),
         });
         port.reload(config);

@@ -1,8 +1,7 @@
 //! The conditions of pull queues that need an operator.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::Port;
 use crate::config::full_name;
@@ -11,12 +10,7 @@ use crate::delivery::sinks::pull::{Queue, QueueName, idle_time};
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::system::lock;
 
-/// How long a queue's last discard is reported.
-const DISCARD_REPORT_TIME: Duration = Duration::from_secs(24 * 3600);
 const START_CONSUMER: &str = "Start the consumer, or remove the sink if it is no longer needed.";
-
-/// By queue: the number of discarded hooks, and the time of the last discard.
-pub(super) type Discards = BTreeMap<QueueName, (usize, Instant)>;
 
 pub(crate) fn warnings(core: &Core) -> Vec<Problem> {
     let Some(port) = core.service::<Arc<Port>>() else {
@@ -29,19 +23,6 @@ pub(crate) fn warnings(core: &Core) -> Vec<Problem> {
             .iter()
             .filter_map(|queue| without_consumer(port, queue, now)),
     );
-    let mut discards = lock(&port.discards);
-    discards.retain(|_, (_, at)| now - *at < DISCARD_REPORT_TIME);
-    all.extend(discards.iter().map(|(name, (count, _))| {
-        Problem::warning(
-            Code::SinkDiscarding,
-            Subject::Sink(name.clone()),
-            format!(
-                "No consumer polled the sink {}. Discarded after discard_after_ms: {count}.",
-                shown(name)
-            ),
-            START_CONSUMER,
-        )
-    }));
     all
 }
 

@@ -361,4 +361,12 @@ fn a_store_and_a_backup_of_format_2_open_and_their_old_hooks_are_released_or_exp
         node.metric("ankusa_quarantine_expired_total") == 1.0
     });
     assert_eq!(listed(&node, ""), [recent].into());
+    process::kill(&mut node.child).unwrap();
+    restart(&mut node);
+    expect(
+        &node,
+        "status",
+        0,
+        &["deleted after quarantine.retention_days: 1."],
+    );
 }

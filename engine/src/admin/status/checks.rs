@@ -13,6 +13,7 @@ use super::{
 use crate::admin::api::Status;
 use crate::admin::{self, Admin};
 use crate::config::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
+use crate::health::problems::drops::{self, Cause, Dropped};
 use crate::health::problems::{Code, Listed, Problem, Set, Subject};
 use crate::health::traffic::Report;
 use crate::records::quarantine::by_source::Quarantined;
@@ -24,6 +25,7 @@ pub(super) struct Inputs {
     pub(super) silent_cores: usize,
     pub(super) traffic: Report,
     pub(super) mismatches: Vec<Mismatch>,
+    pub(super) drops: Vec<(Cause, Dropped)>,
     pub(super) quarantined: Vec<Quarantined>,
     /// The problems that each core finds in its own shards.
     pub(super) of_cores: Vec<Problem>,
@@ -72,6 +74,11 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     report_many(host, &mut set, of_sinks).await;
     set.extend(admin.watch.problems());
     set.extend(mismatches::problems(&config, inputs.mismatches, now_ms));
+    // After the mismatches in memory, which have more detail.
+    let dropped = drops::sum(inputs.drops)
+        .into_iter()
+        .filter_map(|row| super::drops::problem(&config, &nodes.node, row));
+    report_many(host, &mut set, dropped).await;
     filters::check(host, &config, now_ms, &mut set).await;
     report_many(host, &mut set, traffic::problems(&inputs.traffic)).await;
     report_many(host, &mut set, inputs.of_cores).await;

@@ -5,12 +5,21 @@ use std::collections::BTreeMap;
 
 use crate::config::{Config, full_name};
 use crate::dedupe::KeyPlan;
+use crate::health::problems::drops::{Dropped, key_digest};
 use crate::health::problems::{Code, Problem, Subject};
+use crate::host_loss::backup::text::time;
 use crate::shard::mismatches::Mismatch;
 
 /// One problem per source, the most recent first. `records` are those of all cores.
 pub(super) fn problems(config: &Config, mut records: Vec<Mismatch>, now_ms: u64) -> Vec<Problem> {
-    records.retain(|record| record.is_recent(now_ms) && !is_resolved(config, record));
+    records.retain(|record| {
+        record.is_recent(now_ms)
+            && !is_resolved(
+                config,
+                [&record.tenant, &record.source],
+                &key_digest(&record.plan),
+            )
+    });
     records.sort_by_key(|record| Reverse(record.at_ms));
     let mut by_source = BTreeMap::new();
     for record in records {
@@ -23,31 +32,53 @@ pub(super) fn problems(config: &Config, mut records: Vec<Mismatch>, now_ms: u64)
     sources.sort_by_key(|record| Reverse(record.at_ms));
     sources
         .iter()
-        .map(|record| problem(config, record))
+        .map(
+            |Mismatch {
+                 tenant,
+                 source,
+                 count,
+                 key,
+                 original,
+                 ..
+             }| {
+                problem(
+                    config,
+                    [tenant, source],
+                    &format!("{count}. The latest had the key {key:?} of hook {original}"),
+                )
+            },
+        )
         .collect()
+}
+
+/// The problem for mismatches that are known only from the store.
+pub(super) fn before_restart(
+    config: &Config,
+    names: [&str; 2],
+    digest: &str,
+    dropped: &Dropped,
+) -> Option<Problem> {
+    let detail = format!(
+        "at least {}, one of them at {}",
+        dropped.hooks,
+        time(dropped.at_ms)
+    );
+    (!is_resolved(config, names, digest)).then(|| problem(config, names, &detail))
 }
 
 /// Whether the source now has another key or ignores mismatches. Removing or renaming a source
 /// corrects nothing, so its problem stays.
-fn is_resolved(config: &Config, record: &Mismatch) -> bool {
-    let Some(source) = config.find_source(&record.tenant, &record.source) else {
+fn is_resolved(config: &Config, [tenant, name]: [&str; 2], digest: &str) -> bool {
+    let Some(source) = config.find_source(tenant, name) else {
         return false;
     };
     let plan = source
         .dedupe
         .and_then(|dedupe| KeyPlan::build(&dedupe.key).ok());
-    plan.as_ref() != Some(&record.plan) || config.ignores_mismatch(&record.tenant, &record.source)
+    plan.is_none_or(|plan| key_digest(&plan) != digest) || config.ignores_mismatch(tenant, name)
 }
 
-fn problem(config: &Config, record: &Mismatch) -> Problem {
-    let Mismatch {
-        tenant,
-        source,
-        count,
-        key,
-        original,
-        ..
-    } = record;
+fn problem(config: &Config, [tenant, source]: [&str; 2], detail: &str) -> Problem {
     let name = full_name(&[tenant, source]);
     let is_replayable = config
         .find_source(tenant, source)
@@ -64,7 +95,7 @@ fn problem(config: &Config, record: &Mismatch) -> Problem {
         Code::DedupeMismatch,
         Subject::source([tenant, source]),
         format!(
-            "Requests to source {name} that were discarded as duplicates although their body differed: {count}. The latest had the key {key:?} of hook {original}."
+            "Requests to source {name} that were discarded as duplicates although their body differed: {detail}."
         ),
         format!("{remedy}. If the provider's retries differ, set dedupe.on_mismatch: ignore."),
     )

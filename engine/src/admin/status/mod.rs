@@ -6,6 +6,7 @@ mod backfill;
 mod blocked;
 mod checks;
 mod counts;
+mod drops;
 mod filters;
 mod fleet;
 mod groups;
@@ -39,6 +40,7 @@ use crate::commit::log::Intake;
 use crate::config::{Config, IntakeType, WalType};
 use crate::cores::ask;
 use crate::cores::backups::Backups;
+use crate::health::problems::drops as stored_drops;
 use crate::health::problems::{Listed, Problem, Scope};
 use crate::health::readiness;
 use crate::platform::metrics::added::SourceRefusal;
@@ -62,6 +64,7 @@ struct CoreReport {
     active: Vec<(sinks::Name, sinks::SinkRow)>,
     replays: Vec<(String, String)>,
     problems: Vec<Problem>,
+    drops: Vec<(stored_drops::Cause, stored_drops::Dropped)>,
     quarantined: Vec<by_source::Quarantined>,
 }
 
@@ -96,6 +99,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
                 active: sinks::active(&core).await,
                 replays: blocked::replays(&core),
                 problems: [groups::of_sinks(&core), counts::problems(&core)].concat(),
+                drops: stored_drops::of_core(&core),
                 quarantined: by_source::of_core(core).await,
             }
         })
@@ -118,6 +122,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     let (mut replays, mut archive_error) = (BTreeMap::new(), None);
     for report in reports.into_iter().flatten() {
         acks.push(report.acks);
+        inputs.drops.extend(report.drops);
         active.extend(report.active);
         quarantined.push(report.quarantined);
         replays.extend(report.replays);

@@ -36,9 +36,9 @@ enum Alert {
 
 macro_rules! codes {
     ($($name:ident = $word:literal, $scope:ident, $alert:ident;)+) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) enum Code {
-            $(#[serde(rename = $word)] $name,)+
+            $($name,)+
         }
 
         impl Code {
@@ -106,6 +106,7 @@ codes! {
     HooksRateLimited = "hooks_rate_limited", Source, Own;
     HooksTooLarge = "hooks_too_large", Source, Own;
     ProviderUnavailable = "provider_unavailable", Source, Own;
+    QuarantineExpired = "quarantine_expired", Source, General;
     QuarantineRefusing = "quarantine_refusing", Source, Own;
     Quarantined = "quarantined", Source, General;
     SourceSilent = "source_silent", Source, Own;

@@ -2,6 +2,7 @@
 //! text is only for people. The checks in `admin::status` report all problems into one [`Set`].
 
 mod code;
+pub(crate) mod drops;
 mod set;
 mod subject;
 

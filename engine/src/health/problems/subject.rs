@@ -1,15 +1,13 @@
 //! What a problem is about. The subject determines the problem's ID, and which tenant sees it.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use serde::{Deserialize, Serialize};
 
 use crate::config::full_name;
 
 /// The longest name in an ID.
 const NAME_BYTES_MAX: usize = 200;
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
     Node,
     /// A node of the fleet, by its ID.

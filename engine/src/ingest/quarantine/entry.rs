@@ -25,6 +25,11 @@ pub(crate) struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
+    /// The tenant and the source.
+    pub(crate) fn names(&self) -> [String; 2] {
+        [self.tenant, self.source].map(|name| String::from_utf8_lossy(name).into_owned())
+    }
+
     pub(super) fn value(&self) -> Vec<u8> {
         let mut value = [self.received_at_ms, self.size]
             .map(u64::to_le_bytes)

@@ -15,6 +15,7 @@ pub(crate) use release::{Release, pending_release};
 use crate::commit::rows::{Batch, RowError, table};
 use crate::cores::Core;
 use crate::delivery::end::{End, Ending};
+use crate::health::problems::drops::{self, Cause, Dropped, Drops};
 use crate::ingest::quarantine::{Entry, Quarantine, QuarantineLimits, Usage};
 use crate::jobs::redrive::job::Selection;
 use crate::platform::disk::NodeDisk;
@@ -79,7 +80,10 @@ async fn expire(core: Rc<Core>) {
         };
         let shards = core.shards.borrow().clone();
         for shard in shards {
-            let ids = older_than(&shard.store.state(), until_ms);
+            let (ids, dropped) = older_than(&shard.store.state(), until_ms, core.host.wall_ms());
+            if drops::record(&shard, &dropped).await.is_err() {
+                continue;
+            }
             // A failed deletion is repeated in the next round.
             if let Ok(Usage {
                 hooks: hooks @ 1.., ..
@@ -97,12 +101,26 @@ async fn expire(core: Rc<Core>) {
     }
 }
 
-fn older_than(state: &State, until_ms: u64) -> Vec<HookId> {
+fn older_than(state: &State, until_ms: u64, at_ms: u64) -> (Vec<HookId>, Drops) {
     let rows = state.table(table::QUARANTINE).iter().take(SLICE_ROWS);
-    rows.map(|(key, value)| Entry::read(key, value))
-        .take_while(|entry| entry.received_at_ms < until_ms)
-        .map(|entry| entry.id)
-        .collect()
+    let entries = rows.map(|(key, value)| Entry::read(key, value));
+    let expired = Vec::from_iter(entries.take_while(|entry| entry.received_at_ms < until_ms));
+    let dropped = expired.iter().map(|entry| {
+        let (from_ms, until_ms) = (entry.received_at_ms, entry.received_at_ms);
+        (
+            Cause::Expired(entry.names()),
+            Dropped {
+                hooks: 1,
+                from_ms,
+                until_ms,
+                at_ms,
+            },
+        )
+    });
+    (
+        expired.iter().map(|entry| entry.id).collect(),
+        drops::sum(dropped),
+    )
 }
 
 /// The order of a scan.

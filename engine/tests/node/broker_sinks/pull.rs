@@ -143,6 +143,9 @@ fn an_idle_queue_holds_no_slot_and_discards_only_its_own_hooks_after_a_warning()
         queue["waiting"] == 3
     });
     node.until_logged("sink_discarding");
+    node.until("the problem", || {
+        crate::reload::problem(&node, "sink_discarding").is_object()
+    });
     expect(&node, "status", 0, &["No consumer polls the sink"]);
     node.stop();
     node.child = node.run_again();
@@ -150,6 +153,11 @@ fn an_idle_queue_holds_no_slot_and_discards_only_its_own_hooks_after_a_warning()
     let sinks = list(node.get("/v1/status").1["sinks"].take());
     let waiting = |name| sinks.iter().find(|sink| sink["sink"] == name).unwrap()["waiting"].clone();
     assert_eq!(["out0", "out1"].map(waiting), [0, 3]);
+    let problem = crate::reload::problem(&node, "sink_discarding");
+    assert_eq!(
+        [&problem["subject"]["sink"], &problem["loss"]["node"]],
+        ["out0", "tested"]
+    );
 }
 
 #[test]

@@ -104,3 +104,25 @@ fn a_managed_source_is_named_and_can_ignore_mismatches() {
     node.post("b/pay", &event("disputed"));
     assert_eq!((node.metric(series), reported(&node).len()), (1.0, 0));
 }
+
+#[test]
+fn a_mismatch_is_still_reported_after_a_restart() {
+    let mut node = Node::start_as(free_port(), &[], SETTINGS, SOURCES);
+    assert_eq!(
+        node.post("pay", &event("paid")),
+        node.post("pay", &event("refunded"))
+    );
+    let mut grep = std::process::Command::new("grep");
+    grep.args(["-rqa", "mismatched"])
+        .arg(node.dir.path().join("data"));
+    node.until_some("the stored row", || {
+        grep.status().unwrap().success().then_some(())
+    });
+    node.stop();
+    node.child = node.run_again();
+    node.until("ready", || node.get("/ready").0 == 200);
+    assert!(reported(&node)[0].contains("at least 1"));
+    crate::managed::edit(&node, "{ json: id }", "{ json: state }");
+    node.reload();
+    assert_eq!(reported(&node), [""; 0]);
+}

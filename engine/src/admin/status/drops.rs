@@ -1,0 +1,51 @@
+//! Reports the hooks that the node has dropped by itself in the last day. Pure.
+
+use super::mismatches;
+use crate::config::{Config, full_name};
+use crate::health::problems::drops::{Cause, Dropped};
+use crate::health::problems::{Code, Loss, Problem, Subject};
+use crate::host_loss::backup::text::time;
+
+pub(super) fn problem(
+    config: &Config,
+    node: &str,
+    (cause, dropped): (Cause, Dropped),
+) -> Option<Problem> {
+    let (count, period) = (
+        dropped.hooks,
+        format!(
+            "from {} to {}",
+            time(dropped.from_ms),
+            time(dropped.until_ms)
+        ),
+    );
+    let problem = match &cause {
+        Cause::Discarded(names @ [tenant, source, sink]) => Problem::warning(
+            Code::SinkDiscarding,
+            Subject::Sink(names.clone()),
+            format!(
+                "No consumer polled the sink {}. Discarded after discard_after_ms: {count}. They were received {period}.",
+                full_name(&[tenant, source, sink])
+            ),
+            "Start the consumer, or remove the sink if it is no longer needed.",
+        ),
+        Cause::Expired(names @ [tenant, source]) => Problem::warning(
+            Code::QuarantineExpired,
+            Subject::Source(names.clone()),
+            format!(
+                "Quarantined hooks of source {} that were deleted after quarantine.retention_days: {count}.",
+                full_name(&[tenant, source])
+            ),
+            format!("If they were genuine, ask the provider to resend the events {period}."),
+        ),
+        Cause::Mismatched([tenant, source], key_digest) => {
+            return mismatches::before_restart(config, [tenant, source], key_digest, &dropped);
+        }
+    };
+    Some(problem.with_loss(Loss {
+        node: node.into(),
+        from: Some(dropped.from_ms),
+        until: Some(dropped.until_ms),
+        only_quarantined: matches!(cause, Cause::Expired(_)),
+    }))
+}

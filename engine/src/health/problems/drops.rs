@@ -1,0 +1,189 @@
+//! Stores what the node has dropped by itself, so that `status` shows it for a day, also after a restart.
+//!
+//! Each shard has at most one row for each cause and subject. Both its key and its value are JSON.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_wal::data_dir::STORE_FORMAT;
+use ankusa_wal::{Disk, Host, State};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::commit::rows::{Batch, RowError, table};
+use crate::cores::Core;
+use crate::dedupe::KeyPlan;
+use crate::shard::Shard;
+use crate::shard::mismatches::REPORTED_MS;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A source with continual mismatches causes one write in this time.
+const REWRITE_MS: u64 = 60_000;
+/// Rows that are written or deleted in one round.
+const ROWS_MAX: usize = 256;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Cause {
+    /// By `discard_after_ms` of this tenant, source and sink.
+    Discarded([String; 3]),
+    /// By `quarantine.retention_days`, of this tenant and source.
+    Expired([String; 2]),
+    /// As duplicates with another body, under the dedupe key with this [`key_digest`].
+    Mismatched([String; 2], String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Dropped {
+    pub(crate) hooks: u64,
+    /// The period in which the hooks were received.
+    pub(crate) from_ms: u64,
+    pub(crate) until_ms: u64,
+    /// When the last one was dropped.
+    pub(crate) at_ms: u64,
+}
+
+pub(crate) type Drops = BTreeMap<Cause, Dropped>;
+
+impl Dropped {
+    fn is_recent(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.at_ms) < REPORTED_MS
+    }
+
+    fn plus(self, other: Dropped) -> Dropped {
+        Dropped {
+            hooks: self.hooks.saturating_add(other.hooks),
+            from_ms: self.from_ms.min(other.from_ms),
+            until_ms: self.until_ms.max(other.until_ms),
+            at_ms: self.at_ms.max(other.at_ms),
+        }
+    }
+}
+
+pub(crate) fn sum(parts: impl IntoIterator<Item = (Cause, Dropped)>) -> Drops {
+    let mut all = Drops::new();
+    for (cause, part) in parts {
+        all.entry(cause)
+            .and_modify(|sum| *sum = sum.plus(part))
+            .or_insert(part);
+    }
+    all
+}
+
+pub(crate) fn key_digest(plan: &KeyPlan) -> String {
+    use aws_lc_rs::digest::{SHA256, digest};
+    hex::encode(&digest(&SHA256, format!("{plan:?}").as_bytes()).as_ref()[..8])
+}
+
+fn key(cause: &Cause) -> String {
+    json!(cause).to_string()
+}
+
+fn stored(state: &State, cause: &Cause) -> Option<Dropped> {
+    serde_json::from_slice(state.table(table::DROPS).get(key(cause).as_bytes())?).ok()
+}
+
+/// Adds to the rows of a shard, durably.
+pub(crate) async fn record<D: Disk>(shard: &Shard<D>, drops: &Drops) -> Result<(), RowError> {
+    let mut batch = Batch::default();
+    for (cause, new) in drops {
+        let old = stored(&shard.store.state(), cause).filter(|old| old.is_recent(new.at_ms));
+        let sum = old.map_or(*new, |old| old.plus(*new));
+        batch.put(table::DROPS, key(cause), json!(sum).to_string());
+    }
+    write(shard, batch).await
+}
+
+async fn write<D: Disk>(shard: &Shard<D>, batch: Batch) -> Result<(), RowError> {
+    if batch.bytes() > 0 {
+        shard.commit.write_rows(batch).await?;
+    }
+    Ok(())
+}
+
+fn rows(state: &State) -> impl Iterator<Item = (Cause, Dropped)> {
+    let read = |(key, value)| {
+        Some((
+            serde_json::from_slice(key).ok()?,
+            serde_json::from_slice(value).ok()?,
+        ))
+    };
+    state.table(table::DROPS).iter().filter_map(read)
+}
+
+/// The drops of the last day in this core's shards.
+pub(crate) fn of_core(core: &Core) -> Vec<(Cause, Dropped)> {
+    let (now_ms, mut all) = (core.host.wall_ms(), Vec::new());
+    for shard in core.shards.borrow().iter() {
+        all.extend(rows(&shard.store.state()).filter(|(_, dropped)| dropped.is_recent(now_ms)));
+    }
+    all
+}
+
+/// Stores the dedupe mismatches of a core, and deletes old rows. A later round repeats a failed write.
+pub(crate) async fn maintain(core: Rc<Core>) {
+    let mut cleaned_ms = core.host.steady_ms();
+    while !core.is_stopping() {
+        let _ = store_mismatches(&core).await;
+        if core.host.steady_ms() >= cleaned_ms + REWRITE_MS {
+            cleaned_ms = core.host.steady_ms();
+            // The earlier of both clocks, so that a jump of the wall clock deletes nothing.
+            let now_ms = core.host.wall_ms().min(cleaned_ms);
+            let shards = core.shards.borrow().clone();
+            for shard in shards {
+                let batch = deletions(&shard.store.state(), now_ms);
+                let _ = write(&shard, batch).await;
+            }
+        }
+        core.host.sleep(INTERVAL).await;
+    }
+}
+
+fn deletions(state: &State, now_ms: u64) -> Batch {
+    let mut batch = Batch::default();
+    for (cause, _) in rows(state)
+        .filter(|(_, dropped)| !dropped.is_recent(now_ms))
+        .take(ROWS_MAX)
+    {
+        batch.delete(table::DROPS, key(&cause));
+    }
+    batch
+}
+
+/// The stored count is a lower bound. The dedupe key is not stored, because an erasure would not find it.
+async fn store_mismatches(core: &Core) -> Result<(), RowError> {
+    let mismatches = core.observer.mismatches.borrow().snapshot();
+    // A provider's request must not upgrade a store that release 0.1.0 may still have to open.
+    if mismatches.is_empty()
+        || core.keeper.facts().format < STORE_FORMAT && !core.node.is_recent_store
+    {
+        return Ok(());
+    }
+    let (home, now_ms) = (
+        core.home().map_err(|_| RowError::Unavailable)?,
+        core.host.wall_ms(),
+    );
+    let due = mismatches
+        .into_iter()
+        .filter(|own| own.is_recent(now_ms))
+        .filter_map(|own| {
+            let cause = Cause::Mismatched([own.tenant, own.source], key_digest(&own.plan));
+            let is_due = stored(&home.store.state(), &cause)
+                .is_none_or(|old| old.at_ms < own.at_ms && old.at_ms + REWRITE_MS <= now_ms);
+            is_due.then_some((
+                cause,
+                Dropped {
+                    hooks: own.count,
+                    from_ms: 0,
+                    until_ms: own.at_ms,
+                    at_ms: own.at_ms,
+                },
+            ))
+        });
+    let mut batch = Batch::default();
+    for (cause, dropped) in due.take(ROWS_MAX) {
+        batch.put(table::DROPS, key(&cause), json!(dropped).to_string());
+    }
+    write(&home, batch).await
+}

@@ -22,6 +22,8 @@ pub(crate) struct NodeState {
     pub(crate) is_unannounced: Arc<AtomicBool>,
     /// Whether a release after 0.3.0 has created the store.
     pub(crate) is_recent_store: bool,
+    /// The tenant and name of each source with an ordered sink that has recently accepted a hook.
+    pub(crate) recent_sources: Mutex<std::collections::BTreeSet<[String; 2]>>,
     /// Replaces the sockets in a simulation.
     pub(crate) network: Option<Box<dyn Network>>,
     /// The handles of the services in higher layers, by type. They are added before a core starts.
@@ -37,6 +39,7 @@ impl NodeState {
             archive_erasures: AtomicU64::new(0),
             is_unannounced: Arc::default(),
             is_recent_store: false,
+            recent_sources: Mutex::default(),
             network: None,
             services: http::Extensions::new(),
         }

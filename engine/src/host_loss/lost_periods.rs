@@ -30,6 +30,9 @@ const FILE: &str = "lost-periods.json";
 /// Added to both ends of a period. Covers commits in progress and differences between clocks.
 const MARGIN_MS: u64 = 15 * 60 * 1000;
 
+/// How long after its last quarantined hook a node counts as still quarantining.
+const QUARANTINING_MS: u64 = 10 * 60 * 1000;
+
 /// How long `status` reports a loss. `AnkusaHooksMayBeLost` in alerts.yml has the same duration.
 pub(crate) const WARNING_MS: u64 = 24 * 3600 * 1000;
 
@@ -58,6 +61,17 @@ impl Loss {
     }
 }
 
+/// When the newest quarantined hook of a shard was received.
+pub(crate) fn newest_quarantined_ms(state: &State) -> Option<u64> {
+    let (key, _) = state.table(TableId::QUARANTINE).before(None).next()?;
+    Some(Period::time_of(HookId(key.try_into().ok()?)))
+}
+
+/// Whether a node was still quarantining hooks when it was last seen, so that it has probably lost some.
+pub(crate) fn was_quarantining(newest_ms: Option<u64>, seen_ms: u64) -> bool {
+    newest_ms.is_some_and(|at_ms| seen_ms.saturating_sub(at_ms) < QUARANTINING_MS)
+}
+
 /// The content of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LostPeriods {
@@ -77,6 +91,9 @@ pub(crate) struct LostPeriods {
 pub(crate) struct QuarantineLoss {
     pub(crate) backup_ms: u64,
     pub(crate) restored_ms: u64,
+    /// The result of [`newest_quarantined_ms`] for the backup.
+    #[serde(default)]
+    pub(crate) newest_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -40,6 +40,10 @@ responses! {
         pub log_covers_until: Option<u64>,
         /// Whether the sources in its configuration file differ from those of most nodes.
         pub sources_differ: bool,
+        /// The settings that it lacks, or in which it differs from most live nodes.
+        pub settings_differ: Vec<String>,
+        /// The sources with an ordered sink, as `tenant/source`, whose hooks it holds or has recently accepted.
+        pub ordered_sources: Vec<String>,
         /// Why an object of this node in the backup store cannot be used.
         pub error: Option<String>,
         pub rescue: Option<Rescue>,
@@ -61,6 +65,8 @@ responses! {
         pub warnings: Vec<String>,
         /// The hooks that the faults and warnings concern.
         pub loss: Option<crate::health::problems::Loss>,
+        /// Whether the node quarantined a hook in the ten minutes before it was last seen.
+        pub was_quarantining: bool,
     }
 
     pub(crate) struct SettingsLog {

@@ -22,6 +22,7 @@ use crate::fleet::retire::{self, RetireError, Step};
 use crate::fleet::settings::Fault;
 use crate::fleet::{self, Fleet};
 use crate::host_loss::backup::stores::prefix_of;
+use crate::host_loss::lost_periods::was_quarantining;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 const DRAIN_MS_DEFAULT: u64 = 60_000;
@@ -95,6 +96,7 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
         .filter(is_live)
         .flat_map(|n| &n.heartbeat)
         .collect();
+    let profiles = Vec::from_iter(live.iter().flat_map(|beat| &beat.profile));
     let items = nodes.iter().map(|(id, node)| {
         let mut item = item(id, node, retention_ms);
         if *id == fleet.id && item.state != "retired" {
@@ -110,6 +112,13 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
                 .filter(|other| other.sources == own.sources)
                 .count();
             item.sources_differ = others > 0 && others >= same;
+            if let Some(profile) = &own.profile {
+                item.settings_differ = profile
+                    .differences(&profiles)
+                    .map(|setting| setting.key().into())
+                    .collect();
+                item.ordered_sources = profile.ordered_sources.clone();
+            }
         }
         if let Some(activity) = fleet.rescues.activity(id) {
             let rescue = item.rescue.get_or_insert_with(|| Rescue {
@@ -142,6 +151,7 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
     let retention_ms = retention_ms.or(heartbeat.and_then(|h| h.log_retention_ms));
     let state = node.state();
     let needs_log = is_dual && !matches!(state, NodeState::Rescued | NodeState::Retired);
+    let seen_ms = heartbeat.map(|h| h.at_ms).max(backup_at).unwrap_or(0);
     let rescue = node.current_rescue().map(|record| Rescue {
         state: match record.stage {
             Stage::Requested => "requested",
@@ -157,6 +167,7 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
         paused: record.paused.clone(),
         faults: record.faults.clone(),
         loss: record.loss(id),
+        was_quarantining: was_quarantining(record.quarantined_at_ms, seen_ms),
         warnings: match record.is_gap_allowed {
             true => Vec::new(),
             false => record.warnings.clone(),
@@ -193,6 +204,8 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
         log_covers_until: (backup_at.zip(retention_ms).filter(|_| needs_log))
             .map(|(at_ms, retention_ms)| at_ms.saturating_add(retention_ms)),
         sources_differ: false,
+        settings_differ: Vec::new(),
+        ordered_sources: Vec::new(),
         error: node.error().cloned(),
         rescue: rescue.filter(|_| !is_back),
     }

@@ -2,15 +2,20 @@
 //!
 //! A code that starts with `peer_` describes another node, so every node reports it alike.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::admin::api::{FleetNode, Nodes, SettingsLog};
+use crate::config::full_name;
+use crate::fleet::registry::Setting;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::time;
 use crate::platform::metrics::added::PEER_FAMILIES;
 
 /// A node that has stopped cleanly and holds hooks is only a warning for this long.
 const RESTART_MS: u64 = 5 * 60 * 1000;
+pub(in crate::admin) const LIKELY_LOSS: &str =
+    " It was quarantining hooks shortly before, so a loss is likely.";
 
 /// The other nodes that concern this one.
 fn others(nodes: &Nodes) -> impl Iterator<Item = &FleetNode> {
@@ -45,7 +50,58 @@ pub(in crate::admin) fn find(nodes: &Nodes) -> Vec<Problem> {
             "Give every node the same sources and secrets, and run `ankusa reload` there.",
         ));
     }
+    found.extend(nodes.items.iter().filter_map(differing_settings));
+    found.extend(unordered_sources(nodes));
     found
+}
+
+fn differing_settings(
+    FleetNode {
+        id,
+        settings_differ,
+        ..
+    }: &FleetNode,
+) -> Option<Problem> {
+    let differing = Setting::ALL
+        .iter()
+        .filter(|setting| settings_differ.iter().any(|key| key == setting.key()));
+    let effects = Vec::from_iter(differing.map(|setting| setting.effect()));
+    (!effects.is_empty()).then(|| {
+        Problem::warning(
+            Code::PeerSettingsDiffer,
+            Subject::Peer(id.clone()),
+            format!("Node {id} differs from other nodes. {}", effects.join(" ")),
+            format!(
+                "Configure {} alike on all nodes, and restart those that change.",
+                settings_differ.join(", ")
+            ),
+        )
+    })
+}
+
+fn unordered_sources(nodes: &Nodes) -> impl Iterator<Item = Problem> {
+    let mut receivers = BTreeMap::<_, Vec<&str>>::new();
+    for node in &nodes.items {
+        for (tenant, source) in node
+            .ordered_sources
+            .iter()
+            .filter_map(|name| name.split_once('/'))
+        {
+            receivers
+                .entry([tenant, source])
+                .or_default()
+                .push(&node.id);
+        }
+    }
+    receivers.retain(|_, ids| ids.len() > 1);
+    receivers.into_iter().map(|(names, ids)| {
+        Problem::warning(
+            Code::SourceOnSeveralNodes,
+            Subject::source(names),
+            format!("Source {} has an ordered sink, but its hooks reach the nodes {}. Order is kept only within each node.", full_name(&names), ids.join(", ")),
+            "Make the load balancer send this source to one node.",
+        )
+    })
 }
 
 fn of_settings(log: &SettingsLog) -> Vec<Problem> {
@@ -136,15 +192,17 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
     let deadline = deadline.unwrap_or_default();
     let start = format!("Start or replace it, or run `ankusa node rescue {id}`.");
     if !rescue.warnings.is_empty() && matches!(rescue.state.as_str(), "complete" | "incomplete") {
+        let is_likely = rescue.was_quarantining && rescue.loss.is_some();
+        let likely = if is_likely { LIKELY_LOSS } else { "" };
         add(
-            Severity::Warning,
+            Severity::error_if(is_likely),
             Code::PeerRescueWarning,
             format!(
-                "After the rescue of node {id}: {}.",
+                "After the rescue of node {id}: {}.{likely}",
                 rescue.warnings.join("; ")
             ),
             format!(
-                "When that is done, run `ankusa node rescue {id} --allow-gap` to clear this warning."
+                "When that is done, run `ankusa node rescue {id} --allow-gap` to clear this problem."
             ),
         );
     }

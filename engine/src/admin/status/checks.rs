@@ -72,6 +72,14 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         .iter()
         .flat_map(|sink| problems::of_sink(view, sink));
     report_many(host, &mut set, of_sinks).await;
+    if config.pull_port().is_none() {
+        report_many(
+            host,
+            &mut set,
+            view.sinks.iter().filter_map(problems::without_pull_port),
+        )
+        .await;
+    }
     set.extend(admin.watch.problems());
     set.extend(mismatches::problems(&config, inputs.mismatches, now_ms));
     // After the mismatches in memory, which have more detail.

@@ -1,10 +1,11 @@
 //! Reports acknowledged hooks that may already be lost.
 
 use crate::admin::api::Status;
+use crate::admin::fleet::problems::LIKELY_LOSS;
 use crate::cores::Core;
-use crate::health::problems::{Code, Loss, Problem, Subject};
+use crate::health::problems::{Code, Loss, Problem, Severity, Subject};
 use crate::host_loss::backup::text::time;
-use crate::host_loss::lost_periods::{QuarantineLoss, WARNING_MS};
+use crate::host_loss::lost_periods::{QuarantineLoss, WARNING_MS, was_quarantining};
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 
@@ -61,10 +62,13 @@ pub(super) fn quarantine_problem(core: &Core, node: &str, now_ms: u64) -> Option
         time(loss.backup_ms),
         loss.restored_ms.saturating_add(WARNING_MS),
     );
-    (now_ms < end_ms && core.config.borrow().may_quarantine()).then(|| {
-        Problem::warning(Code::QuarantineMayBeLost, Subject::Node,
+    let is_likely = was_quarantining(loss.newest_ms, loss.backup_ms);
+    let likely = if is_likely { LIKELY_LOSS } else { "" };
+    (now_ms < end_ms && (is_likely || core.config.borrow().may_quarantine())).then(|| {
+        Problem::new(
+            Severity::error_if(is_likely),Code::QuarantineMayBeLost, Subject::Node,
             format!(
-                "This node was restored, so any hooks that it quarantined after {since} are lost. This warning ends at {}.",
+                "This node was restored, so any hooks that it quarantined after {since} are lost.{likely} This is shown until {}.",
                 time(end_ms)
             ),
             format!("If a source was failing to verify genuine hooks, ask its provider to resend the events since {since}."),

@@ -63,6 +63,19 @@ pub(super) fn of_sink(status: &Status, sink: &SinkStatus) -> Vec<Problem> {
     found.0
 }
 
+/// For a node without `pull.port`. Another node can have created a managed source with a pull sink.
+pub(super) fn without_pull_port(sink: &SinkStatus) -> Option<Problem> {
+    (sink.kind.as_deref() == Some("pull")).then(|| {
+        Problem::new(
+            Severity::error_if(sink.waiting > 0),
+            Code::SinkWithoutPullPort,
+            Subject::sink(sink.names()),
+            format!("Sink {} cannot be pulled from this node, which has no pull.port. Waiting hooks: {}.", full_name(&sink.names()), sink.waiting),
+            "Set pull.port on this node and restart it.",
+        )
+    })
+}
+
 impl Problems {
     fn error(&mut self, code: Code, message: &str, next_step: &str) {
         self.add(Severity::Error, code, message, next_step);

@@ -234,6 +234,15 @@ impl Config {
 }
 
 impl crate::config::Config {
+    pub(crate) fn has_ordered_sink(&self, tenant: &str, name: &str) -> bool {
+        let managed = self.managed.get(tenant, name);
+        let routing = match self.file_source(tenant, name) {
+            Some(_) => self.routing(name),
+            None => managed.as_ref().and_then(|source| source.routing()),
+        };
+        routing.is_some_and(|own| own.sinks.iter().any(|sink| sink.sequence.is_ordered))
+    }
+
     /// Whether any source quarantines the hooks that fail verification.
     pub(crate) fn may_quarantine(&self) -> bool {
         let managed = self.managed.all();

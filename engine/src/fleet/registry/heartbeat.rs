@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::directory::Directory;
 use super::node::must_announce;
+use super::profile::Profile;
 use super::{Heartbeat, Unfinished, absence};
 use crate::fleet::objects::StoreError;
 use crate::fleet::rescue::record::Stage;
@@ -164,18 +165,28 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
                 0 => 0,
                 gauge => unprotected::recount(&core).await.unwrap_or(gauge),
             };
+            let recent = lock(&core.node.recent_sources).clone();
             Some((
                 sinks.ok()?,
                 quarantined,
                 not_backed_up,
                 Unfinished::of_core(&core),
+                recent,
             ))
         })
     });
-    let (sinks, quarantined, quarantined_not_backed_up, unfinished) = counts.ok()??;
+    let (sinks, quarantined, quarantined_not_backed_up, unfinished, mut active) = counts.ok()??;
+    let waiting = sinks.iter().filter(|sink| sink.waiting > 0);
+    active.extend(waiting.map(|sink| [sink.tenant.clone(), sink.source.clone()]));
     let (config, place, intake) = (fleet.config(), fleet.place(), fleet.node.intake.as_ref());
     let sources = place.keys.tag(&[b"sources", &config.sources_fingerprint()]);
     let pull_unreached = lock(&fleet.registry.pull_unreached).clone();
+    let log = intake.map(|intake| {
+        (
+            intake.topic.name.clone(),
+            fleet.node.keeper.facts().intake_log,
+        )
+    });
     Some(Heartbeat {
         url: config.advertise_url(),
         pull_url: config.pull_port().map(|port| port.advertise_url),
@@ -193,6 +204,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
         quarantined_not_backed_up,
         may_quarantine: Some(config.may_quarantine()),
         unfinished: Some(unfinished),
+        profile: Some(Profile::of(&config, log, &active)),
         backup,
         log_retention_ms: intake.and_then(|intake| intake.adapter.retention_ms()),
     })

@@ -5,12 +5,14 @@ mod absence;
 pub(super) mod directory;
 mod heartbeat;
 mod node;
+mod profile;
 mod unfinished;
 
 pub(crate) use absence::{WATCH_MS, was_stopped_long};
 pub(super) use heartbeat::run;
 pub(crate) use heartbeat::stop;
 pub(crate) use node::{Heartbeat, Node, NodeState, has_newer};
+pub(crate) use profile::Setting;
 pub(crate) use unfinished::Unfinished;
 
 use std::collections::BTreeMap;

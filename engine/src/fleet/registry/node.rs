@@ -6,6 +6,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::directory::hour_of;
+use super::profile::Profile;
 use super::{Unfinished, View};
 use crate::fleet::rescue::record::{Record, Stage};
 use crate::fleet::retire::Retirement;
@@ -46,6 +47,9 @@ pub(crate) struct Heartbeat {
     /// The number of the newest backup in the primary store, and when it began.
     pub(crate) backup: Option<(u64, u64)>,
     pub(crate) log_retention_ms: Option<u64>,
+    /// `None` up to release 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) profile: Option<Profile>,
 }
 
 /// The newest backup of a node without a heartbeat.
@@ -96,6 +100,11 @@ impl Heartbeat {
         let state = (self.is_stopped, self.is_unready);
         let text = format!("{:?}", (url, version, sources, self.interval_ms, state))
             + self.pull_url.as_deref().unwrap_or_default()
+            + &self
+                .profile
+                .as_ref()
+                .map(|own| format!("{own:?}"))
+                .unwrap_or_default()
             + &self.pull_unreached.join(" ");
         hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
     }

@@ -105,6 +105,9 @@ fn add_quarantine_loss(
         .may_quarantine
         .unwrap_or_else(|| config.may_quarantine());
     let count = heartbeat.quarantined_not_backed_up;
+    record.quarantined_at_ms = record
+        .quarantined_at_ms
+        .max((count > 0).then_some(heartbeat.at_ms));
     let warning = (may_quarantine || count > 0).then(|| {
         format!("any hooks that were quarantined {since} are lost, and their provider must resend the genuine ones")
     });
@@ -192,6 +195,7 @@ fn copy_all(
             let loaded = writer
                 .scratch
                 .load(&config, &*folder, &backup.manifest, entry)?;
+            writer.note_quarantined(lost_periods::newest_quarantined_ms(&loaded.state));
             if shard == 0 {
                 unfinished.get_or_insert_with(|| Unfinished::of(&config, &loaded.state));
             }

@@ -61,6 +61,9 @@ pub(crate) struct Record {
     pub(crate) warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) missing: Option<Missing>,
+    /// The last time at which the node is known to have quarantined a hook, by its own clock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) quarantined_at_ms: Option<u64>,
     /// The operator has accepted the faults and warnings.
     pub(crate) is_gap_allowed: bool,
     /// Why the holder makes no progress.

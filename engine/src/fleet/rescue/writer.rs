@@ -83,6 +83,11 @@ impl<'a, 'f> Writer<'a, 'f> {
         self.lease.record.add_warning(missing, warning);
     }
 
+    pub(super) fn note_quarantined(&mut self, at_ms: Option<u64>) {
+        let newest_ms = &mut self.lease.record.quarantined_at_ms;
+        *newest_ms = at_ms.max(*newest_ms);
+    }
+
     pub(super) fn has_faults(&self) -> bool {
         !self.lease.record.faults.is_empty()
     }

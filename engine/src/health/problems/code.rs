@@ -109,6 +109,7 @@ codes! {
     QuarantineExpired = "quarantine_expired", Source, General;
     QuarantineRefusing = "quarantine_refusing", Source, Own;
     Quarantined = "quarantined", Source, General;
+    SourceOnSeveralNodes = "source_on_several_nodes", Source, General;
     SourceSilent = "source_silent", Source, Own;
     UnknownSource = "unknown_source", Source, General;
     VerificationFailing = "verification_failing", Source, Own;
@@ -130,6 +131,7 @@ codes! {
     SinkPaused = "sink_paused", Sink, Never;
     SinkPollsRefused = "sink_polls_refused", Sink, General;
     SinkRetryAfter = "sink_retry_after", Sink, General;
+    SinkWithoutPullPort = "sink_without_pull_port", Sink, General;
     SinkWithoutToken = "sink_without_token", Sink, General;
     TenantAtQuota = "tenant_at_quota", Sink, General;
 
@@ -141,6 +143,7 @@ codes! {
     PeerRescueReopened = "peer_rescue_reopened", Fleet, General;
     PeerRescueRunning = "peer_rescue_running", Fleet, Never;
     PeerRescueWarning = "peer_rescue_warning", Fleet, General;
+    PeerSettingsDiffer = "peer_settings_differ", Fleet, General;
     PeerSilent = "peer_silent", Fleet, Own;
     PeerSourcesDiffer = "peer_sources_differ", Fleet, General;
     PeerWithoutHeartbeat = "peer_without_heartbeat", Fleet, General;

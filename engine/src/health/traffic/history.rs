@@ -71,6 +71,13 @@ impl History {
         !self.slots.is_empty() || self.streak != Counts::default()
     }
 
+    /// Whether a hook was accepted in this slot or the previous one: the last five to ten minutes.
+    pub(super) fn is_active(&self, now_ms: u64) -> bool {
+        self.slots
+            .iter()
+            .any(|(start_ms, counts)| counts.accepted > 0 && now_ms < start_ms + 2 * SLOT_MS)
+    }
+
     pub(super) fn window(&self) -> Counts {
         let mut sum = Counts::default();
         self.slots.iter().for_each(|(_, counts)| sum.add(counts));

@@ -7,7 +7,7 @@ mod history;
 mod silence;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,6 +23,7 @@ use crate::ingest::traffic::{Counts, Delta};
 use crate::platform::metrics::added::{
     AddedMetric, RefusalCause, SourceRefusal, TENANT_SERIES_MAX,
 };
+use crate::platform::system::lock;
 pub(crate) use history::{Finding, WINDOW_MS};
 use history::{History, UnknownPaths};
 pub(crate) use silence::Silent;
@@ -124,11 +125,17 @@ impl TrafficMonitor {
             histories.entry(name).or_default().record(now_ms, &delta);
             self.yield_if_due().await;
         }
-        let mut obsolete = Vec::new();
+        let (mut obsolete, mut ordered) = (Vec::new(), BTreeSet::new());
         for (name, history) in histories.iter_mut() {
             let is_current = history.expire(now_ms);
             let (window, findings) = (history.window(), history.findings());
             report.accepted += window.accepted;
+            if config.sharing().is_shared
+                && history.is_active(now_ms)
+                && config.has_ordered_sink(&name[0], &name[1])
+            {
+                ordered.insert(name.clone());
+            }
             let has_refused = window.refusals().next().is_some() || !findings.is_empty();
             if !is_current || has_refused && !exists(&config, name) {
                 obsolete.push(name.clone());
@@ -141,6 +148,7 @@ impl TrafficMonitor {
             }
             self.yield_if_due().await;
         }
+        *lock(&core.node.recent_sources) = ordered;
         for name in &obsolete {
             histories.remove(name);
         }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::restore::Restored;
 use crate::config::Config;
-use crate::host_loss::lost_periods::{Loss, LostPeriods, QuarantineLoss};
+use crate::host_loss::lost_periods::{Loss, LostPeriods, QuarantineLoss, newest_quarantined_ms};
 use crate::jobs::redrive::restored::pause_all;
 use crate::platform::disk;
 use crate::platform::runtime::{self, CoreHost};
@@ -43,9 +43,10 @@ pub(super) fn stamp_shards(
         audit: body(audit_record(restored, actor)),
     };
     // Also after a clean stop, because the node may have run again without reaching the store.
-    let quarantine = config.intake.as_ref().map(|_| QuarantineLoss {
+    let mut quarantine = config.intake.as_ref().map(|_| QuarantineLoss {
         backup_ms: restored.plan.manifest.began_at_ms,
         restored_ms: system.wall_ms(),
+        newest_ms: None,
     });
     let own = system.clone();
     let stamped = runtime::run_core(system, "restore", move || async move {
@@ -58,10 +59,15 @@ pub(super) fn stamp_shards(
             })?;
             let store = store_config(&config, &facts, id, 1);
             let host = Rc::clone(&host) as Rc<dyn Host>;
-            if is_lossy && facts.format > 1 {
+            if facts.format > 1
+                && (is_lossy || config.may_quarantine() || config.managed.is_writable)
+            {
                 let read = read_only(&disk, &host, &store).await;
                 let (state, _) = read.map_err(|source| RestoreError::Open { shard: id, source })?;
                 loss.add_quarantine(&state);
+                if let Some(own) = &mut quarantine {
+                    own.newest_ms = own.newest_ms.max(newest_quarantined_ms(&state));
+                }
             }
             let trail = std::mem::take(&mut trail);
             stamp_and_amend(disk, host, store, facts.incarnation, trail, pause_all).await?;

@@ -6,7 +6,7 @@ use super::*;
 use crate::commands::expect;
 
 /// Starts a node with one core and the source `orders`.
-fn start(fleet: &Fleet, name: &str, sink_keys: &str) -> Node {
+pub(super) fn start(fleet: &Fleet, name: &str, sink_keys: &str) -> Node {
     let node = fleet.start_with(name, SHARED, &[("ANKUSA_NODE_CORES", "1")]);
     let sources = format!(
         "sources:\n  orders: {{ verify: none, dedupe: {{ json: id }}, group_by: body.shop, \

@@ -3,6 +3,7 @@
 mod backfill;
 mod events;
 mod groups;
+mod problems;
 mod pull;
 mod report;
 mod rescue;

@@ -50,6 +50,23 @@ pub(super) fn ignored_file(file: Option<&Path>) -> Option<Warning> {
     })
 }
 
+/// Warnings about where the stores are on this host. Before the data directory exists, a volume may still
+/// be mounted there, so its file system is not judged.
+pub(super) fn placement_warnings(config: &config::Config) -> Vec<Warning> {
+    let mut placement = crate::host_loss::placement::Placement::inspect(config);
+    placement
+        .unsafe_fs
+        .take_if(|_| !config.node.data_dir.exists());
+    let found = placement.problems(config).into_iter();
+    found
+        .map(|(key, problem)| Warning {
+            path: key.into(),
+            place: Place::Default,
+            text: format!("{} {}", problem.message, problem.next_step),
+        })
+        .collect()
+}
+
 /// Checks a file, or the try-out configuration without one. With `strict`, a warning fails the check.
 pub(super) fn check(
     file: Option<&Path>,
@@ -61,6 +78,7 @@ pub(super) fn check(
     let loaded = config::load(file, env).map(|mut loaded| {
         let missing = config::files::missing(&loaded.config);
         loaded.warnings.extend(missing);
+        loaded.warnings.extend(placement_warnings(&loaded.config));
         loaded.warnings.extend(ignored_file(file));
         let backlogs = super::reload_command::backlog_warnings(&loaded.config);
         loaded.warnings.extend(backlogs);

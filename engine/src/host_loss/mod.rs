@@ -6,5 +6,6 @@
 pub mod backup;
 pub(crate) mod log_monitor;
 pub(crate) mod lost_periods;
+pub(crate) mod placement;
 pub mod recovery;
 pub(crate) mod takeover;

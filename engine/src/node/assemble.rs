@@ -20,6 +20,7 @@ use crate::cores::reload::ReloadNo;
 use crate::fleet;
 use crate::fleet::reload::requests::Requests;
 use crate::host_loss::lost_periods::LostPeriods;
+use crate::host_loss::placement::Placement;
 use crate::platform::exit::Exit;
 use crate::platform::logging::Log;
 use crate::platform::mesh::Mesh;
@@ -67,6 +68,14 @@ fn start_services(r: &mut Resources<'_>) -> Result<(Backups, Archive), String> {
         state.services.insert(loss);
     }
     state.services.insert(archive.clone());
+    let (placement, own) = (Arc::new(std::sync::OnceLock::new()), Arc::clone(config));
+    state.services.insert(Arc::clone(&placement));
+    // On its own thread, because a network file system can hang.
+    let inspect = move || {
+        placement.get_or_init(|| Placement::inspect(&own));
+    };
+    (state.system.spawn("placement", inspect))
+        .map_err(|error| format!("cannot start a thread: {error}"))?;
     state.services.insert(r.reloads.clone());
     let parts = fleet::NodeParts {
         keeper: r.home.clone(),

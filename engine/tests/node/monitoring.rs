@@ -3,6 +3,7 @@
 pub(crate) mod access;
 mod notifications;
 mod oidc;
+mod risks;
 mod traces;
 mod with_collector;
 

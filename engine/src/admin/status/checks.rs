@@ -7,8 +7,8 @@ use ankusa_wal::Host;
 
 use super::sinks::yield_if_due;
 use super::{
-    acknowledged, backfill, filters, fleet, history, host_loss, loss, mismatches, problems,
-    quarantine, restart, traffic,
+    acknowledged, backfill, capacity, filters, fleet, history, host_loss, loss, mismatches,
+    problems, quarantine, restart, risk, traffic,
 };
 use crate::admin::api::Status;
 use crate::admin::{self, Admin};
@@ -52,6 +52,14 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(loss::problem(registry, &nodes.node, now_ms));
     set.extend(loss::quarantine_problem(core, &nodes.node, now_ms));
     set.extend(fleet::problem(registry, now_ms));
+    set.extend(capacity::backlog(view, &config));
+    set.extend(capacity::history(view, &config));
+    set.extend(
+        risk::placement(core)
+            .problems(&config)
+            .into_iter()
+            .map(|(_, problem)| problem),
+    );
     if config.lacks_fleet_dedupe() {
         set.report(Problem::warning(
             Code::DedupePerNode,

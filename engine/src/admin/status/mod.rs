@@ -4,6 +4,7 @@
 mod acknowledged;
 mod backfill;
 mod blocked;
+mod capacity;
 mod checks;
 mod counts;
 mod drops;
@@ -17,6 +18,7 @@ mod mismatches;
 mod problems;
 mod quarantine;
 mod restart;
+mod risk;
 mod sinks;
 mod tenant;
 mod traffic;
@@ -37,7 +39,7 @@ use super::access::Principal;
 use super::api::{AckLatency, BackupStatus, Counters, IntakeStatus, Status, StoreStatus};
 use super::reply::{self, Reply};
 use crate::commit::log::Intake;
-use crate::config::{Config, IntakeType, WalType};
+use crate::config::WalType;
 use crate::cores::ask;
 use crate::cores::backups::Backups;
 use crate::health::problems::drops as stored_drops;
@@ -150,7 +152,8 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         min_free_bytes: gauge(Metric::StoreMinFreeBytes),
     });
     let now_ms = core.host.wall_ms();
-    let (mode, promise) = promise(config.wal.kind);
+    let (mode, promise) = risk::promise(config.wal.kind);
+    let placement = risk::placement(core);
     let mut view = Status {
         instance: config.node.name.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
@@ -160,7 +163,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         started_at: admin.started_at_ms,
         ready: ready.is_ready,
         promise: promise.into(),
-        at_risk: at_risk(&config, core.backups.word(now_ms)).into(),
+        at_risk: risk::at_risk(&config, placement, core.backups.word(now_ms)).into(),
         counters: counters(registry),
         refusals: traffic::view(&inputs.traffic),
         ack_latency: latency(&recent::merge(&acks)),
@@ -180,6 +183,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     loss::add_gap(&mut view);
     restart::add_to(&mut view, &config.extensions().pending_restart);
     host_loss.add_to(&mut view);
+    risk::add_placement(&mut view, placement);
     if who.is_limited() {
         let own = inputs
             .quarantined
@@ -189,47 +193,6 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     }
     let problems = checks::run(admin, &view, inputs).await;
     (view, problems, backlogs)
-}
-
-/// The name of the mode, and what a 2xx response guarantees in it.
-fn promise(mode: WalType) -> (&'static str, &'static str) {
-    match mode {
-        WalType::Disk => (
-            "disk",
-            "Each hook is synced to this host's disk before it is acknowledged.",
-        ),
-        WalType::Dual => (
-            "dual",
-            "Each hook is synced to disk and confirmed by the intake log before it is acknowledged. Quarantined hooks are only synced to disk.",
-        ),
-        WalType::None => (
-            "none",
-            "Each hook is confirmed by its sinks before it is acknowledged.",
-        ),
-    }
-}
-
-/// What the loss of this host would lose. `backup` is the readiness state of the backups.
-fn at_risk(config: &Config, backup: &str) -> &'static str {
-    let has_remote_log = config
-        .intake
-        .as_ref()
-        .is_some_and(|intake| intake.kind != IntakeType::Memory);
-    match (has_remote_log, backup) {
-        _ if config.wal.kind == WalType::None => "Nothing: this node stores no hooks.",
-        (true, "fresh") => {
-            "Nothing, unless the intake log or the backups are lost together with this host."
-        }
-        (true, _) => {
-            "Losing this host would lose undelivered hooks that have expired from the intake log: there is no recent backup."
-        }
-        (false, "off" | "none") => {
-            "Losing this disk would lose all undelivered hooks: there is no backup."
-        }
-        (false, _) => {
-            "Losing this disk would lose the undelivered hooks received since the last backup."
-        }
-    }
 }
 
 pub(super) fn counters(registry: &Registry) -> Counters {

@@ -114,6 +114,16 @@ fn needed_bytes(config: &Config, is_new: bool) -> u64 {
         }
 }
 
+/// [`data_directory`] judges the file system of the data directory.
+pub(super) fn placement(config: &Config) -> Vec<Check> {
+    let mut warnings = crate::cli::config_commands::placement_warnings(config);
+    warnings.retain(|warning| warning.path != "node.data_dir");
+    warnings
+        .iter()
+        .map(|warning| Check::warning(&warning.path, &warning.text))
+        .collect()
+}
+
 pub(super) fn files(config: &Config) -> Vec<Check> {
     let mut checks: Vec<_> = files::missing(config)
         .iter()

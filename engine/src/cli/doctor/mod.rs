@@ -36,6 +36,7 @@ const PROBES: &[(&str, Probe)] = &[
     ("host", host::limits),
     ("data directory", host::data_directory),
     ("files", host::files),
+    ("placement", host::placement),
     ("node", host::node),
     ("intake log", services::intake),
     ("fleet dedupe", fleet::check),

@@ -63,12 +63,16 @@ macro_rules! codes {
 codes! {
     ArchiveBehind = "archive_behind", Node, Own;
     ArchiveFailing = "archive_failing", Node, General;
+    ArchiveOnDataDisk = "archive_on_data_disk", Node, General;
     ArchiveRetentionFailing = "archive_retention_failing", Node, General;
+    BacklogNearLimit = "backlog_near_limit", Node, General;
     BackupFailed = "backup_failed", Node, Own;
     BackupStale = "backup_stale", Node, Own;
+    BackupsOnDataDisk = "backups_on_data_disk", Node, General;
     CertificateExpired = "certificate_expired", Node, General;
     CertificateExpiring = "certificate_expiring", Node, General;
     CoreUnavailable = "core_unavailable", Node, General;
+    DataDirNotDurable = "data_dir_not_durable", Node, General;
     DedupePerNode = "dedupe_per_node", Node, General;
     DiskLow = "disk_low", Node, Own;
     ErasuresNotApplied = "erasures_not_applied", Node, General;
@@ -77,6 +81,7 @@ codes! {
     HeartbeatFailing = "heartbeat_failing", Node, General;
     HistoryFailing = "history_failing", Node, General;
     HistoryNotArchived = "history_not_archived", Node, General;
+    HistoryWindowShort = "history_window_short", Node, General;
     HooksMayBeLost = "hooks_may_be_lost", Node, Own;
     HooksUnavailable = "hooks_unavailable", Node, Own;
     IntakeStuck = "intake_stuck", Node, Own;

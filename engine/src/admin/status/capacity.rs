@@ -1,0 +1,88 @@
+//! Reports the limits that the node is about to reach, or that shorten a window. Pure.
+
+use crate::admin::api::Status;
+use crate::config::{Config, full_name};
+use crate::health::problems::{Code, Problem, Subject};
+use crate::host_loss::backup::text::{duration, size};
+
+const DAY_MS: u64 = 86_400_000;
+
+/// `amount * numerator / denominator`, without overflow.
+fn scale(amount: u64, numerator: u64, denominator: u64) -> u64 {
+    (u128::from(amount) * u128::from(numerator) / u128::from(denominator.max(1)))
+        .try_into()
+        .unwrap_or(u64::MAX)
+}
+
+/// From 80 % of `wal.max_live_hooks`.
+pub(super) fn backlog(status: &Status, config: &Config) -> Option<Problem> {
+    let (hooks, limit) = (status.store.as_ref()?.hooks, config.wal.max_live_hooks);
+    if hooks < limit - limit / 5 {
+        return None;
+    }
+    let counts = status
+        .sinks
+        .iter()
+        .map(|sink| (sink.waiting + sink.dead, sink.names()));
+    let largest = counts.max().filter(|(count, _)| *count > 0);
+    let largest =
+        largest.map(|(count, names)| format!(" Sink {} has {count} of them.", full_name(&names)));
+    Some(Problem::warning(
+        Code::BacklogNearLimit,
+        Subject::Node,
+        format!(
+            "The store holds {hooks} hooks. At wal.max_live_hooks ({limit}), all sources get 503.{}",
+            largest.unwrap_or_default()
+        ),
+        "Fix the sink or purge its dead letters, give its tenant a max_queue, or raise wal.max_live_hooks and restart.",
+    ))
+}
+
+/// From half of `history.max_disk_bytes`, if the retention would not fit at the rate so far.
+pub(super) fn history(status: &Status, config: &Config) -> Option<Problem> {
+    let history = status.history.as_ref()?;
+    let (used, limit, days) = (
+        history.disk_bytes,
+        config.history_max_disk_bytes(),
+        config.history_retention_days(),
+    );
+    let kept_ms = status.now.saturating_sub(history.kept_since);
+    // An eighth of the limit can be reserved for the open file.
+    let needed = scale(used + used / 7, days * DAY_MS, kept_ms);
+    (used >= limit / 2 && needed > limit && kept_ms < days * DAY_MS).then(|| {
+        Problem::warning(
+            Code::HistoryWindowShort,
+            Subject::Node,
+            format!("The history covers only the last {} and uses {} of {}. At this rate, events are deleted before history.retention_days ({days}).", duration(kept_ms), size(used), size(limit)),
+            format!("Raise history.max_disk_bytes to about {} or lower history.retention_days, and restart.", size(needed)),
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::api::HistoryStatus;
+
+    #[test]
+    fn a_history_is_reported_only_if_its_retention_will_not_fit() {
+        let config = crate::config::for_test("history: { max_disk_bytes: 800 MiB }");
+        let advice = |mebibytes: u64, days| {
+            let kept = HistoryStatus {
+                disk_bytes: mebibytes << 20,
+                ..HistoryStatus::default()
+            };
+            let status = Status {
+                now: days * DAY_MS,
+                history: Some(kept),
+                ..Status::default()
+            };
+            history(&status, &config).map(|problem| problem.next_step)
+        };
+        assert_eq!(
+            [advice(100, 0), advice(450, 5), advice(790, 7)],
+            [None, None, None]
+        );
+        assert!(advice(700, 1).is_some_and(|text| text.contains(&size(5600 << 20))));
+    }
+}

@@ -1,0 +1,92 @@
+//! Finds out whether the data directory is durable, and whether the archive and the backups would
+//! survive its disk. A directory on another file system is assumed to, unless it is in memory.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use ankusa_wal::disk::preflight::{FsTrust, judge_fs};
+
+use crate::config::{Config, ObjectStoreConfig};
+use crate::health::problems::{Code, Problem, Subject};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Placement {
+    /// The file system of the data directory, if a sync does not make data durable there.
+    pub(crate) unsafe_fs: Option<&'static str>,
+    pub(crate) has_local_archive: bool,
+    /// Backups are enabled, and no store of them would survive.
+    pub(crate) has_only_local_backups: bool,
+}
+
+/// The device and the file system of a directory, or of the nearest parent that exists.
+fn locate(dir: &Path) -> Option<(u64, FsTrust)> {
+    let dir = std::path::absolute(dir).ok()?;
+    dir.ancestors().find_map(|path| {
+        let magic = rustix::fs::statfs(path).ok()?.f_type as u64;
+        Some((path.metadata().ok()?.dev(), judge_fs(magic)))
+    })
+}
+
+impl Placement {
+    /// Blocking. None of the paths can change without a restart.
+    pub(crate) fn inspect(config: &Config) -> Placement {
+        let Some((data_device, trust)) = locate(&config.node.data_dir).filter(|_| config.has_wal())
+        else {
+            return Placement::default();
+        };
+        let is_local = |store: &ObjectStoreConfig| match store {
+            ObjectStoreConfig::Local { root } => locate(root).is_some_and(|(device, trust)| {
+                device == data_device || matches!(trust, FsTrust::Volatile(_))
+            }),
+            ObjectStoreConfig::S3 { .. } => false,
+        };
+        let (archive, backup) = (&config.archive, &config.backup);
+        Placement {
+            unsafe_fs: match trust {
+                FsTrust::Unsafe(name) | FsTrust::Volatile(name) => Some(name),
+                FsTrust::Tested(_) | FsTrust::Unknown(_) => None,
+            },
+            has_local_archive: archive.enabled && archive.store.as_ref().is_some_and(is_local),
+            has_only_local_backups: backup.enabled
+                && backup.store.iter().chain(&backup.secondary).all(is_local),
+        }
+    }
+
+    /// Each problem with the key to change. A local archive is a problem only on a node with backups,
+    /// which is meant to survive its host.
+    pub(crate) fn problems(&self, config: &Config) -> Vec<(&'static str, Problem)> {
+        let mut found = Vec::new();
+        let mut add = |key, code, message: &str, place: &str| {
+            found.push((
+                key,
+                Problem::warning(
+                    code,
+                    Subject::Node,
+                    message,
+                    format!("Move {key} to {place}."),
+                ),
+            ));
+        };
+        if let Some(name) = self.unsafe_fs {
+            let message = format!(
+                "The data directory is on {name}, where a restart of the host or container can lose acknowledged hooks."
+            );
+            add(
+                "node.data_dir",
+                Code::DataDirNotDurable,
+                &message,
+                "a local ext4 or xfs file system",
+            );
+        }
+        let elsewhere = "a bucket, or to a file system that survives this host";
+        if self.has_only_local_backups {
+            let message = "The backups are on the file system of the data directory or in memory, and would be lost with this host.";
+            add("backup.store", Code::BackupsOnDataDisk, message, elsewhere);
+        }
+        if self.has_local_archive && config.backup.enabled {
+            let message = "The archive is on the file system of the data directory or in memory, and backups do not include it. Losing this host would lose all delivered and skipped hooks.";
+            add("archive.store", Code::ArchiveOnDataDisk, message, elsewhere);
+        }
+        found
+    }
+}

@@ -1,0 +1,53 @@
+//! Warnings before a loss or an outage: stores on the data disk, and limits that are nearly reached.
+
+use super::*;
+use crate::commands::expect;
+use crate::reload::problem;
+
+#[test]
+fn an_archive_and_backups_on_the_data_disk_are_named_by_every_command() {
+    let settings = "archive: { store: { type: local, root: ./data/archive } }\n";
+    let mut node = Node::start_as(Sink::start(200).address, &[], settings, "");
+    node.until("the risk", || {
+        node.get("/v1/status").1["at_risk"]
+            .to_string()
+            .contains("The archive")
+    });
+    expect(&node, "status", 0, &["No action is needed"]);
+    node.stop();
+    let backup = "backup: { enabled: true, signing_key: a-key-of-some-length, store: { type: local, root: ./backup } }\narchive:";
+    edit(&node, "archive:", backup);
+    node.child = node.run_again();
+    node.until("ready", || node.get("/ready").0 == 200);
+    node.until("the warning", || {
+        problem(&node, "archive_on_data_disk").is_object()
+    });
+    for (command, code) in [("status", 0), ("check-config --strict", 78), ("doctor", 0)] {
+        expect(
+            &node,
+            command,
+            code,
+            &["Move archive.store", "Move backup.store"],
+        );
+    }
+}
+
+#[test]
+fn a_backlog_near_its_limit_is_reported_while_hooks_are_still_accepted() {
+    let source =
+        "  bulk: { verify: none, split: { json: events }, sinks: [{ type: log, paused: true }] }\n";
+    let node = Node::start_as(
+        free_port(),
+        &[],
+        "wal: { segment_bytes: 2 MiB, max_live_hooks: 2000 }\n",
+        source,
+    );
+    for _ in 0..16 {
+        assert!(problem(&node, "backlog_near_limit").is_null());
+        node.post("bulk", &json!({ "events": vec![json!({}); 100] }));
+    }
+    node.until("the warning", || {
+        problem(&node, "backlog_near_limit").is_object()
+    });
+    expect(&node, "status", 0, &["Sink bulk/log has 1600 of them"]);
+}

@@ -18,11 +18,13 @@ use super::gather::{every_shard, try_every_shard};
 use super::input::{Query, invalid};
 use super::invalid::{check_period, invalid_because, out_of_range};
 use super::reply::{self, Refused, Reply};
+use crate::config::access::Role;
 use crate::cores::Core;
 use crate::delivery::ReplayId;
 use crate::jobs::redrive::job::{self, Kind, Selection};
 use crate::jobs::redrive::{self, Filter, Part, Pause, ReplayState, Wanted, part_of, restored};
 use crate::operations::replayers;
+use crate::platform::share::is_within_share;
 use crate::records::history::{self, HistoryError, Place};
 use crate::shard::Shard;
 
@@ -79,6 +81,24 @@ fn redact(mut job: Replay, who: &Principal) -> Replay {
     job
 }
 
+/// Refuses a job that would exceed the share of the caller's tenants. Paused jobs count.
+async fn check_share(core: &Rc<Core>, who: &Principal) -> Result<(), Refused> {
+    let mut active = jobs(core, &Principal::unlimited("system", Role::Viewer)).await?;
+    active.retain(|_, job| job.parts.iter().any(|part| !part.state.is_ended()));
+    let own = active.values().filter(|job| job.is_visible_to(who)).count() as u64;
+    if is_within_share(
+        own + 1,
+        active.len() as u64 - own,
+        redrive::PARTS_MAX.into(),
+    ) {
+        return Ok(());
+    }
+    let reason = format!(
+        "the tenant has {own} running or paused jobs, and may use half of the slots that others leave free"
+    );
+    Err(Refused::new(StatusCode::CONFLICT, "too_many_replays").with("reason", reason))
+}
+
 /// `POST /v1/replays`.
 pub async fn start(
     core: &Rc<Core>,
@@ -103,6 +123,9 @@ pub async fn start(
     }
     if is_dry_run {
         return dry_run(core, selection).await;
+    }
+    if caller.principal.is_limited() {
+        check_share(core, &caller.principal).await?;
     }
     let now_ms = core.host.wall_ms();
     let part = Part {
@@ -370,11 +393,15 @@ async fn jobs(core: &Rc<Core>, who: &Principal) -> Result<BTreeMap<u64, Job>, Re
         job.has_gap |= has_gap;
         job.parts.push(part);
     }
-    jobs.retain(|_, job| who.sees_owner(job.selection.as_ref().and_then(|s| s.tenant.as_deref())));
+    jobs.retain(|_, job| job.is_visible_to(who));
     Ok(jobs)
 }
 
 impl Job {
+    fn is_visible_to(&self, who: &Principal) -> bool {
+        who.sees_owner(self.selection.as_ref().and_then(|s| s.tenant.as_deref()))
+    }
+
     /// The job's state: running if any part is, else paused if any part is, else cancelled or done.
     fn state(&self) -> ReplayState {
         let rank = |state: ReplayState| match state {

@@ -15,5 +15,6 @@ pub mod metrics;
 pub(crate) mod pool;
 pub(crate) mod random;
 pub mod runtime;
+pub(crate) mod share;
 pub(crate) mod system;
 pub(crate) mod token_bucket;

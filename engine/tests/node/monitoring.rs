@@ -4,6 +4,7 @@ pub(crate) mod access;
 mod notifications;
 mod oidc;
 mod risks;
+mod shares;
 mod traces;
 mod with_collector;
 

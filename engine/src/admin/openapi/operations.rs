@@ -91,7 +91,7 @@ pub(super) fn operation(action: Action) -> Operation {
             .returns::<DryRun>("200", "The result of a dry run.")
             .returns::<Replay>("201", "Success.")
             .fails("404", UNKNOWN_NAME)
-            .fails("409", "`too_many_replays`: 16 are running or paused. `archive_disabled`: no archive is configured."),
+            .fails("409", "`too_many_replays`: 16 are running or paused, or the tenant has used its share. `archive_disabled`: no archive is configured."),
         A::ReplayShow => ok::<Replay>("Get a replay job"),
         A::ReplayChange => ok::<Replay>("Change the state or rate of a replay job")
             .requires(&[ANY_MEMBER])

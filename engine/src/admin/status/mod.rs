@@ -102,7 +102,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
                 replays: blocked::replays(&core),
                 problems: [groups::of_sinks(&core), counts::problems(&core)].concat(),
                 drops: stored_drops::of_core(&core),
-                quarantined: by_source::of_core(core).await,
+                quarantined: by_source::estimate(core).await,
             }
         })
     });

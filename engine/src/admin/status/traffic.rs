@@ -88,7 +88,7 @@ fn refusing_source([tenant, source]: &Name, found: &Finding) -> Problem {
         ),
         Cause::QuarantineLimit => (
             Code::QuarantineRefusing,
-            "failed verification and were refused, because the quarantine is at a limit".into(),
+            "failed verification and were refused, because the quarantine is at a limit or the tenant has used its share".into(),
             "Check the source's secret, and raise the limits in quarantine.",
         ),
         Cause::Unavailable => (

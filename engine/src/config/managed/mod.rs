@@ -243,6 +243,22 @@ impl crate::config::Config {
         routing.is_some_and(|own| own.sinks.iter().any(|sink| sink.sequence.is_ordered))
     }
 
+    /// Whether another tenant may need the quarantine. With managed sources, one can be added at any time.
+    pub(crate) fn shares_quarantine(&self, tenant: &str) -> bool {
+        let entries = self.managed.entries();
+        let mut ends = entries
+            .values()
+            .next()
+            .into_iter()
+            .chain(entries.values().next_back());
+        let mut in_file = self.sources.iter().filter(|source| source.tenant != tenant);
+        self.managed.is_writable && tenant != "default"
+            || ends.any(|source| source.tenant() != tenant)
+            || in_file.any(|source| {
+                source.on_verify_failure == crate::config::OnVerifyFailure::Quarantine
+            })
+    }
+
     /// Whether any source quarantines the hooks that fail verification.
     pub(crate) fn may_quarantine(&self) -> bool {
         let managed = self.managed.all();

@@ -1,12 +1,14 @@
 //! The node-wide rate and size limits of the quarantine. Only requests that failed verification
 //! touch this shared state.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use crate::config::QuarantineConfig;
+use crate::platform::share::is_within_share;
+use crate::platform::system::lock;
 use crate::platform::token_bucket::{Rate, TokenBucket};
 
 /// Takes a token for one hook from a source's bucket, if there is one.
@@ -27,11 +29,22 @@ pub(crate) struct Usage {
     pub bytes: u64,
 }
 
+/// By tenant and source.
+pub(crate) type UsageBySource = BTreeMap<[String; 2], Usage>;
+
+impl Usage {
+    pub(crate) fn add(&mut self, other: Usage) {
+        self.hooks += other.hooks;
+        self.bytes += other.bytes;
+    }
+}
+
 /// The state that all cores share.
 pub(crate) struct QuarantineLimits {
     started: Instant,
     hooks: AtomicU64,
     bytes: AtomicU64,
+    tenants: Mutex<HashMap<String, Usage>>,
     /// By `tenant/source`. A core locks it once per source and then keeps the bucket.
     buckets: Mutex<HashMap<Vec<u8>, Arc<TokenBucket>>>,
 }
@@ -42,6 +55,7 @@ impl Default for QuarantineLimits {
             started: Instant::now(),
             hooks: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
+            tenants: Mutex::default(),
             buckets: Mutex::default(),
         }
     }
@@ -71,6 +85,33 @@ impl QuarantineLimits {
             self.bytes.fetch_sub(bytes, Relaxed);
         }
         fits
+    }
+
+    /// Whether one more hook of this size is within the tenant's share. Its first hook always is.
+    pub(super) fn has_share(&self, tenant: &str, bytes: u64, config: &QuarantineConfig) -> bool {
+        let fits = |own: u64, more: u64, total: &AtomicU64, limit| {
+            is_within_share(own + more, total.load(Relaxed).saturating_sub(own), limit)
+        };
+        lock(&self.tenants).get(tenant).is_none_or(|own| {
+            fits(own.hooks, 1, &self.hooks, config.max_hooks)
+                && fits(own.bytes, bytes, &self.bytes, config.max_bytes)
+        })
+    }
+
+    /// Replaces a part of the tenants' totals.
+    pub(super) fn replace_sources(&self, old: &UsageBySource, new: &UsageBySource) {
+        let mut tenants = lock(&self.tenants);
+        for ([tenant, _], usage) in new {
+            tenants.entry(tenant.clone()).or_default().add(*usage);
+        }
+        for ([tenant, _], usage) in old {
+            if let Some(own) = tenants.get_mut(tenant) {
+                (own.hooks, own.bytes) = (own.hooks - usage.hooks, own.bytes - usage.bytes);
+                if own.hooks == 0 {
+                    tenants.remove(tenant);
+                }
+            }
+        }
     }
 
     /// Replaces the share of one core in the totals.

@@ -21,7 +21,7 @@ use ankusa_wal::{Disk, HookExtra, HookId, Host, State, Store, TaskClass};
 use futures_lite::FutureExt;
 
 pub(crate) use entry::Entry;
-pub(crate) use limits::{QuarantineLimits, Usage};
+pub(crate) use limits::{QuarantineLimits, Usage, UsageBySource};
 pub(crate) use release::NotReleased;
 
 use super::Source;
@@ -56,6 +56,10 @@ pub(crate) struct Quarantine<D: Disk> {
     buckets: RefCell<HashMap<Vec<u8>, Arc<TokenBucket>>>,
     /// This core's share in the totals of `limits`: stored hooks and those on their way to disk.
     counted: Cell<Usage>,
+    /// The same by source. New hooks are added at once; other changes need a scan.
+    by_source: RefCell<UsageBySource>,
+    /// The number of hooks in `by_source`.
+    attributed: Cell<u64>,
     queue: RefCell<VecDeque<Queued>>,
     queue_bytes: Cell<u64>,
     is_writing: Cell<bool>,
@@ -94,6 +98,8 @@ impl<D: Disk> Quarantine<D> {
             limits,
             buckets: RefCell::default(),
             counted: Cell::default(),
+            by_source: RefCell::default(),
+            attributed: Cell::new(0),
             queue: RefCell::default(),
             queue_bytes: Cell::new(0),
             is_writing: Cell::new(false),
@@ -111,6 +117,53 @@ impl<D: Disk> Quarantine<D> {
             self.recount();
         }
         self.counted.get()
+    }
+
+    /// Whether hooks have been added or removed other than by a request since the last scan.
+    pub(crate) fn needs_scan(&self) -> bool {
+        self.refresh().hooks != self.attributed.get()
+    }
+
+    pub(crate) fn by_source(&self) -> UsageBySource {
+        self.by_source.borrow().clone()
+    }
+
+    /// Takes the result of a scan of this core's shards.
+    pub(crate) fn set_by_source(&self, mut stored: UsageBySource) {
+        for hook in self.queue.borrow().iter() {
+            let usage = Usage {
+                hooks: 1,
+                bytes: stored_bytes(&hook.envelope),
+            };
+            stored
+                .entry(Entry::read(&[], &hook.entry).names())
+                .or_default()
+                .add(usage);
+        }
+        self.limits
+            .replace_sources(&self.by_source.borrow(), &stored);
+        self.attributed
+            .set(stored.values().map(|usage| usage.hooks).sum());
+        self.by_source.replace(stored);
+    }
+
+    /// Counts a new hook, unless it exceeds a limit of the node or its tenant's share.
+    fn reserve(&self, names: [String; 2], bytes: u64, config: &Config) -> bool {
+        let has_share = self.limits.has_share(&names[0], bytes, &config.quarantine)
+            || !config.shares_quarantine(&names[0]);
+        if !has_share || !self.limits.reserve(bytes, &config.quarantine) {
+            return false;
+        }
+        let usage = Usage { hooks: 1, bytes };
+        self.limits
+            .replace_sources(&UsageBySource::new(), &[(names.clone(), usage)].into());
+        self.by_source
+            .borrow_mut()
+            .entry(names)
+            .or_default()
+            .add(usage);
+        self.attributed.set(self.attributed.get() + 1);
+        true
     }
 
     /// Must not run while a group of this queue is in flight.
@@ -160,10 +213,7 @@ impl<D: Disk> Quarantine<D> {
             reason: reason.as_bytes(),
         };
         let envelope = entry::to_envelope(request, source, &entry);
-        if !self
-            .limits
-            .reserve(stored_bytes(&envelope), &config.quarantine)
-        {
+        if !self.reserve(entry.names(), stored_bytes(&envelope), &config) {
             return Outcome::QuarantineFull;
         }
         let (reply, outcome) = question();

@@ -6,13 +6,15 @@ use std::rc::Rc;
 use ankusa_wal::{HookId, Host};
 use serde::{Deserialize, Serialize};
 
-use super::SLICE_ROWS;
+use super::unprotected::PAUSE_PER_ROW;
+use super::{REFRESH_INTERVAL, SLICE_ROWS, stored_bytes};
 use crate::commit::rows::table;
 use crate::config::{Config, full_name, name_options};
 use crate::cores::Core;
 use crate::cores::ask::{self, NoAnswer};
-use crate::ingest::quarantine::Entry;
+use crate::ingest::quarantine::{Entry, Quarantine, Usage, UsageBySource};
 use crate::jobs::backlog::{TIMEOUT, WARNINGS_MAX};
+use crate::platform::disk::NodeDisk;
 
 /// The quarantined hooks of one source.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -41,8 +43,42 @@ impl Quarantined {
 
 /// The counts in this core's shards.
 pub(crate) async fn of_core(core: Rc<Core>) -> Vec<Quarantined> {
-    let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
-    let (shards, mut counts) = (core.shards.borrow().clone(), Counts::new());
+    hooks(scan(&core).await)
+}
+
+/// The same, including the hooks that are being written. It usually needs no scan.
+pub(crate) async fn estimate(core: Rc<Core>) -> Vec<Quarantined> {
+    let quarantine =
+        (core.ingest.borrow().as_ref()).and_then(|ingest| ingest.quarantine.get().cloned());
+    match quarantine.filter(|own| !own.needs_scan()) {
+        Some(own) => hooks(own.by_source()),
+        None => of_core(core).await,
+    }
+}
+
+/// Keeps the usage by source current, from which the tenants' shares are computed.
+pub(super) async fn watch(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) {
+    while !core.is_stopping() {
+        let mut pause = REFRESH_INTERVAL;
+        if quarantine.needs_scan() {
+            quarantine.set_by_source(scan(&core).await);
+            pause += PAUSE_PER_ROW * quarantine.refresh().hooks as u32;
+        }
+        core.host.sleep(pause).await;
+    }
+}
+
+fn hooks(usage: UsageBySource) -> Vec<Quarantined> {
+    list(
+        usage
+            .into_iter()
+            .map(|(names, own)| (names, own.hooks))
+            .collect(),
+    )
+}
+
+async fn scan(core: &Core) -> UsageBySource {
+    let (shards, mut usage) = (core.shards.borrow().clone(), UsageBySource::new());
     for shard in shards {
         let mut cursor: Option<HookId> = None;
         loop {
@@ -52,9 +88,11 @@ pub(crate) async fn of_core(core: Rc<Core>) -> Vec<Quarantined> {
                 for (key, value) in state.table(table::QUARANTINE).after(from).take(SLICE_ROWS) {
                     let entry = Entry::read(key, value);
                     cursor = Some(entry.id);
-                    *counts
-                        .entry([entry.tenant, entry.source].map(text))
-                        .or_default() += 1;
+                    let bytes = stored_bytes(&state, entry.id).unwrap_or(0);
+                    usage
+                        .entry(entry.names())
+                        .or_default()
+                        .add(Usage { hooks: 1, bytes });
                 }
             }
             if cursor.is_none() {
@@ -63,7 +101,7 @@ pub(crate) async fn of_core(core: Rc<Core>) -> Vec<Quarantined> {
             core.host.yield_now().await;
         }
     }
-    list(counts)
+    usage
 }
 
 /// The counts of all cores, sorted by name.

@@ -57,6 +57,10 @@ pub(crate) fn start(
     );
     core.host
         .start(TaskClass::Maintenance, expire(Rc::clone(core)));
+    core.host.start(
+        TaskClass::Dispatch,
+        by_source::watch(Rc::clone(core), Rc::clone(&quarantine)),
+    );
     Some(quarantine)
 }
 

@@ -21,7 +21,7 @@ use crate::shard::Shard;
 
 /// The pause after a scan for each row. It keeps the scans of a full quarantine to a small part of
 /// a core.
-const PAUSE_PER_ROW: Duration = Duration::from_micros(10);
+pub(super) const PAUSE_PER_ROW: Duration = Duration::from_micros(10);
 const RECOUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]

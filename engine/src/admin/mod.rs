@@ -223,12 +223,14 @@ impl Admin {
             Action::BackupShow => backups::show(core),
             Action::FleetNodes => fleet::nodes::list(core, query.flag("backups")?).await,
             Action::FleetSync => fleet::nodes::sync(core).await?,
+            Action::Notifications => status::notifications::list(self),
             Action::OpenApi => reply::json_text(StatusCode::OK, OPENAPI.into()),
             Action::Purge
             | Action::Erase
             | Action::SourcePlan
             | Action::SourceTest
             | Action::Acknowledge
+            | Action::NotificationTest
             | Action::Reload
             | Action::ReplayStart
             | Action::ReplayChange
@@ -275,6 +277,9 @@ impl Admin {
         match route.action {
             Action::Purge => purge::purge(core, &self.trail, &caller, &body).await,
             Action::Acknowledge => status::acknowledge(core, &self.trail, &caller, &body).await,
+            Action::NotificationTest => {
+                status::notifications::send_test(self, &caller, &body).await
+            }
             Action::SourceTest => test_hook::send(core, &self.trail, &caller, names, &body).await,
             Action::Erase => erase::erase(core, &self.trail, &caller, &body).await,
             Action::ReplayStart => replays::start(core, &self.trail, &caller, &body).await,

@@ -22,6 +22,8 @@ pub enum Action {
     Backlog,
     Status,
     Acknowledge,
+    Notifications,
+    NotificationTest,
     Wal,
     DeadLetters,
     DeadLetterCauses,
@@ -230,6 +232,20 @@ pub const ROUTES: &[Route] = &[
         "/v1/status/acknowledgements",
         &["id", "for_ms"],
         Action::Acknowledge,
+    )
+    .allow(Operator, Denied),
+    route(
+        "GET",
+        "/v1/status/notifications",
+        &[],
+        Action::Notifications,
+    )
+    .allow(Viewer, Denied),
+    with_body(
+        "POST",
+        "/v1/status/notifications/tests",
+        &["sink"],
+        Action::NotificationTest,
     )
     .allow(Operator, Denied),
     route("GET", "/v1/wal", &[], Action::Wal).allow(Viewer, Denied),

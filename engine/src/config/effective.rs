@@ -69,9 +69,14 @@ impl super::Config {
 
     /// A hash of the keys that are set below `sources`, including secrets.
     pub(crate) fn sources_fingerprint(&self) -> Vec<u8> {
+        self.fingerprint("sources.")
+    }
+
+    /// A hash of the keys that are set below `prefix`, including secrets.
+    pub(crate) fn fingerprint(&self, prefix: &str) -> Vec<u8> {
         let mut hash = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
         let set = self.effective.iter().filter(|e| e.place != Place::Default);
-        let mut entries: Vec<_> = set.filter(|e| e.path.starts_with("sources.")).collect();
+        let mut entries: Vec<_> = set.filter(|e| e.path.starts_with(prefix)).collect();
         entries.sort_by_key(|entry| &entry.path);
         for entry in entries {
             let data = match &entry.data {

@@ -54,6 +54,7 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
         out.push(Warning { path, place, text });
     };
     secret_warnings(c, values, &mut warn);
+    c.lifecycle.check_patterns(&mut warn);
     // With managed sources, sources and tenants may exist outside the file.
     let is_static = !c.managed.is_writable;
     if is_static && c.sources.is_empty() {

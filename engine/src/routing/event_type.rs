@@ -6,6 +6,7 @@ use super::{Request, Unreadable, body};
 use crate::config::routing::{EVENT_TYPE_BYTES_MAX, TypePart, is_event_type};
 use crate::dedupe::MissingKey;
 use crate::syntax::field_scan::{FieldScan, unescape};
+pub(crate) use crate::syntax::wildcard::matches;
 use crate::syntax::{FormScan, SCAN_STEP_BYTES, Scalar};
 
 /// Printable text. The usual length needs no allocation.
@@ -110,18 +111,4 @@ async fn form_field<F: Future<Output = ()>>(
         pause().await;
     }
     scan.finish().ok_or(MissingKey::NotFound)
-}
-
-/// Whether `event` equals `pattern`, in which `*` stands for any text.
-pub(crate) fn matches(pattern: &str, event: &str) -> bool {
-    let Some((start, pattern)) = pattern.split_once('*') else {
-        return pattern == event;
-    };
-    let (middle, end) = pattern.rsplit_once('*').unwrap_or(("", pattern));
-    let rest = event
-        .strip_prefix(start)
-        .and_then(|rest| rest.strip_suffix(end));
-    let mut pieces = middle.split('*').filter(|piece| !piece.is_empty());
-    rest.and_then(|rest| pieces.try_fold(rest, |rest, piece| Some(rest.split_once(piece)?.1)))
-        .is_some()
 }

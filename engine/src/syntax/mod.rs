@@ -17,6 +17,7 @@ mod path_syntax;
 mod scalar;
 mod scan;
 pub(crate) mod template;
+pub(crate) mod wildcard;
 
 pub(crate) use byte_check::all_bytes;
 pub(crate) use form_scan::FormScan;

@@ -196,6 +196,31 @@ responses! {
         pub sink: Option<String>,
     }
 
+    pub(crate) struct Notifications {
+        /// The lifecycle sinks that take problem notifications.
+        pub items: Vec<NotifiedSink>,
+    }
+
+    pub(crate) struct NotifiedSink {
+        pub sink: String,
+        /// Equal on the nodes that configure the sink alike. Null without `fleet.shared`.
+        pub signature: Option<String>,
+        /// By problem id. Excludes the problems whose `scope` is `node`, and events that failed or were skipped.
+        pub problems: BTreeMap<String, crate::health::notifications::Notification>,
+    }
+
+    pub(crate) struct NotificationTest {
+        pub items: Vec<TestedSink>,
+    }
+
+    pub(crate) struct TestedSink {
+        pub sink: String,
+        /// `skipped` if its `events` or `when` do not match the test.
+        #[cfg_attr(test, schemars(extend("enum" = ["delivered", "skipped", "failed"])))]
+        pub result: String,
+        pub error: Option<String>,
+    }
+
     pub(crate) struct Acknowledgement {
         pub id: String,
         /// Null if it has ended.

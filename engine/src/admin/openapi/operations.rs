@@ -37,6 +37,10 @@ pub(super) fn operation(action: Action) -> Operation {
             .details("Until then, the problem does not make `healthy` false. With `fleet.shared`, this applies to all nodes.")
             .requires(&["id", "for_ms"])
             .fails("409", "`too_many_acknowledgements`: 1,000 are in effect."),
+        A::Notifications => ok::<Notifications>("List what this node has told the lifecycle sinks about problems")
+            .details("The nodes of a fleet read it, so that only one of them reports a shared problem."),
+        A::NotificationTest => ok::<NotificationTest>("Raise and clear a test error at the lifecycle sinks")
+            .fails("409", "`no_notification_sink`: no such sink takes problem notifications."),
         A::DeadLetterCauses => ok::<DeadLetterCauses>("Count the dead letters by sink and cause")
             .details("Scans all dead letters. Do not poll it."),
         A::SourceTest => ok::<crate::operations::test_hook::Sent>("Send a signed test hook to a source")

@@ -15,6 +15,7 @@ mod history;
 mod host_loss;
 mod loss;
 mod mismatches;
+pub(super) mod notifications;
 mod problems;
 mod quarantine;
 mod restart;

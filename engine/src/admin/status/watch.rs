@@ -24,7 +24,7 @@ const SCRAPE_AGE_US_MAX: u64 = 600_000_000;
 
 #[derive(Default)]
 pub(in crate::admin) struct Watch {
-    notifier: Rc<Notifier>,
+    pub(super) notifier: Rc<Notifier>,
     scraped_us: Cell<Option<u64>>,
     /// In Prometheus text format, as of the last check.
     metrics: RefCell<String>,
@@ -32,7 +32,10 @@ pub(in crate::admin) struct Watch {
 
 impl Watch {
     pub(in crate::admin) fn start(admin: &Rc<Admin>) {
-        admin.watch.notifier.start(&admin.core);
+        admin
+            .watch
+            .notifier
+            .start(&admin.core, super::notifications::of_peers);
         admin
             .core
             .host
@@ -105,10 +108,11 @@ async fn run(admin: Rc<Admin>) {
     }
 }
 
-fn notice(node: &str, problem: api::Problem) -> Notice {
+pub(super) fn notice(node: &str, problem: api::Problem) -> Notice {
     Notice {
         is_error: problem.severity == Severity::Error,
         is_acknowledged: problem.acknowledged_until.is_some(),
+        is_skipped: false,
         data: json!({
             "node": node, "id": problem.id, "code": problem.code, "scope": problem.scope,
             "severity": problem.severity, "message": problem.message, "next_step": problem.next_step,

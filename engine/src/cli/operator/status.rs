@@ -3,8 +3,8 @@
 use super::filters::counted;
 use super::{Context, Failure, Format};
 use crate::admin::api::{
-    AckLatency, Acknowledgement, BackupStatus, Counters, IntakeStatus, NodeStatus, Refusals,
-    SinkStatus, SourceRefusals, Status, StoreStatus, UnknownPath,
+    AckLatency, Acknowledgement, BackupStatus, Counters, IntakeStatus, NodeStatus,
+    NotificationTest, Refusals, SinkStatus, SourceRefusals, Status, StoreStatus, UnknownPath,
 };
 use crate::cli::admin_client::call;
 use crate::cli::output::{date, duration, fields, path, table, text};
@@ -26,6 +26,9 @@ pub struct StatusArgs {
     /// How long, up to 30d; 0 ends the acknowledgement [default: 24h]
     #[arg(long = "for", value_name = "DURATION", requires = "ack", value_parser = milliseconds)]
     for_ms: Option<u64>,
+    /// Raise and clear a test error at the lifecycle sinks that take problem notifications, or at one
+    #[arg(long, value_name = "SINK", conflicts_with_all = ["only", "ack"])]
+    test_notification: Option<Option<String>>,
     #[command(flatten)]
     format: Format,
 }
@@ -62,7 +65,31 @@ fn acknowledge(context: &mut Context<'_>, id: &str, args: &StatusArgs) -> Result
     context.print(args.format, &done.json, summary)
 }
 
+fn test_notification(
+    context: &mut Context<'_>,
+    sink: Option<&str>,
+    format: Format,
+) -> Result<(), Failure> {
+    let request = serde_json::Value::from_iter(sink.map(|name| ("sink", name)));
+    let done =
+        context.call::<NotificationTest>("POST", "/v1/status/notifications/tests", request)?;
+    let rows = done
+        .items
+        .iter()
+        .map(|item| [text(&item.sink), text(&item.result), text(&item.error)]);
+    let printed = context.print(format, &done.json, table(["SINK", "RESULT", "ERROR"], rows));
+    let has = |result: &str| done.items.iter().any(|item| item.result == result);
+    match (has("failed"), has("delivered")) {
+        (true, _) => Err(Failure::Failed("a sink did not take the test")),
+        (false, false) => Err(Failure::Failed("every sink's filter skipped the test")),
+        (false, true) => printed,
+    }
+}
+
 pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Result<(), Failure> {
+    if let Some(sink) = &args.test_notification {
+        return test_notification(context, sink.as_deref(), args.format);
+    }
     if let Some(id) = &args.ack {
         return acknowledge(context, id, args);
     }

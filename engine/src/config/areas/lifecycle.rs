@@ -9,11 +9,23 @@ use crate::config::key::{Data, Key, Unit};
 use crate::config::problem::{Fault, Place};
 use crate::config::resolved::SourceOptions;
 use crate::config::values::{Found, Reader, Values};
+use crate::syntax::wildcard;
 
 /// The source of every lifecycle event. No other source name can contain a colon.
 pub(crate) const SOURCE: &str = "ankusa:lifecycle";
 /// The tenant of every lifecycle event.
 pub(crate) const TENANT: &str = "default";
+
+pub(crate) const RAISED: &str = "io.ankusa.problem.raised";
+pub(crate) const CLEARED: &str = "io.ankusa.problem.cleared";
+const EVENT_TYPES: [&str; 6] = [
+    RAISED,
+    CLEARED,
+    "io.ankusa.source.created",
+    "io.ankusa.source.updated",
+    "io.ankusa.source.deleted",
+    "io.ankusa.instance.restored",
+];
 
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::list("lifecycle.sinks", 0, 8, "The destinations of [lifecycle events](admin-api.md#lifecycle-events). Each has the keys of `sources.<name>.sinks[]`, except `debounce`, `ordered` and `on_dead_letter`. A sink gets [problem notifications](notifications.md) only if its `events` match them.").live(),
@@ -48,6 +60,28 @@ impl LifecycleConfig {
     /// `None` if no sink has a filter or a transform.
     pub(crate) fn routing(&self) -> Option<&RoutingConfig> {
         self.options.routing.as_deref()
+    }
+
+    /// Warns of each pattern in `events` that can never match.
+    pub(in crate::config) fn check_patterns(&self, warn: &mut impl FnMut(String, String)) {
+        let sinks = self
+            .routing()
+            .into_iter()
+            .flat_map(|routing| &routing.sinks);
+        for (index, sink) in sinks.enumerate() {
+            for pattern in sink.events.iter() {
+                if !EVENT_TYPES
+                    .iter()
+                    .any(|kind| wildcard::matches(pattern, kind))
+                {
+                    let text = format!(
+                        "{pattern:?} matches no event; the types are {}",
+                        EVENT_TYPES.join(", ")
+                    );
+                    warn(format!("lifecycle.sinks[{index}].events"), text);
+                }
+            }
+        }
     }
 
     /// A copy of `node` whose only sinks are the lifecycle sinks.

@@ -111,6 +111,13 @@ impl Fleet {
         Some((claim, is_new))
     }
 
+    /// A signature of the settings below `prefix`. Nodes can compare it, and it reveals no secret.
+    pub(crate) fn sign_settings(&self, config: &Config, prefix: &str) -> String {
+        self.place()
+            .keys
+            .tag(&[b"settings fingerprint", &config.fingerprint(prefix)])
+    }
+
     pub(crate) fn sign_response(&self, claim: &Claim, status: StatusCode, body: &[u8]) -> String {
         claim.sign_response(&self.place().keys, &self.clock(), status.as_u16(), body)
     }

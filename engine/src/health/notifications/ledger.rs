@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{Notice, Notices};
+use super::sharing::{self, Notification, NotificationStage as Stage, Turn};
+use super::{Notice, Notices, OfPeers};
 
 /// A sink gets at most this many attempts in any `WINDOW_MS`.
 const ATTEMPTS_MAX: usize = 20;
@@ -14,6 +15,12 @@ const RETRY_MS_MIN: u64 = 1000;
 const RETRY_MS_MAX: u64 = 300_000;
 /// The limit on the problems that a sink knows of. Further warnings wait until some have cleared.
 const KNOWN_MAX: usize = 5000;
+/// How often the other nodes are asked while an event waits for one of them.
+pub(super) const ASK_INTERVAL_MS: u64 = 1000;
+/// How often a new problem waits for another node before this one raises it.
+const WAITS_MAX: u32 = 60;
+/// The interval after that, for a problem that has cleared only on this node.
+const SLOW_ASK_INTERVAL_MS: u64 = 15_000;
 
 /// An event that the sink has not confirmed.
 #[derive(Clone, Debug)]
@@ -24,6 +31,7 @@ pub(super) struct Change {
     /// The wall time at which the change was first seen.
     pub(super) at_ms: u64,
     pub(super) failures: u32,
+    waits: u32,
     due_ms: u64,
 }
 
@@ -64,10 +72,14 @@ impl Ledger {
                 .filter(|old| (old.is_raised, old.notice.is_error) == (is_raised, notice.is_error));
             let new = || Change {
                 id: id.clone(),
-                notice: notice.clone(),
+                notice: match self.known.get(id) {
+                    Some((old, _)) => notice.with_node(old.node()),
+                    None => notice.clone(),
+                },
                 is_raised,
                 at_ms,
                 failures: 0,
+                waits: 0,
                 due_ms,
             };
             self.changes.insert(id.clone(), same.unwrap_or_else(new));
@@ -114,6 +126,65 @@ impl Ledger {
         }
     }
 
+    /// What other nodes may rely on. That excludes the events that have failed or that a filter has skipped.
+    pub(super) fn shared(&self) -> BTreeMap<String, Notification> {
+        let describe = |id: &String| {
+            let (notice, stage) = match (self.known.get(id), self.changes.get(id)) {
+                (_, Some(change)) if change.failures > 0 => return None,
+                (_, Some(change)) if !change.is_raised => (&change.notice, Stage::Clearing),
+                (Some((_, false)), Some(change)) => (&change.notice, Stage::Sending),
+                (_, Some(change)) => (&change.notice, Stage::Pending),
+                (Some((notice, true)), None) => (notice, Stage::Raised),
+                (_, None) => return None,
+            };
+            notice.is_shared().then(|| (id.clone(), notice.at(stage)))
+        };
+        self.known
+            .keys()
+            .chain(self.changes.keys().take(KNOWN_MAX))
+            .filter_map(describe)
+            .collect()
+    }
+
+    /// Whether the change still applies.
+    pub(super) fn has(&self, change: &Change) -> bool {
+        self.changes
+            .get(&change.id)
+            .is_some_and(|own| own.at_ms == change.at_ms)
+    }
+
+    /// Decides whether this node sends the event. One that must wait becomes due again later.
+    pub(super) fn take_turn(&mut self, id: &str, peers: &OfPeers, now_ms: u64) -> Turn {
+        let Some(change) = self.changes.get_mut(id) else {
+            return Turn::Wait;
+        };
+        let own = change.notice.at(if change.is_raised {
+            Stage::Pending
+        } else {
+            Stage::Clearing
+        });
+        let others = Vec::from_iter(
+            peers
+                .iter()
+                .filter_map(|(is_lower, all)| Some((*is_lower, all.get(id)?))),
+        );
+        let is_overdue = change.waits >= WAITS_MAX;
+        match sharing::turn(&own, self.known.contains_key(id), &others) {
+            Turn::Wait if is_overdue && change.is_raised => Turn::Send,
+            Turn::Wait => {
+                change.waits = change.waits.saturating_add(1);
+                change.due_ms = now_ms
+                    + if is_overdue {
+                        SLOW_ASK_INTERVAL_MS
+                    } else {
+                        ASK_INTERVAL_MS
+                    };
+                Turn::Wait
+            }
+            turn => turn,
+        }
+    }
+
     pub(super) fn has_failures(&self) -> bool {
         self.changes.values().any(|change| change.failures > 0)
     }
@@ -129,6 +200,7 @@ mod tests {
         let notice = |name: &str| Notice {
             is_error: name.starts_with(char::is_uppercase),
             is_acknowledged: name == "acked",
+            is_skipped: false,
             data: name.into(),
         };
         let current = problems

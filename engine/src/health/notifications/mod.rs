@@ -4,6 +4,8 @@
 //! has confirmed is stored afterwards, if possible, so that a problem is also cleared after a restart.
 
 mod ledger;
+mod sharing;
+pub(crate) mod test;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,6 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Host, TaskClass};
 use aws_lc_rs::digest::{SHA256, digest};
 use futures_lite::FutureExt;
@@ -18,16 +21,18 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use self::ledger::{Change, Ledger};
+use self::ledger::{ASK_INTERVAL_MS, Change, Ledger};
+pub(crate) use self::sharing::Notification;
+use self::sharing::{NotificationStage, Turn};
 use super::lifecycle;
+use super::problems::Scope;
 use crate::commit::rows::{Batch, table};
 use crate::config::Config;
+use crate::config::lifecycle::{CLEARED, RAISED};
 use crate::cores::Core;
 use crate::delivery::dispatch::Plan;
 use crate::routing::{matches_event_type, yield_if_due};
 
-const RAISED: &str = "io.ankusa.problem.raised";
-const CLEARED: &str = "io.ankusa.problem.cleared";
 const POLL: Duration = Duration::from_millis(200);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -37,9 +42,44 @@ pub(crate) struct Notice {
     pub(crate) is_error: bool,
     #[serde(skip)]
     pub(crate) is_acknowledged: bool,
+    /// The sink's filter has skipped it.
+    #[serde(default)]
+    pub(crate) is_skipped: bool,
     /// The `data` of its events.
     pub(crate) data: Value,
 }
+
+impl Notice {
+    fn node(&self) -> &str {
+        self.data["node"].as_str().unwrap_or_default()
+    }
+
+    fn with_node(&self, node: &str) -> Notice {
+        let mut notice = self.clone();
+        if let Some(own) = notice.data.get_mut("node") {
+            *own = node.into();
+        }
+        notice
+    }
+
+    /// Whether one event can stand for all nodes. Each node reports its own faults.
+    fn is_shared(&self) -> bool {
+        !self.is_skipped && self.data["scope"] != Scope::Node.word()
+    }
+
+    fn at(&self, stage: NotificationStage) -> Notification {
+        Notification {
+            stage,
+            is_error: self.is_error,
+            node: self.node().into(),
+        }
+    }
+}
+
+/// For each other node that has answered: whether its ID is lower, and its notifications to one sink.
+pub(crate) type OfPeers = Vec<(bool, BTreeMap<String, Notification>)>;
+/// Asks the other nodes about the sink with this name.
+pub(crate) type AskPeers = fn(Rc<Core>, String) -> LocalFuture<OfPeers>;
 
 /// By the id of the problem.
 pub(crate) type Notices = BTreeMap<String, Notice>;
@@ -73,7 +113,7 @@ pub(crate) fn subscribed(config: &Config) -> impl Iterator<Item = &str> {
 }
 
 impl Notifier {
-    pub(crate) fn start(self: &Rc<Self>, core: &Rc<Core>) {
+    pub(crate) fn start(self: &Rc<Self>, core: &Rc<Core>, ask: AskPeers) {
         let (host, core, notifier) = (&core.host, Rc::clone(core), Rc::clone(self));
         host.start(TaskClass::Dispatch, async move {
             while !core.is_stopping() {
@@ -90,8 +130,10 @@ impl Notifier {
                 };
                 let notify = async {
                     let plans = lifecycle::plans(&core, &config, is_subscribed).into_iter();
-                    join_all(plans.map(|(sink, plan)| notifier.notify(&core, &config, sink, plan)))
-                        .await;
+                    join_all(
+                        plans.map(|(sink, plan)| notifier.notify(&core, &config, sink, plan, ask)),
+                    )
+                    .await;
                     std::future::pending().await
                 };
                 reloaded.or(notify).await;
@@ -123,6 +165,15 @@ impl Notifier {
             .collect()
     }
 
+    /// The notifications to a sink on which other nodes may rely, by the id of the problem.
+    pub(crate) fn shared(&self, sink: &str) -> BTreeMap<String, Notification> {
+        self.subscribers
+            .borrow()
+            .get(sink)
+            .map(|own| own.ledger.borrow().shared())
+            .unwrap_or_default()
+    }
+
     fn subscriber(&self, core: &Core, sink: &str) -> Rc<Subscriber> {
         let new = || {
             Rc::new(Subscriber {
@@ -138,18 +189,51 @@ impl Notifier {
         )
     }
 
-    async fn notify(&self, core: &Core, config: &Config, sink: &str, plan: Plan) {
+    async fn notify(
+        &self,
+        core: &Rc<Core>,
+        config: &Config,
+        sink: &str,
+        plan: Plan,
+        ask: AskPeers,
+    ) {
         let (host, subscriber) = (&*core.host, self.subscriber(core, sink));
         let (ledger, now_ms) = (&subscriber.ledger, || host.mono_us() / 1000);
+        let (mut peers, mut ask_at_ms) = (OfPeers::new(), 0);
         loop {
             yield_if_due(host).await;
             let next = ledger.borrow_mut().next(now_ms());
-            let Some(change) = next else {
+            let Some(mut change) = next else {
                 host.sleep(POLL).await;
                 continue;
             };
-            let envelope = to_envelope(config, &change);
-            if lifecycle::is_wanted(host, config, sink, &envelope).await {
+            let envelope = to_envelope(
+                config,
+                &change.id,
+                &change.notice.data,
+                change.is_raised,
+                change.at_ms,
+            );
+            change.notice.is_skipped = !lifecycle::is_wanted(host, config, sink, &envelope).await;
+            let mut must_send = !change.notice.is_skipped;
+            if change.notice.is_shared() {
+                if now_ms() >= ask_at_ms {
+                    peers = ask(Rc::clone(core), sink.into()).await;
+                    ask_at_ms =
+                        now_ms() + ASK_INTERVAL_MS.min(config.lifecycle.problem_delay_ms / 4);
+                }
+                if !ledger.borrow().has(&change) {
+                    continue;
+                }
+                let turn = ledger.borrow_mut().take_turn(&change.id, &peers, now_ms());
+                must_send = turn == Turn::Send;
+                match turn {
+                    Turn::Wait => continue,
+                    Turn::Adopt(node) => change.notice = change.notice.with_node(&node),
+                    Turn::Send | Turn::Forget => {}
+                }
+            }
+            if must_send {
                 ledger.borrow_mut().begin(&change, now_ms());
                 if let Err(failure) =
                     lifecycle::attempt(host, sink, &plan, &envelope, change.failures + 1).await
@@ -200,20 +284,17 @@ async fn store(core: &Core, sink: &str, change: &Change) {
     }
 }
 
-fn to_envelope(config: &Config, change: &Change) -> Vec<u8> {
-    let (kind, node) = (
-        if change.is_raised { RAISED } else { CLEARED },
-        &config.node.name,
-    );
-    let identity = format!("{node} {kind} {} {}", change.id, change.at_ms);
+fn to_envelope(config: &Config, id: &str, data: &Value, is_raised: bool, at_ms: u64) -> Vec<u8> {
+    let (kind, node) = (if is_raised { RAISED } else { CLEARED }, &config.node.name);
+    let identity = format!("{node} {kind} {id} {at_ms}");
     let event = json!({
         "specversion": "1.0",
         "type": kind,
         "source": format!("/ankusa/{node}"),
         "id": hex::encode(&digest(&SHA256, identity.as_bytes()).as_ref()[..16]),
-        "time": jiff::Timestamp::from_millisecond(change.at_ms as i64).unwrap_or_default().to_string(),
-        "subject": change.id,
-        "data": change.notice.data,
+        "time": jiff::Timestamp::from_millisecond(at_ms as i64).unwrap_or_default().to_string(),
+        "subject": id,
+        "data": data,
     });
-    lifecycle::wrap(event, config, identity.as_bytes(), change.at_ms, 0)
+    lifecycle::wrap(event, config, identity.as_bytes(), at_ms, 0)
 }

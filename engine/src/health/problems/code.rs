@@ -88,6 +88,7 @@ codes! {
     IntakeUnavailable = "intake_unavailable", Node, Own;
     IssuerUnavailable = "issuer_unavailable", Node, General;
     NotReady = "not_ready", Node, Own;
+    NotificationTest = "notification_test", Node, General;
     QuarantineMayBeLost = "quarantine_may_be_lost", Node, General;
     ReloadFailed = "reload_failed", Node, General;
     ReplayBlocked = "replay_blocked", Node, General;

@@ -49,3 +49,46 @@ fn an_ordered_source_that_two_nodes_receive_is_reported() {
     b.post("orders", &json!({ "id": 2, "shop": "x" }));
     assert!(until_problem(&a, "source_on_several_nodes").contains("the nodes a, b"));
 }
+
+#[test]
+fn a_fleet_raises_a_shared_problem_once_and_clears_it_when_no_node_has_it() {
+    let (fleet, chat, other_chat) = (Fleet::new(422), Sink::start(200), Sink::start(200));
+    let ([a, b], c) = (fleet.pair(), fleet.start("c", SHARED));
+    for (node, sink) in [(&a, &chat), (&b, &chat), (&c, &other_chat)] {
+        let lifecycle = format!(
+            "lifecycle: {{ problem_delay_ms: 1s, sinks: [{{ type: http, url: 'http://{}/', allow_unsigned: true, \
+             events: [io.ankusa.problem.*], when: body.data.code == 'dead_letters' }}] }}\nsources:\n",
+            sink.address
+        );
+        edit(node, "sources:\n", &lifecycle);
+        node.reload();
+        make_dead_letters(node, 1);
+    }
+    let until_stage = |node: &Node, stage: Value| {
+        node.until(&stage.to_string(), || node.get("/v1/status/notifications").1["items"][0]["problems"]["dead_letters:app/out"]["stage"] == stage);
+    };
+    let events = |sink: &Sink| {
+        let seen = sink.seen.lock().unwrap();
+        Vec::from_iter(
+            seen.iter()
+                .map(|(_, body)| serde_json::from_slice::<Value>(body).unwrap()),
+        )
+    };
+    for node in [&a, &b, &c] {
+        until_stage(node, json!("raised"));
+    }
+    assert_eq!([events(&chat).len(), events(&other_chat).len()], [1, 1]);
+
+    fleet
+        .sink
+        .status
+        .store(200, std::sync::atomic::Ordering::SeqCst);
+    for (node, count) in [(&b, 1), (&a, 2)] {
+        node.order("POST", "/v1/replays", &json!({ "kind": "dlq" }));
+        until_stage(node, Value::Null);
+        assert_eq!(events(&chat).len(), count);
+    }
+    let all = events(&chat);
+    assert_eq!(all[1]["type"], "io.ankusa.problem.cleared");
+    assert_eq!(all[0]["data"]["node"], all[1]["data"]["node"]);
+}

@@ -98,3 +98,32 @@ rate_limits: {{ tenants: {{ acme: {{ max_queue: 1 }} }} }}\n",
     );
     assert!(about(&broken, "source.created").is_empty());
 }
+
+#[test]
+fn a_test_reaches_the_sinks_and_a_mistyped_pattern_is_named() {
+    use crate::commands::expect;
+    let [chat, pager] = [404, 202].map(Sink::start);
+    let node = Node::start_as(free_port(), &[], &example(&chat, &pager), "");
+    expect(&node, "status --test-notification pager", 0, &["delivered"]);
+    let actions = Vec::from_iter(
+        bodies(&pager)
+            .iter()
+            .map(|page| page["event_action"].clone()),
+    );
+    assert_eq!(actions, ["trigger", "resolve"]);
+    expect(&node, "status --test-notification", 1, &["failed", "404"]);
+    edit(&node, "[io.ankusa.problem.*]", "[io.ankusa.problems.*]");
+    expect(
+        &node,
+        "check-config --strict",
+        78,
+        &["lifecycle.sinks[0].events", "matches no event"],
+    );
+    node.reload();
+    expect(
+        &node,
+        "status --test-notification chat",
+        1,
+        &["io.ankusa.problem.*"],
+    );
+}

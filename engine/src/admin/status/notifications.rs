@@ -1,0 +1,135 @@
+//! `/v1/status/notifications`: what this node has told the lifecycle sinks, and a test of them.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_net::types::StatusCode;
+use ankusa_wal::host::LocalFuture;
+use futures_util::StreamExt;
+use serde_json::{Map, Value, json};
+
+use crate::admin::Admin;
+use crate::admin::api::{NotificationTest, Notifications, NotifiedSink, TestedSink};
+use crate::admin::audit::{AuditedAction, Caller};
+use crate::admin::input::invalid;
+use crate::admin::reply::{self, Refused, Reply};
+use crate::cores::Core;
+use crate::fleet::{self, peers};
+use crate::health::notifications::test::{self, Outcome};
+use crate::health::notifications::{OfPeers, subscribed};
+use crate::health::problems::{Code, Listed, Problem, Subject};
+
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+fn signature(core: &Core, sink: &str) -> Option<String> {
+    let config = core.config.borrow();
+    let index = config
+        .lifecycle
+        .source
+        .sinks
+        .iter()
+        .position(|own| own.name == sink)?;
+    Some(fleet::shared(core)?.sign_settings(&config, &format!("lifecycle.sinks[{index}].")))
+}
+
+pub(in crate::admin) fn list(admin: &Admin) -> Reply {
+    let config = admin.core.config.borrow();
+    let items = Vec::from_iter(subscribed(&config).map(|sink| NotifiedSink {
+        sink: sink.into(),
+        signature: signature(&admin.core, sink),
+        problems: admin.watch.notifier.shared(sink),
+    }));
+    reply::ok(&Notifications { items })
+}
+
+/// The notifications of the live nodes that configure `sink` as this one does.
+pub(super) fn of_peers(core: Rc<Core>, sink: String) -> LocalFuture<OfPeers> {
+    Box::pin(async move {
+        let (core, own) = (&*core, &signature(&core, &sink));
+        let Some(fleet) = fleet::shared(core) else {
+            return OfPeers::new();
+        };
+        let message = peers::Message {
+            method: "GET",
+            target: "/v1/status/notifications",
+            body: b"",
+        };
+        let (live, mut others) = (fleet.live_nodes(), fleet.peers());
+        others.retain(|peer| live.contains(&peer.id));
+        let calls = others.into_iter().map(|peer| async move {
+            let (_, body) = peer
+                .call(core, fleet, (false, None), message, PEER_TIMEOUT)
+                .await
+                .ok()?;
+            let mut sinks = serde_json::from_slice::<Notifications>(&body)
+                .ok()?
+                .items
+                .into_iter();
+            Some((
+                peer.id < fleet.id,
+                sinks.find(|other| other.signature == *own)?.problems,
+            ))
+        });
+        let answers: Vec<_> = futures_util::stream::iter(calls)
+            .buffered(peers::CONCURRENCY)
+            .collect()
+            .await;
+        answers.into_iter().flatten().collect()
+    })
+}
+
+pub(in crate::admin) async fn send_test(
+    admin: &Admin,
+    caller: &Caller,
+    body: &Map<String, Value>,
+) -> Result<Reply, Refused> {
+    let only = body
+        .get("sink")
+        .map(|name| name.as_str().ok_or_else(|| invalid("sink")))
+        .transpose()?;
+    let core = &admin.core;
+    if !subscribed(&core.config.borrow()).any(|sink| only.is_none_or(|name| name == sink)) {
+        let reason = "lifecycle.sinks has no such sink whose events match io.ankusa.problem.*";
+        return Err(
+            Refused::new(StatusCode::CONFLICT, "no_notification_sink").with("reason", reason)
+        );
+    }
+    let problem = Problem::error(
+        Code::NotificationTest,
+        Subject::Node,
+        "This is a test of the problem notifications.",
+        "No action is needed.",
+    );
+    let (id, listed) = (
+        problem.id(),
+        Listed {
+            problem,
+            acknowledged_until: None,
+        },
+    );
+    let notice = super::watch::notice(&core.config.borrow().node.name, listed.into());
+    let audited = AuditedAction {
+        action: "notification.test",
+        tenant: None,
+        resource: format!("problems/{id}"),
+        before: None,
+        after: json!({ "sink": only }),
+    };
+    let work = async { Ok(test::send(core, &id, &notice.data, only).await) };
+    let outcomes = admin.trail.run(core, caller, &audited, work).await?;
+    let items = outcomes.into_iter().map(|(sink, outcome)| {
+        let (result, error) = match outcome {
+            Outcome::Delivered => ("delivered", None),
+            Outcome::Skipped => ("skipped", None),
+            Outcome::Failed(error) => ("failed", Some(error)),
+        };
+        TestedSink {
+            sink,
+            result: result.into(),
+            error,
+        }
+    });
+    Ok(reply::ok(&NotificationTest {
+        items: items.collect(),
+    }))
+}

@@ -20,7 +20,7 @@ const PAGES_WITH_NAMES = ["events", "quarantine", "source"];
  */
 const PAGES = [
   [/^(peer_|settings_|heartbeat_|node_unanswered)/, "fleet", "View fleet"],
-  [/^quarantine/, "quarantine", "Open quarantine"],
+  [/^(source_)?quarantin/, "quarantine", "Open quarantine"],
   [/^(backlog_old|tenant_at_quota|store_full|disk_low)$/, "waiting", "View waiting hooks"],
   [
     /^(verification_failing|provider_unavailable|hooks_(too_large|rate_limited|unavailable))$/,

@@ -62,6 +62,11 @@ pub(super) fn source_exists() -> Response {
     Response::fixed(200, "")
 }
 
+/// 422 and not 508, so that the sending node makes a dead letter and does not retry.
+pub(super) fn delivery_loop() -> Response {
+    Response::fixed(422, "{\"error\":\"delivery_loop\"}")
+}
+
 pub(super) fn invalid_handshake() -> Response {
     Response::fixed(400, "{\"error\":\"invalid_handshake\"}")
 }

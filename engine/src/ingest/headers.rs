@@ -1,16 +1,17 @@
 //! Selects the request headers that are stored with a hook.
 //!
-//! All headers are stored except credentials, cookies, framing headers, hop-by-hop headers and `x-ankusa-*`.
+//! All headers are stored except credentials, cookies, framing headers, hop-by-hop headers and `x-ankusa-*`
+//! other than the hop count.
 //! The content type is stored in a separate field. At delivery, the source's `forward_headers` decides which
 //! stored headers a sink gets.
 
-use crate::syntax::{is_ours, same_name};
+use crate::syntax::{hops, is_ours, same_name};
 
 /// Whether a header with this name is stored.
 pub fn is_kept(name: &[u8]) -> bool {
     let is = |other: &str| same_name(name, other.as_bytes());
     if is_ours(name) {
-        return false;
+        return hops::is_header(name);
     }
     match name.len() {
         2 => !is("te"),

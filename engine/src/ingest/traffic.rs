@@ -29,6 +29,10 @@ pub(crate) struct Counts {
     refused: [u32; Refusal::ALL.len()],
     /// The refused requests that look like a provider's and not like a scanner's, by [`Cause`].
     plausible: [u32; Cause::ALL.len()],
+    /// Requests that were put in quarantine, which are neither accepted nor refused.
+    pub quarantined: u64,
+    /// Those of them that look like a provider's.
+    pub quarantined_plausible: u64,
 }
 
 impl Counts {
@@ -41,6 +45,8 @@ impl Counts {
 
     pub(crate) fn add(&mut self, other: &Counts) {
         self.accepted += other.accepted;
+        self.quarantined += other.quarantined;
+        self.quarantined_plausible += other.quarantined_plausible;
         let ours = self.refused.iter_mut().chain(&mut self.plausible);
         for (sum, count) in ours.zip(other.refused.iter().chain(&other.plausible)) {
             *sum = sum.saturating_add(*count);
@@ -74,14 +80,12 @@ impl Counts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Delta {
     pub all: Counts,
-    /// The refusals after the last accepted request.
+    /// The refused and quarantined requests after the last accepted request.
     pub trailing: Counts,
     /// The time of the last accepted request.
     pub accepted_us: Option<i64>,
     /// The time of the first trailing refusal.
     pub trailing_us: Option<i64>,
-    /// Whether a request was put in quarantine, which is neither accepted nor refused.
-    pub has_quarantined: bool,
 }
 
 impl Delta {
@@ -90,7 +94,6 @@ impl Delta {
     pub(crate) fn merge(&mut self, other: &Delta) {
         let mut sum = Delta {
             accepted_us: self.accepted_us.max(other.accepted_us),
-            has_quarantined: self.has_quarantined || other.has_quarantined,
             ..Delta::default()
         };
         for part in [&*self, other] {
@@ -130,7 +133,8 @@ impl Traffic {
         }
     }
 
-    /// Counts a request by its outcome. A failed verification is counted by [`Traffic::unverified`].
+    /// Counts a request by its outcome. A failed verification is counted by [`Traffic::unverified`] or
+    /// [`Traffic::quarantined`].
     pub(super) fn ended(&self, source: &Rc<Source>, outcome: Outcome, started_us: u64) {
         let refusal = match outcome {
             Outcome::Committed | Outcome::Duplicate => {
@@ -140,10 +144,7 @@ impl Traffic {
                     (delta.trailing, delta.trailing_us) = (Counts::default(), None);
                 });
             }
-            Outcome::Quarantined => {
-                return self.update(source, |delta| delta.has_quarantined = true);
-            }
-            Outcome::Rejected => return,
+            Outcome::Quarantined | Outcome::Rejected => return,
             Outcome::RateLimited => Refusal::RateLimited,
             Outcome::QuarantineRateLimited | Outcome::QuarantineFull => Refusal::QuarantineLimit,
             _ => Refusal::Unavailable,
@@ -155,14 +156,26 @@ impl Traffic {
     /// Counts a 401.
     pub(super) fn unverified(&self, source: &Rc<Source>, reason: &str, head: &Head<'_>) {
         let refusal = Refusal::from_word(reason).unwrap_or(Refusal::NoMatch);
-        let is_plausible = reason != Reason::MissingSignature.as_str() || is_signed(head);
-        self.refused(source, refusal, is_plausible);
+        self.refused(source, refusal, is_plausible(reason, head));
+    }
+
+    /// Counts a 202.
+    pub(super) fn quarantined(&self, source: &Rc<Source>, reason: &str, head: &Head<'_>) {
+        let is_plausible = is_plausible(reason, head);
+        self.not_accepted(source, |counts| {
+            counts.quarantined += 1;
+            counts.quarantined_plausible += u64::from(is_plausible);
+        });
     }
 
     pub(super) fn refused(&self, source: &Rc<Source>, refusal: Refusal, is_plausible: bool) {
+        self.not_accepted(source, |counts| counts.refuse(refusal, is_plausible));
+    }
+
+    fn not_accepted(&self, source: &Rc<Source>, count: impl Fn(&mut Counts)) {
         self.update(source, |delta| {
-            delta.all.refuse(refusal, is_plausible);
-            delta.trailing.refuse(refusal, is_plausible);
+            count(&mut delta.all);
+            count(&mut delta.trailing);
             delta
                 .trailing_us
                 .get_or_insert_with(|| self.host.mono_us() as i64);
@@ -217,6 +230,11 @@ impl Traffic {
             Delta::default()
         }));
     }
+}
+
+/// Whether a request that failed verification looks like a provider's.
+fn is_plausible(reason: &str, head: &Head<'_>) -> bool {
+    reason != Reason::MissingSignature.as_str() || is_signed(head)
 }
 
 /// Whether a request has a header in which providers send a signature. The value is not checked.

@@ -9,6 +9,7 @@ pub(crate) mod document;
 pub(crate) mod field_scan;
 mod form_scan;
 mod headers;
+pub(crate) mod hops;
 pub(crate) mod jwks;
 mod keys;
 mod path;

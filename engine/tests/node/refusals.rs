@@ -267,3 +267,44 @@ fn each_unknown_path_has_its_own_id_and_the_released_id_covers_all() {
     );
     expect(&node, "status", 1, &[]);
 }
+
+#[test]
+fn a_source_that_quarantines_everything_is_an_error_whatever_was_acknowledged() {
+    let node = start(
+        "",
+        &SOURCES.replace(
+            "    sinks:",
+            "    on_verify_failure: quarantine\n    sinks:",
+        ),
+    );
+    repeat(&node, 1, "/webhooks/code", SIGNED, 202);
+    repeat(&node, 1, "/webhooks/pay", RIGHT, 201);
+    repeat(&node, 12, "/webhooks/pay", "", 202);
+    expect(
+        &node,
+        "status",
+        0,
+        &["[quarantined:acme/code]", "source pay in quarantine: 12."],
+    );
+    expect(&node, "status --ack quarantined", 0, &[]);
+    repeat(&node, 10, "/webhooks/pay", WRONG, 202);
+    expect(&node, "status", 1, &["[source_quarantining:pay]"]);
+    repeat(&node, 1, "/webhooks/pay", RIGHT, 201);
+    expect(&node, "status", 0, &[]);
+}
+
+#[test]
+fn a_delivery_loop_ends_in_a_dead_letter_and_is_reported() {
+    let node = Node::start(free_port());
+    let sink = format!(
+        "type: http, url: 'http://{}/webhooks/echo', allow_unsigned: true",
+        node.ingest
+    );
+    node.config(&format!("  echo: {{ verify: none, forward_headers: [x-other], sinks: [{{ {sink} }}, {{ {sink}, name: shaped, transform: body }}] }}\n"));
+    node.reload();
+    node.post("echo", &json!({}));
+    node.until("the end of the loop", || {
+        node.get("/v1/status").1["queue"]["dead"] == 32
+    });
+    expect(&node, "status", 1, &["[delivery_loop:echo]", "31 accepted"]);
+}

@@ -75,6 +75,11 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         inputs.quarantined.iter().map(quarantine::problem),
     )
     .await;
+    let failing = inputs
+        .quarantined
+        .iter()
+        .filter_map(|count| quarantine::failing_source(count, &inputs.traffic));
+    report_many(host, &mut set, failing).await;
     let of_sinks = view
         .sinks
         .iter()

@@ -91,6 +91,11 @@ fn refusing_source([tenant, source]: &Name, found: &Finding) -> Problem {
             "failed verification and were refused, because the quarantine is at a limit or the tenant has used its share".into(),
             "Check the source's secret, and raise the limits in quarantine.",
         ),
+        Cause::DeliveryLoop => (
+            Code::DeliveryLoop,
+            "got 422, because a sink delivers hooks back to this source in a loop".into(),
+            "Run `ankusa dlq causes` to find the sink. Correct its URL, and replay its dead letters.",
+        ),
         Cause::Unavailable => (
             Code::HooksUnavailable,
             "got 503 or 409, because the node could not commit them".into(),
@@ -110,7 +115,10 @@ fn refusing_source([tenant, source]: &Name, found: &Finding) -> Problem {
         true => Severity::Error,
         false => Severity::Warning,
     };
-    let next_step = format!("{remedy} Then resend from the provider what it does not retry.");
+    let next_step = match found.cause {
+        Cause::DeliveryLoop => remedy.into(),
+        _ => format!("{remedy} Then resend from the provider what it does not retry."),
+    };
     Problem::new(
         severity,
         code,

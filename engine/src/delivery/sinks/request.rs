@@ -24,6 +24,7 @@ use super::stamp::Stamp;
 use crate::config::traces::span_id;
 use crate::config::{Compat, Secret};
 use crate::dedupe::write_idempotency_key;
+use crate::syntax::hops;
 use crate::syntax::{may_be_set, same_name};
 
 /// The `User-Agent` to send if the provider sent none.
@@ -207,6 +208,7 @@ impl RequestHead<'_> {
         if self.added.attempt > 0 {
             out.add_number("x-ankusa-attempt", self.added.attempt.into());
         }
+        out.add_number(hops::HEADER, u64::from(hops::of(hook.headers())) + 1);
         out.add_number("x-ankusa-received-at", hook.received_at_ms);
         out.add(
             "x-ankusa-body-sha256",

@@ -108,6 +108,7 @@ codes! {
     BackfillRateLimited = "backfill_rate_limited", Source, Never;
     BatchUnsplit = "batch_unsplit", Source, General;
     DedupeMismatch = "dedupe_mismatch", Source, Own;
+    DeliveryLoop = "delivery_loop", Source, General;
     GroupMissing = "group_missing", Source, General;
     HooksRateLimited = "hooks_rate_limited", Source, Own;
     HooksTooLarge = "hooks_too_large", Source, Own;
@@ -116,6 +117,7 @@ codes! {
     QuarantineRefusing = "quarantine_refusing", Source, Own;
     Quarantined = "quarantined", Source, General;
     SourceOnSeveralNodes = "source_on_several_nodes", Source, General;
+    SourceQuarantining = "source_quarantining", Source, General;
     SourceSilent = "source_silent", Source, Own;
     UnknownSource = "unknown_source", Source, General;
     VerificationFailing = "verification_failing", Source, Own;

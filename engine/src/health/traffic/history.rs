@@ -84,19 +84,35 @@ impl History {
         sum
     }
 
+    fn is_lasting(&self) -> bool {
+        self.updated_ms >= self.streak_ms + LASTING_MS
+    }
+
+    /// The requests that were quarantined since the last accepted hook, if they are not stray ones.
+    pub(super) fn quarantining(&self, window: &Counts) -> Option<u64> {
+        let (count, plausible) = (self.streak.quarantined, self.streak.quarantined_plausible);
+        is_failing(count, plausible, window.accepted == 0, self.is_lasting()).then_some(count)
+    }
+
     pub(super) fn findings(&self) -> Vec<Finding> {
         let window = self.window();
-        let is_lasting = self.updated_ms >= self.streak_ms + LASTING_MS;
+        let is_lasting = self.is_lasting();
         let of_cause = |cause: &Cause| judge(*cause, &window, &self.streak, is_lasting);
         Cause::ALL.iter().filter_map(of_cause).collect()
     }
 }
 
+/// Whether the requests since the last accepted hook show that the provider's hooks fail.
+fn is_failing(in_streak: u64, plausible: u64, is_idle: bool, is_lasting: bool) -> bool {
+    plausible >= MANY || is_idle && (plausible >= SEVERAL && is_lasting || in_streak >= MANY)
+}
+
 fn judge(cause: Cause, window: &Counts, streak: &Counts, is_lasting: bool) -> Option<Finding> {
     let (refused, in_streak) = (window.refused(cause), streak.refused(cause));
     let (plausible, is_idle) = (streak.plausible(cause), window.accepted == 0);
+    // The hooks of a loop are accepted between its refusals.
     let is_ongoing =
-        plausible >= MANY || is_idle && (plausible >= SEVERAL && is_lasting || in_streak >= MANY);
+        cause == Cause::DeliveryLoop || is_failing(in_streak, plausible, is_idle, is_lasting);
     let is_large_share = refused >= MANY && refused * 10 >= window.requests();
     let is_majority = outweighs(window.plausible(cause), window.accepted);
     // A retry of an oversized hook fails again, so even one is a lost event.

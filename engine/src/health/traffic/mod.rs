@@ -44,6 +44,8 @@ pub(crate) struct Report {
     /// Most requests first.
     pub unknown_paths: Vec<UnknownPath>,
     pub silent: Vec<Silent>,
+    /// The sources that quarantine everything, with the number of requests since their last accepted hook.
+    pub quarantining: BTreeMap<Name, u64>,
     /// Hooks that all sources accepted in the window.
     pub accepted: u64,
 }
@@ -119,7 +121,7 @@ impl TrafficMonitor {
         let (now_ms, wall_ms) = (core.host.steady_ms(), core.host.wall_ms());
         for (name, delta) in deltas {
             self.count(&config, &name, &delta.all);
-            if delta.all.accepted > 0 || delta.has_quarantined {
+            if delta.all.accepted > 0 || delta.all.quarantined > 0 {
                 self.watches.borrow_mut().record_hook(&name, wall_ms);
             }
             histories.entry(name).or_default().record(now_ms, &delta);
@@ -130,6 +132,11 @@ impl TrafficMonitor {
             let is_current = history.expire(now_ms);
             let (window, findings) = (history.window(), history.findings());
             report.accepted += window.accepted;
+            report.quarantining.extend(
+                history
+                    .quarantining(&window)
+                    .map(|count| (name.clone(), count)),
+            );
             if config.sharing().is_shared
                 && history.is_active(now_ms)
                 && config.has_ordered_sink(&name[0], &name[1])

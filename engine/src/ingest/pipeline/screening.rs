@@ -16,6 +16,7 @@ use crate::ingest::verify::{ADDRESS_NOT_ALLOWED, Reason};
 use crate::ingest::{answers, fingerprint};
 use crate::platform::budget::Amount;
 use crate::platform::metrics::added::SourceRefusal;
+use crate::syntax::hops;
 
 impl<D: Disk> Ingest<D> {
     pub(super) async fn hook(&self, request: Request, source: Rc<Source>) -> Response {
@@ -96,6 +97,13 @@ impl<D: Disk> Ingest<D> {
                 return (None, answers::provider_unavailable());
             }
         };
+        // After the verification, so that a stranger cannot raise the problem.
+        if hops::of(request.head().headers()) > hops::MAX {
+            let refusal = SourceRefusal::DeliveryLoop;
+            self.traffic.refused(&source, refusal, true);
+            self.sample_refusal(Refused::new(Some(&source), refusal.word(), Some(ip)));
+            return (Some(Outcome::Rejected), answers::delivery_loop());
+        }
         if let Err(refusal) = self.commit.admit() {
             let outcome = match refusal {
                 ankusa_wal::Refusal::Full => Outcome::StoreFull,
@@ -139,7 +147,7 @@ impl<D: Disk> Ingest<D> {
     async fn hold(
         &self,
         request: &Request,
-        source: &Source,
+        source: &Rc<Source>,
         received_at_ms: u64,
         reason: &'static str,
     ) -> (Option<Outcome>, Response) {
@@ -152,6 +160,7 @@ impl<D: Disk> Ingest<D> {
         let stored = quarantine.store(request, source, id, received_at_ms, reason);
         match stored.await {
             Outcome::Quarantined => {
+                self.traffic.quarantined(source, reason, &request.head());
                 if let Some(arrivals) = self.arrivals.get() {
                     arrivals.quarantined(id, source, &request.body, reason);
                 }

@@ -21,7 +21,7 @@ words! {
         AddressNotAllowed = "address_not_allowed",
         PayloadTooLarge = "payload_too_large", RateLimited = "rate_limited",
         ProviderUnavailable = "provider_unavailable", QuarantineLimit = "quarantine_limit",
-        Unavailable = "unavailable",
+        Unavailable = "unavailable", DeliveryLoop = "delivery_loop",
     }
 }
 words! {
@@ -29,7 +29,7 @@ words! {
     RefusalCause {
         Verification = "verification", TooLarge = "payload_too_large", RateLimited = "rate_limited",
         ProviderUnavailable = "provider_unavailable", QuarantineLimit = "quarantine_limit",
-        Unavailable = "unavailable",
+        Unavailable = "unavailable", DeliveryLoop = "delivery_loop",
     }
 }
 
@@ -57,6 +57,7 @@ impl SourceRefusal {
             Self::ProviderUnavailable => RefusalCause::ProviderUnavailable,
             Self::QuarantineLimit => RefusalCause::QuarantineLimit,
             Self::Unavailable => RefusalCause::Unavailable,
+            Self::DeliveryLoop => RefusalCause::DeliveryLoop,
             _ => RefusalCause::Verification,
         }
     }

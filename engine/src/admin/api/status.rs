@@ -257,13 +257,6 @@ impl From<Listed> for Problem {
     }
 }
 
-impl Problem {
-    /// Whether it is an error that nobody has acknowledged.
-    pub(crate) fn is_failure(&self) -> bool {
-        self.severity == Severity::Error && self.acknowledged_until.is_none()
-    }
-}
-
 impl SinkStatus {
     pub(crate) fn names(&self) -> [&str; 3] {
         [&self.tenant, &self.source, &self.sink]

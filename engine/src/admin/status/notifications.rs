@@ -57,24 +57,26 @@ pub(super) fn of_peers(core: Rc<Core>, sink: String) -> LocalFuture<OfPeers> {
         let (live, mut others) = (fleet.live_nodes(), fleet.peers());
         others.retain(|peer| live.contains(&peer.id));
         let calls = others.into_iter().map(|peer| async move {
-            let (_, body) = peer
+            let answer = peer
                 .call(core, fleet, (false, None), message, PEER_TIMEOUT)
-                .await
-                .ok()?;
-            let mut sinks = serde_json::from_slice::<Notifications>(&body)
-                .ok()?
-                .items
-                .into_iter();
-            Some((
-                peer.id < fleet.id,
-                sinks.find(|other| other.signature == *own)?.problems,
-            ))
+                .await;
+            // The 404 of an earlier release is read as an empty list.
+            let problems = answer.ok().map(|(_, body)| {
+                let sinks = serde_json::from_slice::<Notifications>(&body)
+                    .unwrap_or_default()
+                    .items;
+                sinks
+                    .into_iter()
+                    .find(|other| other.signature == *own)
+                    .unwrap_or_default()
+                    .problems
+            });
+            (peer.id < fleet.id, problems)
         });
-        let answers: Vec<_> = futures_util::stream::iter(calls)
+        futures_util::stream::iter(calls)
             .buffered(peers::CONCURRENCY)
-            .collect()
-            .await;
-        answers.into_iter().flatten().collect()
+            .collect::<OfPeers>()
+            .await
     })
 }
 

@@ -44,9 +44,13 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// The ledger of a sink that has confirmed `raised`.
-    pub(super) fn new(raised: Notices) -> Ledger {
-        let known = raised.into_iter().map(|(id, notice)| (id, (notice, true)));
+    /// The ledger of a sink that has confirmed `raised`. In a fleet, another node may have cleared a shared
+    /// problem while this one was stopped, so it is adopted or raised again.
+    pub(super) fn new(raised: Notices, has_peers: bool) -> Ledger {
+        let known = raised.into_iter().map(|(id, notice)| {
+            let is_confirmed = !(has_peers && notice.is_shared());
+            (id, (notice, is_confirmed))
+        });
         Ledger {
             known: known.collect(),
             ..Ledger::default()
@@ -166,10 +170,16 @@ impl Ledger {
         let others = Vec::from_iter(
             peers
                 .iter()
-                .filter_map(|(is_lower, all)| Some((*is_lower, all.get(id)?))),
+                .filter_map(|(is_lower, all)| Some((*is_lower, all.as_ref()?.get(id)?))),
         );
         let is_overdue = change.waits >= WAITS_MAX;
-        match sharing::turn(&own, self.known.contains_key(id), &others) {
+        let may_be_held =
+            !change.is_raised && !is_overdue && peers.iter().any(|(_, all)| all.is_none());
+        let turn = match sharing::turn(&own, self.known.contains_key(id), &others) {
+            Turn::Send if may_be_held => Turn::Wait,
+            turn => turn,
+        };
+        match turn {
             Turn::Wait if is_overdue && change.is_raised => Turn::Send,
             Turn::Wait => {
                 change.waits = change.waits.saturating_add(1);
@@ -248,6 +258,23 @@ mod tests {
                 "{now_ms}"
             );
         }
+    }
+
+    #[test]
+    fn a_restart_or_a_missed_answer_does_not_leave_a_shared_problem_cleared() {
+        let notice = Notice {
+            is_error: false,
+            is_acknowledged: false,
+            is_skipped: false,
+            data: "a".into(),
+        };
+        let mut ledger = Ledger::new([("a".into(), notice)].into(), true);
+        let sent = [(0, "a"), (10, "a"), (20, "")]
+            .map(|(now_ms, all)| step(&mut ledger, now_ms, all).concat());
+        assert_eq!(sent, ["", "+a", ""]);
+        let unanswered = vec![(false, None)];
+        let waits = (0..100).position(|_| ledger.take_turn("a", &unanswered, 30) == Turn::Send);
+        assert_eq!(waits, Some(WAITS_MAX as usize));
     }
 
     #[test]

@@ -76,8 +76,8 @@ impl Notice {
     }
 }
 
-/// For each other node that has answered: whether its ID is lower, and its notifications to one sink.
-pub(crate) type OfPeers = Vec<(bool, BTreeMap<String, Notification>)>;
+/// For each other live node: whether its ID is lower, and its notifications to one sink if it has answered.
+pub(crate) type OfPeers = Vec<(bool, Option<BTreeMap<String, Notification>>)>;
 /// Asks the other nodes about the sink with this name.
 pub(crate) type AskPeers = fn(Rc<Core>, String) -> LocalFuture<OfPeers>;
 
@@ -177,7 +177,8 @@ impl Notifier {
     fn subscriber(&self, core: &Core, sink: &str) -> Rc<Subscriber> {
         let new = || {
             Rc::new(Subscriber {
-                ledger: Ledger::new(stored(core, sink)).into(),
+                ledger: Ledger::new(stored(core, sink), core.config.borrow().sharing().is_shared)
+                    .into(),
                 last_error: RefCell::default(),
             })
         };

@@ -1,8 +1,8 @@
 //! Decides which node of a fleet tells a sink about a problem that several nodes have. Pure.
 //!
 //! The node with the lowest ID that has the problem raises it, and the others adopt that event. It is
-//! cleared when none of them has it any more. A node that does not answer counts as having told
-//! nothing, so a fault causes a second event and not a missing one.
+//! cleared when none of them has it any more. A node that does not answer counts as having raised
+//! nothing, and delays the clearing for about a minute.
 
 use serde::{Deserialize, Serialize};
 

@@ -32,7 +32,7 @@ pub mod table {
     pub const LIFECYCLE: TableId = TableId(5);
     /// The time of the last hook of each source with `expect_every_ms`.
     pub(crate) const LAST_HOOKS: TableId = TableId(6);
-    /// The hooks that the node has dropped in the last day, by problem.
+    /// The hooks that the node has dropped or lost in the last day.
     pub(crate) const DROPS: TableId = TableId(7);
     /// Sink pauses, and this node's place in the settings log.
     pub(crate) const SETTINGS: TableId = TableId(16);

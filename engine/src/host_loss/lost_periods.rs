@@ -28,7 +28,7 @@ use crate::platform::system::System;
 const FILE: &str = "lost-periods.json";
 
 /// Added to both ends of a period. Covers commits in progress and differences between clocks.
-const MARGIN_MS: u64 = 15 * 60 * 1000;
+pub(super) const MARGIN_MS: u64 = 15 * 60 * 1000;
 
 /// How long after its last quarantined hook a node counts as still quarantining.
 const QUARANTINING_MS: u64 = 10 * 60 * 1000;

@@ -7,5 +7,6 @@ pub mod backup;
 pub(crate) mod log_monitor;
 pub(crate) mod lost_periods;
 pub(crate) mod placement;
+pub(crate) mod recent_losses;
 pub mod recovery;
 pub(crate) mod takeover;

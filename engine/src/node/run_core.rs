@@ -335,6 +335,10 @@ async fn begin(
     lifecycle::start(core);
     core.host.start(
         TaskClass::Dispatch,
+        crate::host_loss::recent_losses::store(Rc::clone(core)),
+    );
+    core.host.start(
+        TaskClass::Dispatch,
         crate::health::problems::drops::maintain(Rc::clone(core)),
     );
     if core.index == 0 && core.direct.is_none() {

@@ -44,6 +44,8 @@ responses! {
         pub settings_differ: Vec<String>,
         /// The sources with an ordered sink, as `tenant/source`, whose hooks it holds or has recently accepted.
         pub ordered_sources: Vec<String>,
+        /// What it may have lost in a restore or a repair of the last day.
+        pub losses: Vec<crate::host_loss::recent_losses::RecentLoss>,
         /// Why an object of this node in the backup store cannot be used.
         pub error: Option<String>,
         pub rescue: Option<Rescue>,

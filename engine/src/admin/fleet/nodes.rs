@@ -23,6 +23,7 @@ use crate::fleet::settings::Fault;
 use crate::fleet::{self, Fleet};
 use crate::host_loss::backup::stores::prefix_of;
 use crate::host_loss::lost_periods::was_quarantining;
+use crate::host_loss::recent_losses;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 const DRAIN_MS_DEFAULT: u64 = 60_000;
@@ -99,6 +100,9 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
     let profiles = Vec::from_iter(live.iter().flat_map(|beat| &beat.profile));
     let items = nodes.iter().map(|(id, node)| {
         let mut item = item(id, node, retention_ms);
+        let reported = node.heartbeat.iter().flat_map(|beat| &beat.losses);
+        let in_backup = node.rescue.iter().flat_map(|record| &record.earlier_losses);
+        item.losses = recent_losses::merge(reported.chain(in_backup).copied(), core.host.wall_ms());
         if *id == fleet.id && item.state != "retired" {
             (item.state, item.silent_ms) = ("live".into(), None);
         }
@@ -206,6 +210,7 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
         sources_differ: false,
         settings_differ: Vec::new(),
         ordered_sources: Vec::new(),
+        losses: Vec::new(),
         error: node.error().cloned(),
         rescue: rescue.filter(|_| !is_back),
     }

@@ -18,7 +18,7 @@ pub(in crate::admin) const LIKELY_LOSS: &str =
     " It was quarantining hooks shortly before, so a loss is likely.";
 
 /// The other nodes that concern this one.
-fn others(nodes: &Nodes) -> impl Iterator<Item = &FleetNode> {
+pub(in crate::admin) fn others(nodes: &Nodes) -> impl Iterator<Item = &FleetNode> {
     nodes.items.iter().filter(|node| {
         let by = node.rescue.as_ref().and_then(|rescue| rescue.by.as_ref());
         node.id != nodes.node && (nodes.shared || by == Some(&nodes.node))

@@ -49,8 +49,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(host_loss::problems(view));
     set.extend(admin.issuer.problem(&config));
     set.extend(history::problems(core));
-    set.extend(loss::problem(registry, &nodes.node, now_ms));
-    set.extend(loss::quarantine_problem(core, &nodes.node, now_ms));
+    set.extend(loss::problems(core, &nodes));
     set.extend(fleet::problem(registry, now_ms));
     set.extend(capacity::backlog(view, &config));
     set.extend(capacity::history(view, &config));

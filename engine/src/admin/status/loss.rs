@@ -1,85 +1,68 @@
 //! Reports acknowledged hooks that may already be lost.
 
-use crate::admin::api::Status;
-use crate::admin::fleet::problems::LIKELY_LOSS;
+use crate::admin::api::{Nodes, Status};
+use crate::admin::fleet::problems::{LIKELY_LOSS, others};
 use crate::cores::Core;
-use crate::health::problems::{Code, Loss, Problem, Severity, Subject};
+use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::time;
-use crate::host_loss::lost_periods::{QuarantineLoss, WARNING_MS, was_quarantining};
-use crate::platform::metrics::Registry;
-use crate::platform::metrics::added::AddedMetric;
+use crate::host_loss::recent_losses::{self, RecentLoss};
 
-/// The request to resend, for a limited time after a loss.
-pub(super) fn problem(registry: &Registry, node: &str, now_ms: u64) -> Option<Problem> {
-    let [since_ms, from_ms] = [
-        AddedMetric::PossibleLoss,
-        AddedMetric::PossibleLossResendFrom,
-    ]
-    .map(|metric| registry.total(metric, 0) * 1000);
-    let end_ms = since_ms.saturating_add(WARNING_MS);
-    if since_ms == 0 || now_ms >= end_ms {
-        return None;
+/// The recent losses of this node, and of the nodes that no longer report their own.
+pub(super) fn problems(core: &Core, nodes: &Nodes) -> Vec<Problem> {
+    let own = recent_losses::of_core(core);
+    let mut found = Vec::from_iter(own.iter().map(|loss| problem(loss, &nodes.node, true)));
+    for node in others(nodes).filter(|node| node.state != "live") {
+        found.extend(
+            node.losses
+                .iter()
+                .map(|loss| problem(loss, &node.id, false)),
+        );
     }
-    let (hooks, events) = match from_ms {
-        0 => (
-            "Undelivered hooks of any age".into(),
-            "the events that the consumers lack".into(),
-        ),
-        _ => (
-            format!(
-                "Hooks that this node acknowledged between {} and {}",
-                time(from_ms),
-                time(since_ms)
-            ),
-            format!("all events since {}", time(from_ms)),
-        ),
-    };
-    let loss = Loss {
-        node: node.into(),
-        from: Some(from_ms).filter(|ms| *ms > 0),
-        // The gauge is rounded down to a second.
-        until: Some(since_ms + 999),
-        only_quarantined: false,
-    };
-    Some(
-        Problem::warning(
-            Code::HooksMayBeLost,
-            Subject::Node,
-            format!(
-                "{hooks} may be lost. This warning ends at {}.",
-                time(end_ms)
-            ),
-            format!("Ask the providers to resend {events}."),
-        )
-        .with_loss(loss),
-    )
+    found
 }
 
-/// The same for the quarantined hooks of a lost host, which the intake log does not have.
-pub(super) fn quarantine_problem(core: &Core, node: &str, now_ms: u64) -> Option<Problem> {
-    let loss = core.service::<QuarantineLoss>()?;
-    let (since, end_ms) = (
-        time(loss.backup_ms),
-        loss.restored_ms.saturating_add(WARNING_MS),
-    );
-    let is_likely = was_quarantining(loss.newest_ms, loss.backup_ms);
-    let likely = if is_likely { LIKELY_LOSS } else { "" };
-    (now_ms < end_ms && (is_likely || core.config.borrow().may_quarantine())).then(|| {
-        Problem::new(
-            Severity::error_if(is_likely),Code::QuarantineMayBeLost, Subject::Node,
+fn problem(loss: &RecentLoss, id: &str, is_own: bool) -> Problem {
+    let (subject, node, codes) = match is_own {
+        true => (
+            Subject::Node,
+            "this node".to_owned(),
+            [Code::HooksMayBeLost, Code::QuarantineMayBeLost],
+        ),
+        false => (
+            Subject::Peer(id.into()),
+            format!("node {id}"),
+            [Code::PeerHooksMayBeLost, Code::PeerQuarantineMayBeLost],
+        ),
+    };
+    let [since, until, end] = [loss.from, loss.until_ms(), loss.shown_until_ms()].map(time);
+    let likely = if loss.is_likely { LIKELY_LOSS } else { "" };
+    let (message, next_step) = match (loss.only_quarantined, loss.from) {
+        (true, _) => (
             format!(
-                "This node was restored, so any hooks that it quarantined after {since} are lost.{likely} This is shown until {}.",
-                time(end_ms)
+                "Any hooks that {node} quarantined after {since} and before its restore are lost.{likely} This is shown until {end}."
             ),
-            format!("If a source was failing to verify genuine hooks, ask its provider to resend the events since {since}."),
-        )
-        .with_loss(Loss {
-            node: node.into(),
-            from: Some(loss.backup_ms),
-            until: Some(loss.restored_ms),
-            only_quarantined: true,
-        })
-    })
+            format!(
+                "If a source was failing to verify genuine hooks, ask its provider to resend the events since {since}."
+            ),
+        ),
+        (false, 0) => (
+            format!(
+                "Undelivered hooks of any age may be lost on {node}. This warning ends at {end}."
+            ),
+            "Ask the providers to resend the events that the consumers lack.".to_owned(),
+        ),
+        (false, _) => (
+            format!(
+                "Hooks that {node} acknowledged between {since} and {until} may be lost. This warning ends at {end}."
+            ),
+            format!("Ask the providers to resend all events since {since}."),
+        ),
+    };
+    let (severity, code) = (
+        Severity::error_if(loss.is_likely),
+        codes[usize::from(loss.only_quarantined)],
+    );
+    Problem::new(severity, code, subject, message, next_step).with_loss(loss.of_node(id))
 }
 
 /// Replaces `at_risk` while the node refuses to start because of a gap in the intake log.

@@ -11,6 +11,7 @@ use super::{Heartbeat, Unfinished, absence};
 use crate::fleet::objects::StoreError;
 use crate::fleet::rescue::record::Stage;
 use crate::fleet::{Fleet, lock, peers};
+use crate::host_loss::recent_losses;
 use crate::jobs::backlog;
 use crate::platform::metrics::Metric;
 use crate::platform::metrics::added::AddedMetric;
@@ -171,11 +172,13 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
                 quarantined,
                 not_backed_up,
                 Unfinished::of_core(&core),
+                recent_losses::of_core(&core),
                 recent,
             ))
         })
     });
-    let (sinks, quarantined, quarantined_not_backed_up, unfinished, mut active) = counts.ok()??;
+    let (sinks, quarantined, quarantined_not_backed_up, unfinished, losses, mut active) =
+        counts.ok()??;
     let waiting = sinks.iter().filter(|sink| sink.waiting > 0);
     active.extend(waiting.map(|sink| [sink.tenant.clone(), sink.source.clone()]));
     let (config, place, intake) = (fleet.config(), fleet.place(), fleet.node.intake.as_ref());
@@ -204,6 +207,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
         quarantined_not_backed_up,
         may_quarantine: Some(config.may_quarantine()),
         unfinished: Some(unfinished),
+        losses,
         profile: Some(Profile::of(&config, log, &active)),
         backup,
         log_retention_ms: intake.and_then(|intake| intake.adapter.retention_ms()),

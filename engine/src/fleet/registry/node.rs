@@ -10,6 +10,7 @@ use super::profile::Profile;
 use super::{Unfinished, View};
 use crate::fleet::rescue::record::{Record, Stage};
 use crate::fleet::retire::Retirement;
+use crate::host_loss::recent_losses::RecentLoss;
 
 /// A node is silent after it has missed this many heartbeats.
 const MISSED_MAX: u32 = 4;
@@ -50,6 +51,8 @@ pub(crate) struct Heartbeat {
     /// `None` up to release 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) profile: Option<Profile>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) losses: Vec<RecentLoss>,
 }
 
 /// The newest backup of a node without a heartbeat.

@@ -195,7 +195,7 @@ fn copy_all(
             let loaded = writer
                 .scratch
                 .load(&config, &*folder, &backup.manifest, entry)?;
-            writer.note_quarantined(lost_periods::newest_quarantined_ms(&loaded.state));
+            writer.note_losses(shard, &loaded.state);
             if shard == 0 {
                 unfinished.get_or_insert_with(|| Unfinished::of(&config, &loaded.state));
             }

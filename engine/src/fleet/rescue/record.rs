@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::fleet::place::Backup;
 use crate::health::problems::Loss;
 use crate::host_loss::backup::text::time;
+use crate::host_loss::recent_losses::RecentLoss;
 
 const FAULTS_MAX: usize = 20;
 
@@ -64,6 +65,9 @@ pub(crate) struct Record {
     /// The last time at which the node is known to have quarantined a hook, by its own clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) quarantined_at_ms: Option<u64>,
+    /// The losses that the node was still reporting, from its backup.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) earlier_losses: Vec<RecentLoss>,
     /// The operator has accepted the faults and warnings.
     pub(crate) is_gap_allowed: bool,
     /// Why the holder makes no progress.
@@ -194,7 +198,8 @@ impl Record {
             from: backup
                 .filter(|_| missing < Missing::AnyAge)
                 .map(|id| id.began_at_ms),
-            until: self.completed_at_ms,
+            // A node that is only cut off from the store can acknowledge hooks after its rescue.
+            until: None,
             only_quarantined: missing == Missing::QuarantinedSinceBackup,
         })
     }

@@ -15,6 +15,7 @@ use super::scratch::Scratch;
 use super::store::{self, Copy, Limit, Written};
 use super::{Lease, RescueError};
 use crate::fleet::registry::NodeState;
+use crate::host_loss::{lost_periods, recent_losses};
 
 /// A group of copies is small, so that it delays a group of new hooks only briefly.
 const GROUP_HOOKS: usize = 8;
@@ -83,9 +84,15 @@ impl<'a, 'f> Writer<'a, 'f> {
         self.lease.record.add_warning(missing, warning);
     }
 
-    pub(super) fn note_quarantined(&mut self, at_ms: Option<u64>) {
-        let newest_ms = &mut self.lease.record.quarantined_at_ms;
-        *newest_ms = at_ms.max(*newest_ms);
+    /// Records what a shard of the backup says about losses.
+    pub(super) fn note_losses(&mut self, shard: u16, state: &ankusa_wal::State) {
+        let record = &mut self.lease.record;
+        record.quarantined_at_ms = record
+            .quarantined_at_ms
+            .max(lost_periods::newest_quarantined_ms(state));
+        if shard == 0 {
+            record.earlier_losses = recent_losses::stored(state);
+        }
     }
 
     pub(super) fn has_faults(&self) -> bool {

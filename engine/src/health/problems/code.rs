@@ -144,8 +144,10 @@ codes! {
     TenantAtQuota = "tenant_at_quota", Sink, General;
 
     NodeUnanswered = "node_unanswered", Fleet, General;
+    PeerHooksMayBeLost = "peer_hooks_may_be_lost", Fleet, General;
     PeerInvalid = "peer_invalid", Fleet, General;
     PeerPullFailing = "peer_pull_failing", Fleet, General;
+    PeerQuarantineMayBeLost = "peer_quarantine_may_be_lost", Fleet, General;
     PeerRescueIncomplete = "peer_rescue_incomplete", Fleet, Own;
     PeerRescuePaused = "peer_rescue_paused", Fleet, Own;
     PeerRescueReopened = "peer_rescue_reopened", Fleet, General;

@@ -151,13 +151,15 @@ fn deletions(state: &State, now_ms: u64) -> Batch {
     batch
 }
 
+/// The first row upgrades a store. Only an operator may cause that if release 0.1.0 can still open it.
+pub(crate) fn may_write_unasked(core: &Core) -> bool {
+    core.node.is_recent_store || core.keeper.facts().format >= STORE_FORMAT
+}
+
 /// The stored count is a lower bound. The dedupe key is not stored, because an erasure would not find it.
 async fn store_mismatches(core: &Core) -> Result<(), RowError> {
     let mismatches = core.observer.mismatches.borrow().snapshot();
-    // A provider's request must not upgrade a store that release 0.1.0 may still have to open.
-    if mismatches.is_empty()
-        || core.keeper.facts().format < STORE_FORMAT && !core.node.is_recent_store
-    {
+    if mismatches.is_empty() || !may_write_unasked(core) {
         return Ok(());
     }
     let (home, now_ms) = (

@@ -107,44 +107,48 @@ fn a_rescuer_serves_the_sinks_that_wanted_a_hook_and_warns_of_the_quarantine() {
 
 #[test]
 fn the_loss_of_a_host_that_was_quarantining_is_an_error_with_its_node_and_period() {
+    let mut dual = Dual::start(free_port(), MEMORY);
+    let text = fs::read_to_string(dual.0.file()).unwrap() + QUARANTINING;
+    fs::write(dual.0.file(), &text).unwrap();
+    dual.0.reload();
+    assert_eq!(
+        dual.0
+            .call(dual.0.ingest, "POST", "/webhooks/signed", Some(&json!({})))
+            .0,
+        202
+    );
+    let before_ms = dual.0.get("/v1/status").1["now"].as_u64();
+    let mut first_ms = None;
+    // The first loss stays visible through a second one, and after a rescue.
     for (successor, code) in [
         ("n-1", "quarantine_may_be_lost"),
-        ("n-2", "peer_rescue_warning"),
+        ("n-1", "quarantine_may_be_lost"),
+        ("n-2", "peer_quarantine_may_be_lost"),
     ] {
-        let mut dual = Dual::start(free_port(), MEMORY);
-        let text = fs::read_to_string(dual.0.file()).unwrap() + QUARANTINING;
-        fs::write(dual.0.file(), &text).unwrap();
-        dual.0.reload();
-        assert_eq!(
-            dual.0
-                .call(dual.0.ingest, "POST", "/webhooks/signed", Some(&json!({})))
-                .0,
-            202
-        );
-        let now_ms = |node: &Node| node.get("/v1/status").1["now"].as_u64();
-        let started_ms = dual.0.get("/v1/status").1["started_at"].as_u64();
         dual.0.ask(&["backup", "now"]);
-        let lost_ms = now_ms(&dual.0);
+        let lost_ms = dual.0.get("/v1/status").1["now"].as_u64();
         dual.kill();
         fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
         fs::write(dual.0.file(), text.replace("n-1", successor)).unwrap();
         dual.restart();
         if successor != "n-1" {
             expect(&dual.0, "node rescue n-1", 0, &[]);
+            let rescue = problem(&dual.0, "peer_rescue_warning");
+            assert_eq!(
+                [&rescue["severity"], &rescue["loss"]["node"]],
+                ["error", "n-1"]
+            );
         }
-        dual.kill();
-        dual.restart();
-        let loss = dual
-            .0
-            .until_some(code, || problem(&dual.0, code).get("loss").cloned());
         expect(&dual.0, "status", 1, &["a loss is likely"]);
+        let loss = problem(&dual.0, code)["loss"].clone();
         assert!(
             loss["node"] == "n-1" && loss["only_quarantined"] == true,
             "{loss}"
         );
+        first_ms = first_ms.or(loss["from"].as_u64());
+        assert_eq!(loss["from"].as_u64(), first_ms);
         assert!(
-            started_ms <= loss["from"].as_u64()
-                && [lost_ms, loss["until"].as_u64(), now_ms(&dual.0)].is_sorted(),
+            before_ms <= first_ms && lost_ms < loss["until"].as_u64(),
             "{loss}"
         );
     }

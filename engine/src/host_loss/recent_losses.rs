@@ -1,0 +1,123 @@
+//! The losses that a node reports for a day after a restore or a repair.
+//!
+//! `lost-periods.json` is in no backup, so they are also a row of shard 0 and a part of the heartbeat. They
+//! then stay visible if the node is lost again, stopped or retired. Runs on core 0.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_wal::{Host, State};
+use serde::{Deserialize, Serialize};
+
+use super::lost_periods::{MARGIN_MS, QuarantineLoss, WARNING_MS, was_quarantining};
+use crate::commit::rows::{Batch, table};
+use crate::cores::Core;
+use crate::health::problems::{Loss, drops};
+use crate::platform::metrics::added::AddedMetric;
+
+const KEY: &str = "restores";
+const INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub(crate) struct RecentLoss {
+    pub(crate) only_quarantined: bool,
+    /// Whether the node was quarantining hooks shortly before.
+    pub(crate) is_likely: bool,
+    /// The time from which providers should resend, or 0 if it is unknown.
+    pub(crate) from: u64,
+    /// When the node found the loss.
+    pub(crate) at: u64,
+}
+
+impl RecentLoss {
+    /// The previous host can still acknowledge hooks for a while after its replacement has started.
+    pub(crate) fn until_ms(&self) -> u64 {
+        self.at.saturating_add(MARGIN_MS)
+    }
+
+    pub(crate) fn shown_until_ms(&self) -> u64 {
+        self.at.saturating_add(WARNING_MS)
+    }
+
+    pub(crate) fn of_node(&self, node: &str) -> Loss {
+        Loss {
+            node: node.into(),
+            from: Some(self.from).filter(|ms| *ms > 0),
+            until: Some(self.until_ms()),
+            only_quarantined: self.only_quarantined,
+        }
+    }
+}
+
+/// Leaves out the old losses, and joins the others into one of each kind. Pure.
+pub(crate) fn merge(all: impl IntoIterator<Item = RecentLoss>, now_ms: u64) -> Vec<RecentLoss> {
+    let mut kinds = BTreeMap::<bool, RecentLoss>::new();
+    for loss in all
+        .into_iter()
+        .filter(|loss| now_ms < loss.shown_until_ms())
+    {
+        let sum = kinds.entry(loss.only_quarantined).or_insert(loss);
+        (sum.from, sum.at) = (sum.from.min(loss.from), sum.at.max(loss.at));
+        sum.is_likely |= loss.is_likely;
+    }
+    kinds.into_values().collect()
+}
+
+/// `state` is that of shard 0.
+pub(crate) fn stored(state: &State) -> Vec<RecentLoss> {
+    let row = state.table(table::DROPS).get(KEY.as_bytes());
+    row.and_then(|row| serde_json::from_slice(row).ok())
+        .unwrap_or_default()
+}
+
+pub(crate) fn of_core(core: &Core) -> Vec<RecentLoss> {
+    let mut all = core
+        .home()
+        .map(|home| stored(&home.store.state()))
+        .unwrap_or_default();
+    let registry = core.observer.metrics.registry();
+    let [at, from] = [
+        AddedMetric::PossibleLoss,
+        AddedMetric::PossibleLossResendFrom,
+    ]
+    .map(|metric| registry.total(metric, 0) * 1000);
+    if at > 0 {
+        all.push(RecentLoss {
+            from,
+            at,
+            ..RecentLoss::default()
+        });
+    }
+    if let Some(loss) = core.service::<QuarantineLoss>() {
+        let is_likely = was_quarantining(loss.newest_ms, loss.backup_ms);
+        if is_likely || core.config.borrow().may_quarantine() {
+            all.push(RecentLoss {
+                only_quarantined: true,
+                is_likely,
+                from: loss.backup_ms,
+                at: loss.restored_ms,
+            });
+        }
+    }
+    merge(all, core.host.wall_ms())
+}
+
+/// Keeps the row current. A later round repeats a failed write.
+pub(crate) async fn store(core: Rc<Core>) {
+    let (0, Ok(home)) = (core.index, core.home()) else {
+        return;
+    };
+    while !core.is_stopping() {
+        let current = of_core(&core);
+        let is_new = !current.is_empty() && current != stored(&home.store.state());
+        if is_new && drops::may_write_unasked(&core) {
+            let mut batch = Batch::default();
+            batch.put(table::DROPS, KEY, serde_json::json!(current).to_string());
+            let _ = home.commit.write_rows(batch).await;
+        }
+        core.host.sleep(INTERVAL).await;
+    }
+}

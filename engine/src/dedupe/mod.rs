@@ -18,7 +18,7 @@ mod hashed;
 mod plan;
 #[cfg(test)]
 mod tests;
-mod window;
+pub(crate) mod window;
 
 #[doc(hidden)]
 pub use crate::released::in_dedupe::*;

@@ -29,8 +29,7 @@ impl WindowMonitor {
     ) {
         let ttl_seconds = u64::from(config.longest_ttl_seconds());
         let (oldest, evicted) = router.oldest_and_evicted();
-        // Every key younger than the newest evicted one is still in the table.
-        let window_seconds = evicted.map_or(ttl_seconds, |id| age_s(id, now_ms).min(ttl_seconds));
+        let window_seconds = window_s(evicted, ttl_seconds, now_ms);
         metrics.set(Metric::DedupeWindow, window_seconds);
         metrics.set(
             Metric::DedupeOldestKeyAge,
@@ -47,6 +46,11 @@ impl WindowMonitor {
             );
         }
     }
+}
+
+/// Every key younger than the newest evicted one is still in the table.
+pub(crate) fn window_s(evicted: Option<HookId>, ttl_s: u64, now_ms: u64) -> u64 {
+    evicted.map_or(ttl_s, |id| age_s(id, now_ms).min(ttl_s))
 }
 
 /// The age of a hook. Its ID is a UUIDv7, whose first 48 bits are the time of receipt.

@@ -1,7 +1,10 @@
 //! Reports the limits that the node is about to reach, or that shorten a window. Pure.
 
+use ankusa_wal::HookId;
+
 use crate::admin::api::Status;
-use crate::config::{Config, full_name};
+use crate::config::{Config, DedupeScope, full_name};
+use crate::dedupe::window::window_s;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::host_loss::backup::text::{duration, size};
 
@@ -36,6 +39,20 @@ pub(super) fn backlog(status: &Status, config: &Config) -> Option<Problem> {
         ),
         "Fix the sink or purge its dead letters, give its tenant a max_queue, or raise wal.max_live_hooks and restart.",
     ))
+}
+
+/// `evicted` is the newest hook whose key was evicted. With fleet scope, Redis still has such keys.
+pub(super) fn dedupe(evicted: Option<HookId>, config: &Config, now_ms: u64) -> Option<Problem> {
+    let (ttl_s, limit) = (config.longest_ttl_seconds().into(), config.dedupe.max_keys);
+    let kept_s = window_s(evicted, ttl_s, now_ms);
+    (kept_s < ttl_s && config.dedupe.scope == DedupeScope::Node).then(|| {
+        Problem::warning(
+            Code::DedupeWindowShort,
+            Subject::Node,
+            format!("Dedupe keys were evicted at dedupe.max_keys ({limit}). The largest tenant's retries are recognized for {} instead of {}; a later one is delivered again.", duration(kept_s * 1000), duration(ttl_s * 1000)),
+            format!("At this rate, the TTL needs about {} keys. Raise dedupe.max_keys and restart, or lower the sources' dedupe.ttl_seconds.", scale(limit, ttl_s, kept_s)),
+        )
+    })
 }
 
 /// From half of `history.max_disk_bytes`, if the retention would not fit at the rate so far.

@@ -23,6 +23,8 @@ use crate::shard::mismatches::Mismatch;
 #[derive(Default)]
 pub(super) struct Inputs {
     pub(super) silent_cores: usize,
+    /// The newest hook whose dedupe key was evicted.
+    pub(super) evicted: Option<ankusa_wal::HookId>,
     pub(super) traffic: Report,
     pub(super) mismatches: Vec<Mismatch>,
     pub(super) drops: Vec<(Cause, Dropped)>,
@@ -53,6 +55,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(fleet::problem(registry, now_ms));
     set.extend(capacity::backlog(view, &config));
     set.extend(capacity::history(view, &config));
+    set.extend(capacity::dedupe(inputs.evicted, &config, now_ms));
     set.extend(
         risk::placement(core)
             .problems(&config)

@@ -61,6 +61,7 @@ const TENANTS_MAX: usize = 20;
 type TenantCounts = BTreeMap<String, [u64; 2]>;
 
 struct CoreReport {
+    evicted: Option<ankusa_wal::HookId>,
     acks: Histogram<u64>,
     mismatches: Vec<Mismatch>,
     archive_error: Option<String>,
@@ -99,6 +100,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
                 acks,
                 mismatches,
                 archive_error,
+                evicted: core.desk.oldest_and_evicted().1,
                 active: sinks::active(&core).await,
                 replays: blocked::replays(&core),
                 problems: [groups::of_sinks(&core), counts::problems(&core)].concat(),
@@ -125,6 +127,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     let (mut replays, mut archive_error) = (BTreeMap::new(), None);
     for report in reports.into_iter().flatten() {
         acks.push(report.acks);
+        inputs.evicted = inputs.evicted.max(report.evicted);
         inputs.drops.extend(report.drops);
         active.extend(report.active);
         quarantined.push(report.quarantined);

@@ -32,7 +32,7 @@ pub struct DedupeConfig {
 
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::word("dedupe.scope", &["node", "fleet"], "Whether duplicates are detected on this node only, or across all nodes through Redis or Valkey.").or("node"),
-    Key::int("dedupe.max_keys", 1_000, 1_000_000_000, Unit::Of("keys"), "Maximum number of keys that the node keeps in memory and on disk. At the limit the oldest key is evicted, which shortens the dedupe window.").or("20000000"),
+    Key::int("dedupe.max_keys", 1_000, 1_000_000_000, Unit::Of("keys"), "Maximum number of keys that the node keeps in memory and on disk. At the limit the tenant with the most keys loses its oldest, which shortens its dedupe window.").or("20000000"),
     Key::secret("fleet.redis_url", "`redis://user:password@host:port/database`, or `rediss://` for TLS. Required for `dedupe.scope: fleet`."),
     Key::secret("fleet.password", "The Redis password, without URL encoding. Overrides the password in the URL."),
     Key::word("fleet.mode", &["standalone", "sentinel", "cluster"], "Whether the host in the URL is a single server, a Sentinel or a cluster member.").or("standalone"),

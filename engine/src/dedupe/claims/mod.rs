@@ -54,6 +54,29 @@ impl KeyHash {
     }
 }
 
+/// A hash of a tenant's name. It decides only which key is evicted, so a collision merely makes two tenants
+/// share their part of the table. It travels in the high bits of [`Ticket::number`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct TenantTag(u16);
+
+impl TenantTag {
+    const UNKNOWN: TenantTag = TenantTag(0);
+    const SHIFT: u32 = 48;
+
+    fn of(name: &[u8]) -> TenantTag {
+        use std::hash::BuildHasher;
+        TenantTag((foldhash::quality::FixedState::default().hash_one(name) as u16).max(1))
+    }
+
+    fn in_ticket(ticket: Ticket) -> TenantTag {
+        TenantTag((ticket.number >> Self::SHIFT) as u16)
+    }
+
+    fn ticket_number(self, request: u64) -> u64 {
+        (u64::from(self.0) << Self::SHIFT) | (request % (1 << Self::SHIFT))
+    }
+}
+
 /// Identifies a waiting claim request: a core, and a number that is unique among that core's open requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
@@ -99,6 +122,7 @@ struct Waiter {
 #[derive(Debug)]
 struct Pending {
     holder: HookId,
+    tenant: TenantTag,
     /// One half of the commit failed and the reconciler is retrying it. Retries get [`Answer::Carried`].
     carried: bool,
     waiters: VecDeque<Waiter>,
@@ -139,11 +163,17 @@ impl Claims {
             pending.waiters.push_back(Waiter { ticket, id });
             return None;
         }
-        self.claim_unless_pending(key, id, now_s)
+        self.claim_unless_pending(TenantTag::in_ticket(ticket), key, id, now_s)
     }
 
     /// Like [`Claims::claim`], but does not queue the request if the key is pending.
-    fn claim_unless_pending(&mut self, key: KeyHash, id: HookId, now_s: u32) -> Option<Answer> {
+    fn claim_unless_pending(
+        &mut self,
+        tenant: TenantTag,
+        key: KeyHash,
+        id: HookId,
+        now_s: u32,
+    ) -> Option<Answer> {
         let Entry::Vacant(vacant) = self.pending.entry(key) else {
             return None;
         };
@@ -152,6 +182,7 @@ impl Claims {
         }
         vacant.insert(Pending {
             holder: id,
+            tenant,
             carried: false,
             waiters: VecDeque::new(),
         });
@@ -169,10 +200,12 @@ impl Claims {
         now_s: u32,
         out: &mut Vec<Reply>,
     ) -> bool {
+        let mut tenant = TenantTag::UNKNOWN;
         match self.pending.get(&key) {
             Some(pending) if pending.holder != id => return false,
             Some(_) => {
                 if let Some(pending) = self.pending.remove(&key) {
+                    tenant = pending.tenant;
                     out.extend(pending.waiters.iter().map(|w| Reply {
                         to: w.ticket,
                         id: w.id,
@@ -188,7 +221,7 @@ impl Claims {
                 }
             }
         }
-        self.rows.insert(key, id, expiry_s, now_s);
+        self.rows.insert_for(tenant, key, id, expiry_s, now_s);
         true
     }
 
@@ -234,6 +267,7 @@ impl Claims {
             self.rows.remove(key);
             self.pending.entry(key).or_insert(Pending {
                 holder: id,
+                tenant: TenantTag::UNKNOWN,
                 carried: true,
                 waiters: VecDeque::new(),
             });

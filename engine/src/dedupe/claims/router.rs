@@ -15,7 +15,7 @@ use std::task::{Poll, Waker};
 use ankusa_wal::HookId;
 
 use super::loader::Loader;
-use super::{Answer, Claims, KeyHash, Reply, Ticket};
+use super::{Answer, Claims, KeyHash, Reply, TenantTag, Ticket};
 use crate::dedupe::fleet::FleetClient;
 
 /// Messages between cores about claims.
@@ -134,8 +134,19 @@ impl ClaimRouter {
     /// Dropping the future cancels the request. A grant that is in transit, or that arrived but was not yet
     /// returned, is released.
     pub async fn claim(&self, key: KeyHash, id: HookId, now_s: u32, now_us: u64) -> Claimed {
-        let number = self.next_number.get();
-        self.next_number.set(number + 1);
+        self.claim_as(TenantTag::UNKNOWN, key, id, now_s, now_us)
+            .await
+    }
+
+    pub(super) async fn claim_as(
+        &self,
+        tenant: TenantTag,
+        key: KeyHash,
+        id: HookId,
+        now_s: u32,
+        now_us: u64,
+    ) -> Claimed {
+        let number = tenant.ticket_number(self.next_number.replace(self.next_number.get() + 1));
         let ticket = Ticket {
             core: self.core,
             number,
@@ -154,7 +165,13 @@ impl ClaimRouter {
     }
 
     /// Claims a key that this core owns, unless another claim of it is pending.
-    pub(super) fn claim_own(&self, key: KeyHash, id: HookId, now_s: u32) -> Option<Claimed> {
+    pub(super) fn claim_own(
+        &self,
+        tenant: TenantTag,
+        key: KeyHash,
+        id: HookId,
+        now_s: u32,
+    ) -> Option<Claimed> {
         if key.owner(self.cores) != usize::from(self.core) {
             return None;
         }
@@ -162,7 +179,7 @@ impl ClaimRouter {
         let answer = self
             .claims
             .borrow_mut()
-            .claim_unless_pending(key, id, now_s)?;
+            .claim_unless_pending(tenant, key, id, now_s)?;
         Some(claimed(answer, key, id))
     }
 
@@ -377,7 +394,7 @@ impl ClaimRouter {
             .filter(|(_, q)| now_us.saturating_sub(q.requested_us) >= self.deadline_us)
             .map(|(number, q)| (*number, Rc::clone(q)))
             .collect();
-        // Wake the requests in the order in which they were made.
+        // Wake each tenant's requests in the order in which they were made.
         late.sort_unstable_by_key(|(number, _)| *number);
         for (_, question) in late {
             question.timed_out.set(true);

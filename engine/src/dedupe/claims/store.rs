@@ -8,7 +8,7 @@ use std::pin::Pin;
 
 use ankusa_wal::HookId;
 
-use super::{Claim, ClaimRouter, Claimed, KeyHash};
+use super::{Claim, ClaimRouter, Claimed, KeyHash, TenantTag};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 
 /// A claim request in progress.
@@ -30,6 +30,18 @@ pub trait ClaimStore {
     #[doc(hidden)]
     fn try_claim(&self, _key: KeyHash, _id: HookId, _now_s: u32) -> Option<Claimed> {
         None
+    }
+
+    /// [`ClaimStore::claim`] for a key of this tenant. Not offered to other programs.
+    #[doc(hidden)]
+    fn claim_for(&self, _tenant: &[u8], claim: Claim, now_s: u32, now_us: u64) -> Asked<'_> {
+        self.claim(claim.key, claim.id, now_s, now_us)
+    }
+
+    /// `try_claim` for a key of this tenant. Not offered to other programs.
+    #[doc(hidden)]
+    fn try_claim_for(&self, _tenant: &[u8], claim: Claim, now_s: u32) -> Option<Claimed> {
+        self.try_claim(claim.key, claim.id, now_s)
     }
 
     /// Loads the index entries of `key` into the CPU cache. Not offered to other programs.
@@ -80,7 +92,15 @@ impl ClaimStore for ClaimRouter {
     }
 
     fn try_claim(&self, key: KeyHash, id: HookId, now_s: u32) -> Option<Claimed> {
-        self.claim_own(key, id, now_s)
+        self.claim_own(TenantTag::UNKNOWN, key, id, now_s)
+    }
+
+    fn claim_for(&self, tenant: &[u8], claim: Claim, now_s: u32, now_us: u64) -> Asked<'_> {
+        Box::pin(self.claim_as(TenantTag::of(tenant), claim.key, claim.id, now_s, now_us))
+    }
+
+    fn try_claim_for(&self, tenant: &[u8], claim: Claim, now_s: u32) -> Option<Claimed> {
+        self.claim_own(TenantTag::of(tenant), claim.key, claim.id, now_s)
     }
 
     fn prefetch(&self, key: KeyHash) {

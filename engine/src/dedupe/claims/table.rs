@@ -1,19 +1,22 @@
 //! The table of promoted keys. It takes 48 bytes per key at every size, also while growing: 36-byte rows in
 //! chunks, in arrival order, and an index of four-byte positions.
 //!
-//! Keys are evicted in arrival order. A removed row leaves a gap. Each insert advances the sweep by a few
+//! Each tenant has its own chunks, and the tenant with the most keys loses its oldest first. Stored rows have
+//! no tenant, so the keys from before a restart are evicted by age alone.
+//!
+//! A removed row leaves a gap. Each insert advances the sweep by a few
 //! rows, so memory stays proportional to the live rows at any insert rate. The sweep removes expired rows and
 //! compacts each chunk that it has passed. The oldest chunk is not compacted: if all keys have the same TTL,
 //! it is the only chunk with gaps and will soon be empty. An empty chunk is freed at once. Pure.
 
 mod reorder;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use ankusa_wal::HookId;
 use ankusa_wal::internal::{Compact, Index};
 
-use super::KeyHash;
+use super::{KeyHash, TenantTag};
 
 /// Bytes of one row; the index adds at most 9.
 pub const ROW_BYTES: usize = 36;
@@ -44,13 +47,27 @@ impl Row {
     }
 }
 
-/// Rows in arrival order. A chunk in use has a capacity of [`CHUNK_ROWS`] and at least one row that is not a
-/// gap.
+/// Rows in arrival order. A chunk in use has at most [`CHUNK_ROWS`], and at least one that is not a gap.
 #[derive(Debug, Default)]
 struct Chunk {
     rows: Vec<Row>,
     gaps: usize,
+    /// The index of its queue.
+    queue: usize,
 }
+
+/// The chunks of one tenant.
+#[derive(Debug, Default)]
+struct Queue {
+    /// Numbers of chunks, oldest first. The last one takes new rows.
+    order: VecDeque<u32>,
+    /// The number of leading gaps in the oldest chunk that eviction has already skipped.
+    passed: usize,
+    keys: usize,
+}
+
+/// The queue of the keys whose tenant is unknown.
+const UNKNOWN: usize = 0;
 
 #[derive(Debug, Default)]
 struct Chunks(Vec<Chunk>);
@@ -79,11 +96,12 @@ pub struct KeyTable {
     chunks: Chunks,
     /// Numbers of chunks that are not in use.
     free: Vec<u32>,
-    /// Numbers of chunks in use, oldest first. The last one takes new rows.
-    order: VecDeque<u32>,
-    /// The number of leading gaps in the oldest chunk that eviction has already skipped.
-    passed: usize,
-    /// Where the sweep continues: an index into `order`, and a row.
+    queues: Vec<Queue>,
+    queue_of: BTreeMap<TenantTag, usize>,
+    /// The largest tenant's queue, and the number of evictions until it is chosen again.
+    largest: (usize, usize),
+    /// Where the sweep continues: a queue, an index into its `order`, and a row.
+    sweep_queue: usize,
     sweep_at: (usize, usize),
     index: Index<Compact>,
     keys_max: usize,
@@ -98,8 +116,10 @@ impl KeyTable {
         KeyTable {
             chunks: Chunks::default(),
             free: Vec::new(),
-            order: VecDeque::new(),
-            passed: 0,
+            queues: vec![Queue::default()],
+            queue_of: [(TenantTag::UNKNOWN, UNKNOWN)].into(),
+            largest: (UNKNOWN, 0),
+            sweep_queue: UNKNOWN,
             sweep_at: (0, 0),
             index: Index::default(),
             keys_max: keys_max.clamp(1, u32::MAX as usize / 2),
@@ -118,12 +138,27 @@ impl KeyTable {
 
     /// Writes `key`, replacing an older row of it. At the limit, the oldest row is evicted.
     pub fn insert(&mut self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) {
+        self.insert_for(TenantTag::UNKNOWN, key, id, expiry_s, now_s);
+    }
+
+    pub(super) fn insert_for(
+        &mut self,
+        tenant: TenantTag,
+        key: KeyHash,
+        id: HookId,
+        expiry_s: u32,
+        now_s: u32,
+    ) {
+        let queue = *self.queue_of.entry(tenant).or_insert_with(|| {
+            self.queues.push(Queue::default());
+            self.queues.len() - 1
+        });
         self.sweep(now_s, SWEEP_STEP);
         self.remove(key);
         if self.room() == 0 {
             self.evict_oldest(now_s);
         }
-        let position = self.push_row(key, id, expiry_s);
+        let position = self.push_row(queue, key, id, expiry_s);
         let hash_of = |p| self.chunks.row(p).hash();
         self.index.insert(key.table_hash(), position, hash_of);
     }
@@ -133,7 +168,7 @@ impl KeyTable {
     pub(super) fn load_all(&mut self, rows: &[(KeyHash, HookId, u32)], now_s: u32) {
         let positions: Vec<u32> = rows
             .iter()
-            .map(|&(key, id, expiry_s)| self.push_row(key, id, expiry_s))
+            .map(|&(key, id, expiry_s)| self.push_row(UNKNOWN, key, id, expiry_s))
             .collect();
         let hash_of = |p| self.chunks.row(p).hash();
         for (hash, position) in self.index.sorted_by_table(&positions, hash_of) {
@@ -168,11 +203,12 @@ impl KeyTable {
     }
 
     /// Appends a row without indexing it, and returns its position.
-    fn push_row(&mut self, key: KeyHash, id: HookId, expiry_s: u32) -> u32 {
-        let last = self.order.back().copied();
+    fn push_row(&mut self, queue: usize, key: KeyHash, id: HookId, expiry_s: u32) -> u32 {
+        self.queues[queue].keys += 1;
+        let last = self.queues[queue].order.back().copied();
         let number = match last.filter(|&n| self.chunks.has_room(n)) {
             Some(number) => number,
-            None => self.begin_chunk(),
+            None => self.begin_chunk(queue),
         };
         let row = Row {
             key: key.0,
@@ -182,13 +218,20 @@ impl KeyTable {
         self.chunks.push(number, row)
     }
 
-    fn begin_chunk(&mut self) -> u32 {
+    fn begin_chunk(&mut self, queue: usize) -> u32 {
         let number = self.free.pop().unwrap_or_else(|| {
             self.chunks.0.push(Chunk::default());
             self.chunks.0.len() as u32 - 1
         });
-        self.chunks.0[number as usize].rows = Vec::with_capacity(CHUNK_ROWS);
-        self.order.push_back(number);
+        let order = &mut self.queues[queue].order;
+        // The first chunk grows as needed, because most tenants have few keys.
+        let rows = Vec::with_capacity(if order.is_empty() { 0 } else { CHUNK_ROWS });
+        self.chunks.0[number as usize] = Chunk {
+            rows,
+            gaps: 0,
+            queue,
+        };
+        order.push_back(number);
         number
     }
 
@@ -207,6 +250,7 @@ impl KeyTable {
         let chunk = &mut self.chunks.0[at / CHUNK_ROWS];
         chunk.rows[at % CHUNK_ROWS].expiry_s = 0;
         chunk.gaps += 1;
+        self.queues[chunk.queue].keys -= 1;
         if chunk.gaps == chunk.rows.len() {
             self.end_chunk((at / CHUNK_ROWS) as u32);
         }
@@ -214,14 +258,18 @@ impl KeyTable {
 
     /// Frees an empty chunk.
     fn end_chunk(&mut self, number: u32) {
-        self.chunks.0[number as usize] = Chunk::default();
+        let index = std::mem::take(&mut self.chunks.0[number as usize]).queue;
         self.free.push(number);
-        let Some(at) = self.order.iter().position(|&n| n == number) else {
+        let queue = &mut self.queues[index];
+        let Some(at) = queue.order.iter().position(|&n| n == number) else {
             return;
         };
-        self.order.remove(at);
+        queue.order.remove(at);
         if at == 0 {
-            self.passed = 0;
+            queue.passed = 0;
+        }
+        if index != self.sweep_queue {
+            return;
         }
         if at < self.sweep_at.0 {
             self.sweep_at.0 -= 1;
@@ -230,15 +278,32 @@ impl KeyTable {
         }
     }
 
+    fn oldest_row(&mut self, queue: usize) -> Option<Row> {
+        let queue = &mut self.queues[queue];
+        let rows = &self.chunks.0[*queue.order.front()? as usize].rows;
+        while rows[queue.passed].expiry_s == 0 {
+            queue.passed += 1;
+        }
+        Some(rows[queue.passed])
+    }
+
+    /// The queues are compared again after the largest has lost a sixteenth of its keys, or one chunk.
+    fn largest_queue(&mut self) -> usize {
+        if self.largest.1 == 0 || self.queues[self.largest.0].keys == 0 {
+            let sizes = self.queues.iter().map(|queue| queue.keys).zip(0..);
+            let (keys, queue) = sizes.skip(1).max().unwrap_or((0, UNKNOWN));
+            self.largest = (queue, (keys / 16).clamp(1, CHUNK_ROWS));
+        }
+        self.largest.1 -= 1;
+        self.largest.0
+    }
+
+    /// Evicts the oldest key of the largest tenant, or an older one whose tenant is unknown.
     fn evict_oldest(&mut self, now_s: u32) {
-        let Some(&number) = self.order.front() else {
+        let rows = [UNKNOWN, self.largest_queue()].map(|queue| self.oldest_row(queue));
+        let Some(row) = rows.into_iter().flatten().min_by_key(|row| row.id) else {
             return;
         };
-        let rows = &self.chunks.0[number as usize].rows;
-        while rows[self.passed].expiry_s == 0 {
-            self.passed += 1;
-        }
-        let row = rows[self.passed];
         if row.expiry_s > now_s {
             self.evicted_count += 1;
             self.newest_evicted = self.newest_evicted.max(Some(HookId(row.id)));
@@ -251,9 +316,13 @@ impl KeyTable {
     pub fn sweep(&mut self, now_s: u32, rows_max: usize) {
         for _ in 0..rows_max {
             let (at, offset) = self.sweep_at;
-            let Some(&number) = self.order.get(at) else {
-                self.sweep_at = (0, 0);
-                return;
+            let Some(&number) = self.queues[self.sweep_queue].order.get(at) else {
+                (self.sweep_queue, self.sweep_at) =
+                    ((self.sweep_queue + 1) % self.queues.len(), (0, 0));
+                if self.sweep_queue == 0 {
+                    return;
+                }
+                continue;
             };
             let Some(row) = self.chunks.0[number as usize].rows.get(offset) else {
                 self.sweep_at = (at + 1, 0);
@@ -269,8 +338,9 @@ impl KeyTable {
 
     /// Compacts the chunk at `at`, moving as many rows as fit into the previous chunk.
     fn close_gaps(&mut self, at: usize) {
-        let (number, is_last) = (self.order[at], at + 1 == self.order.len());
-        let Some(before) = at.checked_sub(1).map(|b| self.order[b]) else {
+        let order = &self.queues[self.sweep_queue].order;
+        let (number, is_last) = (order[at], at + 1 == order.len());
+        let Some(before) = at.checked_sub(1).map(|b| order[b]) else {
             return;
         };
         let chunk = &self.chunks.0[number as usize];
@@ -282,6 +352,7 @@ impl KeyTable {
         let fresh = Chunk {
             rows: Vec::with_capacity(CHUNK_ROWS),
             gaps: 0,
+            queue: self.sweep_queue,
         };
         let old = std::mem::replace(&mut self.chunks.0[number as usize], fresh);
         let first = number * CHUNK_ROWS as u32;
@@ -316,16 +387,27 @@ impl KeyTable {
 
     /// The hook of the oldest key, and the newest hook whose key was evicted before it expired.
     pub(super) fn oldest_and_evicted(&self) -> (Option<HookId>, Option<HookId>) {
-        let chunk = self.order.front().map(|&n| &self.chunks.0[n as usize]);
-        let oldest = chunk.and_then(|chunk| chunk.rows.iter().find(|row| row.expiry_s != 0));
+        let first = |queue: &Queue| {
+            let rows = &self.chunks.0[*queue.order.front()? as usize].rows;
+            rows[queue.passed..]
+                .iter()
+                .find(|row| row.expiry_s != 0)
+                .copied()
+        };
+        let oldest = self
+            .queues
+            .iter()
+            .filter_map(first)
+            .min_by_key(|row| row.id);
         (oldest.map(|row| HookId(row.id)), self.newest_evicted)
     }
 
-    /// Heap bytes of rows and index.
+    /// Heap bytes of rows and index. Each chunk counts with its full size.
     pub fn memory_bytes(&self) -> usize {
-        self.order.len() * CHUNK_ROWS * ROW_BYTES
+        let numbers: usize = self.queues.iter().map(|queue| queue.order.capacity()).sum();
+        (self.chunks.0.len() - self.free.len()) * CHUNK_ROWS * ROW_BYTES
             + self.chunks.0.capacity() * size_of::<Chunk>()
-            + (self.free.capacity() + self.order.capacity()) * size_of::<u32>()
+            + (self.free.capacity() + numbers) * size_of::<u32>()
             + self.index.memory_bytes()
     }
 }

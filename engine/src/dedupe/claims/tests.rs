@@ -462,3 +462,38 @@ fn a_row_that_says_gone_frees_the_key_of_its_own_hook_only() {
     claims.restore(key(1), id(1), 100, 0);
     assert_eq!(claims.key_count(), 2);
 }
+
+#[test]
+fn the_largest_tenant_loses_its_oldest_keys_after_those_from_before_the_start() {
+    let key = |n: u32| {
+        KeyHash(
+            u128::from(n)
+                .wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835)
+                .to_le_bytes(),
+        )
+    };
+    let id = |n: u32| HookId(u128::from(n).to_be_bytes());
+    // Restored keys, a small tenant, and two large ones at different rates. Every fifth key expires early.
+    let tenant = |n: u32| match n {
+        0..5000 => 0,
+        5000..5100 => 1,
+        _ => 2 + u16::from(n.is_multiple_of(4)),
+    };
+    let mut table = KeyTable::new(8000);
+    for n in 0..60_000 {
+        let expiry_s = if n % 5 == 0 { n + 10 } else { 100_000 };
+        table.insert_for(TenantTag(tenant(n)), key(n), id(n), expiry_s, n);
+        assert!(table.len() <= 8000);
+    }
+    for (own, expected) in [(0, 0..1), (1, 80..81), (2, 3400..4300), (3, 3400..4300)] {
+        let keys = (0..60_000).filter(|n| n % 5 != 0 && tenant(*n) == own);
+        let kept = Vec::from_iter(keys.map(|n| table.get(key(n), 60_000) == Some(id(n))));
+        let count = kept.iter().filter(|is_kept| **is_kept).count();
+        assert!(
+            kept.is_sorted() && expected.contains(&count),
+            "{own}: {count}"
+        );
+    }
+    (0..2).for_each(|_| table.sweep(100_000, 100_000));
+    assert!(table.is_empty());
+}

@@ -74,6 +74,7 @@ codes! {
     CoreUnavailable = "core_unavailable", Node, General;
     DataDirNotDurable = "data_dir_not_durable", Node, General;
     DedupePerNode = "dedupe_per_node", Node, General;
+    DedupeWindowShort = "dedupe_window_short", Node, Own;
     DiskLow = "disk_low", Node, Own;
     ErasuresNotApplied = "erasures_not_applied", Node, General;
     FleetDedupeDown = "fleet_dedupe_down", Node, Own;

@@ -211,9 +211,17 @@ impl<D: Disk> Ingest<D> {
             return Err(NotStored::Unavailable(Outcome::Overload));
         }
         let now_s = (self.host.steady_ms() / 1000) as u32;
-        let claimed = match self.claims.try_claim(dedupe.hash, id, now_s) {
+        let wanted = crate::dedupe::claims::Claim {
+            key: dedupe.hash,
+            id,
+        };
+        let claimed = match self.claims.try_claim_for(&source.tenant, wanted, now_s) {
             Some(claimed) => claimed,
-            None => self.claims.claim(dedupe.hash, id, now_s, started_us).await,
+            None => {
+                self.claims
+                    .claim_for(&source.tenant, wanted, now_s, started_us)
+                    .await
+            }
         };
         let claim = match claimed {
             Claimed::Granted(claim) => Ok(claim),

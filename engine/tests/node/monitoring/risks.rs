@@ -51,3 +51,33 @@ fn a_backlog_near_its_limit_is_reported_while_hooks_are_still_accepted() {
     });
     expect(&node, "status", 0, &["Sink bulk/log has 1600 of them"]);
 }
+
+#[test]
+fn shortened_windows_are_reported_and_a_small_tenant_keeps_its_keys() {
+    let sources = "  small: { tenant: acme, verify: none, dedupe: { json: id }, sinks: [{ type: log, paused: true }] }
+  large: { verify: none, split: { json: events }, dedupe: { json: id }, sinks: [{ type: log, paused: true }] }\n";
+    let node = Node::start_as(
+        free_port(),
+        &[],
+        "dedupe: { max_keys: 1000 }\nhistory: { max_disk_bytes: 256 KiB }\n",
+        sources,
+    );
+    let of_small = || Vec::from_iter((0..20).map(|id| node.post("small", &json!({ "id": id }))));
+    let (first, mut ids) = (of_small(), 1u64..);
+    node.until_some("both warnings", || {
+        let events = ids
+            .by_ref()
+            .take(500)
+            .map(|n| json!({ "id": n.wrapping_pow(19).wrapping_add(n).to_string() }));
+        node.post("large", &json!({ "events": Vec::from_iter(events) }));
+        let is_reported = |code| problem(&node, code).is_object();
+        (is_reported("dedupe_window_short") && is_reported("history_window_short")).then_some(())
+    });
+    assert_eq!(of_small(), first);
+    expect(
+        &node,
+        "status",
+        0,
+        &["Raise dedupe.max_keys", "Raise history.max_disk_bytes"],
+    );
+}

@@ -42,9 +42,6 @@ pub(super) fn at_risk(config: &Config, placement: Placement, backup: &str) -> &'
         (true, _) if placement.has_only_local_backups => {
             "Losing this host would lose the backups, and with them all undelivered hooks that are not in the intake log."
         }
-        (false, _) if placement.has_only_local_backups => {
-            "Losing this host would lose all undelivered hooks: the backups are on it too."
-        }
         (true, "fresh") => {
             "Nothing, unless the intake log or the backups are lost together with this host."
         }
@@ -53,6 +50,9 @@ pub(super) fn at_risk(config: &Config, placement: Placement, backup: &str) -> &'
         }
         (false, "off" | "none") => {
             "Losing this disk would lose all undelivered hooks: there is no backup."
+        }
+        (false, _) if placement.has_only_local_backups => {
+            "Losing this host would lose all undelivered hooks: the backups are on it too. Losing only the store would lose those received since the last backup."
         }
         (false, _) => {
             "Losing this disk would lose the undelivered hooks received since the last backup."

@@ -65,7 +65,10 @@ fn a_fleet_raises_a_shared_problem_once_and_clears_it_when_no_node_has_it() {
         make_dead_letters(node, 1);
     }
     let until_stage = |node: &Node, stage: Value| {
-        node.until(&stage.to_string(), || node.get("/v1/status/notifications").1["items"][0]["problems"]["dead_letters:app/out"]["stage"] == stage);
+        node.until(&stage.to_string(), || {
+            let (_, sinks) = node.get("/v1/status/notifications");
+            sinks["items"][0]["problems"]["dead_letters:app/out"]["stage"] == stage
+        });
     };
     let events = |sink: &Sink| {
         let seen = sink.seen.lock().unwrap();

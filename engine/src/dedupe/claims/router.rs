@@ -643,7 +643,9 @@ mod tests {
             assert_eq!(held(), own[evicted..count], "{cores} cores");
             assert_eq!(owner.counts().2, evicted as u64);
             for &n in &own[count..] {
-                let Some(Claimed::Granted(claim)) = owner.claim_own(key(n), id(n), 0) else {
+                let Some(Claimed::Granted(claim)) =
+                    owner.claim_own(TenantTag::of(b"acme"), key(n), id(n), 0)
+                else {
                     panic!("granted")
                 };
                 owner.promote(claim, 100, 0);

@@ -33,6 +33,8 @@ pub mod internal {
     pub use crate::client::request::{FixedHeaders, Headers, Request, RequestLine};
     pub use crate::client::response::{Response, ResponseError, ResponseReader};
     pub use crate::client::send::{SendError, send};
+    pub use crate::client::tls::{tls_from_files, tls_with_checks};
+    pub use crate::client::trust::Checks;
     pub use crate::server::request::HeadLimit;
 
     /// The TLS settings for a client on another runtime.

@@ -33,6 +33,8 @@ pub(super) struct Values {
     pub warnings: Vec<super::Warning>,
     /// Secrets and headers that look like placeholders.
     pub placeholders: Vec<super::placeholder::Placeholder>,
+    /// The values come from the API, so they must not name files.
+    pub is_managed: bool,
     /// The faults so far.
     pub problems: RefCell<Vec<Problem>>,
 }

@@ -203,6 +203,16 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
                     ),
                 );
             }
+            if let Some(names @ [_, ..]) = sink
+                .config
+                .broker()
+                .map(|own| own.kind.ignored_parameters())
+            {
+                warn(
+                    format!("sources.{}.sinks[{i}].url", source.name),
+                    format!("these parameters are ignored: {}", names.join(", ")),
+                );
+            }
             let Some((key, url)) = sink.config.request_url() else {
                 continue;
             };

@@ -26,5 +26,7 @@ pub(crate) async fn json(
 
 /// The innermost cause. The outer ones only name the URL.
 pub(crate) fn cause(error: &(dyn Error + 'static)) -> String {
-    error.source().map_or_else(|| error.to_string(), cause)
+    error
+        .source()
+        .map_or_else(|| super::tls_errors::explain(error.to_string()), cause)
 }

@@ -17,4 +17,5 @@ pub(crate) mod random;
 pub mod runtime;
 pub(crate) mod share;
 pub(crate) mod system;
+pub(crate) mod tls_errors;
 pub(crate) mod token_bucket;

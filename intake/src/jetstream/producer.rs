@@ -118,9 +118,7 @@ impl Client {
             reply["streams"][0].as_str(),
             reply["error"]["description"].as_str(),
         ) {
-            (Some(stream), _) => Ok(Destination::Found(format!(
-                "stream {stream} covers the subject"
-            ))),
+            (Some(stream), _) => Ok(connection.check_stream(stream).await),
             (_, Some(text)) => Err(SendError::Broker(text.chars().take(256).collect())),
             _ => Err(SendError::Broker("no stream covers the subject".into())),
         }
@@ -154,6 +152,35 @@ impl Client {
 }
 
 impl Connection {
+    /// Looks for settings with which a stream loses confirmed messages.
+    async fn check_stream(&self, stream: &str) -> Destination {
+        let request = Request::new()
+            .payload("".into())
+            .timeout(Some(CHECK_TIMEOUT));
+        let reply = self
+            .client
+            .send_request(format!("$JS.API.STREAM.INFO.{stream}"), request)
+            .await;
+        let info: Value = reply
+            .ok()
+            .and_then(|reply| serde_json::from_slice(&reply.payload).ok())
+            .unwrap_or_default();
+        let (found, config) = (
+            format!("stream {stream} covers the subject"),
+            &info["config"],
+        );
+        let risk = if config.is_null() {
+            return Destination::Found(format!("{found}; its settings could not be read"));
+        } else if config["storage"] == "memory" {
+            "its storage is memory, so a restart of its servers empties it"
+        } else if config["retention"] == "interest" && info["state"]["consumer_count"] == 0 {
+            "it has interest retention and no consumer, so it discards every message"
+        } else {
+            return Destination::Found(found);
+        };
+        Destination::Unknown(format!("{found}, but {risk}"))
+    }
+
     async fn open(settings: &JetstreamSettings) -> Result<Connection, SendError> {
         let options = settings.connect_options().map_err(|_| {
             SendError::Connect(

@@ -125,14 +125,12 @@ impl JetstreamSettings {
                     .map_err(|_| OpenError::Credentials)?,
             },
         };
-        if let Some(tls) = self.tls.clone() {
-            options = options.require_tls(true);
-            if let Some(ca) = tls.ca {
-                options = options.add_root_certificates(ca);
-            }
-            if let Some((chain, key)) = tls.identity {
-                options = options.add_client_certificate(chain, key);
-            }
+        // With its own TLS settings, the library refuses a server without TLS.
+        if self.tls.is_some() || self.servers.iter().any(|url| url.starts_with("tls://")) {
+            let Tls { ca, identity } = self.tls.clone().unwrap_or_default();
+            let tls =
+                ankusa_net::internal::tls_from_files(ca, identity).map_err(OpenError::Thread)?;
+            options = options.require_tls(true).tls_client_config(tls);
         }
         Ok(options
             .name(format!("ankusa-{}", self.node))

@@ -12,8 +12,9 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
 use tokio::sync::{OnceCell, oneshot};
 
+use super::admin::Admin;
 use super::settings::{ClientSettings, KafkaSettings};
-use super::{codes, token};
+use super::{codes, token, topic};
 use crate::ask::lock;
 use crate::internal::Destination;
 use crate::log::{Class, PermanentAbout};
@@ -87,7 +88,14 @@ impl Client {
     pub(crate) async fn check(&self, topic: Arc<str>) -> Result<Destination, SendError> {
         let native = self.batched.get_or_try_init(|| async { self.open(10_000) });
         let native = Arc::clone(native.await?);
-        let check = tokio::task::spawn_blocking(move || check_topic(&native, &topic));
+        let settings = Arc::new(ClientSettings {
+            kafka: KafkaSettings {
+                topic: topic.to_string(),
+                ..self.settings.kafka.clone()
+            },
+            sasl_extensions: self.settings.sasl_extensions.clone(),
+        });
+        let check = tokio::task::spawn_blocking(move || check_topic(&native, &settings));
         check.await.map_err(|e| SendError::Connect(e.to_string()))?
     }
 
@@ -131,8 +139,33 @@ impl Client {
     }
 }
 
-fn check_topic(native: &Native, topic: &str) -> Result<Destination, SendError> {
-    let metadata = native.client().fetch_metadata(Some(topic), CHECK_TIMEOUT);
+/// Looks for settings with which a topic loses confirmed records.
+fn check_settings(settings: &Arc<ClientSettings>, found: String) -> Destination {
+    let facts = Admin::new(settings)
+        .ok()
+        .and_then(|admin| topic::facts(&admin).ok());
+    let Some(facts) = facts.filter(|facts| facts.refused.is_none()) else {
+        return Destination::Found(format!("{found}; its settings could not be read"));
+    };
+    let risk = if facts
+        .cleanup_policy
+        .is_some_and(|policy| policy.contains("compact"))
+    {
+        "cleanup.policy is compact, which keeps only the last record of each key"
+    } else if facts.unclean.as_deref() == Some("true") {
+        "with unclean.leader.election.enable, a failover can lose confirmed records"
+    } else if facts.replicas == 1 || facts.min_insync.as_deref() == Some("1") {
+        "one replica can confirm a record (min.insync.replicas), so the loss of a broker can lose it"
+    } else {
+        return Destination::Found(found);
+    };
+    Destination::Unknown(format!("{found}; {risk}"))
+}
+
+fn check_topic(native: &Native, settings: &Arc<ClientSettings>) -> Result<Destination, SendError> {
+    let metadata = native
+        .client()
+        .fetch_metadata(Some(&settings.kafka.topic), CHECK_TIMEOUT);
     let metadata = metadata.map_err(|error| {
         let cause = lock(&native.context().connection_error).clone();
         SendError::Connect(cause.unwrap_or_else(|| error.to_string()))
@@ -149,10 +182,10 @@ fn check_topic(native: &Native, topic: &str) -> Result<Destination, SendError> {
             "partition {} has no leader",
             partition.id()
         ))),
-        None => Ok(Destination::Found(format!(
-            "the topic exists; partitions: {}",
-            partitions.len()
-        ))),
+        None => Ok(check_settings(
+            settings,
+            format!("the topic exists; partitions: {}", partitions.len()),
+        )),
     }
 }
 

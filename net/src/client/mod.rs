@@ -17,7 +17,8 @@ pub(crate) mod response;
 mod route;
 pub(crate) mod send;
 mod stream;
-mod tls;
+pub(crate) mod tls;
+pub(crate) mod trust;
 
 pub use body::Chunks;
 pub use call::{Answer, Call, CallError};

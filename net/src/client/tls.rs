@@ -1,17 +1,22 @@
 //! TLS settings of the client. Loading them reads files, so it must not run on a reactor core.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
+use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, SignatureScheme};
+
+use super::trust::{Checks, Trust, Trusted, Verifier};
 
 /// Trusted certificate authorities and an optional client certificate. Loaded once and shared by all cores.
 #[derive(Clone)]
 pub struct TlsClient {
     pub(crate) config: Arc<ClientConfig>,
-    roots_count: usize,
+    trusted: Arc<Trusted>,
 }
 
 /// The TLS settings could not be loaded.
@@ -64,18 +69,13 @@ impl TlsClient {
         let mut client = match ca {
             Some(ca) => TlsClient::only(ca)
                 .ok()
-                .filter(|client| client.roots_count > 0)
+                .filter(|client| client.roots_count() > 0)
                 .ok_or(PemError::Certificate("ca"))?,
             None => TlsClient::load(None)?,
         };
         if let Some((cert, key)) = identity {
-            let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert).collect();
-            let chain = chain.ok().filter(|chain| !chain.is_empty());
-            let chain = chain.ok_or(PemError::Certificate("cert"))?;
-            let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| PemError::Key)?;
             let config = Arc::make_mut(&mut client.config);
-            let pair = CertifiedKey::from_der(chain, key, config.crypto_provider())
-                .map_err(PemError::Identity)?;
+            let pair = parse_identity(cert, key)?;
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair));
         }
         Ok(client)
@@ -86,12 +86,16 @@ impl TlsClient {
     /// Blocks. A system without CA certificates is not an error (see [`TlsClient::roots_count`]): TLS calls
     /// then fail, but plain HTTP works.
     pub fn load(extra_pem: Option<&[u8]>) -> Result<TlsClient, TlsError> {
-        let mut roots = RootCertStore::empty();
+        let mut roots = Trusted::empty();
         let native = rustls_native_certs::load_native_certs();
         for error in &native.errors {
             tracing::warn!(%error, "cannot load the system's CA certificates");
         }
-        let (_, unusable) = roots.add_parsable_certificates(native.certs);
+        let unusable = native
+            .certs
+            .into_iter()
+            .filter_map(|own| roots.add(own).err())
+            .count();
         if unusable > 0 {
             tracing::warn!(
                 unusable,
@@ -103,13 +107,10 @@ impl TlsClient {
 
     /// Trusts only the authorities in `pem`.
     pub fn only(pem: &[u8]) -> Result<TlsClient, TlsError> {
-        TlsClient::with_roots(RootCertStore::empty(), Some(pem))
+        TlsClient::with_roots(Trusted::empty(), Some(pem))
     }
 
-    fn with_roots(
-        mut roots: RootCertStore,
-        extra_pem: Option<&[u8]>,
-    ) -> Result<TlsClient, TlsError> {
+    fn with_roots(mut roots: Trusted, extra_pem: Option<&[u8]>) -> Result<TlsClient, TlsError> {
         for (at, certificate) in
             CertificateDer::pem_slice_iter(extra_pem.unwrap_or_default()).enumerate()
         {
@@ -124,15 +125,19 @@ impl TlsClient {
                     detail: e.to_string(),
                 })?;
         }
-        let roots_count = roots.len();
+        let trusted = Arc::new(roots);
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
+            .dangerous()
+            .with_custom_certificate_verifier(Verifier::new(
+                Trust::Loaded(Arc::clone(&trusted)),
+                Checks::All,
+            ))
             .with_no_client_auth();
         Ok(TlsClient {
             config: Arc::new(config),
-            roots_count,
+            trusted,
         })
     }
 
@@ -143,6 +148,70 @@ impl TlsClient {
 
     /// How many authorities are trusted.
     pub fn roots_count(&self) -> usize {
-        self.roots_count
+        self.trusted.count()
+    }
+}
+
+fn parse_identity(cert: &[u8], key: &[u8]) -> Result<CertifiedKey, PemError> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert).collect();
+    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    let chain = chain.ok_or(PemError::Certificate("cert"))?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| PemError::Key)?;
+    CertifiedKey::from_der(chain, key, &rustls::crypto::aws_lc_rs::default_provider())
+        .map_err(PemError::Identity)
+}
+
+/// The settings of `client`, with other checks of the server's certificate.
+pub fn tls_with_checks(client: &TlsClient, checks: Checks) -> ClientConfig {
+    with_verifier(
+        client,
+        Verifier::new(Trust::Loaded(Arc::clone(&client.trusted)), checks),
+    )
+}
+
+/// Settings that read their files at each handshake, so that a library that reconnects by itself
+/// uses renewed certificates. The handshake blocks.
+pub fn tls_from_files(
+    ca: Option<PathBuf>,
+    identity: Option<(PathBuf, PathBuf)>,
+) -> io::Result<ClientConfig> {
+    let empty = TlsClient::only(b"").map_err(io::Error::other)?;
+    let mut config = with_verifier(&empty, Verifier::new(Trust::File(ca), Checks::All));
+    if let Some((cert, key)) = identity {
+        config.client_auth_cert_resolver = Arc::new(IdentityFiles { cert, key });
+    }
+    Ok(config)
+}
+
+fn with_verifier(client: &TlsClient, verifier: Arc<Verifier>) -> ClientConfig {
+    let mut config = ClientConfig::clone(&client.config);
+    config.dangerous().set_certificate_verifier(verifier);
+    // A resumed session is not verified again.
+    config.resumption = Resumption::disabled();
+    config
+}
+
+pub(super) fn read_trusted(ca: Option<&Path>) -> io::Result<Arc<Trusted>> {
+    let client = TlsClient::from_pem(ca.map(fs::read).transpose()?.as_deref(), None);
+    Ok(client.map_err(io::Error::other)?.trusted)
+}
+
+#[derive(Debug)]
+struct IdentityFiles {
+    cert: PathBuf,
+    key: PathBuf,
+}
+
+impl ResolvesClientCert for IdentityFiles {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let read = || {
+            parse_identity(&fs::read(&self.cert)?, &fs::read(&self.key)?).map_err(io::Error::other)
+        };
+        let log = |error: &io::Error| tracing::warn!(%error, file = %self.cert.display(), "cannot load the client certificate");
+        read().inspect_err(log).ok().map(Arc::new)
+    }
+
+    fn has_certs(&self) -> bool {
+        true
     }
 }

@@ -77,11 +77,7 @@ impl Check {
     }
 
     fn failed(name: &str, detail: impl Display) -> Check {
-        let mut detail = detail.to_string();
-        // The clients pass this rustls error on only as text.
-        if detail.contains("InvalidContentType") {
-            detail += ". The server does not use TLS on this port; check the URL scheme, the port and the tls settings";
-        }
+        let detail = crate::platform::tls_errors::explain(detail.to_string());
         Check {
             result: "failed",
             ..Check::ok(name, detail)

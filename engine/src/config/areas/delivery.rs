@@ -235,7 +235,7 @@ pub(in crate::config) fn read_pem_key(r: &Reader<'_>, key: &str) -> Option<Secre
 }
 
 /// Reads a PEM file, without its byte order mark.
-fn read_pem(path: &str) -> io::Result<Secret> {
+pub(in crate::config) fn read_pem(path: &str) -> io::Result<Secret> {
     let metadata = std::fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() > PEM_BYTES_MAX {
         return Err(io::Error::other("not a regular file of at most 1 MiB"));

@@ -163,7 +163,10 @@ impl ManagedSource {
         let written = providers::written_keys(&mut root);
         let mut problems = providers::expand_all(&mut root, &env);
         let findings = Findings {
-            values: walk::walk(&root, &env),
+            values: Values {
+                is_managed: true,
+                ..walk::walk(&root, &env)
+            },
             written,
             prefix: prefix.clone(),
         };

@@ -28,6 +28,7 @@ use ankusa_wal::host::LocalFuture;
 use aws_lc_rs::digest::{SHA256, digest};
 use futures_util::future::LocalBoxFuture;
 
+pub(crate) use self::server::IoTask;
 use super::broker_sinks::BrokerSinkConfig;
 use super::key::Key;
 use super::sink_auth::SinkAuth;
@@ -104,6 +105,11 @@ pub(crate) trait SinkType: Debug + Send + Sync + RefUnwindSafe {
     /// Identifies a destination that keeps one message per event, and so cannot serve two sinks of a source.
     fn inbox<'a>(&'a self, _destination: &'a str) -> Option<[&'a str; 3]> {
         None
+    }
+
+    /// The parameters of the URL that have no effect.
+    fn ignored_parameters(&self) -> &[String] {
+        &[]
     }
 
     /// Sets the key of a message and adds the headers of this type. Pure.

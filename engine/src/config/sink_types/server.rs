@@ -1,11 +1,16 @@
 //! The URL and TLS settings of a database or broker, and connections to it.
 
+use std::io;
+use std::sync::Arc;
+
 use ankusa_intake::producer::SendError;
 use ankusa_net::client::{PemError, TlsClient};
+use ankusa_net::internal::{Checks, tls_with_checks};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use crate::config::delivery::read_pem_key;
 use crate::config::problem::Fault;
@@ -30,19 +35,20 @@ pub(super) struct Server {
     pub(super) path: String,
     pub(super) uses_tls: bool,
     /// The contents of `tls.ca`, `tls.cert` and `tls.key`.
-    pem: [Option<Secret>; 3],
+    pub(super) pem: [Option<Secret>; 3],
+    pub(super) checks: Checks,
 }
 
 impl Server {
-    /// Reads `url` and `tls`. `query_tls` says whether the URL's query requires TLS, or why it is invalid.
+    /// Reads `url` and `tls`. `read_query` applies the URL's query, or says why it is invalid.
     pub(super) fn read(
         r: &Reader<'_>,
         schemes: &[Scheme],
-        query_tls: fn(&str) -> Result<bool, &'static str>,
+        read_query: impl FnOnce(&str, &mut Server) -> Result<(), &'static str>,
     ) -> Server {
         let parsed = r
             .text_opt("url")
-            .map(|url| Server::parse(&url, schemes, query_tls));
+            .map(|url| Server::parse(&url, schemes, read_query));
         let mut server = match parsed {
             Some(Ok(server)) => server,
             Some(Err(why)) => {
@@ -65,8 +71,15 @@ impl Server {
             fault("cannot be disabled, because the URL requires TLS");
         }
         server.uses_tls |= tls.present() && tls.boolean("enabled");
-        server.pem = ["ca", "cert", "key"].map(|key| read_pem_key(&tls, key));
-        if tls.has("cert") != tls.has("key") {
+        for (pem, key) in server.pem.iter_mut().zip(["ca", "cert", "key"]) {
+            if pem.is_none() {
+                *pem = read_pem_key(&tls, key);
+            } else if tls.has(key) {
+                tls.fault(key, Fault::Rule("the URL names this file too".into()));
+            }
+        }
+        let has = |index: usize, key| server.pem[index].is_some() || tls.has(key);
+        if has(1, "cert") != has(2, "key") {
             fault("a client certificate requires both cert and key");
         } else if server.pem.iter().any(Option::is_some)
             && let Err(error) = server.tls_client()
@@ -79,7 +92,7 @@ impl Server {
     fn parse(
         text: &str,
         schemes: &[Scheme],
-        query_tls: fn(&str) -> Result<bool, &'static str>,
+        read_query: impl FnOnce(&str, &mut Server) -> Result<(), &'static str>,
     ) -> Result<Server, &'static str> {
         const INVALID: &str =
             "it needs one host, and special characters in the password must be percent-encoded";
@@ -93,19 +106,26 @@ impl Server {
         let is_split = url.fragment().is_some() || url.path().contains('@');
         let host = host.filter(|_| !is_split).ok_or(INVALID)?;
         let decode = |text| percent_encoding::percent_decode_str(text).decode_utf8_lossy();
-        Ok(Server {
+        let mut server = Server {
             host: host.trim_matches(['[', ']']).into(),
             address: format!("{host}:{}", url.port().unwrap_or(port)),
             user: decode(url.username()).into(),
             password: url.password().map(|text| Secret::from(&*decode(text))),
             path: decode(url.path().strip_prefix('/').unwrap_or_default()).into(),
-            uses_tls: url.query().map_or(Ok(false), query_tls)? || is_tls,
-            pem: Default::default(),
-        })
+            uses_tls: is_tls,
+            ..Server::default()
+        };
+        if let Some(query) = url.query() {
+            read_query(query, &mut server)?;
+        }
+        Ok(server)
     }
 
     pub(super) fn secrets(&self) -> Vec<&Secret> {
-        self.password.iter().collect()
+        self.password
+            .iter()
+            .chain(self.pem.iter().flatten())
+            .collect()
     }
 
     fn tls_client(&self) -> Result<TlsClient, PemError> {
@@ -126,27 +146,42 @@ impl Server {
         if !self.uses_tls {
             return Ok(Box::new(tcp));
         }
-        let client = self.tls_client().map_err(|error| self.failed(error))?;
-        let name = ServerName::try_from(self.host.clone()).map_err(|error| self.failed(error))?;
-        let connector = TlsConnector::from(ankusa_net::internal::client_tls(&client));
-        match connector.connect(name, tcp).await {
+        match self.handshake(tcp, None).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(self.failed(format!("TLS: {error}"))),
         }
     }
+
+    pub(super) async fn handshake(
+        &self,
+        tcp: TcpStream,
+        alpn: Option<&str>,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let mut config =
+            tls_with_checks(&self.tls_client().map_err(io::Error::other)?, self.checks);
+        config.alpn_protocols.extend(alpn.map(Vec::from));
+        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+        TlsConnector::from(Arc::new(config))
+            .connect(name, tcp)
+            .await
+    }
 }
 
 /// For a URL that has no parameters.
-pub(super) fn no_query(_: &str) -> Result<bool, &'static str> {
+pub(super) fn no_query(_: &str, _: &mut Server) -> Result<(), &'static str> {
     Err("parameters after ? are not supported")
 }
 
 /// Runs the I/O of a client library. Dropping it closes the connection, even with requests open.
-pub(super) struct IoTask(tokio::task::AbortHandle);
+pub(crate) struct IoTask(tokio::task::JoinHandle<()>);
 
 impl IoTask {
-    pub(super) fn spawn(io: impl Future<Output: Send> + Send + 'static) -> IoTask {
-        IoTask(tokio::spawn(io).abort_handle())
+    pub(crate) fn spawn(io: impl Future<Output: Send> + Send + 'static) -> IoTask {
+        IoTask(tokio::spawn(async { drop(io.await) }))
+    }
+
+    pub(super) async fn finish(mut self) {
+        drop((&mut self.0).await);
     }
 }
 

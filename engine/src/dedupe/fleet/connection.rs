@@ -21,6 +21,7 @@ use redis::{
 use super::FleetError;
 use super::aliases::{self, Address, Aliases};
 use super::timer::within;
+use super::tls;
 use crate::config::Secret;
 use crate::config::fleet::{FleetConfig, RedisMode};
 use crate::platform::system::System;
@@ -32,6 +33,7 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(super) enum Connection {
     Single(MultiplexedConnection),
+    Tls(tls::Connection),
     Cluster(ClusterConnection),
     Simulated(System),
 }
@@ -44,6 +46,7 @@ impl Connection {
     pub(super) async fn query<T: FromRedisValue>(&self, command: &Cmd) -> RedisResult<T> {
         match self.clone() {
             Connection::Single(mut single) => command.query_async(&mut single).await,
+            Connection::Tls(mut tls) => command.query_async(&mut tls.commands).await,
             Connection::Cluster(mut cluster) => command.query_async(&mut cluster).await,
             Connection::Simulated(system) => {
                 let simulator = system
@@ -169,16 +172,31 @@ impl Connector {
         server: ConnectionInfo,
         aliases: Aliases,
     ) -> Result<Connection, FleetError> {
-        let client = match self.certificates()? {
-            Some(certificates) => Client::build_with_tls(server, certificates)?,
-            None => Client::open(server)?,
-        };
         let config = AsyncConnectionConfig::new()
-            .set_dns_resolver(aliases)
+            .set_dns_resolver(aliases.clone())
             .set_connection_timeout(None)
             .set_response_timeout(None);
-        let connecting = client.get_multiplexed_async_connection_with_config(&config);
-        let connection = Connection::Single(within(&self.system, self.timeout, connecting).await?);
+        let certificates = self.certificates()?;
+        // The cluster client always uses the library's TLS, so its members are tried with that too.
+        let connection = if matches!(server.addr(), ConnectionAddr::TcpTls { .. })
+            && !matches!(self.config.mode, RedisMode::Cluster)
+        {
+            let connecting = tls::connect(
+                address_of(&server),
+                &aliases,
+                certificates,
+                server.redis_settings(),
+                config,
+            );
+            Connection::Tls(within(&self.system, self.timeout, connecting).await?)
+        } else {
+            let client = match certificates {
+                Some(certificates) => Client::build_with_tls(server, certificates)?,
+                None => Client::open(server)?,
+            };
+            let connecting = client.get_multiplexed_async_connection_with_config(&config);
+            Connection::Single(within(&self.system, self.timeout, connecting).await?)
+        };
         // A server that wants a password says so only for short commands. A batch gets a protocol error.
         let ping = redis::cmd("PING");
         match within(&self.system, self.timeout, connection.query::<()>(&ping)).await {

@@ -21,6 +21,7 @@ mod supervisor;
 #[cfg(test)]
 pub(crate) mod testing;
 mod timer;
+mod tls;
 #[cfg(test)]
 mod with_valkey;
 mod worker;

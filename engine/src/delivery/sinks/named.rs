@@ -118,6 +118,10 @@ impl NamedSink {
             // Operators get the error text. The response of a cloud service can quote a credential.
             report.response.status = 0;
         }
+        report.error = report
+            .error
+            .take()
+            .map(crate::platform::tls_errors::explain);
         let (hook, error) = (delivery.hook.id, report.error.as_deref());
         match outcome {
             Outcome::Delivered => tracing::debug!(tenant, source, sink, %hook, "hook delivered"),

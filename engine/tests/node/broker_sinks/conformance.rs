@@ -187,9 +187,19 @@ pub(super) fn check_hang(
     cause: &str,
     mut set_hung: impl FnMut(bool),
 ) -> (Vec<String>, u64) {
-    let node = start([("s", format!("{keys}, timeout_ms: 1s, pacing: off"))]);
+    // A retry would wait for the locks of its first attempt, and never reach its commit.
+    let settings = SETTINGS.replace("max_ms: 1s", "base_ms: 5m, max_ms: 5m");
+    let sources = source("s", &[format!("{keys}, timeout_ms: 1s, pacing: off")]);
+    let node = Node::start_as(free_port(), &[], &settings, &sources);
+    let until_all_delivered = |ids: &[String]| {
+        node.until("all deliveries", || {
+            expect(&node, "sink retry --source s", 0, &[]);
+            ids.iter()
+                .all(|id| node.get(&format!("/v1/hooks/{id}")).0 == 404)
+        })
+    };
     let mut ids = vec![node.post("s", &json!({}))];
-    wait_delivered(&node, &ids[0]);
+    until_all_delivered(&ids);
     let before = failed_attempts(&node);
     set_hung(true);
     for _ in 0..5 {
@@ -211,7 +221,7 @@ pub(super) fn check_hang(
     });
     let attempts = failed_attempts(&node) - before;
     set_hung(false);
-    ids.iter().for_each(|id| wait_delivered(&node, id));
+    until_all_delivered(&ids);
     (ids, attempts)
 }
 

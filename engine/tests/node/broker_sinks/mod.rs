@@ -2,6 +2,7 @@
 
 mod conformance;
 pub(crate) mod pull;
+mod self_signed;
 pub(crate) mod servers;
 mod with_aws_clients;
 mod with_http_consumer;
@@ -169,7 +170,11 @@ fn invalid_settings_name_the_key() {
         #[cfg(not(feature = "kafka"))]
         (kafka.into(), "built without the kafka feature"),
         ("type: postgres, url: 'postgres://u:hidden@h/d', table: 'a\"; --'".into(), "sinks[0].table"),
-        ("type: postgres, url: 'postgres://u:hidden@h/d?sslmode=prefer'".into(), "the only parameter is sslmode"),
+        ("type: postgres, url: 'postgres://u:hidden@h/d?sslmode=requir'".into(), "sslmode must be"),
+        ("type: postgres, url: 'postgres://u@h/d?sslcrl=hidden'".into(), "unknown option `sslcrl`"),
+        ("type: postgres, url: 'postgres://u@h/d?hostaddr=127.0.0.1'".into(), "name one host"),
+        ("type: postgres, url: 'postgres://u@h/d?sslrootcert=/missing'".into(), "file of sslrootcert"),
+        ("type: postgres, url: 'postgres://u:1?hidden=x@h/d'".into(), "percent-encoded"),
         ("type: postgres, url: 'postgres://u:1/hidden@h/d'".into(), "percent-encoded"),
         ("type: postgres, url: 'postgres://u@h/d' }, { type: postgres, url: 'postgres://v@h:5432/d'".into(), "uses the same table"),
         ("type: rabbitmq, url: 'https://u:hidden@h', exchange: e".into(), "a URL such as amqp://"),
@@ -278,6 +283,10 @@ fn a_managed_sink_gets_neither_the_identity_of_the_node_nor_an_unlisted_address(
         (
             json!({ "type": "postgres", "url": format!("postgres://u@{address}") }),
             "egress.brokers",
+        ),
+        (
+            json!({ "type": "postgres", "url": format!("postgres://u@{address}?ssl%6bey=a.pem") }),
+            "file paths",
         ),
         (
             json!({ "type": "redis", "url": format!("redis://{address}"), "stream": "s" }),

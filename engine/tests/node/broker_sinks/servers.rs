@@ -86,15 +86,22 @@ pub(crate) fn certificates(dir: &Path) {
     let ca = "-addext keyUsage=keyCertSign";
     let signed = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1";
     for (name, more) in [("ca", ca), ("other", ca), ("peer", signed)] {
-        let args = format!(
-            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt {more}"
-        );
-        output(
-            Command::new("openssl")
-                .args(args.split_whitespace())
-                .current_dir(dir),
-        );
+        certificate(dir, name, &format!("-subj /CN={name} {more}"));
     }
+}
+
+/// Writes `NAME.crt` and `NAME.key` with `openssl req -x509`, by default as a self-signed CA.
+/// Returns the path without the extension.
+pub(super) fn certificate(dir: &Path, name: &str, more: &str) -> String {
+    let args = format!(
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -out {name}.crt {more}"
+    );
+    output(
+        Command::new("openssl")
+            .args(args.split_whitespace())
+            .current_dir(dir),
+    );
+    dir.join(name).display().to_string()
 }
 
 /// The result and detail of `doctor` for the first sink of each source.

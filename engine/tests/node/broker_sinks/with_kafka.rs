@@ -119,3 +119,21 @@ fn conforms() {
     });
     assert_eq!(message["key"], "A-0");
 }
+
+#[test]
+#[ignore = "needs Kafka"]
+fn doctor_names_a_topic_that_loses_records() {
+    let cases = [
+        ("compact", "cleanup.policy", "compact"),
+        ("single", "min.insync.replicas", "1"),
+    ];
+    let node = start(cases.map(|(name, key, value)| {
+        let topic = format!("{name}-{}", std::process::id());
+        script(&["topic", "create", &topic, "1", &format!("{key}={value}")]);
+        (
+            name,
+            format!("type: kafka, brokers: '{PLAIN}', topic: {topic}"),
+        )
+    }));
+    doctor(&node, cases.map(|(name, key, _)| (name, "warning", key)));
+}

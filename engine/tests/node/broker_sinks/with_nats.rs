@@ -2,14 +2,14 @@ use ankusa_harness::nats::Cluster;
 
 use super::*;
 
-fn sink(cluster: &Cluster, keys: &str) -> String {
+pub(super) fn sink(cluster: &Cluster, keys: &str) -> String {
     format!(
         "type: nats, servers: '{}', {keys}",
         cluster.urls().join(",")
     )
 }
 
-fn set_stream(cluster: &Cluster, verb: &str, max_msg_size: u32) {
+pub(super) fn set_stream(cluster: &Cluster, verb: &str, max_msg_size: u32) {
     let config = json!({ "name": "s", "subjects": ["hooks.>"], "max_msg_size": max_msg_size });
     cluster
         .api(
@@ -240,4 +240,27 @@ fn conforms() {
         read: &|| read(["nats", url, "s"]),
     });
     assert_eq!(message["headers"]["ankusa_key"], "A-0");
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn doctor_names_a_stream_that_loses_messages() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), 1, "").unwrap();
+    let node = start(
+        [("storage", "memory"), ("retention", "interest")].map(|(key, name)| {
+            let config = json!({ "name": name, key: name }).to_string();
+            cluster
+                .api(&format!("STREAM.CREATE.{name}"), &config, "\"created\"")
+                .unwrap();
+            (name, sink(&cluster, &format!("subject: {name}")))
+        }),
+    );
+    doctor(
+        &node,
+        [
+            ("memory", "warning", "empties it"),
+            ("interest", "warning", "no consumer"),
+        ],
+    );
 }

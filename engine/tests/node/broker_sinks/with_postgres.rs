@@ -1,4 +1,5 @@
 mod durability;
+mod urls;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, chown};

@@ -133,6 +133,9 @@ fn build(
     let is_http = settings
         .endpoint
         .is_some_and(|url| url.to_ascii_lowercase().starts_with("http:"));
+    if settings.endpoint.is_some() && !is_http {
+        builder = builder.with_http_connector(super::connector::Connector { timeout });
+    }
     let options = ClientOptions::new()
         .with_timeout(timeout)
         .with_allow_http(is_http)

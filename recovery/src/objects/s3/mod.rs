@@ -4,6 +4,7 @@
 //! thread, so a slow store does not delay another.
 
 mod client;
+mod connector;
 mod error;
 mod transfer;
 

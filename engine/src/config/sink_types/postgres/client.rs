@@ -15,19 +15,14 @@ use std::time::Duration;
 use ankusa_intake::internal::Destination;
 use ankusa_intake::producer::{Message, SendError};
 use futures_util::future::join3;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Config, Error, NoTls, SimpleQueryMessage};
+use tokio_postgres::{AsyncMessage, Client, Error, SimpleQueryMessage};
 
 use super::Postgres;
 use crate::config::sink_types::batch::{Protocol, Results};
 use crate::config::sink_types::server::IoTask;
 use crate::config::sink_types::slot::Slot;
 use crate::config::sink_types::{Failure, Stored, excerpt, header};
-
-/// The message `SSLRequest`: its length and its code.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
 /// The headers that fill the text parameters of the insert.
 const TEXTS: [&str; 6] = [
@@ -52,7 +47,7 @@ pub(in crate::config::sink_types) struct Connection {
     slot: Arc<Slot>,
     /// Set when the server has stopped waiting for a standby. The commit then succeeds with a warning.
     is_unreplicated: Arc<AtomicBool>,
-    _io: IoTask,
+    io: IoTask,
 }
 
 struct Committed {
@@ -73,29 +68,7 @@ impl Protocol for Postgres {
         table: &str,
         timeout: Duration,
     ) -> Result<Connection, SendError> {
-        let server = &self.0;
-        let mut tcp = slot.connect(server).await?;
-        if server.uses_tls {
-            tcp.write_all(&SSL_REQUEST)
-                .await
-                .map_err(|e| server.failed(e))?;
-            if tcp.read_u8().await.map_err(|e| server.failed(e))? != b'S' {
-                return Err(server.failed("the server does not support TLS"));
-            }
-        }
-        let mut config = Config::new();
-        config
-            .user(&server.user)
-            .application_name("ankusa")
-            .ssl_mode(SslMode::Disable);
-        if let Some(password) = &server.password {
-            config.password(password.expose());
-        }
-        if !server.path.is_empty() {
-            config.dbname(&server.path);
-        }
-        let connected = config.connect_raw(server.secure(tcp).await?, NoTls).await;
-        let (client, mut io) = connected.map_err(|error| server.failed(describe(&error)))?;
+        let (client, mut io) = self.log_in(slot).await?;
         let is_unreplicated = Arc::<AtomicBool>::default();
         let flag = Arc::clone(&is_unreplicated);
         let io = async move {
@@ -127,7 +100,7 @@ impl Protocol for Postgres {
             ),
             slot: Arc::clone(slot),
             is_unreplicated,
-            _io: IoTask::spawn(io),
+            io: IoTask::spawn(io),
         })
     }
 
@@ -177,13 +150,19 @@ impl Protocol for Postgres {
             .map_err(|error| self.of_table(&error))?;
         super::check::table(&connection.client, &quote(table)).await
     }
+
+    async fn close(connection: Connection) {
+        // The library then sends `Terminate`.
+        drop(connection.client);
+        connection.io.finish().await;
+    }
 }
 
 impl Postgres {
     fn of_table(&self, error: &Error) -> SendError {
         match error.as_db_error() {
             Some(_) => SendError::Broker(describe(error)),
-            None => self.0.failed(describe(error)),
+            None => self.server.failed(describe(error)),
         }
     }
 }

@@ -2,7 +2,12 @@
 
 mod check;
 mod client;
+mod login;
+mod parameters;
 
+use ankusa_net::internal::Checks;
+
+use self::parameters::Parameters;
 use super::server::Server;
 use super::{Registration, SinkType, Transport};
 use crate::config::broker_sinks::BrokerSinkConfig;
@@ -35,21 +40,34 @@ pub(super) const TYPE: Registration = Registration {
 };
 
 #[derive(Clone, Debug)]
-struct Postgres(Server);
+struct Postgres {
+    server: Server,
+    parameters: Parameters,
+}
 
 fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
     let schemes = [("postgres", 5432, false), ("postgresql", 5432, false)];
-    let server = Server::read(r, &schemes, |query| match query.strip_prefix("sslmode=") {
-        Some("disable") => Ok(false),
-        Some("require" | "verify-ca" | "verify-full") => Ok(true),
-        _ => Err(
-            "the only parameter is sslmode, with disable, require, verify-ca or verify-full; certificate files go in tls",
-        ),
+    let mut parameters = Parameters::default();
+    let mut server = Server::read(r, &schemes, |query, server| {
+        if let Err(error) = parameters.read(query, server, r.values.is_managed) {
+            r.fault("url", Fault::Rule(error.to_string()));
+        }
+        Ok(())
     });
+    parameters.is_plain |= !r.at("tls").boolean("enabled");
+    if !server.uses_tls {
+        server.checks = Checks::Nothing;
+    }
     if server.user.is_empty() && !server.address.is_empty() {
         r.fault("url", Fault::Rule("needs a user name".into()));
     }
-    BrokerSinkConfig::read(r, dispatch, Postgres(server), r.text("table")).into_kind()
+    BrokerSinkConfig::read(
+        r,
+        dispatch,
+        Postgres { server, parameters },
+        r.text("table"),
+    )
+    .into_kind()
 }
 
 impl SinkType for Postgres {
@@ -58,11 +76,11 @@ impl SinkType for Postgres {
     }
 
     fn secrets(&self) -> Vec<&Secret> {
-        self.0.secrets()
+        self.server.secrets()
     }
 
     fn addresses(&self) -> Vec<&str> {
-        vec![&self.0.address]
+        vec![&self.server.address]
     }
 
     fn inbox<'a>(&'a self, table: &'a str) -> Option<[&'a str; 3]> {
@@ -71,13 +89,17 @@ impl SinkType for Postgres {
             path,
             user,
             ..
-        } = &self.0;
+        } = &self.server;
         let database = if path.is_empty() { user } else { path };
         Some([
             address,
             database,
             table.strip_prefix("public.").unwrap_or(table),
         ])
+    }
+
+    fn ignored_parameters(&self) -> &[String] {
+        &self.parameters.ignored
     }
 
     fn has_raw_body(&self) -> bool {

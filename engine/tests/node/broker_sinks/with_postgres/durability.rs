@@ -65,7 +65,8 @@ fn a_failover_after_an_interrupted_commit_loses_no_row() {
 #[ignore = "needs PostgreSQL"]
 fn a_server_that_waits_for_its_standby_collects_no_connections() {
     let (primary, mut standby) = replicated();
-    let [keys] = primary.sink("");
+    // This user needs no password. In a debug build, hashing one can exceed the short timeout.
+    let keys = primary.sink("").concat().replace("//u:", "//postgres:");
     let (ids, _) = conformance::check_hang(
         &keys,
         (primary.address, 2),

@@ -261,6 +261,10 @@ fn show(key: &Key, data: &Data) -> Value {
             }
         }
         (Data::Text(text), _) => json!(text),
+        // Release 0.4.0 shows a string.
+        (Data::Texts(paths), _) if key.path == "sources.*.split.json" && paths.len() == 1 => {
+            json!(paths[0])
+        }
         (Data::Texts(texts), _) => json!(texts),
         (Data::Cores(Cores::All), _) => json!("all"),
         (Data::Cores(Cores::Count(n)), _) => json!(n),

@@ -259,13 +259,27 @@ pub(crate) fn presets() -> Vec<Preset> {
     presets.iter().map(preset).collect()
 }
 
+fn members(node: &Node) -> &[(String, At, Node)] {
+    match &node.data {
+        NodeData::Map(members) => members,
+        _ => &[],
+    }
+}
+
+fn member<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
+    Some(&members(node).iter().find(|(key, ..)| key == name)?.2)
+}
+
+/// Whether the preset's dedupe key without `split` is the hash of the body.
+pub(super) fn hashes_body(provider: &str) -> bool {
+    [provider, "dedupe", "body"]
+        .into_iter()
+        .try_fold(&*PRESETS, member)
+        .is_some()
+}
+
 /// The kind of field, such as `header`, in which a provider puts the event type, and its name.
 pub(super) fn event_type(provider: &str) -> Option<(&'static str, &'static str)> {
-    let members = |node: &'static Node| match &node.data {
-        NodeData::Map(members) => &members[..],
-        _ => &[],
-    };
-    let member = |node, name: &str| Some(&members(node).iter().find(|(key, ..)| key == name)?.2);
     let (kind, _, name) = members(member(member(&PRESETS, provider)?, "event_type")?).first()?;
     match &name.data {
         NodeData::Scalar(name) => Some((kind, name)),

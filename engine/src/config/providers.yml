@@ -156,7 +156,9 @@ line:
   response: { status: 200 }
   with_split:
     split: { json: events }
-    dedupe: { json: webhookEventId, on_mismatch: ignore }
+    dedupe: { json: webhookEventId, except: [deliveryContext.isRedelivery], on_mismatch: warn }
+    handshakes:
+      - { when: ["json:events=[]"] }
     event_type: { json: type }
 
 linear:
@@ -196,6 +198,17 @@ meta: &meta
       token: $verify_token
       compare_with: query:hub.verify_token
       body: "{query:hub.challenge}"
+  with_split:
+    split:
+      json:
+        - entry.*.changes.*.value.messages
+        - entry.*.changes.*.value.statuses
+        - entry.*.changes.*.value.errors
+        - entry.*.messaging
+        - entry.*.standby
+        - "!entry.*.changes.*.value.contacts"
+      keep_envelope: true
+    dedupe: { body: sha256 }
 
 microsoft_bot:
   verify:
@@ -213,6 +226,9 @@ microsoft_graph:
   response: { status: 202 }
   handshakes:
     - { when: "query:validationToken", verified: false, body: "{query:validationToken}" }
+  with_split:
+    split: { json: value, keep_envelope: true }
+    event_type: { json: value.0.changeType }
 
 mux:
   verify: { type: hmac, secret: $secret, signature_header: mux-signature, parse: csv_pairs, signed: "{ts}.{body}" }

@@ -32,6 +32,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
         super::broker_sinks::KEYS,
         super::sink_auth::KEYS,
         super::routing::KEYS,
+        super::split::KEYS,
         super::grouping::KEYS,
         super::managed::KEYS,
         super::lifecycle::KEYS,

@@ -167,7 +167,7 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
             && c.routing(&source.name)
                 .is_some_and(|own| own.split.is_some())
         {
-            warn(format!("sources.{}.split", source.name), "has no dedupe key, so the retry of a partly stored batch repeats those elements; add dedupe".into());
+            warn(format!("sources.{}.split", source.name), "has no dedupe key, so the retry of a partly stored batch repeats those elements; add dedupe if the events have unique IDs".into());
         }
         for (i, sink) in c.resolve(source).sinks().enumerate() {
             let routing = sink.routing.map(|(routing, index)| &routing.sinks[index]);

@@ -65,8 +65,9 @@ impl ErasedIds {
         Arc::clone(&lock(&self.0))
     }
 
+    /// Also true for an element of an erased request.
     pub(crate) fn contains(&self, id: HookId) -> bool {
-        lock(&self.0).binary_search(&id).is_ok()
+        crate::platform::element_id::covers(&lock(&self.0), id)
     }
 
     /// Only one thread at a time may call this.

@@ -13,7 +13,7 @@ use minijinja::{Environment, Error, ErrorKind, State, UndefinedBehavior};
 use minijinja::{filters, functions, tests};
 
 use super::json::LongNumber;
-use super::{FUEL, VALUE_BYTES, Value, convert, format, program};
+use super::{FUEL, VALUE_BYTES, Value, convert, format, key, program};
 
 /// What a call is charged in addition to the full size of its arguments and its result.
 #[derive(Clone, Copy)]
@@ -189,6 +189,30 @@ pub(super) static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(||
     environment.add_filter("_paid", program::paid);
     environment.add_function("_sliceable", convert::before_slice);
     environment.add_filter("_text", convert::text);
+    environment
+});
+
+/// The environment of a [`key`].
+pub(super) static KEY_ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(|| {
+    let mut environment = ENVIRONMENT.clone();
+    for (name, cost, takes, function) in &*FILTERS {
+        environment.add_filter(*name, |state: &mut State, args: Rest<ValueOrKwargs>| {
+            let args = args.into_values();
+            // Pays for the search for missing parts.
+            args.iter()
+                .try_for_each(|arg| charge(state, arg).map(drop))?;
+            key::filter(name, args, |args| {
+                call(state, *cost, *takes, function, args)
+            })
+        });
+    }
+    environment.add_filter("_text", key::text);
+    environment.add_function("_sliceable", |value: Value| {
+        match key::is_incomplete(&value) {
+            true => convert::before_slice(Value::UNDEFINED),
+            false => convert::before_slice(value),
+        }
+    });
     environment
 });
 

@@ -13,6 +13,7 @@
 mod convert;
 mod format;
 mod json;
+mod key;
 mod library;
 mod program;
 mod rewrite;
@@ -22,10 +23,12 @@ mod tests;
 use std::fmt;
 use std::sync::Arc;
 
-use minijinja::ErrorKind;
 pub(crate) use minijinja::Value;
+use minijinja::{Environment, ErrorKind};
 
 pub(crate) use json::{from_json, to_json};
+pub(crate) use key::is_incomplete;
+use library::{ENVIRONMENT, KEY_ENVIRONMENT};
 use program::{Part, Scope};
 
 /// The size limit of the data that one evaluation reads, and of its result.
@@ -155,16 +158,28 @@ pub(crate) struct Expression {
 impl Expression {
     /// Compiles an expression over a request.
     pub(crate) fn compile(text: &str) -> Result<Expression, SyntaxError> {
-        Expression::compile_with(text, REQUEST)
+        Expression::compile_with(text, REQUEST, &ENVIRONMENT)
+    }
+
+    /// Compiles a [`key`] of a request. Check its result with [`is_incomplete`].
+    pub(crate) fn compile_key(text: &str) -> Result<Expression, SyntaxError> {
+        Expression::compile_with(text, REQUEST, &KEY_ENVIRONMENT)
     }
 
     pub(crate) fn compile_for_response(text: &str) -> Result<Expression, SyntaxError> {
-        Expression::compile_with(text, RESPONSE)
+        Expression::compile_with(text, RESPONSE, &ENVIRONMENT)
     }
 
-    fn compile_with(text: &str, variables: Variables) -> Result<Expression, SyntaxError> {
+    fn compile_with(
+        text: &str,
+        variables: Variables,
+        environment: &'static Environment<'static>,
+    ) -> Result<Expression, SyntaxError> {
         let (codes, inputs) = rewrite::rewrite(text, variables)?;
-        let parts: Result<_, _> = codes.into_iter().map(Part::compile).collect();
+        let parts: Result<_, _> = codes
+            .into_iter()
+            .map(|code| Part::compile(code, environment))
+            .collect();
         Ok(Expression {
             text: text.into(),
             inputs,

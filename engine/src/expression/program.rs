@@ -6,9 +6,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use minijinja::value::{Object, ValueKind};
-use minijinja::{Error, ErrorKind, State};
+use minijinja::{Environment, Error, ErrorKind, State};
 
-use super::library::{ENVIRONMENT, charge, invalid};
+use super::library::{charge, invalid};
 use super::{Value, convert};
 
 /// Jinja text, as the rewriter has written it.
@@ -38,9 +38,12 @@ pub(super) struct Scope {
 }
 
 impl Part {
-    pub(super) fn compile(code: Code) -> Result<Part, Error> {
+    pub(super) fn compile(
+        code: Code,
+        environment: &'static Environment<'static>,
+    ) -> Result<Part, Error> {
         Ok(Part {
-            compiled: ENVIRONMENT.compile_expression_owned(code.text)?,
+            compiled: environment.compile_expression_owned(code.text)?,
             origins: code.origins,
         })
     }

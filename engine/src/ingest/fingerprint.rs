@@ -15,6 +15,11 @@ const SLICE_BYTES: usize = 256 * 1024;
 
 /// Random bits for an id, with the fingerprint of `body` as their lower half.
 pub(super) async fn random_bits(host: &dyn Host, body: &[u8]) -> u64 {
+    let fingerprint = of(host, body).await;
+    host.random() & !u64::from(u32::MAX) | u64::from(fingerprint)
+}
+
+pub(super) async fn of(host: &dyn Host, body: &[u8]) -> u32 {
     let mut crc = flate2::Crc::new();
     for (index, slice) in body.chunks(SLICE_BYTES).enumerate() {
         if index > 0 {
@@ -22,7 +27,7 @@ pub(super) async fn random_bits(host: &dyn Host, body: &[u8]) -> u64 {
         }
         crc.update(slice);
     }
-    host.random() & !u64::from(u32::MAX) | u64::from(crc.sum())
+    crc.sum()
 }
 
 /// Whether two ids are known to belong to different bodies. The fingerprints of releases up to

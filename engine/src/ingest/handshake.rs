@@ -34,6 +34,10 @@ pub(super) fn find<'a>(handshakes: &'a [Handshake], fields: &Fields<'_>) -> Opti
 fn evaluate(condition: &Condition, fields: &Fields<'_>) -> Option<bool> {
     let matches = match (&condition.field, &condition.value) {
         (Field::Json(path), None) => document::find(fields.json().ok()?, path).is_some(),
+        (Field::Json(path), Some(value)) if value == "[]" => {
+            let found = document::find(fields.json().ok()?, path);
+            found.is_some_and(|found| found == "[]" || found.as_array().is_some_and(Vec::is_empty))
+        }
         (field, None) => fields.get(field).ok()?.is_some(),
         (field, Some(value)) => fields.get(field).ok()?.as_deref() == Some(value.as_bytes()),
     };

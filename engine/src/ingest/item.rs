@@ -10,9 +10,10 @@ use ankusa_wal::hook::{Headers, HookDraft, HookExtra, Verification};
 use ankusa_wal::{HookId, Host, Seq, SinkNo, mutations};
 use smallvec::SmallVec;
 
+use super::element::Element;
 use super::headers::{HopByHop, is_kept};
 use super::sources::Source;
-use super::tags::{Element, Tags};
+use super::tags::Tags;
 use crate::commit::dual::shard_log;
 use crate::commit::group::driver::LogHalf;
 use crate::commit::group::{Item, Remains, Verdict};
@@ -221,10 +222,11 @@ impl Item for IngestItem {
         // header has at least three bytes of overhead in the head, and eight in the record.
         let head = self.request.head_bytes().len();
         let headers = self.request.head().headers().count();
+        let element = self.tags.as_ref().and_then(|tags| tags.element.as_ref());
         RECORD_FIXED_BYTES
             + head
             + 5 * headers
-            + self.tags.as_ref().map_or(0, |_| Element::RECORD_BYTES)
+            + element.map_or(0, Element::record_bytes)
             + self.request.body.len()
             + self.source.tenant.len()
             + self.source.name.len()

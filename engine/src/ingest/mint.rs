@@ -9,7 +9,7 @@ use std::cell::Cell;
 use ankusa_wal::HookId;
 
 /// The lowest value of the counter. Releases up to 0.2.0 start it below 256, so this bit marks the
-/// ids whose fingerprints can be compared between nodes.
+/// ids whose fingerprints can be compared between nodes. The id of an element lacks it too.
 const COUNTER_MIN: u16 = 0x0800;
 
 /// Whether the id was made by a release after 0.2.0.

@@ -10,6 +10,7 @@ mod acceptor;
 mod answers;
 pub(crate) mod arrivals;
 mod certificates;
+pub(crate) mod element;
 mod endpoint;
 mod fields;
 mod fingerprint;

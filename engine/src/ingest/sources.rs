@@ -53,7 +53,7 @@ impl Source {
         self.endpoint.config.options.routing.as_deref()
     }
 
-    pub(super) fn split(&self) -> Option<&crate::config::grouping::Split> {
+    pub(crate) fn split(&self) -> Option<&crate::config::split::Split> {
         self.routing()?.split.as_ref()
     }
 

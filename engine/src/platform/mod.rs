@@ -6,6 +6,7 @@
 pub(crate) mod backoff;
 pub mod budget;
 pub(crate) mod disk;
+pub(crate) mod element_id;
 pub(crate) mod escape;
 pub mod exit;
 pub(crate) mod http_client;

@@ -18,6 +18,7 @@ use crate::commit::rows::RowError;
 use crate::cores::{Core, ask};
 use crate::delivery::end::{End, Ending};
 use crate::platform::disk::NodeDisk;
+use crate::platform::element_id;
 use crate::records::archive::{self, ArchiveError, readers};
 use crate::records::history::{self, HistoryError};
 use crate::records::quarantine;
@@ -49,7 +50,7 @@ pub(crate) struct Erased {
     pub(crate) has_markers: bool,
 }
 
-/// Erases `ids`, which must be sorted.
+/// Erases `ids`, which must be sorted. The id of a request stands for all its elements.
 pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased, EraseError> {
     let marked = Arc::clone(&ids);
     let has_markers = match readers::read(core, TIMEOUT, move |store| {
@@ -90,7 +91,17 @@ pub(crate) async fn remove(
         Box::pin(async move {
             let mut stored = Vec::new();
             for shard in shards {
-                let copies = copies(&*core.host, &shard, ids.as_deref()).await;
+                let mut copies = copies(&*core.host, &shard, ids.as_deref()).await;
+                // A release adds elements until their request has left the quarantine.
+                let is_quarantined = |copy: &mut (HookId, Seq)| {
+                    ids.is_some() && shard.store.state().quarantined(copy.0) == Some(copy.1)
+                };
+                let quarantined = Vec::from_iter(copies.extract_if(.., is_quarantined));
+                if !quarantined.is_empty() {
+                    clear(&*core.host, &shard, &quarantined, end).await?;
+                    stored.extend(quarantined.into_iter().map(|(id, _)| id));
+                    copies = self::copies(&*core.host, &shard, ids.as_deref()).await;
+                }
                 // Also without copies, because an earlier attempt may not be durable yet.
                 for copies in copies.chunks(SLICE_HOOKS).chain([&[][..]]) {
                     clear(&*core.host, &shard, copies, end).await?;
@@ -178,9 +189,9 @@ async fn copies(
                     Err(next) => at = next,
                     Ok(Some(slot)) => {
                         at = slot.0 + 1;
-                        let hook = state.hook(slot).filter(|hook| {
-                            ids.is_none_or(|ids| ids.binary_search(&hook.id).is_ok())
-                        });
+                        let hook = state
+                            .hook(slot)
+                            .filter(|hook| ids.is_none_or(|ids| element_id::covers(ids, hook.id)));
                         found.extend(hook.map(|hook| (hook.id, hook.seq)));
                     }
                 }

@@ -29,6 +29,9 @@ impl<'a> Body<'a> {
         fields: &'a FieldSet,
         pause: &impl Fn() -> F,
     ) -> Result<Body<'a>, Unreadable> {
+        if request.is_whole_batch {
+            return Err(Unreadable::WholeBatch);
+        }
         let raw = decompress(request.body, pause).await?;
         let payload = payload(request, &raw);
         let scan = match payload.is_none() && is_form(request, &raw) {
@@ -82,6 +85,19 @@ impl<'a> Body<'a> {
     fn find<'p>(&self, scan: &FieldScan<'_>, path: &'p [String]) -> (&[u8], &'p [String]) {
         let (span, rest) = scan.find(path);
         (&self.payload.as_deref().unwrap_or(&self.raw)[span], rest)
+    }
+
+    /// Whether `path` looks for a member of an array that has items. PHP writes an empty object as `[]`.
+    pub(super) fn has_array_on(&self, path: &[String]) -> bool {
+        let Ok(Some(scan)) = &self.scan else {
+            return false;
+        };
+        match self.find(scan, path) {
+            ([b'[', items @ ..], [name, ..]) => {
+                items.trim_ascii_start() != b"]" && name.parse::<u64>().is_err()
+            }
+            _ => false,
+        }
     }
 
     /// Says how to read `path` if it looks for a member of a string.

@@ -4,8 +4,11 @@ use ankusa_wal::Envelope;
 use futures_lite::future::block_on;
 
 use super::body::Body;
-use super::{Request, RoutingError, never_yield};
+use super::{
+    EventType, Request, RoutingError, SplitError, SplitLimits, Unreadable, never_yield, split,
+};
 use crate::config::delivery::SuccessRule;
+use crate::config::routing::RoutingConfig;
 use crate::expression::{Expression, SyntaxError};
 use crate::syntax::field_scan::FieldSet;
 
@@ -22,12 +25,53 @@ impl Condition {
         Ok(Condition { expression, fields })
     }
 
-    /// Blocks.
-    pub(crate) fn is_true(
+    /// Like [`Condition::is_true`], and also examines the elements of a batch that is stored whole. There is no
+    /// answer if only some of them match, or if it cannot be split. Blocks.
+    pub(crate) fn selects(
         &self,
+        routing: Option<&RoutingConfig>,
         hook: &Envelope<'_>,
         event: Option<&str>,
     ) -> Result<bool, RoutingError> {
+        let is_true = self.is_true(hook, event);
+        let routing = routing.filter(|routing| {
+            self.expression.reads_body() && Request::stored(hook).of_source(routing).is_whole_batch
+        });
+        let Some((routing, Some(rule))) = routing.map(|routing| (routing, &routing.split)) else {
+            return is_true;
+        };
+        let body = hook.body.to_vec().into();
+        let pieces = match block_on(split(rule, &body, SplitLimits::REPLAY, never_yield)) {
+            Ok(pieces) => pieces,
+            Err(SplitError::Empty) => return is_true,
+            Err(_) => {
+                return is_true?
+                    .then_some(true)
+                    .ok_or(Unreadable::WholeBatch.into());
+            }
+        };
+        let mut matches = 0;
+        for piece in &pieces {
+            let mut element = *hook;
+            element.body = &piece.body;
+            let event = block_on(EventType::read(
+                &routing.event_type,
+                &Request::stored(&element),
+                &never_yield,
+            ))
+            .ok();
+            matches += usize::from(self.is_true(&element, event.as_ref().map(EventType::as_str))?);
+        }
+        match matches {
+            0 if is_true == Ok(true) => Err(Unreadable::WholeBatch.into()),
+            0 => Ok(false),
+            all if all == pieces.len() => Ok(true),
+            _ => Err(RoutingError::PartOfBatch),
+        }
+    }
+
+    /// Blocks.
+    fn is_true(&self, hook: &Envelope<'_>, event: Option<&str>) -> Result<bool, RoutingError> {
         let request = Request::stored(hook);
         let body = (self.expression.reads_body())
             .then(|| block_on(Body::read(&request, &self.fields, &never_yield)));
@@ -45,7 +89,7 @@ pub(crate) async fn is_success<F: Future<Output = ()>>(
 ) -> Result<bool, RoutingError> {
     let response = Request::response(status, body);
     let body = match rule.expression.reads_body() {
-        true if is_cut => Some(Err(super::Unreadable::CutResponse)),
+        true if is_cut => Some(Err(Unreadable::CutResponse)),
         true => Some(Body::read(&response, &rule.fields, &pause).await),
         false => None,
     };

@@ -24,6 +24,7 @@ impl EventType {
         for (index, part) in parts.iter().enumerate() {
             let read = match part {
                 TypePart::Header(name) => event.push_header(name, request),
+                _ if request.is_whole_batch => Err(Unreadable::WholeBatch),
                 TypePart::Json(path, fields) => {
                     let bytes = body::decompress(request.body, pause).await?;
                     let bytes = body::payload(request, &bytes).map_or(bytes, Into::into);

@@ -10,7 +10,7 @@ use super::body::Body;
 use super::{EventType, Request, RoutingError, shape};
 use crate::config::grouping::GroupBy;
 use crate::config::routing::RoutingConfig;
-use crate::expression::Variable;
+use crate::expression::{Variable, is_incomplete};
 use crate::syntax::field_scan::FieldScan;
 
 const KEY_BYTES_MAX: usize = 256;
@@ -56,6 +56,10 @@ pub(crate) async fn group<F: Future<Output = ()>>(
     let Some(rule) = &config.group_by else {
         return Ok(GroupKey::default());
     };
+    // Also with a group from a header: a batch must not be superseded as if it were one event.
+    if request.of_source(config).is_whole_batch {
+        return Err(super::Unreadable::WholeBatch.into());
+    }
     if let Some(key) = plain_group(rule, request.body) {
         return Ok(key);
     }
@@ -69,7 +73,7 @@ pub(crate) async fn group<F: Future<Output = ()>>(
     }
     let event = event.as_ref().map(EventType::as_str);
     let value = request.evaluate(&rule.expression, body.as_ref(), event)?;
-    if value.is_undefined() || value.is_none() {
+    if is_incomplete(&value) {
         return Err(RoutingError::Undefined);
     }
     let text = shape::key(&value)

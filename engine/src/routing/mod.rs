@@ -30,7 +30,7 @@ pub(crate) use group::{GroupKey, bucket_of, group, plain_group};
 pub(crate) use request::Request;
 pub(crate) use select::{Decision, Skipped, select, skipped_sinks};
 pub(crate) use shape::{Shaped, hints, shape};
-pub(crate) use split::{SplitError, split};
+pub(crate) use split::{Piece, SplitError, SplitLimits, split};
 
 use crate::dedupe::MissingKey;
 use crate::expression::EvalError;
@@ -50,6 +50,8 @@ pub(crate) enum RoutingError {
     InvalidKey,
     #[error("the group is not a number or a string of 1 to 256 bytes without control characters")]
     InvalidGroup,
+    #[error("it is a batch that is stored whole, and only some of its elements match")]
+    PartOfBatch,
 }
 
 /// Why a part of the request cannot be read.
@@ -67,6 +69,10 @@ pub(crate) enum Unreadable {
     CutResponse,
     #[error("it is empty, longer than 200 bytes or not printable text")]
     InvalidType,
+    #[error("the hook is a batch that is stored whole, not an element")]
+    WholeBatch,
+    #[error("the body has an array where the expression expects an object")]
+    Array,
 }
 
 /// The `pause` of a task on a core.

@@ -3,10 +3,11 @@
 use ankusa_wal::format::envelope::{Envelope, HeaderPairs};
 use ankusa_wal::hook::Headers;
 
-use super::RoutingError;
 use super::body::Body;
+use super::{RoutingError, Unreadable};
+use crate::config::routing::RoutingConfig;
 use crate::expression::{EvalError, Expression, Input, InputBudget, Value, Variable};
-use crate::syntax::same_name;
+use crate::syntax::{BATCH_HEADERS, BATCH_ID, same_name};
 
 /// A request as it is stored, or is about to be.
 #[derive(Clone, Copy)]
@@ -19,6 +20,10 @@ pub(crate) struct Request<'a> {
     pub(super) body: &'a [u8],
     /// Of a response.
     status: u16,
+    /// The source's expressions are written for elements, and this is not one.
+    pub(super) is_whole_batch: bool,
+    /// A false result drops the hook.
+    is_filtered: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -36,6 +41,8 @@ impl<'a> Request<'a> {
             target: hook.target,
             body: hook.body,
             status: 0,
+            is_whole_batch: false,
+            is_filtered: false,
         }
     }
 
@@ -53,6 +60,8 @@ impl<'a> Request<'a> {
             target,
             body,
             status: 0,
+            is_whole_batch: false,
+            is_filtered: false,
         }
     }
 
@@ -70,6 +79,29 @@ impl<'a> Request<'a> {
         Request { is_visible, ..self }
     }
 
+    /// The request as the expressions of a source see it. They cannot read a batch that is stored whole.
+    pub(super) fn of_source(self, config: &RoutingConfig) -> Request<'a> {
+        let mut is_whole_batch = config.split.is_some();
+        if is_whole_batch {
+            self.visit_headers(&mut |name, _| is_whole_batch &= name != BATCH_ID);
+        }
+        Request {
+            is_whole_batch,
+            ..self
+        }
+    }
+
+    /// Like [`Request::of_source`], for filters. For them, a member of an array is an error and not missing.
+    pub(super) fn for_filters(self, config: &RoutingConfig) -> Request<'a> {
+        match ankusa_wal::mutations::is("filter_reads_whole_batch") {
+            true => self,
+            false => Request {
+                is_filtered: true,
+                ..self.of_source(config)
+            },
+        }
+    }
+
     /// Visits every stored header, including the content type.
     pub(super) fn visit_headers(&self, each: &mut dyn FnMut(&[u8], &[u8])) {
         match self.headers {
@@ -85,7 +117,7 @@ impl<'a> Request<'a> {
     pub(super) fn evaluate(
         &self,
         expression: &Expression,
-        body: Option<&Result<Body<'_>, super::Unreadable>>,
+        body: Option<&Result<Body<'_>, Unreadable>>,
         event: Option<&str>,
     ) -> Result<Value, RoutingError> {
         let mut target = self.target.splitn(2, |byte| *byte == b'?');
@@ -93,6 +125,9 @@ impl<'a> Request<'a> {
         let read = |input: &Input, budget: &mut InputBudget| -> Result<Value, RoutingError> {
             let (value, rest) = match (input.variable, &input.path[..]) {
                 (Variable::Body, path) => match body {
+                    Some(Ok(body)) if self.is_filtered && body.has_array_on(path) => {
+                        return Ok(crate::expression::error_on_use(&Unreadable::Array));
+                    }
                     Some(body) => body.as_ref().map_err(|why| *why)?.get(input, budget)?,
                     None => (Value::UNDEFINED, path),
                 },
@@ -101,6 +136,14 @@ impl<'a> Request<'a> {
                     None => (Value::UNDEFINED, rest),
                 },
                 (Variable::Status, rest) => (Value::from(self.status), rest),
+                (Variable::Headers, [name, ..])
+                    if self.is_whole_batch
+                        && BATCH_HEADERS
+                            .iter()
+                            .any(|own| same_name(own, name.as_bytes())) =>
+                {
+                    return Err(Unreadable::WholeBatch.into());
+                }
                 (Variable::Headers, [name, rest @ ..]) => (self.header(name, budget)?, rest),
                 (Variable::Headers, rest) => (self.all_headers(budget)?, rest),
                 (Variable::Query, rest) => (super::form::read(query, b"", input, budget)?, rest),

@@ -71,6 +71,7 @@ pub(crate) async fn select<F: Future<Output = ()>>(
     request: &Request<'_>,
     pause: impl Fn() -> F,
 ) -> Decision {
+    let request = &request.for_filters(config);
     let (mut decision, mut body) = (Decision::default(), None);
     for (index, sink) in config.sinks.iter().enumerate() {
         let when_reads = |variable| sink.when.as_ref().is_some_and(|when| when.reads(variable));

@@ -7,7 +7,7 @@ use futures_lite::future::block_on;
 use super::body::Body;
 use super::{EventType, Request, RoutingError, never_yield};
 use crate::config::routing::{RoutingConfig, SinkRouting};
-use crate::expression::{DATA_BYTES_MAX, EvalError, Expression, Value, to_json};
+use crate::expression::{DATA_BYTES_MAX, EvalError, Expression, Value, is_incomplete, to_json};
 use crate::syntax::field_scan::FieldSet;
 
 const KEY_BYTES_MAX: usize = 1024;
@@ -28,9 +28,9 @@ pub(crate) async fn shape<F: Future<Output = ()>>(
     request: &Request<'_>,
     pause: impl Fn() -> F,
 ) -> Shaped {
-    let mut shaped = Shaped::default();
+    let (mut shaped, of_source) = (Shaped::default(), request.of_source(config));
     if !config.event_type.is_empty() {
-        let event = EventType::read(&config.event_type, request, &pause).await;
+        let event = EventType::read(&config.event_type, &of_source, &pause).await;
         shaped.event = event.ok();
     }
     let mut expressions = sink.transform.iter().chain(&sink.key_from);
@@ -39,9 +39,15 @@ pub(crate) async fn shape<F: Future<Output = ()>>(
         false => None,
     };
     let event = shaped.event.as_ref().map(EventType::as_str);
-    let evaluate = |expression| match request.evaluate(expression, body.as_ref(), event)? {
-        value if value.is_undefined() => Err(RoutingError::Undefined),
-        value => Ok(value),
+    let evaluate = |expression: &Expression| {
+        // A transform that picks the fields of an element would send none of the batch's events.
+        if of_source.is_whole_batch && expression.body_paths().any(|path| !path.is_empty()) {
+            return Err(super::Unreadable::WholeBatch.into());
+        }
+        match request.evaluate(expression, body.as_ref(), event)? {
+            value if value.is_undefined() => Err(RoutingError::Undefined),
+            value => Ok(value),
+        }
     };
     if let Some(transform) = &sink.transform {
         shaped.body = Some(evaluate(transform).and_then(|value| Ok(encode(&value)?)));
@@ -74,6 +80,9 @@ fn encode(value: &Value) -> Result<(&'static str, String), EvalError> {
 }
 
 pub(super) fn key(value: &Value) -> Result<String, RoutingError> {
+    if !value.is_none() && is_incomplete(value) {
+        return Err(RoutingError::Undefined);
+    }
     let is_number = |json: &String| json.starts_with(|c: char| c == '-' || c.is_ascii_digit());
     let text = match value.as_str() {
         Some(text) => Some(text.into()),

@@ -423,3 +423,67 @@ fn a_path_that_enters_a_string_gets_a_hint() {
         ]
     );
 }
+
+#[test]
+fn a_key_with_a_missing_part_is_no_key() {
+    let body = br#"{"repo":"r","n":7,"null":null,"empty":[],"items":[{"id":1},{}]}"#;
+    for (part, expected) in [
+        ("body.n", Some("7")),
+        ("body.pr.n | default(0)", Some("0")),
+        ("body.pr | lower | default('')", Some("")),
+        ("(body.n ~ body.pr) | d('x')", Some("x")),
+        ("body.pr or body.n", Some("7")),
+        ("body.pr if body.pr is defined else 'x'", Some("x")),
+        ("[body.pr, body.n] | select | first", Some("7")),
+        ("[body.repo, body.n] | join('-') | upper", Some("R-7")),
+        ("body.pr.n", None),
+        ("body.null", None),
+        ("headers.x_other", None),
+        ("query.other", None),
+        ("body.pr | string", None),
+        ("body.pr | int", None),
+        ("body.pr | length", None),
+        ("body.pr | default(body.other)", None),
+        ("body.pr[:8]", None),
+        ("(body.n ~ body.pr)[:1]", None),
+        ("(body.n ~ body.pr) | b64encode", None),
+        ("body.items[-1].id", None),
+        ("[body.n, body.pr] | join('-')", None),
+        ("{'a': body.pr} | tojson", None),
+        ("body.items | map(attribute='id') | join", None),
+        ("body.empty | each(item.id) | join", None),
+    ] {
+        let key = format!("body.repo ~ '#' ~ ({part})");
+        let sink =
+            json!({ "type": "redis", "url": "redis://127.0.0.1", "stream": "s", "key_from": key });
+        let mut source = source(Value::Null, sink);
+        source["group_by"] = key.into();
+        let (config, request) = (load(&source).unwrap(), request(JSON, body));
+        let expected = expected
+            .map(|part| format!("r#{part}"))
+            .ok_or(RoutingError::Undefined);
+        let group = block_on(group(&config, &request, never_yield));
+        assert_eq!(group.map(|key| key.as_str().to_owned()), expected, "{part}");
+        let shaped = block_on(shape(&config, &config.sinks[0], &request, never_yield));
+        assert_eq!(shaped.key, Some(expected), "{part}");
+    }
+}
+
+#[test]
+fn a_filter_has_no_answer_for_a_member_of_an_array() {
+    let error = Unreadable::Array.to_string();
+    for (when, body, expected) in [
+        ("body.type == 'a'", r#"[{"type":"a"}]"#, &*error),
+        (
+            "body.data.type == 'a'",
+            r#"{"data":[{"type":"a"}]}"#,
+            &*error,
+        ),
+        ("body.data.type == 'a'", r#"{"data":[ ]}"#, "skip"),
+        ("body.ok and body.data.type", r#"{"data":[1]}"#, "skip"),
+        ("body[1].type == 'a'", r#"[{"type":"a"}]"#, "skip"),
+    ] {
+        let verdict = verdict(json!({ "when": when }), JSON, body.as_bytes());
+        assert!(verdict.starts_with(expected), "{when}: {verdict}");
+    }
+}

@@ -24,6 +24,9 @@ pub(crate) const NEVER: [&str; 17] = [
 /// The stored headers that link an element to its batch. A sender's headers of these names are never stored.
 pub(crate) const BATCH_ID: &[u8] = b"x-ankusa-batch-id";
 pub(crate) const BATCH_ITEM: &[u8] = b"x-ankusa-batch-item";
+/// The request's body without its elements.
+pub(crate) const BATCH_CONTEXT: &[u8] = b"x-ankusa-batch-context";
+pub(crate) const BATCH_HEADERS: [&[u8]; 3] = [BATCH_ID, BATCH_ITEM, BATCH_CONTEXT];
 
 /// Whether two header names are equal, ignoring case and treating `_` as `-`. CGI and its successors do that,
 /// so a consumer could mistake a sender's `X_Ankusa_Id` for the node's header.

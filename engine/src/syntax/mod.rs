@@ -29,11 +29,11 @@ pub use headers::{Lookup, is_ours, may_be_set, may_never_go, same_name};
 pub(crate) use keys::{BASE64, PublicKey};
 pub use keys::{decode_base64, public_key};
 pub use path::{JsonPath, PathError};
-pub(crate) use path_syntax::{is_ambiguous_path, split_path};
+pub(crate) use path_syntax::{WILDCARD, is_ambiguous_path, split_path, split_wildcard_path};
 pub use scalar::Scalar;
 pub use scan::{Absence, DEPTH_MAX, JsonScan, SCAN_STEP_BYTES, ScanStep};
 
 /// The longest dedupe key that is stored unchanged. A longer key is replaced by its SHA-256.
 pub const KEY_BYTES_MAX: usize = 200;
 pub(crate) use digits::decode_hex;
-pub(crate) use headers::{BATCH_ID, BATCH_ITEM, describes_body};
+pub(crate) use headers::{BATCH_CONTEXT, BATCH_HEADERS, BATCH_ID, BATCH_ITEM, describes_body};

@@ -49,6 +49,31 @@ pub(crate) fn split_path(text: &str) -> Result<Vec<String>, PathSyntaxError> {
     Ok(segments)
 }
 
+/// The segment for all items of an array.
+pub(crate) const WILDCARD: &str = "*";
+
+/// Like [`split_path`], for a path in which `*`, `[*]` or `[]` selects all items of an array.
+pub(crate) fn split_wildcard_path(text: &str) -> Result<Vec<String>, PathSyntaxError> {
+    // The parser reads this character as an ordinary name.
+    const STAND_IN: &str = "\0";
+    let has_quotes = text.contains(['\'', '"', '\\']);
+    let text = if has_quotes {
+        text.into()
+    } else {
+        text.replace("[]", "[*]")
+    };
+    let text = text.replace(".[*]", ".*").replace("[*]", ".*");
+    let restore = |name: String| match name.contains(STAND_IN) {
+        true if name == STAND_IN => Ok(WILDCARD.into()),
+        true => Err(PathSyntaxError::Selector),
+        false => Ok(name),
+    };
+    split_path(&text.replace(WILDCARD, STAND_IN))?
+        .into_iter()
+        .map(restore)
+        .collect()
+}
+
 /// Whether an unquoted name contains a character that may be meant as an operator, as in `data/id`.
 /// Members with such names exist, so the name is read literally and the configuration only warns.
 pub(crate) fn is_ambiguous_path(text: &str) -> bool {

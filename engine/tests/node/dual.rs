@@ -505,6 +505,30 @@ fn emptied_host_is_made_whole_from_the_log() {
     dual.0.stop();
 }
 
+#[test]
+fn a_batch_above_the_pending_limit_is_recovered_whole_and_with_its_context() {
+    let sink = Sink::start(200);
+    let mut dual = Dual::start(
+        sink.address,
+        &format!("{MEMORY}, pending: {{ max_records: 4 }}"),
+    );
+    crate::reload::edit(&dual.0, "dedupe: { header: X-Id }", "split: events");
+    dual.0.reload();
+    dual.pause(true);
+    dual.0.post(
+        "app",
+        &json!({ "shop": "s", "events": Vec::from_iter(0..20) }),
+    );
+    dual.kill();
+    fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
+    let _ = fs::remove_dir_all(dual.0.dir.path().join("backup"));
+    dual.restart();
+    dual.0
+        .until("all delivered", || sink.hits.load(Ordering::SeqCst) == 20);
+    let seen = sink.seen.lock().unwrap();
+    assert!(seen.iter().all(|(head, _)| head.contains(r#""shop":"s""#)));
+}
+
 /// Large hooks are copied into log records in several steps.
 #[test]
 fn large_hooks_are_in_the_log_byte_for_byte() {

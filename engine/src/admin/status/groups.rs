@@ -28,13 +28,12 @@ pub(super) fn of_source(
     {
         let source = full_name(names);
         let text = format!(
-            "Batches that source {source} stored whole: {count}. The latest could not be split: {error}."
+            "Batches that source {source} stored whole: {count}. Each is delivered as one hook, regardless of filters on its body, or becomes a dead letter. The latest could not be split: {error}."
         );
         found.push(Problem::warning(
             Code::BatchUnsplit,
             Subject::source(*names),
-            text,
-            try_it(),
+            text, format!("{} After you have corrected split, a replay or a resend of these hooks splits them.", try_it()),
         ));
     }
     if let Some((count, error)) = routing

@@ -122,6 +122,12 @@ impl<D: Disk> Commit<D> {
         if is_full { Err(Refusal::Full) } else { Ok(()) }
     }
 
+    /// Whether the limit of live hooks allows this many more.
+    pub(crate) fn has_room(&self, hooks: u64) -> bool {
+        let mut usage = self.inner.usage.borrow_mut();
+        usage.as_mut().is_none_or(|usage| usage.has_room(hooks))
+    }
+
     /// Applies the queue limits and `live_max` to all commits with the same `budgets` together.
     pub(crate) fn share_limits(&self, budgets: &Arc<Budgets>, live_max: u64) {
         let usage = Usage::new(budgets, &self.inner.committer.borrow(), live_max);

@@ -44,11 +44,16 @@ impl Usage {
 
     /// Whether the node has reached its limit of live hooks.
     pub(super) fn is_full(&mut self) -> bool {
-        let fits = self.live.take(ONE_HOOK);
+        !self.has_room(1)
+    }
+
+    /// Whether that limit allows this many more.
+    pub(super) fn has_room(&mut self, hooks: u64) -> bool {
+        let fits = self.live.take(Amount::new(hooks, 0));
         if fits {
-            self.live.give(ONE_HOOK);
+            self.live.give(Amount::new(hooks, 0));
         }
-        !fits
+        fits
     }
 
     /// Reserves room for one hook. If it is not queued after all, call [`Usage::update`].

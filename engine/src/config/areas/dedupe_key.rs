@@ -17,17 +17,14 @@ pub(crate) const ADYEN_KEY: &str = ":adyen";
 pub(crate) const GITHUB_KEY: &str = ":github";
 
 /// Reads `sources.<name>.dedupe`. Returns `None` after reporting a fault.
-pub(super) fn read(r: &Reader<'_>) -> Option<DedupeKeyFrom> {
+pub(super) fn read(r: &Reader<'_>, has_split: bool) -> Option<DedupeKeyFrom> {
     let except = r.texts("except").unwrap_or_default();
-    let hash = [BODY_SHA256_KEY.to_owned()]
-        .into_iter()
-        .chain(except.iter().cloned());
     let key = read_one_of(
         r,
         &["preset", "header", "json", "form", "body", "parts"],
-        &Vec::from_iter(hash).join("\0"),
+        &hash_name(r),
     )?;
-    let is_unused = !except.is_empty() && !has_body_hash(&key);
+    let is_unused = !except.is_empty() && !has_body_hash(&key) && !has_split;
     super::scheme::forbid(
         r,
         "except",
@@ -36,6 +33,14 @@ pub(super) fn read(r: &Reader<'_>) -> Option<DedupeKeyFrom> {
     );
     super::scheme::forbid(r, "except", except.len() > 8, "has more than 8 paths");
     Some(key)
+}
+
+/// The reserved name of `body: sha256` with the paths of `except`.
+pub(super) fn hash_name(r: &Reader<'_>) -> String {
+    let except = r.texts("except").unwrap_or_default();
+    [vec![BODY_SHA256_KEY.to_owned()], except]
+        .concat()
+        .join("\0")
 }
 
 /// A path of `except`: names, indexes and `*`, separated by dots.

@@ -1,4 +1,4 @@
-//! A source's `split` and `group_by`, and the `debounce` and `ordered` of its sinks.
+//! A source's `group_by`, and the `debounce` and `ordered` of its sinks.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
@@ -7,25 +7,15 @@ use super::routing::{EXPRESSION, RoutingConfig};
 use super::scheme::forbid;
 use crate::config::key::{Key, Unit};
 use crate::config::problem::Fault;
-use crate::config::text::{Rule, rule};
 use crate::config::values::Reader;
 use crate::config::{Config, Cores};
 use crate::expression::{Expression, Variable};
 use crate::syntax::field_scan::FieldSet;
-use crate::syntax::split_path;
 
 const DAY_MS: u64 = 86_400_000;
 
-static ARRAY_PATH: Rule = rule(
-    "the path of a JSON array without wildcards, such as events, or $ for the whole body",
-    "",
-    |text| array_path(text).map(drop).ok_or(""),
-);
-
 #[rustfmt::skip]
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::map_or("sources.*.split", "json", "Stores each element of a [batch](../guides/batches.md) as a hook. `true` uses the path, the dedupe key and the event type of the `provider`.").live(),
-    Key::text("sources.*.split.json", &ARRAY_PATH, "The path of the array in the JSON body, or `$` if the body is the array.").required().live(),
     Key::text("sources.*.group_by", &EXPRESSION, "An [expression](expressions.md) for a hook's [group](../guides/groups.md), such as `body.shop.id`. Each sink serves the groups in turn.").live(),
     Key::map_or("sources.*.sinks.#.debounce", "quiet_ms", "Delivers only the [newest hook of a burst](../guides/groups.md#debounce). Requires `group_by` and the archive.").live(),
     Key::int("sources.*.sinks.#.debounce.quiet_ms", 1, DAY_MS, Unit::Millis, "A burst ends after this time without a hook of the group.").required().live(),
@@ -33,15 +23,6 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::boolean("sources.*.sinks.#.ordered", "Delivers one hook of a group at a time, [in commit order](../guides/groups.md#order). Requires `node.cores: 1`.").or("false").live(),
     Key::word("sources.*.sinks.#.on_dead_letter", &["release", "block"], "With `ordered`: whether a group continues after a dead letter, or waits until that is replayed or purged.").or("release").live(),
 ];
-
-/// `split`.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Split {
-    pub(crate) path: Vec<String>,
-    pub(crate) fields: FieldSet,
-    /// Batches that were stored whole.
-    pub(crate) failures: Failures,
-}
 
 /// `group_by`.
 #[derive(Debug, PartialEq)]
@@ -91,6 +72,13 @@ impl Failures {
         }
     }
 
+    /// Continues with the failures under earlier settings.
+    pub(super) fn inherit(&self, old: &Failures) {
+        let latest = crate::platform::system::lock(&old.latest).clone();
+        *crate::platform::system::lock(&self.latest) = latest;
+        self.count.store(old.count.load(Relaxed), Relaxed);
+    }
+
     /// The count and the latest error, if that occurred after `since_ms`.
     pub(crate) fn since(&self, since_ms: u64) -> Option<(u64, String)> {
         let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -99,45 +87,9 @@ impl Failures {
     }
 }
 
-fn array_path(text: &str) -> Option<Vec<String>> {
-    match text {
-        "$" | "." => Some(Vec::new()),
-        _ => split_path(text).ok().filter(|_| !text.contains('*')),
-    }
-}
-
-impl Split {
-    pub(crate) fn new(path: Vec<String>) -> Split {
-        Split {
-            fields: FieldSet::new([&path[..]]),
-            path,
-            failures: Failures::default(),
-        }
-    }
-
-    pub(super) fn read(source: &Reader<'_>) -> Option<Split> {
-        let (split, dedupe) = (source.at("split"), source.at("dedupe"));
-        let path = array_path(&split.present().then(|| split.text("json"))?)?;
-        let (parts, reads_body) = (dedupe.at("parts"), |r: &Reader<'_>| {
-            r.has("json") || r.has("body")
-        });
-        let is_per_element = reads_body(&dedupe)
-            || (0..parts.len()).any(|i| reads_body(&parts.item(i)))
-            || dedupe.text_opt("preset").as_deref() == Some("stripe");
-        forbid(
-            source,
-            "dedupe",
-            dedupe.present() && !is_per_element,
-            "must be read from the element when the source has split, or all elements of a batch would \
-             be duplicates of the first; use json or body, alone or as a part",
-        );
-        Some(Split::new(path))
-    }
-}
-
 impl GroupBy {
     pub(super) fn read(source: &Reader<'_>, has_type: bool) -> Option<GroupBy> {
-        let compiled = Expression::compile(&source.text_opt("group_by")?);
+        let compiled = Expression::compile_key(&source.text_opt("group_by")?);
         let expression = compiled
             .map_err(|error| source.fault("group_by", Fault::Rule(error.to_string())))
             .ok()?;

@@ -29,6 +29,7 @@ pub(crate) mod sharing;
 pub(crate) mod sink_auth;
 pub mod sinks;
 pub mod sources;
+pub(crate) mod split;
 pub(crate) mod traces;
 pub mod verify;
 pub mod wal;

@@ -5,7 +5,8 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
-use super::grouping::{GroupBy, SequenceRules, Split};
+use super::grouping::{GroupBy, SequenceRules};
+use super::split::Split;
 use crate::config::key::Key;
 use crate::config::problem::Fault;
 use crate::config::text::{self, Rule, rule};
@@ -251,7 +252,10 @@ impl SinkRouting {
             }
         }
         let [when, transform, key_from] = ["when", "transform", "key_from"].map(|key| {
-            let compiled = Expression::compile(&r.text_opt(key)?);
+            let compiled = match key {
+                "key_from" => Expression::compile_key(&r.text_opt(key)?),
+                _ => Expression::compile(&r.text_opt(key)?),
+            };
             let expression = compiled
                 .map_err(|error| fault(key, error.to_string()))
                 .ok()?;

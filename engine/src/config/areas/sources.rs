@@ -132,7 +132,7 @@ impl SourceConfig {
         let dedupe = r.at("dedupe");
         let dedupe = dedupe
             .present()
-            .then(|| SourceDedupeConfig::read(&dedupe, &verify))
+            .then(|| SourceDedupeConfig::read(&dedupe, &verify, r.at("split").present()))
             .flatten();
         let list = r.at("sinks");
         let sinks: Vec<SinkConfig> = (0..list.len())
@@ -188,8 +188,8 @@ impl SourceConfig {
 }
 
 impl SourceDedupeConfig {
-    fn read(r: &Reader<'_>, verify: &VerifyConfig) -> Option<SourceDedupeConfig> {
-        let key = super::dedupe_key::read(r)?;
+    fn read(r: &Reader<'_>, verify: &VerifyConfig, has_split: bool) -> Option<SourceDedupeConfig> {
+        let key = super::dedupe_key::read(r, has_split)?;
         let ttl_seconds: u32 = r.small("ttl_seconds");
         // A request whose timestamp is as far ahead as allowed stays valid for twice the tolerance.
         if let Some(tolerance) = verify

@@ -188,7 +188,7 @@ impl History {
 
     /// Removes the events of the hooks `ids`, which must be sorted.
     pub(crate) fn forget(&mut self, ids: &[HookId]) {
-        let is_kept = |(event, _): &Slot| ids.binary_search(&event.id).is_err();
+        let is_kept = |(event, _): &Slot| !crate::platform::element_id::covers(ids, event.id);
         for Ring { full, open } in &mut self.rings {
             open.slots.retain(is_kept);
             for chunk in full

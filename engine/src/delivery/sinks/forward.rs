@@ -12,7 +12,7 @@
 
 use crate::config::traces::Sampler;
 use crate::config::{Compat, SourceConfig, VerifyConfig};
-use crate::syntax::{BATCH_ID, BATCH_ITEM, describes_body, may_never_go, same_name};
+use crate::syntax::{BATCH_CONTEXT, BATCH_HEADERS, describes_body, may_never_go, same_name};
 
 /// Always forwarded, because a compressed body is passed on as received and cannot be read without it.
 const ALWAYS: &[u8] = b"content-encoding";
@@ -81,8 +81,9 @@ impl ForwardRule {
     }
 
     pub(super) fn forwards(&self, name: &[u8]) -> bool {
-        if name == BATCH_ID || name == BATCH_ITEM {
-            return true;
+        if BATCH_HEADERS.contains(&name) {
+            // The context is a part of the original body, which a transform may be meant to withhold.
+            return name != BATCH_CONTEXT || self.signature_headers.is_none();
         }
         if self
             .signature_headers

@@ -43,6 +43,9 @@ impl LogSink {
         let shown = &hook.body[..hook.body.len().min(SHOWN_BYTES)];
         let origin = Origin::of(hook, &self.prefix);
         let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
+        let context = hook
+            .headers()
+            .find(|(name, _)| *name == crate::syntax::BATCH_CONTEXT);
         tracing::info!(
             sink = %self.name,
             id = %hook.id,
@@ -56,6 +59,7 @@ impl LogSink {
             verification = origin.verification,
             flagged = origin.is_flagged,
             content_type = %hook.content_type.escape_ascii(),
+            batch_context = context.map(|(_, value)| text(value)),
             size = hook.body.len(),
             body = %shown.escape_ascii(),
             "hook"

@@ -9,6 +9,7 @@ use super::ForwardRule;
 use crate::config::routing::{RoutingConfig, SinkRouting};
 use crate::config::{Config, resolved};
 use crate::routing::{self, EventType, Request, RoutingError, Shaped};
+use crate::syntax::BATCH_CONTEXT;
 
 /// What a delivery carries in addition to the fields of the released `Delivery`.
 #[derive(Clone, Copy, Default)]
@@ -73,8 +74,8 @@ impl Shaper {
         hook: &Envelope<'_>,
         pause: impl Fn() -> F,
     ) -> Shaped {
-        let is_forwarded = |name: &[u8]| self.forward.forwards(name);
-        let request = Request::stored(hook).showing(&is_forwarded);
+        let is_visible = |name: &[u8]| name == BATCH_CONTEXT || self.forward.forwards(name);
+        let request = Request::stored(hook).showing(&is_visible);
         routing::shape(&self.routing, self.sink(), &request, pause).await
     }
 }

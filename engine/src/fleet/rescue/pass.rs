@@ -170,7 +170,10 @@ fn copy_all(
         1,
     );
     let mut scratch = Scratch::create(&config, own.min_free_bytes)?;
-    let backup_ms = backup.map(|backup| backup.manifest.began_at_ms);
+    let mut loss = Loss {
+        backup_ms: backup.map(|backup| backup.manifest.began_at_ms),
+        oldest_quarantined: None,
+    };
     let backup = backup.filter(|_| !cursor.skips_backup);
     scratch.take(backup.map_or(0, |backup| scratch::bytes_needed(&backup.manifest)))?;
     // The log is read first, because its retention continues while the copying is paced or paused.
@@ -200,6 +203,9 @@ fn copy_all(
                 unfinished.get_or_insert_with(|| Unfinished::of(&config, &loaded.state));
             }
             crate::fleet::counts::save_rescued(fleet, backup, shard, &loaded.state);
+            if !mutations::is("release_mints_element_ids") {
+                loss.add_quarantine(&loaded.state);
+            }
             stored = Some(loaded);
         }
         let damaged = match &mut stored {
@@ -232,10 +238,6 @@ fn copy_all(
     }
     if writer.has_faults() {
         // Otherwise Redis would make all nodes drop the events that the providers send again.
-        let loss = Loss {
-            backup_ms,
-            oldest_quarantined: None,
-        };
         lost_periods::publish_of_peer(&fleet.system, &config, loss);
     }
     writer.finish()

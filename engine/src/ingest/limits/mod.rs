@@ -84,6 +84,15 @@ impl Limiter {
         Ok(())
     }
 
+    /// An empty lease of the tenant's backlog, if it has a quota.
+    pub(super) fn backlog(&self, source: &Source) -> Option<Lease> {
+        self.node
+            .of_source(source, &*self.host)
+            .backlog
+            .clone()
+            .map(Lease::new)
+    }
+
     /// Reserves room for a hook in its tenant's backlog. Returns `None` if there is no quota.
     pub(super) fn reserve(
         &self,
@@ -91,8 +100,7 @@ impl Limiter {
         ip: IpAddr,
         hook: &dyn Item,
     ) -> Result<Option<Lease>, Limited> {
-        let backlog = self.node.of_source(source, &*self.host).backlog.clone();
-        let Some(mut lease) = backlog.map(Lease::new) else {
+        let Some(mut lease) = self.backlog(source) else {
             return Ok(None);
         };
         match lease.take(Amount::new(1, hook.record_bytes() as u64)) {

@@ -8,17 +8,18 @@ use ankusa_wal::hook::Verification;
 use ankusa_wal::{Disk, HookId, Seq};
 
 use super::{Ingest, Outcome};
-use crate::commit::group::driver::NotTaken;
-use crate::commit::group::{Item, Verdict};
+use crate::commit::group::Verdict;
 use crate::config::dedupe_key::BODY_SHA256_KEY;
+use crate::config::previous_keys::PreviousKey;
 use crate::dedupe::claims::{Claimed, KeyHash};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 use crate::dedupe::{DedupeKey, KeyPlan, dedupe_hash};
+use crate::ingest::element::{Element, bodies_differ};
 use crate::ingest::item::{Dedupe, HeaderSet, IngestItem};
 use crate::ingest::limits::Limited;
 use crate::ingest::sources::Source;
 use crate::ingest::tags::Tags;
-use crate::ingest::{answers, fingerprint, routes};
+use crate::ingest::{answers, routes};
 use crate::platform::budget::Lease;
 use crate::routing::Decision;
 use crate::syntax::Lookup;
@@ -30,13 +31,23 @@ pub(in crate::ingest) struct NewHook {
     pub(in crate::ingest) request: Request,
     pub(in crate::ingest) source: Rc<Source>,
     pub(in crate::ingest) id: HookId,
-    /// A hook from quarantine must keep its id.
+    /// A hook from quarantine, or an element of one, must have the same id in every release.
     pub(in crate::ingest) is_released: bool,
     pub(in crate::ingest) received_at_ms: u64,
     pub(in crate::ingest) verification: Verification,
     /// The start of the request's deadline.
     pub(in crate::ingest) started_us: u64,
     pub(in crate::ingest) tags: Option<Box<Tags>>,
+}
+
+impl NewHook {
+    pub(super) fn single(&self) -> Option<&bytes::Bytes> {
+        self.tags.as_ref()?.single.as_ref()
+    }
+
+    pub(super) fn element(&self) -> Option<&Element> {
+        self.tags.as_ref()?.element.as_ref()
+    }
 }
 
 /// A hook whose commit has begun. The commit continues if this is dropped.
@@ -48,6 +59,7 @@ pub(super) struct Submitted {
     _reservation: Option<Lease>,
 }
 
+#[derive(Clone, Copy)]
 pub(super) enum NotStored {
     Duplicate(HookId),
     Unavailable(Outcome),
@@ -80,6 +92,7 @@ impl<D: Disk> Ingest<D> {
     /// Claims the hook's dedupe key and queues it for the commit.
     pub(super) async fn submit(&self, mut hook: NewHook) -> Result<Submitted, NotStored> {
         self.assign_group(&mut hook).await;
+        let batch = hook.tags.as_mut().and_then(|tags| tags.admission.take());
         let (source, id, started_us) = (&hook.source, hook.id, hook.started_us);
         // A flagged hook gets no key. Otherwise a forged request could make the genuine one a duplicate.
         let dedupe = match hook.verification {
@@ -113,6 +126,13 @@ impl<D: Disk> Ingest<D> {
         {
             Box::pin(self.check_previous_key(&hook, previous, claim)).await?;
         }
+        if source.dedupe.is_some() && hook.single().is_some() {
+            let previous = PreviousKey {
+                key: KeyPlan::Headers([BODY_SHA256_KEY.into()].into()),
+                needs_same_body: false,
+            };
+            Box::pin(self.check_previous_key(&hook, &previous, claim)).await?;
+        }
         let item = Rc::new(IngestItem {
             id,
             kept: HeaderSet::kept(&hook.request, &hook.source),
@@ -131,42 +151,21 @@ impl<D: Disk> Ingest<D> {
             seq: Cell::new(Seq(0)),
             waker: RefCell::new(None),
         });
-        // After the claim, so that a duplicate is acknowledged even at the quota.
-        let mut reservation =
-            match self.check(|l| l.reserve(&item.source, item.request.peer.ip(), &*item)) {
-                Ok(reservation) => reservation,
-                Err(limited) => {
-                    if let Some(claim) = item.claim {
-                        self.claims.release(claim);
-                    }
-                    return Err(NotStored::Limited(limited));
-                }
-            };
         let queued_us = self.host.mono_us();
-        let submitted = self
-            .commit
-            .submit(Rc::clone(&item) as Rc<dyn Item>, started_us);
-        if let Err(refused) = submitted {
-            // Nothing was written, so free the key.
-            if let Some(claim) = item.claim {
-                self.claims.release(claim);
-            }
-            let NotTaken::Intake(reason) = refused else {
-                return Err(NotStored::Unavailable(Outcome::Overload));
-            };
-            self.observer.refused(reason.word());
-            return Err(NotStored::Unavailable(Outcome::IntakeUnavailable));
-        }
-        if let Some(commit) = self.commit.wal()
-            && let Some(reservation) = reservation.take()
-        {
-            commit.hold_until_stored(reservation);
+        // After the claim, so that a duplicate is acknowledged even at the quota.
+        let queued = match &batch {
+            Some(batch) => self.enqueue_element(&item, batch).await,
+            None => self.enqueue(&item, started_us),
+        };
+        // Nothing was written, so free the key.
+        if let Some(claim) = item.claim.filter(|_| queued.is_err()) {
+            self.claims.release(claim);
         }
         Ok(Submitted {
             item,
             decision,
             queued_us,
-            _reservation: reservation,
+            _reservation: queued?,
         })
     }
 
@@ -259,7 +258,7 @@ impl<D: Disk> Ingest<D> {
         original: HookId,
     ) -> NotStored {
         self.count_duplicate(source, id);
-        if fingerprint::differ(original, id) && !source.endpoint.config.options.ignores_mismatch {
+        if bodies_differ(source, original, id) && !source.endpoint.config.options.ignores_mismatch {
             let (key, now_ms) = (dedupe.key.as_bytes(), self.host.wall_ms());
             self.observer.mismatched();
             self.observer.mismatched_at(source, key, original, now_ms);
@@ -271,32 +270,28 @@ impl<D: Disk> Ingest<D> {
         let (request, source) = (&hook.request, &hook.source);
         let (plan, ttl_s) = source.dedupe.as_ref()?;
         // The key of an element could be the same for different batches, so a whole one gets its hash.
-        let is_whole = source.split().is_some()
-            && hook.tags.as_ref().is_none_or(|tags| tags.element.is_none());
+        let is_whole = source.split().is_some() && hook.element().is_none();
         let of_whole = is_whole.then(|| KeyPlan::Headers([BODY_SHA256_KEY.into()].into()));
         let plan = of_whole.as_ref().unwrap_or(plan);
         let head = request.head();
         let headers = |name: &str| Lookup::of(name, head.headers());
-        let key = plan
+        let mut key = plan
             .extract(headers, &request.body, || self.yield_if_due())
-            .await
-            .inspect_err(|reason| self.observer.key_missing(source.index, *reason))
-            .ok()?;
-        if let Some(keys) = self.hashed_keys.get() {
-            keys.note(hook.id, plan, &key);
+            .await;
+        if let (Some(keys), Ok(key)) = (self.hashed_keys.get(), &key) {
+            keys.note(hook.id, plan, key);
         }
-        Some(self.hashed(source, key, *ttl_s))
+        if let Some((element, rule)) = hook.element().zip(source.split()) {
+            key = element.key(key, rule, &*self.host).await;
+        }
+        let key = key.inspect_err(|reason| self.observer.key_missing(source.index, *reason));
+        Some(self.hashed(source, key.ok()?, *ttl_s))
     }
 
-    /// The release of a batch is retried from its first element. Without keys, a batch that exceeds a quota
-    /// would never reach its last.
+    /// An interrupted release of a batch starts again at its first element, and would repeat those without keys.
     fn dedupe_released(&self, hook: &NewHook) -> Option<Dedupe> {
-        let element = hook
-            .tags
-            .as_ref()
-            .filter(|tags| tags.is_released)?
-            .element?;
-        Some(self.hashed(&hook.source, element.key()?, RELEASED_TTL_S))
+        let element = hook.element().filter(|_| hook.is_released)?;
+        Some(self.hashed(&hook.source, element.key_of_position()?, RELEASED_TTL_S))
     }
 
     pub(super) fn hashed(&self, source: &Source, key: DedupeKey, ttl_s: u32) -> Dedupe {

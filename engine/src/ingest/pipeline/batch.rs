@@ -1,34 +1,35 @@
 //! Applies `split` and `group_by` to a verified request.
 //!
-//! A batch is not atomic. Each element is an ordinary hook, and the response is 2xx only if all of them are
-//! committed or duplicates. No element holds its claim while it waits for another, so batches that overlap
-//! cannot deadlock.
+//! Each element is an ordinary hook, and the response is 2xx only if all of them are committed or duplicates.
+//! The limits [admit](super::admission) a batch whole, but a fault can leave a part of it stored. No element holds
+//! its claim while it waits for another, so batches that overlap cannot deadlock.
 
 use std::rc::Rc;
 
 use ankusa_net::server::{Request, Response};
 use ankusa_wal::hook::{Headers, Verification};
-use ankusa_wal::{Disk, HookId};
+use ankusa_wal::{Disk, HookId, mutations};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::accept::{NewHook, NotStored, Submitted};
+use super::admission::Admission;
 use super::{Ingest, Outcome};
-use crate::config::grouping::Split;
 use crate::config::routing::RoutingConfig;
+use crate::config::split::Split;
+use crate::ingest::element::Element;
 use crate::ingest::item::Kept;
 use crate::ingest::mint::Minter;
 use crate::ingest::sources::Source;
-use crate::ingest::tags::{Element, Tags};
+use crate::ingest::tags::Tags;
 use crate::ingest::{answers, fingerprint, routes};
+use crate::platform::budget::Amount;
 use crate::platform::metrics::added::AddedMetric;
-use crate::routing::{self, SplitError};
+use crate::routing::{self, SplitError, SplitLimits};
 use crate::syntax::describes_body;
 
 /// The elements that are submitted together. The next ones are prepared while these are written.
 const WINDOW: usize = 256;
-/// Limit on the headers of all elements of a request.
-const HEADS_BYTES_MAX: usize = 32 << 20;
 
 /// What became of the elements so far.
 #[derive(Default)]
@@ -39,25 +40,27 @@ struct Tally {
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Commits the elements of `hook`, whose id becomes that of the batch, or else the whole hook. `minter`
-    /// makes their ids.
+    /// Commits the elements of `hook`, whose id becomes that of the batch, or else the whole hook. Leaves
+    /// out the elements for whose id `is_wanted` is false.
     pub(in crate::ingest) async fn accept_batch(
         &self,
         hook: NewHook,
         rule: &Split,
-        minter: &Minter,
+        is_wanted: &mut dyn FnMut(HookId) -> bool,
     ) -> (Option<Outcome>, Response) {
         let (source, pause) = (&hook.source, || routing::yield_if_due(&*self.host));
         let found = async {
             if hook.verification == Verification::Flagged {
                 return Err(SplitError::Flagged);
             }
-            let bodies = routing::split(rule, &hook.request.body, pause).await?;
-            let fits = |head: &Request| head.head_bytes().len() * bodies.len() <= HEADS_BYTES_MAX;
+            let limits = SplitLimits::REQUEST;
+            let pieces = routing::split(rule, &hook.request.body, limits, pause).await?;
+            let fits =
+                |head: &Request| head.head_bytes().len() * pieces.len() <= limits.repeated_bytes;
             let head = element_head(&hook.request, source).filter(fits);
-            Ok((head.ok_or(SplitError::LargeHead)?, bodies))
+            Ok((head.ok_or(SplitError::LargeHead)?, pieces))
         };
-        let (head, bodies) = match found.await {
+        let (head, pieces) = match found.await {
             Ok(found) => found,
             Err(error) => {
                 self.count(AddedMetric::BatchesUnsplit, 1);
@@ -67,33 +70,46 @@ impl<D: Disk> Ingest<D> {
                 return self.accept(hook).await;
             }
         };
-        let count = bodies.len();
-        let prepare = async |(element, body): (Element, Bytes)| {
-            let random = fingerprint::random_bits(&*self.host, &body).await;
-            let element = Some(element);
-            NewHook {
-                request: ankusa_net::internal::with_body(&head, body),
-                source: Rc::clone(source),
-                id: minter.mint(hook.received_at_ms, random),
-                is_released: false,
-                tags: Some(Box::new(Tags {
-                    element,
-                    is_released: hook.is_released,
-                    ..Tags::default()
-                })),
-                ..hook
-            }
+        let count = pieces.len();
+        let single = pieces[0].is_single.then(|| hook.request.body.clone());
+        let sizes = pieces
+            .iter()
+            .map(|piece| head.head_bytes().len() + piece.body.len() + piece.context.len());
+        let admission = Admission::new(
+            Amount::new(count as u64, sizes.sum::<usize>() as u64),
+            hook.is_released,
+        );
+        let prepare = async |element: Element| NewHook {
+            request: ankusa_net::internal::with_body(&head, element.body().clone()),
+            source: Rc::clone(source),
+            id: match hook.is_released && mutations::is("release_mints_element_ids") {
+                true => {
+                    let random = fingerprint::random_bits(&*self.host, element.body()).await;
+                    Minter::new(0).mint(hook.received_at_ms, random)
+                }
+                false => element.id(rule, &*self.host).await,
+            },
+            // Each element has its own deadline, or every retry of a slow batch would end at the same element.
+            started_us: self.host.mono_us(),
+            tags: Some(Box::new(Tags {
+                element: Some(element),
+                admission: Some(Rc::clone(&admission)),
+                single: single.clone(),
+                ..Tags::default()
+            })),
+            ..hook
         };
         // One at a time, the elements are committed in their order. That is slow only if a claim must wait.
         let is_serial =
             self.claims.is_local() || source.routing().is_some_and(RoutingConfig::has_sequence);
-        let mut elements = Element::all(hook.id, count).zip(bodies).peekable();
+        let mut elements = Element::all(hook.id, pieces).peekable();
         let (mut tally, mut written) = (Tally::default(), Vec::new());
         while elements.peek().is_some() && tally.failure.is_none() {
             let (mut window, mut claiming) = (Vec::with_capacity(count.min(WINDOW)), Vec::new());
             for element in elements.by_ref().take(WINDOW) {
                 let element = prepare(element).await;
                 match is_serial {
+                    _ if !is_wanted(element.id) => {}
                     true => window.push(self.submit(element).await),
                     false => claiming.push(self.submit(element)),
                 }
@@ -136,7 +152,7 @@ impl<D: Disk> Ingest<D> {
                     tally.duplicates += 1;
                     original
                 }
-                Err(_) if ankusa_wal::mutations::is("batch_ignores_failure") => continue,
+                Err(_) if mutations::is("batch_ignores_failure") => continue,
                 Err(failure) => {
                     tally.failure.get_or_insert(failure);
                     continue;
@@ -155,6 +171,8 @@ impl<D: Disk> Ingest<D> {
         let group = match routing::plain_group(rule, &hook.request.body) {
             // A forged request must not take the turn or the place of a genuine hook.
             _ if hook.verification == Verification::Flagged => Ok(Default::default()),
+            // `status` reports it as a batch that was stored whole.
+            _ if config.split.is_some() && tags.element.is_none() => Ok(Default::default()),
             Some(group) => Ok(group),
             None => {
                 let headers = Kept::of(&hook.request, &hook.source).with(Some(tags));

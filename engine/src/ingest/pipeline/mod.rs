@@ -2,6 +2,7 @@
 //! `screening` and `accept`.
 
 pub(super) mod accept;
+pub(super) mod admission;
 mod batch;
 pub(crate) mod counts;
 mod handler;

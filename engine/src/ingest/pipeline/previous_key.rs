@@ -26,9 +26,12 @@ impl<D: Disk> Ingest<D> {
         let release = claim.map(|claim| ReleaseOnDrop(&*self.claims, claim));
         let head = hook.request.head();
         let headers = |name: &str| Lookup::of(name, head.headers());
-        let key = previous
-            .key
-            .extract(headers, &hook.request.body, || self.yield_if_due());
+        let key =
+            previous
+                .key
+                .extract(headers, hook.single().unwrap_or(&hook.request.body), || {
+                    self.yield_if_due()
+                });
         let dedupe = key.await.ok().map(|key| self.hashed(&hook.source, key, 0));
         if let Some(dedupe) = dedupe.filter(|old| claim.is_none_or(|claim| claim.key != old.hash)) {
             // Fleet claims are tracked by ID, so the lookup needs one of its own.

@@ -128,7 +128,7 @@ impl<D: Disk> Ingest<D> {
         };
         match source.split() {
             // Boxed, so that its state does not enlarge the future of every other request.
-            Some(rule) => Box::pin(self.accept_batch(hook, rule, &self.minter)).await,
+            Some(rule) => Box::pin(self.accept_batch(hook, rule, &mut |_| true)).await,
             None => self.accept(hook).await,
         }
     }

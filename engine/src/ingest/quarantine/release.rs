@@ -3,10 +3,9 @@
 //! The store ends the quarantined copy in the group that holds the accepted one, so a crash cannot
 //! leave both or neither in a shard.
 
-use ankusa_wal::{Disk, Envelope};
+use ankusa_wal::{Disk, Envelope, HookId};
 
 use super::entry;
-use crate::ingest::mint::Minter;
 use crate::ingest::pipeline::accept::NewHook;
 use crate::ingest::{Ingest, Screening};
 use crate::platform::metrics::IngestOutcome as Outcome;
@@ -29,7 +28,8 @@ pub(crate) enum NotReleased {
 impl<D: Disk> Ingest<D> {
     /// Verifies a quarantined hook with the current settings of its source, as of its time of
     /// receipt. Unless `dry_run` is set, a valid hook is then committed. A duplicate of an accepted
-    /// hook also counts as released.
+    /// hook also counts as released. Returns the ids of the elements if it is split, without those that
+    /// are erased or already stored.
     ///
     /// # Cancel safety
     /// Must run to completion.
@@ -37,7 +37,8 @@ impl<D: Disk> Ingest<D> {
         &self,
         envelope: &Envelope<'_>,
         dry_run: bool,
-    ) -> Result<(), NotReleased> {
+        is_erased: impl Fn(HookId) -> bool,
+    ) -> Result<Vec<HookId>, NotReleased> {
         let source = self.sources().find(envelope.tenant, envelope.source);
         let (Some(quarantine), Some(source), Some(request)) =
             (self.quarantine.get(), source, entry::to_request(envelope))
@@ -50,24 +51,24 @@ impl<D: Disk> Ingest<D> {
             return Err(NotReleased::Unverified);
         };
         if dry_run {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let is_quarantined = || {
             let mut stores = quarantine.stores.iter();
             stores.any(|store| store.state().quarantined(id).is_some())
         };
-        let is_copy_durable = {
+        let is_copy_durable = |id| {
             let state = quarantine.commit.store().state();
             let copy = state.slot_of_id(id).and_then(|slot| state.hook(slot));
             copy.map(|copy| copy.is_durable)
         };
-        if is_copy_durable == Some(true) {
-            return Ok(());
+        if is_copy_durable(id) == Some(true) {
+            return Ok(Vec::new());
         }
         if quarantine.commit.admit().is_err() {
             return Err(NotReleased::Refused(Outcome::StoreUnavailable));
         }
-        if is_copy_durable.is_some()
+        if is_copy_durable(id).is_some()
             || !is_quarantined()
             || !quarantine.releasing.borrow_mut().insert(id)
         {
@@ -83,16 +84,22 @@ impl<D: Disk> Ingest<D> {
             started_us: host.mono_us(),
             tags: None,
         };
+        let mut elements = Vec::new();
+        let mut is_wanted = |element| {
+            let is_wanted = !is_erased(element) && is_copy_durable(element) != Some(true);
+            elements.extend(is_wanted.then_some(element));
+            is_wanted
+        };
         let (outcome, _) = match source.split() {
-            // The elements get ids of the time of receipt. The caller deletes the batch after the last.
-            Some(rule) => self.accept_batch(hook, rule, &Minter::new(id.0[9])).await,
+            // The caller deletes the batch after its last element.
+            Some(rule) => self.accept_batch(hook, rule, &mut is_wanted).await,
             None => self.accept(hook).await,
         };
         quarantine.releasing.borrow_mut().remove(&id);
         match outcome {
-            Some(Outcome::Committed | Outcome::Duplicate) => Ok(()),
+            Some(Outcome::Committed | Outcome::Duplicate) => Ok(elements),
             // The local half is durable, and the reconciler completes the other one.
-            _ if !is_quarantined() => Ok(()),
+            _ if !is_quarantined() => Ok(elements),
             // A release is exempt from every limit in `rate_limits` except the backlog quota.
             Some(Outcome::RateLimited) => Err(NotReleased::Quota(
                 String::from_utf8_lossy(envelope.tenant).into(),

@@ -8,14 +8,18 @@ use std::rc::Rc;
 
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::{Row, RowState};
-use ankusa_wal::{Delivery, DeliveryState, Disk, Record, State};
+use ankusa_wal::{Delivery, DeliveryState, Disk, Record, Seq, SinkNo, State};
 
 use super::job::{Page, Replayer, Selection, Step};
 use super::runner::Handles;
+use super::split::{self, Splitter};
 use super::walk::Walk;
+use crate::cores::Core;
 use crate::delivery::dispatch::LaneState;
 use crate::jobs::revive::Reviver;
 use crate::jobs::scan::dead_letters::{died_ms, received_ms};
+use crate::platform::disk::NodeDisk;
+use crate::shard::Shard;
 
 /// Limit on the rows that one step moves.
 const STEP_ROWS: u64 = 256;
@@ -26,13 +30,38 @@ pub(crate) struct DeadLetters<D: Disk> {
     shard: Handles<D>,
     /// Without it, hooks whose source was unknown are skipped.
     reviver: Option<Reviver>,
+    /// Without it, a batch that is stored whole is not split.
+    pub(super) core: Option<(Rc<Core>, Rc<Shard<NodeDisk>>)>,
     /// The number of steps, which is the cursor, and the position after them.
     position: RefCell<(u64, Walk)>,
 }
 
 impl<D: Disk> Replayer for DeadLetters<D> {
     fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
-        Box::pin(async move { Ok(self.next_page(&page)) })
+        Box::pin(async move {
+            let (mut step, whole) = self.next_page(&page);
+            if let (Some((seq, sinks)), Some((core, shard)), Some(replay)) =
+                (whole, &self.core, page.replay)
+                && Splitter::new(core, shard, replay)
+                    .replace(seq, &sinks, &mut step)
+                    .await?
+            {
+                step.made_due.retain(|(own, _)| *own != seq);
+                step.moved += sinks.len() as u64 - 1;
+            }
+            let due_ms = self.shard.commit.host().wall_ms();
+            for &(seq, sink) in &step.made_due {
+                step.batch.record(Record::Delivery(Delivery {
+                    seq,
+                    sink,
+                    attempts: 0,
+                    due_ms,
+                    state: DeliveryState::Due,
+                    reason: 0,
+                }));
+            }
+            Ok(step)
+        })
     }
 }
 
@@ -41,16 +70,18 @@ impl<D: Disk> DeadLetters<D> {
         DeadLetters {
             shard,
             reviver,
+            core: None,
             position: RefCell::default(),
         }
     }
 
-    fn next_page(&self, page: &Page) -> Step {
+    /// A page ends at a hook that may be a whole batch. That is returned with the sinks of its selected dead letters.
+    fn next_page(&self, page: &Page) -> (Step, Option<(Seq, Vec<SinkNo>)>) {
         let (shard, (steps, mut walk)) = (&self.shard, self.position.take());
         if page.cursor.is_empty() {
             walk = Walk::default();
         }
-        let (state, now_ms) = (shard.store.state(), shard.commit.host().wall_ms());
+        let (state, mut whole) = (shard.store.state(), None);
         let (mut step, mut to_revive) = (Step::default(), Vec::new());
         for _ in 0..SCAN_ROWS_MAX {
             if walk.is_ended() || step.moved == STEP_ROWS.min(page.limit as u64) {
@@ -59,8 +90,9 @@ impl<D: Disk> DeadLetters<D> {
             let Some(row) = walk.advance(&state).map(|row| state.row(row)) else {
                 continue;
             };
-            let is_selected = is_selected(&state, &page.selection, page.started_at_ms, row);
-            let hook = state.hook(row.slot).filter(|_| is_selected);
+            let is_selected =
+                |row: &Row| is_selected(&state, &page.selection, page.started_at_ms, *row);
+            let hook = state.hook(row.slot).filter(|_| is_selected(&row));
             let Some((hook, name)) = hook.zip(state.names().get(row.sink)) else {
                 continue;
             };
@@ -83,14 +115,19 @@ impl<D: Disk> DeadLetters<D> {
                 continue;
             }
             step.made_due.push((hook.seq, row.sink));
-            step.batch.record(Record::Delivery(Delivery {
-                seq: hook.seq,
-                sink: row.sink,
-                attempts: 0,
-                due_ms: now_ms,
-                state: DeliveryState::Due,
-                reason: 0,
-            }));
+            if let Some((core, _)) = &self.core
+                && split::may_be_whole(core, (hook.id, &name.tenant, &name.source))
+            {
+                let rows = state
+                    .rows(row.slot)
+                    .map(|row| state.row(row))
+                    .filter(is_selected);
+                let sinks = rows
+                    .map(|row| row.sink)
+                    .filter(|sink| shard.dispatch.sink_state(*sink) != LaneState::Gone);
+                whole = Some((hook.seq, sinks.collect()));
+                break;
+            }
         }
         drop(state);
         if let Some(reviver) = &self.reviver
@@ -102,7 +139,7 @@ impl<D: Disk> DeadLetters<D> {
         step.is_end = walk.is_ended();
         self.position.replace((steps + 1, walk));
         step.cursor = steps.to_be_bytes().into();
-        step
+        (step, whole)
     }
 }
 

@@ -39,6 +39,8 @@ pub(crate) struct Step {
     pub cursor: Vec<u8>,
     pub moved: u64,
     pub skipped: u64,
+    /// A batch counts once in `moved`. Its further elements count here, against the job's rate.
+    pub extra_hooks: usize,
     pub is_end: bool,
     /// The job could not examine some hooks, which may match.
     pub has_gap: bool,

@@ -15,6 +15,7 @@ pub(crate) mod redirect;
 pub(crate) mod restored;
 pub(crate) mod runner;
 mod selection;
+pub(crate) mod split;
 pub(crate) mod task;
 #[cfg(test)]
 mod tests;

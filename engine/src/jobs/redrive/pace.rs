@@ -19,6 +19,8 @@ const DIED_MIN: usize = 10;
 pub(super) struct Pace {
     /// The remainder, in units of `1 / (TICKS_PER_SECOND * shards)` rows.
     credit: u64,
+    /// Rows that were moved beyond the budget, because a batch is moved whole.
+    debt: usize,
 }
 
 impl Pace {
@@ -26,9 +28,15 @@ impl Pace {
     pub(super) fn take(&mut self, per_second: u16, shards: u64) -> usize {
         let letter = TICKS_PER_SECOND * shards;
         self.credit += u64::from(per_second);
-        let whole = self.credit / letter;
+        let whole = (self.credit / letter) as usize;
         self.credit %= letter;
-        whole as usize
+        let repaid = whole.min(self.debt);
+        self.debt -= repaid;
+        whole - repaid
+    }
+
+    pub(super) fn overdraw(&mut self, rows: usize) {
+        self.debt += rows;
     }
 }
 

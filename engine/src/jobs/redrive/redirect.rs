@@ -113,16 +113,9 @@ impl Redirect {
         }
         // IMPORTANT: the copies must be durable before the caller commits the discards. A failed
         // write takes back the hooks of its group, but not its delivery records.
-        let deliveries = Rc::new(RefCell::new(Vec::new()));
-        let (dispatch, added) = (self.home.dispatch.clone(), Rc::clone(&deliveries));
-        let on_delivery = move |seq, sink| {
-            dispatch.set_replay_id(seq, sink, replay);
-            added.borrow_mut().push((seq, sink));
-        };
-        let commit = &self.home.commit;
-        commit.write_rows_with(copies, on_delivery).await?;
+        let deliveries = super::split::write_copies(&self.home, copies, replay).await?;
         if self.home.id == self.shard.id {
-            step.deliveries = deliveries.take();
+            step.deliveries = deliveries;
         }
         Ok(step)
     }

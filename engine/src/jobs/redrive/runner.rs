@@ -140,7 +140,8 @@ impl Runner {
     fn start<D: Disk>(&self, shard: &Shard<D>, id: ReplayId, selection: Selection) {
         let replayer = match &self.core {
             _ if !selection.stores_cursor() => {
-                let own = DeadLetters::new(Handles::of(shard), self.reviver.clone());
+                let mut own = DeadLetters::new(Handles::of(shard), self.reviver.clone());
+                own.core = self.core.clone().map(|(core, shard, _)| (core, shard));
                 Some(Rc::new(own) as Rc<dyn Replayer>)
             }
             Some((core, shard, replayers)) => replayers(core, shard, &selection),

@@ -93,7 +93,10 @@ impl<D: Disk> Task<D> {
                 budget = pace.take(part.per_second, shards).min(STEP_HOOKS_MAX);
             } else {
                 match self.step(&part, budget).await {
-                    Ok(used) => budget = budget.saturating_sub(used),
+                    Ok(used) => {
+                        pace.overdraw(used.saturating_sub(budget));
+                        budget = budget.saturating_sub(used);
+                    }
                     Err(error) => {
                         self.cursor.clear();
                         self.record_error(&error.to_string()).await;
@@ -131,7 +134,8 @@ impl<D: Disk> Task<D> {
         };
         let step = replayer.step(page).await?;
         // A skipped dead letter costs no read, so it does not count against the rate.
-        let used = (step.moved + if stores_cursor { step.skipped } else { 0 }) as usize;
+        let used =
+            (step.moved + if stores_cursor { step.skipped } else { 0 }) as usize + step.extra_hooks;
         let is_idle = used == 0 && !step.is_end && step.cursor == cursor;
         // The job can have been cancelled or replaced in the meantime.
         let Some((slot, mut part)) = self.part().filter(|_| !is_idle) else {

@@ -85,14 +85,14 @@ pub(crate) fn send(
         return Err(SendError::KeyInBatch);
     }
     let mut draft = compose(source, args, &event_id)?;
-    if let Some(split) = split.filter(|_| args.data.is_none()) {
+    let array = split.and_then(|split| split.paths.iter().find(|path| path.has_events));
+    if let Some(array) = array.filter(|_| args.data.is_none()) {
         let batch = json!([serde_json::from_slice::<Value>(&draft.body).unwrap_or_default()]);
-        draft.body = split
-            .path
-            .iter()
-            .rfold(batch, |inner, name| json!({ name: inner }))
-            .to_string()
-            .into();
+        let wrap = |inner: Value, name: &String| match name.as_str() {
+            crate::syntax::WILDCARD | "0" => json!([inner]),
+            _ => json!({ name: inner }),
+        };
+        draft.body = array.segments.iter().rfold(batch, wrap).to_string().into();
     }
     let host = draft
         .headers
@@ -125,9 +125,10 @@ pub(crate) fn send(
         let elements = futures_lite::future::block_on(crate::routing::split(
             split,
             &body,
+            crate::routing::SplitLimits::REQUEST,
             crate::routing::never_yield,
         ));
-        draft.body = elements.map(|all| all[0].to_vec()).unwrap_or_default();
+        draft.body = elements.map(|all| all[0].body.to_vec()).unwrap_or_default();
     }
     Ok(Sent {
         accepted: (200..300).contains(&status) && parsed["status"] != "quarantined",

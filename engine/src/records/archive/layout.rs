@@ -4,7 +4,6 @@
 //! directory. The name contains the SHA-256 of the content: writers need no coordination, and a
 //! write can only replace an identical object.
 
-use std::collections::HashSet;
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -14,6 +13,7 @@ use ankusa_wal::HookId;
 use aws_lc_rs::digest;
 
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::element_id::ErasedSet;
 
 pub(crate) const HOUR_MS: u64 = 3_600_000;
 pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
@@ -137,9 +137,9 @@ impl Listing {
     }
 
     /// The hooks of this hour that were erased.
-    pub(crate) fn erased(&self) -> HashSet<HookId> {
+    pub(crate) fn erased(&self) -> ErasedSet {
         let id = |(name, _): &(String, u64)| HookId::parse(name.strip_prefix(ERASED_PREFIX)?);
-        self.files.iter().filter_map(id).collect()
+        ErasedSet(self.files.iter().filter_map(id).collect())
     }
 }
 

@@ -12,7 +12,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ingest::is_kept;
-use crate::syntax::{BATCH_ID, BATCH_ITEM};
+use crate::syntax::BATCH_HEADERS;
 
 /// The field names are part of the object format.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ impl<'a> Line<'a> {
         // Ingest has removed credentials already. A replayed record may come from another writer.
         let headers = hook
             .headers()
-            .filter(|(name, _)| is_kept(name) || [BATCH_ID, BATCH_ITEM].contains(name));
+            .filter(|(name, _)| is_kept(name) || BATCH_HEADERS.contains(name));
         Line {
             id: hook.id,
             received_at: hook.received_at_ms,

@@ -11,19 +11,21 @@ use std::time::Duration;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::format::envelope;
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::{HookId, Host, SinkNo};
+use ankusa_wal::{Envelope, HookId, Host, SinkNo};
 
 use super::ArchiveError;
 use super::erase;
 use super::feeder::each_held;
-use super::layout::Period;
+use super::layout::{HOUR_MS, Listing, Period};
 use super::readers::read;
 use super::walk::{Next, Position, Walk};
 use crate::cores::{Core, ask};
 use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
+use crate::jobs::redrive::split::{self, Splitter};
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::disk::NodeDisk;
 use crate::shard::Shard;
+use crate::syntax::BATCH_ID;
 
 /// The size limit of a page. A larger hook gets a page of its own.
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
@@ -114,7 +116,7 @@ impl Redrive {
             ..Step::default()
         };
         self.walk.replace(Some(walk));
-        self.target.add(hooks, &page.selection, &mut step).await;
+        self.target.add(hooks, &page, &mut step).await?;
         Ok(step)
     }
 
@@ -169,19 +171,61 @@ impl Target {
     }
 
     /// Adds the envelopes `hooks` to a step, and counts those that no sink wants as skipped.
-    pub(crate) async fn add(&self, hooks: Vec<Vec<u8>>, selection: &Selection, step: &mut Step) {
+    pub(crate) async fn add(
+        &self,
+        hooks: Vec<Vec<u8>>,
+        page: &Page,
+        step: &mut Step,
+    ) -> Result<(), Box<dyn Error>> {
         self.sinks.borrow_mut().clear();
         for hook in hooks {
-            let mut sinks = self.sinks_of(&hook, selection);
+            let mut sinks = self.sinks_of(&hook, &page.selection);
             crate::jobs::redrive::apply_filters(&self.core, &self.shard, &hook, &mut sinks).await;
             if sinks.is_empty() {
                 step.skipped += 1;
             } else {
                 step.moved += 1;
                 self.sinks.borrow_mut().extend(&sinks);
-                step.batch.hook(hook, sinks);
+                if !self.split(&hook, &sinks, page, step).await? {
+                    step.batch.hook(hook, sinks);
+                }
             }
         }
+        Ok(())
+    }
+
+    /// Stores the elements of a batch that was stored whole. Returns false for any other hook.
+    async fn split(
+        &self,
+        hook: &[u8],
+        sinks: &[SinkNo],
+        page: &Page,
+        step: &mut Step,
+    ) -> Result<bool, Box<dyn Error>> {
+        let is_request = |hook: Envelope<'_>| hook.headers().all(|(name, _)| name != BATCH_ID);
+        let is_whole = split::may_be_whole(&self.core, envelope::peek(hook))
+            && Envelope::parse(hook).is_ok_and(is_request);
+        let Some(replay) = page.replay.filter(|_| is_whole) else {
+            return Ok(false);
+        };
+        let mut splitter = Splitter::new(&self.core, &self.shard, replay);
+        // The earlier hooks of the page go first.
+        splitter
+            .write(std::mem::take(&mut step.batch), step)
+            .await?;
+        let hour = received_ms(&envelope::peek(hook).0.0) / HOUR_MS;
+        match read(&self.core, TIMEOUT, move |store| {
+            Ok(Listing::of(store, hour)?.erased())
+        })
+        .await
+        {
+            Err(ArchiveError::Disabled) => {}
+            marked => splitter.marked = marked?,
+        }
+        let is_split = splitter.store(hook, sinks, step).await?;
+        // The later hooks of the page may have been erased meanwhile.
+        splitter.check_erasures()?;
+        Ok(is_split)
     }
 
     /// The selected sinks of a hook's source. Empty if the hook cannot be delivered.

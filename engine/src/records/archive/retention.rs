@@ -1,6 +1,5 @@
 //! Deletes objects that are older than `archive.retention_days`, on a thread of its own.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -111,7 +110,7 @@ pub(super) fn expire(
         deleted += own.len() as u64;
         // IMPORTANT: a marker must outlive every object that may contain its hook.
         if own.len() == hooks.len() + history.len() {
-            for id in BTreeSet::from_iter(listing.erased()) {
+            for id in listing.erased().0 {
                 layout::remove(store, &layout::marker_path(id))?;
             }
         }

@@ -1,7 +1,6 @@
 //! Finds archived hooks by id or dedupe key, newest first, within a time limit. Blocking.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
 
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::HookId;
@@ -11,6 +10,7 @@ use super::layout::{self, Entry, HOUR_MS, Listing, Period};
 use super::line::Line;
 use super::object::{fingerprint, key_fingerprint};
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::element_id::ErasedSet;
 use crate::platform::system::Deadline;
 
 /// How many objects are read at once.
@@ -67,7 +67,7 @@ impl Wanted {
         store: &dyn BackupStore,
         entry: &Entry,
         period: &Period,
-        erased: &HashSet<HookId>,
+        erased: &ErasedSet,
     ) -> Result<Option<Match>, ArchiveError> {
         let (column, wanted) = match self {
             Wanted::Id(id) => (0, fingerprint(&[&id.0])),

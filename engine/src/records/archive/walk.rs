@@ -12,6 +12,7 @@ use super::layout::{self, Entry, Listing, Period};
 use super::line::Line;
 use super::object::Frame;
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::element_id::ErasedSet;
 use crate::platform::system::System;
 
 /// At least this many recent ids are remembered, to skip hooks that were archived twice.
@@ -48,7 +49,7 @@ pub(super) struct Walk {
     lines: VecDeque<Line<'static>>,
     recent: [HashSet<HookId>; 2],
     /// The erased hooks of the current hour.
-    erased: HashSet<HookId>,
+    erased: ErasedSet,
     /// When they were listed.
     listed: Option<Instant>,
     /// The last argument of [`Walk::note_erasures`].
@@ -74,7 +75,7 @@ impl Walk {
             frame_line: 0,
             lines: VecDeque::new(),
             recent: Default::default(),
-            erased: HashSet::new(),
+            erased: ErasedSet::default(),
             listed: None,
             erasures: 0,
         })

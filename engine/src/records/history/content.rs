@@ -186,7 +186,9 @@ impl ContentFilter {
             && key.unwrap_or_else(|| is_whole_batch && self.key_text().is_some_and(is_in_body))
             && batch == Some(true);
         let may_match = match self.condition.as_ref().filter(|_| may_match) {
-            Some(condition) => condition.is_true(&hook, trace.event_type.as_deref())?,
+            Some(condition) => {
+                condition.selects(settings.as_deref(), &hook, trace.event_type.as_deref())?
+            }
             None => may_match,
         };
         match may_match && [event_type, group, key].contains(&None) {

@@ -18,6 +18,7 @@ use super::requests::{FramePeriods, OpenObject, period_of};
 use super::times::{Times, time};
 use super::trace::Trace;
 use super::{Place, Writers};
+use crate::platform::element_id::{self, ErasedSet};
 use crate::platform::system::Deadline;
 use crate::records::archive::ArchiveError;
 use crate::records::archive::layout::{
@@ -26,12 +27,17 @@ use crate::records::archive::layout::{
 use crate::records::archive::object::Frame;
 use crate::records::archive::readers::Pacer;
 
+/// What the line of an erasure contains.
+pub(super) const ERASURE: &str = "\"erased_at\":";
+
 pub(super) struct Reader<'a> {
     local: Option<&'a dyn BackupStore>,
     pub(super) archive: Option<&'a dyn BackupStore>,
     open: Vec<Arc<Block>>,
     /// The markers of each hour of the archive that was listed.
-    erased: BTreeMap<u64, HashSet<HookId>>,
+    erased: BTreeMap<u64, ErasedSet>,
+    /// The erasures in the lines that were read. That of a request also hides its elements.
+    noted: ErasedSet,
     /// The sorted erasures in the backup store, which this node may have missed.
     pub(super) recorded: Arc<[HookId]>,
     pub(super) writers: Writers,
@@ -99,6 +105,7 @@ impl<'a> Reader<'a> {
             archive: Some(store),
             open: Vec::new(),
             erased: BTreeMap::new(),
+            noted: ErasedSet::default(),
             recorded: Arc::default(),
             writers: Writers::ALL,
             other_writers: BTreeSet::new(),
@@ -111,7 +118,8 @@ impl<'a> Reader<'a> {
     pub(super) fn is_erased(&self, id: HookId) -> bool {
         let markers = self.erased.get(&(time(id) / HOUR_MS));
         markers.is_some_and(|markers| markers.contains(&id))
-            || self.recorded.binary_search(&id).is_ok()
+            || self.noted.contains(&id)
+            || element_id::covers(&self.recorded, id)
     }
 
     /// The hooks among `ids` that the history has. It stops at the deadline, after the newest hour.
@@ -311,7 +319,15 @@ impl<'a> Reader<'a> {
             Part::Block(block) => block.text()?,
             Part::Hour(_) | Part::Object(..) | Part::Requests(_) => Vec::new(),
         };
-        Ok(self.decode(bytes))
+        let text = self.decode(bytes);
+        if !matches!(part, Part::RequestFrame(..)) && text.contains(ERASURE) {
+            let lines = text.lines().filter(|line| line.contains(ERASURE));
+            let traces = lines.filter_map(|line| Trace::parse(line.as_bytes()));
+            self.noted
+                .0
+                .extend(traces.filter_map(|trace| trace.erased_at.map(|_| trace.id)));
+        }
+        Ok(text)
     }
 
     fn decode(&mut self, bytes: Vec<u8>) -> String {

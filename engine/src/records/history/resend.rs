@@ -25,6 +25,7 @@ use crate::cores::{Core, ask};
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::LaneState;
 use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
+use crate::jobs::redrive::split::Splitter;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::disk::NodeDisk;
 use crate::records::archive::{PAGE_BYTES, Target, erase};
@@ -314,7 +315,7 @@ impl Resend {
         let (count, sink) = (dead.len() as u64, page.selection.sink.clone());
         let retried = retry(&self.core, dead.into(), sink, page.replay).await?;
         (step.moved, step.skipped) = (retried, step.skipped + count - retried);
-        self.target.add(copies, &page.selection, &mut step).await;
+        self.target.add(copies, &page, &mut step).await?;
         Ok(step)
     }
 }
@@ -347,6 +348,11 @@ async fn retry(
             for shard in shards {
                 let mut letters = dead_letters(&shard, &ids, sink.as_deref());
                 if let Some(replay) = replay {
+                    hooks.extend(
+                        Splitter::new(&core, &shard, replay)
+                            .replace_among(&mut letters)
+                            .await,
+                    );
                     make_due(&*core.host, &shard, &mut letters, replay).await;
                 }
                 hooks.extend(letters.into_iter().map(|(id, ..)| id));

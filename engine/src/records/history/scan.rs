@@ -47,7 +47,7 @@ impl Range<'_> {
             .is_some_and(|end_ms| latest_ms >= end_ms)
             || self
                 .needle
-                .is_none_or(|needle| text.contains(needle) || text.contains("\"erased_at\":"))
+                .is_none_or(|needle| text.contains(needle) || text.contains(super::reader::ERASURE))
     }
 }
 

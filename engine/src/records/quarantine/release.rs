@@ -8,18 +8,20 @@ use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, SinkName, SinkNo};
 use futures_util::future::join_all;
 
 use super::{Direction, SLICE_ROWS, is_selected, scan, stored_bytes};
+use crate::commit::rows::table;
 use crate::cores::Core;
 use crate::delivery::ReplayId;
 use crate::delivery::end::End;
 use crate::ingest::quarantine::{Entry, NotReleased};
 use crate::jobs::redrive::job::{self, Kind, Page, Replayer, Step};
-use crate::jobs::redrive::parts;
+use crate::jobs::redrive::{parts, split};
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::{IngestOutcome, Metric};
 use crate::shard::Shard;
 
-/// The hooks of a step are committed concurrently, unless a sink is `ordered`. These limits bound its memory.
+/// The hooks of a step are committed concurrently, unless a sink is `ordered` or a source has `split`. These
+/// limits bound its memory.
 const STEP_HOOKS: usize = 64;
 const STEP_BYTES: u64 = 1 << 20;
 
@@ -70,28 +72,37 @@ impl Replayer for Release {
 impl Release {
     /// The cursor stops before the first hook that must be tried again.
     async fn release_page(&self, page: Page) -> Result<Step, NotReleased> {
-        let ids = self.next_ids(&page).await;
+        let ids = self.next_ids(&page, &page.cursor).await;
         let is_selected = |sink: &SinkName| page.selection.has_source(&sink.tenant, &sink.source);
         let is_ordered = self.shard.dispatch.has_ordered(is_selected).await;
-        let mut results = Vec::new();
-        for together in ids.chunks(if is_ordered { 1 } else { STEP_HOOKS }) {
-            results
-                .extend(join_all(together.iter().map(|id| self.release(*id, page.dry_run))).await);
-            if !matches!(results.last(), Some(Ok(_) | Err(NotReleased::Unverified))) {
+        let is_serial = is_ordered || ids.iter().any(|id| self.may_split(*id));
+        let (mut results, mut extra_hooks) = (Vec::new(), 0);
+        for together in ids.chunks(if is_serial { 1 } else { STEP_HOOKS }) {
+            let own = join_all(together.iter().map(|id| self.release(*id, page.dry_run))).await;
+            extra_hooks += own
+                .iter()
+                .flatten()
+                .map(|hooks| hooks.len() - 1)
+                .sum::<usize>();
+            results.extend(own);
+            if !matches!(results.last(), Some(Ok(_) | Err(NotReleased::Unverified)))
+                || results.len() + extra_hooks >= page.limit
+            {
                 break;
             }
         }
         let mut step = Step {
-            cursor: page.cursor,
+            cursor: page.cursor.clone(),
             is_end: ids.is_empty(),
+            extra_hooks,
             ..Step::default()
         };
         let (mut failure, mut released) = (None, Vec::new());
         for (id, result) in ids.into_iter().zip(results) {
             match result {
-                Ok(deliveries) => {
+                Ok(hooks) => {
                     step.moved += 1;
-                    step.deliveries.extend(deliveries);
+                    step.deliveries.extend(self.deliveries(&hooks));
                     released.push(id);
                 }
                 Err(NotReleased::Unverified) => step.skipped += u64::from(failure.is_none()),
@@ -100,6 +111,10 @@ impl Release {
             if failure.is_none() {
                 step.cursor = id.0.into();
             }
+        }
+        // The job need not wait out its rate after the last batch.
+        if extra_hooks > 0 && failure.is_none() {
+            step.is_end = self.next_ids(&page, &step.cursor).await.is_empty();
         }
         if !page.dry_run {
             // Needed for a duplicate, a batch, and a hook that moved to the core's home shard.
@@ -116,8 +131,8 @@ impl Release {
         }
     }
 
-    async fn next_ids(&self, page: &Page) -> Vec<HookId> {
-        let cursor = page.cursor.as_slice().try_into().ok().map(HookId);
+    async fn next_ids(&self, page: &Page, cursor: &[u8]) -> Vec<HookId> {
+        let cursor = cursor.try_into().ok().map(HookId);
         let (host, limit) = (&*self.core.host, page.limit.min(STEP_HOOKS));
         let found = scan(
             host,
@@ -139,8 +154,20 @@ impl Release {
         ids
     }
 
-    /// Releases one hook and returns its deliveries in this shard.
-    async fn release(&self, id: HookId, dry_run: bool) -> Result<Vec<(Seq, SinkNo)>, NotReleased> {
+    fn may_split(&self, id: HookId) -> bool {
+        let state = self.shard.store.state();
+        let entry = Entry::read(
+            &id.0,
+            state
+                .table(table::QUARANTINE)
+                .get(&id.0)
+                .unwrap_or_default(),
+        );
+        split::source_of(&self.core, entry.tenant, entry.source).is_some()
+    }
+
+    /// Releases one hook and returns its id, or those of its elements.
+    async fn release(&self, id: HookId, dry_run: bool) -> Result<Vec<HookId>, NotReleased> {
         let store = &self.shard.store;
         let seq = store
             .state()
@@ -164,15 +191,25 @@ impl Release {
         let envelope = Envelope::parse(&stored).map_err(|_| NotReleased::Unverified)?;
         let ingest = self.core.ingest.borrow().clone();
         let ingest = ingest.ok_or(NotReleased::InProgress)?;
-        ingest.release(&envelope, dry_run).await?;
-        let state = store.state();
-        let rows = state
-            .slot_of_id(id)
-            .into_iter()
-            .flat_map(|slot| state.rows(slot));
-        Ok(rows
-            .map(|row| state.row(row))
-            .filter_map(|row| Some((state.hook(row.slot)?.seq, row.sink)))
-            .collect())
+        let is_erased = |element| {
+            self.core.node.erased.contains(element) || store.state().quarantined(id).is_none()
+        };
+        let elements = ingest.release(&envelope, dry_run, is_erased).await?;
+        Ok(if elements.is_empty() {
+            vec![id]
+        } else {
+            elements
+        })
+    }
+
+    /// The deliveries of released hooks in this shard.
+    fn deliveries(&self, hooks: &[HookId]) -> Vec<(Seq, SinkNo)> {
+        let state = self.shard.store.state();
+        let slots = hooks.iter().filter_map(|id| state.slot_of_id(*id));
+        let rows = slots
+            .flat_map(|slot| state.rows(slot))
+            .map(|row| state.row(row));
+        rows.filter_map(|row| Some((state.hook(row.slot)?.seq, row.sink)))
+            .collect()
     }
 }

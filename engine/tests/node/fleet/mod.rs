@@ -1,6 +1,7 @@
 //! Nodes that share a backup store. The `fleet` and `operator` drills cover `dual` mode.
 
 mod backfill;
+mod batches;
 mod events;
 mod groups;
 mod problems;

@@ -4,7 +4,7 @@ use super::*;
 use crate::commands::expect;
 use crate::reload::problem;
 
-fn start_with(sink: &Sink, settings: &str, keys: &str, sink_keys: &str) -> Node {
+pub(super) fn start_with(sink: &Sink, settings: &str, keys: &str, sink_keys: &str) -> Node {
     let source = source(keys, &[http_sink(sink, "out", sink_keys)]);
     Node::start_as(
         sink.address,
@@ -14,7 +14,14 @@ fn start_with(sink: &Sink, settings: &str, keys: &str, sink_keys: &str) -> Node 
     )
 }
 
-fn bodies(sink: &Sink, name: &str) -> Vec<String> {
+/// An array of `count` events of type `bounce` without a dedupe key.
+pub(super) fn bounces(count: usize) -> Value {
+    (0..count)
+        .map(|n| json!({ "n": n, "type": "bounce" }))
+        .collect()
+}
+
+pub(super) fn bodies(sink: &Sink, name: &str) -> Vec<String> {
     let requests = requests(sink, name).into_iter();
     let mut bodies = Vec::from_iter(requests.map(|(_, body)| String::from_utf8(body).unwrap()));
     bodies.sort();
@@ -119,7 +126,7 @@ fn a_batch_that_cannot_be_split_is_stored_whole_and_reported() {
 }
 
 #[test]
-fn retries_complete_batches_that_overlap_and_exceed_the_queue() {
+fn batches_that_overlap_and_exceed_the_queue_are_stored_once() {
     let sink = Sink::start(200);
     let node = start_with(
         &sink,
@@ -189,37 +196,138 @@ fn released_batches_above_the_quota_arrive_once_and_in_order_without_keys() {
 }
 
 #[test]
-fn presets_tell_a_retry_from_another_event() {
-    // An event, what a retry changes in it, what makes it another event, and its type.
-    #[rustfmt::skip]
-    let cases = [
-        ("sendgrid", r#"[{"sg_event_id":"a","event":"open","timestamp":1}]"#, ["", ""], [":1", ":2"], "open"),
-        ("hubspot", r#"[{"eventId":7,"objectId":1,"subscriptionType":"deal.creation","attemptNumber":0}]"#, [":0", ":3"], [":1", ":2"], "deal.creation"),
-        ("azure_event_grid", r#"[{"id":"a","eventType":"made","data":1}]"#, ["", ""], [":1", ":2"], "made"),
-        ("line", r#"{"events":[{"webhookEventId":"A1","type":"follow","deliveryContext":{"isRedelivery":false}}]}"#, ["false", "true"], ["A1", "A2"], "follow"),
-        ("gocardless", r#"{"events":[{"id":"EV1","resource_type":"payments","action":"failed"}],"meta":"WB1"}"#, ["WB1", "WB2"], ["EV1", "EV2"], "payments.failed"),
-        ("xero", r#"{"events":[{"resourceId":"r","eventCategory":"INVOICE","eventType":"UPDATE","eventDateUtc":"T1"}],"entropy":"X"}"#, ["X", "Y"], ["T1", "T2"], "INVOICE.UPDATE"),
-    ];
+fn a_batch_is_admitted_whole_or_not_at_all() {
+    for (limit, count, refusal) in [
+        ("rate_limits: { default: { max_queue: 100 } }", 150, 429),
+        (
+            "rate_limits: { default: { max_queue_bytes: 10000 } }",
+            150,
+            429,
+        ),
+        ("queue: { max_records: 64 }", 600, 503),
+    ] {
+        let sink = Sink::start(200);
+        let settings = format!("{limit}\nwal: {{ segment_bytes: 2 MiB, max_live_hooks: 1000 }}\n");
+        let source = source("verify: none, split: $", &[http_sink(&sink, "out", "")]);
+        let node = Node::start_as(sink.address, &[], &settings, &source);
+        expect(&node, "sink pause --source pay", 0, &[]);
+        let (keyed, batch) = (r#"[{"id":1}]"#, bounces(count).to_string());
+        let statuses = [keyed, &batch, &batch, keyed]
+            .map(|body| post_raw(&node, "pay", "", body.as_bytes()).0);
+        assert_eq!(statuses, [201, 201, refusal, 201], "{limit}");
+        assert_eq!(node.get("/v1/wal").1["wal"]["hooks"], count + 1, "{limit}");
+    }
+}
+
+/// A node that has quarantined these batches and would now accept them, and their ids.
+fn with_quarantined(sink: &Sink, batches: &[Value]) -> (Node, Vec<String>) {
+    let verify = "{ type: github, secret: a-wrong-secret-value }";
+    let keys =
+        format!("verify: {verify}, on_verify_failure: quarantine, split: $, group_by: body.n");
+    let node = start_with(sink, "node: { data_dir: ./data, cores: 1 }\n", &keys, "");
+    let ids = batches
+        .iter()
+        .map(|batch| post_raw(&node, "pay", "", batch.to_string().as_bytes()).1)
+        .collect();
+    edit(&node, verify, "none");
+    node.reload();
+    (node, ids)
+}
+
+#[test]
+fn a_release_of_batches_pauses_when_the_consumer_rejects_them() {
+    let sink = Sink::start(422);
+    let (node, _) = with_quarantined(&sink, &vec![bounces(30); 10]);
+    let job = start_job(&node, &json!({ "kind": "quarantine", "per_second": 10 }));
+    node.until("the job stops", || node.get(&job).1["state"] != "running");
+    assert_eq!(node.get(&job).1["state"], "paused");
+    assert!(requests(&sink, "out").len() < 300);
+}
+
+#[test]
+fn erasing_a_request_erases_its_elements() {
     let sink = Sink::start(200);
-    let sources = cases.map(|(name, ..)| {
-        let own = http_sink(&sink, name, "");
-        format!("  {name}: {{ provider: {name}, verify: {{ type: none }}, split: true, sinks: [{own}] }}\n")
+    let (node, ids) = with_quarantined(&sink, &[bounces(7)]);
+    expect(&node, "sink pause --source pay", 0, &[]);
+    finish(&node, &start_job(&node, &json!({ "kind": "quarantine" })));
+    let first = node.post("pay", &bounces(7));
+    let batch = node.ask(&["hook", "show", &first])["batch_id"].clone();
+    // An element is erased alone.
+    let single = node.post("pay", &json!([{ "id": 1 }, { "id": 2 }]));
+    node.until("the archive", || {
+        node.metric("ankusa_archive_hooks_total") == 16.0
     });
-    let node = Node::start_as(sink.address, &[], DISK, &sources.concat());
-    for (name, body, retry, other, kind) in cases {
-        for ([from, to], count) in [(["", ""], 1), (retry, 1), (other, 2)] {
-            assert_eq!(
-                post_raw(&node, name, "", body.replace(from, to).as_bytes()).0,
-                200,
-                "{name}"
-            );
-            until_finished(&node);
-            assert_eq!(requests(&sink, name).len(), count, "{name}");
-        }
+    let erase = format!(
+        "hook erase {} {} {single} --yes",
+        ids[0],
+        batch.as_str().unwrap()
+    );
+    expect(&node, &erase, 0, &["Removed from the store: 15"]);
+    expect(&node, "sink resume --source pay", 0, &[]);
+    replay_archive(&node);
+    assert_eq!(bodies(&sink, "out"), [r#"{"id":2}"#; 2]);
+    assert_eq!(node.ask(&["hook", "show", &first])["state"], "erased");
+    assert_eq!(
+        node.ask(&["hook", "list"])["items"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
+}
+
+#[test]
+fn elements_carry_the_rest_of_their_request_to_each_sink_and_through_the_archive() {
+    const NAME: &str = "x-ankusa-batch-context";
+    let sink = Sink::start(200);
+    let sinks = [
+        http_sink(&sink, "out", ""),
+        http_sink(
+            &sink,
+            "shop",
+            "transform: '(headers.x_ankusa_batch_context | fromjson).shops[0].name'",
+        ),
+        "{ type: file, path: ./hooks.ndjson }, { type: log }".into(),
+    ];
+    let source = source(
+        "verify: none, forward_headers: [], split: 'shops[*].events'",
+        &sinks,
+    )
+    .replace("json: id", "body: sha256");
+    let node = Node::start_as(sink.address, &[], &format!("{DISK}{ARCHIVE}"), &source);
+    // Equal elements under different parents are different events.
+    let body = r#"{"shops": [{"name": "a", "events": [1]}, {"name": "é", "events": [1]}]}"#;
+    for _ in 0..2 {
         assert_eq!(
-            header(&requests(&sink, name)[0].0, "x-ankusa-event-type"),
-            Some(kind)
+            post_raw(
+                &node,
+                "pay",
+                &format!("{NAME}: forged\r\n"),
+                body.as_bytes()
+            )
+            .0,
+            201
         );
     }
-    assert!(problem(&node, "dedupe_mismatch").is_null());
+    replay_archive(&node);
+    let expected = ["\\u00e9", "\\u00e9", "a", "a"]
+        .map(|name| format!(r#"{{"shops":[{{"name":"{name}","events":[]}}]}}"#));
+    let lines = std::fs::read_to_string(node.dir.path().join("hooks.ndjson")).unwrap();
+    let of_file = lines.lines().map(|line| {
+        line.parse::<Value>().unwrap()["headers"][NAME]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    });
+    let of_http = requests(&sink, "out")
+        .into_iter()
+        .map(|(head, _)| header(&head, NAME).unwrap().to_owned());
+    for mut contexts in [Vec::from_iter(of_file), Vec::from_iter(of_http)] {
+        contexts.sort();
+        assert_eq!(contexts, expected);
+    }
+    node.until_logged("batch_context");
+    assert_eq!(bodies(&sink, "out"), ["1"; 4]);
+    assert_eq!(bodies(&sink, "shop"), ["a", "a", "é", "é"]);
+    assert_eq!(header(&requests(&sink, "shop")[0].0, NAME), None);
 }

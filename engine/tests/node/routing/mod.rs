@@ -1,11 +1,13 @@
 //! Event types, filters and transforms.
 
+mod batch_presets;
 mod batches;
 mod filters;
 mod groups;
 mod operator;
 mod recipes;
 mod transform;
+mod whole_batches;
 
 use std::collections::BTreeSet;
 use std::io::Write;

@@ -13,9 +13,9 @@ use super::{Settings, TestArgs, TestError};
 use crate::admin::api::Names;
 use crate::cli::send;
 use crate::config::{Routing, SourceConfig, VerifyConfig};
+use crate::ingest::element::Element;
 use crate::ingest::is_kept;
-use crate::ingest::tags::Element;
-use crate::routing::{self, SplitError, never_yield};
+use crate::routing::{self, SplitError, SplitLimits, never_yield};
 use crate::syntax::{BATCH_ID, describes_body, same_name};
 
 /// The longest name, path or header that an envelope holds.
@@ -111,9 +111,9 @@ impl Sample {
         head.headers
             .retain(|[name, _]| !describes_body(name.as_bytes(), &signatures));
         (head.content_type, head.dedupe_key) = ("application/json".into(), None);
-        let sample = |(element, body): (Element, bytes::Bytes)| {
+        let sample = |element: Element| {
             let mut sample = Sample {
-                body: body.into(),
+                body: element.body().to_vec(),
                 ..head.clone()
             };
             element.visit(&mut |name, value| {
@@ -123,10 +123,14 @@ impl Sample {
             });
             sample
         };
-        let bodies = futures_lite::future::block_on(routing::split(rule, &batch, never_yield));
-        Some(bodies.map(|bodies| {
-            Element::all(HookId::default(), bodies.len())
-                .zip(bodies)
+        let pieces = futures_lite::future::block_on(routing::split(
+            rule,
+            &batch,
+            SplitLimits::REQUEST,
+            never_yield,
+        ));
+        Some(pieces.map(|pieces| {
+            Element::all(HookId::default(), pieces)
                 .map(sample)
                 .collect()
         }))

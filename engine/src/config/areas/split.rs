@@ -1,0 +1,151 @@
+//! A source's `split`.
+
+use super::dedupe_key::hash_name;
+use super::grouping::Failures;
+use super::scheme::forbid;
+use crate::config::key::Key;
+use crate::config::text::{Rule, rule};
+use crate::config::values::Reader;
+use crate::config::{Config, providers};
+use crate::syntax::{WILDCARD, split_wildcard_path};
+
+const PATHS_MAX: usize = 16;
+
+static ARRAY_PATH: Rule = rule(
+    "the path of a JSON array, such as events or entry[*].changes, or $ for the whole body",
+    "",
+    |text| ArrayPath::parse(text).map(drop).ok_or(""),
+);
+
+#[rustfmt::skip]
+pub(in crate::config) const KEYS: &[Key] = &[
+    Key::map_or("sources.*.split", "json", "Stores each element of a [batch](../guides/batches.md) as a hook. `true` uses the path, the dedupe key and the event type of the `provider`.").live(),
+    Key::texts("sources.*.split.json", &ARRAY_PATH, "The path of the array in the JSON body, or `$` if the body is the array. Up to 16 paths; one that starts with `!` names a member that holds no events.").required().live(),
+    Key::boolean("sources.*.split.keep_envelope", "Gives each hook the body of the request with only its own element, instead of the bare element.").or("false").live(),
+];
+
+/// `split`.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Split {
+    pub(crate) paths: Vec<ArrayPath>,
+    pub(crate) keeps_envelope: bool,
+    pub(crate) key: ElementKey,
+    /// Batches that were stored whole.
+    pub(crate) failures: Failures,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct ArrayPath {
+    /// Member names, indexes and [`WILDCARD`].
+    pub(crate) segments: Vec<String>,
+    /// False for a path with `!`.
+    pub(crate) has_events: bool,
+}
+
+/// What the source's `dedupe` says about elements.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct ElementKey {
+    /// The reserved name of the hash of an element, without the fields of `except`.
+    pub(crate) hash: String,
+    /// That hash is the key, or a part of it.
+    pub(crate) has_hash: bool,
+    /// Equal bytes are the same event, so the hash is the key of an element without an ID.
+    pub(crate) falls_back: bool,
+    /// A retry changes the fields of `except`, and only the fingerprint tells it from a reused ID.
+    pub(crate) is_fingerprint_hashed: bool,
+    /// A member that the events of the provider have.
+    pub(crate) id_member: Option<String>,
+}
+
+impl ArrayPath {
+    pub(crate) fn parse(text: &str) -> Option<ArrayPath> {
+        let mut segments = match text.strip_prefix('!').unwrap_or(text) {
+            "$" | "." => Vec::new(),
+            path => split_wildcard_path(path).ok()?,
+        };
+        segments.pop_if(|last| *last == WILDCARD);
+        Some(ArrayPath {
+            segments,
+            has_events: !text.starts_with('!'),
+        })
+    }
+}
+
+impl Split {
+    pub(super) fn read(source: &Reader<'_>) -> Option<Split> {
+        let split = source.at("split");
+        let texts = split.present().then(|| split.texts("json"))??;
+        let paths = texts.iter().map(|text| ArrayPath::parse(text));
+        let paths = paths.collect::<Option<Vec<_>>>()?;
+        let starts = |path: &ArrayPath| {
+            paths
+                .iter()
+                .filter(|other| other.segments.starts_with(&path.segments))
+                .count()
+        };
+        let is_valid = paths.len() <= PATHS_MAX
+            && paths.iter().any(|path| path.has_events)
+            && paths.iter().all(|path| starts(path) == 1);
+        forbid(
+            &split,
+            "json",
+            !is_valid,
+            "must have 1 to 16 paths, at least one without !, and none inside another",
+        );
+        Some(Split {
+            paths,
+            keeps_envelope: split.boolean("keep_envelope"),
+            key: ElementKey::read(source),
+            failures: Failures::default(),
+        })
+    }
+}
+
+impl Config {
+    /// Keeps reporting the batches that were stored whole. They may need a replay after the path is corrected.
+    pub(crate) fn inherit_unsplit_batches(&self, old: &Config) {
+        for source in &self.sources {
+            if let [Some(new), Some(old)] = [self, old].map(|config| {
+                config
+                    .routing(&source.name)
+                    .and_then(|own| own.split.as_ref())
+            }) {
+                new.failures.inherit(&old.failures);
+            }
+        }
+    }
+}
+
+impl ElementKey {
+    fn read(source: &Reader<'_>) -> ElementKey {
+        let dedupe = source.at("dedupe");
+        if !dedupe.present() {
+            return ElementKey::default();
+        }
+        let list = dedupe.at("parts");
+        let parts = Vec::from_iter(
+            (0..list.len())
+                .map(|i| list.item(i))
+                .chain([source.at("dedupe")]),
+        );
+        let has = |kind| parts.iter().any(|part| part.has(kind));
+        let is_per_element =
+            has("json") || has("body") || dedupe.text_opt("preset").as_deref() == Some("stripe");
+        forbid(
+            source,
+            "dedupe",
+            !is_per_element,
+            "must be read from the element when the source has split, or all elements of a batch would \
+             be duplicates of the first; use json or body, alone or as a part",
+        );
+        let provider = source.text_opt("provider");
+        let is_hashed_by_preset = provider.as_deref().is_some_and(providers::hashes_body);
+        ElementKey {
+            hash: hash_name(&dedupe),
+            has_hash: has("body"),
+            falls_back: (has("body") || is_hashed_by_preset) && !has("header"),
+            is_fingerprint_hashed: dedupe.has("except") && !has("body"),
+            id_member: provider.and_then(|_| parts.iter().find_map(|part| part.text_opt("json"))),
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! An element of a batch as a hook: its id, its dedupe key and its headers. Ingest, a release from quarantine
+//! and a replay all make them here.
+
+use ankusa_wal::format::envelope;
+use ankusa_wal::{Envelope, Headers, HookDraft, HookExtra, HookId, Host, Seq, Verification};
+use bytes::Bytes;
+
+use super::{Source, fingerprint};
+use crate::config::split::Split;
+use crate::dedupe::{DedupeKey, KeyPlan, MissingKey};
+use crate::platform::element_id;
+use crate::routing::{self, Piece, SplitLimits};
+use crate::syntax::{BATCH_CONTEXT, BATCH_ID, BATCH_ITEM, Lookup, describes_body};
+
+pub(crate) struct Element {
+    request: HookId,
+    /// The id of the request, as text.
+    pub(super) batch: [u8; 36],
+    /// From 1.
+    number: usize,
+    count: usize,
+    piece: Piece,
+}
+
+impl Element {
+    /// The elements of a request.
+    pub(crate) fn all(request: HookId, pieces: Vec<Piece>) -> impl Iterator<Item = Element> {
+        let (mut batch, count) = ([0; 36], pieces.len());
+        request.write_text(&mut batch);
+        pieces
+            .into_iter()
+            .zip(1..)
+            .map(move |(piece, number)| Element {
+                request,
+                batch,
+                number,
+                count,
+                piece,
+            })
+    }
+
+    pub(crate) fn body(&self) -> &Bytes {
+        &self.piece.body
+    }
+
+    /// An upper bound on what its headers add to a record.
+    pub(super) fn record_bytes(&self) -> usize {
+        160 + self.piece.context.len()
+    }
+
+    pub(super) async fn id(&self, rule: &Split, host: &dyn Host) -> HookId {
+        let mut hash = None;
+        if rule.key.is_fingerprint_hashed {
+            hash = hash_of(self.body(), rule, host).await.ok();
+        }
+        let bytes = hash.as_ref().map_or(&self.body()[..], DedupeKey::as_bytes);
+        element_id::derive(
+            self.request,
+            self.number - 1,
+            self.count,
+            fingerprint::of(host, bytes).await,
+        )
+    }
+
+    /// The element's dedupe key, from the result of the source's `dedupe`.
+    pub(super) async fn key(
+        &self,
+        extracted: Result<DedupeKey, MissingKey>,
+        rule: &Split,
+        host: &dyn Host,
+    ) -> Result<DedupeKey, MissingKey> {
+        let (key, has_hash) = match extracted {
+            Err(_) if rule.key.falls_back => (hash_of(self.body(), rule, host).await?, true),
+            extracted => (extracted?, rule.key.has_hash),
+        };
+        if !(has_hash && self.piece.has_own_context) {
+            return Ok(key);
+        }
+        // Equal bytes under different parents are different events.
+        let context = hash_of(&self.piece.context, rule, host).await?;
+        DedupeKey::of_bytes(&[key.as_bytes(), b":", context.as_bytes()].concat())
+            .ok_or(MissingKey::Empty)
+    }
+
+    /// A dedupe key that only this element of this request has.
+    pub(super) fn key_of_position(&self) -> Option<DedupeKey> {
+        DedupeKey::of_bytes(
+            &[
+                &self.batch[..],
+                b"/",
+                itoa::Buffer::new().format(self.number).as_bytes(),
+            ]
+            .concat(),
+        )
+    }
+
+    /// Visits the headers that link the element to its request.
+    pub(crate) fn visit(&self, each: &mut dyn FnMut(&[u8], &[u8])) {
+        let mut item = smallvec::SmallVec::<[u8; 16]>::new();
+        item.extend_from_slice(itoa::Buffer::new().format(self.number).as_bytes());
+        item.push(b'/');
+        item.extend_from_slice(itoa::Buffer::new().format(self.count).as_bytes());
+        each(BATCH_ID, &self.batch);
+        each(BATCH_ITEM, &item);
+        if !self.piece.context.is_empty() {
+            each(BATCH_CONTEXT, &self.piece.context);
+        }
+    }
+}
+
+async fn hash_of(json: &[u8], rule: &Split, host: &dyn Host) -> Result<DedupeKey, MissingKey> {
+    let plan = KeyPlan::Headers([rule.key.hash.as_str().into()].into());
+    // Boxed, so that its state does not enlarge the future of every other request.
+    Box::pin(plan.extract(|_| Lookup::Absent, json, || routing::yield_if_due(host))).await
+}
+
+/// Whether the new hook `id` is known to have another body than `original`.
+pub(super) fn bodies_differ(source: &Source, original: HookId, id: HookId) -> bool {
+    let Some(rule) = source.split().filter(|_| element_id::is_derived(id)) else {
+        return fingerprint::differ(original, id);
+    };
+    let has_bucket = source.routing().is_some_and(|own| own.group_by.is_some());
+    let mask = if has_bucket { 0xFFF } else { u32::MAX };
+    (element_id::is_derived(original) || !rule.key.is_fingerprint_hashed)
+        && (element_id::fingerprint(original) ^ element_id::fingerprint(id)) & mask != 0
+}
+
+/// A batch that was stored whole, split under the current settings of its source.
+pub(crate) struct StoredBatch<'a> {
+    hook: Envelope<'a>,
+    source: &'a Source,
+    rule: &'a Split,
+    headers: Vec<(&'a [u8], &'a [u8])>,
+}
+
+impl<'a> StoredBatch<'a> {
+    /// `None` if the hook is an element, or still cannot be split.
+    pub(crate) async fn split(
+        hook: Envelope<'a>,
+        source: &'a Source,
+        host: &dyn Host,
+    ) -> Option<(StoredBatch<'a>, Vec<Piece>)> {
+        let (rule, limits) = (source.split()?, SplitLimits::REPLAY);
+        if hook.verification == Verification::Flagged
+            || hook.headers().any(|(name, _)| name == BATCH_ID)
+        {
+            return None;
+        }
+        let (body, pause) = (Bytes::copy_from_slice(hook.body), || {
+            routing::yield_if_due(host)
+        });
+        let pieces = routing::split(rule, &body, limits, pause).await.ok()?;
+        let signatures = source.endpoint.verify.signature_headers();
+        let headers = Vec::from_iter(
+            hook.headers()
+                .filter(|(name, _)| !describes_body(name, &signatures)),
+        );
+        let head_bytes: usize = headers
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum();
+        ((head_bytes + hook.target.len()) * pieces.len() <= limits.repeated_bytes).then_some((
+            StoredBatch {
+                hook,
+                source,
+                rule,
+                headers,
+            },
+            pieces,
+        ))
+    }
+
+    /// Encodes an element. It has its dedupe key, from which the idempotency key is derived, but does not claim it.
+    pub(crate) async fn envelope(&self, element: &Element, host: &dyn Host) -> Vec<u8> {
+        let (hook, mut key) = (&self.hook, None);
+        if let Some((plan, _)) = &self.source.dedupe {
+            let headers = |name: &str| Lookup::of(name, self.headers.iter().copied());
+            let extracted = plan
+                .extract(headers, element.body(), || routing::yield_if_due(host))
+                .await;
+            key = element.key(extracted, self.rule, host).await.ok();
+        }
+        let draft = HookDraft {
+            id: element.id(self.rule, host).await,
+            received_at_ms: hook.received_at_ms,
+            tenant: hook.tenant,
+            source: hook.source,
+            method: hook.method,
+            target: hook.target,
+            headers: &ElementHeaders(self, element),
+            content_type: b"application/json",
+            body: element.body(),
+            dedupe_key: key.as_ref().map(DedupeKey::as_bytes),
+            dedupe_ttl_s: 0,
+            verification: hook.verification,
+            client: hook.client,
+            extra: HookExtra::default(),
+        };
+        let mut bytes = vec![0; envelope::encoded_len(&draft)];
+        envelope::encode(&draft, Seq(0), &mut bytes);
+        bytes
+    }
+}
+
+struct ElementHeaders<'a>(&'a StoredBatch<'a>, &'a Element);
+
+impl Headers for ElementHeaders<'_> {
+    fn visit(&self, each: &mut dyn FnMut(&[u8], &[u8])) {
+        self.0
+            .headers
+            .iter()
+            .for_each(|(name, value)| each(name, value));
+        self.1.visit(each);
+    }
+}

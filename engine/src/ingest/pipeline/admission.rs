@@ -1,0 +1,126 @@
+//! Queues a hook for its commit, within the limits of its tenant and of the node.
+//!
+//! The first element of a batch that is not a duplicate decides for all of them. A batch can therefore exceed its
+//! tenant's quota, and its other elements wait for room in the node's queues. Otherwise each retry of a batch that
+//! is larger than a limit would store the same part of it.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_wal::Disk;
+
+use super::accept::NotStored;
+use super::{Ingest, Outcome};
+use crate::commit::group::Item;
+use crate::commit::group::driver::NotTaken;
+use crate::ingest::item::IngestItem;
+use crate::platform::budget::{Amount, Lease};
+
+/// How long an element of an admitted batch waits for room.
+const ROOM_TIMEOUT_US: u64 = 5_000_000;
+const ROOM_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The decision about one batch.
+pub(in crate::ingest) struct Admission {
+    /// The number of elements and their approximate size.
+    size: Amount,
+    is_released: bool,
+    result: Cell<Option<Result<(), NotStored>>>,
+    /// Counts the elements that are not queued yet in the tenant's backlog.
+    rest: RefCell<Option<Lease>>,
+}
+
+impl Admission {
+    pub(super) fn new(size: Amount, is_released: bool) -> Rc<Admission> {
+        Rc::new(Admission {
+            size,
+            is_released,
+            result: Cell::new(None),
+            rest: RefCell::new(None),
+        })
+    }
+}
+
+/// Without a WAL, a queued hook comes with a lease that counts it against its quota.
+type Queued = Result<Option<Lease>, NotStored>;
+
+impl<D: Disk> Ingest<D> {
+    pub(super) fn enqueue(&self, item: &Rc<IngestItem>, started_us: u64) -> Queued {
+        let reservation = self.check(|l| l.reserve(&item.source, item.request.peer.ip(), &**item));
+        let reservation = reservation.map_err(NotStored::Limited)?;
+        match self
+            .commit
+            .submit(Rc::clone(item) as Rc<dyn Item>, started_us)
+        {
+            Ok(()) => Ok(self.hold_until_stored(reservation)),
+            Err(refused) => Err(self.not_taken(refused)),
+        }
+    }
+
+    pub(super) async fn enqueue_element(&self, item: &Rc<IngestItem>, batch: &Admission) -> Queued {
+        let since_us = self.host.mono_us();
+        let Some(decided) = batch.result.get() else {
+            // A release continues where it has stopped, so it need not fit at once.
+            let has_room = batch.is_released
+                || self
+                    .commit
+                    .wal()
+                    .is_none_or(|wal| wal.has_room(batch.size.count));
+            let queued = match has_room {
+                true => self.enqueue(item, since_us),
+                false => Err(NotStored::Unavailable(Outcome::StoreFull)),
+            };
+            batch
+                .result
+                .set(Some(queued.as_ref().map(|_| ()).map_err(|why| *why)));
+            if queued.is_ok() {
+                batch
+                    .rest
+                    .replace(self.exceed_quota(item, || batch.size.minus(amount_of(item))));
+            }
+            return queued;
+        };
+        decided?;
+        let mut now_us = since_us;
+        while let Err(refused) = self.commit.submit(Rc::clone(item) as Rc<dyn Item>, now_us) {
+            if now_us - since_us >= ROOM_TIMEOUT_US {
+                return Err(self.not_taken(refused));
+            }
+            self.host.sleep(ROOM_INTERVAL).await;
+            now_us = self.host.mono_us();
+        }
+        let reservation = self.exceed_quota(item, || amount_of(item));
+        if let Some(rest) = batch.rest.borrow_mut().as_mut() {
+            rest.give(amount_of(item));
+        }
+        Ok(self.hold_until_stored(reservation))
+    }
+
+    /// Adds to the tenant's backlog regardless of its quota.
+    fn exceed_quota(&self, item: &IngestItem, amount: impl FnOnce() -> Amount) -> Option<Lease> {
+        let mut lease = self.limiter.get()?.backlog(&item.source)?;
+        lease.set(amount());
+        Some(lease)
+    }
+
+    fn hold_until_stored(&self, reservation: Option<Lease>) -> Option<Lease> {
+        let Some(commit) = self.commit.wal() else {
+            return reservation;
+        };
+        commit.hold_until_stored(reservation?);
+        None
+    }
+
+    fn not_taken(&self, refused: NotTaken) -> NotStored {
+        let NotTaken::Intake(reason) = refused else {
+            return NotStored::Unavailable(Outcome::Overload);
+        };
+        self.observer.refused(reason.word());
+        NotStored::Unavailable(Outcome::IntakeUnavailable)
+    }
+}
+
+fn amount_of(item: &IngestItem) -> Amount {
+    Amount::new(1, item.record_bytes() as u64)
+}

@@ -1,0 +1,119 @@
+//! Finds the elements of a batch.
+//!
+//! Every part of a split request reaches the consumer: as an element, or in the *context* of the elements
+//! beside it. A request is not split if that is impossible, or if the context may hold further events.
+
+mod json;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::body;
+use crate::config::split::Split;
+use crate::dedupe::MissingKey;
+
+/// Common HTTP servers accept 8 KiB for all headers together.
+const CONTEXT_BYTES_MAX: usize = 4 << 10;
+
+#[derive(Clone, Copy)]
+pub(crate) struct SplitLimits {
+    elements: usize,
+    /// Applies to the headers of all elements together, and again to their contexts.
+    pub(crate) repeated_bytes: usize,
+}
+
+impl SplitLimits {
+    pub(crate) const REQUEST: SplitLimits = SplitLimits {
+        elements: 10_000,
+        repeated_bytes: 32 << 20,
+    };
+    /// No provider waits for a replay.
+    pub(crate) const REPLAY: SplitLimits = SplitLimits {
+        elements: 100_000,
+        repeated_bytes: 128 << 20,
+    };
+}
+
+/// Why a batch is stored whole.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SplitError {
+    #[error(transparent)]
+    Body(#[from] MissingKey),
+    #[error("the body does not have exactly one array at the path of split")]
+    NoArray,
+    #[error("the array is empty")]
+    Empty,
+    #[error("the array has more than {0} elements")]
+    TooMany(usize),
+    #[error("an index in the path of split would leave out other items; write [*] instead")]
+    Index,
+    #[error(
+        "an item on the path of split has no elements and would be left out; set split.keep_envelope"
+    )]
+    ItemLeftOut,
+    #[error(
+        "the member {0:?} has an array of objects outside the path of split; add its path to split.json, with ! in front if it holds no events"
+    )]
+    OtherArray(String),
+    #[error("the members outside the array exceed 4 KiB; set split.keep_envelope")]
+    LargeContext,
+    #[error("the request failed verification")]
+    Flagged,
+    #[error("its headers or other members, repeated for each element, would exceed 32 MiB")]
+    LargeHead,
+}
+
+/// What one hook gets of the request's body.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Piece {
+    /// The exact bytes of the element; with `keep_envelope`, inside its context.
+    pub(crate) body: Bytes,
+    /// The rest of the body as one line of ASCII JSON. Empty if there is nothing to add to `body`.
+    pub(crate) context: Bytes,
+    /// Other elements of the request can have another context.
+    pub(crate) has_own_context: bool,
+    /// The body was this element alone, without an array.
+    pub(crate) is_single: bool,
+}
+
+/// Checks the structure of the whole body, so that no part of a broken one is dropped.
+pub(crate) async fn split<F: Future<Output = ()>>(
+    rule: &Split,
+    body: &Bytes,
+    limits: SplitLimits,
+    pause: impl Fn() -> F,
+) -> Result<Vec<Piece>, SplitError> {
+    let json = match body::decompress(body, &pause).await? {
+        Cow::Borrowed(_) => body.clone(),
+        Cow::Owned(decompressed) => decompressed.into(),
+    };
+    let has_choice = rule.paths.iter().filter(|path| path.has_events).count() > 1;
+    let mut pieces = Vec::new();
+    for run in walk::runs(rule, &json, limits, &pause).await? {
+        let mut piece = Piece {
+            is_single: json.trim_ascii_end().ends_with(b"}") && run.before == b"[",
+            ..Piece::default()
+        };
+        if !rule.keeps_envelope && (run.has_members || has_choice) {
+            let context =
+                json::one_line(&[&run.before[..], &run.after].concat(), CONTEXT_BYTES_MAX)?;
+            (piece.context, piece.has_own_context) = (context.into(), run.is_nested || has_choice);
+        }
+        for item in run.items {
+            let body = match rule.keeps_envelope {
+                true => [&run.before[..], item, &run.after].concat().into(),
+                false => json.slice_ref(item),
+            };
+            pieces.push(Piece {
+                body,
+                ..piece.clone()
+            });
+            pause().await;
+        }
+    }
+    Ok(pieces)
+}

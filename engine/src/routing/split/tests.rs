@@ -1,0 +1,209 @@
+#![allow(clippy::unwrap_used)]
+
+use futures_lite::future::block_on;
+use proptest::prelude::*;
+use serde_json::Value;
+
+use super::*;
+use crate::config::split::ArrayPath;
+
+const ELEMENTS_MAX: usize = SplitLimits::REQUEST.elements;
+
+fn pieces(paths: &str, keeps_envelope: bool, body: &str) -> Result<Vec<Piece>, SplitError> {
+    let paths = paths
+        .split(' ')
+        .map(|path| ArrayPath::parse(path).unwrap())
+        .collect();
+    let rule = Split {
+        paths,
+        keeps_envelope,
+        ..Split::default()
+    };
+    block_on(split(
+        &rule,
+        &body.to_owned().into(),
+        SplitLimits::REQUEST,
+        crate::routing::never_yield,
+    ))
+}
+
+fn elements(paths: &str, body: &str) -> Result<Vec<Bytes>, SplitError> {
+    Ok(pieces(paths, false, body)?
+        .into_iter()
+        .map(|piece| piece.body)
+        .collect())
+}
+
+/// Each body, followed by its context.
+fn texts(pieces: Vec<Piece>) -> Vec<String> {
+    let text = |piece: Piece| String::from_utf8([piece.body, piece.context].concat()).unwrap();
+    pieces.into_iter().map(text).collect()
+}
+
+#[test]
+fn elements_keep_their_bytes() {
+    let parts = [
+        r#"{ "e": [1.10, "],\""] }"#,
+        "1e400",
+        r#""\u00e9,""#,
+        "[[],{}]",
+        "null",
+    ];
+    let expected = Ok(Vec::from(parts.map(Bytes::from)));
+    let array = format!("[\r\n {}\t]", parts.join(" ,\n"));
+    assert_eq!(elements("$", &format!("\u{feff} {array}\n")), expected);
+    let nested = format!(r#"{{"e": [0, 0], "a": {{"\u0065": {array}, "z": [1, 2]}}}}"#);
+    assert_eq!(elements("a.e", &nested), expected);
+}
+
+#[test]
+fn a_doubtful_batch_is_not_split() {
+    let of_count = |count| format!(r#"{{"e": [{}1]}}"#, "1234,".repeat(count - 1));
+    let largest = elements("e", &of_count(ELEMENTS_MAX));
+    assert_eq!(largest.map(|all| all.len()), Ok(ELEMENTS_MAX));
+    for (body, error) in [
+        (
+            &*of_count(ELEMENTS_MAX + 1),
+            SplitError::TooMany(ELEMENTS_MAX),
+        ),
+        (r#"{"e": [ ]}"#, SplitError::Empty),
+        (r#"{"e": [1], "e": [2]}"#, SplitError::NoArray),
+        (r#"{"e": [1], "e": 2}"#, SplitError::NoArray),
+        (r#"{"e": {"a": 1, "b": 2}}"#, SplitError::NoArray),
+        ("[1, 2]", SplitError::NoArray),
+        (r#"{"e": [1, 2"#, MissingKey::NotJson.into()),
+        (r#"{"e": [1,]}"#, MissingKey::NotJson.into()),
+        (r#"{"e": [1]} {"e": [2]}"#, MissingKey::NotJson.into()),
+        ("", MissingKey::NotJson.into()),
+    ] {
+        assert_eq!(elements("e", body), Err(error), "{body:.40}");
+    }
+}
+
+#[test]
+fn a_path_passes_through_arrays() {
+    let body = "{\"a\": [{\"n\": \"\u{e9} \\\"[{\",\n \"e\": [1, 2]}, {\"e\": [3], \"n\": 1.10}]}";
+    let expected = [
+        r#"1{"a":[{"n":"\u00e9 \"[{","e":[]}]}"#,
+        r#"2{"a":[{"n":"\u00e9 \"[{","e":[]}]}"#,
+        r#"3{"a":[{"e":[],"n":1.10}]}"#,
+    ];
+    for path in [
+        "a[*].e",
+        "$.a[*].e[*]",
+        ".a[].e[]",
+        "a.*.e",
+        "/a/*/e",
+        "a.e",
+    ] {
+        assert_eq!(
+            texts(pieces(path, false, body).unwrap()),
+            expected,
+            "{path}"
+        );
+    }
+    assert_eq!(elements("$[*][*]", "[[1,2],[3]]").unwrap(), ["1", "2", "3"]);
+    assert_eq!(elements("a[0].e", r#"{"a":[{"e":[1]}]}"#).unwrap(), ["1"]);
+    assert_eq!(elements("$", r#" {"a":[1]} "#).unwrap(), [r#"{"a":[1]}"#]);
+    assert_eq!(
+        elements("e f !m.c", r#"{"f":[1],"m":{"c":[{}]},"e":[2]}"#).unwrap(),
+        ["1", "2"]
+    );
+    assert_eq!(ArrayPath::parse("ev*"), None);
+}
+
+#[test]
+fn an_envelope_has_one_element_or_one_item_without_elements() {
+    let body = r#"{"o":1,"a":[{"e":[1,2],"n":0,"f":[3]},{"x":[{}]}]}"#;
+    let expected = [
+        r#"{"e":[1],"n":0}"#,
+        r#"{"e":[2],"n":0}"#,
+        r#"{"n":0,"f":[3]}"#,
+        r#"{"x":[{}]}"#,
+    ];
+    assert_eq!(
+        texts(pieces("a.e a.f", true, body).unwrap()),
+        expected.map(|item| format!(r#"{{"o":1,"a":[{item}]}}"#))
+    );
+}
+
+#[test]
+fn a_batch_is_not_split_if_events_could_be_left_out() {
+    let padded = |bytes, count| {
+        format!(
+            r#"{{"p":"{}","e":[{}1]}}"#,
+            "x".repeat(bytes),
+            "1,".repeat(count)
+        )
+    };
+    for (path, body, error) in [
+        (
+            "a[0].e",
+            r#"{"a":[{"e":[1]},{"e":[2]}]}"#,
+            SplitError::Index,
+        ),
+        (
+            "a[1].e",
+            r#"{"a":[{"e":[1]},{"e":[2]}]}"#,
+            SplitError::Index,
+        ),
+        (
+            "a[*].e",
+            r#"{"a":[{"e":[1]},{"f":2}]}"#,
+            SplitError::ItemLeftOut,
+        ),
+        (
+            "e",
+            r#"{"e":[1],"f":{"g":[{}]}}"#,
+            SplitError::OtherArray("f".into()),
+        ),
+        (
+            "e !f.c",
+            r#"{"e":[1],"f":{"g":[{}]}}"#,
+            SplitError::OtherArray("f".into()),
+        ),
+        ("e", r#"{"e":[],"f":[{}]}"#, SplitError::NoArray),
+        ("e f", r#"{"e":[1],"f":{}}"#, SplitError::NoArray),
+        ("$", r#"{"id":1,"e":[{}]}"#, SplitError::NoArray),
+        (
+            "e",
+            &*padded(CONTEXT_BYTES_MAX, 0),
+            SplitError::LargeContext,
+        ),
+        ("e", &*padded(4000, 9000), SplitError::LargeHead),
+    ] {
+        assert_eq!(elements(path, body), Err(error), "{body:.40}");
+    }
+}
+
+fn json() -> impl Strategy<Value = Value> {
+    (1_000_000..2_000_000u32)
+        .prop_map(Value::from)
+        .prop_recursive(5, 40, 3, |inner| {
+            prop_oneof![
+                prop::collection::vec(inner.clone(), 0..3).prop_map(Value::from),
+                prop::collection::vec(("[abc]", inner), 1..4).prop_map(Value::from_iter),
+            ]
+        })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 2000, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+
+    #[test]
+    fn no_value_of_a_split_request_is_dropped(value in json(), paths in r"\$|a(\.[ab0*]){0,2}( b)?( !c)?", keeps_envelope: bool) {
+        let body = format!("{value:#}");
+        if let Ok(pieces) = pieces(&paths, keeps_envelope, &body) {
+            for json in pieces.iter().flat_map(|piece| [&piece.body, &piece.context]) {
+                prop_assert!(json.is_empty() || serde_json::from_slice::<Value>(json).is_ok());
+            }
+            let kept = texts(pieces).concat();
+            prop_assert!(body.split(|c: char| !c.is_ascii_digit()).all(|number| kept.contains(number)));
+        }
+    }
+
+    #[test]
+    fn no_input_causes_a_panic(body in r#"(\{"a":|\[|\]|\}|,|"|\\|1| |\x0c|\u{feff}){0,12}"#, path in r"\$|a|a\.a") {
+        prop_assert!(elements(&path, &body).ok().is_none_or(|all| !all.is_empty()));
+    }
+}

@@ -47,7 +47,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutation> {
 const GROUPS_SIM: NoticedBy =
     Test("simulation::groups::batches_and_groups_survive_a_fault_at_any_step");
 
-const ADDED: [Mutation; 12] = [
+const ADDED: [Mutation; 14] = [
     of(
         "ack_before_other_syncs",
         Sim(2_000),
@@ -87,6 +87,16 @@ const ADDED: [Mutation; 12] = [
         "rescue_hides_quarantine",
         FLEET_SIM,
         "does not warn of lost quarantined hooks",
+    ),
+    of(
+        "count_copy_as_accepted",
+        FLEET_SIM,
+        "reports a rescued hook as accepted twice",
+    ),
+    of(
+        "end_without_cause",
+        FLEET_SIM,
+        "ends a delivery without recording why",
     ),
     of(
         "rescue_copies_held",

@@ -208,7 +208,10 @@ impl Batch {
                         archive,
                         ..extra(&sinks)
                     };
-                    add_copy(group, seq, &bytes, &extra, CopyKind::TakenOver);
+                    match ankusa_wal::mutations::is("count_copy_as_accepted") {
+                        true => group.hook_again(seq, &bytes, &extra),
+                        false => add_copy(group, seq, &bytes, &extra, CopyKind::TakenOver),
+                    }
                     for delivery in deliveries {
                         if delivery.attempts > 0 || delivery.state != DeliveryState::Due {
                             group.record(Record::Delivery(Delivery { seq, ..delivery }));

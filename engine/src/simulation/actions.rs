@@ -66,6 +66,7 @@ impl World {
             self.act().await;
             self.sleep_ms(self.pick(&[0, 10, 100, 600]).unwrap()).await;
             self.check_stores();
+            self.check_node_reports().await;
             if self.has_failed() {
                 return;
             }

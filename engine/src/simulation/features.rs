@@ -26,6 +26,7 @@ const FEATURES: &[(&str, u64)] = &[
     ("managed", 30),
     ("second_source", 30),
     ("rollout", 50),
+    ("report", 100),
     // Of a source
     ("quarantine", 50),
     ("flag", 15),

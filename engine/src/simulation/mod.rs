@@ -24,6 +24,7 @@ mod process;
 mod provider;
 mod pull;
 mod redis;
+mod report;
 mod settle;
 mod setup;
 mod store;

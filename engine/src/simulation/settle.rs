@@ -34,6 +34,7 @@ impl World {
         for is_repairing in [false, true] {
             if !self.has_failed() {
                 self.judge(is_repairing).await;
+                self.check_reports().await;
             }
         }
     }

@@ -12,6 +12,7 @@ use super::Report;
 const THREADS: usize = 2;
 /// What a hundred seeds must reach.
 const REACHED: &str = "duplicate, limited, pulled, reload, takeover, retire, maintenance, unseen return, \
+    exact node report, exact fleet report, \
     end: delivered, end: erased, end: superseded, end: lost, end: quarantined, end: dead, end: blocked";
 
 pub(super) fn setting(name: &str, default: u64) -> u64 {

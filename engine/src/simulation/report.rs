@@ -1,0 +1,240 @@
+//! Compares `GET /v1/report` with the ledger and the stores.
+//!
+//! Requests and deliveries continue while a node answers, so each count is checked against a lower bound
+//! from before the question and an upper bound from after it. The two are equal if every request was answered.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::World;
+use super::ledger::Answer;
+use super::process::Process;
+use super::stored::Stage;
+use crate::admin::api::{Report, to_value};
+
+/// All hours, because the clocks differ.
+const PATH: &str = "/v1/report?since=0&until=4000000000000";
+/// The counts that a crash can lower.
+const VOLATILE: [&str; 2] = ["duplicates", "refused"];
+
+/// The least and the greatest possible value, by source and count.
+type Bounds = BTreeMap<(&'static str, &'static str), [u64; 2]>;
+
+impl World {
+    /// Checks the report of each serving node.
+    pub(super) async fn check_node_reports(&self) {
+        for process in self.serving() {
+            let position = || {
+                Vec::from_iter(
+                    process
+                        .shards()
+                        .iter()
+                        .map(|shard| (shard.store.applied_lsn(), shard.store.durable_lsn())),
+                )
+            };
+            let before = position();
+            let Some(report) = self.check_report(&process, Some(process.host)).await else {
+                continue;
+            };
+            let stored = process.stored();
+            let count = |stages: &[Stage]| {
+                stored
+                    .iter()
+                    .filter(|row| stages.contains(&row.stage))
+                    .count() as u64
+            };
+            let expected = [
+                count(&[Stage::Due, Stage::Blocked]),
+                count(&[Stage::Dead]),
+                count(&[Stage::Quarantined]),
+            ];
+            let found = [
+                report.deliveries.waiting,
+                report.deliveries.dead,
+                report.requests.in_quarantine,
+            ];
+            let is_still =
+                before == position() && before.iter().all(|(applied, durable)| applied == durable);
+            if is_still && found != expected {
+                self.violate(format!("the report of {} has {found:?} waiting, dead and in quarantine, and its store {expected:?}", process.id()));
+            }
+        }
+    }
+
+    /// Checks the report of each node and of the fleet. The faults must have ended.
+    pub(super) async fn check_reports(&self) {
+        self.check_node_reports().await;
+        if let Some(process) = self.serving().first() {
+            self.check_report(process, None).await;
+        }
+    }
+
+    /// Checks the report of one `host`, or of the fleet.
+    async fn check_report(&self, process: &Process, host: Option<usize>) -> Option<Report> {
+        (self.setup.choices.has("report") && !self.has_failed()).then_some(())?;
+        let (scope, before) = (host.map_or("fleet", |_| "node"), self.request_bounds(host));
+        let confirmed_before = self.confirmed();
+        let json = process
+            .command("GET", &format!("{PATH}&scope={scope}"), Value::Null)
+            .await?;
+        let (report, after): (Report, _) = (
+            serde_json::from_value(json.clone()).unwrap(),
+            self.request_bounds(host),
+        );
+        let is_exact = json["scope"]["unanswered"][0].is_null()
+            && report.inexact.iter().all(|period| period.cause == "crash");
+        self.count(match (is_exact, host) {
+            (true, None) => "exact fleet report",
+            (true, Some(_)) => "exact node report",
+            (false, _) => "inexact report",
+        });
+        let check = |what: String, found: u64, least: u64, most: u64| {
+            if !(least..=most).contains(&found) {
+                self.violate(format!("the {scope} report of {} has {found} {what}, and the ledger {least} to {most}\n{json}", process.id()));
+            }
+        };
+        check(
+            "unaccounted for".into(),
+            report.requests.difference + report.deliveries.difference,
+            0,
+            0,
+        );
+        let item = |source: &str| {
+            report
+                .items
+                .iter()
+                .find(|item| item.source == source)
+                .cloned()
+                .unwrap_or_default()
+        };
+        for (key @ (source, name), [_, most]) in after.into_iter().filter(|_| is_exact) {
+            let counts = item(source).requests;
+            let is_kept = report.inexact.is_empty() || !VOLATILE.contains(&name);
+            let least = before
+                .get(&key)
+                .filter(|_| is_kept)
+                .map_or(0, |[least, _]| *least);
+            // A release accepts the events of a quarantined request, and its retries find duplicates.
+            let released = (counts.quarantined + counts.taken_over) * self.largest_request();
+            let most = match name {
+                "accepted" => most + released,
+                "duplicates" if released > 0 => u64::MAX,
+                _ => most,
+            };
+            check(
+                format!("{name} at {source}"),
+                to_value(counts)[name].as_u64().unwrap(),
+                least,
+                most,
+            );
+        }
+        let confirmed = self.confirmed();
+        for (at, (source, sink)) in self.setup.sinks().enumerate() {
+            let (item, name) = (item(source.name), format!("{}/{}", source.name, sink.name));
+            let own = item
+                .sinks
+                .iter()
+                .find(|own| own.sink == sink.name)
+                .cloned()
+                .unwrap_or_default()
+                .deliveries;
+            // A node can miss a confirmation. That delivery then has another end, or none yet.
+            let others =
+                own.waiting + own.dead + own.superseded + own.discarded + own.purged + own.erased;
+            let least = if is_exact && host.is_none() {
+                confirmed_before[at][0].saturating_sub(others)
+            } else {
+                0
+            };
+            check(
+                format!("delivered at {name}"),
+                own.delivered,
+                least,
+                confirmed[at][1],
+            );
+            for (end, count, is_possible) in [
+                ("filtered", own.filtered, sink.filter.is_some()),
+                ("superseded", own.superseded, sink.debounces),
+                ("discarded", own.discarded, sink.discards()),
+                ("damaged", own.damaged, false),
+            ] {
+                check(
+                    format!("{end} at {name}"),
+                    count,
+                    0,
+                    if is_possible { u64::MAX } else { 0 },
+                );
+            }
+        }
+        Some(report)
+    }
+
+    fn largest_request(&self) -> u64 {
+        let ledger = self.ledger.borrow();
+        ledger
+            .requests
+            .iter()
+            .map(|request| request.events.len() as u64)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// What the responses of one host, or of all, prove and allow.
+    fn request_bounds(&self, host: Option<usize>) -> Bounds {
+        let mut bounds = Bounds::new();
+        for request in &self.ledger.borrow().requests {
+            let (source, events) = (
+                self.setup.sources[request.source].name,
+                request.events.len() as u64,
+            );
+            for send in &request.sends {
+                let ranges = match send.ack {
+                    _ if host.is_some_and(|host| host != send.process.host) => [[0; 2]; 4],
+                    Some(ack) if ack.is_quarantined => [[0; 2], [0; 2], [1; 2], [0; 2]],
+                    Some(ack) => {
+                        let new = ack.batch.map_or(1, |_| events) - ack.duplicates;
+                        [[new; 2], [ack.duplicates; 2], [0; 2], [0; 2]]
+                    }
+                    None => {
+                        let is_refused = send.ended_ms < u64::MAX && !send.process.is_dead.get();
+                        [[0, events], [0, events], [0, 1], [is_refused.into(), 1]]
+                    }
+                };
+                for (name, [least, most]) in ["accepted", "duplicates", "quarantined", "refused"]
+                    .into_iter()
+                    .zip(ranges)
+                {
+                    let sum = bounds.entry((source, name)).or_default();
+                    *sum = [sum[0] + least, sum[1] + most];
+                }
+            }
+        }
+        bounds
+    }
+
+    /// For each sink, how many hooks its consumer has confirmed: without and with repetitions.
+    fn confirmed(&self) -> Vec<[u64; 2]> {
+        let (ledger, mut all) = (self.ledger.borrow(), Vec::new());
+        for (source, sink) in self.setup.sinks() {
+            let mut ids = Vec::new();
+            for (number, event) in ledger
+                .events
+                .iter()
+                .enumerate()
+                .filter(|(number, _)| self.source_of(*number).name == source.name)
+            {
+                let own = event.receipts.iter().filter(|receipt| {
+                    receipt.sink == sink.name && receipt.answer == Answer::Confirmed
+                });
+                // A batch that is stored whole has a receipt for each event.
+                ids.extend(
+                    own.map(|receipt| receipt.id)
+                        .filter(|id| ledger.contents[id][0] == number),
+                );
+            }
+            all.push([BTreeSet::from_iter(&ids).len() as u64, ids.len() as u64]);
+        }
+        all
+    }
+}

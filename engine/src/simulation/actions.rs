@@ -15,7 +15,7 @@ pub(super) const ABSENCE_MS: u64 = RESCUE_AFTER_MS + 1_500;
 /// A step of all wall clocks. It exceeds the margin of a lost period.
 const AGING_MS: i64 = 20 * 60 * 1000;
 /// The features that are actions, with their weights.
-const ACTIONS: [(&str, usize); 16] = [
+const ACTIONS: [(&str, usize); 17] = [
     ("lose", 3),
     ("kill", 3),
     ("stop", 1),
@@ -26,7 +26,7 @@ const ACTIONS: [(&str, usize); 16] = [
     ("redis_reset", 1),
     ("erase", 3),
     ("purge", 1),
-    ("replay", 1),
+    ("replay", 1),("resend", 2),
     ("release", 3),
     ("reload", 2),
     ("pause", 1),
@@ -99,6 +99,7 @@ impl World {
             return self.act_on_absent(at).await;
         };
         let is_useful = |action| match action {
+"resend" => self.setup.has_archive,
             "redis_reset" => self.setup.has_fleet_dedupe,
             "release" => self
                 .setup
@@ -166,6 +167,7 @@ impl World {
                 self.redis.take();
             }
             "erase" => self.erase().await,
+"resend" => self.resend().await,
             "purge" => self.purge().await,
             "replay" => self.replay("dlq").await,
             "release" => self.release(process).await,

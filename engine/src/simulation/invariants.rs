@@ -17,7 +17,7 @@ use super::{HEARTBEAT_MS, World};
 const ERASURE_DELAY_MS: u64 = 8 * HEARTBEAT_MS;
 /// After this time, nodes that reach the store know each other.
 const LISTING_DELAY_MS: u64 = 5 * HEARTBEAT_MS;
-/// A rescue may add a waiting delivery beside a dead letter.
+/// A rescue may add a waiting delivery beside a dead letter. A resend makes further copies.
 const COPIES_MAX: usize = 2;
 
 fn names(nodes: &Value, id: &str) -> bool {
@@ -244,7 +244,7 @@ impl World {
             for stored in process.stored() {
                 *copies.entry((stored.id, stored.sink)).or_default() += 1;
             }
-            if let Some(((id, _), count)) = copies.iter().find(|(_, count)| **count > COPIES_MAX) {
+            if let Some(((id, _), count)) = copies.iter().find(|(_, count)| **count > COPIES_MAX) && !self.counts.borrow().contains_key("resend") {
                 self.violate(format!(
                     "node {} holds {count} copies of hook {id}",
                     process.id()

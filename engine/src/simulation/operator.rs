@@ -1,6 +1,6 @@
 //! The operator's commands.
 
-use ankusa_wal::HookId;
+use ankusa_wal::{HookId, Host};
 use serde_json::{Value, json};
 
 use super::World;
@@ -73,6 +73,14 @@ impl World {
         self.command("POST", "/v1/replays", json!({ "kind": kind }))
             .await;
     }
+
+/// Sends the finished hooks of a source again.
+pub(super) async fn resend(&self) {
+let kind = if self.setup.has_history && self.below(2) == 0 { "events" } else { "archive" };
+self.note("resend", kind);
+let since = self.processes.borrow()[0].wall_ms() - 8 * 3_600_000;
+self.command("POST", "/v1/replays", json!({ "kind": kind, "source": "app", "since": since })).await;
+}
 
     /// Corrects the secret of one node, and releases the quarantine of all.
     pub(super) async fn release(&self, process: &Process) {

@@ -145,8 +145,9 @@ impl Setup {
                 .collect(),
         };
         if choices.has("skew") {
-            // Pull requires clocks within 5 minutes of each other, and fleet dedupe within 15.
-            let needs_clocks = setup.has_pull() || setup.has_fleet_dedupe;
+            // Pull requires clocks within 5 minutes of each other, and fleet dedupe within 15. Aging would
+            // bring a due time into the range that the offsets avoid.
+            let needs_clocks = setup.has_pull() || setup.has_fleet_dedupe || choices.has("old_hooks");
             setup.skews_ms = if needs_clocks {
                 &SKEWS_MS[..4]
             } else {
@@ -202,6 +203,7 @@ impl Setup {
             has_limit("small_quarantine"),
             json!({ "quarantine": { "max_hooks": 4 } }),
         );
+add(&mut all, choices.has("encrypted"), json!({ "secrets": { "kek": SINK_SECRET } }));
         if has_limit("quota") {
             all["rate_limits"]["default"] = choices.pick(
                 "quota",
@@ -284,14 +286,17 @@ impl Source {
             .sinks
             .iter()
             .filter(|sink| file.is_revised || !sink.is_added);
+let keeps_envelope = self.split == Some("events") && choices.has("envelope");
+let element = if keeps_envelope { "events[0]." } else { "" };
+let [id, kind, shop, order] = ["id", "type", "shop", "order"].map(|name| [element, name].concat());
         let mut source = json!({
             "verify": { "type": "none" },
-            "event_type": choices.pick("type", &[json!({ "json": "type" }), json!({ "parts": [{ "json": "type" }] })]),
+            "event_type": choices.pick("type", &[json!({ "json": kind }), json!({ "parts": [{ "json": kind }] })]),
             "retry": {
                 "base_ms": choices.pick("delay", &[100, 500]), "max_ms": 1000,
                 "max_attempts": self.max_attempts, "jitter": choices.pick("jitter", &[true, false]),
             },
-            "sinks": Value::from_iter(sinks.map(|sink| sink.settings(file))),
+            "sinks": Value::from_iter(sinks.map(|sink| sink.settings(file, &kind))),
         });
         add(&mut source, self.is_managed, json!({ "name": self.name }));
         add(
@@ -309,7 +314,8 @@ impl Source {
             self.split.is_some(),
             json!({ "split": { "json": self.split } }),
         );
-        let group = choices.pick("group", &["body.order", "body.shop ~ '#' ~ body.order"]);
+if keeps_envelope { source["split"]["keep_envelope"] = true.into(); }
+        let group = choices.pick("group", &[format!("body.{order}"), format!("body.{shop} ~ '#' ~ body.{order}")]);
         add(&mut source, self.has_groups, json!({ "group_by": group }));
         if let Some(action) = self.on_verify_failure {
             let secret = if file.has_wrong_secret {
@@ -322,10 +328,10 @@ impl Source {
         }
         if choices.has("dedupe") {
             let keys = [
-                json!({ "json": "id" }),
-                json!({ "json": "id", "ttl_seconds": 600 }),
+                json!({ "json": id }),
+                json!({ "json": id, "ttl_seconds": 600 }),
                 json!({ "body": "sha256", "except": ["shop"] }),
-                json!({ "parts": [{ "header": "x-request" }, { "json": "id" }, { "body": "sha256" }] }),
+                json!({ "parts": [{ "header": "x-request" }, { "json": id }, { "body": "sha256" }] }),
                 json!({ "header": "x-request" }),
             ];
             source["dedupe"] = choices.pick(
@@ -354,7 +360,7 @@ impl Sink {
         self.is_pull && self.choices.has("discard")
     }
 
-    fn settings(&self, file: File) -> Value {
+    fn settings(&self, file: File, type_path: &str) -> Value {
         let (choices, wanted) = (self.choices, self.wanted_type(file.is_revised));
         let mut sink = match self.is_pull {
             true => {
@@ -367,7 +373,7 @@ impl Sink {
         };
         match self.filter {
             Some(Filter::Events) => sink["events"] = json!([wanted]),
-            Some(Filter::When) => sink["when"] = format!("body.type == '{wanted}'").into(),
+            Some(Filter::When) => sink["when"] = format!("body.{type_path} == '{wanted}'").into(),
             None => {}
         }
         add(

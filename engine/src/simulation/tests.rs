@@ -10,7 +10,8 @@ use ankusa_net::dns::ResolverThreads;
 use super::Report;
 
 const THREADS: usize = 2;
-/// What a hundred seeds must reach.
+const DEFAULT_SEEDS: u64 = 100;
+/// What the default seeds must reach.
 const REACHED: &str = "duplicate, limited, pulled, reload, takeover, retire, maintenance, unseen return, \
     exact node report, exact fleet report, \
     end: delivered, end: erased, end: superseded, end: lost, end: quarantined, end: dead, end: blocked";
@@ -42,9 +43,11 @@ fn run(seed: u64, resolver: &ResolverThreads) -> Report {
 
 #[test]
 fn the_fleet_keeps_its_invariants() {
+// A mutation gets as many seeds as the full gate runs without it.
+let is_mutated = std::env::var("ANKUSA_MUTATION").is_ok_and(|name| !name.is_empty());
     let (first, seeds) = (
         setting("ANKUSA_SIM_SEED", 1),
-        setting("ANKUSA_FLEET_SEEDS", 100),
+        setting("ANKUSA_FLEET_SEEDS", if is_mutated { 2_000 } else { DEFAULT_SEEDS }),
     );
     let (next, resolver) = (AtomicU64::new(first), ResolverThreads::start().unwrap());
     let (failures, counts) = (
@@ -66,18 +69,17 @@ fn the_fleet_keeps_its_invariants() {
             for (event, count) in report.counts {
                 *counts.lock().unwrap().entry(event).or_default() += count;
             }
-            let failure = report
-                .violations
-                .first()
-                .map(|text| format!("seed {seed}: {text}"));
-            failures.lock().unwrap().extend(failure);
+if let Some(text) = report.violations.first() {
+println!("seed {seed}: {text}\n");
+failures.lock().unwrap().push(seed);
+} else if seed % 100 == 0 { println!("reached seed {seed}"); }
         }
     };
     std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(work))));
     let (failures, counts) = (failures.into_inner().unwrap(), counts.into_inner().unwrap());
     println!("{counts:?}");
-    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    if seeds < 100 || super::features::are_switched() {
+    assert!(failures.is_empty(), "these seeds fail: {failures:?}");
+    if is_mutated || first != 1 || seeds < DEFAULT_SEEDS || super::features::are_switched() {
         return;
     }
     // Each deletion leaves a marker in a versioned bucket, and `nodes/` is listed forever.

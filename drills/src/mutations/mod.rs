@@ -47,7 +47,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutation> {
 const GROUPS_SIM: NoticedBy =
     Test("simulation::groups::batches_and_groups_survive_a_fault_at_any_step");
 
-const ADDED: [Mutation; 14] = [
+const ADDED: [Mutation; 19] = [
     of(
         "ack_before_other_syncs",
         Sim(2_000),
@@ -117,6 +117,31 @@ const ADDED: [Mutation; 14] = [
         "retired_node_not_watched",
         FLEET_SIM,
         "stops watching the log for a node that a peer has retired",
+    ),
+    of(
+        "poll_counts_on_one_node",
+        FLEET_SIM,
+        "discards from a pull queue that is polled on another node",
+    ),
+    of(
+        "filter_reads_whole_batch",
+        FLEET_SIM,
+        "applies a filter to the wrapper of a batch that is stored whole",
+    ),
+    of(
+        "release_mints_element_ids",
+        FLEET_SIM,
+        "makes a batch that is released again a duplicate of its lost copy",
+    ),
+    of(
+        "erasure_ignores_elements",
+        FLEET_SIM,
+        "delivers the elements of an erased request",
+    ),
+    of(
+        "copied_dead_letter_does_not_block",
+        FLEET_SIM,
+        "lets a group pass a rescued dead letter",
     ),
 ];
 const FLEET_SIM: NoticedBy = Test("simulation::tests::the_fleet_keeps_its_invariants");

@@ -26,7 +26,8 @@ const ACTIONS: [(&str, usize); 17] = [
     ("redis_reset", 1),
     ("erase", 3),
     ("purge", 1),
-    ("replay", 1),("resend", 2),
+    ("replay", 1),
+    ("resend", 2),
     ("release", 3),
     ("reload", 2),
     ("pause", 1),
@@ -99,7 +100,7 @@ impl World {
             return self.act_on_absent(at).await;
         };
         let is_useful = |action| match action {
-"resend" => self.setup.has_archive,
+            "resend" => self.setup.has_archive,
             "redis_reset" => self.setup.has_fleet_dedupe,
             "release" => self
                 .setup
@@ -167,7 +168,7 @@ impl World {
                 self.redis.take();
             }
             "erase" => self.erase().await,
-"resend" => self.resend().await,
+            "resend" => self.resend().await,
             "purge" => self.purge().await,
             "replay" => self.replay("dlq").await,
             "release" => self.release(process).await,

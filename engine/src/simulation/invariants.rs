@@ -244,7 +244,9 @@ impl World {
             for stored in process.stored() {
                 *copies.entry((stored.id, stored.sink)).or_default() += 1;
             }
-            if let Some(((id, _), count)) = copies.iter().find(|(_, count)| **count > COPIES_MAX) && !self.counts.borrow().contains_key("resend") {
+            if let Some(((id, _), count)) = copies.iter().find(|(_, count)| **count > COPIES_MAX)
+                && !self.counts.borrow().contains_key("resend")
+            {
                 self.violate(format!(
                     "node {} holds {count} copies of hook {id}",
                     process.id()

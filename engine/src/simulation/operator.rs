@@ -74,13 +74,22 @@ impl World {
             .await;
     }
 
-/// Sends the finished hooks of a source again.
-pub(super) async fn resend(&self) {
-let kind = if self.setup.has_history && self.below(2) == 0 { "events" } else { "archive" };
-self.note("resend", kind);
-let since = self.processes.borrow()[0].wall_ms() - 8 * 3_600_000;
-self.command("POST", "/v1/replays", json!({ "kind": kind, "source": "app", "since": since })).await;
-}
+    /// Sends the finished hooks of a source again.
+    pub(super) async fn resend(&self) {
+        let kind = if self.setup.has_history && self.below(2) == 0 {
+            "events"
+        } else {
+            "archive"
+        };
+        self.note("resend", kind);
+        let since = self.processes.borrow()[0].wall_ms() - 8 * 3_600_000;
+        self.command(
+            "POST",
+            "/v1/replays",
+            json!({ "kind": kind, "source": "app", "since": since }),
+        )
+        .await;
+    }
 
     /// Corrects the secret of one node, and releases the quarantine of all.
     pub(super) async fn release(&self, process: &Process) {

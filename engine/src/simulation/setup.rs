@@ -147,7 +147,8 @@ impl Setup {
         if choices.has("skew") {
             // Pull requires clocks within 5 minutes of each other, and fleet dedupe within 15. Aging would
             // bring a due time into the range that the offsets avoid.
-            let needs_clocks = setup.has_pull() || setup.has_fleet_dedupe || choices.has("old_hooks");
+            let needs_clocks =
+                setup.has_pull() || setup.has_fleet_dedupe || choices.has("old_hooks");
             setup.skews_ms = if needs_clocks {
                 &SKEWS_MS[..4]
             } else {
@@ -203,7 +204,11 @@ impl Setup {
             has_limit("small_quarantine"),
             json!({ "quarantine": { "max_hooks": 4 } }),
         );
-add(&mut all, choices.has("encrypted"), json!({ "secrets": { "kek": SINK_SECRET } }));
+        add(
+            &mut all,
+            choices.has("encrypted"),
+            json!({ "secrets": { "kek": SINK_SECRET } }),
+        );
         if has_limit("quota") {
             all["rate_limits"]["default"] = choices.pick(
                 "quota",
@@ -286,9 +291,10 @@ impl Source {
             .sinks
             .iter()
             .filter(|sink| file.is_revised || !sink.is_added);
-let keeps_envelope = self.split == Some("events") && choices.has("envelope");
-let element = if keeps_envelope { "events[0]." } else { "" };
-let [id, kind, shop, order] = ["id", "type", "shop", "order"].map(|name| [element, name].concat());
+        let keeps_envelope = self.split == Some("events") && choices.has("envelope");
+        let element = if keeps_envelope { "events[0]." } else { "" };
+        let [id, kind, shop, order] =
+            ["id", "type", "shop", "order"].map(|name| [element, name].concat());
         let mut source = json!({
             "verify": { "type": "none" },
             "event_type": choices.pick("type", &[json!({ "json": kind }), json!({ "parts": [{ "json": kind }] })]),
@@ -314,8 +320,16 @@ let [id, kind, shop, order] = ["id", "type", "shop", "order"].map(|name| [elemen
             self.split.is_some(),
             json!({ "split": { "json": self.split } }),
         );
-if keeps_envelope { source["split"]["keep_envelope"] = true.into(); }
-        let group = choices.pick("group", &[format!("body.{order}"), format!("body.{shop} ~ '#' ~ body.{order}")]);
+        if keeps_envelope {
+            source["split"]["keep_envelope"] = true.into();
+        }
+        let group = choices.pick(
+            "group",
+            &[
+                format!("body.{order}"),
+                format!("body.{shop} ~ '#' ~ body.{order}"),
+            ],
+        );
         add(&mut source, self.has_groups, json!({ "group_by": group }));
         if let Some(action) = self.on_verify_failure {
             let secret = if file.has_wrong_secret {

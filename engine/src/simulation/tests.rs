@@ -43,11 +43,14 @@ fn run(seed: u64, resolver: &ResolverThreads) -> Report {
 
 #[test]
 fn the_fleet_keeps_its_invariants() {
-// A mutation gets as many seeds as the full gate runs without it.
-let is_mutated = std::env::var("ANKUSA_MUTATION").is_ok_and(|name| !name.is_empty());
+    // A mutation gets as many seeds as the full gate runs without it.
+    let is_mutated = std::env::var("ANKUSA_MUTATION").is_ok_and(|name| !name.is_empty());
     let (first, seeds) = (
         setting("ANKUSA_SIM_SEED", 1),
-        setting("ANKUSA_FLEET_SEEDS", if is_mutated { 2_000 } else { DEFAULT_SEEDS }),
+        setting(
+            "ANKUSA_FLEET_SEEDS",
+            if is_mutated { 2_000 } else { DEFAULT_SEEDS },
+        ),
     );
     let (next, resolver) = (AtomicU64::new(first), ResolverThreads::start().unwrap());
     let (failures, counts) = (
@@ -69,10 +72,12 @@ let is_mutated = std::env::var("ANKUSA_MUTATION").is_ok_and(|name| !name.is_empt
             for (event, count) in report.counts {
                 *counts.lock().unwrap().entry(event).or_default() += count;
             }
-if let Some(text) = report.violations.first() {
-println!("seed {seed}: {text}\n");
-failures.lock().unwrap().push(seed);
-} else if seed % 100 == 0 { println!("reached seed {seed}"); }
+            if let Some(text) = report.violations.first() {
+                println!("seed {seed}: {text}\n");
+                failures.lock().unwrap().push(seed);
+            } else if seed % 100 == 0 {
+                println!("reached seed {seed}");
+            }
         }
     };
     std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(work))));

@@ -1,4 +1,4 @@
-//! The rule for expressions that compute a key: a key with a missing part is missing, unless that part has a
+//! The rule for the key of a group: a key with a missing part is missing, unless that part has a
 //! `default`. Otherwise hooks of another shape would share the remaining parts as their key.
 
 use minijinja::Error;

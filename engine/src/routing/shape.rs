@@ -7,7 +7,7 @@ use futures_lite::future::block_on;
 use super::body::Body;
 use super::{EventType, Request, RoutingError, never_yield};
 use crate::config::routing::{RoutingConfig, SinkRouting};
-use crate::expression::{DATA_BYTES_MAX, EvalError, Expression, Value, is_incomplete, to_json};
+use crate::expression::{DATA_BYTES_MAX, EvalError, Expression, Value, to_json};
 use crate::syntax::field_scan::FieldSet;
 
 const KEY_BYTES_MAX: usize = 1024;
@@ -80,9 +80,6 @@ fn encode(value: &Value) -> Result<(&'static str, String), EvalError> {
 }
 
 pub(super) fn key(value: &Value) -> Result<String, RoutingError> {
-    if !value.is_none() && is_incomplete(value) {
-        return Err(RoutingError::Undefined);
-    }
     let is_number = |json: &String| json.starts_with(|c: char| c == '-' || c.is_ascii_digit());
     let text = match value.as_str() {
         Some(text) => Some(text.into()),

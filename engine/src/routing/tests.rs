@@ -454,9 +454,7 @@ fn a_key_with_a_missing_part_is_no_key() {
         ("body.empty | each(item.id) | join", None),
     ] {
         let key = format!("body.repo ~ '#' ~ ({part})");
-        let sink =
-            json!({ "type": "redis", "url": "redis://127.0.0.1", "stream": "s", "key_from": key });
-        let mut source = source(Value::Null, sink);
+        let mut source = source(json!({ "json": "type" }), json!({}));
         source["group_by"] = key.into();
         let (config, request) = (load(&source).unwrap(), request(JSON, body));
         let expected = expected
@@ -464,8 +462,6 @@ fn a_key_with_a_missing_part_is_no_key() {
             .ok_or(RoutingError::Undefined);
         let group = block_on(group(&config, &request, never_yield));
         assert_eq!(group.map(|key| key.as_str().to_owned()), expected, "{part}");
-        let shaped = block_on(shape(&config, &config.sinks[0], &request, never_yield));
-        assert_eq!(shaped.key, Some(expected), "{part}");
     }
 }
 

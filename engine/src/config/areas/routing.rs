@@ -252,10 +252,7 @@ impl SinkRouting {
             }
         }
         let [when, transform, key_from] = ["when", "transform", "key_from"].map(|key| {
-            let compiled = match key {
-                "key_from" => Expression::compile_key(&r.text_opt(key)?),
-                _ => Expression::compile(&r.text_opt(key)?),
-            };
+            let compiled = Expression::compile(&r.text_opt(key)?);
             let expression = compiled
                 .map_err(|error| fault(key, error.to_string()))
                 .ok()?;

@@ -47,7 +47,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutation> {
 const GROUPS_SIM: NoticedBy =
     Test("simulation::groups::batches_and_groups_survive_a_fault_at_any_step");
 
-const ADDED: [Mutation; 19] = [
+const ADDED: [Mutation; 20] = [
     of(
         "ack_before_other_syncs",
         Sim(2_000),
@@ -107,6 +107,11 @@ const ADDED: [Mutation; 19] = [
         "erasure_not_recorded",
         FLEET_SIM,
         "keeps an erasure out of the backup store",
+    ),
+    of(
+        "search_trusts_history",
+        FLEET_SIM,
+        "finds archived hooks only through the history",
     ),
     of(
         "unlisted_peers_ignored",

@@ -102,9 +102,7 @@ export async function search(context) {
   const list = new PagedList({
     load: async () => {
       const result = await find(filter);
-      const cause = filter.source
-        ? "It reached a limit, or could not read the archive."
-        : "Name the source to search further.";
+      const cause = "It reached a limit, or could not read everything. The command ankusa hook find has no time limit.";
       fill(warning, result.complete === false && notice("warn", "The search was incomplete.", cause));
       return result;
     },
@@ -117,7 +115,6 @@ export async function search(context) {
     ],
     whenEmpty: "No hook was found. Another node may have received it, or the record has expired.",
   });
-  const help =
-    "Finds a hook id, or the event id that a source uses as its dedupe key. Name the source to include the archive.";
+  const help = "Finds a hook id, or the event id that a source uses as its dedupe key.";
   return [heading("Search", help), filters.element, warning, await list.show()];
 }

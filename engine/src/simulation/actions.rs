@@ -68,6 +68,9 @@ impl World {
             self.sleep_ms(self.pick(&[0, 10, 100, 600]).unwrap()).await;
             self.check_stores();
             self.check_node_reports().await;
+            if self.setup.has_history && self.below(3) == 0 {
+                self.check_search().await;
+            }
             if self.has_failed() {
                 return;
             }
@@ -76,6 +79,9 @@ impl World {
             self.sleep_ms(DISCARD_AFTER_MS).await;
         }
         self.settle().await;
+        for _ in 0..3 {
+            self.check_search().await;
+        }
     }
 
     /// Stands for a quiet period, in which the nodes take backups.

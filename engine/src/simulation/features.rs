@@ -15,6 +15,7 @@ const FEATURES: &[(&str, u64)] = &[
     ("fleet_dedupe", 50),
     ("archive", 35),
     ("history", 35),
+    ("searches", 100),
     ("cores", 30),
     ("quota", 20),
     ("rate_limit", 10),

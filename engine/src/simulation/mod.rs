@@ -25,6 +25,7 @@ mod provider;
 mod pull;
 mod redis;
 mod report;
+mod searches;
 mod settle;
 mod setup;
 mod store;

@@ -181,9 +181,3 @@ fn doctor_keeps_an_old_signing_key_if_it_finds_no_backup() {
         "{text}"
     );
 }
-
-#[test]
-fn hook_find_explains_composite_keys() {
-    let node = Node::start(Sink::start(200).address);
-    expect(&node, "hook find --key part", 1, &["give the whole key"]);
-}

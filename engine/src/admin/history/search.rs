@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ankusa_wal::{HookId, Host};
 
@@ -25,7 +26,7 @@ const RESULTS_MAX: usize = 20;
 /// The most matching events that are read from a shard's history, per kind.
 const EVENTS_MAX: usize = 1000;
 /// The time limit of a scan.
-const SCAN_US: u64 = 3_000_000;
+const SCAN_US: u64 = 2_000_000;
 
 /// A place that has a matching hook and that [`lookup`] does not read.
 enum Place {
@@ -42,8 +43,7 @@ pub(super) fn key_of(query: &Query<'_>) -> Result<DedupeKey, Refused> {
     key.ok_or_else(|| invalid("key"))
 }
 
-/// Looks the whole key up in the dedupe table and the history. If they lack it, searches all places for it,
-/// also as a part.
+/// Looks the whole key up in the dedupe table and the history. If they lack it, scans for it, also as a part.
 pub(in crate::admin) async fn search(
     core: &Rc<Core>,
     query: &Query<'_>,
@@ -54,13 +54,10 @@ pub(in crate::admin) async fn search(
     let mut whole = Matches::new();
     let mut is_complete = in_history(core, &wanted, &key, &mut whole).await;
     if whole.is_empty() && matches.values().all(Option::is_none) {
-        is_complete = everywhere(core, &wanted, &key, &mut matches).await?;
+        is_complete = scan(core, &wanted, &key, &mut matches).await?;
     }
     for id in whole.into_keys() {
         matches.entry(id).or_default();
-    }
-    if matches.is_empty() && !is_complete {
-        is_complete = in_archive(core, &wanted, &key, &mut matches).await;
     }
     if matches.is_empty()
         && let Err(refused) = check_known(core, &wanted).await
@@ -150,31 +147,39 @@ async fn in_history(
     }
 }
 
-/// Reads the first page of a search by key. Returns whether that has examined every hook.
-async fn everywhere(
+/// Scans the store and the history, and the archive if they have no match. Returns whether the scans have
+/// examined all their hooks.
+async fn scan(
     core: &Rc<Core>,
     wanted: &Wanted,
     key: &DedupeKey,
     matches: &mut Matches,
 ) -> Result<bool, Refused> {
-    let (selection, mut is_complete) = (wanted.clone().into(), true);
-    let search = if history::status(core).is_some() {
-        super::compile(selection, history::Place::Local)?.with_archive(history::Writers::ALL)
-    } else {
-        is_complete = in_store(core, wanted, key, matches).await?;
-        if core.archive.borrow().is_none() {
-            return Ok(is_complete);
-        }
-        super::compile(selection, history::Place::Archive)?
+    let is_complete = match history::status(core) {
+        Some(_) => first_page(core, history::Place::Local, wanted, key, matches).await?,
+        None => in_store(core, wanted, key, matches).await?,
     };
-    let search = search.with_key(Some(lossy(key.as_bytes())));
+    if !matches.is_empty() || core.archive.borrow().is_none() {
+        return Ok(is_complete);
+    }
+    let is_archive_complete = first_page(core, history::Place::Archive, wanted, key, matches)
+        .await?
+        || (matches.is_empty() && in_archive(core, wanted, key, matches).await);
+    Ok(is_complete && is_archive_complete)
+}
+
+/// Returns whether the page has examined every hook of the place.
+async fn first_page(
+    core: &Rc<Core>,
+    place: history::Place,
+    wanted: &Wanted,
+    key: &DedupeKey,
+    matches: &mut Matches,
+) -> Result<bool, Refused> {
+    let search =
+        super::compile(wanted.clone().into(), place)?.with_key(Some(lossy(key.as_bytes())));
     let Ok(page) = search
-        .page(
-            core,
-            None,
-            RESULTS_MAX + 1,
-            std::time::Duration::from_micros(SCAN_US),
-        )
+        .page(core, None, RESULTS_MAX + 1, Duration::from_micros(SCAN_US))
         .await
     else {
         return Ok(false);
@@ -182,7 +187,7 @@ async fn everywhere(
     for row in &page.rows {
         matches.entry(row.trace.id).or_default();
     }
-    Ok(is_complete && page.next.is_none() && !page.has_gap())
+    Ok(page.next.is_none() && !page.has_gap())
 }
 
 /// Looks the key up in this core's part of the dedupe table, once for each selected source.

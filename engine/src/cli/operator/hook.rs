@@ -135,7 +135,17 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Re
                     sink: None,
                     ..request.filter.names.clone()
                 };
-                let found = search(context, key, names)?;
+                let (since, until) = (request.filter.since, request.filter.until);
+                let found = search(
+                    context,
+                    key,
+                    Filter {
+                        since,
+                        until,
+                        ..names.into()
+                    },
+                    FOUND_MAX + 1,
+                )?;
                 check_found(&found)?;
                 is_complete = found.complete;
                 job.ids = Some(found.items.iter().map(|hook| hook.id.clone()).collect());
@@ -162,36 +172,62 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Re
     }
 }
 
-fn search(context: &Context<'_>, key: String, names: Names) -> Result<Response<Search>, Failure> {
-    let query = Query {
-        key: Some(key),
-        ..Filter::from(names).into()
+/// Finds the hooks of a key. If the node does not finish in one request, continues until it has `enough`
+/// hooks from the archive.
+fn search(
+    context: &Context<'_>,
+    key: String,
+    filter: Filter,
+    enough: usize,
+) -> Result<Response<Search>, Failure> {
+    let query = |filter: Filter, archived| Query {
+        key: Some(key.clone()),
+        archived,
+        ..filter.into()
     };
     let mut progress = Progress::new("searching");
-    let found = context.call::<Search>("GET", "/v1/search", &query)?;
+    let found = context.call::<Search>(
+        "GET",
+        "/v1/search",
+        query(filter.names.clone().into(), None),
+    )?;
     progress.end();
     if found.complete || found.items.len() >= FOUND_MAX {
         return Ok(found);
     }
-    let all = match collect(context, query, FOUND_MAX + 1, None) {
-        // The node is of an older release, or has no history on disk.
-        Err(CallError::Refused {
-            status: 400 | 409, ..
-        }) => return Ok(found),
-        all => all?,
-    };
-    warn_of_gaps(&all);
-    let mut items = found.json["items"].as_array().cloned().unwrap_or_default();
-    for hook in all.items.iter().take(FOUND_MAX) {
-        if found.items.iter().all(|known| known.id != hook.id) {
-            items.push(history(context, hook.id.clone(), false)?.json);
+    let (mut items, mut is_complete) = (
+        found.json["items"].as_array().cloned().unwrap_or_default(),
+        None,
+    );
+    for (archived, limit) in [(false, FOUND_MAX + 1), (true, enough)] {
+        let mut more = match collect(context, query(filter.clone(), Some(archived)), limit, None) {
+            // The node is of an older release, or does not have this place.
+            Err(CallError::Refused {
+                status: 400 | 409, ..
+            }) => continue,
+            Err(error) if !items.is_empty() => {
+                eprintln!("warning: {error}");
+                is_complete = Some(false);
+                break;
+            }
+            more => more?.body,
+        };
+        // The next step has the hooks of those nodes.
+        more.departed.clear();
+        warn_of_gaps(&more);
+        let has_ended = more.next.is_none() && more.items.len() <= FOUND_MAX;
+        *is_complete.get_or_insert(true) &= has_ended && more.damaged + more.unevaluated == 0;
+        for hook in more.items.iter().take(FOUND_MAX) {
+            if found.items.iter().all(|known| known.id != hook.id) {
+                items.push(history(context, hook.id.clone(), false)?.json);
+            }
+        }
+        if !more.items.is_empty() {
+            break;
         }
     }
     let mut json = found.json;
-    (json["items"], json["complete"]) = (
-        items.into(),
-        (all.complete && all.items.len() <= FOUND_MAX).into(),
-    );
+    (json["items"], json["complete"]) = (items.into(), (is_complete == Some(true)).into());
     Ok(Response::parse(json)?)
 }
 
@@ -201,7 +237,7 @@ fn find(
     names: Names,
     format: Format,
 ) -> Result<(), Failure> {
-    let found = search(context, key, names)?;
+    let found = search(context, key, names.into(), 1)?;
     let hooks: Vec<_> = (found.items.iter().enumerate())
         .map(|(row, hook)| hook_view::render(hook, &found.json["items"][row]))
         .collect();
@@ -214,7 +250,7 @@ fn find(
 fn check_found(found: &Response<Search>) -> Result<(), Failure> {
     if !found.complete {
         eprintln!(
-            "warning: the search is incomplete: more than {FOUND_MAX} hooks match, or it could not examine every hook"
+            "warning: the search is incomplete: it has not examined every hook, so others may match"
         );
     }
     match found.items.is_empty() {

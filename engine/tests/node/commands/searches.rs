@@ -212,3 +212,33 @@ fn quarantined_hooks_are_searched_and_erased_but_not_resent() {
         &["Erased 0 hooks"],
     );
 }
+
+/// A real node needs millions of hooks to reach its time limits, so a proxy reports them.
+#[test]
+fn commands_continue_a_search_that_has_reached_its_time_limit() {
+    let sink = Sink::start(200);
+    let node = start(&sink);
+    let (ids, admin) = (pay(&node, "a", 0..2), node.admin);
+    let proxy = respond_with(move |request| {
+        let target = request.head.split(' ').nth(1).unwrap();
+        let is_first_page = target.starts_with("/v1/events") && !target.contains("cursor");
+        let (status, body) = match is_first_page || target.starts_with("/v1/search") {
+            true => (200, json!({ "items": [], "complete": false, "next": "ffffffff-ffff-7fff-8fff-ffffffffffff" }).to_string()),
+            false => ankusa_harness::http::request(admin, "GET", target, "", std::time::Duration::from_secs(60)).unwrap(),
+        };
+        (status, "content-type: application/json\r\n".into(), body)
+    });
+    let file = fs::read_to_string(node.file()).unwrap();
+    let [old, new] = [admin, proxy].map(|address| format!("port: {}", address.port()));
+    assert!(file.contains(&old));
+    fs::write(node.file(), file.replace(&old, &new)).unwrap();
+    for command in ["find --key urn:evt_0", "list"] {
+        let text = expect(
+            &node,
+            &format!("hook {command} --source pay"),
+            0,
+            &[&ids[0]],
+        );
+        assert!(!text.contains("incomplete"), "{text}");
+    }
+}

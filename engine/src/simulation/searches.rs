@@ -1,0 +1,216 @@
+//! Compares each search that reports no gap with the ledger.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ankusa_wal::HookId;
+use serde_json::{Value, json};
+
+use super::World;
+use super::ledger::Shape;
+use super::provider::events_in;
+
+#[derive(Clone, Copy, Debug)]
+enum Filter {
+    Source(usize),
+    Type,
+    Where,
+    /// For the source with this index.
+    Group(usize),
+}
+
+/// The result of a search to its end.
+#[derive(Default)]
+struct Found {
+    listed: Vec<HookId>,
+    undecided: BTreeSet<HookId>,
+    /// The nodes that have answered for every page.
+    nodes: Vec<Value>,
+}
+
+fn id_of(row: &Value) -> HookId {
+    HookId::parse(row["id"].as_str().unwrap()).unwrap()
+}
+
+impl World {
+    /// The events of each hook in the archive, read without the code under test.
+    fn archived_events(&self) -> BTreeMap<HookId, Vec<usize>> {
+        let (objects, mut hooks) = (self.archived.borrow(), BTreeMap::new());
+        for (_, bytes) in objects
+            .iter()
+            .filter(|(key, _)| key.starts_with("date=") && !key.contains("/."))
+        {
+            for line in String::from_utf8(zstd::decode_all(&bytes[..]).unwrap())
+                .unwrap()
+                .lines()
+            {
+                let hook: Value = serde_json::from_str(line).unwrap();
+                hooks.insert(
+                    id_of(&hook),
+                    events_in(hook["body"].as_str().unwrap().as_bytes()),
+                );
+            }
+        }
+        hooks
+    }
+
+    fn search_query(&self, filter: Filter) -> String {
+        let of = |at: usize| {
+            format!(
+                "tenant={}&source={}",
+                self.setup.sources[at].tenant, self.setup.sources[at].name
+            )
+        };
+        match filter {
+            Filter::Source(at) => of(at),
+            Filter::Type => "event_type=sent".into(),
+            Filter::Where => "where=body.order%3D%3D1".into(),
+            Filter::Group(at) => {
+                let settings = self.setup.sources[at].settings(&self.setup, Default::default());
+                format!(
+                    "{}&group={}",
+                    of(at),
+                    if settings["group_by"] == "body.order" {
+                        "1"
+                    } else {
+                        "s%231"
+                    }
+                )
+            }
+        }
+    }
+
+    fn is_selected(&self, filter: Filter, number: usize) -> bool {
+        let ledger = self.ledger.borrow();
+        let (event, request) = (&ledger.events[number], ledger.request_of(number));
+        match filter {
+            Filter::Source(at) => request.source == at,
+            _ if request.shape == Shape::NotJson => false,
+            Filter::Type => event.kind == Some("sent"),
+            Filter::Where => event.group == Some(1),
+            Filter::Group(at) => request.source == at && event.group == Some(1),
+        }
+    }
+
+    /// `None` if a page has failed or reported a gap.
+    async fn search_to_end(&self, query: &str) -> Option<Found> {
+        let (process, limit) = (self.pick(&self.serving())?, self.pick(&[3, 100])?);
+        let (mut found, mut cursor) = (Found::default(), String::new());
+        found
+            .nodes
+            .extend(self.hosts.iter().map(|host| json!(host.id)));
+        loop {
+            let page = process
+                .command(
+                    "GET",
+                    &format!("/v1/events?{query}&limit={limit}{cursor}"),
+                    Value::Null,
+                )
+                .await?;
+            if page["damaged"] != 0 {
+                self.violate(format!("a search for {query} reports damage"));
+            }
+            let undecided = page["undecided"].as_array()?;
+            let gaps = [
+                (
+                    page["scope"]["unanswered"] != json!([]),
+                    "search gap: unanswered",
+                ),
+                (page["departed"] != json!([]), "search gap: departed"),
+                (
+                    page["other_writers"] != json!([]),
+                    "search gap: other writers",
+                ),
+                (!page["archive_error"].is_null(), "search gap: archive"),
+                (
+                    page["unevaluated"] != undecided.len(),
+                    "search gap: undecided",
+                ),
+            ];
+            if let Some((_, gap)) = gaps.into_iter().find(|(is_gap, _)| *is_gap) {
+                self.note(gap, &page["scope"]);
+                return None;
+            }
+            found
+                .listed
+                .extend(page["items"].as_array()?.iter().map(id_of));
+            found.undecided.extend(undecided.iter().map(id_of));
+            found
+                .nodes
+                .retain(|node| page["scope"]["answered"].as_array().unwrap().contains(node));
+            match page["next"].as_str() {
+                Some(next) => cursor = format!("&cursor={next}"),
+                None => return Some(found),
+            }
+        }
+    }
+
+    /// Runs one search. It must list or name every matching hook that is archived, or is stored on a node that
+    /// answers, and list no other.
+    pub(super) async fn check_search(&self) {
+        if !self.setup.has_history || !self.setup.choices.has("searches") || self.has_failed() {
+            return;
+        }
+        let at = self.below(self.setup.sources.len() as u64) as usize;
+        let mut filters = vec![Filter::Source(at), Filter::Type, Filter::Where];
+        filters.extend(
+            self.setup.sources[at]
+                .has_groups
+                .then_some(Filter::Group(at)),
+        );
+        let filter = self.pick(&filters).unwrap();
+        let (mut kept, stored, query) = (
+            self.archived_events(),
+            self.stored_events().await,
+            self.search_query(filter),
+        );
+        let Some(found) = self.search_to_end(&query).await else {
+            return self.count("search incomplete");
+        };
+        self.note(
+            "search",
+            format_args!("{query}: {} hooks", found.listed.len()),
+        );
+        let still_stored = self
+            .serving()
+            .into_iter()
+            .flat_map(|process| process.stored());
+        let still_stored = BTreeSet::from_iter(still_stored.map(|row| (row.host, row.id)));
+        for (event, row) in stored {
+            if still_stored.contains(&(row.host, row.id))
+                && found.nodes.contains(&json!(self.hosts[row.host].id))
+            {
+                kept.entry(row.id).or_default().push(event);
+            }
+        }
+        if !found.listed.is_sorted_by(|a, b| a > b) {
+            self.violate(format!(
+                "a search for {query} repeats a hook, or is out of order"
+            ));
+        }
+        for (id, events) in kept {
+            let (is_unwanted, is_erased) = {
+                let ledger = self.ledger.borrow();
+                (
+                    events.iter().any(|event| ledger.events[*event].is_unwanted),
+                    ledger.erased.contains_key(&id),
+                )
+            };
+            let matching = events
+                .iter()
+                .find(|event| self.is_selected(filter, **event));
+            match (matching, found.listed.contains(&id)) {
+                (Some(event), false) if !is_unwanted && !found.undecided.contains(&id) => {
+                    self.violate_for(
+                        *event,
+                        format!("is missing from a search for {query}, as {id}"),
+                    );
+                }
+                (_, true) if matching.is_none() || is_erased => self.violate(format!(
+                    "a search for {query} lists {id}, which is erased or does not match"
+                )),
+                (_, true) => self.count("search hit"),
+                _ => {}
+            }
+        }
+    }
+}

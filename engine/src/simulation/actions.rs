@@ -89,9 +89,7 @@ impl World {
         self.sleep_ms(50).await;
         self.note("clocks advance", format_args!("{AGING_MS} ms"));
         self.sim.shift_wall_ms(total_ms);
-        for process in self.serving() {
-            process.command("POST", "/v1/backups", json!({})).await;
-        }
+        self.back_up().await;
         self.sleep_ms(150).await;
     }
 

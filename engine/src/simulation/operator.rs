@@ -68,6 +68,12 @@ impl World {
         }
     }
 
+    pub(super) async fn back_up(&self) {
+        for process in self.serving() {
+            process.command("POST", "/v1/backups", json!({})).await;
+        }
+    }
+
     pub(super) async fn replay(&self, kind: &str) {
         self.note("replay", kind);
         self.command("POST", "/v1/replays", json!({ "kind": kind }))

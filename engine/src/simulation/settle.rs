@@ -101,6 +101,9 @@ impl World {
                 }
                 continue;
             };
+            if is_repairing && has(&problems, "backup_failed") {
+                self.back_up().await;
+            }
             if has(&problems, "peer_rescue_paused") {
                 self.repair_files().await;
             }

@@ -208,7 +208,7 @@ fn allowed(key: &Key) -> String {
         Kind::Map(Some(name)) => format!("a map, or the value of its `{name}`"),
         Kind::List(min, max) => format!("a list of {min} to {max}"),
         Kind::Texts(rule) => format!("a list; each {}", rule.want),
-        Kind::Pairs(_) => "a map of header names to strings".into(),
+        Kind::Pairs(_) => "a map of names to strings".into(),
         _ => key.range(),
     }
 }

@@ -483,3 +483,16 @@ fn a_filter_has_no_answer_for_a_member_of_an_array() {
         assert!(verdict.starts_with(expected), "{when}: {verdict}");
     }
 }
+
+#[test]
+fn with_an_envelope_the_dedupe_key_must_be_in_the_element() {
+    for (key, is_valid) in [("id", false), ("a[0].id", false), ("a[0].e[0].id", true)] {
+        let mut source = source(json!({ "json": "type" }), json!({}));
+        source["split"] = json!({ "json": "a[*].e", "keep_envelope": true });
+        source["dedupe"] = json!({ "json": key });
+        match load(&source) {
+            Ok(_) => assert!(is_valid, "{key}"),
+            Err(error) => assert!(!is_valid && error.contains("reads the envelope"), "{error}"),
+        }
+    }
+}

@@ -7,7 +7,7 @@ use crate::config::key::Key;
 use crate::config::text::{Rule, rule};
 use crate::config::values::Reader;
 use crate::config::{Config, providers};
-use crate::syntax::{WILDCARD, split_wildcard_path};
+use crate::syntax::{WILDCARD, split_path, split_wildcard_path};
 
 const PATHS_MAX: usize = 16;
 
@@ -58,6 +58,18 @@ pub(crate) struct ElementKey {
 }
 
 impl ArrayPath {
+    /// Whether a field of the request is in one of the elements.
+    fn contains(&self, field: &[String]) -> bool {
+        let is_name = |name: &&String| name.as_str() != WILDCARD && name.parse::<usize>().is_err();
+        let mut names = field.iter().filter(is_name);
+        self.has_events
+            && self
+                .segments
+                .iter()
+                .filter(is_name)
+                .all(|own| names.next() == Some(own))
+    }
+
     pub(crate) fn parse(text: &str) -> Option<ArrayPath> {
         let mut segments = match text.strip_prefix('!').unwrap_or(text) {
             "$" | "." => Vec::new(),
@@ -92,10 +104,11 @@ impl Split {
             !is_valid,
             "must have 1 to 16 paths, at least one without !, and none inside another",
         );
+        let keeps_envelope = split.boolean("keep_envelope");
         Some(Split {
+            key: ElementKey::read(source, keeps_envelope.then_some(&paths[..])),
             paths,
-            keeps_envelope: split.boolean("keep_envelope"),
-            key: ElementKey::read(source),
+            keeps_envelope,
             failures: Failures::default(),
         })
     }
@@ -117,7 +130,8 @@ impl Config {
 }
 
 impl ElementKey {
-    fn read(source: &Reader<'_>) -> ElementKey {
+    /// `envelope` has the paths if the key is read from a body with its envelope.
+    fn read(source: &Reader<'_>, envelope: Option<&[ArrayPath]>) -> ElementKey {
         let dedupe = source.at("dedupe");
         if !dedupe.present() {
             return ElementKey::default();
@@ -137,6 +151,18 @@ impl ElementKey {
             !is_per_element,
             "must be read from the element when the source has split, or all elements of a batch would \
              be duplicates of the first; use json or body, alone or as a part",
+        );
+        let mut fields = parts
+            .iter()
+            .filter_map(|part| split_path(&part.text_opt("json")?).ok());
+        let is_shared = envelope.is_some_and(|paths| {
+            !fields.any(|field| paths.iter().any(|path| path.contains(&field)))
+        });
+        forbid(
+            source,
+            "dedupe",
+            is_per_element && is_shared && !has("body"),
+            "reads the envelope, which all elements of a batch share; with keep_envelope, write the whole path, as in events[0].id",
         );
         let provider = source.text_opt("provider");
         let is_hashed_by_preset = provider.as_deref().is_some_and(providers::hashes_body);

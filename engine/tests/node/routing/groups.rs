@@ -310,7 +310,7 @@ fn settings_that_would_break_a_promise_are_refused() {
         ),
         ("group_by: event,", "", "no event_type"),
         ("split: true,", "", "name the array"),
-        ("split: events.*,", "", "without wildcards"),
+        ("split: event*,", "", "the path of a JSON array"),
         (
             "split: events, dedupe: { header: x-id },",
             "",

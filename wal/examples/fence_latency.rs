@@ -73,6 +73,10 @@ fn shard(dir: &Path, index: usize, load: Load, start: Instant) -> io::Result<Vec
     glommio::LocalExecutorBuilder::default().make()?.run(async {
         let ring: &Ring =
             ankusa_ring::install(1).map_err(|error| io::Error::other(error.to_string()))?;
+        // glommio can sleep while a task is ready, until its next timer.
+        for round in 1..4 * ROUNDS as u32 {
+            glommio::spawn_local(glommio::timer::sleep(ROUND * round)).detach();
+        }
         let disk = GlommioDisk::open(dir)?;
         let spawn = |group| {
             ring.spawn(

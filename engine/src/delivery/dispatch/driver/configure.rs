@@ -16,12 +16,16 @@ impl<B: Backlog + 'static> Dispatch<B> {
 }
 
 impl<B: Backlog + 'static> Inner<B> {
-    /// Applies the current configuration to all sinks, except unused ones that are built on demand.
+    /// Applies the current configuration to all sinks, except unused ones that are removed or built on demand.
     pub(super) fn learn_all(&self) {
         for sink in self.backlog.sinks() {
             let is_unused = self.scheduler.borrow().sink(sink) == LaneState::Unknown;
             let name = self.backlog.sink_name(sink).filter(|_| is_unused);
-            if !name.is_some_and(|name| self.table.borrow().is_on_demand(&name)) {
+            let can_wait = name.is_some_and(|name| {
+                let table = self.table.borrow();
+                table.is_on_demand(&name) || table.plan(&name).is_none()
+            });
+            if !can_wait {
                 self.learn(sink);
             }
         }

@@ -37,6 +37,12 @@ impl SinkGauges {
         let age_ms = |since: Option<u64>| since.map_or(0, |since| now_ms.saturating_sub(since));
         for sink in state.names().iter().map(|name| name.sink) {
             let counts = state.sink_counts(sink);
+            // A shard can have tens of thousands of removed or unused sinks, whose gauges are all zero.
+            if counts.waiting + counts.dead == 0
+                && !matches!(scheduler.sink(sink), LaneState::Live(_))
+            {
+                continue;
+            }
             let values = self.0.entry(inner.label(sink)).or_default();
             values.backlog += counts.waiting;
             values.dead += counts.dead;

@@ -158,11 +158,13 @@ impl World {
                 .then_some(Filter::Group(at)),
         );
         let filter = self.pick(&filters).unwrap();
-        let (mut kept, stored, query) = (
+        let (mut kept, mut stored, query) = (
             self.archived_events(),
             self.stored_events().await,
             self.search_query(filter),
         );
+        // A hook whose commit is under way has not been acknowledged.
+        stored.retain(|(_, row)| row.is_durable());
         let Some(found) = self.search_to_end(&query).await else {
             return self.count("search incomplete");
         };

@@ -31,6 +31,16 @@ pub(super) struct Stored {
     shard: Rc<Shard<NodeDisk>>,
 }
 
+impl Stored {
+    pub(super) fn is_durable(&self) -> bool {
+        let state = self.shard.store.state();
+        let hook = state
+            .slot_of_seq(self.seq)
+            .and_then(|slot| state.hook(slot));
+        hook.is_some_and(|hook| hook.is_durable)
+    }
+}
+
 impl Process {
     pub(super) fn shards(&self) -> Vec<Rc<Shard<NodeDisk>>> {
         self.cores

@@ -30,6 +30,8 @@ pub(crate) enum Undecided {
     NoRequest,
     #[error("it is a batch that is stored whole, and some of its events may match")]
     WholeBatch,
+    #[error("its type and group are not in the history, and its source is not configured")]
+    UnknownSource,
     #[error(transparent)]
     Condition(#[from] RoutingError),
 }
@@ -100,6 +102,12 @@ impl ContentFilter {
     fn settings(&self, trace: &Trace) -> Option<Arc<RoutingConfig>> {
         let [tenant, source] = names(trace);
         self.config.routing_of(tenant.as_bytes(), source.as_bytes())
+    }
+
+    fn is_configured(&self, trace: &Trace) -> bool {
+        let [tenant, source] = names(trace);
+        self.config.file_source(tenant, source).is_some()
+            || self.config.managed.get(tenant, source).is_some()
     }
 
     fn key_plan(&self, trace: &Trace) -> Option<Arc<KeyPlan>> {
@@ -179,6 +187,12 @@ impl ContentFilter {
         let is_whole_batch =
             trace.batch.is_none() && settings.as_ref().is_some_and(|own| own.split.is_some());
         let [event_type, group, key, batch] = self.compare(trace);
+        let s = &self.selection;
+        let lacks_member = (s.event_type.is_some() && trace.event_type.is_none())
+            || (s.group.is_some() && trace.group.is_none());
+        if lacks_member && trace.is_archived && !self.is_configured(trace) {
+            return Err(Undecided::UnknownSource);
+        }
         let is_in_body =
             |text: &str| !str::from_utf8(hook.body).is_ok_and(|body| !body.contains(text));
         let may_match = event_type.unwrap_or(is_whole_batch)

@@ -242,3 +242,25 @@ fn commands_continue_a_search_that_has_reached_its_time_limit() {
         assert!(!text.contains("incomplete"), "{text}");
     }
 }
+
+#[test]
+fn an_archived_hook_of_a_removed_source_is_named_if_its_group_is_unknown() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink);
+    let ids = pay(&node, "a", 0..1);
+    let file = fs::read_to_string(node.file()).unwrap();
+    fs::write(node.file(), file.replace("  pay:", "  renamed:")).unwrap();
+    replace_host(&mut node, "first");
+    expect(
+        &node,
+        "hook erase --group a --yes",
+        1,
+        &[&ids[0], "not configured"],
+    );
+    expect(
+        &node,
+        "hook erase --where body.customer=='a' --yes",
+        0,
+        &["Erased 1 hook"],
+    );
+}

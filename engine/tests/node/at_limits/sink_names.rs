@@ -67,9 +67,11 @@ fn unused_names_are_freed_and_no_hook_changes_its_sink() {
     site.node
         .until("dead letters", || dead(&site, "dead") == 24);
     let mut slow = connect(site.node.ingest);
-    let head = "POST /webhooks/slow/pay HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n";
+    let head = "POST /webhooks/slow/pay HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 500002\r\n\r\n";
     slow.write_all(head.as_bytes()).unwrap();
     std::io::Read::read_exact(&mut slow, &mut [0; "HTTP/1.1 100 Continue\r\n\r\n".len()]).unwrap();
+    // Enough that the request stays above the minimum rate while it waits.
+    slow.write_all(" ".repeat(500_000).as_bytes()).unwrap();
     for tenant in ["dead", "slow", "done"] {
         site.admin(
             "DELETE",

@@ -47,7 +47,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutation> {
 const GROUPS_SIM: NoticedBy =
     Test("simulation::groups::batches_and_groups_survive_a_fault_at_any_step");
 
-const ADDED: [Mutation; 20] = [
+const ADDED: [Mutation; 21] = [
     of(
         "ack_before_other_syncs",
         Sim(2_000),
@@ -55,7 +55,7 @@ const ADDED: [Mutation; 20] = [
     ),
     of(
         "batch_ignores_failure",
-        GROUPS_SIM,
+        FLEET_SIM,
         "acknowledges a batch of which an element is not stored",
     ),
     of(
@@ -147,6 +147,11 @@ const ADDED: [Mutation; 20] = [
         "copied_dead_letter_does_not_block",
         FLEET_SIM,
         "lets a group pass a rescued dead letter",
+    ),
+    of(
+        "rescue_trusts_old_stop",
+        FLEET_SIM,
+        "reports no loss for a node that has run since its clean stop",
     ),
 ];
 const FLEET_SIM: NoticedBy = Test("simulation::tests::the_fleet_keeps_its_invariants");

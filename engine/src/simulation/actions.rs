@@ -18,7 +18,7 @@ const AGING_MS: i64 = 20 * 60 * 1000;
 const ACTIONS: [(&str, usize); 17] = [
     ("lose", 3),
     ("kill", 3),
-    ("stop", 1),
+    ("stop", 2),
     ("retire", 1),
     ("takeover", 1),
     ("maintenance", 1),
@@ -148,8 +148,10 @@ impl World {
             }
             "stop" => {
                 self.stop(process).await;
-                if self.below(2) == 0 {
-                    self.retire_by_peer(at).await;
+                match self.below(4) {
+                    0 => {}
+                    1 => self.retire_by_peer(at).await,
+                    _ => self.restart(at).await,
                 }
             }
             "retire" => {
@@ -245,7 +247,14 @@ impl World {
                 .is_some_and(|process| process.is_serving())
         };
         if self.until(1_500, is_serving).await {
-            self.read_status(&self.hosts[at].process().unwrap()).await;
+            let process = self.hosts[at].process().unwrap();
+            self.read_status(&process).await;
+            // Before its first backup is complete.
+            if self.below(4) == 0 && self.setup.choices.has("lose") {
+                self.send_request(&process);
+                self.sleep_ms(5).await;
+                self.lose(at);
+            }
         }
     }
 

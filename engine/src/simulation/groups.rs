@@ -225,7 +225,7 @@ fn batches_and_groups_survive_a_fault_at_any_step() {
     ]);
     for fault in FAULTS {
         let mut configs = configs(fault, &sinks);
-        // A batch does not fit, so its first attempt stores only a part.
+        // A batch does not fit, so it is committed in parts.
         configs
             .iter_mut()
             .for_each(|config| config.queue.max_records = 3);

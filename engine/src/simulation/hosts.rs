@@ -133,6 +133,7 @@ impl World {
             file: Cell::new(file),
             is_reloading: Cell::new(false),
             is_leaving: Cell::new(false),
+            is_announced: Cell::new(false),
             tasks: self.sim.host(),
             skew_ms,
             started_ms: self.now_ms(),

@@ -36,6 +36,8 @@ pub(super) struct Process {
     pub(super) disk: u32,
     pub(super) file: Cell<File>,
     pub(super) is_reloading: Cell<bool>,
+    /// It has written a heartbeat.
+    pub(super) is_announced: Cell<bool>,
     /// It was told to stop or to retire.
     pub(super) is_leaving: Cell<bool>,
     pub(super) tasks: Rc<SimHost>,

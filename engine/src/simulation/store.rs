@@ -176,6 +176,9 @@ impl Bucket for Prefix {
                 (Condition::Matches(accepts), old) => old.is_some_and(|old| accepts(old)),
             };
             if holds {
+                if path.contains("=heartbeat-") {
+                    self.client.process().is_announced.set(true);
+                }
                 objects.insert(self.key(path), Bytes::copy_from_slice(bytes));
             }
             holds

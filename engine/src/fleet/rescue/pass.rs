@@ -46,7 +46,13 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
         let node = view.get(&lease.id).cloned().unwrap_or_default();
         let found = (place.backups(&lease.id, &rejected)).map_err(RescueError::Backups)?;
         let (backup, record) = (found.newest, &mut lease.record);
-        let facts = backup.as_ref().map(BackupFacts::of);
+        let mut facts = backup.as_ref().map(BackupFacts::of);
+        // A node that has started again accepts hooks before its next backup is complete.
+        if let Some(facts) = facts.as_mut().filter(|facts| !facts.is_dual)
+            && !mutations::is("rescue_trusts_old_stop")
+        {
+            facts.is_final &= !node.heartbeat.as_ref().is_some_and(was_running);
+        }
         let intake = fleet.node.intake.as_deref();
         let intake = intake.filter(|_| facts.as_ref().is_none_or(|facts| facts.is_dual));
         let log = intake.map(|intake| log_facts(&fleet.system, intake, facts.as_ref()));
@@ -85,6 +91,10 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
     }
 }
 
+fn was_running(heartbeat: &Heartbeat) -> bool {
+    heartbeat.at_ms > 0 && !heartbeat.is_stopped
+}
+
 /// Quarantined hooks are not in the intake log, so those after the backup are lost. A heartbeat counts
 /// only the ones before it.
 ///
@@ -111,8 +121,7 @@ fn add_quarantine_loss(
     let warning = (may_quarantine || count > 0).then(|| {
         format!("any hooks that were quarantined {since} are lost, and their provider must resend the genuine ones")
     });
-    let has_run_since = heartbeat.at_ms > 0 && !heartbeat.is_stopped;
-    if backup.is_some_and(Backup::is_final) && !has_run_since {
+    if backup.is_some_and(Backup::is_final) && !was_running(heartbeat) {
         return warning;
     }
     let was_counted = |b: &Backup| {

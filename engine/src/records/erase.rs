@@ -79,6 +79,55 @@ pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased,
     })
 }
 
+/// An unfinished delivery to a sink with `debounce`, which may stand for hooks that it has superseded.
+pub(crate) struct Debounced {
+    pub(crate) id: HookId,
+    pub(crate) sink: ankusa_wal::SinkName,
+    pub(crate) burst_ms_max: u64,
+}
+
+/// The debounced deliveries that an erasure of the sorted `ids` would end.
+pub(crate) async fn debounced(
+    core: &Rc<Core>,
+    ids: Arc<[HookId]>,
+) -> Result<Vec<Debounced>, EraseError> {
+    let answers = ask::every_core(core, TIMEOUT, move |core| {
+        let (ids, shards) = (Arc::clone(&ids), core.shards.borrow().clone());
+        Box::pin(async move {
+            let mut found = Vec::new();
+            for shard in shards {
+                let sinks = shard.dispatch.debouncing_sinks();
+                if sinks.is_empty() {
+                    continue;
+                }
+                for (id, seq) in copies(&*core.host, &shard, Some(&ids[..])).await {
+                    let state = shard.store.state();
+                    let rows = state
+                        .slot_of_seq(seq)
+                        .into_iter()
+                        .flat_map(|slot| state.rows(slot));
+                    let unfinished = rows
+                        .map(|row| state.row(row))
+                        .filter(|row| row.state != RowState::Finished);
+                    found.extend(unfinished.filter_map(|row| {
+                        Some(Debounced {
+                            id,
+                            burst_ms_max: *sinks.get(&row.sink)?,
+                            sink: state.names().get(row.sink)?.clone(),
+                        })
+                    }));
+                }
+            }
+            found
+        })
+    });
+    let mut all = Vec::new();
+    for answer in answers.await {
+        all.extend(answer?);
+    }
+    Ok(all)
+}
+
 /// Durably removes from every shard the erased hooks with the sorted `ids`, or else all hooks, which
 /// another node has taken over. Returns those that were stored.
 pub(crate) async fn remove(

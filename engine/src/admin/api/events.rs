@@ -67,6 +67,9 @@ responses! {
         pub sink: String,
         #[cfg_attr(test, schemars(extend("enum" = ["waiting", "delivered", "dead", "purged", "superseded", "discarded", "handed_over", "unknown"])))]
         pub outcome: String,
+        /// The newer hook that `debounce` delivers in place of this one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub superseded_by: Option<String>,
         /// The attempts that the history has.
         pub attempts: u64,
         #[serde(flatten)]
@@ -80,6 +83,18 @@ responses! {
         pub removed: u64,
         /// Whether the archive has a marker for each id. False if there is no archive.
         pub marked: bool,
+        /// The erased deliveries to sinks with `debounce`. Nothing is delivered for the hooks that they superseded.
+        pub debounced: Vec<DebouncedDelivery>,
+    }
+
+    pub(crate) struct DebouncedDelivery {
+        /// The erased hook, as `superseded_by` names it.
+        pub id: String,
+        pub tenant: String,
+        pub source: String,
+        pub sink: String,
+        /// The `since` of a search for the hooks of its burst.
+        pub since: u64,
     }
 
     /// What the current settings of its source do with a hook.

@@ -125,6 +125,9 @@ fn event(
         let (attempts, last) = (own.clone().count() as u64, own.clone().next_back());
         EventDelivery {
             outcome: outcome.into(),
+            superseded_by: (trace.events.iter().rev())
+                .filter(|step| outcome == "superseded" && step.sink.as_ref() == Some(&sink))
+                .find_map(|step| step.by.clone()),
             attempts,
             last: LastAttempt {
                 last_status: last.and_then(|step| step.status),

@@ -190,10 +190,12 @@ pub(super) fn erase(
     }
     let (mut json, mut erased, mut removed) = (json!({ "marked": false }), Vec::new(), 0);
     let (mut progress, total) = (Progress::new("erasing"), ids.len() as u64);
+    let mut debounced = Vec::new();
     for ids in ids.chunks(ERASE_BATCH) {
         progress.show(erased.len() as u64, total);
         let done = context.call::<Erasure>("POST", "/v1/erasures", json!({ "ids": ids }))?;
         erased.extend(done.body.ids);
+        debounced.extend(done.body.debounced);
         (json, removed) = (done.json, removed + done.body.removed);
     }
     progress.end();
@@ -207,7 +209,9 @@ pub(super) fn erase(
         counted(erased.len() as u64, "hook")
     );
     (json["ids"], json["removed"]) = (erased.into(), removed.into());
+    json["debounced"] = json!(debounced);
     context.print(args.format, &json, summary)?;
+    super::stranded::warn(context, &debounced);
     match is_complete {
         true => Ok(()),
         false => Err(Failure::Failed(

@@ -17,6 +17,7 @@ pub(super) mod sink;
 mod sink_test;
 pub(super) mod source;
 pub(super) mod status;
+mod stranded;
 mod tenant;
 
 use std::fmt::Display;

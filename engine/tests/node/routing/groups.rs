@@ -149,6 +149,27 @@ fn debounce_delivers_the_newest_and_every_hook_without_a_group() {
 }
 
 #[test]
+fn an_erasure_names_the_hooks_that_the_erased_one_had_superseded() {
+    let rig = Rig::start("debounce: { quiet_ms: 1s }, paused: true");
+    rig.send("a", 0..10);
+    let list = || rig.node.get("/v1/events?source=pay").1;
+    rig.node.until("the end of the burst", || {
+        list().to_string().matches("superseded_by").count() == 9
+    });
+    let erase = format!(
+        "hook erase {} --yes",
+        list()["items"][0]["id"].as_str().unwrap()
+    );
+    let text = expect(&rig.node, &erase, 0, &["had superseded 9 hooks"]);
+    let advice = text
+        .split('`')
+        .find_map(|part| part.strip_prefix("ankusa "));
+    expect(&rig.node, "sink resume --source pay --sink out", 0, &[]);
+    expect(&rig.node, &format!("{} --yes", advice.unwrap()), 0, &[]);
+    assert_eq!(rig.until_confirmed(1), [8]);
+}
+
+#[test]
 fn a_retry_holds_only_its_group_also_in_a_backlog_from_before_the_key() {
     let rig = Rig::start("paused: true");
     rig.refused.lock().unwrap().extend([(0, 500), (102, 422)]);

@@ -59,6 +59,17 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 .is_some_and(|own| own.grouping.rules.is_ordered)
     }
 
+    /// The sinks with `debounce`, each with the longest time of a burst.
+    pub(crate) fn debouncing_sinks(&self) -> BTreeMap<SinkNo, u64> {
+        let max_ms = |own: &Rc<Sequenced>| Some((own.sink, own.grouping.rules.debounce?.max_ms));
+        self.inner
+            .sequences
+            .borrow()
+            .values()
+            .filter_map(max_ms)
+            .collect()
+    }
+
     /// Whether any of the selected sinks is `ordered`.
     pub(crate) async fn has_ordered(&self, is_selected: impl Fn(&SinkName) -> bool) -> bool {
         let inner = &self.inner;

@@ -9,12 +9,12 @@ use super::World;
 use super::ledger::Shape;
 use super::provider::events_in;
 
+/// A number is the index of a source.
 #[derive(Clone, Copy, Debug)]
 enum Filter {
     Source(usize),
     Type,
-    Where,
-    /// For the source with this index.
+    Where(usize),
     Group(usize),
 }
 
@@ -60,22 +60,18 @@ impl World {
                 self.setup.sources[at].tenant, self.setup.sources[at].name
             )
         };
+        let settings = |at: usize| self.setup.sources[at].settings(&self.setup, Default::default());
         match filter {
             Filter::Source(at) => of(at),
             Filter::Type => "event_type=sent".into(),
-            Filter::Where => "where=body.order%3D%3D1".into(),
-            Filter::Group(at) => {
-                let settings = self.setup.sources[at].settings(&self.setup, Default::default());
-                format!(
-                    "{}&group={}",
-                    of(at),
-                    if settings["group_by"] == "body.order" {
-                        "1"
-                    } else {
-                        "s%231"
-                    }
-                )
-            }
+            Filter::Where(at) => match settings(at)["split"]["keep_envelope"] == true {
+                true => format!("{}&where=body.events%5B0%5D.order%3D%3D1", of(at)),
+                false => format!("{}&where=body.order%3D%3D1", of(at)),
+            },
+            Filter::Group(at) => match settings(at)["group_by"].to_string().contains('#') {
+                true => format!("{}&group=s%231", of(at)),
+                false => format!("{}&group=1", of(at)),
+            },
         }
     }
 
@@ -86,8 +82,7 @@ impl World {
             Filter::Source(at) => request.source == at,
             _ if request.shape == Shape::NotJson => false,
             Filter::Type => event.kind == Some("sent"),
-            Filter::Where => event.group == Some(1),
-            Filter::Group(at) => request.source == at && event.group == Some(1),
+            Filter::Where(at) | Filter::Group(at) => request.source == at && event.group == Some(1),
         }
     }
 
@@ -151,7 +146,7 @@ impl World {
             return;
         }
         let at = self.below(self.setup.sources.len() as u64) as usize;
-        let mut filters = vec![Filter::Source(at), Filter::Type, Filter::Where];
+        let mut filters = vec![Filter::Source(at), Filter::Type, Filter::Where(at)];
         filters.extend(
             self.setup.sources[at]
                 .has_groups

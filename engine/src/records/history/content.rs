@@ -148,15 +148,23 @@ impl ContentFilter {
         let key = compare(&self.key, &trace.key, has_key, &|| {
             self.key_plan(trace).is_some()
         });
+        // With `keep_envelope`, the paths of the type and the key read only the first event of a whole batch.
+        let is_of_all_events = |wanted: &Option<String>| {
+            wanted.is_none()
+                || trace.batch.is_some()
+                || !has(|own| own.split.as_ref().is_some_and(|split| split.keeps_envelope))
+        };
         [
             compare(&s.event_type, &trace.event_type, has_type, &|| {
                 has(|own| !own.event_type.is_empty())
-            }),
+            })
+            .filter(|_| is_of_all_events(&s.event_type)),
             compare(&s.group, &trace.group, |a, b| a == b, &|| {
                 has(|own| own.group_by.is_some())
             }),
             // The key of a whole batch is not that of its events.
-            key.filter(|matches| *matches || trace.batch.is_some() || !splits()),
+            key.filter(|matches| *matches || trace.batch.is_some() || !splits())
+                .filter(|_| is_of_all_events(&self.key)),
             compare(&s.batch, &trace.batch, |a, b| a == b, &splits),
         ]
     }

@@ -264,3 +264,36 @@ fn an_archived_hook_of_a_removed_source_is_named_if_its_group_is_unknown() {
         &["Erased 1 hook"],
     );
 }
+
+#[test]
+fn a_whole_batch_is_not_erased_for_its_first_event() {
+    let source = "  held:
+    verify: { type: github, secret: a-secret-of-some-length }
+    on_verify_failure: quarantine
+    split: { json: events, keep_envelope: true }
+    dedupe: { json: 'events[0].id' }
+    event_type: { json: 'events[0].type' }
+    sinks: [ { type: log } ]
+";
+    let node = Node::start_as(Sink::start(200).address, &[], SETTINGS, source);
+    let body = json!({ "events": [{ "id": "e1", "type": "a" }, { "id": "e2", "type": "b" }] });
+    assert_eq!(
+        node.call(node.ingest, "POST", "/webhooks/held", Some(&body))
+            .0,
+        202
+    );
+    for filter in ["--type a", "--type b", "--key e1", "--key e2"] {
+        expect(
+            &node,
+            &format!("hook erase --source held {filter} --yes"),
+            1,
+            &["Erased 0 hooks", "stored whole"],
+        );
+    }
+    expect(
+        &node,
+        "hook erase --source held --key e3 --yes",
+        0,
+        &["Erased 0 hooks"],
+    );
+}

@@ -154,7 +154,10 @@ pub(crate) fn read(fleet: &Fleet, id: &str, node: &Node, scope: &Scope) -> Resul
         let is_last = |beat: &super::registry::Heartbeat| {
             beat.is_stopped && beat.backup.is_none_or(|(_, at_ms)| at_ms <= object.at_ms)
         };
-        if !(object.is_final && node.heartbeat.as_ref().is_some_and(is_last)) {
+        let has_run_since = node
+            .current_rescue()
+            .is_some_and(|record| record.has_later_hooks);
+        if has_run_since || !(object.is_final && node.heartbeat.as_ref().is_some_and(is_last)) {
             let first = hour_at(object.at_ms);
             sum.gaps.insert(Gap {
                 cause: Cause::HostLoss,

@@ -84,6 +84,9 @@ pub(crate) struct LostPeriods {
     compared_store: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) quarantine: Option<QuarantineLoss>,
+    /// The number and start time of the backup from which the store was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restored_from: Option<(u64, u64)>,
 }
 
 /// A restore in `dual` mode, which cannot recover the hooks that were quarantined after its backup.
@@ -129,11 +132,16 @@ impl LostPeriods {
 
     /// Adds a loss to the file, durably.
     pub(crate) fn record(dir: &Path, loss: Loss) -> Result<(), WriteError> {
-        LostPeriods::record_at(dir, loss, wall_ms())
+        LostPeriods::read(dir).with(loss, wall_ms()).write(dir)
     }
 
-    pub(crate) fn record_at(dir: &Path, loss: Loss, now_ms: u64) -> Result<(), WriteError> {
-        LostPeriods::read(dir).with(loss, now_ms).write(dir)
+    /// Adds the loss of the host of `node`, which may still be running.
+    pub(super) fn with_host(mut self, node: &str, loss: Loss, now_ms: u64) -> LostPeriods {
+        self.open.get_or_insert_with(|| OpenPeriod {
+            id: Period::id_for(node, u128::from_be_bytes(unique_id().0) as u32),
+            resend_from_ms: u64::MAX,
+        });
+        self.with(loss, now_ms)
     }
 
     fn with(mut self, loss: Loss, now_ms: u64) -> LostPeriods {
@@ -312,8 +320,10 @@ pub(crate) fn announce_set_aside(config: &Config) {
 }
 
 /// Publishes the loss of hooks that an incomplete rescue could not copy.
-pub(crate) fn publish_of_peer(system: &System, config: &Config, loss: Loss) {
-    let periods = LostPeriods::default().with(loss, system.wall_ms()).periods;
+pub(crate) fn publish_of_peer(system: &System, config: &Config, node: &str, loss: Loss) {
+    let periods = LostPeriods::default()
+        .with_host(node, loss, system.wall_ms())
+        .periods;
     if let (DedupeScope::Fleet, Some(url)) = (config.dedupe.scope, &config.dedupe.redis_url)
         && let Err(error) = Fleet::publish(system, url, &config.dedupe, periods)
     {

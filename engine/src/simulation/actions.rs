@@ -148,9 +148,9 @@ impl World {
             }
             "stop" => {
                 self.stop(process).await;
-                match self.below(4) {
+                match self.below(5) {
                     0 => {}
-                    1 => self.retire_by_peer(at).await,
+                    1 | 2 => self.retire_by_peer(at).await,
                     _ => self.restart(at).await,
                 }
             }
@@ -161,7 +161,9 @@ impl World {
                     .await
                     .is_some()
                 {
-                    process.is_leaving.set(true);
+                    process
+                        .retire_ms
+                        .set(process.retire_ms.get().or(Some(self.now_ms())));
                 }
                 self.until(self.below(4_000), || process.is_dead.get())
                     .await;
@@ -181,7 +183,7 @@ impl World {
             "reload" => self.reload(process, self.any_file()).await,
             "pause" => {
                 let (source, sink) = self.pick(&Vec::from_iter(self.setup.sinks())).unwrap();
-                self.pause(source, sink, self.below(3) > 0).await;
+                self.pause(process, source, sink, self.below(3) > 0).await;
             }
             "backup" => {
                 self.note("backup", id);
@@ -206,7 +208,8 @@ impl World {
         self.note("rescue", &node);
         self.command("POST", "/v1/fleet/rescues", node.clone())
             .await;
-        self.sleep_ms(self.below(2_000)).await;
+        self.sleep_ms(self.pick(&[100, 1_200, 2_000]).unwrap())
+            .await;
         if self
             .command("POST", "/v1/fleet/retire", node.clone())
             .await

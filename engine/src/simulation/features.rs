@@ -27,10 +27,8 @@ const FEATURES: &[(&str, u64)] = &[
     ("managed", 30),
     ("encrypted", 30),
     ("second_source", 30),
-    ("rollout", 50),
+    ("rollout", 60),
     ("report", 100),
-    // Fails: the fleet cannot know that a cleanly stopped `disk` node has run again without the store.
-    ("unannounced_hooks", 0),
     // Of a source
     ("quarantine", 50),
     ("flag", 15),

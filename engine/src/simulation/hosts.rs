@@ -132,7 +132,8 @@ impl World {
             disk: host.disk.get(),
             file: Cell::new(file),
             is_reloading: Cell::new(false),
-            is_leaving: Cell::new(false),
+            retire_ms: Cell::new(None),
+            has_sigterm: Cell::new(false),
             is_announced: Cell::new(false),
             tasks: self.sim.host(),
             skew_ms,
@@ -174,8 +175,14 @@ impl World {
             let process = handle.process();
             world.note("exit", format_args!("{} {exit:?}", process.id()));
             let is_explained = match exit {
-                Exit::Ok => process.is_leaving.get(),
-                _ => process.has_lost_disk(),
+                Exit::Ok => process.is_leaving(),
+                // A retirement fails if it is interrupted, or without its final backup.
+                _ => {
+                    process.has_lost_disk()
+                        || process.retire_ms.get().is_some_and(|ms| {
+                            process.has_sigterm.get() || world.hosts[at].store.0.get() > ms
+                        })
+                }
             };
             if !is_explained {
                 world.violate(format!("node {} has exited with {exit:?}", process.id()));
@@ -188,7 +195,7 @@ impl World {
     /// Sends SIGTERM, and waits until the process has ended.
     pub(super) async fn stop(&self, process: &Process) {
         self.note("stop", self.hosts[process.host].id);
-        process.is_leaving.set(true);
+        process.has_sigterm.set(true);
         drop(process.events.send(Event::Signal(libc::SIGTERM)));
         if !self.until(120_000, || process.is_dead.get()).await {
             self.violate(format!(

@@ -38,7 +38,7 @@ const NOT_DRAWN: [(&str, &str); 7] = [
          sinks[].brokers sinks[].ssl sinks[].sasl sinks[].servers sinks[].subject sinks[].table \
          sinks[].queue_url sinks[].region sinks[].access_key_id sinks[].secret_access_key \
          sinks[].session_token sinks[].exchange sinks[].exchange_type sinks[].routing_key sinks[].stream \
-         sinks[].project sinks[].token",
+         sinks[].project sinks[].token sinks[].wait_replicas sinks[].max_length",
     ),
 ];
 

@@ -110,10 +110,17 @@ impl World {
         self.replay("quarantine").await;
     }
 
-    pub(super) async fn pause(&self, source: &Source, sink: &Sink, paused: bool) {
+    pub(super) async fn pause(
+        &self,
+        process: &Process,
+        source: &Source,
+        sink: &Sink,
+        paused: bool,
+    ) {
         let path = format!("{}/sinks/{}", source.admin_path(), sink.name);
         self.note("pause", format_args!("{path} {paused}"));
-        self.command("PATCH", &path, json!({ "paused": paused }))
+        process
+            .command("PATCH", &path, json!({ "paused": paused }))
             .await;
     }
 

@@ -38,8 +38,10 @@ pub(super) struct Process {
     pub(super) is_reloading: Cell<bool>,
     /// It has written a heartbeat.
     pub(super) is_announced: Cell<bool>,
-    /// It was told to stop or to retire.
-    pub(super) is_leaving: Cell<bool>,
+
+    /// When it was told to retire.
+    pub(super) retire_ms: Cell<Option<u64>>,
+    pub(super) has_sigterm: Cell<bool>,
     pub(super) tasks: Rc<SimHost>,
     /// The error of its wall clock.
     pub(super) skew_ms: i64,
@@ -65,6 +67,10 @@ impl Handle {
 impl Process {
     pub(super) fn id(&self) -> &'static str {
         super::NODES[self.host]
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.has_sigterm.get() || self.retire_ms.get().is_some()
     }
 
     /// The file in effect. `None` during a reload.

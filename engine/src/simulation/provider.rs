@@ -111,23 +111,11 @@ impl World {
         request
     }
 
-    /// In `disk` mode, a node that was stopped cleanly gets none until it has written a heartbeat.
-    fn gets_requests(&self, process: &Process) -> bool {
-        let processes = self.processes.borrow();
-        let last_seen = processes
-            .iter()
-            .rfind(|other| other.host == process.host && other.is_announced.get());
-        let seems_stopped =
-            !process.is_announced.get() && last_seen.is_some_and(|last| last.is_leaving.get());
-        process.is_serving()
-            && (self.setup.is_dual || !seems_stopped || self.setup.choices.has("unannounced_hooks"))
-    }
-
     /// Sends a request once, and returns whether it needs no retry.
     pub(super) async fn send(&self, number: usize, process: &Rc<Process>) -> bool {
         let Some(core) = self
             .pick(&process.cores.borrow())
-            .filter(|_| self.gets_requests(process))
+            .filter(|_| process.is_serving())
         else {
             return false;
         };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::World;
-use super::ledger::Answer;
+use super::ledger::{Answer, Attempt};
 use super::process::Process;
 use super::stored::Stage;
 use crate::admin::api::{Report, to_value};
@@ -82,7 +82,18 @@ impl World {
             serde_json::from_value(json.clone()).unwrap(),
             self.request_bounds(host),
         );
-        let is_exact = json["scope"]["unanswered"][0].is_null()
+        // The fleet cannot know of a process that was lost before its first heartbeat.
+        let is_unseen =
+            |send: &Attempt| !send.process.is_announced.get() && send.process.has_lost_disk();
+        let has_unseen = self
+            .ledger
+            .borrow()
+            .requests
+            .iter()
+            .flat_map(|request| &request.sends)
+            .any(is_unseen);
+        let is_exact = (host.is_some() || !has_unseen)
+            && json["scope"]["unanswered"][0].is_null()
             && report.inexact.iter().all(|period| period.cause == "crash");
         self.count(match (is_exact, host) {
             (true, None) => "exact fleet report",

@@ -12,8 +12,8 @@ use super::setup::File;
 use super::stored::{Stage, Stored};
 use crate::delivery::dispatch::LaneState;
 
-/// How long each of the two phases may go without progress.
-const TIMEOUT_MS: u64 = 15_000;
+/// How long each of the two phases may go without progress. A stopped node is watched every 60 heartbeats.
+const TIMEOUT_MS: u64 = 90 * super::HEARTBEAT_MS;
 /// The errors that describe the past, and so remain after the repair.
 const LASTING_ERRORS: [&str; 6] = [
     "sink_discarding",
@@ -76,7 +76,7 @@ impl World {
         self.hosts
             .iter()
             .filter_map(|host| host.process())
-            .filter(|process| !process.is_leaving.get())
+            .filter(|process| !process.is_leaving())
             .count()
     }
 
@@ -87,6 +87,10 @@ impl World {
             self.ask_for_resends().await;
         }
         while !self.has_failed() {
+            // A node that has exited since does not return either.
+            for at in (0..self.setup.nodes).filter(|at| self.hosts[*at].process().is_none()) {
+                self.replace_disk(at);
+            }
             self.resume_sinks().await;
             if is_repairing {
                 self.repair().await;
@@ -104,11 +108,30 @@ impl World {
             if is_repairing && has(&problems, "backup_failed") {
                 self.back_up().await;
             }
+            // A breaker stays open if its sink has nothing left to deliver.
+            if is_repairing && has(&problems, "sink_failing") {
+                for process in self.serving() {
+                    for (source, sink) in self.setup.sinks() {
+                        let path = format!("{}/sinks/{}", source.admin_path(), sink.name);
+                        process
+                            .command("PATCH", &path, json!({ "retry_now": true }))
+                            .await;
+                    }
+                }
+            }
             if has(&problems, "peer_rescue_paused") {
                 self.repair_files().await;
             }
             let stored = self.stored_events().await;
-            let faults = self.faults(&stored, &problems, is_repairing);
+            let mut faults = self.faults(&stored, &problems, is_repairing);
+            let is_lost = |(.., end): &(_, _, Option<End>)| *end == Some(End::Lost);
+            if faults.is_empty()
+                && !is_repairing
+                && self.ends(&stored).iter().any(is_lost)
+                && !self.are_absent_nodes_rescued().await
+            {
+                faults.push((None, "an absent node is not rescued".into()));
+            }
             tracing::debug!("{} ms: waiting for {faults:?}", self.now_ms());
             if faults.is_empty() {
                 let ends = self.ends(&stored).into_iter().filter_map(|(.., end)| end);
@@ -192,6 +215,27 @@ impl World {
         faults
     }
 
+    /// Until then, an event that seems lost may still arrive.
+    async fn are_absent_nodes_rescued(&self) -> bool {
+        let nodes = self
+            .command("GET", "/v1/fleet/nodes", Value::Null)
+            .await
+            .unwrap_or_default();
+        let is_settled = |node: &Value| {
+            self.serving()
+                .iter()
+                .any(|process| node["id"] == process.id())
+                || node["state"] == "retired"
+                || matches!(
+                    node["rescue"]["state"].as_str(),
+                    Some("complete" | "incomplete")
+                )
+        };
+        nodes["items"]
+            .as_array()
+            .is_some_and(|nodes| nodes.iter().all(is_settled))
+    }
+
     async fn resume_sinks(&self) {
         for process in self.serving() {
             for (source, sink) in self.setup.sinks() {
@@ -200,7 +244,7 @@ impl World {
                     number.is_some_and(|number| matches!(shard.dispatch.sink_state(number), LaneState::Live(lane) if lane.paused))
                 });
                 if is_paused {
-                    self.pause(source, sink, false).await;
+                    self.pause(&process, source, sink, false).await;
                 }
             }
         }
@@ -209,6 +253,25 @@ impl World {
     /// From now on, the events of the named losses must arrive too.
     async fn ask_for_resends(&self) {
         let ends = self.ends(&self.stored_events().await);
+        // The warning after a clean stop advises this if the node has run again.
+        let last_processes = (0..self.setup.nodes).filter_map(|at| {
+            self.processes
+                .borrow()
+                .iter()
+                .rfind(|process| process.host == at)
+                .cloned()
+        });
+        for process in last_processes.filter(|last| {
+            !self.setup.is_dual
+                && self.setup.has_fleet_dedupe
+                && last.has_lost_disk()
+                && !last.is_announced.get()
+        }) {
+            self.note("rescue", process.id());
+            self.command("POST", "/v1/fleet/rescues", json!({ "node": process.id() }))
+                .await;
+            self.sleep_ms(1_000).await;
+        }
         let mut ledger = self.ledger.borrow_mut();
         for (event, ..) in ends.into_iter().filter(|(.., end)| *end == Some(End::Lost)) {
             ledger.events[event].resent_from = Some(ledger.request_of(event).sends.len());

@@ -156,7 +156,14 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
     let state = node.state();
     let needs_log = is_dual && !matches!(state, NodeState::Rescued | NodeState::Retired);
     let seen_ms = heartbeat.map(|h| h.at_ms).max(backup_at).unwrap_or(0);
-    let rescue = node.current_rescue().map(|record| Rescue {
+    // A node that has retired itself does not start without the store.
+    let record = node.current_rescue().cloned().map(|record| {
+        match node.has_left() || ankusa_wal::mutations::is("rescue_trusts_old_stop") {
+            true => record,
+            false => record.with_stop_warning(id),
+        }
+    });
+    let rescue = record.map(|record| Rescue {
         state: match record.stage {
             Stage::Requested => "requested",
             Stage::Running => "running",

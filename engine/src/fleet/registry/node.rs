@@ -170,7 +170,7 @@ impl Node {
     }
 
     /// Whether the node is retired, and cannot acknowledge a hook without deleting its retirement.
-    pub(in crate::fleet) fn has_left(&self) -> bool {
+    pub(crate) fn has_left(&self) -> bool {
         self.state() == NodeState::Retired
             && self.retirement.as_ref().is_some_and(|r| !r.is_watched)
     }

@@ -28,6 +28,7 @@ use super::registry::{Node, NodeState};
 use super::{Fleet, Signal, Timeout, lock};
 use crate::commit::rows::RowError;
 use crate::host_loss::backup::text::size;
+use crate::host_loss::lost_periods::{self, Loss};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RescueError {
@@ -160,6 +161,18 @@ pub(crate) fn request(fleet: &Fleet, id: &str, allow_gap: bool) -> Result<(), Re
             lease.save()?;
         }
         _ => {
+            if let Some(stop_ms) = node
+                .current_rescue()
+                .filter(|record| record.stage == Stage::Complete)
+                .and_then(Record::trusted_stop_ms)
+            {
+                // The operator follows the warning, and the resent events must not count as duplicates.
+                let loss = Loss {
+                    backup_ms: Some(stop_ms),
+                    oldest_quarantined: None,
+                };
+                lost_periods::publish_of_peer(&fleet.system, &fleet.config(), id, loss);
+            }
             // Another node, or this one after a repair, may be able to read what was missing.
             if !lease.record.faults.is_empty() && !lease.record.is_gap_allowed {
                 lease.record.cursor = Default::default();
@@ -170,4 +183,13 @@ pub(crate) fn request(fleet: &Fleet, id: &str, allow_gap: bool) -> Result<(), Re
     fleet.registry.refresh(fleet, false)?;
     fleet.rescues.wake();
     Ok(())
+}
+
+/// `backup` is a number and a start time.
+fn own_backup(fleet: &Fleet, backup: Option<(u64, u64)>) -> Option<record::OwnBackup> {
+    backup.map(|(number, began_at_ms)| record::OwnBackup {
+        incarnation: fleet.node.keeper.facts().incarnation,
+        number,
+        began_at_ms,
+    })
 }

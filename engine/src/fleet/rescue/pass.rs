@@ -48,9 +48,7 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
         let (backup, record) = (found.newest, &mut lease.record);
         let mut facts = backup.as_ref().map(BackupFacts::of);
         // A node that has started again accepts hooks before its next backup is complete.
-        if let Some(facts) = facts.as_mut().filter(|facts| !facts.is_dual)
-            && !mutations::is("rescue_trusts_old_stop")
-        {
+        if let Some(facts) = facts.as_mut().filter(|facts| !facts.is_dual) {
             facts.is_final &= !node.heartbeat.as_ref().is_some_and(was_running);
         }
         let intake = fleet.node.intake.as_deref();
@@ -231,6 +229,7 @@ fn copy_all(
             if (stored.as_ref()).is_some_and(|s| is_in_state(&s.state, &record, &damaged)) {
                 continue;
             }
+            writer.note_later_hook();
             if let Some(warning) = if_restarted.take() {
                 writer.add_warning(Some(Missing::QuarantinedSinceBackup), warning);
             }
@@ -247,7 +246,7 @@ fn copy_all(
     }
     if writer.has_faults() {
         // Otherwise Redis would make all nodes drop the events that the providers send again.
-        lost_periods::publish_of_peer(&fleet.system, &config, loss);
+        lost_periods::publish_of_peer(&fleet.system, &config, &id, loss);
     }
     writer.finish()
 }

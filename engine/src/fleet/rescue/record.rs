@@ -68,6 +68,15 @@ pub(crate) struct Record {
     /// The losses that the node was still reporting, from its backup.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) earlier_losses: Vec<RecentLoss>,
+    /// The backup is that of a `disk` node's clean stop. No other node learns of a later start without the store.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) trusts_stop: bool,
+    /// The intake log had hooks that the backup lacks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_later_hooks: bool,
+    /// The rescuer's backup that has the hooks before the cursor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) saved_in: Option<OwnBackup>,
     /// The operator has accepted the faults and warnings.
     pub(crate) is_gap_allowed: bool,
     /// Why the holder makes no progress.
@@ -88,6 +97,14 @@ pub(crate) struct Cursor {
     pub(crate) ranges: Vec<Range>,
     /// The next hook. `None` unless a pass is unfinished.
     pub(super) next: Option<Step>,
+}
+
+/// A backup of a rescuer, and the incarnation of the store that made it or was restored from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OwnBackup {
+    pub(super) incarnation: u32,
+    pub(super) number: u64,
+    pub(super) began_at_ms: u64,
 }
 
 /// A number alone does not identify a backup, because a store can be emptied.
@@ -204,6 +221,36 @@ impl Record {
         })
     }
 
+    /// Whether the rescuer `id` was restored from a backup that precedes its copies. Its old host can
+    /// still complete a backup while the replacement starts.
+    pub(super) fn is_undone_by(&self, id: &str, restored: OwnBackup) -> bool {
+        self.rescuer == id
+            && self.saved_in.is_some_and(|saved| {
+                saved.incarnation < restored.incarnation
+                    && (saved.number > restored.number || saved.began_at_ms > restored.began_at_ms)
+            })
+    }
+
+    /// The time of the final backup, if [`Record::trusts_stop`] is set.
+    pub(super) fn trusted_stop_ms(&self) -> Option<u64> {
+        Some(
+            self.cursor
+                .backup
+                .as_ref()
+                .filter(|_| self.trusts_stop)?
+                .began_at_ms,
+        )
+    }
+
+    /// Adds the warning of [`Record::trusts_stop`], for display. A stored warning would prevent the automatic retirement.
+    pub(crate) fn with_stop_warning(mut self, id: &str) -> Record {
+        if let Some(since) = self.trusted_stop_ms().map(time) {
+            self.missing = self.extent().max(Some(Missing::SinceBackup));
+            self.warnings.push(format!("it stopped cleanly at {since}. If it ran again without reaching the backup store and its disk is gone, run `ankusa node rescue {id}` again and have the providers resend the events since then"));
+        }
+        self
+    }
+
     pub(super) fn add_fault(&mut self, missing: Missing, fault: String) {
         self.missing = self.extent().max(Some(missing));
         self.is_gap_allowed &= !add_new(&mut self.faults, fault);
@@ -225,7 +272,10 @@ impl Record {
         if !is_same {
             (self.faults, self.copied, self.cursor) = (Vec::new(), 0, Cursor::default());
             (self.warnings, self.missing) = (Vec::new(), None);
+            (self.saved_in, self.has_later_hooks) = (None, false);
         }
+        self.trusts_stop = backup.is_some_and(|backup| backup.is_final && !backup.is_dual);
+        self.is_gap_allowed &= is_same || !self.trusts_stop;
         if self.cursor.next.is_none() {
             let done = std::mem::take(&mut self.cursor.ranges);
             let range = |(partition, bounds): &(u32, Bounds)| {
@@ -338,6 +388,30 @@ mod tests {
         });
         assert_eq!(serde_json::to_value(Record::deserialize(&stored)?)?, stored);
         Ok(())
+    }
+
+    #[test]
+    fn only_a_restore_from_before_the_copies_undoes_a_rescue() {
+        let own = |incarnation, number| OwnBackup {
+            incarnation,
+            number,
+            began_at_ms: number,
+        };
+        let record = Record {
+            rescuer: "b".into(),
+            saved_in: Some(own(2, 5)),
+            ..Record::default()
+        };
+        let cases = [
+            ("b", own(3, 4)),
+            ("b", own(3, 5)),
+            ("b", own(2, 4)),
+            ("c", own(3, 4)),
+        ];
+        assert_eq!(
+            cases.map(|(id, restored)| record.is_undone_by(id, restored)),
+            [true, false, false, false]
+        );
     }
 
     #[test]

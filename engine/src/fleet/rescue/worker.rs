@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use ankusa_wal::mutations;
 
-use super::record::{Record, Stage};
+use super::record::{OwnBackup, Record, Stage};
 use super::signs::{Mark, Sign};
 use super::{Lease, RescueError, pass, scratch};
 use crate::fleet::registry::directory::Directory;
 use crate::fleet::registry::{Node, NodeState, View, WATCH_MS};
 use crate::fleet::{Fleet, lock, peers, retire};
+use crate::host_loss::lost_periods::LostPeriods;
 
 /// The interval of retries and checks, and the delay between one candidate rescuer and the next, in
 /// heartbeats.
@@ -53,6 +54,7 @@ fn duty(own: Own<'_>, node: &Node) -> Option<Duty> {
     };
     let (state, record) = (node.state(), node.current_rescue());
     match record.map(|record| (record.stage, record)) {
+        Some((Stage::Running, record)) if record.holder == own.id => return Some(Duty::Rescue),
         _ if node.has_left() => return None,
         _ if state == NodeState::Retired && mutations::is("retired_node_not_watched") => {
             return None;
@@ -93,6 +95,10 @@ struct Memory {
 pub(in crate::fleet) fn run(fleet: &Fleet) {
     fleet.wait_until_serving();
     scratch::clear(&fleet.config());
+    let restored = super::own_backup(
+        fleet,
+        LostPeriods::read(&fleet.config().node.data_dir).restored_from,
+    );
     let (mut memories, mut is_listed) = (BTreeMap::<String, Memory>::new(), false);
     loop {
         // Without heartbeats, the node lists once to find its own unfinished rescues.
@@ -102,9 +108,31 @@ pub(in crate::fleet) fn run(fleet: &Fleet) {
         }
         let step = fleet.sharing().heartbeat * STEP_HEARTBEATS;
         if !fleet.is_retiring() && !fleet.is_superseded() {
+            if let Some(restored) = restored {
+                reopen_undone(fleet, restored);
+            }
             round(fleet, &fleet.registry.view(), &mut memories, step);
         }
         fleet.rescues.wake.wait(&fleet.system, step);
+    }
+}
+
+/// Begins again each rescue whose copies this node has lost in its restore. The next round repeats a failure.
+fn reopen_undone(fleet: &Fleet, restored: OwnBackup) {
+    for (id, node) in fleet.registry.view().iter() {
+        let is_undone = |record: &Record| {
+            record.stage != Stage::Returned && record.is_undone_by(&fleet.id, restored)
+        };
+        if node.current_rescue().is_some_and(is_undone) {
+            tracing::warn!(
+                node = id,
+                "the restored backup lacks rescued hooks; repeating the rescue"
+            );
+            let mut lease = Lease::after(fleet, id, node);
+            (lease.record.cursor, lease.record.saved_in) = (Default::default(), None);
+            drop(lease.start(lease.record.is_automatic));
+            drop(fleet.registry.refresh(fleet, false));
+        }
     }
 }
 

@@ -233,6 +233,7 @@ impl<'a, 'f> Writer<'a, 'f> {
         {
             let record = &mut self.lease.record;
             (record.cursor.next, record.copied) = (Some(progress.next), progress.copied);
+            record.saved_in = super::own_backup(fleet, fleet.node.backups.newest());
             is_changed = true;
         }
         paused = paused.or(self
@@ -258,6 +259,10 @@ impl<'a, 'f> Writer<'a, 'f> {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn note_later_hook(&mut self) {
+        self.lease.record.has_later_hooks = true;
     }
 
     fn is_saved(&self) -> bool {

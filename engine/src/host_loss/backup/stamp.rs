@@ -48,6 +48,10 @@ pub(super) fn stamp_shards(
         restored_ms: system.wall_ms(),
         newest_ms: None,
     });
+    let backup = (
+        restored.plan.manifest.number,
+        restored.plan.manifest.began_at_ms,
+    );
     let own = system.clone();
     let stamped = runtime::run_core(system, "restore", move || async move {
         let host = CoreHost::on(&own);
@@ -73,16 +77,13 @@ pub(super) fn stamp_shards(
             stamp_and_amend(disk, host, store, facts.incarnation, trail, pause_all).await?;
         }
         let dir = &config.node.data_dir;
-        let recorded = if is_lossy {
-            LostPeriods::record_at(dir, loss, own.wall_ms())
-        } else if quarantine.is_some() {
-            let mut file = LostPeriods::read(dir);
-            file.quarantine = quarantine;
-            file.write(dir)
-        } else {
-            Ok(())
-        };
-        recorded.map_err(|error| RestoreError::Io {
+        let mut file = LostPeriods::read(dir);
+        file.restored_from = Some(backup);
+        match is_lossy {
+            true => file = file.with_host(&super::stores::prefix_of(&config), loss, own.wall_ms()),
+            false => file.quarantine = quarantine,
+        }
+        file.write(dir).map_err(|error| RestoreError::Io {
             doing: "writing",
             path: error.path.display().to_string(),
             source: error.source,

@@ -16,7 +16,7 @@
 mod periods;
 mod registration;
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 
 use ankusa_wal::HookId;
 use futures_util::future::try_join_all;
@@ -38,6 +38,10 @@ pub(super) struct LostKeys {
     system: System,
     namespace: String,
     periods: RefCell<Periods>,
+    /// The name of this node.
+    node: OnceCell<String>,
+    /// The periods that were known when this process first reached Redis.
+    first_ids: OnceCell<Vec<u32>>,
 }
 
 impl LostKeys {
@@ -46,6 +50,8 @@ impl LostKeys {
             system: system.clone(),
             namespace: namespace.into(),
             periods: RefCell::new(periods),
+            node: OnceCell::new(),
+            first_ids: OnceCell::new(),
         }
     }
 
@@ -92,14 +98,27 @@ impl LostKeys {
         connection: &Connection,
         hooks: impl Iterator<Item = (HookId, u64)>,
     ) -> RedisResult<()> {
-        let writes = hooks.filter_map(|(id, ttl_ms)| {
-            let confirmation = self.periods.borrow().confirmation(id)?;
-            let mut set = redis::cmd("SET");
-            set.arg(self.confirmation_key(id)).arg(confirmation);
-            set.arg("PX").arg(ttl_ms);
-            Some(async move { connection.query::<()>(&set).await })
-        });
+        let writes = hooks
+            .filter(|(id, _)| !self.is_given_up(*id))
+            .filter_map(|(id, ttl_ms)| {
+                let confirmation = self.periods.borrow().confirmation(id)?;
+                let mut set = redis::cmd("SET");
+                set.arg(self.confirmation_key(id)).arg(confirmation);
+                set.arg("PX").arg(ttl_ms);
+                Some(async move { connection.query::<()>(&set).await })
+            });
         try_join_all(writes).await.map(drop)
+    }
+
+    /// Whether a hook is in the period of a restore or rescue of this node that happened while this process ran.
+    /// The hook may then be lost with this host, and no further period would be published.
+    fn is_given_up(&self, id: HookId) -> bool {
+        let (Some(node), Some(first_ids)) = (self.node.get(), self.first_ids.get()) else {
+            return false;
+        };
+        self.periods.borrow().covering(id).any(|period| {
+            period.id == Period::id_for(node, period.id) && !first_ids.contains(&period.id)
+        })
     }
 
     /// Adds the periods in Redis to those of this process, and returns the value that was read.
@@ -108,6 +127,8 @@ impl LostKeys {
         let text = String::from_utf8_lossy(&stored).into_owned();
         let mut periods = self.periods.borrow_mut();
         periods.merge(Periods::decode(&text), self.system.wall_ms());
+        self.first_ids
+            .get_or_init(|| periods.0.iter().map(|period| period.id).collect());
         Ok(stored)
     }
 

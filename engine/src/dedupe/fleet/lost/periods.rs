@@ -14,7 +14,7 @@ const RETENTION_MS: u64 = 366 * 24 * 3600 * 1000;
 /// A range of hook ID times, in milliseconds since 1970. Both ends are included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Period {
-    /// Random. Identifies the loss; its range can grow.
+    /// Identifies the loss; its range can grow. Random, except for the mark of [`Period::id_for`].
     pub(crate) id: u32,
     pub(crate) from_ms: u64,
     pub(crate) to_ms: u64,
@@ -68,7 +68,7 @@ impl Periods {
         !self.covering(id).all(names)
     }
 
-    fn covering(&self, id: HookId) -> impl Iterator<Item = &Period> {
+    pub(super) fn covering(&self, id: HookId) -> impl Iterator<Item = &Period> {
         let time_ms = Period::time_of(id);
         let periods = self.0.iter();
         periods.filter(move |period| (period.from_ms..=period.to_ms).contains(&time_ms))
@@ -93,6 +93,12 @@ impl Periods {
 }
 
 impl Period {
+    /// Puts a hash of the lost node's name into the upper 12 bits of an ID. A false match only allows duplicates.
+    pub(crate) fn id_for(node: &str, random: u32) -> u32 {
+        let hash = siphasher::sip::SipHasher13::new().hash(node.as_bytes()) as u32;
+        hash << 20 | random & 0xF_FFFF
+    }
+
     /// The time of receipt in a hook ID, which is a UUIDv7.
     pub(crate) fn time_of(id: HookId) -> u64 {
         (u128::from_be_bytes(id.0) >> 80) as u64

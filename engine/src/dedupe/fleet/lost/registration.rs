@@ -27,6 +27,7 @@ impl LostKeys {
         connection: &Connection,
         node: &Registration,
     ) -> RedisResult<()> {
+        self.node.get_or_init(|| node.name.clone());
         let key = format!("{}:node:{}", self.namespace, node.name);
         if node.record.borrow().is_some() {
             let known = get(connection, key.clone()).await?;

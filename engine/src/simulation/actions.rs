@@ -99,11 +99,13 @@ impl World {
     }
 
     async fn act(&self) {
-        let at = self.below(self.setup.nodes as u64) as usize;
+        let hosts = Vec::from_iter((0..self.setup.nodes).filter(|at| !self.is_abandoned(*at)));
+        let at = self.pick(&hosts).unwrap_or(0);
         let Some(process) = self.hosts[at].process() else {
             return self.act_on_absent(at).await;
         };
         let is_useful = |action| match action {
+            "lose" => hosts.len() > 1,
             "resend" => self.setup.has_archive,
             "redis_reset" => self.setup.has_fleet_dedupe,
             "release" => self

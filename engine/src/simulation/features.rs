@@ -52,6 +52,7 @@ const FEATURES: &[(&str, u64)] = &[
     ("statuses", 25),
     // Of the history. A run without some kinds of action has more of the others.
     ("lose", 85),
+    ("replacements", 50),
     ("kill", 70),
     ("stop", 70),
     ("retire", 70),

@@ -226,6 +226,18 @@ impl World {
         }
     }
 
+    pub(super) fn last_process(&self, at: usize) -> Option<Rc<Process>> {
+        self.hosts[at].process.borrow().clone()
+    }
+
+    /// Whether a lost host is left to the rescue of the others.
+    pub(super) fn is_abandoned(&self, at: usize) -> bool {
+        !self.setup.choices.has("replacements")
+            && self
+                .last_process(at)
+                .is_some_and(|last| last.has_lost_disk())
+    }
+
     /// The current processes that serve.
     pub(super) fn serving(&self) -> Vec<Rc<Process>> {
         let processes = self.hosts.iter().filter_map(Host::process);

@@ -59,7 +59,7 @@ impl World {
         }
         for at in (0..self.setup.nodes).filter(|at| self.hosts[*at].process().is_none()) {
             match self.below(3) {
-                0 => self.start(at, self.any_file()),
+                0 if !self.is_abandoned(at) => self.start(at, self.any_file()),
                 _ => self.lose(at),
             }
         }
@@ -254,13 +254,7 @@ impl World {
     async fn ask_for_resends(&self) {
         let ends = self.ends(&self.stored_events().await);
         // The warning after a clean stop advises this if the node has run again.
-        let last_processes = (0..self.setup.nodes).filter_map(|at| {
-            self.processes
-                .borrow()
-                .iter()
-                .rfind(|process| process.host == at)
-                .cloned()
-        });
+        let last_processes = (0..self.setup.nodes).filter_map(|at| self.last_process(at));
         for process in last_processes.filter(|last| {
             !self.setup.is_dual
                 && self.setup.has_fleet_dedupe

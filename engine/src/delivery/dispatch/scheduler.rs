@@ -274,6 +274,11 @@ impl Scheduler {
     }
 
     #[cfg(test)]
+    pub(super) fn is_in_flight(&self, row: RowId) -> bool {
+        self.links.is_held(row.0)
+    }
+
+    #[cfg(test)]
     pub(super) fn has(&self, row: RowId) -> bool {
         !self.links.is_free(row.0)
     }

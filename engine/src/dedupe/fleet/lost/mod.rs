@@ -3,7 +3,8 @@
 //! A node that may have lost hooks publishes the period in which they were received. A key whose
 //! hook ID is from that period counts as absent. The ends of a period come from two clocks and have
 //! a margin, so hooks that are committed after the loss can fall into it too. A node that knows the
-//! period therefore writes a *confirmation* for such a hook, and its key stays valid.
+//! period therefore writes a *confirmation* for such a hook, and its key stays valid. The lost node
+//! itself writes none if it still runs.
 //!
 //! | key | value |
 //! |---|---|

@@ -8,7 +8,9 @@ impl<B: Backlog + 'static> Dispatch<B> {
     pub(crate) fn has_one_owner(&self, row: RowId, seq: Seq, sink: SinkNo) -> bool {
         let inner = &self.inner;
         if inner.scheduler.borrow().has(row) {
-            return self.group_wait(seq, sink).is_none();
+            // The attempt of an erased hook keeps the row id, which a new row may have by now.
+            return self.group_wait(seq, sink).is_none()
+                || inner.scheduler.borrow().is_in_flight(row);
         }
         !inner.is_started.get()
             || inner.named.borrow().is_some()

@@ -88,7 +88,9 @@ fn the_fleet_keeps_its_invariants() {
         return;
     }
     // Each deletion leaves a marker in a versioned bucket, and `nodes/` is listed forever.
-    assert!(counts["deleted announcement"] * 10 < counts["deleted heartbeat"]);
+    // A reload changes the digest, which must be announced.
+    let announcements = counts["deleted announcement"].saturating_sub(counts["reload"]);
+    assert!(announcements * 10 < counts["deleted heartbeat"]);
     for kind in REACHED.split(", ") {
         assert!(counts.contains_key(kind), "no seed has reached `{kind}`");
     }

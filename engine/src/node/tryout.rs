@@ -38,5 +38,5 @@ pub(super) fn update_marker(config: &Config) -> io::Result<()> {
         (Origin::File(_), true) => fs::remove_file(marker)?,
         _ => return Ok(()),
     }
-    File::open(&config.node.data_dir)?.sync_all()
+    ankusa_wal::disk::flush::sync_all(&File::open(&config.node.data_dir)?)
 }

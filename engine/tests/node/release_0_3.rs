@@ -198,9 +198,10 @@ fn the_archive_has_the_history_of_each_node_and_hides_the_erased_hook() {
     let keys: Vec<_> = items
         .filter_map(|item| item["dedupe_key"].as_str())
         .collect();
+    // The archive has the request of the first, although no copy of the history does.
     assert_eq!(
         keys.join(" "),
-        "purged dead skipped delivered half-4 half-3 half-2 half-1 retired-1"
+        "unsealed purged dead skipped delivered half-4 half-3 half-2 half-1 retired-1"
     );
 
     let (erased, marker) = fixture.erasure();

@@ -114,7 +114,13 @@ impl<D: Disk> Ingest<D> {
 
     fn not_taken(&self, refused: NotTaken) -> NotStored {
         let NotTaken::Intake(reason) = refused else {
-            return NotStored::Unavailable(Outcome::Overload);
+            // Another request may have taken the last place for a live hook since this one was admitted.
+            let is_full = self.commit.wal().is_some_and(|wal| !wal.has_room(1));
+            return NotStored::Unavailable(if is_full {
+                Outcome::StoreFull
+            } else {
+                Outcome::Overload
+            });
         };
         self.observer.refused(reason.word());
         NotStored::Unavailable(Outcome::IntakeUnavailable)

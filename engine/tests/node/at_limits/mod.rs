@@ -29,6 +29,8 @@ struct Limit {
 struct Site {
     node: Node,
     sink: Sink,
+    /// The disk stays below its minimum, so each new segment makes a shard refuse hooks until it has freed a slot.
+    has_full_disk: bool,
     next_key: AtomicU64,
     /// The acknowledged hooks that the sink must get.
     acked: Mutex<BTreeSet<String>>,
@@ -43,6 +45,7 @@ impl Site {
         Site {
             node: Node::start_as(sink.address, &[], &format!("{settings}\n"), sources),
             sink,
+            has_full_disk: settings.contains("min_free_bytes"),
             next_key: AtomicU64::new(0),
             acked: Mutex::default(),
         }
@@ -139,8 +142,11 @@ impl Site {
         self.node
             .until("ready", || self.node.get("/ready").0 == 200);
         for _ in 0..8 {
-            let id = self.node.post("app", &json!({}));
-            self.acked.lock().unwrap().insert(id);
+            self.node.until("a free slot", || {
+                let is_taken = self.offer("app", 1, 2, "store_full").0 == 1;
+                assert!(is_taken || self.has_full_disk);
+                is_taken
+            });
             self.until_empty();
         }
         let delivered = self

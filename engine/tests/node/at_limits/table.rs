@@ -51,7 +51,8 @@ fn backlog(site: &Site, error: &str) -> Option<usize> {
 
 fn full_disk(site: &Site) -> Option<usize> {
     site.pause(true);
-    assert!(site.fill("app", 50_000, "store_full") > 0);
+    site.node
+        .until("a free slot", || site.fill("app", 50_000, "store_full") > 0);
     None
 }
 

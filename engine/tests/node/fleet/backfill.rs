@@ -30,9 +30,10 @@ fn one_node_runs_the_backfill_and_its_successor_covers_the_whole_window() {
     a.until("a second run", || view(&a)["last"]["examined"] == 0);
     assert!(!github.state().requests.concat().contains("of-b"));
 
-    a.stop();
+    // Before the stop, because b can finish its first run before a has exited.
     github.state().node = Some(b.ingest);
     github.record("missed", false, 0, 7000);
+    a.stop();
     b.until("the redelivery", || {
         fleet
             .sink
@@ -42,6 +43,12 @@ fn one_node_runs_the_backfill_and_its_successor_covers_the_whole_window() {
             .iter()
             .any(|(_, body)| body == b"missed")
     });
+    let state = github.state();
+    let mut posts = state
+        .requests
+        .iter()
+        .filter(|head| head.starts_with("POST"));
+    assert!(posts.all(|head| head.contains("of-b")));
 }
 
 #[test]

@@ -87,6 +87,7 @@ def headers_of(hook: Any, body: bytes, attempt: str, key: bytes) -> dict[str, st
         "content-type": hook["content_type"] or "application/octet-stream",
         "x-ankusa-verification": {"ok": "verified", "failed": "flagged"}.get(hook["verification"]["status"], "none"),
         "x-ankusa-attempt": attempt,
+        "x-ankusa-hops": str(hook.get("hops", 0) + 1),
         "webhook-id": hook["id"],
         "webhook-timestamp": now,
         "webhook-signature": "v1," + base64.b64encode(tag).decode(),

@@ -277,6 +277,8 @@ impl Listener {
             set("x-ankusa-verification-flagged", "true");
         }
         set("x-ankusa-attempt", attempt);
+        let hops = hook["hops"].as_u64().unwrap_or(0).saturating_add(1);
+        set(crate::syntax::hops::HEADER, &hops.to_string());
         let (id, now_s) = (text(&hook["id"]), jiff::Timestamp::now().as_second());
         let tag = hmac::sign(
             &self.signing_key,

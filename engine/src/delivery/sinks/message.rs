@@ -158,6 +158,9 @@ fn head(
         head.extend_from_slice(b",\"event_type\":");
         write_text(&mut head, event_type.as_bytes());
     }
+    if let count @ 1.. = crate::syntax::hops::of(hook.headers()) {
+        let _ = write!(head, ",\"hops\":{count}");
+    }
     write_origin(&mut head, &Origin::of(hook, &forward.prefix));
     head.extend_from_slice(b",\"headers\":");
     write_headers(&mut head, delivery, forward);

@@ -222,3 +222,19 @@ fn a_replay_starts_the_idle_time_again_and_a_poll_does_not_hide_a_discard() {
     wait_delivered(&node, &node.post("s", &json!({})));
     assert!(has_discarded());
 }
+
+#[test]
+fn a_loop_through_listen_ends() {
+    let sources = format!(
+        "  s: {{ verify: none, sinks: [{{ name: out, type: pull, secret: '{SECRET}' }}] }}\n"
+    );
+    let (node, port) = start("", &sources);
+    let (queue, target) = (
+        format!("http://{port}/default/s/out"),
+        format!("http://{}/webhooks/s", node.ingest),
+    );
+    let args = ["listen", "--queue", &queue, "--forward-to", &target];
+    let listen = Daemon::spawn(binary().args(args).env("PULL_SECRET", SECRET));
+    node.post("s", &json!({}));
+    listen.until_logged("-  422  ");
+}

@@ -50,7 +50,8 @@ impl DeviceCache {
         self.failed.load(SeqCst)
     }
 
-    fn begin(&self) -> Option<Running<'_>> {
+    /// Step 1. A commit calls the steps itself, because [`DeviceCache::flush`] would enlarge its task.
+    pub(super) fn begin(&self) -> Option<Running<'_>> {
         self.is_volatile.load(SeqCst).then(|| self.running.begin())
     }
 
@@ -62,19 +63,30 @@ impl DeviceCache {
         result
     }
 
+    /// Step 2, with the result of the flush.
+    pub(super) fn end<T>(
+        &self,
+        running: Option<Running<'_>>,
+        result: io::Result<T>,
+    ) -> io::Result<T> {
+        let result = self.record(result);
+        drop(running);
+        result
+    }
+
     /// Steps 1 and 2. `flush` must start its I/O only when it is polled.
     pub(super) async fn flush<T>(
         &self,
         flush: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        let _running = self.begin();
-        self.record(flush.await)
+        let running = self.begin();
+        self.end(running, flush.await)
     }
 
     /// Steps 1 and 2, on a thread that may block.
     pub(super) fn flush_blocking(&self, flush: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let _running = self.begin();
-        self.record(flush())
+        let running = self.begin();
+        self.end(running, flush())
     }
 
     /// Steps 3 and 4, after a successful flush. `covered` is [`Unsynced::covered`] at its start.

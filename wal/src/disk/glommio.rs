@@ -298,20 +298,17 @@ impl Disk for GlommioDisk {
     ) -> io::Result<usize> {
         let buf = buf.to_write();
         check_io(pos, buf.len())?;
-        let write = async {
-            file.unsynced.writing(&CACHE);
-            let written = match Ring::current() {
-                Some(ring) => ring.write_at(Rc::clone(&file.file), buf, pos).await,
-                None => file.file.write_rc_at(buf, pos).await.map_err(plain),
-            };
-            file.unsynced.written();
-            written
+        let running = file.is_dsync.then(|| CACHE.begin()).flatten();
+        file.unsynced.writing(&CACHE);
+        let written = match Ring::current() {
+            Some(ring) => ring.write_at(Rc::clone(&file.file), buf, pos).await,
+            None => file.file.write_rc_at(buf, pos).await.map_err(plain),
         };
+        file.unsynced.written();
         if !file.is_dsync {
-            return write.await;
+            return written;
         }
-        let write = async { flush::confirmed(file.file.as_raw_fd(), write.await) };
-        let written = CACHE.flush(write).await?;
+        let written = CACHE.end(running, flush::confirmed(file.file.as_raw_fd(), written))?;
         CACHE
             .confirm(&file.unsynced, file.unsynced.covered())
             .await?;
@@ -345,15 +342,13 @@ impl Disk for GlommioDisk {
             glommio::timer::sleep(delay).await;
         }
         let covered = file.unsynced.covered();
-        let sync = async {
-            #[expect(clippy::disallowed_methods, reason = "the result is recorded")]
-            let synced = match Ring::current() {
-                Some(ring) => ring.sync_data(Rc::clone(&file.file)).await,
-                None => file.file.fdatasync().await.map_err(plain),
-            };
-            flush::confirmed(file.file.as_raw_fd(), synced)
+        let running = CACHE.begin();
+        #[expect(clippy::disallowed_methods, reason = "the result is recorded")]
+        let synced = match Ring::current() {
+            Some(ring) => ring.sync_data(Rc::clone(&file.file)).await,
+            None => file.file.fdatasync().await.map_err(plain),
         };
-        CACHE.flush(sync).await?;
+        CACHE.end(running, flush::confirmed(file.file.as_raw_fd(), synced))?;
         CACHE.confirm(&file.unsynced, covered).await
     }
 

@@ -231,6 +231,7 @@ mod tests {
             not_found(),
             starting(),
             invalid_handshake(),
+            delivery_loop(),
             provider_unavailable(),
             unknown_source(),
             method_not_allowed("POST"),

@@ -146,7 +146,7 @@ fn an_idle_queue_holds_no_slot_and_discards_only_its_own_hooks_after_a_warning()
     node.until("the problem", || {
         crate::reload::problem(&node, "sink_discarding").is_object()
     });
-    expect(&node, "status", 0, &["No consumer polls the sink"]);
+    expect(&node, "status", 0, &["No consumer polled the sink s/out0"]);
     node.stop();
     node.child = node.run_again();
     node.until("ready", || node.get("/ready").0 == 200);

@@ -143,9 +143,12 @@ impl Site {
             .until("ready", || self.node.get("/ready").0 == 200);
         for _ in 0..8 {
             self.node.until("a free slot", || {
-                let is_taken = self.offer("app", 1, 2, "store_full").0 == 1;
-                assert!(is_taken || self.has_full_disk);
-                is_taken
+                let error = self.send("app", 0..1, 2).remove(0)["error"].take();
+                assert!(
+                    error.is_null() || (self.has_full_disk && error == "store_full"),
+                    "{error}"
+                );
+                error.is_null()
             });
             self.until_empty();
         }

@@ -231,7 +231,7 @@ pub(super) fn redact_search(members: &mut Map<String, Value>) {
     for (name, value) in members {
         match value {
             Value::Object(inner) => redact_search(inner),
-            _ if name == "where" => *value = crate::config::REDACTED.into(),
+            _ if name == "where" || name == "field" => *value = crate::config::REDACTED.into(),
             _ => {}
         }
     }

@@ -31,6 +31,9 @@ pub(super) fn invalid(key: &str) -> Refused {
         "event_type" => {
             "event types or patterns, separated by commas, of at most 4096 bytes; only for events"
         }
+        "field" => {
+            "NAME=VALUE, with an indexed field or *, and a value of 1 to 256 bytes; only for events"
+        }
         "where" => "an expression of at most 4096 bytes; only for events",
         "state" => "running, paused or cancelled",
         "deliveries" => "dead_letter",

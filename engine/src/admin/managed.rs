@@ -51,6 +51,7 @@ pub(super) const MEMBERS: &[&str] = &[
     "event_type",
     "split",
     "group_by",
+    "index",
     "on_no_match",
     "forward_headers",
     "retry",

@@ -117,7 +117,7 @@ pub async fn start(
         }
     } else if selection.kind == Kind::Events {
         history::status(core).ok_or(HistoryError::Disabled)?;
-        super::history::compile(selection.clone(), Place::Local)?;
+        super::history::compile(core, selection.clone(), Place::Local)?;
     } else if replayers::replayer(core, &audit::home(core)?, &selection).is_none() {
         return Err(Refused::new(StatusCode::CONFLICT, "archive_disabled"));
     }

@@ -182,6 +182,7 @@ const REPLAY: &[&str] = &[
     "outcome",
     "state",
     "where",
+    "field",
     "per_second",
     "dry_run",
 ];
@@ -199,6 +200,7 @@ pub(super) const EVENTS: &[&str] = &[
     "since",
     "until",
     "where",
+    "field",
     "key",
     "archived",
     "limit",

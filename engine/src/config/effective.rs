@@ -178,7 +178,10 @@ pub(super) fn below(values: &Values, pattern: &str, path: &str, out: &mut Vec<En
         if name == "*" {
             if let Some(Data::Map(names)) = values.found.get(path).map(|f| &f.data) {
                 for name in names {
-                    below(values, &child, &join(path, name), out);
+                    match row(&child).filter(|key| matches!(key.kind, Kind::Text(_))) {
+                        Some(key) => out.extend(entry(values, key, join(path, name))),
+                        None => below(values, &child, &join(path, name), out),
+                    }
                 }
             }
             continue;

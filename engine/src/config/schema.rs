@@ -28,7 +28,10 @@ fn object(pattern: &str) -> Value {
         let child = join(pattern, name);
         if name == "*" {
             schema["propertyNames"] = json!({ "pattern": super::text::NAME.pattern });
-            schema["additionalProperties"] = object(&child);
+            schema["additionalProperties"] = match row(&child).map(|key| key.kind) {
+                Some(Kind::Text(_)) => property(&child),
+                _ => object(&child),
+            };
             return schema;
         }
         properties.insert(name.to_string(), property(&child));

@@ -44,11 +44,15 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
     AREAS.iter().flat_map(|rows| rows.iter())
 }
 
-/// The row of this path.
+/// The row of this path. In a map from any names to texts, each name has the row of `*`.
 pub(super) fn row(pattern: &str) -> Option<&'static Key> {
     static BY_PATH: LazyLock<BTreeMap<&str, &Key>> =
         LazyLock::new(|| rows().map(|key| (key.path, key)).collect());
-    BY_PATH.get(pattern).copied()
+    let of_any_name = || BY_PATH.get(&*join(pattern.rsplit_once('.')?.0, "*"));
+    BY_PATH
+        .get(pattern)
+        .or_else(|| of_any_name().filter(|key| matches!(key.kind, super::key::Kind::Text(_))))
+        .copied()
 }
 
 /// The path of a list's items. Lifecycle sinks share the rows of a source's sinks.

@@ -59,7 +59,7 @@ fn start_services(r: &mut Resources<'_>) -> Result<(Backups, Archive), String> {
     let archive = Archive::start(&state.system, config, cores, &r.registry)
         .map_err(|error| format!("cannot start the archive: {error}"))?;
     let shards = usize::from(r.home.facts().shards);
-    let history = history::start(&state.system, config, shards, archive.store(), &r.registry)
+    let history = history::start(&state.system, config, shards, &archive, &r.registry)
         .map_err(|error| format!("cannot start the history threads: {error}"))?;
     if let Some(history) = history {
         state.services.insert(history);

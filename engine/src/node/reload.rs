@@ -101,7 +101,7 @@ impl Node<'_> {
             let old = Arc::clone(&self.config);
             self.call(0, move |core| pauses::follow_file(core, Some(&old)));
         }
-        self.archive.reload(&self.config.archive, &config.archive);
+        self.archive.reload(&self.config.archive, &config);
         let old = std::mem::replace(&mut self.config, config);
         // This also waits until every core has applied the configuration.
         warnings.extend(self.removed_backlogs(Some(&old)));

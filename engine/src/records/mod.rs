@@ -6,5 +6,6 @@ pub mod archive;
 pub(crate) mod counts;
 pub(crate) mod erase;
 pub(crate) mod history;
+pub(crate) mod index;
 pub(crate) mod quarantine;
 pub(crate) mod traces;

@@ -53,9 +53,30 @@ pub(crate) async fn group<F: Future<Output = ()>>(
     request: &Request<'_>,
     pause: impl Fn() -> F,
 ) -> Result<GroupKey, RoutingError> {
-    let Some(rule) = &config.group_by else {
-        return Ok(GroupKey::default());
+    match &config.group_by {
+        Some(rule) => evaluate(rule, config, request, pause).await,
+        None => Ok(GroupKey::default()),
+    }
+}
+
+/// The values that a request has for the indexed fields with this name. Blocks.
+pub(crate) fn field_values(
+    config: &RoutingConfig,
+    name: &str,
+    request: &Request<'_>,
+) -> impl Iterator<Item = GroupKey> {
+    let value = move |rule| {
+        futures_lite::future::block_on(evaluate(rule, config, request, super::never_yield)).ok()
     };
+    config.fields_named(name).filter_map(value)
+}
+
+async fn evaluate<F: Future<Output = ()>>(
+    rule: &GroupBy,
+    config: &RoutingConfig,
+    request: &Request<'_>,
+    pause: impl Fn() -> F,
+) -> Result<GroupKey, RoutingError> {
     // Also with a group from a header: a batch must not be superseded as if it were one event.
     if request.of_source(config).is_whole_batch {
         return Err(super::Unreadable::WholeBatch.into());

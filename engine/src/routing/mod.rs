@@ -26,7 +26,7 @@ use ankusa_wal::Host;
 pub(crate) use condition::{Condition, is_success};
 pub(crate) use counts::Filters;
 pub(crate) use event_type::{EventType, matches as matches_event_type};
-pub(crate) use group::{GroupKey, bucket_of, group, plain_group};
+pub(crate) use group::{GroupKey, bucket_of, field_values, group, plain_group};
 pub(crate) use request::Request;
 pub(crate) use select::{Decision, Skipped, select, skipped_sinks};
 pub(crate) use shape::{Shaped, hints, shape};

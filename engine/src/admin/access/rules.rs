@@ -14,9 +14,10 @@ use crate::admin::routes::{Route, TenantRule};
 use crate::config::access::Role;
 
 /// The query keys that need a higher role than their route. Every route returns the content of a hook
-/// only with `body=true`, the result of `where` depends on it, and a sink's URL can contain a secret.
-const KEY_ROLES: [(&str, Role); 3] = [
+/// only with `body=true`, the results of `where` and `field` depend on it, and a sink's URL can contain a secret.
+const KEY_ROLES: [(&str, Role); 4] = [
     ("body", Role::Operator),
+    ("field", Role::Operator),
     ("where", Role::Operator),
     ("reveal", Role::Admin),
 ];

@@ -36,8 +36,37 @@ impl From<HistoryError> for Refused {
     }
 }
 
-/// Compiles the `where` of a selection.
-pub(in crate::admin) fn compile(selection: Selection, place: Place) -> Result<Search, Refused> {
+/// Compiles the `where` of a selection, and checks that a selected source has its `field`.
+pub(in crate::admin) fn compile(
+    core: &Core,
+    selection: Selection,
+    place: Place,
+) -> Result<Search, Refused> {
+    if let Some((name, _)) = &selection.field {
+        let config = core.config.borrow();
+        let has_field = |tenant: &str, source: &str| {
+            let [tenant, source] = [tenant, source].map(str::as_bytes);
+            selection.has_source(tenant, source)
+                && config
+                    .routing_of(tenant, source)
+                    .is_some_and(|own| own.fields_named(name).next().is_some())
+        };
+        if !config
+            .sources
+            .iter()
+            .any(|own| has_field(&own.tenant, &own.name))
+            && !config
+                .managed
+                .all()
+                .iter()
+                .any(|own| has_field(own.tenant(), own.name()))
+        {
+            return Err(invalid_because(
+                "field",
+                format!("no selected source has the field {name} in its index"),
+            ));
+        }
+    }
     Search::new(selection, place).map_err(|error| invalid_because("where", error.to_string()))
 }
 
@@ -73,7 +102,7 @@ pub(in crate::admin) async fn events(core: &Rc<Core>, query: &Query<'_>) -> Resu
     } else {
         Place::Local
     };
-    let mut search = compile(selection(query)?, place)?.with_key(key);
+    let mut search = compile(core, selection(query)?, place)?.with_key(key);
     if query.get("archived").is_none() {
         search = search.with_archive(crate::fleet::history_writers(core));
     }

@@ -177,7 +177,7 @@ async fn first_page(
     matches: &mut Matches,
 ) -> Result<bool, Refused> {
     let search =
-        super::compile(wanted.clone().into(), place)?.with_key(Some(lossy(key.as_bytes())));
+        super::compile(core, wanted.clone().into(), place)?.with_key(Some(lossy(key.as_bytes())));
     let Ok(page) = search
         .page(core, None, RESULTS_MAX + 1, Duration::from_micros(SCAN_US))
         .await

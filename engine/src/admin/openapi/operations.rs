@@ -188,6 +188,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "group") => (string, "For events: the result of the source's `group_by`."),
         (_, "batch") => (string, "For events: the id of a request that was split."),
         (_, "event_type") => (string, "For events: event types or patterns such as `invoice.*`, separated by commas."),
+        (_, "field") => (string, "For events: `NAME=VALUE`, where the name is a field in the source's `index`, or `*` for any. Requires the role `operator`."),
         (_, "where") => (string, "For events: an expression that must be true for the request. Requires the role `operator`."),
         (_, "archived") => (boolean, "Reads the hooks and the history that all nodes have archived, in place of this node's disk. `false` skips the archive."),
         (A::Erase, "ids") => (json!({ "type": "array", "items": string, "minItems": 1, "maxItems": crate::admin::erase::IDS_MAX }), ""),

@@ -29,6 +29,14 @@ pub(super) fn problems(core: &Core) -> impl Iterator<Item = Problem> + use<> {
             "Free disk space, or check the data directory. Hooks are still accepted and delivered.",
         ),
         (
+            history::indexes(core)
+                .iter()
+                .find_map(|index| index.error()),
+            Code::IndexFailing,
+            "The search index is not maintained",
+            "Check the disk, and that the node may write and delete in .index-v1 of archive.store. Searches are slower, but complete.",
+        ),
+        (
             status.upload_error,
             Code::HistoryNotArchived,
             "The history is not copied to the archive",

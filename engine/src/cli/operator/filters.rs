@@ -14,7 +14,7 @@ use crate::cli::args::{hook_id, name, sink_name, source_name};
 use crate::config::parse_duration_ms;
 use crate::delivery::dispatch::dead_code::StatusFilter;
 use crate::expression::SyntaxError;
-use crate::jobs::redrive::job::{OUTCOMES, STATES};
+use crate::jobs::redrive::job::{OUTCOMES, STATES, parse_field};
 use crate::routing::Condition;
 
 #[derive(Debug, Args)]
@@ -79,6 +79,9 @@ pub struct EventFilter {
     /// Filter by the reason for which a request was refused or put in quarantine
     #[arg(long, value_parser = name)]
     reason: Option<String>,
+    /// Filter by a field in the source's index, such as customer=cus_1. The name * means any field
+    #[arg(long, value_name = "NAME=VALUE", value_parser = field)]
+    field: Option<String>,
     /// Only hooks for which this expression is true, such as "body.customer == 'cus_1'". It reads
     /// stored and archived requests, and is refused for the read-only token
     #[arg(long = "where", value_name = "EXPRESSION", value_parser = condition)]
@@ -152,6 +155,7 @@ impl EventFilter {
             state: self.state,
             outcome: self.outcome,
             condition: self.condition,
+            field: self.field,
             ..filter
         }
     }
@@ -247,6 +251,12 @@ pub(super) fn time(text: &str) -> Result<u64, &'static str> {
         .ok_or(
             "expected an age (7d), a date (2026-12-01) or a time with an offset (2026-12-01T09:00Z)",
         )
+}
+
+fn field(text: &str) -> Result<String, &'static str> {
+    parse_field(text)
+        .map(|_| text.into())
+        .ok_or("expected NAME=VALUE, with a value of 1 to 256 bytes")
 }
 
 fn condition(text: &str) -> Result<String, SyntaxError> {

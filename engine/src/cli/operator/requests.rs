@@ -22,6 +22,7 @@ pub(super) struct Filter {
     pub outcome: Option<String>,
     #[serde(rename = "where")]
     pub condition: Option<String>,
+    pub field: Option<String>,
 }
 
 #[derive(Default, Serialize)]

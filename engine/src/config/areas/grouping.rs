@@ -17,6 +17,8 @@ const DAY_MS: u64 = 86_400_000;
 #[rustfmt::skip]
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("sources.*.group_by", &EXPRESSION, "An [expression](expressions.md) for a hook's [group](../guides/groups.md), such as `body.shop.id`. Each sink serves the groups in turn.").live(),
+    Key::map("sources.*.index", "Up to four named fields by which `--field` [finds hooks](../guides/events.md#searching).").live(),
+    Key::text("sources.*.index.*", &EXPRESSION, "An [expression](expressions.md) for the field, such as `body.customer.id`. Only a number or a string of up to 256 bytes is indexed.").live(),
     Key::map_or("sources.*.sinks.#.debounce", "quiet_ms", "Delivers only the [newest hook of a burst](../guides/groups.md#debounce). Requires `group_by` and the archive.").live(),
     Key::int("sources.*.sinks.#.debounce.quiet_ms", 1, DAY_MS, Unit::Millis, "A burst ends after this time without a hook of the group.").required().live(),
     Key::int("sources.*.sinks.#.debounce.max_ms", 1, 10 * DAY_MS, Unit::Millis, "A burst ends at the latest this long after its first hook.").or_computed("10 times quiet_ms").live(),
@@ -24,7 +26,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::word("sources.*.sinks.#.on_dead_letter", &["release", "block"], "With `ordered`: whether a group continues after a dead letter, or waits until that is replayed or purged.").or("release").live(),
 ];
 
-/// `group_by`.
+/// `group_by`, or a field of `index`.
 #[derive(Debug, PartialEq)]
 pub(crate) struct GroupBy {
     pub(crate) expression: Expression,
@@ -88,15 +90,15 @@ impl Failures {
 }
 
 impl GroupBy {
-    pub(super) fn read(source: &Reader<'_>, has_type: bool) -> Option<GroupBy> {
-        let compiled = Expression::compile_key(&source.text_opt("group_by")?);
+    pub(super) fn read(source: &Reader<'_>, key: &str, has_type: bool) -> Option<GroupBy> {
+        let compiled = Expression::compile_key(&source.text_opt(key)?);
         let expression = compiled
-            .map_err(|error| source.fault("group_by", Fault::Rule(error.to_string())))
+            .map_err(|error| source.fault(key, Fault::Rule(error.to_string())))
             .ok()?;
         let lacks_type = !has_type && expression.reads(Variable::Event);
         forbid(
             source,
-            "group_by",
+            key,
             lacks_type,
             "reads event, but the source has no event_type",
         );
@@ -110,6 +112,19 @@ impl GroupBy {
             failures: Failures::default(),
         })
     }
+}
+
+/// Reads `index`.
+pub(super) fn read_indexed_fields(source: &Reader<'_>, has_type: bool) -> Vec<(String, GroupBy)> {
+    let index = source.at("index");
+    forbid(
+        source,
+        "index",
+        index.names().len() > 4,
+        "has more than 4 fields",
+    );
+    let field = |name: &String| Some((name.clone(), GroupBy::read(&index, name, has_type)?));
+    index.names().iter().filter_map(field).collect()
 }
 
 impl SequenceRules {

@@ -113,6 +113,8 @@ pub(crate) struct RoutingConfig {
     pub(crate) when_fields: FieldSet,
     pub(crate) split: Option<Split>,
     pub(crate) group_by: Option<GroupBy>,
+    /// The names and expressions of `index`.
+    pub(crate) indexed_fields: Vec<(String, GroupBy)>,
     /// `on_no_match: discard`.
     discards: bool,
 }
@@ -172,7 +174,11 @@ impl RoutingConfig {
         let event_type = read_event_type(&from);
         let has_keys = |i| SINK_KEYS.iter().any(|key| list.item(i).at(key).present());
         let (split, has_groups) = (Split::read(source), source.has("group_by"));
-        if event_type.is_empty() && split.is_none() && !has_groups && !(0..list.len()).any(has_keys)
+        if event_type.is_empty()
+            && split.is_none()
+            && !has_groups
+            && !source.has("index")
+            && !(0..list.len()).any(has_keys)
         {
             return None;
         }
@@ -185,9 +191,18 @@ impl RoutingConfig {
             when_fields: FieldSet::new(conditions.flat_map(Expression::body_paths)),
             sinks,
             split,
-            group_by: GroupBy::read(source, has_type),
+            group_by: GroupBy::read(source, "group_by", has_type),
+            indexed_fields: super::grouping::read_indexed_fields(source, has_type),
             discards: source.text("on_no_match") == "discard",
         }))
+    }
+
+    /// The indexed field with this name, or all for `*`.
+    pub(crate) fn fields_named(&self, name: &str) -> impl Iterator<Item = &GroupBy> {
+        let fields = self.indexed_fields.iter();
+        fields
+            .filter(move |(own, _)| name == "*" || own == name)
+            .map(|(_, rule)| rule)
     }
 
     /// The key, within the source, of a filter that could lose hooks unless the archive is enabled.

@@ -81,6 +81,7 @@ codes! {
     FleetKeysLost = "fleet_keys_lost", Node, Own;
     HeartbeatFailing = "heartbeat_failing", Node, General;
     HistoryFailing = "history_failing", Node, General;
+    IndexFailing = "index_failing", Node, General;
     HistoryNotArchived = "history_not_archived", Node, General;
     HistoryWindowShort = "history_window_short", Node, General;
     HooksMayBeLost = "hooks_may_be_lost", Node, Own;

@@ -11,11 +11,15 @@ use ankusa_wal::{Seq, SinkNo, State};
 use serde_json::Value;
 
 pub(crate) use super::selection::{
-    Kind, OUTCOMES, STATES, Selection, is_sink_name, sink_name, time_ms,
+    Kind, OUTCOMES, STATES, Selection, is_sink_name, parse_field, sink_name, time_ms,
 };
 use super::{Filter, Part, ReplayId, ReplayState, slot_for_new};
 use crate::commit::rows::{Batch, table};
 use crate::jobs::scan::dead_letters::received_ms;
+
+/// A selection with `field` is stored inside this member. Release 0.4.0 then cannot run the job; it would
+/// otherwise ignore the filter and resend every hook.
+const WITH_FIELD: &str = "with_field";
 
 /// The input of one step of a job.
 pub(crate) struct Page {
@@ -82,7 +86,10 @@ pub(crate) fn has_gap(state: &State, id: ReplayId) -> bool {
 /// What a job selects, or `None` if it selects nothing in this shard.
 pub(crate) fn selection_of(state: &State, part: &Part) -> Option<Selection> {
     match state.table(table::REPLAYS).get(&key(part.id)) {
-        Some(row) => Selection::parse(&serde_json::from_slice(row).ok()?).ok(),
+        Some(row) => {
+            let row: Value = serde_json::from_slice(row).ok()?;
+            Selection::parse(row.get(WITH_FIELD).unwrap_or(&row).as_object()?).ok()
+        }
         None => part.filter.wanted(state.names()).map(Selection::from),
     }
 }
@@ -139,6 +146,9 @@ pub(crate) fn create(
         part.filter = Filter::Nothing;
         let mut row = Value::Object(selection.filters());
         row["kind"] = selection.kind.word().into();
+        if selection.field.is_some() {
+            row = serde_json::json!({ WITH_FIELD: row });
+        }
         batch.put(table::REPLAYS, key(part.id), row.to_string());
     }
     if !selection.kind.runs_on(shard) {

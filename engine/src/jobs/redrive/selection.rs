@@ -127,6 +127,8 @@ pub(crate) struct Selection {
     pub outcome: Option<String>,
     /// The text of `where`.
     pub condition: Option<String>,
+    /// The name of an indexed field, or `*` for any, and its value.
+    pub field: Option<(String, String)>,
 }
 
 fn member<T>(
@@ -174,6 +176,13 @@ fn status(value: &Value) -> Option<StatusFilter> {
         Value::String(text) => StatusFilter::parse(text),
         number => StatusFilter::parse(&number.as_u64()?.to_string()),
     }
+}
+
+/// Splits `NAME=VALUE`. A value that no field can have is refused, so that it is not reported as absent.
+pub(crate) fn parse_field(text: &str) -> Option<(String, String)> {
+    let (name, value) = text.split_once('=')?;
+    let is_value = (1..=256).contains(&value.len()) && !value.contains(char::is_control);
+    (is_value && (name == "*" || is_name(name))).then(|| (name.into(), value.into()))
 }
 
 /// Milliseconds since 1970, or an RFC 3339 time.
@@ -237,6 +246,7 @@ impl Selection {
                 text(v).filter(|word| OUTCOMES.contains(&word.as_str()))
             })?,
             condition: member(members, "where", text)?,
+            field: member(members, "field", |v| parse_field(&text(v)?))?,
         };
         selection.ids.extend(member(members, "id", hook_id)?);
         if selection.ids.len() > IDS_MAX {
@@ -267,6 +277,14 @@ impl Selection {
             ("state", json!(self.state)),
             ("outcome", json!(self.outcome)),
             ("where", json!(self.condition)),
+            (
+                "field",
+                json!(
+                    self.field
+                        .as_ref()
+                        .map(|(name, value)| format!("{name}={value}"))
+                ),
+            ),
         ];
         let set = members.into_iter().filter(|(_, value)| !value.is_null());
         set.map(|(key, value)| (key.into(), value)).collect()

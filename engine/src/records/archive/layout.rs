@@ -8,6 +8,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use ankusa_recovery::backup::folder::WriteFile;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::HookId;
 use aws_lc_rs::digest;
@@ -165,33 +166,52 @@ pub(crate) fn remove(store: &dyn BackupStore, path: &str) -> io::Result<()> {
 
 /// Stores an object atomically and durably.
 pub(crate) fn put(store: &dyn BackupStore, path: &str, bytes: &[u8]) -> io::Result<()> {
+    // All nodes write the same marker at once, so they would take each other's temporary file.
+    write(store, path, !bytes.is_empty(), |file| file.write(bytes))
+}
+
+/// Like [`put`], for an object that `fill` writes piece by piece.
+pub(crate) fn put_with(
+    store: &dyn BackupStore,
+    path: &str,
+    fill: impl FnOnce(&mut dyn WriteFile) -> io::Result<()>,
+) -> io::Result<()> {
+    write(store, path, true, fill)
+}
+
+fn write(
+    store: &dyn BackupStore,
+    path: &str,
+    uses_temp_file: bool,
+    fill: impl FnOnce(&mut dyn WriteFile) -> io::Result<()>,
+) -> io::Result<()> {
     let folder = store.folder("");
     let write = |path: &str| {
         let mut file = folder.create(path)?;
-        file.write(bytes)?;
+        fill(&mut *file)?;
         file.sync()
     };
     if folder.as_bucket().is_some() {
         return write(path);
     }
-    let (hour, name) = path.rsplit_once('/').unwrap_or_default();
-    let (day, _) = hour.split_once('/').unwrap_or_default();
-    for dir in ["", TEMP_DIR, day, hour] {
+    let parents =
+        || std::iter::once("").chain(path.match_indices('/').map(|(end, _)| &path[..end]));
+    for dir in parents().chain([TEMP_DIR]) {
         match folder.make_dir(dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
     }
-    if bytes.is_empty() {
-        // All nodes write the same marker at once, so they would take each other's temporary file.
-        write(path)?;
+    if uses_temp_file {
+        let temp = format!(
+            "{TEMP_DIR}/{}.tmp",
+            path.rsplit('/').next().unwrap_or_default()
+        );
+        let stored = write(&temp).and_then(|()| folder.rename(&temp, path));
+        stored.inspect_err(|_| drop(folder.remove(&temp)))?;
     } else {
-        let temp = format!("{TEMP_DIR}/{name}.tmp");
-        write(&temp)?;
-        folder.rename(&temp, path)?;
+        write(path)?;
     }
     // Another writer may have created a directory and not synced its parent yet.
-    [hour, day, ""]
-        .into_iter()
-        .try_for_each(|dir| folder.sync_dir(dir))
+    parents().rev().try_for_each(|dir| folder.sync_dir(dir))
 }

@@ -36,6 +36,8 @@ use crate::cores::archive::{ArchiveReaders, LastUploadError};
 use crate::host_loss::backup::stores::{open_objects, prefix_of};
 use crate::platform::metrics::Registry;
 use crate::platform::system::System;
+use crate::records::history::Place;
+use crate::records::index::Index;
 
 /// How many cores share one set of writer threads.
 const CORES_PER_WRITER: usize = 4;
@@ -59,6 +61,7 @@ pub(crate) enum ArchiveError {
 #[derive(Clone, Default)]
 pub(crate) struct Archive {
     store: Option<Arc<SharedStore>>,
+    pub(crate) index: Option<Arc<Index>>,
     readers: Option<ArchiveReaders>,
     writers: Vec<Writer>,
     s3_writes: S3WriteOptions,
@@ -70,7 +73,7 @@ impl Archive {
     /// Starts the threads. Sends no request, so a store that is down does not delay startup.
     pub(crate) fn start(
         system: &System,
-        config: &Config,
+        config: &Arc<Config>,
         cores: usize,
         registry: &Arc<Registry>,
     ) -> io::Result<Archive> {
@@ -96,12 +99,25 @@ impl Archive {
                 retention_error.clone(),
             )?;
         }
-        let writers = (0..cores.div_ceil(CORES_PER_WRITER))
-            .map(|_| Writer::start(system, settings, &prefix_of(config), &store, registry));
+        let index = Index::new(system, Place::Archive, &store, config);
+        if settings.enabled {
+            index.start()?;
+        }
+        let writers = (0..cores.div_ceil(CORES_PER_WRITER)).map(|_| {
+            Writer::start(
+                system,
+                settings,
+                &prefix_of(config),
+                &store,
+                &index,
+                registry,
+            )
+        });
         Ok(Archive {
             writers: writers.collect::<io::Result<_>>()?,
             readers: Some(readers::start(system, "archive-read", &store)?),
             store: Some(store),
+            index: Some(index),
             s3_writes,
             retention_error,
         })
@@ -111,8 +127,10 @@ impl Archive {
         self.store.clone()
     }
 
-    /// Applies new S3 keys. Blocking.
-    pub(crate) fn reload(&self, old: &ArchiveConfig, new: &ArchiveConfig) {
+    /// Applies new S3 keys, and the settings of the sources. Blocking.
+    pub(crate) fn reload(&self, old: &ArchiveConfig, config: &Arc<Config>) {
+        self.index.iter().for_each(|index| index.reload(config));
+        let new = &config.archive;
         if let (Some(shared), Some(store)) = (&self.store, &new.store)
             && old != new
         {

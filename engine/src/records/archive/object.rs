@@ -85,6 +85,8 @@ impl Container {
 pub(super) struct Builder {
     compressor: Compressor<'static>,
     container: Container,
+    /// The number of the open frame.
+    pub(super) frame: usize,
     /// The text and fingerprints of the open frame.
     text: Vec<u8>,
     fingerprints: Vec<[u32; 2]>,
@@ -97,6 +99,7 @@ impl Builder {
         Ok(Builder {
             compressor: compressor()?,
             container: Container::default(),
+            frame: 0,
             text: Vec::new(),
             fingerprints: Vec::new(),
             first_ms: u64::MAX,
@@ -127,6 +130,7 @@ impl Builder {
         let frame = self.compressor.compress(&self.text)?;
         self.container
             .add(&frame, self.text.len(), &self.fingerprints);
+        self.frame += 1;
         self.text.clear();
         self.fingerprints.clear();
         Ok(())
@@ -158,7 +162,7 @@ impl Frame {
 }
 
 impl Entry {
-    pub(super) fn damaged(&self, cause: impl ToString) -> ArchiveError {
+    pub(crate) fn damaged(&self, cause: impl ToString) -> ArchiveError {
         ArchiveError::Damaged {
             path: self.path.clone(),
             cause: cause.to_string(),
@@ -241,7 +245,7 @@ impl Entry {
     }
 
     /// The hooks of one frame.
-    pub(super) fn lines(
+    pub(crate) fn lines(
         &self,
         store: &dyn BackupStore,
         frame: &Frame,

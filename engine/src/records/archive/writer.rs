@@ -18,12 +18,13 @@ use super::feeder::{Batch, Outlet, Receipt};
 use super::layout::{self, HOUR_MS, Period};
 use super::line::Line;
 use super::object::Builder;
-use crate::config::ArchiveConfig;
+use crate::config::{ArchiveConfig, Config};
 use crate::cores::archive::LastUploadError;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::backoff::Backoff;
 use crate::platform::metrics::{Metric, Registry};
 use crate::platform::system::{Signal, System};
+use crate::records::index::{Extractor, Index};
 
 /// The limit on batches that wait for the encoder. Each core may exceed it by one batch.
 const QUEUE_BYTES_MAX: usize = 12 << 20;
@@ -58,6 +59,7 @@ struct Shared {
 struct Upload {
     bytes: Vec<u8>,
     period: Period,
+    terms: Extractor,
     receipts: Vec<Receipt>,
 }
 
@@ -68,6 +70,7 @@ impl Writer {
         config: &ArchiveConfig,
         node: &str,
         store: &Arc<SharedStore>,
+        index: &Arc<Index>,
         registry: &Arc<Registry>,
     ) -> io::Result<Writer> {
         let (uploads, queue) = mpsc::channel();
@@ -75,14 +78,14 @@ impl Writer {
         let last_error = LastUploadError::default();
         let upload_error = last_error.clone();
         let shared = Arc::<Shared>::default();
-        let (own, state) = (system.clone(), Arc::clone(&shared));
+        let (own, state, tables) = (system.clone(), Arc::clone(&shared), Arc::clone(index));
         spawn_pool(
             system,
             "archive-upload",
             UPLOADERS,
             queue,
             move |upload: Upload| {
-                upload.store(&own, &node, &store, &registry, &upload_error);
+                upload.store(&own, &node, &store, &tables, &registry, &upload_error);
                 state.uploading.fetch_sub(1, Ordering::Relaxed);
                 state.uploaded.set();
             },
@@ -91,6 +94,7 @@ impl Writer {
         let mut encoder = Encoder {
             system: system.clone(),
             config: config.clone(),
+            index: Arc::clone(index),
             shared: Arc::clone(&shared),
             uploads,
             open: BTreeMap::new(),
@@ -133,10 +137,11 @@ impl Outlet for Writer {
 struct Encoder {
     system: System,
     config: ArchiveConfig,
+    index: Arc<Index>,
     shared: Arc<Shared>,
     uploads: Sender<Upload>,
     /// By hour.
-    open: BTreeMap<u64, (Builder, Vec<Receipt>)>,
+    open: BTreeMap<u64, (Builder, Extractor, Vec<Receipt>)>,
     open_bytes: usize,
     opened_at: Instant,
 }
@@ -151,8 +156,9 @@ impl Encoder {
             };
             match self.system.recv_timeout(queue, timeout) {
                 Ok(batch) => {
+                    let config = self.index.config();
                     for envelope in batch.envelopes() {
-                        self.add(envelope, batch.receipt())?;
+                        self.add(envelope, batch.receipt(), &config)?;
                     }
                     self.shared
                         .queued_bytes
@@ -170,15 +176,18 @@ impl Encoder {
         }
     }
 
-    fn add(&mut self, envelope: &[u8], receipt: &Receipt) -> io::Result<()> {
+    fn add(&mut self, envelope: &[u8], receipt: &Receipt, config: &Config) -> io::Result<()> {
         let hook = Envelope::parse(envelope).map_err(io::Error::other)?;
         if self.open.is_empty() {
             self.opened_at = self.system.now();
         }
-        let (builder, receipts) = match self.open.entry(received_ms(&hook.id.0) / HOUR_MS) {
+        let (builder, terms, receipts) = match self.open.entry(received_ms(&hook.id.0) / HOUR_MS) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert((Builder::new()?, Vec::new())),
+            Entry::Vacant(entry) => {
+                entry.insert((Builder::new()?, Extractor::default(), Vec::new()))
+            }
         };
+        terms.add_request(&hook, builder.frame, config);
         self.open_bytes += builder.push(&Line::of(&hook))?;
         receipts.push(receipt.clone());
         if self.open_bytes >= self.config.roll_bytes || self.open.len() == OPEN_MAX {
@@ -190,7 +199,7 @@ impl Encoder {
     /// Hands the open objects to the uploaders. Blocks while all of them are busy.
     fn roll(&mut self) -> io::Result<()> {
         self.open_bytes = 0;
-        for (builder, receipts) in std::mem::take(&mut self.open).into_values() {
+        for (builder, terms, receipts) in std::mem::take(&mut self.open).into_values() {
             let (bytes, period) = builder.finish()?;
             while self.shared.uploading.load(Ordering::Relaxed) == UPLOADERS {
                 self.shared.uploaded.wait(&self.system, TICK);
@@ -200,6 +209,7 @@ impl Encoder {
                 .send(Upload {
                     bytes,
                     period,
+                    terms,
                     receipts,
                 })
                 .map_err(io::Error::other)?;
@@ -214,12 +224,20 @@ impl Upload {
         system: &System,
         node: &str,
         store: &SharedStore,
+        index: &Index,
         registry: &Registry,
         last_error: &LastUploadError,
     ) {
         let path = layout::object_path(&self.period, node, &self.bytes);
-        let mut failures = 0u32;
-        while let Err(error) = layout::put(&*store.get(), &path, &self.bytes) {
+        let (mut table, mut is_stored, mut failures) = (self.terms.finish(&path), false, 0u32);
+        let mut put = || {
+            if !is_stored {
+                layout::put(&*store.get(), &path, &self.bytes)?;
+                is_stored = true;
+            }
+            index.add(*self.period.start(), &mut table)
+        };
+        while let Err(error) = put() {
             last_error.set(Some(error.to_string()));
             registry.node_add(Metric::ArchiveFailures, 0, 1);
             tracing::warn!(store = store.get().describe(), %error,

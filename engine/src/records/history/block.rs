@@ -1,6 +1,7 @@
 //! A block: one zstd frame of lines about the hooks of one hour, with its index entries. Pure.
 
 use std::io;
+use std::sync::OnceLock;
 
 use ankusa_wal::HookId;
 use zstd::bulk::Compressor;
@@ -9,9 +10,10 @@ use super::trace::{Trace, id_of};
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::records::archive::layout::{HOUR_MS, Period};
 use crate::records::archive::object::{compressor, fingerprint};
+use crate::records::index::{Contents, Extractor};
 
 /// The last bytes of an object of the history: the format and its version.
-pub(super) const FORMAT: u32 = u32::from_le_bytes(*b"ANH1");
+pub(crate) const FORMAT: u32 = u32::from_le_bytes(*b"ANH1");
 /// A block ends with the line that reaches this size.
 pub(super) const TEXT_BYTES: usize = 128 << 10;
 /// No block has more text.
@@ -22,6 +24,7 @@ pub(super) struct Block {
     pub(super) hour: u64,
     pub(super) frame: Vec<u8>,
     pub(super) text_size: usize,
+    terms: OnceLock<Option<Contents>>,
     /// For each line, the millisecond of its id within the hour, and the fingerprint of its key.
     pub(super) hooks: Vec<[u32; 2]>,
 }
@@ -48,6 +51,16 @@ pub(super) fn times(hour: u64, hooks: &[[u32; 2]]) -> impl Iterator<Item = u64> 
 }
 
 impl Block {
+    /// Its terms, which are read from its text after a crash. `None` if it has an invalid line.
+    pub(super) fn terms(&self) -> Option<&Contents> {
+        let extract = || {
+            let mut terms = Extractor::default();
+            terms.add_history(&self.text().ok()?)?;
+            Some(terms.take())
+        };
+        self.terms.get_or_init(extract).as_ref()
+    }
+
     pub(super) fn text(&self) -> io::Result<Vec<u8>> {
         zstd::bulk::decompress(&self.frame, self.text_size)
     }
@@ -71,6 +84,7 @@ impl Block {
             ))
         };
         Some(Block {
+            terms: OnceLock::new(),
             hour: received_ms(&id_of(lines().next()?)?.0) / HOUR_MS,
             frame: frame.to_vec(),
             text_size: text.len(),
@@ -104,6 +118,7 @@ pub(super) struct BlockBuilder {
     /// The compressor's output, which needs room for text that does not compress.
     frame: Vec<u8>,
     pub(super) text: Vec<u8>,
+    pub(super) terms: Extractor,
     pub(super) hooks: Vec<[u32; 2]>,
 }
 
@@ -113,6 +128,7 @@ impl BlockBuilder {
             compressor: compressor()?,
             frame: Vec::new(),
             text: Vec::new(),
+            terms: Extractor::default(),
             hooks: Vec::new(),
         })
     }
@@ -131,8 +147,10 @@ impl BlockBuilder {
         let (text_size, hooks) = (self.text.len(), self.hooks.clone());
         self.text.clear();
         self.hooks.clear();
+        let terms = self.terms.take();
         compressed?;
         Ok(Some(Block {
+            terms: OnceLock::from(Some(terms)),
             hour,
             frame: self.frame.clone(),
             text_size,

@@ -17,6 +17,7 @@ use crate::platform::system::Deadline;
 use crate::records::archive::ArchiveError;
 use crate::records::archive::layout::ALWAYS;
 use crate::records::archive::line::Line;
+use crate::records::index::Query;
 
 pub(super) struct Candidate {
     pub(super) trace: Trace,
@@ -58,7 +59,7 @@ impl Round {
         hooks.filter(|(id, _)| self.before.is_none_or(|before| *id < before))
     }
 
-    fn range<'a>(&'a self, needle: Option<&'a str>) -> Range<'a> {
+    fn range<'a>(&'a self, needle: Option<&'a str>, has_archive: bool) -> Range<'a> {
         let s = &self.filter.selection;
         let exempt = Times::of_ids(self.stored().map(|(id, _)| *id));
         let times = match s.ids.is_empty() {
@@ -67,7 +68,15 @@ impl Round {
             false => Times::of_ids(s.ids.iter().copied()),
         };
         let since = s.since.max(self.stored.floor.map(time)).unwrap_or(0);
-        let needs_history = s.depends_on_history() || (s.sink.is_some() && !self.is_resend);
+        let sink = s.sink.as_deref().filter(|_| !self.is_resend);
+        let needs_history = s.depends_on_history() || sink.is_some();
+        let query = Query::new(
+            s,
+            self.filter.key.as_deref(),
+            sink,
+            has_archive,
+            &self.filter.config,
+        );
         // The history tells the source of such a hook at less cost than its request does.
         let oldest_unnamed = self.stored().rfind(|(_, trace)| trace.source.is_none());
         Range {
@@ -78,6 +87,7 @@ impl Round {
             needle,
             needle_ends_ms: oldest_unnamed.map(|(id, _)| time(*id)),
             in_any_line: self.filter.key_text(),
+            query: query.filter(|_| !self.selects_only_stored()),
             exempt,
         }
     }
@@ -88,11 +98,12 @@ impl Round {
         let name = name.or(s.tenant.as_ref().map(|name| ("tenant", name)));
         let needle = name.map(|(member, name)| format!("\"{member}\":\"{name}\""));
         let (mut hooks, mut stored) = (Vec::new(), self.stored().peekable());
+        let has_archive = reader.archive.is_some() && self.filter.config.archive.enabled;
         let only_stored = |(id, outline): &(HookId, Arc<Trace>)| {
-            self.examine(Trace::new(*id), Some(outline), None)
+            self.examine(Trace::new(*id), Some(outline), None, has_archive)
         };
         let scanned = reader.scan(
-            &self.range(needle.as_deref()),
+            &self.range(needle.as_deref(), has_archive),
             &self.deadline,
             |trace, request| {
                 while hooks.len() <= self.count
@@ -103,7 +114,7 @@ impl Round {
                 let outline = stored
                     .next_if(|(id, _)| *id == trace.id)
                     .map(|(_, outline)| &**outline);
-                hooks.extend(self.examine(trace, outline, request));
+                hooks.extend(self.examine(trace, outline, request, has_archive));
                 match hooks.len() >= self.count {
                     true => ControlFlow::Break(()),
                     false => ControlFlow::Continue(()),
@@ -133,6 +144,7 @@ impl Round {
         mut trace: Trace,
         outline: Option<&Trace>,
         request: Option<&str>,
+        has_archive: bool,
     ) -> Option<Candidate> {
         let (filter, is_stored) = (&self.filter, outline.is_some());
         if (!is_stored && self.selects_only_stored())
@@ -158,6 +170,7 @@ impl Round {
                 Err(_) => Err(Undecided::NoRequest),
             }),
             (None, None) if is_stored || filter.condition.is_some() => None,
+            (None, None) if filter.selection.field.is_some() && !has_archive => None,
             (None, None) => return None,
         };
         (!matches!(verdict, Some(Ok(false)))).then_some(Candidate { trace, verdict })

@@ -53,8 +53,14 @@ fn names(trace: &Trace) -> [&str; 2] {
     [&trace.tenant, &trace.source].map(|name| name.as_deref().unwrap_or_default())
 }
 
+/// The longest piece of a value that neither a composite key nor a JSON encoder escapes.
+fn plain_text(value: &str) -> &str {
+    let pieces = value.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c));
+    pieces.max_by_key(|piece| piece.len()).unwrap_or_default()
+}
+
 /// What a request says about its hook.
-pub(super) fn describe(hook: &Envelope<'_>, settings: Option<&RoutingConfig>) -> Trace {
+fn describe(hook: &Envelope<'_>, settings: Option<&RoutingConfig>) -> Trace {
     let batch = hook.headers().find(|(name, _)| *name == BATCH_ID);
     let mut trace = Trace {
         tenant: lossy(hook.tenant),
@@ -88,15 +94,12 @@ impl ContentFilter {
         [&s.event_type, &s.group, &s.batch, &s.condition, &self.key]
             .iter()
             .any(|filter| filter.is_some())
+            || s.field.is_some()
     }
 
-    /// The longest piece of the key that no line escapes.
+    /// Text that a line or a body with the key contains.
     pub(super) fn key_text(&self) -> Option<&str> {
-        let pieces = self
-            .key
-            .as_ref()?
-            .split(|c: char| !c.is_ascii_graphic() || ":%\"\\".contains(c));
-        pieces.max_by_key(|piece| piece.len())
+        self.key.as_deref().map(plain_text)
     }
 
     fn settings(&self, trace: &Trace) -> Option<Arc<RoutingConfig>> {
@@ -124,9 +127,9 @@ impl ContentFilter {
             .clone()
     }
 
-    /// The results for the type, the group, the key and the batch. `None` if the trace lacks a member that the
+    /// The results for the type, the group, the key, the batch and the field. `None` if the trace lacks a member that the
     /// request may have.
-    fn compare(&self, trace: &Trace) -> [Option<bool>; 4] {
+    fn compare(&self, trace: &Trace) -> [Option<bool>; 5] {
         let has = |setting: fn(&RoutingConfig) -> bool| {
             self.settings(trace).is_some_and(|own| setting(&own))
         };
@@ -166,6 +169,12 @@ impl ContentFilter {
             key.filter(|matches| *matches || trace.batch.is_some() || !splits())
                 .filter(|_| is_of_all_events(&self.key)),
             compare(&s.batch, &trace.batch, |a, b| a == b, &splits),
+            s.field.as_ref().map_or(Some(true), |(name, _)| {
+                let has_field = self
+                    .settings(trace)
+                    .is_some_and(|own| own.fields_named(name).next().is_some());
+                (trace.refused.is_some() || !has_field).then_some(false)
+            }),
         ]
     }
 
@@ -194,7 +203,7 @@ impl ContentFilter {
         }
         let is_whole_batch =
             trace.batch.is_none() && settings.as_ref().is_some_and(|own| own.split.is_some());
-        let [event_type, group, key, batch] = self.compare(trace);
+        let [event_type, group, key, batch, mut field] = self.compare(trace);
         let s = &self.selection;
         let lacks_member = (s.event_type.is_some() && trace.event_type.is_none())
             || (s.group.is_some() && trace.group.is_none());
@@ -203,9 +212,22 @@ impl ContentFilter {
         }
         let is_in_body =
             |text: &str| !str::from_utf8(hook.body).is_ok_and(|body| !body.contains(text));
+        if let Some(((name, value), settings)) =
+            self.selection.field.as_ref().zip(settings.as_ref())
+            && field.is_none()
+        {
+            field = match is_whole_batch {
+                true => (!is_in_body(plain_text(value))).then_some(false),
+                false => Some(
+                    routing::field_values(settings, name, &Request::stored(&hook))
+                        .any(|own| own.as_str() == value),
+                ),
+            };
+        }
         let may_match = event_type.unwrap_or(is_whole_batch)
             && group.unwrap_or(is_whole_batch)
             && key.unwrap_or_else(|| is_whole_batch && self.key_text().is_some_and(is_in_body))
+            && field != Some(false)
             && batch == Some(true);
         let may_match = match self.condition.as_ref().filter(|_| may_match) {
             Some(condition) => {
@@ -213,7 +235,7 @@ impl ContentFilter {
             }
             None => may_match,
         };
-        match may_match && [event_type, group, key].contains(&None) {
+        match may_match && [event_type, group, key, field].contains(&None) {
             true => Err(Undecided::WholeBatch),
             false => Ok(may_match),
         }

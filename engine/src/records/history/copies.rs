@@ -20,6 +20,7 @@ use crate::records::archive::object::Container;
 use crate::records::archive::readers::Pacer;
 use crate::records::archive::retention::ExpiryClock;
 use crate::records::archive::{ArchiveError, SharedStore};
+use crate::records::index::Extractor;
 
 /// This file holds the time of the last seal that is in the archive.
 const UPLOADED_FILE: &str = "uploaded";
@@ -127,7 +128,14 @@ impl Copies {
     }
 
     fn upload(&self, archive: &dyn BackupStore, entry: &Entry) -> io::Result<()> {
-        let bytes = match self.without_responses(entry) {
+        let index = self.shared.archive_index.as_ref();
+        // These terms lack the keys, which the tables of the requests have. Hooks from before this start may
+        // not be archived.
+        let sealed = index
+            .and_then(|index| index.sealed.take(&entry.path))
+            .filter(|_| entry.first_ms >= self.started_ms);
+        let mut terms = Extractor::default();
+        let bytes = match self.without_responses(entry, sealed.is_none().then_some(&mut terms)) {
             Ok(bytes) => bytes,
             // The object has expired in the meantime.
             Err(ArchiveError::Store(error)) if error.kind() == io::ErrorKind::NotFound => {
@@ -144,15 +152,26 @@ impl Copies {
             entry.sealed(),
             &bytes,
         );
-        layout::put(archive, &path, &bytes)
+        layout::put(archive, &path, &bytes)?;
+        let mut table = sealed.unwrap_or_else(|| terms.take()).covering(&path);
+        index.map_or(Ok(()), |index| index.add(entry.first_ms, &mut table))
     }
 
-    fn without_responses(&self, entry: &Entry) -> Result<Vec<u8>, ArchiveError> {
+    fn without_responses(
+        &self,
+        entry: &Entry,
+        mut terms: Option<&mut Extractor>,
+    ) -> Result<Vec<u8>, ArchiveError> {
         let (mut container, mut builder, mut pacer) =
             (Container::default(), BlockBuilder::new()?, Pacer::new());
         for frame in entry.index(&self.local, FORMAT)? {
             pacer.pause();
             let text = entry.text(&self.local, &frame)?;
+            if let Some(terms) = &mut terms {
+                terms
+                    .add_history(&text)
+                    .ok_or_else(|| entry.damaged("invalid line"))?;
+            }
             let text = str::from_utf8(&text).map_err(io::Error::other)?;
             // A quote inside a string is escaped, so only a member can match.
             let has_response = |text: &str| text.contains("\"response\":");

@@ -12,6 +12,7 @@ use crate::delivery::history::{Event, EventKind};
 use crate::ingest::arrivals::Fate;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::records::archive::layout::HOUR_MS;
+use crate::records::index::Extractor;
 
 /// The limit on the facts in one line, which bounds its size.
 const LINE_ITEMS_MAX: usize = 128;
@@ -62,7 +63,7 @@ impl Named {
                 builder.finish(hour)?.into_iter().for_each(&mut each);
                 hour = own_hour;
             }
-            let key = self.line(id, items, &mut Json(&mut builder.text));
+            let key = self.line(id, items, &mut Json(&mut builder.text), &mut builder.terms);
             builder.hooks.push(index_entry(id, key));
         }
         builder.finish(hour)?.into_iter().for_each(each);
@@ -75,8 +76,15 @@ impl Named {
     }
 
     /// Writes one line, and returns the dedupe key in it.
-    fn line(&self, id: HookId, items: &[&Item], json: &mut Json<'_>) -> &[u8] {
+    fn line(
+        &self,
+        id: HookId,
+        items: &[&Item],
+        json: &mut Json<'_>,
+        terms: &mut Extractor,
+    ) -> &[u8] {
         let head = self.head(items);
+        terms.add_hook(id, &head);
         let mut text = [0; 36];
         id.write_text(&mut text);
         json.raw(b"{\"id\":\"");
@@ -109,6 +117,8 @@ impl Named {
                     b",\"events\":["
                 });
                 self.step(event, self.batch.texts(item)[3], json);
+                let sink = self.name(event).map(|name| &name.name[..]);
+                terms.add_event(event.kind.word(), sink.unwrap_or_default());
                 has_steps = true;
             }
         }
@@ -194,20 +204,20 @@ impl Named {
 
 /// The members of a line that describe the hook. Empty ones are left out.
 #[derive(Default)]
-struct Head<'a> {
-    tenant: &'a [u8],
-    source: &'a [u8],
-    key: &'a [u8],
-    event_type: &'a [u8],
-    group: &'a [u8],
-    batch: &'a [u8],
-    quarantined: &'a str,
-    refused: &'a str,
-    client: &'a [u8],
-    path: &'a [u8],
-    size: Option<u64>,
-    sinks: Option<u16>,
-    erased_at: Option<u64>,
+pub(crate) struct Head<'a> {
+    pub(crate) tenant: &'a [u8],
+    pub(crate) source: &'a [u8],
+    pub(crate) key: &'a [u8],
+    pub(crate) event_type: &'a [u8],
+    pub(crate) group: &'a [u8],
+    pub(crate) batch: &'a [u8],
+    pub(crate) quarantined: &'a str,
+    pub(crate) refused: &'a str,
+    pub(crate) client: &'a [u8],
+    pub(crate) path: &'a [u8],
+    pub(crate) size: Option<u64>,
+    pub(crate) sinks: Option<u16>,
+    pub(crate) erased_at: Option<u64>,
 }
 
 /// Appends members. A `name` includes its punctuation.

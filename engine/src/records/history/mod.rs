@@ -11,9 +11,11 @@ mod candidates;
 mod content;
 mod copies;
 mod encode;
+#[cfg(test)]
+mod index_tests;
 pub(crate) mod lookup;
 mod reader;
-mod requests;
+pub(super) mod requests;
 mod resend;
 mod resend_order;
 mod scan;
@@ -22,7 +24,7 @@ pub(crate) mod search;
 mod stored;
 #[cfg(test)]
 mod tests;
-mod times;
+pub(super) mod times;
 pub(crate) mod trace;
 mod writer;
 
@@ -40,6 +42,8 @@ use futures_channel::oneshot;
 use futures_lite::FutureExt;
 
 use self::block::Block;
+pub(super) use self::block::FORMAT;
+pub(super) use self::encode::Head;
 use self::encode::Named;
 use self::reader::Reader;
 pub(crate) use self::resend::Resend;
@@ -54,7 +58,8 @@ use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 use crate::platform::system::{System, lock};
 use crate::records::archive::readers::{self, read_on};
-use crate::records::archive::{ArchiveError, SharedStore};
+use crate::records::archive::{Archive, ArchiveError, SharedStore};
+use crate::records::index::Index;
 use crate::records::traces::Exporter;
 use crate::shard::Shard;
 
@@ -107,6 +112,8 @@ struct Shared {
     open: Mutex<Vec<Arc<Block>>>,
     queued_bytes: AtomicUsize,
     spares: Spares,
+    index: Option<Arc<Index>>,
+    archive_index: Option<Arc<Index>>,
     frame_periods: Arc<requests::FramePeriods>,
     /// Whether the open file has blocks that are not synced.
     needs_sync: AtomicBool,
@@ -134,9 +141,9 @@ pub(crate) struct Status {
 /// does not delay startup.
 pub(crate) fn start(
     system: &System,
-    config: &Config,
+    config: &Arc<Config>,
     shards: usize,
-    archive: Option<Arc<SharedStore>>,
+    archive: &Archive,
     registry: &Arc<Registry>,
 ) -> io::Result<Option<Arc<History>>> {
     let bytes_max = config.history_max_disk_bytes();
@@ -154,7 +161,12 @@ pub(crate) fn start(
         LocalStore(config.node.data_dir.join(DIR)),
         prefix_of(config),
     );
+    let store = SharedStore::new(Arc::new(local.clone()));
+    let index = Index::new(system, Place::Local, &store, config);
+    index.start()?;
     let shared = Arc::new(Shared {
+        index: Some(index),
+        archive_index: archive.index.clone(),
         system: system.clone(),
         traces: (config.extensions().traces.as_ref()).map(|traces| Exporter::new(traces, registry)),
         ..Shared::default()
@@ -162,13 +174,13 @@ pub(crate) fn start(
     let (messages, queue) = mpsc::channel();
     let writer = Writer::new(local.clone(), &node, limits, &shared, registry)?;
     system.spawn("history-write", move || writer.run(&queue))?;
-    let archive = archive.filter(|_| config.archive.enabled);
+    let archive = archive.store().filter(|_| config.archive.enabled);
     let uploads =
         archive.map(|archive| copies::start(local.clone(), archive, &node, limits, &shared));
     let history = History {
         messages,
         uploads: uploads.transpose()?,
-        readers: readers::start(system, "history-read", &SharedStore::new(Arc::new(local)))?,
+        readers: readers::start(system, "history-read", &store)?,
         shared,
     };
     Ok(Some(Arc::new(history)))
@@ -232,6 +244,15 @@ pub(crate) fn close(history: &History) {
 /// `None` if the history is not kept on disk.
 pub(crate) fn status(core: &Core) -> Option<Status> {
     Some(lock(&of(core)?.shared.status).clone())
+}
+
+/// The indexes of the history and of the archive, as far as the node has them.
+pub(crate) fn indexes(core: &Core) -> Vec<Arc<Index>> {
+    let local = of(core).and_then(|history| history.shared.index.clone());
+    let archive = core
+        .service::<Archive>()
+        .and_then(|archive| archive.index.clone());
+    local.into_iter().chain(archive).collect()
 }
 
 /// Waits until the writer has the events of every core, so that a query sees them.
@@ -307,8 +328,10 @@ fn with_node_state<T, W: FnOnce(&mut Reader<'_>) -> T + Send>(
 ) -> impl FnOnce(Reader<'_>) -> T + Send + use<T, W> {
     let erased = Arc::clone(&core.node.erased);
     let periods = of(core).map(|history| Arc::clone(&history.shared.frame_periods));
+    let indexes = indexes(core);
     move |mut reader: Reader<'_>| {
         (reader.recorded, reader.frame_periods) = (erased.all(), periods.unwrap_or_default());
+        reader.use_indexes(indexes);
         work(&mut reader)
     }
 }

@@ -18,6 +18,7 @@ use super::requests::{FramePeriods, OpenObject, period_of};
 use super::times::{Times, time};
 use super::trace::Trace;
 use super::{Place, Writers};
+use crate::jobs::redrive::job::Selection;
 use crate::platform::element_id::{self, ErasedSet};
 use crate::platform::system::Deadline;
 use crate::records::archive::ArchiveError;
@@ -26,6 +27,7 @@ use crate::records::archive::layout::{
 };
 use crate::records::archive::object::Frame;
 use crate::records::archive::readers::Pacer;
+use crate::records::index::{Index, Lookup, Query};
 
 /// What the line of an erasure contains.
 pub(super) const ERASURE: &str = "\"erased_at\":";
@@ -44,6 +46,7 @@ pub(super) struct Reader<'a> {
     /// The nodes whose objects `writers` has excluded.
     pub(super) other_writers: BTreeSet<String>,
     pub(super) frame_periods: Arc<FramePeriods>,
+    pub(super) indexes: Vec<Arc<Index>>,
     pub(super) pacer: Pacer,
     /// The number of parts that could not be read.
     pub(super) damaged: u64,
@@ -81,6 +84,10 @@ impl Part {
             Part::RequestFrame(_, _, period) => times.latest_in(period.clone()),
             Part::Frame(..) | Part::Block(_) => {
                 let (hour, hooks) = self.index();
+                // Most frames have none of the times, which their period shows at less cost.
+                let (own, start) = (|| hooks.iter().map(|hook| hook[0]), hour * HOUR_MS);
+                times
+                    .latest_in(start + u64::from(own().min()?)..=start + u64::from(own().max()?))?;
                 super::block::times(hour, hooks)
                     .filter(|ms| times.contains(*ms))
                     .max()
@@ -110,8 +117,22 @@ impl<'a> Reader<'a> {
             writers: Writers::ALL,
             other_writers: BTreeSet::new(),
             frame_periods: Arc::default(),
+            indexes: Vec::new(),
             pacer: Pacer::new(),
             damaged: 0,
+        }
+    }
+
+    /// Takes those indexes whose places it reads.
+    pub(super) fn use_indexes(&mut self, mut indexes: Vec<Arc<Index>>) {
+        indexes.retain(|index| self.store(index.place).is_some());
+        self.indexes = indexes;
+    }
+
+    fn store(&self, place: Place) -> Option<&'a dyn BackupStore> {
+        match place {
+            Place::Local => self.local,
+            Place::Archive => self.archive,
         }
     }
 
@@ -174,12 +195,23 @@ impl<'a> Reader<'a> {
         mut each: impl FnMut(Trace) -> ControlFlow<()>,
     ) -> Result<bool, ArchiveError> {
         let fingerprint = key_fingerprint(key.as_bytes());
+        let (indexes, all) = (self.indexes.clone(), Selection::default());
+        let config = indexes.first().map(|index| index.config());
+        let query = config
+            .as_deref()
+            .and_then(|config| Query::new(&all, Some(key), None, false, config));
+        let mut lookup = query.as_ref().map(|query| Lookup::new(query, &indexes));
         let (mut parts, mut is_done) = (self.hours(&ALWAYS)?, false);
         while let Some(part) = parts.pop().filter(|_| !is_done) {
             if deadline.has_passed() {
                 return Ok(false);
             }
             match part {
+                Part::Hour(hour) if let Some(lookup) = &mut lookup => {
+                    let (own, hits) =
+                        self.indexed_parts_of(hour, false, lookup, &Times::default())?;
+                    parts.extend(own.into_iter().filter(|part| part.latest(&hits).is_some()));
+                }
                 Part::Hour(hour) => parts.extend(self.parts_of(hour, false)?),
                 Part::Object(place, entry) => parts.extend(self.frames(place, entry)?),
                 part => self.select(&part, |hook| hook[1] == fingerprint, &mut |line| {
@@ -231,11 +263,9 @@ impl<'a> Reader<'a> {
         with_requests: bool,
     ) -> Result<Vec<Part>, ArchiveError> {
         let (mut parts, mut on_disk) = (Vec::new(), HashSet::new());
-        if let Some(store) = self.local {
-            for entry in Listing::of(store, hour)?.objects("", &ALWAYS) {
-                on_disk.insert(entry.writer().to_owned());
-                parts.push(Part::Object(Place::Local, entry));
-            }
+        for entry in self.on_disk(hour)? {
+            on_disk.insert(entry.writer().to_owned());
+            parts.push(Part::Object(Place::Local, entry));
         }
         if let Some(store) = self.archive {
             let listing = Listing::of(store, hour)?;
@@ -254,6 +284,51 @@ impl<'a> Reader<'a> {
         let open = self.open.iter().filter(|block| block.hour == hour);
         parts.extend(open.cloned().map(Part::Block));
         Ok(parts)
+    }
+
+    /// Like [`Reader::parts_of`], with the times of the hour that `lookup` does not rule out, and those of `always`.
+    pub(super) fn indexed_parts_of(
+        &mut self,
+        hour: u64,
+        with_requests: bool,
+        lookup: &mut Lookup<'_>,
+        always: &Times,
+    ) -> Result<(Vec<Part>, Times), ArchiveError> {
+        let unsealed = self
+            .open
+            .iter()
+            .filter(|block| block.hour / 24 == hour / 24);
+        lookup.go_to(hour / 24, unsealed.map(|block| block.terms()));
+        let in_hour = [&lookup.hits, always].map(|times| times.within(layout::hour_period(hour)));
+        let mut periods = Vec::from_iter(in_hour.into_iter().flatten());
+        let uncovered = |part: &Part| {
+            let (place, entry) = match part {
+                Part::Object(place, entry) => (*place, entry),
+                Part::Requests(entry) => (Place::Archive, entry),
+                _ => return None,
+            };
+            (!lookup.covers(place, entry)).then_some(entry.first_ms..=entry.last_ms)
+        };
+        if periods.is_empty() && lookup.covers_archive() {
+            let on_disk = self.on_disk(hour)?;
+            if on_disk
+                .iter()
+                .all(|entry| lookup.covers(Place::Local, entry))
+            {
+                return Ok(Default::default());
+            }
+        }
+        let parts = self.parts_of(hour, with_requests)?;
+        periods.extend(parts.iter().filter_map(uncovered));
+        Ok((parts, periods.into_iter().collect()))
+    }
+
+    fn on_disk(&self, hour: u64) -> Result<Vec<Entry>, ArchiveError> {
+        let listing = self
+            .local
+            .map(|store| Listing::of(store, hour))
+            .transpose()?;
+        Ok(listing.map_or(Vec::new(), |listing| listing.objects("", &ALWAYS)))
     }
 
     /// Whether the objects of a node are read. Notes the node if they are not.
@@ -276,6 +351,7 @@ impl<'a> Reader<'a> {
     pub(super) fn request_frames(
         &mut self,
         entry: Entry,
+        lookup: Option<&Lookup<'_>>,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<Part>, ArchiveError> {
         let frames = self.read(Place::Archive, |store| entry.frames(store))?;
@@ -283,6 +359,11 @@ impl<'a> Reader<'a> {
             .frame_periods
             .get(&entry.path)
             .filter(|known| known.len() == frames.len());
+        let known = known.or_else(|| {
+            lookup
+                .filter(|_| frames.len() > 1)?
+                .frame_periods(&entry, frames.len())
+        });
         let object = Rc::new(OpenObject::new(entry));
         let part = |(frame, period)| Part::RequestFrame(Rc::clone(&object), frame, period);
         if let Some(known) = known {
@@ -342,11 +423,7 @@ impl<'a> Reader<'a> {
         work: impl FnOnce(&dyn BackupStore) -> Result<T, ArchiveError>,
     ) -> Result<T, ArchiveError> {
         self.pacer.pause();
-        let store = match place {
-            Place::Local => self.local,
-            Place::Archive => self.archive,
-        };
-        let store = store.ok_or(ArchiveError::Disabled)?;
+        let store = self.store(place).ok_or(ArchiveError::Disabled)?;
         match work(store) {
             Ok(value) => Ok(value),
             Err(ArchiveError::Store(error)) if error.kind() == ErrorKind::NotFound => {

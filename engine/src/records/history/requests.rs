@@ -50,19 +50,19 @@ pub(super) fn period_of(text: &str) -> Option<Period> {
 }
 
 /// An object whose frames are read from the last to the first, with few requests.
-pub(super) struct OpenObject {
-    pub(super) entry: Entry,
+pub(crate) struct OpenObject {
+    pub(crate) entry: Entry,
     /// The offset and the bytes of the last read.
     buffer: RefCell<(u64, Vec<u8>)>,
 }
 
 impl OpenObject {
-    pub(super) fn new(entry: Entry) -> OpenObject {
+    pub(crate) fn new(entry: Entry) -> OpenObject {
         let buffer = RefCell::default();
         OpenObject { entry, buffer }
     }
 
-    pub(super) fn text(
+    pub(crate) fn text(
         &self,
         store: &dyn BackupStore,
         frame: &Frame,

@@ -15,6 +15,7 @@ use super::times::{Times, first_id, time};
 use super::trace::{Trace, id_of};
 use crate::platform::system::Deadline;
 use crate::records::archive::ArchiveError;
+use crate::records::index::{Lookup, Query};
 
 /// The limits on lines that a scan holds. Beyond them, the older half is dropped and read again later.
 pub(super) const PENDING_LINES_MAX: usize = if cfg!(test) { 2000 } else { 40_000 };
@@ -36,7 +37,9 @@ pub(super) struct Range<'a> {
     pub(super) needle_ends_ms: Option<u64>,
     /// Text that at least one line of a wanted hook contains.
     pub(super) in_any_line: Option<&'a str>,
-    /// Hooks of these times are wanted without `in_any_line`.
+    /// The terms that a wanted hook has.
+    pub(super) query: Option<Query<'a>>,
+    /// Hooks of these times are wanted without `in_any_line` and `query`.
     pub(super) exempt: Times,
 }
 
@@ -195,6 +198,13 @@ impl Reader<'_> {
         if let Some(period) = times.span() {
             unread.extend(self.hours(&period)?, &times);
         }
+        let indexes = self.indexes.clone();
+        let mut lookup = range
+            .query
+            .as_ref()
+            .map(|query| Lookup::new(query, &indexes));
+        // Hours are read one after the other. These are the times of the current one that the index leaves.
+        let mut hits = times.clone();
         let now_ms = timer.deadline.system.wall_ms();
         loop {
             let (floor, has_dropped) = (pending.floor, pending.floor != HookId::default());
@@ -222,13 +232,24 @@ impl Reader<'_> {
             }
             let admits = |text: &str| range.admits(text, latest_ms);
             match part {
+                Part::Hour(hour) if let Some(lookup) = &mut lookup => {
+                    let (parts, left) =
+                        self.indexed_parts_of(hour, range.with_requests, lookup, &range.exempt)?;
+                    hits = left
+                        .within(0..=u64::MAX)
+                        .flat_map(|period| times.within(period))
+                        .collect();
+                    unread.extend(parts, &hits);
+                }
                 Part::Hour(hour) => {
                     unread.extend(self.parts_of(hour, range.with_requests)?, &times)
                 }
-                Part::Object(place, entry) => unread.extend(self.frames(place, entry)?, &times),
-                Part::Requests(entry) => unread.extend(self.request_frames(entry, admits)?, &times),
+                Part::Object(place, entry) => unread.extend(self.frames(place, entry)?, &hits),
+                Part::Requests(entry) => {
+                    unread.extend(self.request_frames(entry, lookup.as_ref(), admits)?, &hits)
+                }
                 part => {
-                    let is_wanted = |id| (floor..before).contains(&id) && times.contains(time(id));
+                    let is_wanted = |id| (floor..before).contains(&id) && hits.contains(time(id));
                     self.add_lines(&part, admits, is_wanted, &mut pending)?;
                 }
             }

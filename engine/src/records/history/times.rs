@@ -6,17 +6,17 @@ use crate::jobs::scan::dead_letters::received_ms;
 use crate::records::archive::layout::Period;
 
 /// The lowest id of a millisecond.
-pub(super) fn first_id(ms: u64) -> HookId {
+pub(crate) fn first_id(ms: u64) -> HookId {
     HookId((u128::from(ms.min((1 << 48) - 1)) << 80).to_be_bytes())
 }
 
-pub(super) fn time(id: HookId) -> u64 {
+pub(crate) fn time(id: HookId) -> u64 {
     received_ms(&id.0)
 }
 
 /// Ascending periods, with a gap between any two.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Times(Vec<[u64; 2]>);
+pub(crate) struct Times(Vec<[u64; 2]>);
 
 impl FromIterator<Period> for Times {
     fn from_iter<I: IntoIterator<Item = Period>>(periods: I) -> Times {
@@ -35,17 +35,17 @@ impl FromIterator<Period> for Times {
 }
 
 impl Times {
-    pub(super) fn of_ids(ids: impl IntoIterator<Item = HookId>) -> Times {
+    pub(crate) fn of_ids(ids: impl IntoIterator<Item = HookId>) -> Times {
         ids.into_iter().map(|id| time(id)..=time(id)).collect()
     }
 
     /// From the first time to the last.
-    pub(super) fn span(&self) -> Option<Period> {
+    pub(crate) fn span(&self) -> Option<Period> {
         Some(self.0.first()?[0]..=self.0.last()?[1])
     }
 
     /// The parts that are in `period`.
-    pub(super) fn within(&self, period: Period) -> impl DoubleEndedIterator<Item = Period> {
+    pub(crate) fn within(&self, period: Period) -> impl DoubleEndedIterator<Item = Period> {
         let (first, last) = period.into_inner();
         let rest = &self.0[self.0.partition_point(|own| own[1] < first)..];
         let overlapping = &rest[..rest.partition_point(|own| own[0] <= last)];
@@ -54,11 +54,11 @@ impl Times {
             .map(move |own| own[0].max(first)..=own[1].min(last))
     }
 
-    pub(super) fn latest_in(&self, period: Period) -> Option<u64> {
+    pub(crate) fn latest_in(&self, period: Period) -> Option<u64> {
         self.within(period).next_back().map(|own| *own.end())
     }
 
-    pub(super) fn contains(&self, ms: u64) -> bool {
+    pub(crate) fn contains(&self, ms: u64) -> bool {
         self.latest_in(ms..=ms).is_some()
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn lossy(bytes: &[u8]) -> Option<String> {
 }
 
 /// The id of a line, which is always its first member.
-pub(super) fn id_of(line: &[u8]) -> Option<HookId> {
+pub(crate) fn id_of(line: &[u8]) -> Option<HookId> {
     HookId::parse(str::from_utf8(line.strip_prefix(b"{\"id\":\"")?.get(..36)?).ok()?)
 }
 

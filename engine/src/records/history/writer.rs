@@ -14,14 +14,15 @@ use std::time::{Duration, Instant};
 use ankusa_recovery::objects::{BackupStore, LocalStore};
 use ankusa_wal::disk::flush;
 
-use super::block::{self, BlockBuilder};
+use super::block::{self, Block, BlockBuilder};
 use super::encode::Named;
 use super::{Shared, copies, lock, seal};
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
-use crate::records::archive::layout::{self, ALWAYS, TEMP_DIR};
+use crate::records::archive::layout::{self, ALWAYS, HOUR_MS, TEMP_DIR};
 use crate::records::archive::readers::Pacer;
 use crate::records::archive::retention::ExpiryClock;
+use crate::records::index::Contents;
 
 /// The name of the open file, with the version of its format.
 pub(super) const OPEN_FILE: &str = "open-v1.ndjson.zst";
@@ -173,6 +174,13 @@ impl Writer {
         SEAL_BYTES.min(self.limits.bytes_max / 8)
     }
 
+    fn index_bytes(&self) -> u64 {
+        self.shared
+            .index
+            .as_ref()
+            .map_or(0, |index| index.disk_bytes())
+    }
+
     /// Takes over the blocks that a crash left in the open file. They are sealed at once.
     fn recover(&mut self) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.store.0.join(TEMP_DIR));
@@ -262,6 +270,8 @@ impl Writer {
             let has_new_objects = self.shared.has_new_objects.swap(false, Ordering::Relaxed);
             if now >= self.due.expiry
                 || has_new_objects
+                || self.sealed_bytes + self.index_bytes() + self.seal_bytes()
+                    > self.limits.bytes_max
                 || (self.shortage() > 0 && self.sealed_bytes > 0)
             {
                 self.due.expiry = now + EXPIRY_INTERVAL;
@@ -278,6 +288,7 @@ impl Writer {
         self.stamp_ms = self.shared.system.wall_ms().max(self.stamp_ms + 1);
         for (bytes, period) in seal::objects(&blocks, &mut self.builder)? {
             let path = seal::path("", &period, (self.stamp_ms, &self.node), &bytes);
+            self.pass_terms(&path, period.start() / HOUR_MS, &blocks);
             layout::put(&self.store, &path, &bytes)?;
         }
         self.shared
@@ -290,6 +301,22 @@ impl Writer {
             _ => self.error = None,
         }
         Ok(())
+    }
+
+    /// Gives the indexes the terms of the object that is sealed from the blocks of `hour`.
+    fn pass_terms(&self, path: &str, hour: u64, blocks: &[Arc<Block>]) {
+        let blocks = blocks.iter().filter(|block| block.hour == hour);
+        if let Some(index) = &self.shared.index
+            && let Some(parts) = blocks
+                .map(|block| block.terms())
+                .collect::<Option<Vec<_>>>()
+        {
+            let terms = Contents::concat(&parts);
+            if let Some(archive) = &self.shared.archive_index {
+                archive.sealed.insert(path, terms.without_keys());
+            }
+            index.sealed.insert(path, terms);
+        }
     }
 
     /// How many bytes must be freed for the WAL.
@@ -307,11 +334,18 @@ impl Writer {
     fn expire(&mut self) -> io::Result<()> {
         let entries = seal::list(&self.store, "", &ALWAYS)?;
         let affordable = seal::disk_bytes(&entries).saturating_sub(self.shortage());
-        let bytes_max = affordable.min(self.limits.bytes_max - self.seal_bytes());
+        let bytes_max = affordable.min(
+            self.limits.bytes_max
+                - self.seal_bytes()
+                - self.index_bytes().min(self.limits.bytes_max / 2),
+        );
         let count = seal::expired(&entries, bytes_max, self.clock.cutoff_ms(self.limits.days));
         let (expired, kept) = entries.split_at(count);
         for entry in expired {
             layout::remove(&self.store, &entry.path)?;
+        }
+        if let Some(index) = &self.shared.index {
+            index.refresh(self.shortage() == 0);
         }
         self.sealed_bytes = seal::disk_bytes(kept);
         // The other objects of the oldest seal hold late events of older hooks.
@@ -325,7 +359,7 @@ impl Writer {
     }
 
     fn publish(&self) {
-        let disk_bytes = self.sealed_bytes + self.open_bytes;
+        let disk_bytes = self.sealed_bytes + self.open_bytes + self.index_bytes();
         self.registry
             .node_set_series(AddedMetric::HistoryDiskBytes, 0, disk_bytes);
         let shortage = self

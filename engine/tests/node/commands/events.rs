@@ -383,6 +383,7 @@ fn the_read_only_token_lists_events_and_cannot_reach_a_body() {
     }
     for request in [
         "GET /v1/events?where=body.a",
+        "GET /v1/events?field=a%3Db",
         &format!("GET /v1/hooks/{id}/preview"),
         "POST /v1/erasures",
         "POST /v1/tenants/a/sources/b/plan",

@@ -17,6 +17,7 @@ fn start(sink: &Sink) -> Node {
     dedupe: {{ parts: [ {{ json: id }}, {{ json: type }} ] }}
     event_type: {{ json: type }}
     group_by: body.customer
+    index: {{ order: body.order }}
     sinks: [ {{ type: http, url: 'http://{}/', allow_unsigned: true }} ]
   held:
     verify: {{ type: github, secret: a-secret-of-some-length }}
@@ -296,4 +297,96 @@ fn a_whole_batch_is_not_erased_for_its_first_event() {
         0,
         &["Erased 0 hooks"],
     );
+}
+
+#[test]
+fn a_field_finds_the_hooks_from_before_and_after_it_was_indexed() {
+    let sink = Sink::start(200);
+    let node = start(&sink);
+    for (id, order) in [
+        json!(7),
+        json!("a"),
+        json!([7]),
+        json!("7".repeat(300)),
+        json!(null),
+    ]
+    .iter()
+    .enumerate()
+    {
+        node.post(
+            "pay",
+            &json!({ "id": id, "type": "paid", "customer": "b", "order": order }),
+        );
+    }
+    pay(&node, "a", 0..3);
+    expect(
+        &node,
+        "hook erase --field customer=a --yes",
+        1,
+        &["no selected source has the field customer"],
+    );
+    expect(&node, "hook list --field a", 64, &["NAME=VALUE"]);
+    let file = fs::read_to_string(node.file()).unwrap();
+    let add = |fields: &str| {
+        fs::write(
+            node.file(),
+            file.replace("index: {", &format!("index: {{ {fields},")),
+        )
+        .unwrap()
+    };
+    add("a: path, b: path, c: path, d: path");
+    expect(&node, "check-config", 78, &["more than 4 fields"]);
+    add("customer: body.customer");
+    node.reload();
+    let older = files(&node.dir.path().join("archive"), "1");
+    pay(&node, "a", 3..5);
+    for (field, count) in [
+        ("order=7", 1),
+        ("customer=a", 5),
+        ("*=a", 6),
+        ("customer=7", 0),
+    ] {
+        assert_eq!(
+            listed(&node, &format!("--field {field}")).len(),
+            count,
+            "{field}"
+        );
+    }
+    expect(&node, "hook resend --field order=7 --yes --wait", 0, &[]);
+    node.until("the resent hook", || sink.hits.load(SeqCst) == 11);
+    expect(
+        &node,
+        "hook erase --field customer=a --yes",
+        0,
+        &["Erased 5 hooks"],
+    );
+
+    // Damage shows which objects a search reads.
+    older
+        .iter()
+        .for_each(|object| fs::write(object, "damaged").unwrap());
+    node.until("a search that reads none", || {
+        json_of(&node, "hook list --field order=8")["complete"] == true
+    });
+    expect(&node, "hook list --field customer=c", 0, &["damaged data"]);
+}
+
+#[test]
+fn a_search_by_field_finds_only_the_hooks_of_its_tenant() {
+    let sink = Sink::start(200);
+    let source = |name: &str| {
+        format!(
+            "  {name}: {{ tenant: {name}, verify: none, index: {{ customer: body.customer }}, sinks: [] }}\n"
+        )
+    };
+    let node = Node::start_as(
+        sink.address,
+        &[],
+        SETTINGS,
+        &(source("one") + &source("two")),
+    );
+    let ids = ["one", "two"].map(|source| node.post(source, &json!({ "customer": "a" })));
+    assert_eq!(listed(&node, "--tenant one --field customer=a"), ids[..1]);
+    pay(&node, "", 0..0);
+    assert_eq!(listed(&node, "--tenant two --field customer=a"), ids[1..]);
 }

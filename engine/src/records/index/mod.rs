@@ -1,0 +1,205 @@
+//! The search index of the history on disk, and that of the archive.
+//!
+//! A table maps hashed terms to the *times* of their hooks, and names the objects that it covers. A search
+//! scans those times, and all of any object that no table covers. So every hit is confirmed against its
+//! record, and a missing or damaged table costs only time.
+
+mod extract;
+mod lookup;
+mod maintain;
+mod pages;
+mod postings;
+mod query;
+mod table;
+mod terms;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+pub(crate) use self::extract::Extractor;
+pub(crate) use self::lookup::Lookup;
+pub(crate) use self::query::Query;
+pub(crate) use self::table::Contents;
+use self::table::{Table, TableFile};
+use crate::config::Config;
+use crate::platform::system::{Signal, System, lock};
+use crate::records::archive::SharedStore;
+use crate::records::archive::layout::DAY_MS;
+use crate::records::history::Place;
+
+/// The limit on tables whose headers stay in memory.
+const OPEN_TABLES_MAX: usize = 128;
+/// The limit on the objects in [`SealedTerms`].
+const SEALED_MAX: usize = 8;
+
+/// The terms of the last sealed objects of the history, by path. They save parsing the objects.
+#[derive(Default)]
+pub(crate) struct SealedTerms(Mutex<VecDeque<(String, Contents)>>);
+
+impl SealedTerms {
+    pub(crate) fn insert(&self, path: &str, terms: Contents) {
+        let mut all = lock(&self.0);
+        all.push_front((path.into(), terms));
+        all.truncate(SEALED_MAX);
+    }
+
+    pub(crate) fn take(&self, path: &str) -> Option<Contents> {
+        let mut all = lock(&self.0);
+        let at = all.iter().position(|(own, _)| own == path)?;
+        all.remove(at).map(|(_, terms)| terms)
+    }
+}
+
+/// The index of one store.
+pub(crate) struct Index {
+    system: System,
+    pub(crate) place: Place,
+    store: Arc<SharedStore>,
+    /// Tables are not merged beyond this size.
+    table_bytes_max: u64,
+    config: Mutex<Arc<Config>>,
+    state: Mutex<State>,
+    /// The tables that [`Index::add`] has stored.
+    added: AtomicU64,
+    pub(crate) sealed: SealedTerms,
+    wake: Signal,
+}
+
+/// The lock is never held during I/O.
+#[derive(Default)]
+struct State {
+    open: BTreeMap<TableFile, Arc<Table>>,
+    damaged: BTreeSet<TableFile>,
+    /// The past days whose objects were all covered when they were last listed, with their tables then.
+    covered: BTreeMap<u64, Vec<TableFile>>,
+    /// The days in which a search has met an object that no table covers.
+    uncovered: BTreeSet<u64>,
+    /// Set while the disk is short of space, or the store refuses deletions, which merges need.
+    is_suspended: bool,
+    disk_bytes: u64,
+    error: Option<String>,
+}
+
+impl Index {
+    pub(crate) fn new(
+        system: &System,
+        place: Place,
+        store: &Arc<SharedStore>,
+        config: &Arc<Config>,
+    ) -> Arc<Index> {
+        Arc::new(Index {
+            system: system.clone(),
+            place,
+            store: Arc::clone(store),
+            table_bytes_max: match place {
+                // A table is deleted only with the last of its objects.
+                Place::Local => config.history_max_disk_bytes() / 64,
+                Place::Archive => 2 << 30,
+            },
+            config: Mutex::new(Arc::clone(config)),
+            state: Mutex::default(),
+            added: AtomicU64::new(0),
+            sealed: SealedTerms::default(),
+            wake: Signal::default(),
+        })
+    }
+
+    /// The settings with which requests are indexed now.
+    pub(crate) fn config(&self) -> Arc<Config> {
+        Arc::clone(&lock(&self.config))
+    }
+
+    pub(crate) fn reload(&self, config: &Arc<Config>) {
+        *lock(&self.config) = Arc::clone(config);
+    }
+
+    /// Stores the table of a new object with hooks of the time `at_ms`. Blocking.
+    ///
+    /// IMPORTANT: an upload to the archive is not complete without it. A search does not list a past day
+    /// again until its tables change.
+    pub(crate) fn add(&self, at_ms: u64, contents: &mut Contents) -> io::Result<()> {
+        if lock(&self.state).is_suspended {
+            return Ok(());
+        }
+        match contents.put(&*self.store.get(), &self.new_path(at_ms / DAY_MS)) {
+            // A policy that allows only the objects must not stop the archive. The thread reports the error.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                let mut state = lock(&self.state);
+                state.covered.clear();
+                state.uncovered.insert(at_ms / DAY_MS);
+            }
+            result => result?,
+        }
+        if (self.added.fetch_add(1, Ordering::Relaxed) + 1)
+            .is_multiple_of(maintain::MERGED_MIN as u64)
+        {
+            self.wake.set();
+        }
+        Ok(())
+    }
+
+    /// Tells the index of the history that objects were added or deleted, and whether it may grow.
+    pub(crate) fn refresh(&self, has_space: bool) {
+        lock(&self.state).is_suspended = !has_space;
+        self.wake.set();
+    }
+
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        lock(&self.state).disk_bytes
+    }
+
+    /// Why the tables are not maintained.
+    pub(crate) fn error(&self) -> Option<String> {
+        lock(&self.state).error.clone()
+    }
+
+    fn new_path(&self, day: u64) -> String {
+        let mut id = [0; 8];
+        self.system.fill_random(&mut id);
+        table::path(day, u64::from_be_bytes(id))
+    }
+
+    fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        self.store.get().folder("").list(table::DIR)
+    }
+
+    /// Runs `work` on a table. If the table is damaged, has it rebuilt.
+    fn read<T>(
+        &self,
+        file: &TableFile,
+        work: impl FnOnce(&Arc<Table>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let result = self.open(file).and_then(|table| work(&table));
+        if result
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::InvalidData)
+            && lock(&self.state).damaged.insert(file.clone())
+        {
+            tracing::warn!(
+                store = self.store.get().describe(),
+                table = file.path,
+                "a damaged table of the search index is rebuilt"
+            );
+            self.wake.set();
+        }
+        result
+    }
+
+    fn open(&self, file: &TableFile) -> io::Result<Arc<Table>> {
+        if let Some(table) = lock(&self.state).open.get(file) {
+            return Ok(Arc::clone(table));
+        }
+        let table = Arc::new(Table::open(&self.store, file)?);
+        let open = &mut lock(&self.state).open;
+        open.insert(file.clone(), Arc::clone(&table));
+        if open.len() > OPEN_TABLES_MAX {
+            // The smallest table is the cheapest to open again.
+            open.pop_first();
+        }
+        Ok(table)
+    }
+}

@@ -29,7 +29,7 @@ wal:
   groups_inflight: 2
 
 dispatch:
-  concurrency: 64
+  concurrency: auto
   retry: { base_ms: 100, max_ms: 300000, max_attempts: 84, jitter: true }
 
 egress:                      # destinations allowed in addition to public HTTPS

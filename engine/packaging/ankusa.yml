@@ -9,6 +9,9 @@ http:
   ip: 127.0.0.1              # remove the demo source before you listen on 0.0.0.0
   port: 4000
 
+dispatch:
+  concurrency: auto          # follows each consumer's response time
+
 sources:
   demo:                      # POST /webhooks/demo
     verify: { type: none }

@@ -70,6 +70,8 @@ pub(super) struct Key {
     pub fallback: Fallback,
     /// Whether a reload applies a change.
     pub live: bool,
+    /// Whether an integer key also takes the word `auto`.
+    pub has_auto: bool,
     /// The values of the sibling `type` key for which this key is valid. Empty means all.
     pub types: &'static [&'static str],
     pub doc: &'static str,
@@ -82,6 +84,7 @@ impl Key {
             kind,
             fallback: Fallback::Absent,
             live: false,
+            has_auto: false,
             types: &[],
             doc,
         }
@@ -136,6 +139,10 @@ impl Key {
         self.fallback = Fallback::Computed(what);
         self
     }
+    pub const fn with_auto(mut self) -> Key {
+        self.has_auto = true;
+        self
+    }
     pub const fn required(mut self) -> Key {
         self.fallback = Fallback::Required;
         self
@@ -171,6 +178,7 @@ impl Key {
     /// A description of valid values, for error messages.
     pub fn want(&self) -> String {
         match self.kind {
+            Kind::Int(_, _, unit) if self.has_auto => format!("{}, or auto", unit.want()),
             Kind::Int(_, _, unit) => unit.want().to_string(),
             Kind::Bool => "true or false".to_string(),
             Kind::Word(words) => format!("one of {}", words.join(", ")),
@@ -187,6 +195,7 @@ impl Key {
     /// The range of a number, with its unit.
     pub fn range(&self) -> String {
         match self.kind {
+            Kind::Int(min, max, unit) if self.has_auto => unit.range(min, max) + ", or `auto`",
             Kind::Int(min, max, unit) => unit.range(min, max),
             _ => self.want(),
         }
@@ -209,6 +218,9 @@ impl Key {
         };
         let text = given.text.as_str();
         match self.kind {
+            Kind::Int(..) if self.has_auto && text.trim().eq_ignore_ascii_case("auto") => {
+                Ok(Data::Text("auto".into()))
+            }
             Kind::Int(min, max, unit) => match unit.parse(text) {
                 Parsed::Number(n) if (min..=max).contains(&n) => Ok(Data::Int(n)),
                 Parsed::Number(_) | Parsed::Beyond => Err(Fault::OutOfRange {

@@ -29,6 +29,7 @@ sources:
     verify: { type: none }
     sinks: [ { name: file, type: file, path: ./delivered.ndjson } ]
 wal: { segment_bytes: 16777216 }
+dispatch: { concurrency: auto }
 ";
 const TRYOUT_CORES_MAX: usize = 2;
 

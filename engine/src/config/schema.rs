@@ -70,6 +70,7 @@ fn property(pattern: &str) -> Value {
         Kind::Int(min, max, unit) => {
             let number = json!({ "type": "integer", "minimum": min, "maximum": max });
             let text = match unit {
+                _ if key.has_auto => format!("^[0-9_]+$|{}", any_case(&["auto"])),
                 Unit::Of(_) => "^[0-9_]+$|\\$\\{".to_string(),
                 _ => "^[0-9][0-9_. A-Za-z%]*$|\\$\\{".to_string(),
             };

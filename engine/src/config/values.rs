@@ -175,6 +175,11 @@ impl<'a> Reader<'a> {
         table::row(&table::join(&self.pattern, name)).and_then(default)
     }
 
+    /// Whether an integer key has the value `auto`.
+    pub fn is_auto(&self, name: &str) -> bool {
+        self.text_opt(name).is_some()
+    }
+
     /// Reads an integer. Returns 0 if it is absent and has no default.
     pub fn int(&self, name: &str) -> u64 {
         self.int_opt(name).unwrap_or(0)
@@ -184,6 +189,11 @@ impl<'a> Reader<'a> {
     pub fn int_opt(&self, name: &str) -> Option<u64> {
         match self.data(name) {
             Some(Data::Int(n)) => Some(n),
+            // `auto` starts from the default.
+            Some(Data::Text(_)) => match default(table::row(&table::join(&self.pattern, name))?) {
+                Some(Data::Int(n)) => Some(n),
+                _ => None,
+            },
             _ => None,
         }
     }

@@ -55,12 +55,16 @@ impl Core {
         let connections =
             2 * (outside.shares.inflight(config) as usize + self.schedulers().count());
         let idle = outside.shares.idle(config) as usize;
+        let idle_max = (idle / self.port.cores().max(1)).max(IDLE_MIN);
+        let defaults = ClientConfig::default();
         ClientConfig {
             tls: outside.tls.clone(),
-            idle_max: (idle / self.port.cores().max(1)).max(IDLE_MIN),
+            idle_max,
+            // The attempts in flight to a slow consumer vary by hundreds.
+            idle_per_destination_max: defaults.idle_per_destination_max.max(idle_max / 2),
             connections_per_destination_max: connections,
             connections_max: connections,
-            ..ClientConfig::default()
+            ..defaults
         }
     }
 }

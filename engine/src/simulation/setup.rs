@@ -417,6 +417,7 @@ impl Sink {
             json!({ "pacing": true }),
             json!({ "rate": 40, "burst": 2 }),
             json!({ "concurrency": 1 }),
+            json!({ "concurrency": "auto" }),
         ];
         add(
             &mut sink,

@@ -139,7 +139,7 @@ responses! {
         pub rate_limit: Option<f64>,
         /// The limit on concurrent attempts, configured or adaptive.
         pub concurrency_limit: u32,
-        /// Why due deliveries wait: `rate`, `concurrency`, `overload`, `ramp` or `token`; null if none
+        /// Why due deliveries wait: `rate`, `concurrency`, `auto`, `overload`, `ramp` or `token`; null if none
         /// waits for the pace.
         pub limited_by: Option<String>,
         /// Estimated time to make the due deliveries if no others arrive; null if it is unknown.

@@ -148,6 +148,12 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
         let headings = ["SINK", "PACE", "LIMITED BY", "DRAINS IN"];
         screen += &format!("\n\n{}", table(headings, paces));
     }
+    if let Some(sink) = sinks.iter().find(|sink| needs_auto_concurrency(sink)) {
+        screen += &format!(
+            "\nThe fixed concurrency of {} causes a backlog. If its consumer can take more, set `concurrency: auto`.",
+            path([&sink.tenant, &sink.source, &sink.sink])
+        );
+    }
     screen += &refusals(&status.refusals);
     let problems = &status.problems;
     screen += if problems.is_empty() {
@@ -341,6 +347,15 @@ fn latency(acks: &AckLatency) -> String {
             "p50 {p50:.2} ms, p99 {p99:.2} ms, max {max:.2} ms ({count} in the last minute)"
         ),
     }
+}
+
+fn needs_auto_concurrency(sink: &SinkStatus) -> bool {
+    let limited_by = sink
+        .pace
+        .as_ref()
+        .and_then(|pace| pace.limited_by.as_deref());
+    limited_by == Some("concurrency")
+        && !matches!(sink.kind.as_deref(), Some("file" | "log" | "pull"))
 }
 
 /// The pace of a sink whose deliveries wait for it.

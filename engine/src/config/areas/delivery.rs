@@ -44,6 +44,8 @@ pub struct DeliveryOptions {
     /// `egress.brokers`.
     brokers: Vec<String>,
     pub(in crate::config) extensions: Extensions,
+    /// `dispatch.concurrency` is `auto`.
+    pub(crate) has_auto_concurrency: bool,
 }
 
 /// `egress.proxy`, `egress.no_proxy` and `egress.proxy_dns`.
@@ -108,6 +110,7 @@ impl DeliveryOptions {
             proxy,
             brokers,
             extensions: Extensions::read(root),
+            has_auto_concurrency: root.is_auto("dispatch.concurrency"),
         }
     }
 

@@ -120,6 +120,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         Unit::Of("attempts"),
         "Maximum concurrent attempts per sink, over all cores. A sink's own `concurrency` replaces it. It does not apply to broker sinks.",
     )
+    .with_auto()
     .or("32")
     .live(),
     Key::int(

@@ -16,6 +16,7 @@ fn with_sink(keys: &str) -> String {
 fn keys_are_read_with_their_defaults() {
     for (keys, is_adaptive, rate, concurrency) in [
         (HTTP.to_string(), true, None, None),
+        (format!("{HTTP}, concurrency: Auto"), true, None, None),
         (
             format!("{HTTP}, pacing: off, rate: 0.5"),
             false,
@@ -35,6 +36,7 @@ fn keys_are_read_with_their_defaults() {
             is_adaptive,
             rate,
             concurrency,
+            is_auto: keys.ends_with("Auto"),
         };
         assert_eq!(
             config.sinks().next().unwrap().options.pacing,
@@ -55,6 +57,7 @@ fn invalid_value_is_one_problem_that_names_its_key() {
         ("rate: 1, burst: 0", "burst"),
         ("burst: 2", "burst"),
         ("concurrency: 0", "concurrency"),
+        ("concurrency: automatic", "concurrency"),
         ("pacing: slow", "pacing"),
     ] {
         let problems = problems(&with_sink(&format!("{HTTP}, {keys}")), &[]);
@@ -96,4 +99,16 @@ fn managed_source_has_the_keys() {
     let pacing = config.sinks().next().unwrap().options.pacing;
     assert_eq!((pacing.rate, pacing.concurrency), (Some((2.5, 1)), Some(2)));
     assert!(read(json!(0)).is_err());
+}
+
+#[test]
+fn auto_concurrency_starts_at_the_default_and_needs_a_consumer() {
+    let config = Config::tryout();
+    assert!(config.delivery.has_auto_concurrency);
+    assert_eq!(config.dispatch.concurrency, 32);
+    let problems = problems(&with_sink("type: log, concurrency: auto"), &[]);
+    assert!(
+        problems[0].contains("auto is not available"),
+        "{problems:?}"
+    );
 }

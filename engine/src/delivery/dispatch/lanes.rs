@@ -156,6 +156,16 @@ impl Lane {
         window.unwrap_or(u32::MAX)
     }
 
+    /// `config` with the current limit of `concurrency: auto`.
+    pub(super) fn in_force(&self, mut config: LaneConfig) -> LaneConfig {
+        if self.pace.is_auto
+            && let Some(limit) = self.gate.health.pacer.auto_limit()
+        {
+            config.concurrency = limit;
+        }
+        config
+    }
+
     fn may_start(&self) -> bool {
         self.next_queue().is_some()
     }
@@ -165,7 +175,7 @@ impl Lane {
         let config = match self.state {
             LaneState::Unknown => return None,
             LaneState::Gone => return self.ready.least_tried(),
-            LaneState::Live(config) => config,
+            LaneState::Live(config) => self.in_force(config),
         };
         let is_waiting = self.pace.waiting == Waiting::All || self.gate.paused_until_ms().is_some();
         if config.paused || self.full || is_waiting {

@@ -2,9 +2,10 @@
 //!
 //! The decisions are in the submodules, which have no I/O and no clock. [`Pacer`] shares their state
 //! between the shards of a node. Its lock is held for a few arithmetic operations, and is taken only
-//! while the sink has a rate, is ramping up or has recently refused a hook. Deliveries to any other
-//! sink read one flag.
+//! while the sink has a rate or `concurrency: auto`, is ramping up or has recently refused a hook.
+//! Deliveries to any other sink read one flag.
 
+mod auto;
 mod bucket;
 mod controller;
 mod cycle;
@@ -21,6 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Mutex, PoisonError};
 
+pub(super) use auto::Sample;
 pub(super) use bucket::ShardId;
 pub(super) use controller::Permit;
 pub(super) use meter::Meter;
@@ -39,6 +41,7 @@ pub(super) struct Pacer {
     /// Copies of the state, for readers without the lock. A window of 0 means none.
     is_active: AtomicBool,
     window: AtomicU32,
+    auto_limit: AtomicU32,
     /// An upper bound of the time of the last success, or 0 if there has been none.
     accepted_ms: AtomicU64,
     /// The last attempt was not made, because the sink had no bearer token.
@@ -55,6 +58,22 @@ impl Pacer {
     /// The adaptive limit on attempts in flight.
     pub(super) fn window(&self) -> Option<u32> {
         Some(self.window.load(Relaxed)).filter(|window| *window > 0)
+    }
+
+    /// The limit of `concurrency: auto`. `None` before the first result.
+    pub(super) fn auto_limit(&self) -> Option<u32> {
+        Some(self.auto_limit.load(Relaxed)).filter(|limit| *limit > 0)
+    }
+
+    /// Records a result of a sink with `concurrency: auto`. Returns whether it is a failure that a rise
+    /// of the limit may have caused, which must not open the breaker.
+    pub(super) fn sample(&self, sample: Sample, now_ms: u64) -> bool {
+        self.update(now_ms, |state| {
+            let is_excused = sample.took_ms.is_none() && state.auto.may_overload(sample.level);
+            self.auto_limit
+                .store(state.auto.update(sample, now_ms), Relaxed);
+            is_excused
+        })
     }
 
     /// Records a success. Call it whether or not the pacer is active.
@@ -93,6 +112,14 @@ impl Pacer {
 
     pub(super) fn ramp(&self, now_ms: u64) {
         self.update(now_ms, |state| state.ramp(now_ms));
+    }
+
+    /// Returns `concurrency: auto` to its first limit.
+    pub(super) fn restart_auto(&self, now_ms: u64) {
+        self.update(now_ms, |state| {
+            state.auto = Default::default();
+            self.auto_limit.store(0, Relaxed);
+        });
     }
 
     pub(super) fn reset(&self, now_ms: u64) {

@@ -57,6 +57,12 @@ pub trait Target {
         false
     }
 
+    /// Whether the concurrency follows the response time. Not offered to other programs.
+    #[doc(hidden)]
+    fn has_auto_concurrency(&self) -> bool {
+        false
+    }
+
     /// The limit on attempts per second of all shards, and its burst. Not offered to other programs.
     #[doc(hidden)]
     fn rate_limit(&self) -> Option<(f64, u32)> {

@@ -8,6 +8,7 @@ use crate::platform::metrics::added::PaceLimit;
 pub(crate) struct SinkPace {
     pub(super) rate: Option<f64>,
     pub(super) concurrency: u32,
+    pub(super) is_auto: bool,
     pub(super) adaptive: Adaptive,
     /// The sink is paused, or its breaker is not closed.
     pub(super) is_stopped: bool,
@@ -59,7 +60,11 @@ impl SinkPace {
         } else if self.adaptive.is_refusing || self.pause_ms > 0 {
             PaceLimit::Overload
         } else if is_full && self.concurrency_limit() == self.concurrency {
-            PaceLimit::Concurrency
+            if self.is_auto {
+                PaceLimit::Auto
+            } else {
+                PaceLimit::Concurrency
+            }
         } else if is_lowered && self.adaptive.is_ramping && !is_full {
             PaceLimit::Ramp
         } else if is_lowered || is_full {

@@ -1,6 +1,7 @@
 //! Tests of dispatch: each component alone, and the scheduler against a naive model.
 #![allow(clippy::unwrap_used)]
 
+mod auto;
 mod consumers;
 mod driving;
 mod fairness;

@@ -163,6 +163,10 @@ impl Target for NamedSink {
         self.pacing.is_adaptive
     }
 
+    fn has_auto_concurrency(&self) -> bool {
+        self.pacing.is_auto
+    }
+
     fn rate_limit(&self) -> Option<(f64, u32)> {
         self.pacing.rate
     }

@@ -132,7 +132,10 @@ impl CoreSinks {
                 error,
             };
             let mut built = Sink::with_rule(forward, source, sink, context).map_err(fault)?;
-            let pacing = options.pacing;
+            let mut pacing = options.pacing;
+            pacing.is_auto |= config.delivery.has_auto_concurrency
+                && pacing.concurrency.is_none()
+                && matches!(sink.kind, SinkKind::Http(_));
             let transform = shaper.as_ref().and_then(Shaper::transform);
             let fingerprint = registry::fingerprint(&sink.kind, &options, transform, config);
             let auth = options.auth.as_ref().map(|auth| {

@@ -35,7 +35,7 @@ words! {
 
 words! {
     /// What keeps a sink's due deliveries waiting.
-    PaceLimit { Rate = "rate", Concurrency = "concurrency", Overload = "overload", Ramp = "ramp", Token = "token", }
+    PaceLimit { Rate = "rate", Concurrency = "concurrency", Overload = "overload", Ramp = "ramp", Token = "token", Auto = "auto", }
 }
 
 words! {

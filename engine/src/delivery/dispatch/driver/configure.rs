@@ -90,6 +90,10 @@ impl<B: Backlog + 'static> Inner<B> {
         }
         let is_adaptive = after.is_some_and(|plan| plan.target.adapts_pace());
         let rate = after.and_then(|plan| plan.target.rate_limit());
+        scheduler.set_auto_concurrency(
+            sink,
+            after.is_some_and(|plan| plan.target.has_auto_concurrency()),
+        );
         scheduler.set_pacing(sink, is_adaptive, rate);
         scheduler.set_demand(
             sink,

@@ -1,6 +1,7 @@
 //! The pacing state of one sink: its configured rate, the controller and the current streak of
 //! refusals. Pure: the caller supplies the time and serializes the calls.
 
+use super::auto::AutoLimit;
 use super::bucket::{Bucket, LATE_MS, LATE_MS_STRICT, ShardId};
 use super::controller::{Controller, Permit};
 use super::refusal::{Record, Refusal};
@@ -74,6 +75,7 @@ pub(in super::super) struct Adaptive {
 pub(super) struct State {
     bucket: Bucket,
     pub(super) controller: Controller,
+    pub(super) auto: AutoLimit,
     streak: Streak,
     refused_ms: Option<u64>,
     ramped_ms: Option<u64>,
@@ -102,10 +104,11 @@ impl State {
         }
     }
 
-    /// Forgets what has been learned about the consumer.
+    /// Forgets what has been learned from the consumer's refusals.
     pub(super) fn reset(&mut self) {
         *self = State {
             bucket: std::mem::take(&mut self.bucket),
+            auto: std::mem::take(&mut self.auto),
             ..State::default()
         };
     }

@@ -13,7 +13,7 @@ use ankusa_wal::SinkNo;
 use super::{BreakerState, Outcome, RowId, Scheduler, Start, Verdict};
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::pace::{
-    Diagnosis, Ended, Meter, Permit, Record, Refusal, Request, Response, ShardId,
+    Diagnosis, Ended, Meter, Permit, Record, Refusal, Request, Response, Sample, ShardId,
 };
 use crate::delivery::dispatch::{Cause, DeadReason, Demand, LaneState, RetryPolicy, SinkPace};
 
@@ -40,6 +40,7 @@ pub(in super::super) enum Waiting {
 #[derive(Debug, Default)]
 pub(in super::super) struct LanePace {
     is_adaptive: bool,
+    pub(in super::super) is_auto: bool,
     rate: Option<(f64, u32)>,
     pub(in super::super) waiting: Waiting,
     /// The lane's earliest entry in the scheduler's timers.
@@ -126,6 +127,16 @@ impl Scheduler {
         lane.pace.waiting = Waiting::None;
     }
 
+    /// Sets whether the sink has `concurrency: auto`. Its configured concurrency is then the first limit.
+    pub(crate) fn set_auto_concurrency(&mut self, sink: SinkNo, is_auto: bool) {
+        self.lanes.get_mut(sink).pace.is_auto = is_auto;
+    }
+
+    /// Whether the sink has the rule `ordered`.
+    pub(crate) fn is_ordered(&self, sink: SinkNo) -> bool {
+        self.lanes.get(sink).is_some_and(|lane| lane.is_ordered)
+    }
+
     /// Starts the sink's deliveries at a low rate.
     pub(crate) fn ramp(&mut self, sink: SinkNo, now_ms: u64) {
         let lane = self.lanes.get_mut(sink);
@@ -156,6 +167,9 @@ impl Scheduler {
     pub(super) fn restart_pacing(&mut self, sink: SinkNo, now_ms: u64) {
         let lane = self.lanes.get_mut(sink);
         lane.pace.waiting = Waiting::None;
+        if lane.pace.is_auto {
+            lane.gate.health.pacer.restart_auto(now_ms);
+        }
         if lane.gate.health.pacer.is_active() {
             lane.gate.health.pacer.reset(now_ms);
             self.ramp(sink, now_ms);
@@ -219,10 +233,31 @@ impl Scheduler {
         if outcome == Outcome::Delivered {
             pace.meter.count(took_ms, now_ms);
         }
-        if !pace.is_adaptive {
-            return Finding::default();
-        }
+        let level = || {
+            let windows = self.windows.as_ref();
+            let inflight = windows.map_or(0, |windows| windows.node_inflight(start.sink));
+            inflight.max(lane.inflight.rows)
+        };
         let mut finding = Finding::default();
+        // The failed retries of a bad hook say nothing about the consumer's load.
+        let has_failed = matches!(outcome, Outcome::Retry { .. }) && start.attempt <= 2;
+        if pace.is_auto
+            && (has_failed || outcome == Outcome::Delivered)
+            && let LaneState::Live(config) = lane.state
+        {
+            let sample = Sample {
+                took_ms: (!has_failed).then_some(took_ms),
+                level: level(),
+                has_backlog: lane.ready.count() > 0,
+                initial: config.concurrency,
+                // One consumer that stops answering must not hold all attempts of the node.
+                max: (self.limits.inflight_max / 4).max(config.concurrency),
+            };
+            finding.diagnosis.defers_breaker = pacer.sample(sample, now_ms);
+        }
+        if !pace.is_adaptive {
+            return finding;
+        }
         match response {
             Response::Accepted => pacer.note_accepted(now_ms),
             Response::Refused(refusal) => finding.pause_ms = refusal.pause_ms,
@@ -232,18 +267,18 @@ impl Scheduler {
         if !is_refused && !pacer.is_active() {
             return finding;
         }
-        let windows = self.windows.as_ref();
-        let inflight = windows.map_or(0, |windows| windows.node_inflight(start.sink));
         let ended = Ended {
             permit: start.permit,
             response,
             has_rate: pace.rate.is_some(),
             took_ms,
-            others: inflight.max(lane.inflight.rows) - 1,
+            others: level() - 1,
             quiet_ms: pacer.quiet_ms(now_ms),
         };
         finding.record = pace.records.get(&start.row.0).copied().unwrap_or_default();
+        let defers_breaker = finding.diagnosis.defers_breaker;
         finding.diagnosis = pacer.finish(ended, &mut finding.record, now_ms);
+        finding.diagnosis.defers_breaker |= defers_breaker;
         if is_refused && (pace.records.len() < RECORDS_MAX || pace.was_refused(start.row)) {
             pace.records.insert(start.row.0, finding.record);
         }
@@ -261,7 +296,8 @@ impl Scheduler {
         let in_flight = self.windows.as_ref().map_or(0, |w| w.node_inflight(sink));
         Some(SinkPace {
             rate: lane.pace.rate.map(|(rate, _)| rate),
-            concurrency: config.concurrency,
+            concurrency: lane.in_force(config).concurrency,
+            is_auto: lane.pace.is_auto,
             adaptive: gate.health.pacer.adaptive(now_ms),
             is_stopped: config.paused || gate.state() != BreakerState::Closed,
             pause_ms: gate.health.paused_until_ms().saturating_sub(now_ms),

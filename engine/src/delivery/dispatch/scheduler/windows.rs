@@ -139,6 +139,7 @@ impl Scheduler {
         };
         // A probe may start even if hanging attempts fill the sink's window.
         let is_probe = lane.gate.state() == BreakerState::HalfOpen;
+        let config = lane.in_force(config);
         let retry_limit = (config.retries_max(), u64::MAX);
         let sink_limit = (config.concurrency.min(lane.window()), sink_bytes_max);
         let node_limit = (self.limits.inflight_max, self.limits.inflight_bytes_max);

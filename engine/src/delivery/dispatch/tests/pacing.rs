@@ -22,17 +22,27 @@ fn check_consumers(refuses: Refuses, consumers: &[(Limit, u64, usize)]) {
     let mut failures = Vec::new();
     for (seed, &(limit, latency_ms, hooks)) in (1..).zip(consumers) {
         // A large backlog runs only once, to keep the test short.
-        for cores in [4, 1].into_iter().take(if hooks > 1_000 { 1 } else { 2 }) {
+        for (cores, is_auto) in [(4, false), (1, false), (2, true)]
+            .into_iter()
+            .take(1 + usize::from(hooks <= 1_000) + usize::from(hooks <= 400))
+        {
             let limiter = Limiter::new(limit, refuses, latency_ms);
             let best_ms = limiter.best_ms(hooks);
-            let node = Node::new(seed, limiter, on(cores));
+            let node = Node::new(
+                seed,
+                limiter,
+                Settings {
+                    is_auto,
+                    ..on(cores)
+                },
+            );
             // The backlog meets a fixed window at any point.
             node.run_ms((seed * 370 + cores as u64 * 110) % 1_000);
             node.accept(hooks);
             let share = best_ms / node.drain() as f64;
             let (requests, dead) = (node.requests() as f64 / hooks as f64, node.dead());
             let result = format!(
-                "{limit:?} {refuses:?}, {latency_ms} ms, {cores} cores: \
+                "{limit:?} {refuses:?}, {latency_ms} ms, {cores} cores, auto {is_auto}: \
                  {share:.2} of its limit, {requests:.2} requests per hook, {dead} dead"
             );
             println!("{result}");

@@ -103,6 +103,7 @@ impl Backlog for Shelf {
 pub(super) struct Settings {
     pub(super) cores: usize,
     pub(super) pacing: bool,
+    pub(super) is_auto: bool,
     pub(super) rate: Option<(f64, u32)>,
     pub(super) concurrency: u32,
     pub(super) attempts_max: u32,
@@ -112,6 +113,7 @@ pub(super) struct Settings {
 pub(super) const DEFAULTS: Settings = Settings {
     cores: 1,
     pacing: true,
+    is_auto: false,
     rate: None,
     concurrency: 32,
     attempts_max: 1,
@@ -132,7 +134,7 @@ pub(super) struct Consumer {
     pub(super) requests: RefCell<Vec<(u64, usize)>>,
     pub(super) delivered: Cell<usize>,
     last_delivery_ms: Cell<u64>,
-    inflight: Cell<u32>,
+    pub(super) inflight: Cell<u32>,
     pub(super) inflight_max: Cell<u32>,
 }
 
@@ -211,6 +213,10 @@ impl Target for Endpoint {
 
     fn adapts_pace(&self) -> bool {
         self.1.pacing
+    }
+
+    fn has_auto_concurrency(&self) -> bool {
+        self.1.is_auto
     }
 
     fn rate_limit(&self) -> Option<(f64, u32)> {

@@ -1,0 +1,191 @@
+//! The limit of `concurrency: auto`, which follows the consumer's response time. Pure.
+//!
+//! If responses take twice their unloaded time, half of the attempts in flight wait in a queue. After
+//! each round of results, the limit becomes [`GAIN`] times the number that do not wait. It therefore
+//! grows by that factor while the response time is flat, and settles with a short queue.
+//!
+//! The unloaded time cannot be seen behind a queue, and it changes. A probe halves the limit for one
+//! round to measure it again.
+
+const GAIN: f64 = 1.5;
+const LIMIT_MIN: u32 = 4;
+/// Shorter response times are mostly the node's own, and the clock counts milliseconds.
+const RESPONSE_MS_MIN: f64 = 2.0;
+/// The number of successes in a round. It ends before the maximum if its mean has this relative error.
+const SAMPLES_MIN: u32 = 24;
+const SAMPLES_MAX: u32 = 512;
+const ERROR_MAX: f64 = 0.07;
+const ROUND_MS_MIN: u64 = 20;
+/// The rounds with a queue between two probes.
+const PROBE_INTERVAL: u32 = 10;
+/// How long the limit stays down after failures, which may be how the consumer shows overload.
+/// The time grows if they return when the limit rises again.
+const HOLD_MS_MIN: u64 = 5_000;
+const HOLD_MS_MAX: u64 = 600_000;
+/// After this time without a result, the search starts again.
+const FORGET_MS: u64 = 600_000;
+
+/// An attempt that has ended.
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) struct Sample {
+    /// `None` if it failed.
+    pub(in super::super) took_ms: Option<u64>,
+    /// The node's attempts in flight to the sink, including this one.
+    pub(in super::super) level: u32,
+    pub(in super::super) has_backlog: bool,
+    /// The first and the highest value of the limit.
+    pub(in super::super) initial: u32,
+    pub(in super::super) max: u32,
+}
+
+#[derive(Debug, Default)]
+struct Round {
+    began_ms: u64,
+    /// The results to ignore, because the previous limit affected them.
+    skip: u32,
+    successes: u32,
+    failures: u32,
+    sum_ms: f64,
+    sum_of_squares: f64,
+    peak: u32,
+    /// Hooks waited, and they waited for the limit.
+    had_backlog: bool,
+    was_full: bool,
+    /// The round began with a rise above the first limit.
+    is_trial: bool,
+}
+
+impl Round {
+    fn is_failing(&self) -> bool {
+        self.failures >= 4 && self.failures > self.successes / 20
+    }
+
+    /// `None` until the round is complete.
+    fn mean_ms(&self, now_ms: u64) -> Option<f64> {
+        if self.successes < self.peak.max(SAMPLES_MIN) || now_ms < self.began_ms + ROUND_MS_MIN {
+            return None;
+        }
+        let count = f64::from(self.successes);
+        let mean = self.sum_ms / count;
+        let variance = self.sum_of_squares / count - mean * mean;
+        let mean = mean.max(RESPONSE_MS_MIN);
+        let is_precise = variance / count <= (ERROR_MAX * mean).powi(2);
+        (is_precise || self.successes >= SAMPLES_MAX).then_some(mean)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct AutoLimit {
+    /// 0 before the first result.
+    limit: u32,
+    round: Round,
+    unloaded_ms: Option<f64>,
+    /// The first estimate of the unloaded time may include a queue, so the first probe comes early.
+    rounds_to_probe: u32,
+    /// During a probe, the limit and the mean response time of the round before it.
+    before_probe: Option<(f64, f64)>,
+    hold_ms: u64,
+    held_until_ms: u64,
+    last_result_ms: u64,
+}
+
+impl AutoLimit {
+    /// Whether a rise of the limit may have caused a failure at this level.
+    pub(super) fn may_overload(&self, level: u32) -> bool {
+        self.round.is_trial || (self.limit > 0 && level > self.limit)
+    }
+
+    /// Records a result, and returns the limit.
+    pub(super) fn update(&mut self, sample: Sample, now_ms: u64) -> u32 {
+        if self.limit == 0 || now_ms > self.last_result_ms + FORGET_MS {
+            *self = AutoLimit::default();
+            (self.limit, self.round.skip) = (sample.initial, sample.level);
+        }
+        self.last_result_ms = now_ms;
+        let round = &mut self.round;
+        if round.skip > 0 && !(round.is_trial && sample.took_ms.is_none()) {
+            round.skip -= 1;
+            return self.limit;
+        }
+        round.peak = round.peak.max(sample.level);
+        round.had_backlog |= sample.has_backlog;
+        // Retries fill only three quarters of the limit.
+        round.was_full |= sample.has_backlog && sample.level >= self.limit * 3 / 4;
+        match sample.took_ms {
+            Some(took_ms) => {
+                round.successes += 1;
+                round.sum_ms += took_ms as f64;
+                round.sum_of_squares += (took_ms as f64).powi(2);
+            }
+            None => round.failures += 1,
+        }
+        let (limit, initial) = (f64::from(self.limit), f64::from(sample.initial));
+        let next = if round.is_failing() {
+            self.hold_ms = match now_ms.checked_sub(self.held_until_ms) {
+                None => self.hold_ms,
+                Some(..30_000) if limit > initial => {
+                    (4 * self.hold_ms).clamp(HOLD_MS_MIN, HOLD_MS_MAX)
+                }
+                Some(_) => HOLD_MS_MIN,
+            };
+            (self.held_until_ms, self.before_probe) = (now_ms + self.hold_ms, None);
+            // Lower limits after failures are left to the handling of refusals.
+            (limit / GAIN).max(initial).min(limit)
+        } else if let Some(mean_ms) = round.mean_ms(now_ms) {
+            match self.next_limit(mean_ms, initial) {
+                next if now_ms < self.held_until_ms => next.min(limit.max(initial)),
+                next => next,
+            }
+        } else {
+            return self.limit;
+        };
+        self.limit = (next.round() as u32).min(sample.max).max(LIMIT_MIN);
+        self.round = Round {
+            began_ms: now_ms,
+            is_trial: f64::from(self.limit) > limit.max(initial),
+            skip: sample
+                .level
+                .max(self.limit * u32::from(self.round.was_full)),
+            ..Round::default()
+        };
+        self.limit
+    }
+
+    fn next_limit(&mut self, mean_ms: f64, initial: f64) -> f64 {
+        let limit = f64::from(self.limit);
+        if let Some((limit_before, mean_before_ms)) = self.before_probe.take() {
+            // If the response time fell with the limit, there is still a queue.
+            if mean_ms < 0.58 * mean_before_ms && self.limit > LIMIT_MIN {
+                return self.probe(mean_ms);
+            }
+            self.unloaded_ms = Some(mean_ms);
+            return GAIN * limit_before * (mean_ms / mean_before_ms).min(1.0);
+        }
+        let unloaded_ms = self.unloaded_ms.get_or_insert(mean_ms);
+        *unloaded_ms = unloaded_ms.min(unloaded_ms.midpoint(mean_ms));
+        let slowdown = (mean_ms / *unloaded_ms).max(1.0);
+        if slowdown > 2.0 && self.round.had_backlog {
+            // The window that follows refusals can be lower than this limit.
+            self.limit = self.limit.min(self.round.peak);
+            return self.probe(mean_ms);
+        }
+        if !self.round.was_full {
+            // An unused limit says nothing about what the consumer can take.
+            let used = f64::from(2 * self.round.peak).max(initial);
+            return used.clamp(limit / GAIN, limit);
+        }
+        if slowdown > 1.2 {
+            if self.rounds_to_probe == 0 {
+                return self.probe(mean_ms);
+            }
+            self.rounds_to_probe -= 1;
+        }
+        GAIN * limit / slowdown
+    }
+
+    fn probe(&mut self, mean_ms: f64) -> f64 {
+        let limit = f64::from(self.limit);
+        (self.before_probe, self.rounds_to_probe) = (Some((limit, mean_ms)), PROBE_INTERVAL);
+        limit / 2.0
+    }
+}

@@ -208,6 +208,7 @@ fn per_second(body: &Map<String, Value>) -> Result<Option<u16>, Refused> {
     match body.get("per_second").map(Value::as_u64) {
         None => Ok(None),
         Some(Some(rate @ 1..=PER_SECOND_MAX)) => Ok(Some(rate as u16)),
+        Some(_) if body["per_second"] == "auto" => Ok(Some(redrive::RATE_AUTO)),
         Some(_) => Err(out_of_range("per_second", PER_SECOND_MAX)),
     }
 }

@@ -74,10 +74,22 @@ impl World {
         }
     }
 
+    fn replay_rate(&self) -> serde_json::Value {
+        if self.setup.choices.has("pacing") {
+            json!("auto")
+        } else {
+            json!(200)
+        }
+    }
+
     pub(super) async fn replay(&self, kind: &str) {
         self.note("replay", kind);
-        self.command("POST", "/v1/replays", json!({ "kind": kind }))
-            .await;
+        self.command(
+            "POST",
+            "/v1/replays",
+            json!({ "kind": kind, "per_second": self.replay_rate() }),
+        )
+        .await;
     }
 
     /// Sends the finished hooks of a source again.
@@ -92,7 +104,7 @@ impl World {
         self.command(
             "POST",
             "/v1/replays",
-            json!({ "kind": kind, "source": "app", "since": since }),
+            json!({ "kind": kind, "source": "app", "since": since, "per_second": self.replay_rate() }),
         )
         .await;
     }

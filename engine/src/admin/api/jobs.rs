@@ -23,6 +23,7 @@ responses! {
         pub names: Names,
         /// The filters of the request.
         pub filter: Map<String, Value>,
+        /// 65535 stands for `auto`.
         pub per_second: u16,
         pub started_at: u64,
         pub updated_at: u64,

@@ -16,7 +16,7 @@ use crate::cli::admin_client::{CallError, Response, key_value_lines};
 use crate::cli::args::{hook_id, name};
 use crate::cli::output::{date, fields, table, text};
 use crate::cli::progress::Progress;
-use crate::jobs::redrive::restored;
+use crate::jobs::redrive::{RATE_AUTO, restored};
 
 const ROUTE: &str = "/v1/replays";
 pub(super) const INCOMPLETE: Failure =
@@ -75,9 +75,9 @@ pub enum ReplayCommand {
     Resume {
         #[command(flatten)]
         job: JobId,
-        /// Hooks per second, 1 to 10000
-        #[arg(long, value_parser = clap::value_parser!(u16).range(1..=10_000))]
-        rate: Option<u16>,
+        /// Hooks per second, 1 to 10000, or auto
+        #[arg(long, value_parser = rate)]
+        rate: Option<Value>,
     },
     /// Cancel a replay; hooks that it has already queued are still delivered
     Cancel(JobId),
@@ -108,9 +108,9 @@ pub struct JobArgs {
     /// Only this hook; repeat it or separate ids with commas
     #[arg(long = "id", value_name = "ID", value_delimiter = ',', value_parser = hook_id)]
     pub(super) ids: Option<Vec<String>>,
-    /// Hooks per second, 1 to 10000 [default: 200]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    rate: Option<u16>,
+    /// Hooks per second, 1 to 10000, or auto for as many as the consumer takes after new hooks [default: 200]
+    #[arg(long, value_parser = rate)]
+    rate: Option<Value>,
     /// Only count what would be sent
     #[arg(long)]
     dry_run: bool,
@@ -161,6 +161,14 @@ pub(in crate::cli) fn run(
     print(context, &view, job.format)
 }
 
+fn rate(text: &str) -> Result<Value, &'static str> {
+    match text.parse::<u16>() {
+        Ok(rate @ 1..=10_000) => Ok(rate.into()),
+        _ if text == "auto" => Ok(text.into()),
+        _ => Err("expected 1 to 10000, or auto"),
+    }
+}
+
 /// Starts a job for the hooks that `request` selects.
 pub(super) fn start(
     context: &mut Context<'_>,
@@ -185,7 +193,7 @@ pub(super) fn start(
         ));
     }
     context.resolve_tenant(&mut request.filter.names)?;
-    (request.ids, request.per_second) = (args.ids.clone(), args.rate);
+    (request.ids, request.per_second) = (args.ids.clone(), args.rate.clone());
     if kind == "events" && asks && request.filter.until.is_none() {
         // Hooks that arrive during the confirmation were not counted.
         request.filter.until = Some(jiff::Timestamp::now().as_millisecond().unsigned_abs());
@@ -338,7 +346,13 @@ fn print(context: &mut Context<'_>, job: &Response<Replay>, format: Format) -> R
         ("State", text(&job.state)),
         ("Paused by", text(&job.reason)),
         ("Selection", selection(job)),
-        ("Rate", format!("{} per second", text(job.per_second))),
+        (
+            "Rate",
+            match job.per_second {
+                RATE_AUTO => "auto".into(),
+                rate => format!("{rate} per second"),
+            },
+        ),
         ("Started", date(job.started_at)),
         ("Finished", date(job.finished_at)),
         ("Queued", text(job.moved)),

@@ -56,14 +56,14 @@ pub(super) struct ReplayRequest {
     pub to_sink: Option<String>,
     pub kind: &'static str,
     pub ids: Option<Vec<String>>,
-    pub per_second: Option<u16>,
+    pub per_second: Option<serde_json::Value>,
     pub dry_run: Option<bool>,
 }
 
 #[derive(Serialize)]
 pub(super) struct ReplayChange {
     pub state: &'static str,
-    pub per_second: Option<u16>,
+    pub per_second: Option<serde_json::Value>,
 }
 
 #[derive(Serialize)]

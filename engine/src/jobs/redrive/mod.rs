@@ -22,6 +22,7 @@ mod tests;
 mod walk;
 
 pub(crate) use filters::apply_filters;
+pub(crate) use pace::RATE_AUTO;
 pub use runner::{Runner, start};
 
 use ankusa_wal::state::SinkNames;

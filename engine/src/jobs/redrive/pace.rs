@@ -1,6 +1,6 @@
 //! The rate of a job, and the rule by which it pauses itself. Pure.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ankusa_wal::state::RowState;
@@ -13,6 +13,31 @@ const TICKS_PER_SECOND: u64 = 10;
 const WATCHED_MAX: usize = 256;
 /// The minimum number of monitored rows that must be dead again before a job pauses itself.
 const DIED_MIN: usize = 10;
+
+/// The stored rate of a job that follows its consumers.
+pub(crate) const RATE_AUTO: u16 = u16::MAX;
+/// How often such a job looks at the queues of its sinks.
+pub(super) const AUTO_TICK: Duration = Duration::from_millis(5);
+/// How long such a job waits for one delivery, which may fail permanently.
+pub(super) const AUTO_ROW_WAIT_US: u64 = 30_000_000;
+
+/// The pace of a job with [`RATE_AUTO`]. It adds rows only when its sinks have none waiting, and about
+/// as many as they take in 100 ms, so a new hook waits behind no more than those.
+#[derive(Default)]
+pub(super) struct AutoPace {
+    rows: usize,
+}
+
+impl AutoPace {
+    /// The rows of the next step, if those of the last one waited for `waited_us`.
+    pub(super) fn take(&mut self, waited_us: u64, rows_max: usize) -> usize {
+        let fitting = self.rows as u64 * 100_000 / waited_us.max(1);
+        self.rows = (fitting as usize)
+            .clamp(self.rows / 2, 2 * self.rows)
+            .clamp(1, rows_max);
+        self.rows
+    }
+}
 
 /// One shard's share of a node-wide rate. Fractions of a row carry over to the next tick.
 #[derive(Default)]
@@ -50,6 +75,13 @@ impl Watched {
             self.0.pop_front();
         }
         self.0.push_back((seq, sink));
+    }
+
+    /// The newest delivery to each sink.
+    pub(super) fn newest(&self) -> BTreeMap<SinkNo, Seq> {
+        let mut newest = BTreeMap::new();
+        newest.extend(self.0.iter().map(|(seq, sink)| (*sink, *seq)));
+        newest
     }
 
     /// Whether most of those that have ended are dead letters.

@@ -10,7 +10,7 @@ use ankusa_wal::state::RowState;
 use ankusa_wal::{Disk, Host, Seq, SinkNo};
 
 use super::job::{self, Page, Replayer, Selection};
-use super::pace::{Pace, TICK, Watched};
+use super::pace::{AUTO_ROW_WAIT_US, AUTO_TICK, AutoPace, Pace, RATE_AUTO, TICK, Watched};
 use super::runner::Handles;
 use super::{Part, Pause, ReplayId, ReplayState, part_of};
 use crate::commit::rows::{Batch, table};
@@ -68,6 +68,7 @@ impl<D: Disk> Task<D> {
         let runs = |shard: &u64| self.selection.kind.runs_on(*shard as u16);
         let shards = (0..shards).filter(runs).count() as u64;
         let (mut pace, mut budget, mut next_tick_us) = (Pace::default(), 0, 0u64);
+        let (mut auto, mut stepped_us) = (AutoPace::default(), 0);
         loop {
             if budget == 0 {
                 let wait_us = next_tick_us.saturating_sub(host.mono_us());
@@ -89,6 +90,13 @@ impl<D: Disk> Task<D> {
                     "replay paused: the resent hooks became dead letters again; fix the sink and resume");
                 // A resume can come before the next tick.
                 (self.watched, budget) = (Watched::default(), 0);
+            } else if budget == 0 && part.per_second == RATE_AUTO {
+                let waited_us = host.mono_us() - stepped_us;
+                if !self.has_saturated_sink(waited_us) {
+                    budget = auto.take(waited_us, STEP_HOOKS_MAX);
+                }
+                let wait = Duration::from_micros(waited_us / 20).clamp(AUTO_TICK, TICK);
+                next_tick_us = host.mono_us() + wait.as_micros() as u64;
             } else if budget == 0 {
                 budget = pace.take(part.per_second, shards).min(STEP_HOOKS_MAX);
             } else {
@@ -96,6 +104,11 @@ impl<D: Disk> Task<D> {
                     Ok(used) => {
                         pace.overdraw(used.saturating_sub(budget));
                         budget = budget.saturating_sub(used);
+                        stepped_us = host.mono_us();
+                        if part.per_second == RATE_AUTO {
+                            // The dispatcher needs a turn to queue the rows.
+                            next_tick_us = stepped_us + AUTO_TICK.as_micros() as u64;
+                        }
                     }
                     Err(error) => {
                         self.cursor.clear();
@@ -105,6 +118,16 @@ impl<D: Disk> Task<D> {
                 }
             }
         }
+    }
+
+    fn has_saturated_sink(&self, waited_us: u64) -> bool {
+        let state = self.shard.store.state();
+        self.watched.newest().into_iter().any(|(sink, seq)| {
+            let row = state.row_of(seq, sink).map(|row| state.row(row).state);
+            let is_pending =
+                matches!(row, Some(RowState::Due { .. })) && waited_us < AUTO_ROW_WAIT_US;
+            self.shard.dispatch.is_saturated(sink, is_pending)
+        })
     }
 
     /// Runs and commits one step. Returns how much of `limit` it used.

@@ -92,3 +92,34 @@ fn backlog_drains_to_a_consumer_that_answers_429() {
         0.0
     );
 }
+
+#[test]
+fn an_auto_replay_queues_only_what_the_consumer_takes() {
+    const HOOKS: usize = 30;
+    let sink = Sink::start(422);
+    let sources = source(
+        "shop",
+        &format!("http://{}/", sink.address),
+        "concurrency: auto",
+    );
+    let node = Node::start_as(
+        sink.address,
+        &[("ANKUSA_DISPATCH_BREAKER_FAILURES", "1000")],
+        "",
+        &sources,
+    );
+    for n in 0..HOOKS {
+        node.post("shop", &json!({ "n": n }));
+    }
+    node.until("the dead letters", || dead_letters(&node) == HOOKS);
+    sink.status.store(200, std::sync::atomic::Ordering::SeqCst);
+    reload(&node, "concurrency: auto", "concurrency: auto, rate: 10");
+    node.ask(&["replay", "start", "--rate", "auto", "--yes"]);
+    let replayed = || sink.seen.lock().unwrap().len() - HOOKS;
+    node.until("half of the replay", || {
+        assert!(view(&node, "shop")["waiting"].as_u64().unwrap() <= 8);
+        replayed() >= HOOKS / 2
+    });
+    reload(&node, ", rate: 10", "");
+    node.until("the rest", || replayed() == HOOKS);
+}

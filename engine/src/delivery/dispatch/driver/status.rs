@@ -43,6 +43,15 @@ impl<B: Backlog + 'static> Dispatch<B> {
             || matches!(inner.plans.borrow().get(usize::from(sink.0)), Some(Some(plan)) if plan.paused)
     }
 
+    /// Whether a further row would have to wait for the sink. An `ordered` sink keeps its rows outside
+    /// its lane, so the caller says whether its previous row `is_pending`.
+    pub(crate) fn is_saturated(&self, sink: SinkNo, is_pending: bool) -> bool {
+        let scheduler = self.inner.scheduler.borrow();
+        scheduler.sink_load(sink).0 > 0
+            || (is_pending
+                && (scheduler.is_ordered(sink) || scheduler.breaker(sink) != BreakerState::Closed))
+    }
+
     /// The sink's current status, including what other shards recorded.
     pub(crate) fn sink_status(&self, sink: SinkNo) -> SinkStatus {
         let inner = &self.inner;

@@ -19,6 +19,7 @@ pub mod boot;
 pub mod ceiling;
 pub mod child;
 pub mod cli;
+mod concurrency;
 pub mod deliver;
 pub mod device;
 pub mod gate;

@@ -51,6 +51,8 @@ enum Command {
     Lone(crate::lone::LoneArgs),
     /// Measure how fast a backlog drains to an HTTP sink during ingest
     Deliver(crate::deliver::DeliverArgs),
+    /// Compare concurrency limits on a consumer with a fixed number of workers
+    Concurrency(crate::concurrency::ConcurrencyArgs),
     /// Compare the WAL of one shard with raw device writes
     Wal(crate::wal::WalArgs),
     /// Measure resident memory per undelivered hook and per dedupe key
@@ -98,6 +100,7 @@ pub fn main() -> ExitCode {
         Command::Intake(args) => crate::intake::run(&args),
         Command::Lone(args) => crate::lone::run(&args),
         Command::Deliver(args) => crate::deliver::run(&args),
+        Command::Concurrency(args) => crate::concurrency::run(&args),
         Command::Wal(args) => crate::wal::run(&args),
         Command::Memory(args) => crate::memory::run(&args),
         Command::Boot(args) => crate::boot::run(&args),

@@ -43,6 +43,7 @@ pub(super) const MEMBERS: &[&str] = &[
     "max_body_bytes",
     "expect_every_ms",
     "sub_paths",
+    "methods",
     "response",
     "handshakes",
     "verify",

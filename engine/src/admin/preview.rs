@@ -140,6 +140,7 @@ impl SinkPreview {
                     Ok(content) => {
                         (view.key, view.key_error) = split(content.key);
                         view.content_type = Some(content.content_type);
+                        view.request = content.request;
                         view.headers = content.headers;
                         view.body_base64 = Some(STANDARD.encode(&content.body));
                         view.body = String::from_utf8(content.body).ok();

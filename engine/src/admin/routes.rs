@@ -320,7 +320,7 @@ pub const ROUTES: &[Route] = &[
     with_body(
         "POST",
         "/v1/tenants/{tenant}/sources/{source}/test-hooks",
-        &["body_base64", "key", "headers"],
+        &["body_base64", "key", "event_type", "headers"],
         Action::SourceTest,
     )
     .allow(Operator, InPath),

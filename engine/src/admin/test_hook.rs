@@ -33,6 +33,7 @@ fn read_options(body: &Map<String, Value>) -> Result<Options, Refused> {
     Ok(Options {
         data: text("body_base64")?.map(decode).transpose()?,
         key: text("key")?.map(String::from),
+        event_type: text("event_type")?.map(String::from),
         headers: headers.ok_or_else(|| invalid("headers"))?,
     })
 }

@@ -13,7 +13,7 @@ const EXAMPLES: &[&str] = &[
     "reload",
     "reload --pid 4711",
     "doctor --config ankusa.yml",
-    "send --source payments",
+    "send --source payments --type invoice.paid",
     "send --source payments --data @event.json",
     "listen --forward-to http://localhost:3000/hooks",
     "listen --queue https://hooks.example.com:4003/default/payments/dev --forward-to http://localhost:3000/hooks",

@@ -23,7 +23,7 @@ const LEASE: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The header for each field of the message.
-const HEADERS: [(&str, &str); 14] = [
+const HEADERS: [(&str, &str); 15] = [
     ("content-type", "content_type"),
     ("x-ankusa-id", "id"),
     ("x-ankusa-source", "source_id"),
@@ -34,6 +34,7 @@ const HEADERS: [(&str, &str); 14] = [
     ("x-ankusa-replay-id", "replay_id"),
     ("x-ankusa-received-at", "received_at"),
     ("x-ankusa-body-sha256", "sha256"),
+    ("x-ankusa-method", "method"),
     ("x-ankusa-path", "path"),
     ("x-ankusa-sub-path", "sub_path"),
     ("x-ankusa-query", "query"),
@@ -53,9 +54,7 @@ pub(super) struct ListenArgs {
 
 #[derive(Debug, thiserror::Error)]
 enum ListenError {
-    #[error(
-        "set {SECRET_VARIABLE} to the secret of the pull sink: base64, with an optional whsec_ prefix"
-    )]
+    #[error("set {SECRET_VARIABLE} to the secret of the pull sink")]
     Secret,
     #[error("the configuration has {0} pull sinks; name the queue with --queue")]
     NoQueue(usize),
@@ -80,7 +79,8 @@ struct Listener {
     queue: SinkUrl,
     target: SinkUrl,
     secret: Secret,
-    signing_key: hmac::Key,
+    /// `None` if the secret has the format of a provider.
+    signing_key: Option<hmac::Key>,
 }
 
 /// Runs until a signal ends the process, or until the node refuses the queue or the secret.
@@ -138,7 +138,10 @@ impl Listener {
             ),
             None => configured_queue(file, env)?,
         };
-        let key = parse_whsec(Secret::expose_str(&secret)).ok_or(ListenError::Secret)?;
+        if Secret::is_empty(&secret) {
+            return Err(ListenError::Secret);
+        }
+        let key = parse_whsec(Secret::expose_str(&secret));
         // A development server restarts often, and a laptop changes networks, so no connection is reused.
         let client = http_client::builder(None)?
             .no_proxy()
@@ -151,7 +154,7 @@ impl Listener {
             queue,
             target: args.forward_to,
             secret,
-            signing_key: hmac::Key::new(hmac::HMAC_SHA256, &key),
+            signing_key: key.map(|key| hmac::Key::new(hmac::HMAC_SHA256, &key)),
         })
     }
 
@@ -210,7 +213,7 @@ impl Listener {
         );
         let request = self
             .client
-            .post(whole(&self.target))
+            .request(method_of(&hook), self.url_of(&hook))
             .headers(headers)
             .body(body);
         let status = request
@@ -245,6 +248,11 @@ impl Listener {
     }
 
     fn headers(&self, hook: &Value, body: &[u8], attempt: &str) -> HeaderMap {
+        // The node has put the signature of a provider into the message.
+        let key = self
+            .signing_key
+            .as_ref()
+            .filter(|_| hook["request"]["sign_as"] != "provider");
         let mut headers = HeaderMap::new();
         let mut set = |name: &str, value: &str| {
             if let (Ok(name), Ok(value)) =
@@ -255,7 +263,9 @@ impl Listener {
         };
         for (name, value) in hook["headers"].as_object().into_iter().flatten() {
             // Some libraries would verify these in place of the new signature.
-            if !["svix-id", "svix-timestamp", "svix-signature"].contains(&name.as_str()) {
+            if key.is_none()
+                || !["svix-id", "svix-timestamp", "svix-signature"].contains(&name.as_str())
+            {
                 set(name, text(value));
             }
         }
@@ -279,11 +289,11 @@ impl Listener {
         set("x-ankusa-attempt", attempt);
         let hops = hook["hops"].as_u64().unwrap_or(0).saturating_add(1);
         set(crate::syntax::hops::HEADER, &hops.to_string());
+        let Some(key) = key else {
+            return headers;
+        };
         let (id, now_s) = (text(&hook["id"]), jiff::Timestamp::now().as_second());
-        let tag = hmac::sign(
-            &self.signing_key,
-            &[format!("{id}.{now_s}.").as_bytes(), body].concat(),
-        );
+        let tag = hmac::sign(key, &[format!("{id}.{now_s}.").as_bytes(), body].concat());
         set("webhook-id", id);
         set("webhook-timestamp", &now_s.to_string());
         set(
@@ -291,6 +301,11 @@ impl Listener {
             &format!("v1,{}", BASE64_STANDARD.encode(tag)),
         );
         headers
+    }
+
+    fn url_of(&self, hook: &Value) -> String {
+        let [path, query] = ["path", "query"].map(|part| text(&hook["request"][part]));
+        crate::syntax::target::join(&whole(&self.target), path, query)
     }
 
     async fn call(&self, action: &str, mut input: Value) -> Result<Value, ListenError> {
@@ -312,6 +327,12 @@ impl Listener {
             }
         }
     }
+}
+
+fn method_of(hook: &Value) -> http::Method {
+    text(&hook["request"]["method"])
+        .parse()
+        .unwrap_or(http::Method::POST)
 }
 
 fn text(value: &Value) -> &str {

@@ -34,6 +34,9 @@ pub struct SendArgs {
     /// none is added to the body from --data
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key: Option<String>,
+    /// The event type. Without it, ankusa.test is used, except that none is added to the body from --data
+    #[arg(long = "type", value_name = "TYPE")]
+    event_type: Option<String>,
     /// An extra header; may be repeated
     #[arg(long, short = 'H', value_name = "NAME: VALUE", value_parser = header)]
     header: Vec<(String, String)>,
@@ -75,6 +78,8 @@ impl SendArgs {
             "provider",
             "tenant",
             "dedupe",
+            "event_type",
+            "methods",
             "public_url",
         ];
         keys.iter()
@@ -154,6 +159,7 @@ fn send(
     let options = Options {
         data: data.transpose()?,
         key: args.key.clone(),
+        event_type: args.event_type.clone(),
         headers: args.header.clone(),
     };
     let (name, in_file) = (
@@ -217,6 +223,9 @@ fn send_managed(admin: &Config, args: &SendArgs, options: &Options) -> Result<Se
     }
     if let Some(key) = &options.key {
         body["key"] = key.as_str().into();
+    }
+    if let Some(event_type) = &options.event_type {
+        body["event_type"] = event_type.as_str().into();
     }
     let path = format!("/v1/tenants/{tenant}/sources/{}/test-hooks", args.source);
     Ok(call::<Sent>(admin, "POST", &path, Some(&body))?.body)

@@ -40,6 +40,7 @@ fn affects_routing(problem: &Problem) -> bool {
         }
         _ => keys.any(|key| {
             SINK_KEYS.contains(&key)
+                || super::sink_request::EXPRESSION_KEYS.contains(&key)
                 || matches!(
                     key,
                     "provider" | "split" | "group_by" | "event_type" | "forward_headers"

@@ -13,6 +13,7 @@ use super::delivery::{SinkPacing, SinkTls, StatusRules, SuccessRule, TlsCache};
 use super::previous_keys::{self, PreviousKey};
 use super::routing::RoutingConfig;
 use super::sink_auth::SinkAuth;
+use super::sink_request::RequestRules;
 use super::values::Reader;
 use super::{Config, SinkConfig, SinkKind, SourceConfig};
 
@@ -25,6 +26,8 @@ pub(crate) struct SourceOptions {
     /// `event_type`, and the filters and transforms of the sinks.
     pub(crate) routing: Option<Arc<RoutingConfig>>,
     pub(crate) allow_from: Option<Arc<[IpNet]>>,
+    /// `None`: only POST.
+    pub(crate) methods: Option<Vec<&'static str>>,
     pub(crate) backfill: Option<Arc<BackfillConfig>>,
     /// By the name of the sink.
     sinks: Arc<[(String, SinkOptions)]>,
@@ -33,6 +36,7 @@ pub(crate) struct SourceOptions {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct SinkOptions {
     pub(crate) auth: Option<SinkAuth>,
+    pub(crate) request: Option<Arc<RequestRules>>,
     pub(crate) tls: Option<SinkTls>,
     pub(crate) statuses: StatusRules,
     pub(crate) success: Option<Arc<SuccessRule>>,
@@ -65,6 +69,7 @@ impl SourceOptions {
             expect_every_ms: r.int_opt("expect_every_ms"),
             routing: RoutingConfig::read(r),
             allow_from: read_allow_from(r),
+            methods: super::endpoint::read_methods(r),
             backfill: BackfillConfig::read(r).map(Arc::new),
             ..SourceOptions::of_sinks(r, source, tls)
         }
@@ -80,7 +85,10 @@ impl SourceOptions {
         let sinks = sinks.map(|(i, sink)| {
             (
                 sink.name.clone(),
-                SinkOptions::read(&list.item(i), sink, tls),
+                SinkOptions {
+                    request: RequestRules::read(&list.item(i), r, &source.verify).map(Arc::new),
+                    ..SinkOptions::read(&list.item(i), sink, tls)
+                },
             )
         });
         SourceOptions {
@@ -100,6 +108,7 @@ impl SinkOptions {
             tls: sink
                 .request_url()
                 .and_then(|(_, url)| SinkTls::read(r, url, tls)),
+            request: None,
             statuses: StatusRules::read(r),
             success: SuccessRule::read(r).map(Arc::new),
             retry_after_ms_max: r.int_opt("max_retry_after_ms"),

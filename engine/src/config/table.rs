@@ -28,6 +28,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
         super::jwt::KEYS,
         super::backfill::KEYS,
         sinks::KEYS,
+        super::sink_request::KEYS,
         super::areas::pacing::KEYS,
         super::broker_sinks::KEYS,
         super::sink_auth::KEYS,

@@ -121,12 +121,7 @@ pub(super) static HEADER: Rule = rule(
 /// Headers that a sink may add.
 pub(super) static SINK_HEADER: Rule = rule("a header that a sink may add", "", |t| {
     let is = |other: &&str| same_name(t.as_bytes(), other.as_bytes());
-    let ours = [
-        "content-type",
-        "webhook-id",
-        "webhook-timestamp",
-        "webhook-signature",
-    ];
+    let ours = ["webhook-id", "webhook-timestamp", "webhook-signature"];
     if !is_header(t) {
         Err("a header name is letters, digits and !#$%&'*+.^_`|~-")
     } else if ours.iter().any(is) || !may_be_set(t.as_bytes()) {

@@ -6,7 +6,7 @@ use ankusa_wal::ids::HookId;
 use aws_lc_rs::digest;
 
 use crate::config::DedupeKeyFrom;
-use crate::config::dedupe_key::GITHUB_KEY;
+use crate::config::dedupe_key::{BODY_SHA256_KEY, GITHUB_KEY};
 use crate::syntax::{JsonPath, JsonScan, KEY_BYTES_MAX, Lookup, PathError, Scalar};
 
 /// Where a source's requests carry their dedupe key.
@@ -85,6 +85,16 @@ impl KeyPlan {
         match self {
             KeyPlan::Headers(names) => Some(&**names.first()?).filter(|name| name.starts_with(':')),
             _ => None,
+        }
+    }
+
+    /// Whether the key, or a part of it, is a hash of the body.
+    pub(crate) fn hashes_body(&self) -> bool {
+        match self {
+            KeyPlan::Parts(parts) => parts.iter().any(KeyPlan::hashes_body),
+            _ => self
+                .reserved_name()
+                .is_some_and(|name| name.starts_with(BODY_SHA256_KEY)),
         }
     }
 

@@ -8,6 +8,7 @@ pub mod dispatch;
 pub(crate) mod end;
 pub(crate) mod history;
 mod replay_id;
+pub(crate) mod signing;
 pub mod sinks;
 
 pub use replay_id::ReplayId;

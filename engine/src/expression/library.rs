@@ -13,7 +13,7 @@ use minijinja::{Environment, Error, ErrorKind, State, UndefinedBehavior};
 use minijinja::{filters, functions, tests};
 
 use super::json::LongNumber;
-use super::{FUEL, VALUE_BYTES, Value, convert, format, key, program};
+use super::{FUEL, VALUE_BYTES, Value, convert, format, key, pattern, program};
 
 /// What a call is charged in addition to the full size of its arguments and its result.
 #[derive(Clone, Copy)]
@@ -120,6 +120,7 @@ static TESTS: LazyLock<Table> = table! {
     Cost::Linear, Takes::Values => {
         "defined": tests::is_defined,
         "mapping": tests::is_mapping,
+        "matching": pattern::is_matching,
         "none": tests::is_none,
         "sequence": tests::is_sequence,
         "undefined": tests::is_undefined,
@@ -245,7 +246,8 @@ impl Names {
     /// Whether the operand is one text or number, and not a list.
     pub(super) fn takes_single(self, name: &str) -> bool {
         let found = self.table().iter().find(|(own, ..)| *own == name);
-        name == "split" || found.is_some_and(|row| !matches!(row.2, Takes::Values | Takes::Items))
+        matches!(name, "split" | pattern::TEST)
+            || found.is_some_and(|row| !matches!(row.2, Takes::Values | Takes::Items))
     }
 
     /// Returns the message for a name that does not exist.

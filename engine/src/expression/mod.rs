@@ -15,6 +15,7 @@ mod format;
 mod json;
 mod key;
 mod library;
+mod pattern;
 mod program;
 mod rewrite;
 #[cfg(test)]
@@ -185,6 +186,18 @@ impl Expression {
             inputs,
             parts: parts.map_err(|error| SyntaxError::at(text, 0, message_of(&error)))?,
         })
+    }
+
+    /// The names of an expression that is one map whose names are all constant strings.
+    pub(crate) fn constant_names(&self) -> Option<Vec<String>> {
+        use minijinja::machinery::{ast::Expr, parse_expr};
+        let Expr::Map(map) = parse_expr(&self.text).ok()? else {
+            return None;
+        };
+        map.keys
+            .iter()
+            .map(|name| rewrite::constant_text(name).map(String::from))
+            .collect()
     }
 
     pub(crate) fn reads_body(&self) -> bool {

@@ -17,10 +17,13 @@ pub(super) struct Code {
     pub(super) text: String,
     /// The range of each operation in `text`, with its offset in the user's text. Inner ones come first.
     pub(super) origins: Vec<(Range<usize>, usize)>,
+    /// The regular expressions of all parts. Only the last part has them.
+    pub(super) patterns: Vec<Value>,
 }
 
 pub(super) struct Part {
     compiled: minijinja::Expression<'static, 'static>,
+    patterns: Vec<Value>,
     origins: Vec<(Range<usize>, usize)>,
 }
 
@@ -29,7 +32,7 @@ pub(super) struct Part {
 #[error("at byte {0}")]
 struct Origin(usize);
 
-/// The variables of one evaluation: `v0`, `v1` and so on, `item`, and `scope`, which is this object.
+/// The variables of one evaluation: `v0`, `v1` and so on, the patterns from `p0`, `item`, and `scope`, which is this object.
 #[derive(Clone)]
 pub(super) struct Scope {
     pub(super) parts: Arc<[Part]>,
@@ -45,6 +48,7 @@ impl Part {
         Ok(Part {
             compiled: environment.compile_expression_owned(code.text)?,
             origins: code.origins,
+            patterns: code.patterns,
         })
     }
 
@@ -125,6 +129,12 @@ impl Object for Scope {
         match name {
             "item" => Some(self.item.clone()),
             "scope" => Some(Value::from_dyn_object(Arc::clone(self))),
+            _ if name.starts_with('p') => self
+                .parts
+                .last()?
+                .patterns
+                .get(name[1..].parse::<usize>().ok()?)
+                .cloned(),
             _ => self
                 .inputs
                 .get(name.strip_prefix('v')?.parse::<usize>().ok()?)

@@ -11,7 +11,7 @@ use minijinja::value::ValueKind;
 
 use super::library::{self, Names};
 use super::program::Code;
-use super::{Input, SyntaxError, Value, Variables, message_of};
+use super::{Input, SyntaxError, Value, Variables, message_of, pattern};
 
 const BYTES_MAX: usize = 8192;
 const TOKENS_MAX: usize = 2048;
@@ -20,6 +20,7 @@ const DEPTH_MAX: usize = 32;
 const CHAIN_MAX: usize = 100;
 const ARGUMENTS_MAX: usize = 16;
 const LOOPS_MAX: usize = 3;
+const PATTERNS_MAX: usize = 8;
 const CONCAT: &str = " ~ ";
 
 /// Returns the parts to compile, of which the last is the whole expression, and their inputs.
@@ -38,6 +39,7 @@ pub(super) fn rewrite(
         out: String::new(),
         origins: Vec::new(),
         parts: Vec::new(),
+        patterns: Vec::new(),
         loops: 0,
         inputs: Vec::new(),
         depth: 0,
@@ -45,6 +47,9 @@ pub(super) fn rewrite(
     };
     writer.operand(&tree)?;
     writer.end_part(Code::default());
+    if let Some(last) = writer.parts.last_mut() {
+        last.patterns = writer.patterns;
+    }
     Ok((writer.parts, writer.inputs))
 }
 
@@ -108,6 +113,7 @@ struct Writer<'a> {
     out: String,
     origins: Vec<(std::ops::Range<usize>, usize)>,
     parts: Vec<Code>,
+    patterns: Vec<Value>,
     /// The number of `each` around what is being written.
     loops: usize,
     inputs: Vec<Input>,
@@ -149,6 +155,7 @@ impl Writer<'_> {
         self.parts.push(Code {
             text: std::mem::replace(&mut self.out, next.text),
             origins: std::mem::replace(&mut self.origins, next.origins),
+            ..Code::default()
         });
     }
 
@@ -163,6 +170,7 @@ impl Writer<'_> {
         let outer = Code {
             text: std::mem::take(&mut self.out),
             origins: std::mem::take(&mut self.origins),
+            ..Code::default()
         };
         (self.loops, self.depth) = (self.loops + 1, self.depth + 1);
         self.put("_with_fuel(", body, ")")?;
@@ -404,8 +412,39 @@ impl Writer<'_> {
             false => self.put("(", value, names.operator())?,
         }
         self.out.push_str(name);
-        self.arguments(expr, args)?;
+        let names_pattern = |at: usize| matches!(args.get(at), Some(CallArg::Pos(test)) if constant_text(test) == Some(pattern::TEST));
+        match library::name_argument(name) {
+            Some((at, _)) if names_pattern(at) => self.with_pattern(expr, args, at + 1)?,
+            _ if name == pattern::TEST => self.with_pattern(expr, args, 0)?,
+            _ => self.arguments(expr, args)?,
+        }
         self.out.push(')');
+        Ok(())
+    }
+
+    /// Writes arguments of which the last, at `position`, is a regular expression.
+    fn with_pattern(&mut self, expr: &Expr<'_>, args: &[CallArg<'_>], position: usize) -> Written {
+        let (others, [CallArg::Pos(last)]) = args.split_at(position) else {
+            return Err(self.refuse(expr, pattern::USAGE));
+        };
+        if self.patterns.len() == PATTERNS_MAX {
+            return Err(self.refuse(last, format!("has more than {PATTERNS_MAX} patterns")));
+        }
+        let text = constant_text(last).ok_or_else(|| self.refuse(last, pattern::USAGE))?;
+        let compiled = pattern::compile(text).map_err(|error| {
+            // The other lines repeat the pattern.
+            let message = error.to_string();
+            let why = message
+                .lines()
+                .last()
+                .unwrap_or_default()
+                .trim_start_matches("error: ");
+            self.refuse(last, format!("invalid regular expression: {why}"))
+        })?;
+        self.arguments(expr, others)?;
+        self.out
+            .insert_str(self.out.len() - 1, &format!("p{}", self.patterns.len()));
+        self.patterns.push(compiled);
         Ok(())
     }
 
@@ -503,6 +542,13 @@ fn field<'e, 's>(mut expr: &'e Expr<'s>) -> Option<(&'e Expr<'s>, Vec<String>)> 
         expr = parent;
     }
     None
+}
+
+pub(super) fn constant_text<'e>(expr: &'e Expr<'_>) -> Option<&'e str> {
+    match expr {
+        Expr::Const(constant) => constant.value.as_str(),
+        _ => None,
+    }
 }
 
 fn integer(expr: &Expr<'_>) -> Option<i32> {

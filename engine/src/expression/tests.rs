@@ -98,6 +98,44 @@ fn check(cases: &[(&str, &str)]) {
 }
 
 #[test]
+fn regular_expressions_are_checked_when_compiled_and_charged_when_used() {
+    check(&[
+        (
+            r"['v1.2.3', 'v1x2.3', 'v1.2.3\n', 'av1.2.3'] | select('matching', '^v\\d+\\.\\d+\\.\\d+$')",
+            r#"["v1.2.3"]"#,
+        ),
+        (
+            r"body.s is matching '(?i)\bDEF' and body.n is matching('^[\\w-]{2,64}$') and 'é' is matching('^.$')",
+            "true",
+        ),
+        (
+            "body.missing is matching('') or body.nothing is matching('')",
+            "false",
+        ),
+        (
+            "body.items | rejectattr('sku', 'matching', 'a') | each(item.sku is matching('b'))",
+            "[true]",
+        ),
+    ]);
+    for (pattern, why) in [
+        ("'('", "unclosed group"),
+        ("'(?=a)'", "look-around"),
+        ("body.s", "constant"),
+        ("", "constant"),
+        ("'(a{999}){999}'", "size limit"),
+    ] {
+        let error = Expression::compile(&format!("body.s is matching({pattern})")).unwrap_err();
+        assert!(error.message.contains(why), "{error}");
+    }
+    let body = format!(r#""{}!""#, "a".repeat(20_000));
+    assert_eq!(run("body is matching('^(a+)+$')", &body).unwrap(), "false");
+    assert_eq!(
+        run("body is matching('a[ab]{500}c')", &body),
+        Err(EvalError::OutOfFuel)
+    );
+}
+
+#[test]
 fn null_behaves_like_a_missing_field_and_is_never_text() {
     let filters = Names::Filters.all().filter(|name| *name != "tojson");
     let others = "'/deploy' in X|X in 'None'|X[:500]|'a' ~ X ~ X[1:]|X is startingwith 'N'|X < 1";

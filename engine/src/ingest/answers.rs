@@ -103,8 +103,12 @@ pub(super) fn unknown_source() -> Response {
 }
 
 pub(super) fn method_not_allowed(allow: &'static str) -> Response {
+    wrong_method().header("Allow", HeaderValue::Static(allow))
+}
+
+/// The caller adds `Allow`.
+pub(super) fn wrong_method() -> Response {
     Response::fixed(405, "{\"error\":\"method_not_allowed\"}")
-        .header("Allow", HeaderValue::Static(allow))
 }
 
 pub(super) fn limited(limited: Limited) -> Response {

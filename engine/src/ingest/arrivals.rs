@@ -1,4 +1,4 @@
-//! Reports accepted, quarantined and refused requests to the history.
+//! Reports accepted, quarantined and refused requests to the history, and counts hooks by event type.
 //!
 //! Anyone can cause a refusal, so only a sample is reported. Runs on a shard core.
 
@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use ankusa_net::server::Head;
 use ankusa_wal::hook::Headers;
-use ankusa_wal::{Disk, HookId, Host, Seq};
+use ankusa_wal::{Disk, HookId, Seq, Verification};
 use futures_util::FutureExt;
 
 use super::Ingest;
@@ -135,8 +135,28 @@ impl Arrivals {
         }
     }
 
+    pub(super) fn quarantined(
+        &self,
+        id: HookId,
+        source: &Source,
+        body: &[u8],
+        reason: &'static str,
+    ) {
+        (self.report)(&Arrival {
+            id,
+            fate: Fate::Quarantined(reason),
+            tenant: &source.tenant,
+            source: &source.name,
+            body_bytes: Some(body.len() as u64),
+            details: [&[], &[]],
+            tags: [&[]; 2],
+        });
+    }
+}
+
+impl<D: Disk> Ingest<D> {
     /// Reports a committed hook. Returns false, and reports nothing, if reading its event type may
-    /// take long. The caller must then use [`Arrivals::accepted`]. `known` is the event type, if a
+    /// take long. The caller must then use [`Ingest::accepted`]. `known` is the event type, if a
     /// filter has read it.
     pub(super) fn try_accepted(
         &self,
@@ -159,8 +179,8 @@ impl Arrivals {
     }
 
     /// Reports a committed hook, and yields while it reads the event type.
-    pub(super) async fn accepted(&self, host: &dyn Host, item: &IngestItem, commit_us: u64) {
-        self.read_and_report(item, commit_us, || routing::yield_if_due(host))
+    pub(super) async fn accepted(&self, item: &IngestItem, commit_us: u64) {
+        self.read_and_report(item, commit_us, || routing::yield_if_due(&*self.host))
             .await;
     }
 
@@ -185,13 +205,49 @@ impl Arrivals {
         );
     }
 
+    fn count_event(&self, item: &IngestItem, event: &str) {
+        let source = &item.source;
+        let Some(metrics) = self
+            .metrics
+            .get()
+            .filter(|_| !type_parts(source).is_empty())
+        else {
+            return;
+        };
+        let label = || {
+            let is_in_file = self
+                .sources()
+                .all
+                .iter()
+                .any(|own| own.name == source.name && own.tenant == source.tenant);
+            let (tenant, name) = (source.tenant.escape_ascii(), source.name.escape_ascii());
+            metrics.registry().source(&if is_in_file {
+                name.to_string()
+            } else {
+                format!("{tenant}/{name}")
+            })
+        };
+        // Forged requests must not use up the series.
+        let is_known = !event.is_empty() && item.verification != Verification::Flagged;
+        let event = if is_known {
+            event
+        } else {
+            crate::platform::metrics::OTHER
+        };
+        metrics.count_event(&mut source.event_types.borrow_mut(), label, event);
+    }
+
     fn report_accepted(&self, item: &IngestItem, event: &str, commit_us: u64) {
+        self.count_event(item, event);
+        let Some(arrivals) = self.arrivals.get() else {
+            return;
+        };
         let sinks = item.skipped.keep(&item.source.sinks).count();
         let key = item
             .dedupe
             .as_ref()
             .map_or(&[][..], |dedupe| dedupe.key.as_bytes());
-        (self.report)(&Arrival {
+        (arrivals.report)(&Arrival {
             id: item.id,
             fate: Fate::Accepted {
                 seq: item.seq.get(),
@@ -212,26 +268,6 @@ impl Arrivals {
         });
     }
 
-    pub(super) fn quarantined(
-        &self,
-        id: HookId,
-        source: &Source,
-        body: &[u8],
-        reason: &'static str,
-    ) {
-        (self.report)(&Arrival {
-            id,
-            fate: Fate::Quarantined(reason),
-            tenant: &source.tenant,
-            source: &source.name,
-            body_bytes: Some(body.len() as u64),
-            details: [&[], &[]],
-            tags: [&[]; 2],
-        });
-    }
-}
-
-impl<D: Disk> Ingest<D> {
     /// Counts a refused request, and reports it if the sample has room.
     pub(super) fn sample_refusal(&self, refused: Refused<'_>) {
         if let Some(source) = refused.source {

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use ankusa_net::server::{Body, Head, Response};
+use ankusa_net::server::{Body, Head, HeaderValue, Request, Response};
 use bytes::Bytes;
 
 use super::certificates::Certificates;
@@ -88,8 +88,30 @@ impl Endpoint {
             .any(|handshake| handshake.method.as_bytes() == method)
     }
 
-    /// The value of the `Allow` header.
-    pub(super) fn allow(&self) -> &'static str {
+    /// Whether a request with this method can be a hook.
+    pub(super) fn accepts(&self, method: &[u8]) -> bool {
+        match &self.config.options.methods {
+            None => method == b"POST",
+            Some(methods) => methods.iter().any(|own| own.as_bytes() == method),
+        }
+    }
+
+    /// Adds the `Allow` header.
+    pub(super) fn with_allow(&self, response: Response) -> Response {
+        let Some(methods) = &self.config.options.methods else {
+            return response.header("Allow", HeaderValue::Static(self.default_allow()));
+        };
+        let others = ["POST", "GET", "OPTIONS"]
+            .into_iter()
+            .filter(|own| self.has_handshake(own.as_bytes()) && !methods.contains(own));
+        let all = Vec::from_iter(methods.iter().copied().chain(["HEAD"]).chain(others));
+        match all.join(", ").parse() {
+            Ok(value) => response.owned_header(http::header::ALLOW, value),
+            Err(_) => response,
+        }
+    }
+
+    fn default_allow(&self) -> &'static str {
         match (self.has_handshake(b"GET"), self.has_handshake(b"OPTIONS")) {
             (false, false) => "POST, HEAD",
             (true, false) => "POST, HEAD, GET",
@@ -108,8 +130,29 @@ impl Endpoint {
         target.into()
     }
 
+    /// What stands for the body in the dedupe key of a request such as a GET: its query, as a form, and then its method and path.
+    pub(super) fn query_as_body(&self, request: &Request) -> Option<Vec<u8>> {
+        if !request.body.is_empty() || request.head().method() == b"POST" {
+            return None;
+        }
+        let (head, stored) = (request.head(), self.stored_target(request.head().target()));
+        let (path, query) = super::fields::split(&stored, b'?');
+        (!query.is_empty())
+            .then(|| [query, b"&", head.method(), hex::encode(path).as_bytes()].concat())
+    }
+
     /// Applies the source's `response` settings to the standard success response.
     pub(super) fn success(&self, standard: Response) -> Response {
+        match self.accepts(b"GET") {
+            // A cache must not acknowledge a hook.
+            true => self
+                .configured(standard)
+                .header("Cache-Control", HeaderValue::Static("no-store")),
+            false => self.configured(standard),
+        }
+    }
+
+    fn configured(&self, standard: Response) -> Response {
         let Some(own) = &self.config.response else {
             return standard;
         };

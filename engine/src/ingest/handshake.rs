@@ -63,9 +63,7 @@ pub(super) async fn respond(
             .await?;
     }
     Ok(match build(handshake, fields, secret) {
-        Some(response) if handshake.method == "OPTIONS" => {
-            response.header("Allow", HeaderValue::Static(endpoint.allow()))
-        }
+        Some(response) if handshake.method == "OPTIONS" => endpoint.with_allow(response),
         Some(response) => response,
         None => answers::invalid_handshake(),
     })

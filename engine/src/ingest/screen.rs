@@ -58,7 +58,7 @@ impl Source {
         let endpoint = &self.endpoint;
         if !endpoint.allows(request.peer.ip()) {
             let fields = Fields::new(request);
-            let is_hook = fields.head.method() == b"POST"
+            let is_hook = endpoint.accepts(fields.head.method())
                 && handshake::find(&endpoint.config.handshakes, &fields).is_none();
             return match is_hook {
                 true => self.on_failure(Reason::NoMatch),
@@ -92,16 +92,18 @@ impl Source {
         };
         let Some(handshake) = handshake::find(&endpoint.config.handshakes, &fields) else {
             return match fields.head.method() {
-                b"POST" => match self.conclude(request, verification.await) {
-                    // No change of the configuration would make it pass, so it is not quarantined.
-                    Screening::Reject(Reason::MalformedSignature)
-                    | Screening::Quarantine(Reason::MalformedSignature)
-                        if fields.has_too_many_values() =>
-                    {
-                        Screening::Respond(Box::new(super::refusals::too_many_values(self)))
+                method if endpoint.accepts(method) => {
+                    match self.conclude(request, verification.await) {
+                        // No change of the configuration would make it pass, so it is not quarantined.
+                        Screening::Reject(Reason::MalformedSignature)
+                        | Screening::Quarantine(Reason::MalformedSignature)
+                            if fields.has_too_many_values() =>
+                        {
+                            Screening::Respond(Box::new(super::refusals::too_many_values(self)))
+                        }
+                        screening => screening,
                     }
-                    screening => screening,
-                },
+                }
                 _ => Screening::Respond(Box::new(answers::invalid_handshake())),
             };
         };

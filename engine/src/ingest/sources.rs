@@ -44,6 +44,7 @@ pub struct Source {
     pub(crate) filters: Option<Filters>,
     pub(super) endpoint: Endpoint,
     pub(super) limits: super::limits::SourceLimits,
+    pub(super) event_types: RefCell<crate::platform::metrics::event_types::KnownTypes>,
     /// Its requests since the last collection.
     pub(super) traffic: RefCell<Option<super::traffic::Delta>>,
 }
@@ -164,6 +165,7 @@ impl SourceTable {
                 archive: config.archive.enabled,
                 filters: Filters::of(config, source),
                 limits: Default::default(),
+                event_types: RefCell::default(),
                 traffic: RefCell::new(None),
                 endpoint,
                 previous_key,

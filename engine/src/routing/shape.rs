@@ -7,6 +7,7 @@ use futures_lite::future::block_on;
 use super::body::Body;
 use super::{EventType, Request, RoutingError, never_yield};
 use crate::config::routing::{RoutingConfig, SinkRouting};
+use crate::config::sink_request::{EXPRESSION_KEYS, RequestRules};
 use crate::expression::{DATA_BYTES_MAX, EvalError, Expression, Value, to_json};
 use crate::syntax::field_scan::FieldSet;
 
@@ -55,6 +56,35 @@ pub(crate) async fn shape<F: Future<Output = ()>>(
     }
     shaped.key = (sink.key_from.as_ref()).map(|key_from| key(&evaluate(key_from)?));
     shaped
+}
+
+impl Request<'_> {
+    /// The values of a sink's `path_from`, `query_from` and `headers_from`, or the key that fails.
+    pub(crate) async fn evaluate_rules<F: Future<Output = ()>>(
+        &self,
+        rules: &RequestRules,
+        config: Option<&RoutingConfig>,
+        event: Option<&str>,
+        pause: impl Fn() -> F,
+    ) -> Result<[Option<Value>; 3], (&'static str, RoutingError)> {
+        let request = config.map_or(*self, |config| self.of_source(config));
+        let (mut values, mut body) = ([None, None, None], None);
+        for (at, expression) in rules.expressions.iter().enumerate() {
+            let Some(expression) = expression else {
+                continue;
+            };
+            if body.is_none() && expression.reads_body() {
+                body = Some(Body::read(&request, &rules.fields, &pause).await);
+            }
+            values[at] = Some(
+                request
+                    .evaluate(expression, body.as_ref(), event)
+                    .map_err(|error| (EXPRESSION_KEYS[at], error))?,
+            );
+            pause().await;
+        }
+        Ok(values)
+    }
 }
 
 /// Advice on the paths in a sink's expressions that enter a string. Blocks.

@@ -10,7 +10,7 @@ use super::setup::{File, Setup};
 const NOT_DRAWN: [(&str, &str); 7] = [
     (
         "they decide whether a request is stored, and have no effect afterwards",
-        "allow_from public_url max_body_bytes sub_paths handshakes verify",
+        "allow_from public_url max_body_bytes sub_paths methods handshakes verify",
     ),
     (
         "they change only a response or a warning",
@@ -30,7 +30,8 @@ const NOT_DRAWN: [(&str, &str); 7] = [
     (
         "they change what a message contains",
         "forward_headers sinks[].method sinks[].headers sinks[].key sinks[].key_from \
-         sinks[].message_group_id sinks[].ordering_key",
+         sinks[].message_group_id sinks[].ordering_key sinks[].sign_as sinks[].signed_url sinks[].forward \
+         sinks[].path_from sinks[].query_from sinks[].headers_from",
     ),
     (
         "they describe a destination, which confirms, fails or rejects like the simulated one",

@@ -17,6 +17,7 @@ pub(crate) mod path_search;
 mod path_syntax;
 mod scalar;
 mod scan;
+pub(crate) mod target;
 pub(crate) mod template;
 pub(crate) mod wildcard;
 

@@ -54,6 +54,13 @@ impl JsonPath {
         }
     }
 
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.segments
+            .iter()
+            .map(|segment| String::from_utf8_lossy(&segment.name).into())
+            .collect()
+    }
+
     pub(super) fn segment(&self, depth: usize) -> Option<&Segment> {
         self.segments.get(depth)
     }

@@ -132,6 +132,8 @@ responses! {
         /// The result of `key_from`.
         pub key: Option<String>,
         pub key_error: Option<String>,
+        /// The method and what the sink adds to its URL, such as `PUT URL/users/7`.
+        pub request: Option<String>,
         pub content_type: Option<String>,
         /// Names and values. Secrets are `[REDACTED]`.
         pub headers: Vec<[String; 2]>,

@@ -170,6 +170,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (A::Acknowledge, "id") => (json!({ "type": "string", "pattern": "^[a-z_]{1,64}(:[A-Za-z0-9_./-]{1,200})?$" }), "The `id` of the problem."),
         (_, "for_ms") => (json!({ "type": "integer", "minimum": 0, "maximum": 2_592_000_000u64 }), "0 ends an acknowledgement."),
         (A::SourceTest, "key") => (string, "The event id to put in the source's dedupe field."),
+        (A::SourceTest, "event_type") => (string, "The event type, in place of `ankusa.test`."),
         (_, "body_base64") => (string, "The body, in place of a small test event."),
         (_, "headers") => (json!({ "type": "array", "items": string }), "Further headers, each as `NAME: VALUE`."),
         (_, "reveal") => (boolean, "Include the whole `url` of each HTTP sink. Requires the role `admin`."),

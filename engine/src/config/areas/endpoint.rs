@@ -63,6 +63,15 @@ pub(crate) struct Condition {
     pub value: Option<String>,
 }
 
+/// The methods that a hook can have.
+pub(crate) const METHODS: [&str; 5] = ["POST", "PUT", "PATCH", "DELETE", "GET"];
+
+static METHOD: Rule = rule("POST, PUT, PATCH, DELETE or GET", "", |text| {
+    METHODS
+        .contains(&&*text.to_ascii_uppercase())
+        .then_some(())
+        .ok_or("")
+});
 static PUBLIC_URL: Rule = rule("an http or https URL without a query", "", |url| {
     text::parse_url(url)?;
     (!url.contains('?'))
@@ -107,6 +116,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("sources.*.max_body_bytes", 1, 64 << 20, Unit::Bytes, "The largest request body of this source. It may be above or below `http.max_body_bytes`.").or_computed("http.max_body_bytes").live(),
     Key::int("sources.*.expect_every_ms", 1000, 31 * 86_400_000, Unit::Millis, "The longest normal time between two hooks, such as `1h`. After a longer silence, `status` reports a problem.").live(),
     Key::boolean("sources.*.sub_paths", "Accepts paths below the source's path.").or("false").live(),
+    Key::texts("sources.*.methods", &METHOD, "The methods of the requests that are stored as hooks.").or_computed("POST").live(),
     Key::map("sources.*.response", "The response to a stored hook or a duplicate. It is sent only after the commit.").live(),
     Key::int("sources.*.response.status", 200, 204, Unit::Of(""), "The HTTP status.").or("201").live(),
     Key::text("sources.*.response.content_type", &CONTENT_TYPE, "The `Content-Type`. If absent: `text/plain` for a configured body.").live(),
@@ -150,6 +160,31 @@ impl EndpointConfig {
             options: SourceOptions::read(r, source, tls),
         }
     }
+}
+
+pub(in crate::config) fn read_methods(source: &Reader<'_>) -> Option<Vec<&'static str>> {
+    let (listed, handshakes) = (source.texts("methods")?, source.at("handshakes"));
+    forbid(
+        source,
+        "methods",
+        listed.is_empty(),
+        "needs at least one method",
+    );
+    let methods = Vec::from_iter(
+        METHODS
+            .into_iter()
+            .filter(|method| listed.iter().any(|own| own.eq_ignore_ascii_case(method))),
+    );
+    for handshake in (0..handshakes.len()).map(|i| handshakes.item(i)) {
+        let method = handshake.text("method");
+        let takes_all = methods.iter().any(|own| *own == method)
+            && handshake.texts("when").unwrap_or_default().is_empty();
+        let why = format!(
+            "is required, because methods has {method}: otherwise every such hook would be answered and not stored"
+        );
+        forbid(&handshake, "when", takes_all, &why);
+    }
+    Some(methods)
 }
 
 fn read_status(r: &Reader<'_>) -> u16 {

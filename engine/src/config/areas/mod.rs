@@ -27,6 +27,7 @@ pub(crate) mod scheme;
 pub(crate) mod secrets;
 pub(crate) mod sharing;
 pub(crate) mod sink_auth;
+pub(crate) mod sink_request;
 pub mod sinks;
 pub mod sources;
 pub(crate) mod split;

@@ -251,7 +251,7 @@ pub(super) fn read_standard_webhooks(r: &Reader<'_>, tolerance_seconds: u64) -> 
 
 /// Reads a section of type `hmac`, `ed25519`, `ecdsa` or `rsa`.
 pub(super) fn read_signature(r: &Reader<'_>, kind: &'static str) -> VerifyConfig {
-    let secrets = read_secrets(r);
+    let secrets = decode_secrets(r, &r.text("secret_decode"));
     let scheme = Scheme::read(r, kind);
     // A faulty template reads as the default, for which the rules would report the wrong cause.
     if !r.values.faulty(&format!("{}.signed", r.path)) {
@@ -396,9 +396,10 @@ impl Scheme {
     }
 }
 
-fn read_secrets(r: &Reader<'_>) -> Vec<Secret> {
+/// Reads `secret`. `encoding` is a value of `secret_decode`.
+pub(super) fn decode_secrets(r: &Reader<'_>, encoding: &str) -> Vec<Secret> {
     let secrets = r.secrets("secret");
-    match r.text("secret_decode").as_str() {
+    match encoding {
         "raw" => secrets,
         "hex" => {
             let decode = |secret: &Secret| hex::decode(secret.expose()).map(Secret::new);

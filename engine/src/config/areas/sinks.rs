@@ -134,7 +134,7 @@ pub struct HttpSinkConfig {
     pub timeout_ms: u64,
     /// Headers to add; values may be secret.
     pub headers: Vec<(String, Secret)>,
-    /// Decoded signing keys, at most eight; empty only with `allow_unsigned`.
+    /// Decoded signing keys, at most eight; empty only with `allow_unsigned` or `sign_as: provider`.
     pub secrets: Vec<Secret>,
     /// Whether deliveries may go unsigned.
     pub allow_unsigned: bool,
@@ -201,7 +201,12 @@ impl HttpSinkConfig {
             }
             SinkUrl::invalid()
         });
-        let mut secrets = r.secrets("secret");
+        let is_standard = !super::sink_request::signs_as_provider(r);
+        let mut secrets = if is_standard {
+            r.secrets("secret")
+        } else {
+            Vec::new()
+        };
         if Compat::read(r) == Compat::Reference {
             for secret in &mut secrets {
                 *secret = compat::sink_secret(secret.expose_str()).as_str().into();
@@ -209,7 +214,10 @@ impl HttpSinkConfig {
         }
         let secrets = decode_whsec(r, "secret", &secrets);
         let allow_unsigned = r.boolean("allow_unsigned");
-        if secrets.is_empty() && !allow_unsigned && !r.values.faulty(&format!("{}.secret", r.path))
+        if is_standard
+            && secrets.is_empty()
+            && !allow_unsigned
+            && !r.values.faulty(&format!("{}.secret", r.path))
         {
             r.fault("secret", Fault::Missing(": deliveries are signed by default; to send them unsigned, set allow_unsigned: \
                  true".into()));

@@ -32,6 +32,7 @@ use crate::config::sink_types::ApiRequest;
 use crate::config::{HttpSinkConfig, SinkMethod, SinkUrl, UrlHost};
 use crate::delivery::dispatch::{Cause, Outcome, Report};
 use crate::routing;
+use crate::syntax::target;
 
 /// How soon a delivery that found no free connection is tried again.
 const BUSY_AGAIN_MS: u64 = 1_000;
@@ -45,6 +46,8 @@ pub(super) enum AttemptError {
     Route(#[from] RouteError),
     #[error(transparent)]
     Send(#[from] SendError),
+    #[error("the method or the URL of the request is invalid or too long")]
+    Line,
 }
 
 /// An HTTP endpoint.
@@ -239,7 +242,26 @@ impl HttpSink {
             head.write(out);
             self.sign_for_aws(added, &[], &digests.sha256, out);
         };
-        self.exchange(&headers, body, response).await
+        let line = match added.request {
+            Some(own) => match (
+                own.method.parse::<Method>(),
+                self.target(added).parse::<Uri>(),
+            ) {
+                (Ok(method), Ok(target)) => Some(RequestLine::new(&method, &target)),
+                _ => return Err(AttemptError::Line),
+            },
+            None => None,
+        };
+        self.exchange(line.as_ref(), &headers, body, response).await
+    }
+
+    /// The path and query of an attempt.
+    fn target(&self, added: Additions<'_>) -> String {
+        let base = &self.url.path_and_query;
+        added.request.map_or_else(
+            || base.clone(),
+            |own| target::join(base, &own.path, &own.query),
+        )
     }
 
     /// Sends a request to a cloud service, with the credentials in `added`.
@@ -261,7 +283,7 @@ impl HttpSink {
             }
             self.sign_for_aws(added, &request.headers, &digests.sha256, out);
         };
-        self.exchange(&headers, &request.body, response).await
+        self.exchange(None, &headers, &request.body, response).await
     }
 
     fn sign_for_aws(
@@ -274,8 +296,8 @@ impl HttpSink {
         let Some(signer) = added.aws else { return };
         let host = self.url.authority();
         let request = Signed {
-            method: self.method.as_str(),
-            path_and_query: &self.url.path_and_query,
+            method: added.request.map_or(self.method.as_str(), |own| own.method),
+            path_and_query: &self.target(added),
             headers: headers
                 .iter()
                 .copied()
@@ -289,9 +311,10 @@ impl HttpSink {
         }
     }
 
-    /// Sends a request to the first permitted address that accepts a connection.
+    /// Sends a request to the first permitted address that accepts a connection. `line` replaces the configured one.
     pub(super) async fn exchange(
         &self,
+        line: Option<&RequestLine>,
         headers: &dyn Fn(&mut Headers<'_>),
         body: &[u8],
         response: &mut Response,
@@ -309,7 +332,7 @@ impl HttpSink {
                     proxy: Some(proxy),
                 });
             let request = Request {
-                line: &self.line,
+                line: line.unwrap_or(&self.line),
                 headers,
                 body,
                 connect_ms,
@@ -377,6 +400,11 @@ fn outcome_of(error: &AttemptError) -> Outcome {
         // Retried, because the rules or the DNS record may be corrected.
         AttemptError::Route(RouteError::Refused(_)) => return Outcome::retry(Cause::Egress),
         AttemptError::Send(SendError::Call(error)) => error,
+        AttemptError::Line => {
+            return Outcome::Permanent {
+                cause: Cause::TRANSFORM,
+            };
+        }
         AttemptError::Send(_) => return Outcome::retry(Cause::Protocol),
     };
     Outcome::retry(match error {

@@ -162,8 +162,21 @@ fn head(
         let _ = write!(head, ",\"hops\":{count}");
     }
     write_origin(&mut head, &Origin::of(hook, &forward.prefix));
+    if hook.method != b"POST" {
+        head.extend_from_slice(b",\"method\":");
+        write_text(&mut head, hook.method);
+    }
+    if let Some(own) = added.request {
+        let sign_as = if own.signs_as_provider() {
+            "provider"
+        } else {
+            "standard_webhooks"
+        };
+        let request = serde_json::json!({ "method": own.method, "path": own.path, "query": own.query, "sign_as": sign_as });
+        let _ = write!(head, ",\"request\":{request}");
+    }
     head.extend_from_slice(b",\"headers\":");
-    write_headers(&mut head, delivery, forward);
+    write_headers(&mut head, delivery, added, forward);
     let _ = write!(head, ",\"sha256\":\"{}\"", hex::encode(sha256));
     head
 }
@@ -182,8 +195,19 @@ fn write_origin(out: &mut Vec<u8>, origin: &Origin<'_>) {
     );
 }
 
-fn write_headers(out: &mut Vec<u8>, delivery: &Delivery<'_>, forward: &ForwardRule) {
-    let mut wanted: Vec<_> = forward.select(delivery.hook.headers()).collect();
+fn write_headers(
+    out: &mut Vec<u8>,
+    delivery: &Delivery<'_>,
+    added: Additions<'_>,
+    forward: &ForwardRule,
+) {
+    let mut wanted: Vec<_> = forward
+        .select(delivery.hook.headers())
+        .filter(|(name, _)| !added.hides(name))
+        .collect();
+    for (name, value) in added.headers() {
+        wanted.push((name.as_bytes(), value));
+    }
     // The stable sort keeps the values of a repeated header in order.
     wanted.sort_by(|(a, _), (b, _)| {
         let lower = u8::to_ascii_lowercase;

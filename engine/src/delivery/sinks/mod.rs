@@ -26,6 +26,7 @@ pub(crate) mod preview;
 pub(crate) mod pull;
 mod registry;
 mod request;
+mod rewrite;
 mod shaping;
 #[cfg(test)]
 pub(crate) mod simulated;

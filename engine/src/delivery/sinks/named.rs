@@ -33,6 +33,7 @@ pub struct NamedSink {
     pub(super) name: String,
     pub(super) sink: Sink,
     pub(super) shaper: Option<Shaper>,
+    pub(super) rewriter: Option<Box<super::rewrite::Rewriter>>,
     pub(super) auth: Option<Rc<Auth>>,
     pub(super) host: Rc<dyn Host>,
     pub(super) health: Arc<SinkHealth>,
@@ -48,6 +49,21 @@ impl NamedSink {
         match &self.sink {
             Sink::Broker(broker) => broker.demand(),
             _ => None,
+        }
+    }
+
+    /// Reports a hook from which the sink's settings cannot make a request.
+    fn unsendable(
+        &self,
+        hook: ankusa_wal::HookId,
+        error: &dyn std::fmt::Display,
+        report: &mut Report,
+    ) -> Outcome {
+        let (tenant, source, sink) = (&self.tenant, &self.source, &self.name);
+        tracing::warn!(tenant, source, sink, %hook, %error, "transform failed");
+        report.error = Some(error.to_string());
+        Outcome::Permanent {
+            cause: Cause::TRANSFORM,
         }
     }
 
@@ -77,6 +93,7 @@ impl NamedSink {
             delivery.hook.source = alias.as_bytes();
         }
         let shaped;
+        let rewritten;
         let mut added = Additions::default();
         if let Some(shaper) = &self.shaper {
             shaped = shaper
@@ -91,14 +108,23 @@ impl NamedSink {
             }
             added = match shaping::apply(&shaped, &mut delivery.hook) {
                 Ok(added) => added,
-                Err(error) => {
-                    tracing::warn!(tenant, source, sink, %hook, %error, "transform failed");
-                    report.error = Some(error.to_string());
-                    return Outcome::Permanent {
-                        cause: Cause::TRANSFORM,
-                    };
-                }
+                Err(error) => return self.unsendable(hook, error, report),
             };
+        }
+        if let (Some(rewriter), Ok(original)) = (&self.rewriter, &stored.hook) {
+            // Boxed, so that its state does not enlarge the future of every other attempt.
+            rewritten = match Box::pin(rewriter.rewrite(
+                [*original, delivery.hook],
+                added.event_type,
+                Some(&*self.host),
+            ))
+            .await
+            {
+                Ok(request) => Box::new(request),
+                Err(error) => return self.unsendable(original.id, &error, report),
+            };
+            rewritten.apply(&mut delivery.hook);
+            added.request = Some(&*rewritten);
         }
         let is_unchanged = stored
             .hook

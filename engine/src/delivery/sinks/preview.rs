@@ -6,6 +6,7 @@ use aws_lc_rs::digest;
 use futures_lite::future::block_on;
 
 use super::request::{OwnHeaders, RequestHead};
+use super::rewrite::{RewriteError, Rewriter};
 use super::shaping::{self, Additions};
 use super::{Delivery, ForwardRule};
 use crate::config::{Config, HttpSinkConfig, REDACTED, Secret, SinkKind, SourceConfig, resolved};
@@ -31,8 +32,7 @@ pub(crate) enum Verdict {
     Matches {
         /// Set if the hook matches because the filter could not be evaluated.
         filter_error: Option<RoutingError>,
-        /// The error is that of `transform`.
-        content: Result<Content, RoutingError>,
+        content: Result<Content, RewriteError>,
     },
 }
 
@@ -40,6 +40,8 @@ pub(crate) enum Verdict {
 pub(crate) struct Content {
     /// The request headers of an HTTP sink. For another sink, the headers inside the message.
     pub(crate) headers: Vec<[String; 2]>,
+    /// The method, and what is added to the sink's URL.
+    pub(crate) request: Option<String>,
     pub(crate) content_type: String,
     pub(crate) body: Vec<u8>,
     /// The result of `key_from`.
@@ -96,7 +98,7 @@ fn content(
     config: &Config,
     sink: &resolved::Sink<'_>,
     hook: Envelope<'_>,
-) -> Result<Content, RoutingError> {
+) -> Result<Content, RewriteError> {
     let (forward, shaper) = shaping::prepare(config, sink);
     let shaped = shaper.map_or_else(Shaped::default, |shaper| {
         block_on(shaper.shape(&hook, never_yield))
@@ -105,7 +107,19 @@ fn content(
         hook,
         replay_id: None,
     };
-    let added = shaping::apply(&shaped, &mut delivery.hook).map_err(Clone::clone)?;
+    let mut added = shaping::apply(&shaped, &mut delivery.hook).map_err(RoutingError::clone)?;
+    let (rewriter, hooks) = (
+        Rewriter::new(sink, &forward).map(Rewriter::redacted),
+        [hook, delivery.hook],
+    );
+    let rewritten = rewriter
+        .as_ref()
+        .map(|own| block_on(own.rewrite(hooks, added.event_type, None)))
+        .transpose()?;
+    if let Some(request) = &rewritten {
+        request.apply(&mut delivery.hook);
+        added.request = Some(request);
+    }
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let pair = |(name, value): (&[u8], &[u8])| [text(name), text(value)];
     let headers = match &sink.config.kind {
@@ -113,10 +127,29 @@ fn content(
             let lines = http_headers(http, &delivery, added, &forward);
             lines.iter().map(pair).collect()
         }
-        _ => forward.select(hook.headers()).map(pair).collect(),
+        _ => {
+            let forwarded = forward
+                .select(hook.headers())
+                .filter(|(name, _)| !added.hides(name));
+            forwarded
+                .map(pair)
+                .chain(
+                    added
+                        .headers()
+                        .map(|(name, value)| [name.into(), text(value)]),
+                )
+                .collect()
+        }
     };
     Ok(Content {
         headers,
+        request: added.request.map(|own| {
+            format!(
+                "{} {}",
+                own.method,
+                crate::syntax::target::join("URL", &own.path, &own.query)
+            )
+        }),
         content_type: text(delivery.hook.content_type),
         body: delivery.hook.body.into(),
         key: shaped.key.clone(),
@@ -129,7 +162,11 @@ fn http_headers(
     added: Additions<'_>,
     forward: &ForwardRule,
 ) -> FixedHeaders {
-    let redact = |(name, _): &(String, Secret)| (name.clone(), Secret::from(REDACTED));
+    let redact = |(name, value): &(String, Secret)| match name.eq_ignore_ascii_case("content-type")
+    {
+        true => (name.clone(), value.clone()),
+        false => (name.clone(), Secret::from(REDACTED)),
+    };
     let own: Vec<_> = sink.headers.iter().map(redact).collect();
     let Some(own) = OwnHeaders::new(&own) else {
         return FixedHeaders::new(|_| {});
@@ -138,7 +175,8 @@ fn http_headers(
     delivery.hook.id.write_text(&mut id);
     sha256.copy_from_slice(digest::digest(&digest::SHA256, delivery.hook.body).as_ref());
     // The secret may be missing from the operator's environment.
-    let is_signed = !sink.secrets.is_empty() || !sink.allow_unsigned;
+    let is_signed = (!sink.secrets.is_empty() || !sink.allow_unsigned)
+        && !added.request.is_some_and(|own| own.signs_as_provider());
     let head = RequestHead {
         delivery,
         added: Additions {

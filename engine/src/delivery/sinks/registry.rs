@@ -95,6 +95,10 @@ pub(super) fn fingerprint(
         let tls = options.tls.as_ref().map(|tls| tls.contents_hash);
         (&http.url, secrets, tls, format!("{:?}", options.auth)).hash(&mut hasher);
     }
+    if let Some(rules) = &options.request {
+        let keys = Vec::from_iter(rules.provider_keys.iter().flatten().map(Secret::expose));
+        (format!("{rules:?}"), &rules.signed_url, keys).hash(&mut hasher);
+    }
     if let Some(auth) = &options.auth {
         let secrets = Vec::from_iter(auth.secrets().into_iter().map(Secret::expose));
         (auth.token_url(), secrets).hash(&mut hasher);

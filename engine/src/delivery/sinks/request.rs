@@ -142,10 +142,14 @@ impl RequestHead<'_> {
             let shadowed = is_signed && SIGNED.iter().chain(&SIGNED_TWINS).any(|s| is(s));
             // The provider must not add parameters to a request that carries the sink's AWS signature.
             let overruled = own.names.iter().any(|own| is(own))
+                || self.added.hides(name)
                 || (self.added.aws.is_some() && is_for_aws(name));
             if !is("content-type") && !shadowed && !overruled && out.forward(name, value) {
                 has_agent |= name.eq_ignore_ascii_case(b"user-agent");
             }
+        }
+        for (name, value) in self.added.headers().filter(|(name, _)| !own.has(name)) {
+            has_agent |= out.forward(name.as_bytes(), value) && name == "user-agent";
         }
         if !own.has("content-type") {
             let content_type = match hook.content_type {
@@ -168,8 +172,12 @@ impl RequestHead<'_> {
         let origin = Origin::of(hook, &self.forward.prefix);
         self.write_identity(out, &origin);
         write_origin(out, &origin);
+        if hook.method != b"POST" {
+            out.add("x-ankusa-method", hook.method);
+        }
         if let Some((sampler, sink)) = &self.forward.trace
             && !own.has("traceparent")
+            && !self.added.hides(b"traceparent")
         {
             let trace = u128::from_be_bytes(hook.id.0);
             let span = span_id(hook.id, sink.as_bytes(), self.added.attempt as u16);

@@ -22,8 +22,25 @@ pub(super) struct Additions<'a> {
     /// The value of the `Authorization` header.
     pub(super) authorization: Option<&'a [u8]>,
     pub(super) aws: Option<&'a super::sigv4::AwsSigner<'a>>,
+    pub(super) request: Option<&'a super::rewrite::Rewritten<'a>>,
     /// From 1, or 0 if it is not known.
     pub(super) attempt: u32,
+}
+
+impl<'a> Additions<'a> {
+    /// Whether the sink's settings replace the provider's header of this name.
+    pub(super) fn hides(&self, name: &[u8]) -> bool {
+        self.request.is_some_and(|request| request.hides(name))
+    }
+
+    /// The headers of `headers_from` and `sign_as`.
+    pub(super) fn headers(self) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+        let headers = self
+            .request
+            .into_iter()
+            .flat_map(|request| &request.headers);
+        headers.map(|(name, value)| (name.as_str(), value.as_bytes()))
+    }
 }
 
 /// The forwarding rule of a sink, and its shaper if it needs one.

@@ -125,6 +125,7 @@ impl CoreSinks {
         let mut plans = HashMap::new();
         for sink in config.sinks() {
             let (forward, shaper) = shaping::prepare(config, &sink);
+            let rewriter = super::rewrite::Rewriter::new(&sink, &forward);
             let (source, options, sink) = (sink.source, sink.options, sink.config);
             let fault = |error| TableError {
                 source_name: source.name.clone(),
@@ -168,6 +169,7 @@ impl CoreSinks {
                     last: RefCell::default(),
                     sink: built,
                     shaper,
+                    rewriter,
                     auth,
                     host: Rc::clone(&context.host),
                 }),

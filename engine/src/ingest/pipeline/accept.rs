@@ -180,15 +180,9 @@ impl<D: Disk> Ingest<D> {
                 if let Some((decision, log)) = decision.as_ref().zip(self.route_log.get()) {
                     log.committed(item, decision);
                 }
-                if let Some(arrivals) = self.arrivals.get()
-                    && !arrivals.try_accepted(
-                        item,
-                        decision.as_ref().and_then(Decision::event),
-                        micros,
-                    )
-                {
+                if !self.try_accepted(item, decision.as_ref().and_then(Decision::event), micros) {
                     // Boxed, so that its state does not enlarge the future of every other request.
-                    Box::pin(arrivals.accepted(&*self.host, item, micros)).await;
+                    Box::pin(self.accepted(item, micros)).await;
                 }
                 Ok(item.id)
             }
@@ -275,10 +269,24 @@ impl<D: Disk> Ingest<D> {
         let plan = of_whole.as_ref().unwrap_or(plan);
         let head = request.head();
         let headers = |name: &str| Lookup::of(name, head.headers());
+        let query = source.endpoint.query_as_body(request);
         let mut key = plan
-            .extract(headers, &request.body, || self.yield_if_due())
+            .extract(headers, query.as_deref().unwrap_or(&request.body), || {
+                self.yield_if_due()
+            })
             .await;
-        if let (Some(keys), Ok(key)) = (self.hashed_keys.get(), &key) {
+        if head.method() != b"POST" {
+            // The same body at another URL is another event, as in `PUT /users/1` and `PUT /users/2`.
+            if query.is_none() && hook.element().is_none() && plan.hashes_body() {
+                let target = source.endpoint.stored_target(head.target());
+                let extend = |key: DedupeKey| {
+                    DedupeKey::of_bytes(
+                        &[key.as_bytes(), b":", head.method(), &target[..]].concat(),
+                    )
+                };
+                key = key.and_then(|key| extend(key).ok_or(crate::dedupe::MissingKey::Empty));
+            }
+        } else if let (Some(keys), Ok(key)) = (self.hashed_keys.get(), &key) {
             keys.note(hook.id, plan, key);
         }
         if let Some((element, rule)) = hook.element().zip(source.split()) {

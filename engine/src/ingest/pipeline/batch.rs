@@ -220,7 +220,13 @@ fn is_refused(submitted: &Result<Submitted, NotStored>) -> bool {
 fn element_head(request: &Request, source: &Source) -> Option<Request> {
     let signatures = source.endpoint.verify.signature_headers();
     let fixed = b" HTTP/1.1\r\nhost: batch\r\ncontent-type: application/json\r\n";
-    let mut head = [b"POST ", request.head().target(), fixed].concat();
+    let mut head = [
+        request.head().method(),
+        b" ",
+        request.head().target(),
+        fixed,
+    ]
+    .concat();
     Kept::of(request, source).visit(&mut |name, value| {
         if !describes_body(name, &signatures) {
             head.extend([name, b":", value, b"\r\n"].concat());

@@ -24,10 +24,12 @@ impl<D: Disk> Ingest<D> {
     fn admit(&self, head: &Head<'_>, source: Rc<Source>) -> HeadDecision<Admitted> {
         let endpoint = &source.endpoint;
         let bytes_max = match head.method() {
-            b"POST" => endpoint.body_bytes_max(self.limits.get().body_bytes_max),
+            method if endpoint.accepts(method) => {
+                endpoint.body_bytes_max(self.limits.get().body_bytes_max)
+            }
             b"HEAD" => return HeadDecision::Refuse(answers::source_exists()),
             method if endpoint.has_handshake(method) => handshake::BODY_BYTES_MAX as u64,
-            _ => return self.refuse(NOT_ALLOWED, answers::method_not_allowed(endpoint.allow())),
+            _ => return self.refuse(NOT_ALLOWED, endpoint.with_allow(answers::wrong_method())),
         };
         let of_tenant = self.limiter.get().and_then(|l| l.body_bytes_max(&source));
         let bytes_max = bytes_max.min(of_tenant.unwrap_or(u64::MAX));

@@ -114,7 +114,10 @@ impl<D: Disk> Ingest<D> {
         if let Err(limited) = self.check(|l| l.charge(&source, ip, bytes)) {
             return (Some(Outcome::RateLimited), answers::limited(limited));
         }
-        let random = self.random_for(&source, &request.body).await;
+        let query = source.endpoint.query_as_body(&request);
+        let random = self
+            .random_for(&source, query.as_deref().unwrap_or(&request.body))
+            .await;
         let id = self.minter.mint(received_at_ms, random);
         let hook = NewHook {
             request,

@@ -1,8 +1,6 @@
 //! Posts a signed test hook to the ingest port of this host. The command does so for a source of its
 //! file, and the node for a managed source, whose secret never leaves it. Blocking.
 
-mod draft;
-mod sign;
 pub(crate) mod transport;
 
 use std::io;
@@ -10,18 +8,24 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use self::draft::{Draft, FORM_TYPE, key_fields};
 use self::transport::local_address;
-use crate::config::{Config, Routing, SourceConfig};
+use crate::config::dedupe_key::{ADYEN_KEY, BODY_SHA256_KEY};
+use crate::config::endpoint::METHODS;
+use crate::config::routing::{RoutingConfig, TypePart, is_event_type};
+use crate::config::{Config, DedupeKeyFrom, Routing, SourceConfig, VerifyConfig};
 use crate::dedupe::KeyPlan;
-use crate::syntax::Lookup;
+use crate::delivery::signing::{self, Draft, FORM_TYPE, SignError, Signer};
 use crate::syntax::template::Field;
+use crate::syntax::{JsonPath, Lookup, target};
+
+const DEFAULT_TYPE: &str = "ankusa.test";
 
 pub(crate) struct Options {
     /// The body, in place of a small test event.
     pub(crate) data: Option<Vec<u8>>,
     /// The event id.
     pub(crate) key: Option<String>,
+    pub(crate) event_type: Option<String>,
     /// From [`header`].
     pub(crate) headers: Vec<(String, String)>,
 }
@@ -41,18 +45,20 @@ pub(crate) struct Sent {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
-    #[error(
-        "this source has no shared secret to sign with. If it uses public keys, only the provider can send a test event"
-    )]
-    NoSecret,
+    #[error(transparent)]
+    Sign(#[from] SignError),
+    #[error("--type needs a source with an event_type setting")]
+    NoEventType,
+    #[error("--type must have 1 to 200 bytes and no control character")]
+    InvalidType,
+    #[error("--type cannot change a batch; write the types into the elements of --data")]
+    TypeInBatch,
     #[error("--key needs a source with a dedupe setting")]
     NoDedupe,
     #[error("this source's dedupe key is the hash of the body; use either --key or --data")]
     KeyIsBody,
     #[error("--key cannot change a batch; write the keys into the elements of --data")]
     KeyInBatch,
-    #[error("this source reads fields of the body, so --data must be {0}")]
-    BodyShape(&'static str),
     #[error("the value of the header {0} contains a control character")]
     Header(String),
     #[error("cannot send to the node at {0}: {1}")]
@@ -84,7 +90,25 @@ pub(crate) fn send(
     if split.is_some() && args.key.is_some() && args.data.is_some() {
         return Err(SendError::KeyInBatch);
     }
-    let mut draft = compose(source, args, &event_id)?;
+    let types = config
+        .routing(&source.name)
+        .map_or_else(Vec::new, |routing| type_fields(routing));
+    match &args.event_type {
+        Some(_) if types.is_empty() => return Err(SendError::NoEventType),
+        Some(event) if !is_event_type(event) => return Err(SendError::InvalidType),
+        Some(_)
+            if split.is_some() && args.data.is_some() && types.iter().any(Field::is_in_body) =>
+        {
+            return Err(SendError::TypeInBatch);
+        }
+        _ => {}
+    }
+    let (of_element, of_envelope): (&[Field], &[Field]) =
+        match split.is_some_and(|split| split.keeps_envelope) {
+            true => (&[], &types[..]),
+            false => (&types[..], &[]),
+        };
+    let mut draft = compose(source, args, &event_id, of_element)?;
     let array = split.and_then(|split| split.paths.iter().find(|path| path.has_events));
     if let Some(array) = array.filter(|_| args.data.is_none()) {
         let batch = json!([serde_json::from_slice::<Value>(&draft.body).unwrap_or_default()]);
@@ -92,8 +116,15 @@ pub(crate) fn send(
             crate::syntax::WILDCARD | "0" => json!([inner]),
             _ => json!({ name: inner }),
         };
-        draft.body = array.segments.iter().rfold(batch, wrap).to_string().into();
+        draft.body = array
+            .segments
+            .iter()
+            .rfold(batch, wrap)
+            .to_string()
+            .into_bytes()
+            .into();
     }
+    set_type(&mut draft, of_envelope, args)?;
     let host = draft
         .headers
         .entry("host".into())
@@ -103,12 +134,38 @@ pub(crate) fn send(
         .get(&source.name)
         .and_then(|endpoint| endpoint.public_url.clone());
     let url = public_url.unwrap_or_else(|| format!("https://{host}{path}"));
-    sign::Signer {
-        url: &url,
-        now_s: now.as_second(),
-        filler: &event_id,
+    let methods = config
+        .endpoints
+        .get(&source.name)
+        .and_then(|endpoint| endpoint.options.methods.as_deref());
+    let method = METHODS
+        .into_iter()
+        .find(|method| methods.is_none_or(|all| all.contains(method)))
+        .unwrap_or("POST");
+    if method == "GET" && draft.is_form() {
+        draft.query = target::received(&std::mem::take(&mut draft.body));
     }
-    .sign(&source.verify, &mut draft)?;
+    if let VerifyConfig::Custom(custom) = &source.verify
+        && let Some(array) = custom
+            .for_each
+            .as_ref()
+            .filter(|array| draft.span(array).is_none())
+    {
+        draft.set_json(array, b"[{}]")?;
+    }
+    let secrets = match &source.verify {
+        VerifyConfig::Basic { passwords, .. } => &passwords[..],
+        other => other.secrets(),
+    };
+    let signer = Signer {
+        keys: secrets.get(..1).unwrap_or_default(),
+        method,
+        url: &url,
+        now_ms: now.as_millisecond() as u64,
+        filler: &event_id,
+        host: None,
+    };
+    futures_lite::future::block_on(signer.sign(&source.verify, &mut draft))?;
     if let Some((name, _)) = draft
         .headers
         .iter()
@@ -116,19 +173,22 @@ pub(crate) fn send(
     {
         return Err(SendError::Header(name.clone()));
     }
-    let (status, response) = transport::post(config, to, &path, &draft)
+    let (status, response) = transport::send(config, to, method, &path, &draft)
         .map_err(|error| SendError::Transport(to, error))?;
     let parsed: Value = serde_json::from_str(&response).unwrap_or_default();
     if let Some(split) = split {
         // The key of the first element is reported.
-        let body = std::mem::take(&mut draft.body).into();
+        let body = std::mem::take(&mut draft.body).into_owned().into();
         let elements = futures_lite::future::block_on(crate::routing::split(
             split,
             &body,
             crate::routing::SplitLimits::REQUEST,
             crate::routing::never_yield,
         ));
-        draft.body = elements.map(|all| all[0].body.to_vec()).unwrap_or_default();
+        draft.body = elements
+            .map(|all| all[0].body.to_vec())
+            .unwrap_or_default()
+            .into();
     }
     Ok(Sent {
         accepted: (200..300).contains(&status) && parsed["status"] != "quarantined",
@@ -140,26 +200,32 @@ pub(crate) fn send(
     })
 }
 
-/// The unsigned request. A body from the user is changed only for `--key`.
-fn compose(source: &SourceConfig, args: &Options, event_id: &str) -> Result<Draft, SendError> {
+/// The unsigned request. A body from the user is changed only for `--key` and `--type`.
+fn compose(
+    source: &SourceConfig,
+    args: &Options,
+    event_id: &str,
+    types: &[Field],
+) -> Result<Draft<'static>, SendError> {
     let key_fields = source
         .dedupe
         .as_ref()
         .map(|dedupe| key_fields(&dedupe.key))
         .unwrap_or_default();
-    let expects_form = sign::expects_form(&source.verify)
+    let expects_form = signing::expects_form(&source.verify)
         || key_fields
             .iter()
+            .chain(types)
             .any(|field| matches!(field, Field::Form(_)));
     let mut draft = Draft {
-        body: match &args.data {
+        body: std::borrow::Cow::Owned(match &args.data {
             Some(data) => data.clone(),
             None if expects_form => form_urlencoded::Serializer::new(String::new())
                 .append_pair("ankusa_test", event_id)
                 .finish()
                 .into(),
             None => json!({ "ankusa_test": event_id }).to_string().into(),
-        },
+        }),
         ..Draft::default()
     };
     let content_type = if expects_form && draft.json().is_err() {
@@ -174,8 +240,12 @@ fn compose(source: &SourceConfig, args: &Options, event_id: &str) -> Result<Draf
         .headers
         .insert("user-agent".into(), "ankusa-send".into());
     draft.headers.extend(args.headers.iter().cloned());
+    set_type(&mut draft, types, args)?;
     if args.key.is_some() {
-        match key_fields.first() {
+        match key_fields
+            .iter()
+            .find(|field| args.event_type.is_none() || !types.contains(field))
+        {
             Some(field) => draft.set(field, event_id)?,
             None if source.dedupe.is_none() => return Err(SendError::NoDedupe),
             None if args.data.is_some() => return Err(SendError::KeyIsBody),
@@ -193,7 +263,7 @@ fn compose(source: &SourceConfig, args: &Options, event_id: &str) -> Result<Draf
 }
 
 /// The key that the node extracts from the request.
-fn dedupe_key(source: &SourceConfig, draft: &Draft) -> Option<String> {
+fn dedupe_key(source: &SourceConfig, draft: &Draft<'_>) -> Option<String> {
     let plan = KeyPlan::build(&source.dedupe.as_ref()?.key).ok()?;
     let key = plan.run(
         |name| Lookup::from(draft.headers.get(name).map(String::as_bytes)),
@@ -214,4 +284,55 @@ pub(crate) fn header(text: &str) -> Result<(String, String), &'static str> {
         }
         name => Ok((name.into(), value.trim().into())),
     }
+}
+
+/// The fields from which a source takes its dedupe key.
+fn key_fields(from: &DedupeKeyFrom) -> Vec<Field> {
+    let field = match from {
+        DedupeKeyFrom::GitHub => Field::parse("header:x-github-delivery"),
+        DedupeKeyFrom::StandardWebhooks => Field::parse("header:webhook-id"),
+        DedupeKeyFrom::Shopify => Field::parse("header:x-shopify-event-id"),
+        DedupeKeyFrom::Stripe => Field::parse("json:id"),
+        DedupeKeyFrom::Header(name) if name.starts_with(BODY_SHA256_KEY) => None,
+        DedupeKeyFrom::Header(name) if name == ADYEN_KEY => {
+            Field::parse("json:notificationItems.0.NotificationRequestItem.pspReference")
+        }
+        DedupeKeyFrom::Header(name) => Some(Field::Header(name.to_ascii_lowercase())),
+        DedupeKeyFrom::Json(names) => JsonPath::new(names).ok().map(Field::Json),
+        DedupeKeyFrom::Form(name) => Some(Field::Form(name.clone())),
+        DedupeKeyFrom::Parts(parts) => return parts.iter().flat_map(key_fields).collect(),
+    };
+    field.into_iter().collect()
+}
+
+/// The fields from which a source takes its event type.
+fn type_fields(routing: &RoutingConfig) -> Vec<Field> {
+    let fields = routing.event_type.iter().filter_map(|part| match part {
+        TypePart::Header(name) => Some(Field::Header(name.to_ascii_lowercase())),
+        TypePart::Json(names, _) => JsonPath::new(names).ok().map(Field::Json),
+        TypePart::Form(name) => Some(Field::Form(name.clone())),
+    });
+    fields.collect()
+}
+
+/// Writes the event type, divided at its dots if it has several fields. A hook without a type would pass every `events` filter.
+fn set_type(draft: &mut Draft<'_>, fields: &[Field], args: &Options) -> Result<(), SignError> {
+    if args.event_type.is_none()
+        && fields
+            .first()
+            .is_some_and(|first| draft.get(first).is_some())
+    {
+        return Ok(());
+    }
+    let parts = args
+        .event_type
+        .as_deref()
+        .unwrap_or(DEFAULT_TYPE)
+        .splitn(fields.len(), '.');
+    for (field, part) in fields.iter().zip(parts) {
+        if args.event_type.is_some() || args.data.is_none() || !field.is_in_body() {
+            draft.set(field, part)?;
+        }
+    }
+    Ok(())
 }

@@ -14,8 +14,8 @@ use rustls::{
     ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme, StreamOwned,
 };
 
-use super::draft::Draft;
 use crate::config::Config;
+use crate::delivery::signing::Draft;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
@@ -31,15 +31,16 @@ pub(crate) fn local_address(ip: IpAddr, port: u16) -> SocketAddr {
 }
 
 /// Returns the status and body of the response. The headers of `draft` must be valid.
-pub(super) fn post(
+pub(super) fn send(
     config: &Config,
     to: SocketAddr,
+    method: &str,
     path: &str,
-    draft: &Draft,
+    draft: &Draft<'_>,
 ) -> io::Result<(u16, String)> {
     let request = encode(
-        "POST",
-        &format!("{path}{}", draft.query),
+        method,
+        &crate::syntax::target::join(path, "", &draft.query),
         &draft.headers,
         &draft.body,
     );

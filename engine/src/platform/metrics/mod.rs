@@ -6,13 +6,15 @@
 //! block with atomic additions.
 //!
 //! Names and label sets are defined in `families`. Label values are constants or the names of sources and
-//! sinks, never request data. The number of managed sources and sinks with their own series is limited, and
+//! sinks. Only `event_types` uses request data.
+//! The number of managed sources and sinks with their own series is limited, and
 //! further ones count as `other`. The intake families exist only if an intake log is configured.
 //!
 //! Recording never allocates. Rendering allocates, and runs on the core that serves the scrape, in slices
 //! between which the core can yield.
 
 pub(crate) mod added;
+pub(crate) mod event_types;
 pub mod families;
 pub mod histogram;
 pub(crate) mod recent;
@@ -117,6 +119,7 @@ pub struct Registry {
     source_sinks: Slots<[String; 2]>,
     /// By tenant, source and sink, because a managed source can have the name of a file source.
     source_sink_labels: Mutex<HashMap<[Vec<u8>; 3], SourceSinkLabel>>,
+    event_types: event_types::EventTypes,
     cores: Vec<Block>,
     node: Block,
 }
@@ -145,6 +148,7 @@ impl Registry {
             })
             .collect();
         Arc::new(Registry {
+            event_types: event_types::EventTypes::new(config.cores.max(1), sources.len()),
             starts,
             sources,
             sinks,

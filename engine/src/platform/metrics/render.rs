@@ -40,7 +40,10 @@ impl Renderer {
     /// millisecond, regardless of the number of sources.
     pub fn next_slice(&mut self, out: &mut String) -> bool {
         let Some(metric) = MetricId::all().nth(self.next) else {
-            return false;
+            self.at += SLICE_SERIES;
+            return self
+                .registry
+                .write_event_types(self.at - SLICE_SERIES, SLICE_SERIES, out);
         };
         let (registry, family) = (&self.registry, metric.family());
         let series = used_series(registry, family);
@@ -220,7 +223,7 @@ fn labels_of(registry: &Registry, family: &Family, series: usize) -> Option<Stri
     Some(parts.collect::<Vec<_>>().join(","))
 }
 
-fn escaped(value: &str) -> String {
+pub(super) fn escaped(value: &str) -> String {
     value
         .replace('\\', "\\\\")
         .replace('"', "\\\"")

@@ -10,6 +10,7 @@ pub(crate) mod jwt;
 mod keys;
 mod serving;
 mod settings;
+mod sign_as;
 mod signatures;
 
 use std::cell::RefCell;

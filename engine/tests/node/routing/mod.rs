@@ -6,6 +6,7 @@ mod filters;
 mod groups;
 mod operator;
 mod recipes;
+mod request_shape;
 mod transform;
 mod whole_batches;
 

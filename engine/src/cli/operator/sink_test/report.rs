@@ -66,6 +66,7 @@ impl SinkPreview {
             "key_from fails, so the default key is used",
             &self.key_error,
         );
+        add("Request", &self.request);
         add("Message key", &self.key);
         self.hints
             .iter()

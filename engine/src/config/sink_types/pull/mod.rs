@@ -55,7 +55,10 @@ fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
             Fault::Missing(": consumers authenticate with it".into()),
         );
     }
-    let keys = verify::decode_whsec(r, "secret", &secrets);
+    let keys = match crate::config::sink_request::signs_as_provider(r) {
+        true => secrets.clone(),
+        false => verify::decode_whsec(r, "secret", &secrets),
+    };
     if keys.iter().any(|key| key.len() < SECRET_BYTES_MIN) {
         r.fault(
             "secret",

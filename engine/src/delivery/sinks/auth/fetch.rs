@@ -115,7 +115,7 @@ pub(super) async fn post_form(
         }
     };
     let mut response = Response::default();
-    let sent = http.exchange(&headers, form, &mut response).await;
+    let sent = http.exchange(None, &headers, form, &mut response).await;
     sent.map_err(|error| TokenError::Unreachable(error.to_string()))?;
     Ok(response)
 }

@@ -1,0 +1,230 @@
+//! The keys of an HTTP or pull sink that make its request depend on the hook or on the source's scheme.
+
+use super::routing::EXPRESSION;
+use super::scheme::{Proof, SchemeKeys, decode_secrets, forbid};
+use super::{SinkUrl, VerifyConfig};
+use crate::config::Secret;
+use crate::config::key::Key;
+use crate::config::text::{self, Rule, rule};
+use crate::config::values::Reader;
+use crate::expression::{Expression, Variable};
+use crate::syntax::field_scan::FieldSet;
+use crate::syntax::template::Part;
+use crate::syntax::{is_signature_name, same_name};
+
+const TYPES: &[&str] = &["http", "pull"];
+const PARTS: [&str; 3] = ["method", "sub_path", "query"];
+pub(crate) const EXPRESSION_KEYS: [&str; 3] = ["path_from", "query_from", "headers_from"];
+
+static PART: Rule = rule("method, sub_path or query", "", |text| {
+    PARTS.contains(&text).then_some(()).ok_or("")
+});
+
+#[rustfmt::skip]
+pub(in crate::config) const KEYS: &[Key] = &[
+    Key::word("sources.*.sinks.#.sign_as", &["standard_webhooks", "provider"], "`provider` signs verified hooks in the source's scheme. `secret` then has the provider's format.").or_computed("standard_webhooks").types(TYPES).live(),
+    Key::text("sources.*.sinks.#.signed_url", &text::SINK_URL, "The URL that the handler verifies, if the provider signs one.").or_computed("url").types(TYPES).live(),
+    Key::texts("sources.*.sinks.#.forward", &PART, "The parts of the provider's request to pass on.").types(TYPES).live(),
+    Key::text("sources.*.sinks.#.path_from", &EXPRESSION, "A path to append to the URL, such as `[\"users\", body.id]`.").types(TYPES).live(),
+    Key::text("sources.*.sinks.#.query_from", &EXPRESSION, "Query parameters to add, such as `{\"id\": body.id}`.").types(TYPES).live(),
+    Key::text("sources.*.sinks.#.headers_from", &EXPRESSION, "Headers to add, such as `{\"X-User\": body.id}`.").types(TYPES).live(),
+];
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct RequestRules {
+    pub(crate) forwards_method: bool,
+    pub(crate) forwards_sub_path: bool,
+    pub(crate) forwards_query: bool,
+    /// In the order of [`EXPRESSION_KEYS`].
+    pub(crate) expressions: [Option<Expression>; 3],
+    /// The fields of the body that they read.
+    pub(crate) fields: FieldSet,
+    /// The names in `headers_from`, as written.
+    pub(crate) header_names: Vec<String>,
+    /// The decoded secrets of `sign_as: provider`.
+    pub(crate) provider_keys: Option<Vec<Secret>>,
+    pub(crate) signed_url: Option<SinkUrl>,
+}
+
+pub(in crate::config) fn signs_as_provider(sink: &Reader<'_>) -> bool {
+    sink.text("sign_as") == "provider"
+}
+
+impl RequestRules {
+    /// Returns `None` if the sink `r` has none of the keys.
+    pub(in crate::config) fn read(
+        r: &Reader<'_>,
+        source: &Reader<'_>,
+        verify: &VerifyConfig,
+    ) -> Option<RequestRules> {
+        let signs = signs_as_provider(r);
+        forbid(
+            r,
+            "signed_url",
+            r.has("signed_url") && !signs,
+            "needs sign_as: provider",
+        );
+        if !signs && !r.has("forward") && !EXPRESSION_KEYS.iter().any(|key| r.has(key)) {
+            return None;
+        }
+        let parts = r.texts("forward").unwrap_or_default();
+        let [forwards_method, forwards_sub_path, forwards_query] =
+            PARTS.map(|part| parts.iter().any(|listed| listed == part));
+        let expressions = EXPRESSION_KEYS.map(|key| read_expression(r, key, source));
+        Some(RequestRules {
+            forwards_method,
+            forwards_sub_path,
+            forwards_query,
+            fields: FieldSet::new(
+                expressions
+                    .iter()
+                    .flatten()
+                    .flat_map(Expression::body_paths),
+            ),
+            header_names: expressions[2]
+                .as_ref()
+                .map_or_else(Vec::new, |map| read_header_names(r, map)),
+            expressions,
+            provider_keys: signs.then(|| read_keys(r, &source.at("verify"), verify)),
+            signed_url: r
+                .text_opt("signed_url")
+                .and_then(|url| text::parse_url(&url).ok()),
+        })
+    }
+}
+
+fn read_expression(r: &Reader<'_>, key: &str, source: &Reader<'_>) -> Option<Expression> {
+    let text = r.text_opt(key)?;
+    // A path with a missing part would name another resource.
+    let compiled = if key == "path_from" {
+        Expression::compile_key(&text)
+    } else {
+        Expression::compile(&text)
+    };
+    let expression = compiled
+        .inspect_err(|error| forbid(r, key, true, &error.to_string()))
+        .ok()?;
+    let lacks_type = expression.reads(Variable::Event) && !source.at("event_type").present();
+    forbid(
+        r,
+        key,
+        lacks_type,
+        "needs an event type; add event_type to the source",
+    );
+    let encodes = key == "path_from" && text.replace(' ', "").contains("|urlencode");
+    forbid(
+        r,
+        key,
+        encodes,
+        "is percent-encoded by the node; remove urlencode. To encode slashes too, write a list: [\"users\", body.id]",
+    );
+    Some(expression)
+}
+
+fn read_header_names(r: &Reader<'_>, map: &Expression) -> Vec<String> {
+    let (key, names) = ("headers_from", map.constant_names());
+    forbid(
+        r,
+        key,
+        names.is_none(),
+        "must be a map with constant names, such as {\"X-User\": body.id}",
+    );
+    let mut taken = fixed_headers(r);
+    for name in names.iter().flatten() {
+        if let Err(why) = (text::SINK_HEADER.check)(name) {
+            forbid(r, key, true, &format!("{name:?}: {why}"));
+        }
+        let is_taken = taken
+            .iter()
+            .any(|other| same_name(other.as_bytes(), name.as_bytes()))
+            || (r.text("auth.type") == "aws_sigv4"
+                && name.to_ascii_lowercase().starts_with("x-amz-"));
+        forbid(
+            r,
+            key,
+            is_taken,
+            &format!("{name:?} is repeated, or is set by headers or auth"),
+        );
+        taken.push(name.clone());
+    }
+    names.unwrap_or_default()
+}
+
+/// The names that `headers` and `auth` set.
+fn fixed_headers(r: &Reader<'_>) -> Vec<String> {
+    let names = r
+        .pairs("headers")
+        .into_iter()
+        .map(|(name, _)| name.to_ascii_lowercase());
+    names
+        .chain(r.at("auth").present().then(|| "authorization".into()))
+        .collect()
+}
+
+/// Checks that the source's scheme can be signed, and decodes the sink's secrets like those of the source.
+fn read_keys(r: &Reader<'_>, section: &Reader<'_>, verify: &VerifyConfig) -> Vec<Secret> {
+    let refuse = |is_wrong: bool, why: &str| {
+        forbid(
+            r,
+            "sign_as",
+            is_wrong && !r.values.faulty(&section.path),
+            why,
+        )
+    };
+    refuse(
+        *verify == VerifyConfig::None,
+        "provider needs a scheme, but the source verifies nothing; set its provider or verify",
+    );
+    refuse(
+        verify.secrets().is_empty() && !matches!(verify, VerifyConfig::Basic { .. }),
+        "provider needs a shared secret, but this provider signs with a private key that only it has; remove sign_as",
+    );
+    let mut own = verify.signature_headers();
+    own.extend(verify.token_header().map(String::from));
+    for name in fixed_headers(r) {
+        let why =
+            format!("provider cannot be combined with the header {name} from headers or auth");
+        refuse(
+            own.contains(&name) || is_signature_name(name.as_bytes()),
+            &why,
+        );
+    }
+    let signs_url = matches!(verify, VerifyConfig::Custom(custom)
+        if custom.schemes().iter().any(|scheme| scheme.keys == SchemeKeys::Secrets && scheme.signed.contains(&Part::Url)));
+    forbid(
+        r,
+        "signed_url",
+        signs_url && !r.has("signed_url") && r.text("type") == "pull",
+        "is required, because this provider signs the URL; set it to the URL that the handler verifies, such as that of --forward-to",
+    );
+    forbid(
+        r,
+        "secret",
+        !r.has("secret"),
+        "is required with sign_as: provider; use the secret with which the handler verifies",
+    );
+    match section.text("type").as_str() {
+        "standard_webhooks" => decode_secrets(r, "whsec_base64"),
+        _ => decode_secrets(
+            r,
+            &section
+                .text_opt("secret_decode")
+                .unwrap_or_else(|| "raw".into()),
+        ),
+    }
+}
+
+impl VerifyConfig {
+    /// The header of a token or a password.
+    pub(crate) fn token_header(&self) -> Option<&str> {
+        match self {
+            VerifyConfig::Bearer { header, .. } => Some(header),
+            VerifyConfig::Basic { .. } => Some("authorization"),
+            VerifyConfig::Custom(custom) => match &custom.proof {
+                Proof::Jwt(jwt) if !jwt.is_body => Some(&jwt.header),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+}

@@ -12,7 +12,7 @@ from pathlib import Path
 from terminal import BINARY, REPOSITORY, Terminal, wait_until
 
 PORTS = {"node": (4000, 4002), "consumer": (8080,)}
-SERVERS = {"node": r"(\S*/)?ankusa serve\b", "consumer": r"(python3|node) \S*consumer\."}
+SERVERS = {"node": r"(\S*/)?ankusa serve\b", "consumer": r"(python3|node) \S*(consumer|handler)\."}
 # These only read, and their output depends on deliveries, which are asynchronous.
 QUERY = r"tail |ankusa (status|hook find)\b"
 BUILD = 'mkdir -p target/release && ln -sf "$ANKUSA_BINARY" target/release/ankusa'
@@ -114,6 +114,9 @@ class Reader:
         self.check_ports()
         self.commands.append(command)
         if re.fullmatch(r"sudo apt-get update && sudo apt-get install -y [\w+ -]+", command):
+            return
+        if command.endswith(" && pip install stripe"):
+            # The gate has installed a pinned version.
             return
         if command == "drills/check":
             # The gate runs this test, so the test cannot run the gate.

@@ -44,10 +44,12 @@ class Pages(unittest.TestCase):
     def test_tutorial(self) -> None:
         self.assert_ends_with_a_hook(follow(tutorial()))
 
-    def test_tutorial_with_the_node_js_consumer(self) -> None:
-        python, node = "python3 ../docs/examples/consumer.py", "node ../docs/examples/consumer.mjs"
-        self.assertIn(f"`{node}`", tutorial())
-        self.assertIn(node, follow(tutorial().replace(python, node)))
+    def test_the_example_consumers_accept_the_default_signature(self) -> None:
+        page, _ = tutorial().replace(" --sign-as provider", "").split("\n## 5.")
+        page = page.replace("processed invoice.paid ", "processed default:payments:")
+        for consumer in ["python3 ../docs/examples/consumer.py", "node ../docs/examples/consumer.mjs"]:
+            start = f'export SINK_WHSEC="$(cat ankusa.sink-secret)"\n{consumer}'
+            self.assertIn(consumer, follow(page.replace("python3 ../docs/examples/stripe_handler.py", start)))
 
     def test_a_port_in_use_fails_the_test_and_gets_no_connection(self) -> None:
         require_free(4000)

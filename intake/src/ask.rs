@@ -87,13 +87,13 @@ pub fn wait_for<F: Future>(future: F) -> F::Output {
 }
 
 /// The receiving half of a replay that runs on a background thread.
-pub(crate) struct FedReplay(mpsc::Receiver<Result<Chunk, AskError>>);
+pub struct FedReplay(mpsc::Receiver<Result<Chunk, AskError>>);
 
 /// The sending half of a replay.
-pub(crate) struct Feed(mpsc::Sender<Result<Chunk, AskError>>);
+pub struct Feed(mpsc::Sender<Result<Chunk, AskError>>);
 
 /// A stream that holds at most `bound` chunks.
-pub(crate) fn stream(bound: usize) -> (Feed, FedReplay) {
+pub fn stream(bound: usize) -> (Feed, FedReplay) {
     // The channel adds one slot for each sender.
     let (sender, receiver) = mpsc::channel(bound.saturating_sub(1));
     (Feed(sender), FedReplay(receiver))
@@ -101,7 +101,7 @@ pub(crate) fn stream(bound: usize) -> (Feed, FedReplay) {
 
 impl Feed {
     /// Queues a chunk once there is space. Returns false if the reader is gone.
-    pub(crate) async fn push(&mut self, chunk: Result<Chunk, AskError>) -> bool {
+    pub async fn push(&mut self, chunk: Result<Chunk, AskError>) -> bool {
         poll_fn(|cx| self.0.poll_ready(cx)).await.is_ok() && self.0.start_send(chunk).is_ok()
     }
 

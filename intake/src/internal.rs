@@ -1,8 +1,11 @@
 //! Items for the other crates of this workspace. They are not offered to other programs and can
 //! change in any release.
 
+pub use crate::ask::{FedReplay, Feed, stream};
+pub use crate::memory::external::{Appender, Queued, header_names, wrap, wrapped};
 use crate::producer::{Message, Producer, SendError, THROTTLED};
 pub use crate::record::sinks::{SinksOf, join_sinks, split_sinks, write_sinks};
+pub use crate::replay::{Chunker, gap_chunk, gap_start};
 
 /// What a broker says about the topic or subject of a sink. Each variant has a text for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,4 +45,9 @@ pub fn kafka_retention_ms(log: &crate::kafka::KafkaLog) -> Option<u64> {
 /// The stream's `max_age` as of the last `verify`. `None` if it is unknown or unlimited.
 pub fn jetstream_retention_ms(log: &crate::jetstream::JetstreamLog) -> Option<u64> {
     *crate::ask::lock(&log.retention_ms)
+}
+
+/// The header values of a record that readers skip.
+pub fn probe_headers(node: &[u8]) -> [&[u8]; 3] {
+    crate::record::probe_headers(node)
 }

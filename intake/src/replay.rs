@@ -15,7 +15,8 @@ const NAMED_MAX: usize = 100;
 /// A chunk ends after this many skipped records, so that the reader sees progress.
 const SILENT_MAX: usize = 50_000;
 
-pub(crate) struct Chunker {
+/// Builds the chunks of one replay.
+pub struct Chunker {
     request: ReplayRequest,
     /// See [`crate::IntakeLog::replay_with_sinks`].
     with_sinks: bool,
@@ -25,7 +26,8 @@ pub(crate) struct Chunker {
 }
 
 impl Chunker {
-    pub(crate) fn new(request: ReplayRequest, with_sinks: bool) -> Chunker {
+    /// Starts the first chunk.
+    pub fn new(request: ReplayRequest, with_sinks: bool) -> Chunker {
         Chunker {
             request,
             with_sinks,
@@ -36,7 +38,7 @@ impl Chunker {
     }
 
     /// Adds a record. Returns true if the chunk is full and should be sent.
-    pub(crate) fn add<'a>(
+    pub fn add<'a>(
         &mut self,
         position: u64,
         headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
@@ -111,9 +113,29 @@ impl Chunker {
     }
 
     /// Returns the last chunk, which reports that everything below `head` was read.
-    pub(crate) fn finish(&mut self, head: u64) -> Chunk {
+    pub fn finish(&mut self, head: u64) -> Chunk {
         let mut chunk = self.take();
         chunk.read_below = chunk.read_below.max(head);
         chunk
+    }
+}
+
+const MISSING: &str = "missing";
+
+/// A chunk that stands for positions which the log should hold and does not.
+pub fn gap_chunk(gap: std::ops::Range<u64>, why: &'static str) -> Chunk {
+    Chunk {
+        read_below: gap.end,
+        skipped: vec![(MISSING, gap.end - gap.start)],
+        malformed: vec![(gap.start, why)],
+        ..Chunk::default()
+    }
+}
+
+/// The first missing position, if this is a [`gap_chunk`].
+pub fn gap_start(chunk: &Chunk) -> Option<u64> {
+    match chunk.skipped[..] {
+        [(MISSING, count)] => Some(chunk.read_below - count),
+        _ => None,
     }
 }

@@ -175,7 +175,7 @@ fn intake_view(intake: &Intake, shards: &[api::Shard]) -> api::IntakePosition {
         state: intake.word().into(),
         reason: intake.reason(),
         breaker: intake.log.breaker().word().into(),
-        log: intake.adapter.log().ready().to_string(),
+        log: intake.readiness_text(intake.adapter.log().ready()),
     }
 }
 

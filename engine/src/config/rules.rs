@@ -298,7 +298,12 @@ fn dual(c: &Config, r: &Rules<'_>) {
         "wal.type is dual",
     );
     let Some(intake) = &c.intake else { return };
-    if found("intake.type") {
+    if found("intake.type")
+        && super::values::Reader::new(r.values)
+            .at("intake")
+            .text("type")
+            != "bucket"
+    {
         match intake.kind {
             IntakeType::Kafka => kafka(&intake.kafka, r),
             IntakeType::Jetstream => jetstream(intake, r),

@@ -194,6 +194,9 @@ fn try_finish(fleet: &Fleet) -> Result<bool, RetireError> {
     super::counts::save_own(fleet, &backup);
     write_mark(&fleet.config())?;
     write(fleet, &fleet.id, &own, found.numbers, false)?;
+    remove_log(fleet, &fleet.id, |log| {
+        crate::host_loss::log_trim::first_needed(&backup.manifest, log)
+    });
     Ok(true)
 }
 
@@ -225,7 +228,43 @@ pub(super) fn write(
     };
     let number = (node.beat.max(node.retirement_number + 1)).max(fleet.system.wall_ms());
     Directory::of(&fleet.place()).add_retirement(id, number, &retirement)?;
+    let rescue = node
+        .current_rescue()
+        .filter(|record| record.stage == Stage::Complete);
+    if let Some(Record { cursor, .. }) = rescue.filter(|_| !is_watched && id != fleet.id) {
+        remove_log(fleet, id, |log| {
+            cursor
+                .ranges
+                .first()
+                .filter(|_| cursor.log == log)
+                .map_or(0, |range| range.below)
+        });
+    }
     fleet.registry.refresh(fleet, false).map(drop)
+}
+
+/// Deletes a retired node's records from an intake log in `backup.store`. `taken_over` gives, for the log's
+/// identity, the position below which other nodes have the hooks.
+fn remove_log(fleet: &Fleet, id: &str, taken_over: impl FnOnce(&str) -> u64) {
+    let Some(log) = fleet
+        .node
+        .intake
+        .as_ref()
+        .and_then(|intake| intake.adapter.bucket())
+    else {
+        return;
+    };
+    let prefix = log.of_node(id).prefix();
+    if let Err(error) = prefix
+        .identity()
+        .and_then(|log| prefix.trim(taken_over(&log.unwrap_or_default())))
+    {
+        tracing::warn!(
+            node = id,
+            "the intake log of the retired node stays in {}: {error}",
+            prefix.describe()
+        );
+    }
 }
 
 fn mark(config: &Config) -> PathBuf {

@@ -101,11 +101,14 @@ async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
     let mut logged_errors = Vec::new();
     let (mut peak_ms, mut peak_until_us) = (0, 0);
     loop {
+        if let Some(log) = intake.adapter.bucket() {
+            log.set_config(&core.config.borrow());
+        }
         let readiness = intake.adapter.log().ready();
         // Pass on only changes, so that a stale status cannot override a more recent confirmation.
         if last != Some(readiness) {
             if last.is_some() || readiness != Readiness::Unknown {
-                tracing::info!("intake log status: {readiness}");
+                tracing::info!("intake log status: {}", intake.readiness_text(readiness));
             }
             intake.log.set_readiness(readiness);
             last = Some(readiness);

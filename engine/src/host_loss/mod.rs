@@ -5,6 +5,7 @@
 
 pub mod backup;
 pub(crate) mod log_monitor;
+pub(crate) mod log_trim;
 pub(crate) mod lost_periods;
 pub(crate) mod placement;
 pub(crate) mod recent_losses;

@@ -16,6 +16,8 @@ pub(crate) struct Placement {
     pub(crate) has_local_archive: bool,
     /// Backups are enabled, and no store of them would survive.
     pub(crate) has_only_local_backups: bool,
+    /// The intake log is in `backup.store`, which would not survive.
+    pub(crate) has_local_log: bool,
 }
 
 /// The device and the file system of a directory, or of the nearest parent that exists.
@@ -47,6 +49,7 @@ impl Placement {
                 FsTrust::Tested(_) | FsTrust::Unknown(_) => None,
             },
             has_local_archive: archive.enabled && archive.store.as_ref().is_some_and(is_local),
+            has_local_log: config.has_bucket_log() && backup.store.as_ref().is_some_and(is_local),
             has_only_local_backups: backup.enabled
                 && backup.store.iter().chain(&backup.secondary).all(is_local),
         }
@@ -79,7 +82,10 @@ impl Placement {
             );
         }
         let elsewhere = "a bucket, or to a file system that survives this host";
-        if self.has_only_local_backups {
+        if self.has_local_log {
+            let message = "The intake log and the backups in backup.store are on the file system of the data directory or in memory, and would be lost with this host.";
+            add("backup.store", Code::BackupsOnDataDisk, message, elsewhere);
+        } else if self.has_only_local_backups {
             let message = "The backups are on the file system of the data directory or in memory, and would be lost with this host.";
             add("backup.store", Code::BackupsOnDataDisk, message, elsewhere);
         }

@@ -66,6 +66,15 @@ pub fn dual_line(guarantee: &DualGuarantee<'_>) -> String {
     )
 }
 
+/// Like [`dual_line`], for an intake log in `backup.store`.
+pub(super) fn bucket_line(config: &Config, log: &str) -> String {
+    format!(
+        "store at {}. Before a hook is acknowledged, it is synced to disk and confirmed by the intake log at {log}. An acknowledged hook is lost only when the data directory and backup.store are lost together. Backups run every {}.",
+        config.node.data_dir.display(),
+        interval(config.backup.interval_ms)
+    )
+}
+
 /// The startup line that states the listening addresses.
 pub fn listening_line(config: &Config, ingest: SocketAddr, admin: Option<SocketAddr>) -> String {
     let line = format!("listening: hooks on {}://{ingest}", scheme(config));

@@ -53,6 +53,15 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     refuse_foreign(core.facts.intake_node.as_deref(), &intake.node)?;
     crate::host_loss::log_monitor::keep(core, intake);
     startup::all_open(core).await;
+    if let Some(log) = intake.adapter.bucket() {
+        let facts = core.keeper.facts();
+        retry_until_ok(core, intake, |_| {
+            log.attach(&intake.log, facts.intake_log.as_deref(), facts.incarnation)
+        })
+        .await;
+        let (system, backups) = (core.node.system.clone(), core.backups.clone());
+        log.spawn(move |log| crate::host_loss::log_trim::run(&system, log, &backups));
+    }
     let mut stored = core.facts.intake_partition;
     if stored.is_some() {
         let topic = retry_until_ok(core, intake, |log| log.verify(intake.topic.expected)).await;
@@ -239,6 +248,9 @@ async fn stay_unready(core: &Rc<Core>, intake: &Arc<Intake>, why: &str) -> Resul
 
 /// The startup line that states the durability guarantee.
 fn guarantee(config: &Config, intake: &Intake) -> String {
+    if let Some(log) = intake.adapter.bucket() {
+        return super::banner::bucket_line(config, &log.describe());
+    }
     let log = match intake.is_verifying {
         true => intake.adapter.log().describe(),
         false => format!("`{}` (intake topic settings UNVERIFIED)", intake.topic.name),

@@ -13,6 +13,7 @@ pub(crate) mod http_client;
 pub mod logging;
 pub mod mesh;
 pub mod metrics;
+pub(crate) mod objects;
 pub(crate) mod pool;
 pub(crate) mod random;
 pub mod runtime;

@@ -6,6 +6,7 @@
 //! It gives *no* protection against the loss of the host. Publishing takes a short lock per batch,
 //! which a real adapter must not do. See `worker` for the invariants and threading.
 
+pub(crate) mod external;
 mod fault;
 mod file;
 mod publisher;
@@ -70,6 +71,7 @@ pub struct MemoryLog {
     unclean: Arc<AtomicBool>,
     dir: PathBuf,
     _closer: Arc<Closer>,
+    external: Option<Arc<dyn external::Appender>>,
 }
 
 impl MemoryLog {
@@ -112,6 +114,7 @@ impl MemoryLog {
             dir: options.dir,
             _closer: Arc::new(Closer(Arc::clone(&shared), Some(thread))),
             shared,
+            external: None,
         })
     }
 

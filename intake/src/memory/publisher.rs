@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 use super::MemoryLog;
+use super::external::Queued;
 use super::worker::{Headers, Mailbox, Op, Record};
 use crate::ask::lock;
 use crate::attempts::Attempts;
@@ -60,7 +61,7 @@ impl MemoryPublisher {
         room: &mut HeaderRoom,
         now_us: u64,
         deadline_us: u64,
-    ) -> Op {
+    ) -> Queued {
         let head = RecordHead {
             node: &self.node,
             shard: out.shard,
@@ -80,7 +81,7 @@ impl MemoryPublisher {
             .attempts
             .borrow_mut()
             .add(out.token, floor, now_us, deadline_us, out.value);
-        Op::Publish(Arc::clone(&self.mailbox), key, record)
+        Queued(Arc::clone(&self.mailbox), key, record)
     }
 }
 
@@ -112,7 +113,13 @@ impl Publisher for MemoryPublisher {
             }
             ops.push(self.op(out, sinks, &mut room, now_us, deadline_us));
         }
-        self.log.shared.send(ops.into_iter());
+        match &self.log.external {
+            Some(log) => log.append(ops),
+            None => self.log.shared.send(
+                ops.into_iter()
+                    .map(|Queued(mailbox, key, record)| Op::Publish(mailbox, key, record)),
+            ),
+        }
     }
 
     fn poll_answers(&self, cx: &mut Context<'_>, out: &mut Vec<Answer>) -> Poll<()> {

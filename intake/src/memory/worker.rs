@@ -63,7 +63,7 @@ impl Headers {
         Headers { values: all, ends }
     }
 
-    fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
         let mut from = 0;
         let fixed = NAMES.into_iter().zip(self.ends).map(move |(name, end)| {
             let value = &self.values[from..end as usize];

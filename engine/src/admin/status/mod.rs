@@ -156,7 +156,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         min_free_bytes: gauge(Metric::StoreMinFreeBytes),
     });
     let now_ms = core.host.wall_ms();
-    let (mode, promise) = risk::promise(config.wal.kind);
+    let (mode, promise) = risk::promise(&config);
     let placement = risk::placement(core);
     let mut view = Status {
         instance: config.node.name.clone(),

@@ -14,8 +14,12 @@ pub(super) fn placement(core: &Core) -> Placement {
 }
 
 /// The name of the mode, and what a 2xx response guarantees in it.
-pub(super) fn promise(mode: WalType) -> (&'static str, &'static str) {
-    match mode {
+pub(super) fn promise(config: &Config) -> (&'static str, &'static str) {
+    match config.wal.kind {
+        WalType::Dual if config.has_bucket_log() => (
+            "dual",
+            "Each hook is synced to disk and stored in the intake log in backup.store before it is acknowledged. Quarantined hooks are only synced to disk.",
+        ),
         WalType::Disk => (
             "disk",
             "Each hook is synced to this host's disk before it is acknowledged.",
@@ -39,6 +43,12 @@ pub(super) fn at_risk(config: &Config, placement: Placement, backup: &str) -> &'
         .is_some_and(|intake| intake.kind != IntakeType::Memory);
     match (has_remote_log, backup) {
         _ if config.wal.kind == WalType::None => "Nothing: this node stores no hooks.",
+        _ if config.has_bucket_log() && !placement.has_local_log => {
+            "Nothing, unless backup.store is lost together with this host."
+        }
+        _ if placement.has_local_log && placement.has_only_local_backups => {
+            "Losing this host would lose all undelivered hooks: backup.store, with the intake log, is on it too. Losing only the data directory would lose none."
+        }
         (true, _) if placement.has_only_local_backups => {
             "Losing this host would lose the backups, and with them all undelivered hooks that are not in the intake log."
         }
@@ -100,6 +110,7 @@ mod tests {
             let placement = Placement {
                 has_local_archive,
                 has_only_local_backups,
+                has_local_log: false,
                 unsafe_fs: Some("tmpfs"),
             };
             let mut view = Status {

@@ -25,7 +25,7 @@ fn compare(config: &Config) -> Option<Check> {
     let intake = config
         .intake
         .as_ref()
-        .filter(|intake| intake.kind != IntakeType::Memory)?;
+        .filter(|intake| intake.kind != IntakeType::Memory || config.has_bucket_log())?;
     let manifest = newest_backup(config)?;
     // A backup from disk mode has no position in the log.
     let partition = manifest.store.intake_partition?;
@@ -33,9 +33,16 @@ fn compare(config: &Config) -> Option<Check> {
         Topic::of(config, intake),
         Adapter::open(config, intake).ok()?,
     );
-    let identity = block_on(adapter.log().verify(topic.expected))
-        .ok()?
-        .identity;
+    let identity = match adapter.bucket().map(|log| log.prefix().identity()) {
+        // `verify` would create a missing log.
+        Some(Ok(identity)) => identity.unwrap_or_else(|| "none".into()),
+        Some(Err(error)) => return Some(Check::warning(NAME, error)),
+        None => {
+            block_on(adapter.log().verify(topic.expected))
+                .ok()?
+                .identity
+        }
+    };
     let backup = format!(
         "backup {} of {}",
         manifest.number,

@@ -4,8 +4,9 @@ use ankusa_intake::Verified;
 use futures_lite::future::block_on;
 
 use super::Check;
+use crate::commit::log::bucket::BucketLog;
 use crate::commit::log::{Adapter, Topic};
-use crate::config::{Config, IntakeType, WalType};
+use crate::config::{Config, IntakeConfig, IntakeType, ObjectStoreConfig, WalType};
 use crate::host_loss::backup::stores::{Stores, open_objects};
 use crate::platform::system::System;
 
@@ -15,6 +16,9 @@ pub(super) fn intake(config: &Config) -> Vec<Check> {
     let Some(intake) = &config.intake else {
         return Vec::new();
     };
+    if config.has_bucket_log() {
+        return vec![Check::of(INTAKE, bucket_log(config, intake))];
+    }
     if intake.kind == IntakeType::Memory {
         return vec![Check::warning(
             INTAKE,
@@ -46,6 +50,26 @@ pub(super) fn intake(config: &Config) -> Vec<Check> {
             .map(|finding| Check::warning(INTAKE, finding)),
     );
     checks
+}
+
+/// Creates no directory, because the node may run as another user.
+fn bucket_log(
+    config: &Config,
+    intake: &IntakeConfig,
+) -> Result<String, Box<dyn std::error::Error>> {
+    let prefix = BucketLog::open(&System::REAL, config, intake)?.prefix();
+    let place = prefix.describe();
+    let is_directory = matches!(config.backup.store, Some(ObjectStoreConfig::Local { .. }));
+    if is_directory && (prefix.check_mounted().is_err() || prefix.identity()?.is_none()) {
+        return Ok(format!(
+            "{place} does not exist; the first start creates and checks it"
+        ));
+    }
+    prefix.check_conditional_writes()?;
+    let head = prefix.bounds()?.head;
+    Ok(format!(
+        "{place} supports conditional writes, and ends at position {head}"
+    ))
 }
 
 /// Fails if a partition has too few in-sync replicas to confirm a hook, and warns if it lacks any.

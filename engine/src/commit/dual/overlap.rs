@@ -9,6 +9,8 @@ use ankusa_wal::LogOffset;
 pub(crate) struct Overlap {
     is_superseded: AtomicBool,
     offset_limit: AtomicU64,
+    /// See [`Overlap::note_unread`].
+    unread: AtomicU64,
 }
 
 impl Default for Overlap {
@@ -16,6 +18,7 @@ impl Default for Overlap {
         Overlap {
             is_superseded: AtomicBool::new(false),
             offset_limit: AtomicU64::new(u64::MAX),
+            unread: AtomicU64::new(u64::MAX),
         }
     }
 }
@@ -37,6 +40,23 @@ impl Overlap {
     }
 
     pub(crate) fn offset_limit(&self) -> LogOffset {
-        LogOffset(self.offset_limit.load(Ordering::Acquire))
+        // In this order, because `take_unread` sets the limit first.
+        let unread = self.unread.load(Ordering::Acquire);
+        LogOffset(self.offset_limit.load(Ordering::Acquire).min(unread))
+    }
+
+    /// Limits the offsets at once, because the adapter has found another writer's records at `position`.
+    /// Any thread may call this.
+    pub(crate) fn note_unread(&self, position: u64) {
+        self.unread.fetch_min(position, Ordering::AcqRel);
+    }
+
+    /// Passes a noted position to `watch`, which must limit the offsets and then read the log to its head.
+    pub(crate) fn take_unread(&self, watch: impl FnOnce(u64)) {
+        let position = self.unread.load(Ordering::Acquire);
+        if position != u64::MAX {
+            watch(position);
+            self.unread.store(u64::MAX, Ordering::Release);
+        }
     }
 }

@@ -12,8 +12,10 @@ use ankusa_intake::jetstream::{JetstreamLog, JetstreamSettings};
 use ankusa_intake::memory::{MemoryLog, MemoryOptions};
 use ankusa_intake::{AskError, IntakeLog, Publisher};
 
+use super::bucket::BucketLog;
 use crate::config::connection;
 use crate::config::{Config, IntakeConfig, IntakeType};
+use crate::platform::system::System;
 
 #[cfg(feature = "kafka")]
 use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
@@ -32,7 +34,7 @@ pub enum Adapter {
     /// Kafka.
     #[cfg(feature = "kafka")]
     Kafka(KafkaLog),
-    /// Files on this host.
+    /// A log without a broker: files on this host, or objects in `backup.store`.
     Memory(MemoryLog),
     /// NATS JetStream.
     Jetstream(JetstreamLog),
@@ -42,6 +44,24 @@ pub enum Adapter {
 }
 
 impl Adapter {
+    pub(crate) fn of_bucket(log: BucketLog) -> Adapter {
+        Adapter::Memory(ankusa_intake::internal::wrap(std::sync::Arc::new(log)))
+    }
+
+    /// The log, with `intake.type: bucket`.
+    pub(crate) fn bucket(&self) -> Option<&BucketLog> {
+        match self {
+            Adapter::Memory(handle) => ankusa_intake::internal::wrapped(handle),
+            _ => None,
+        }
+    }
+
+    /// The log that has the records of another node.
+    pub(crate) fn of_node(&self, node: &str) -> Adapter {
+        self.bucket()
+            .map_or_else(|| self.clone(), |log| Adapter::of_bucket(log.of_node(node)))
+    }
+
     /// How long the log keeps a record, as of the last check of its settings. `None` if that is unknown
     /// or unlimited.
     pub(crate) fn retention_ms(&self) -> Option<u64> {
@@ -71,6 +91,11 @@ impl Adapter {
                     .map(Adapter::Kafka)
                     .map_err(|e| format!("intake.kafka: {e}"))
             }
+            IntakeType::Memory if config.has_bucket_log() => {
+                BucketLog::open(&System::REAL, config, intake)
+                    .map(Adapter::of_bucket)
+                    .map_err(|e| format!("backup.store: {e}"))
+            }
             IntakeType::Memory => {
                 let dir = memory_dir(config, intake);
                 let log = MemoryLog::open(MemoryOptions {
@@ -94,6 +119,9 @@ impl Adapter {
 
     /// The node-wide interface of the log: metadata, checks and reading.
     pub fn log(&self) -> &dyn IntakeLog {
+        if let Some(log) = self.bucket() {
+            return log;
+        }
         match self {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log,
@@ -178,7 +206,7 @@ impl Adapter {
 
     /// Whether losing this host loses the log as well.
     pub fn is_on_this_host(&self) -> bool {
-        matches!(self, Adapter::Memory(_))
+        matches!(self, Adapter::Memory(_)) && self.bucket().is_none()
     }
 }
 

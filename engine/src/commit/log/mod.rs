@@ -7,6 +7,7 @@
 //! [`Intake::open`] runs on the main thread before the cores are pinned. Core 0 updates the status.
 
 mod adapter;
+pub(crate) mod bucket;
 mod lazy_publisher;
 mod memory;
 mod status;
@@ -18,6 +19,8 @@ pub use status::{Phase, Status};
 pub use topic::Topic;
 
 use std::sync::Arc;
+
+use ankusa_intake::Readiness;
 
 use crate::commit::dual::{DualSettings, NodeLog};
 use crate::config::Config;
@@ -64,7 +67,20 @@ impl Intake {
 
     /// Why the log keeps the node unready, or `None` if it does not.
     pub fn reason(&self) -> Option<String> {
-        self.status.reason(&self.log, self.adapter.log().ready())
+        let reason = self.status.reason(&self.log, self.adapter.log().ready())?;
+        let bucket = self
+            .adapter
+            .bucket()
+            .filter(|_| self.status.phase() == Phase::Serving);
+        Some(bucket.and_then(|log| log.error()).unwrap_or(reason))
+    }
+
+    /// A readiness of the adapter in words.
+    pub(crate) fn readiness_text(&self, readiness: Readiness) -> String {
+        match (readiness, self.adapter.bucket()) {
+            (Readiness::Unreachable, Some(_)) => "backup.store is unavailable".into(),
+            _ => readiness.to_string(),
+        }
     }
 }
 

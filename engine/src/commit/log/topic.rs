@@ -31,7 +31,13 @@ impl Topic {
         let nats = (intake.kind == IntakeType::Jetstream).then(|| jetstream_settings(intake));
         Topic {
             stream_command: nats.as_ref().map(|nats| nats.create_command(expected)),
-            name: nats.map_or_else(|| intake.topic.clone(), |nats| nats.stream),
+            name: match nats {
+                Some(nats) => nats.stream,
+                None if config.has_bucket_log() => {
+                    format!("{} in backup.store", super::bucket::ROOT)
+                }
+                None => intake.topic.clone(),
+            },
             brokers: intake.kafka.brokers.join(","),
             expected,
         }

@@ -1,10 +1,11 @@
 //! Rules for the backup stores, and the backup settings that are not fields of `BackupConfig`.
 //!
-//! Pure; runs at boot and offline.
+//! Runs at boot and offline.
 
 use std::time::Duration;
 
-use ankusa_recovery::internal::S3WriteOptions;
+use ankusa_recovery::internal::{S3WriteOptions, open_s3};
+use ankusa_recovery::objects::{BackupStore, LocalStore, S3Settings};
 
 use crate::config::text::{Rule, Show};
 use crate::config::values::Reader;
@@ -86,7 +87,42 @@ pub(super) fn take_keys(store: &mut Option<ObjectStoreConfig>, new: Option<&Obje
     }
 }
 
+impl ObjectStoreConfig {
+    /// Creates the client. Sends no request.
+    pub(crate) fn open(
+        &self,
+        s3_prefix: &str,
+        writes: &S3WriteOptions,
+    ) -> std::io::Result<Box<dyn BackupStore>> {
+        Ok(match self {
+            ObjectStoreConfig::Local { root } => Box::new(LocalStore(root.clone())),
+            ObjectStoreConfig::S3 {
+                bucket,
+                region,
+                endpoint,
+                access_key_id,
+                secret_access_key,
+            } => {
+                let keys = access_key_id.as_ref().zip(secret_access_key.as_ref());
+                let settings = S3Settings {
+                    bucket,
+                    prefix: s3_prefix,
+                    region,
+                    endpoint: endpoint.as_deref(),
+                    keys: keys.map(|(id, secret)| (id.expose_str(), secret.expose_str())),
+                };
+                Box::new(open_s3(&settings, writes)?)
+            }
+        })
+    }
+}
+
 impl Config {
+    /// Whether `intake.type` is `bucket`, for which the released `IntakeType` has no variant.
+    pub(crate) fn has_bucket_log(&self) -> bool {
+        self.intake.is_some() && self.effective_value("intake.type").as_str() == Some("bucket")
+    }
+
     /// `intake.new_node`.
     pub(crate) fn is_new_intake_node(&self) -> bool {
         self.effective_value("intake.new_node").as_bool() == Some(true)

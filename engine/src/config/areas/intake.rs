@@ -15,7 +15,7 @@ pub enum IntakeType {
     Kafka,
     /// JetStream.
     Jetstream,
-    /// Files on this host, for tests and trials.
+    /// No broker: `memory`, which is files on this host for tests and trials, or `bucket`.
     Memory,
 }
 
@@ -179,7 +179,7 @@ const OBJECTS: &[&str] = &["local", "s3"];
 
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::map("intake", "The intake log of `wal.type: dual`."),
-    Key::word("intake.type", &["kafka", "jetstream", "memory"], "The type of intake log. Required with `wal.type: dual`."),
+    Key::word("intake.type", &["bucket", "kafka", "jetstream", "memory"], "The type of intake log; `bucket` keeps it in `backup.store`. Required with `wal.type: dual`."),
     Key::text("intake.node_id", &text::LOG_NAME, "The id of this node in the intake log. A replacement host keeps it. Required with `wal.type: dual`."),
     Key::text("intake.fleet", &text::LOG_NAME, "The name shared by all nodes that use one topic or stream.").or("default"),
     Key::text("intake.topic", &text::TOPIC, "The Kafka topic. The node never creates it.").or_computed("ankusa.intake.<fleet>"),

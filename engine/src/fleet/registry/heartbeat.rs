@@ -187,7 +187,13 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
     let log = intake.map(|intake| {
         (
             intake.topic.name.clone(),
-            fleet.node.keeper.facts().intake_log,
+            // In a bucket, each node has a log of its own.
+            fleet
+                .node
+                .keeper
+                .facts()
+                .intake_log
+                .filter(|_| !config.has_bucket_log()),
         )
     });
     Some(Heartbeat {

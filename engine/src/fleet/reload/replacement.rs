@@ -15,7 +15,8 @@ pub(super) fn unsafe_settings(running: &Config, file: &Config) -> Vec<String> {
         ("backup.enabled", !file.backup.enabled),
         (
             "backup.store",
-            !stores.iter().any(|store| new_stores.contains(store)),
+            !stores.iter().any(|store| new_stores.contains(store))
+                || (running.has_bucket_log() && stores.first() != new_stores.first()),
         ),
         (
             "backup.signing_key",
@@ -23,6 +24,12 @@ pub(super) fn unsafe_settings(running: &Config, file: &Config) -> Vec<String> {
         ),
     ];
     match (&running.intake, &file.intake) {
+        (Some(_), Some(_)) if running.has_bucket_log() != file.has_bucket_log() => {
+            found.push(("intake.type", true))
+        }
+        (Some(old), Some(new)) if running.has_bucket_log() => {
+            found.push(("intake.node_id", old.node_id != new.node_id))
+        }
         (Some(old), Some(new)) => found.extend(log_changes(old, new)),
         (Some(_), None) => found.push(("wal.type", true)),
         (None, _) => found.extend([

@@ -53,7 +53,7 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
         }
         let intake = fleet.node.intake.as_deref();
         let intake = intake.filter(|_| facts.as_ref().is_none_or(|facts| facts.is_dual));
-        let log = intake.map(|intake| log_facts(&fleet.system, intake, facts.as_ref()));
+        let log = intake.map(|intake| log_facts(&fleet.system, intake, &lease.id, facts.as_ref()));
         let is_continued = record.cursor.next.is_some() && record.backups == found.numbers;
         record.plan(facts.as_ref(), log.transpose()?.as_ref());
         if !is_continued {
@@ -142,9 +142,11 @@ fn add_quarantine_loss(
 fn log_facts(
     system: &System,
     intake: &Intake,
+    node: &str,
     backup: Option<&BackupFacts>,
 ) -> Result<LogFacts, AskError> {
-    let log = intake.adapter.log();
+    let adapter = intake.adapter.of_node(node);
+    let log = adapter.log();
     let verified = system.wait_for(log.verify(intake.topic.expected))?;
     let bounds = |partition| {
         let earliest = system.wait_for(log.bounds(partition))?.earliest;
@@ -189,7 +191,8 @@ fn copy_all(
         .iter()
         .flat_map(|i| cursor.ranges.iter().map(move |r| (i, r)))
     {
-        total += spool(lease, intake.adapter.log(), *range, from, &mut scratch)?;
+        let adapter = intake.adapter.of_node(&lease.id);
+        total += spool(lease, adapter.log(), *range, from, &mut scratch)?;
     }
     lease.record.total = total.max(lease.record.copied);
     lease.save()?;

@@ -33,7 +33,7 @@ impl Mark {
         if let Some((intake, partition)) = fleet.node.intake.as_ref().zip(partition) {
             match fleet
                 .system
-                .wait_for(intake.adapter.log().bounds(partition))
+                .wait_for(intake.adapter.of_node(id).log().bounds(partition))
             {
                 // The node has used another log. The rescue reports that.
                 Err(ankusa_intake::AskError::NotFound(_)) => {}
@@ -63,17 +63,23 @@ impl Mark {
         for range in &mut self.ranges {
             let bounds = fleet
                 .system
-                .wait_for(intake.adapter.log().bounds(range.partition))?;
+                .wait_for(intake.adapter.of_node(id).log().bounds(range.partition))?;
             let unread = Range {
                 from: range.below.max(bounds.earliest),
                 below: bounds.head,
                 ..*range
             };
             let mut is_found = false;
-            read_range(&fleet.system, intake.adapter.log(), id, unread, |chunk| {
-                is_found = chunk.records.len() + chunk.newer.len() + chunk.malformed.len() > 0;
-                Ok(!is_found)
-            })?;
+            read_range(
+                &fleet.system,
+                intake.adapter.of_node(id).log(),
+                id,
+                unread,
+                |chunk| {
+                    is_found = chunk.records.len() + chunk.newer.len() + chunk.malformed.len() > 0;
+                    Ok(!is_found)
+                },
+            )?;
             if is_found {
                 return Ok(Some(Sign::Record));
             }

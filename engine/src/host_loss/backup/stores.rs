@@ -5,8 +5,8 @@
 use std::io;
 
 use ankusa_recovery::backup::SigningKey;
-use ankusa_recovery::internal::{S3WriteOptions, open_s3};
-use ankusa_recovery::objects::{BackupStore, LocalStore, S3Settings};
+use ankusa_recovery::internal::S3WriteOptions;
+use ankusa_recovery::objects::BackupStore;
 use ankusa_recovery::restore::search::{self, Found, NodeNames};
 
 use crate::config::{Config, ObjectStoreConfig, Secret};
@@ -147,26 +147,7 @@ pub(crate) fn open_objects(
     s3_prefix: &str,
     writes: &S3WriteOptions,
 ) -> io::Result<Box<dyn BackupStore>> {
-    Ok(match store {
-        ObjectStoreConfig::Local { root } => Box::new(LocalStore(root.clone())),
-        ObjectStoreConfig::S3 {
-            bucket,
-            region,
-            endpoint,
-            access_key_id,
-            secret_access_key,
-        } => {
-            let keys = access_key_id.as_ref().zip(secret_access_key.as_ref());
-            let settings = S3Settings {
-                bucket,
-                prefix: s3_prefix,
-                region,
-                endpoint: endpoint.as_deref(),
-                keys: keys.map(|(id, secret)| (id.expose_str(), secret.expose_str())),
-            };
-            Box::new(open_s3(&settings, writes)?)
-        }
-    })
+    store.open(s3_prefix, writes)
 }
 
 /// The names under which the node may have backups.

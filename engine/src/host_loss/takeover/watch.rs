@@ -83,6 +83,11 @@ impl Watch {
             if self.epoch.replace(self.intake.log.epoch()) != self.epoch.get() {
                 self.set_next(0);
             }
+            self.intake.log.overlap.take_unread(|position| {
+                let read = if self.is_active() { 0 } else { position };
+                self.extend();
+                self.set_next(self.next.get().max(read));
+            });
             let interval_us = match self.is_active() {
                 true if self.core.is_stopping() => 0,
                 true => READ_INTERVAL_US,

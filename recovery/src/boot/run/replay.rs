@@ -9,10 +9,12 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
+use ankusa_intake::internal::gap_start;
 use ankusa_intake::{AskError, Chunk, From, Replay, ReplayRequest, Replayed};
+use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::{ShardId, mutations};
 
-use super::super::Refusal;
+use super::super::{Gap, Refusal};
 use super::{Run, ended_early};
 use crate::apply::{Applied, Batch, Readable, lower, rejected};
 use crate::port::{PortError, PortFuture, Progress, ShardMark};
@@ -62,7 +64,13 @@ impl Run<'_> {
             let (mut read_below, mut chunks, mut failed) = (at.unwrap_or(0), 0, None);
             while let Some(chunk) = reading.next().await {
                 match chunk {
-                    Ok(chunk) => {
+                    Ok(mut chunk) => {
+                        if let Some(wanted) = gap_start(&chunk) {
+                            self.counted(reading.window.make_room(1).await?);
+                            self.check_missing(partition, wanted, chunk.read_below)
+                                .await?;
+                            chunk.malformed.clear();
+                        }
                         read_below = chunk.read_below.max(read_below);
                         chunks += 1;
                         let is_idle_due = chunks % IDLE_CHUNKS == 0;
@@ -94,6 +102,34 @@ impl Run<'_> {
             // Resume after the records that are already durable.
             next = Some(read_below);
         }
+    }
+
+    /// Decides whether the replay may pass positions that are missing in the middle of the log.
+    async fn check_missing(
+        &mut self,
+        partition: u32,
+        wanted: u64,
+        earliest: u64,
+    ) -> Result<(), Refusal> {
+        if self.is_taken_over(partition, earliest) {
+            return Ok(());
+        }
+        let is_older_copy = self.wanted().unwrap_or(0) < earliest && self.backup_has_read(wanted);
+        if self.node.origin == StoreOrigin::Existing && !is_older_copy {
+            self.warn(format!("the intake log lacks the positions from {wanted} to below {earliest}. Continuing, because the store has every hook that it acked itself"));
+            return Ok(());
+        }
+        if !self.options.allow_gap {
+            return Err(Refusal::Truncated { wanted, earliest });
+        }
+        self.pass_gap(Gap {
+            node: self.options.node.clone(),
+            wanted,
+            earliest,
+            lost: Some(earliest - wanted),
+            why: "an object of the intake log is missing or damaged",
+        })
+        .await
     }
 
     /// Splits a chunk into one numbered batch per shard. Adds shards that the store lacks.

@@ -67,6 +67,10 @@ pub(super) enum S3Error {
         "the connection to the store failed ({0}). Check s3.endpoint, the network and the store"
     )]
     Connection(String),
+    #[error(
+        "the store is throttling requests ({0}). Reduce its other load, or raise its request limit"
+    )]
+    Throttled(String),
     #[error("the S3 request failed ({0}). Check s3.endpoint and the log of the store")]
     Other(String),
 }
@@ -99,6 +103,8 @@ impl S3Error {
             "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" | "InvalidToken" => {
                 S3Error::Credentials(detail)
             }
+            "SlowDown" | "TooManyRequests" | "RequestLimitExceeded" => S3Error::Throttled(detail),
+            _ if text.contains("429 Too Many Requests") => S3Error::Throttled(detail),
             "AccessDenied" => S3Error::Denied(detail),
             "AuthorizationHeaderMalformed" | "PermanentRedirect" => S3Error::Region(detail),
             "MissingContentMD5" => S3Error::ChecksumRequired(detail),

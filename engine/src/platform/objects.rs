@@ -9,8 +9,6 @@ use ankusa_recovery::backup::Folder;
 use ankusa_recovery::backup::folder::{Condition, read_small};
 use ankusa_wal::disk::flush;
 
-use super::keys::random_id;
-
 /// The size limit of an object. Only a snapshot of the settings can come near it.
 const BYTES_MAX: usize = 1 << 30;
 
@@ -25,25 +23,29 @@ pub(crate) struct StoreError {
 
 impl StoreError {
     /// Whether the store's access rules exclude the prefix.
-    pub(super) fn is_denied(&self) -> bool {
+    pub(crate) fn is_denied(&self) -> bool {
         self.source.kind() == ErrorKind::PermissionDenied
     }
 }
 
 /// Paths have the form `directory/name`.
-pub(super) struct Objects(pub(super) Box<dyn Folder>);
+pub(crate) struct Objects(pub(crate) Box<dyn Folder>);
 
 impl Objects {
     /// The location of an object, for messages.
-    pub(super) fn describe(&self, path: &str) -> String {
+    pub(crate) fn describe(&self, path: &str) -> String {
         format!("{}/{path}", self.0.describe())
     }
 
-    pub(super) fn is_bucket(&self) -> bool {
+    pub(crate) fn is_bucket(&self) -> bool {
         self.0.as_bucket().is_some()
     }
 
-    fn failed(&self, doing: &'static str, path: &str) -> impl FnOnce(io::Error) -> StoreError {
+    pub(crate) fn failed(
+        &self,
+        doing: &'static str,
+        path: &str,
+    ) -> impl FnOnce(io::Error) -> StoreError {
         let place = self.describe(path);
         move |source| StoreError {
             doing,
@@ -54,7 +56,7 @@ impl Objects {
 
     /// Fails if the store is a directory that does not exist, or that lacks `file` of this prefix. Such
     /// a store is not mounted, and must not be taken for an empty one.
-    pub(super) fn check_mounted(&self, file: Option<&str>) -> Result<(), StoreError> {
+    pub(crate) fn check_mounted(&self, file: Option<&str>) -> Result<(), StoreError> {
         let prefix = PathBuf::from(self.0.describe());
         let root = prefix.parent().unwrap_or(&prefix);
         let path = file.map_or_else(|| root.to_owned(), |file| prefix.join(file));
@@ -70,13 +72,13 @@ impl Objects {
         })
     }
 
-    pub(super) fn list(&self, dir: &str) -> Result<Vec<String>, StoreError> {
+    pub(crate) fn list(&self, dir: &str) -> Result<Vec<String>, StoreError> {
         let files = self.0.list(dir).map_err(self.failed("list", dir))?;
         let names = files.into_iter().map(|(name, _)| name);
         Ok(names.filter(|name| !name.starts_with('.')).collect())
     }
 
-    pub(super) fn get(&self, path: &str) -> Result<Option<Vec<u8>>, StoreError> {
+    pub(crate) fn get(&self, path: &str) -> Result<Option<Vec<u8>>, StoreError> {
         match read_small(&*self.0, path, BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             read => read.map(Some).map_err(self.failed("read", path)),
@@ -84,7 +86,7 @@ impl Objects {
     }
 
     /// Creates an object durably and atomically. Returns false if it exists.
-    pub(super) fn create(&self, path: &str, bytes: &[u8]) -> Result<bool, StoreError> {
+    pub(crate) fn create(&self, path: &str, bytes: &[u8]) -> Result<bool, StoreError> {
         let created = match self.0.as_bucket() {
             Some(bucket) => bucket.put_if(path, bytes, Condition::Absent),
             None => self.link(path, bytes),
@@ -93,8 +95,13 @@ impl Objects {
     }
 
     fn link(&self, path: &str, bytes: &[u8]) -> io::Result<bool> {
-        let (folder, (dir, _)) = (&self.0, path.rsplit_once('/').unwrap_or_default());
-        let (root, temporary) = (folder.describe(), format!("{dir}/.{}", random_id()));
+        let (folder, (dir, name)) = (&self.0, path.rsplit_once('/').unwrap_or_default());
+        let mut random = [0; 8];
+        super::random::fill(&mut random);
+        let (root, temporary) = (
+            folder.describe(),
+            format!("{dir}/.{name:.20}-{}", hex::encode(random)),
+        );
         make_dir(Path::new(&root))?;
         make_dir(&Path::new(&root).join(dir))?;
         let linked = folder.create(&temporary).and_then(|mut file| {
@@ -118,7 +125,7 @@ impl Objects {
     }
 
     /// Deletes an object durably, if it exists.
-    pub(super) fn remove(&self, path: &str) -> Result<(), StoreError> {
+    pub(crate) fn remove(&self, path: &str) -> Result<(), StoreError> {
         let (dir, _) = path.rsplit_once('/').unwrap_or_default();
         match self.0.remove(path).and_then(|()| self.0.sync_dir(dir)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

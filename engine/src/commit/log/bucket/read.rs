@@ -1,0 +1,156 @@
+//! Replays a range of the log, and reports the positions that it lacks. Blocking.
+
+use ankusa_intake::internal::{Chunker, Feed, gap_chunk, header_names};
+use ankusa_intake::{AskError, Chunk, From, ReplayRequest};
+use ankusa_wal::mutations;
+use bytes::Bytes;
+
+use super::format::{Invalid, take_record};
+use super::prefix::{Prefix, no_thread, path};
+
+/// The limits on the objects that are fetched at once.
+const WINDOW_OBJECTS: usize = 32;
+const WINDOW_BYTES: u64 = 16 << 20;
+
+struct Reader<'a> {
+    prefix: &'a Prefix,
+    feed: &'a mut Feed,
+    chunker: Chunker,
+    /// The next position.
+    at: u64,
+    below: u64,
+    /// Why the object at `at` cannot be read.
+    cause: Invalid,
+}
+
+/// The objects below `below` must have been written before this call: a listing can miss newer ones.
+pub(super) fn replay(
+    prefix: &Prefix,
+    request: ReplayRequest,
+    below: u64,
+    with_sinks: bool,
+    feed: &mut Feed,
+) -> Result<(), AskError> {
+    let at = match request.from {
+        From::Earliest => prefix.floor()?,
+        From::Position(wanted) if wanted > below => {
+            return Err(AskError::AboveHead {
+                wanted,
+                head: below,
+            });
+        }
+        From::Position(position) => position,
+    };
+    let mut listed = prefix.list()?;
+    listed.retain(|(position, _)| *position < below && at < below);
+    let first = listed
+        .partition_point(|(position, _)| *position <= at)
+        .saturating_sub(1);
+    let chunker = Chunker::new(request, with_sinks);
+    let mut reader = Reader {
+        prefix,
+        feed,
+        chunker,
+        at,
+        below,
+        cause: Invalid::Missing,
+    };
+    let mut rest = &listed[first..];
+    while !rest.is_empty() {
+        let mut bytes = 0;
+        let fitting = rest.iter().take(WINDOW_OBJECTS).take_while(|(_, size)| {
+            bytes += size;
+            bytes <= WINDOW_BYTES
+        });
+        let window;
+        (window, rest) = rest.split_at(fitting.count().max(1));
+        reader.read(window)?;
+    }
+    reader.skip_to(below)?;
+    let last = reader.chunker.finish(below);
+    reader.send(last)
+}
+
+impl Reader<'_> {
+    fn send(&mut self, chunk: Chunk) -> Result<(), AskError> {
+        let is_read = self.prefix.system.wait_for(self.feed.push(Ok(chunk)));
+        is_read.then_some(()).ok_or(AskError::Closed)
+    }
+
+    fn flush(&mut self) -> Result<(), AskError> {
+        let chunk = self.chunker.finish(self.at);
+        self.send(chunk)
+    }
+
+    fn check_floor(&self) -> Result<(), AskError> {
+        match self.prefix.floor()? {
+            earliest if earliest > self.at => Err(AskError::Truncated {
+                wanted: self.at,
+                earliest,
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    fn read(&mut self, window: &[(u64, u64)]) -> Result<(), AskError> {
+        let prefix = self.prefix;
+        let loaded = prefix
+            .system
+            .map_in_parallel(window, |object| prefix.load(*object))
+            .map_err(no_thread)?;
+        // Below the floor, a late marker can have the name of deleted hooks.
+        let has_marker = loaded.iter().flatten().flatten().any(Bytes::is_empty);
+        if has_marker && !mutations::is("bucket_reader_ignores_floor") {
+            self.check_floor()?;
+        }
+        for (&(position, _), body) in window.iter().zip(loaded) {
+            self.skip_to(position)?;
+            match body? {
+                Ok(body) if body.is_empty() => self.at = self.at.max(position + 1),
+                Ok(body) => self.add(position, &body)?,
+                Err(cause) => self.cause = cause,
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, first: u64, body: &Bytes) -> Result<(), AskError> {
+        let (mut rest, mut fields) = (&body[..], Vec::new());
+        for position in first..self.below {
+            if take_record(&mut rest, &mut fields).is_none() {
+                break;
+            }
+            if position == self.at {
+                self.at += 1;
+                let headers = header_names().zip(fields[1..].iter().copied().map(Some));
+                if self
+                    .chunker
+                    .add(position, headers, Some(body.slice_ref(fields[0])))
+                {
+                    self.flush()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports the unread positions below `next` as a gap.
+    fn skip_to(&mut self, next: u64) -> Result<(), AskError> {
+        if self.at < next && !mutations::is("bucket_gap_not_reported") {
+            self.check_floor()?;
+            let why = match std::mem::replace(&mut self.cause, Invalid::Missing) {
+                Invalid::Missing => "its object was deleted, for example by a lifecycle rule",
+                _ => "its object is damaged or was modified",
+            };
+            tracing::error!(
+                "cannot read {}/{}: {why}",
+                self.prefix.describe(),
+                path(self.at)
+            );
+            self.flush()?;
+            self.send(gap_chunk(self.at..next, why))?;
+        }
+        self.at = self.at.max(next);
+        Ok(())
+    }
+}

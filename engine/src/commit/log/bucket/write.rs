@@ -1,0 +1,180 @@
+//! Appends the records of all cores, one object at a time. The thread exists only while there is work.
+//!
+//! A writer may create the name that follows its own last object. In every other case, such as after a
+//! collision or a write with an unknown outcome, it first creates a marker at the head.
+
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+use ankusa_intake::internal::{Appender, Queued, probe_headers};
+use ankusa_intake::{Answering, AskError, Class, Failure};
+use ankusa_wal::mutations;
+
+use super::format::{Body, RECORDS_MAX};
+use super::prefix::{Prefix, no_thread, path};
+use super::{BucketLog, State};
+
+/// The time between the starts of two writes, unless an object is full. It limits the cost of requests.
+const INTERVAL: Duration = Duration::from_millis(100);
+const FULL_BYTES: usize = 8 << 20;
+/// The usual size of a record without its value.
+const OVERHEAD_BYTES: usize = 192;
+/// How often one batch is tried while another process takes the names.
+const ATTEMPTS: u32 = 4;
+/// The limit on concurrent requests for one object.
+const COPIES_MAX: u32 = 3;
+
+const FAILURE: Failure = Failure {
+    class: Class::Unavailable,
+    reason: "an error of backup.store",
+};
+
+impl Appender for BucketLog {
+    fn append(&self, records: Vec<Queued>) {
+        self.enqueue(|state| state.queue.extend(records));
+    }
+}
+
+impl BucketLog {
+    pub(super) fn enqueue(&self, add: impl FnOnce(&mut State)) {
+        let mut state = self.state();
+        add(&mut state);
+        if !std::mem::replace(&mut state.is_writing, true) {
+            state.runs += 1;
+            drop(state);
+            self.spawn(|log| while log.write_next() {});
+        }
+    }
+
+    /// Writes one object. Returns false if there was nothing to write.
+    fn write_next(&self) -> bool {
+        let (system, mut state, mut bytes) = (&self.client.system, self.state(), 0);
+        let fitting = state.queue.iter().take(RECORDS_MAX).take_while(|record| {
+            let fits = bytes < FULL_BYTES;
+            bytes += usize::from(fits) * (record.value().len() + OVERHEAD_BYTES);
+            fits
+        });
+        let count = fitting.count();
+        let records = Vec::from_iter(state.queue.drain(..count));
+        let probes = std::mem::take(&mut state.probes);
+        if records.is_empty() && probes.is_empty() {
+            state.is_writing = false;
+            return false;
+        }
+        let (is_full, next_at) = (!state.queue.is_empty(), system.now() + INTERVAL);
+        drop(state);
+        let mut body = Body::with_capacity(bytes);
+        records
+            .iter()
+            .for_each(|record| body.add(record.value(), record.headers()));
+        if records.is_empty() {
+            body.add(b"", probe_headers(self.node.as_bytes()).into_iter());
+        }
+        let first = self.write(&self.prefix(), &body);
+        self.answer(&records, probes, &first);
+        if first.is_err() || !(is_full || records.is_empty()) {
+            system.sleep(system.until(next_at));
+        }
+        true
+    }
+
+    fn answer(
+        &self,
+        records: &[Queued],
+        probes: Vec<Answering<u64>>,
+        first: &Result<Option<u64>, AskError>,
+    ) {
+        let mut state = self.state();
+        let error = match first {
+            Ok(Some(_)) => None,
+            Ok(None) => Some("another node with this intake.node_id writes to the log".into()),
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(error) = error.as_ref().filter(|_| state.write_error.is_none()) {
+            tracing::warn!("{error}");
+        }
+        state.write_error = error;
+        state.read_error.take_if(|_| first.is_ok());
+        let head = state.bounds.unwrap_or_default().head;
+        drop(state);
+        Queued::answer(records, first.clone().ok().flatten().ok_or(FAILURE));
+        // After a collision the head comes from a listing. A busy writer must not keep its replacement
+        // from starting.
+        probes
+            .into_iter()
+            .for_each(|probe| probe.answer(first.clone().map(|_| head)));
+    }
+
+    /// Returns the position of the first record, or `None` if another writer took every name.
+    fn write(&self, prefix: &Prefix, body: &Body) -> Result<Option<u64>, AskError> {
+        for attempt in 0..ATTEMPTS {
+            if attempt > 1 {
+                prefix
+                    .system
+                    .sleep(INTERVAL * u32::from(prefix.random()[0]) / 256);
+            }
+            let next = self.state().next.take();
+            let next = match next {
+                None => self.join(prefix)?,
+                next => next,
+            };
+            if let Some(position) = next
+                && self.put(prefix, position, body)?
+            {
+                self.state().next = Some(position + u64::from(body.positions()));
+                return Ok(Some(position));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Creates a marker at the head. Returns the position after it, unless the head has moved.
+    fn join(&self, prefix: &Prefix) -> Result<Option<u64>, AskError> {
+        self.check_once(prefix)?;
+        let found = prefix.bounds()?;
+        let head = self.state().learn(found).head;
+        if mutations::is("bucket_writes_no_marker") {
+            return Ok(Some(head));
+        }
+        // IMPORTANT: the name may be free only because a trim has deleted it since the listing.
+        let is_joined = self.put(prefix, head, &Body::default())?
+            && (prefix.floor()? <= head || mutations::is("bucket_writer_ignores_floor"));
+        Ok(is_joined.then_some(head + 1))
+    }
+
+    /// Creates one object. A slow request is sent again with the same bytes, because one dead connection
+    /// would otherwise hold up all hooks until it times out.
+    fn put(&self, prefix: &Prefix, position: u64, body: &Body) -> Result<bool, AskError> {
+        let random = if mutations::is("bucket_objects_not_unique") {
+            [0; 16]
+        } else {
+            prefix.random()
+        };
+        let bytes = Arc::new(prefix.keys.sign(&self.node, position, random, body));
+        let (system, (done, results), mut copies) = (&prefix.system, channel(), 0);
+        let created = loop {
+            if copies < COPIES_MAX {
+                let (prefix, bytes, done) = (prefix.clone(), Arc::clone(&bytes), done.clone());
+                let send = move || drop(done.send(prefix.create(&path(position), &bytes)));
+                system.spawn("intake-put", send).map_err(no_thread)?;
+                copies += 1;
+            }
+            if let Ok(created) =
+                system.recv_timeout(&results, self.client.resend_after * copies * copies)
+            {
+                break created;
+            }
+        };
+        let is_created = match created {
+            Err(_) if mutations::is("bucket_timeout_confirms") => true,
+            created => created? || mutations::is("bucket_collision_confirms"),
+        };
+        if is_created {
+            let mut state = self.state();
+            let head = &mut state.bounds.get_or_insert_default().head;
+            *head = (*head).max(position + u64::from(body.positions()));
+        }
+        Ok(is_created)
+    }
+}

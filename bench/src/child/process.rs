@@ -183,20 +183,28 @@ pub struct ThreadTimes {
 
 /// The CPU time of a process's threads so far. Threads that have exited are not counted.
 pub fn thread_times(pid: u32) -> ThreadTimes {
-    let mut times = ThreadTimes::default();
-    let Ok(tasks) = std::fs::read_dir(format!("/proc/{pid}/task")) else {
-        return times;
-    };
-    for task in tasks.flatten() {
-        let text = crate::hostfacts::read(task.path().join("schedstat"));
-        let ns = text.split(' ').next().and_then(|n| n.parse().ok());
-        let used = Duration::from_nanos(ns.unwrap_or(0));
-        times.all += used;
-        if crate::hostfacts::read(task.path().join("comm")).starts_with("core-") {
-            times.cores += used;
+    ThreadTimes {
+        cores: named_threads_time(pid, &["core-"]),
+        all: named_threads_time(pid, &[""]),
+    }
+}
+
+/// The CPU time of the running threads whose names start with one of `prefixes`.
+pub(crate) fn named_threads_time(pid: u32, prefixes: &[&str]) -> Duration {
+    let mut time = Duration::ZERO;
+    for task in std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let name = crate::hostfacts::read(task.path().join("comm"));
+        if prefixes.iter().any(|prefix| name.starts_with(*prefix)) {
+            let text = crate::hostfacts::read(task.path().join("schedstat"));
+            let ns = text.split(' ').next().and_then(|n| n.parse().ok());
+            time += Duration::from_nanos(ns.unwrap_or(0));
         }
     }
-    times
+    time
 }
 
 #[expect(

@@ -17,6 +17,7 @@ mod nginx;
 pub(crate) mod page;
 mod pull;
 mod rig;
+mod search;
 mod sustained;
 mod throughput;
 
@@ -62,6 +63,8 @@ enum Part {
     Postgres,
     /// Eight receivers on a pull sink with --hooks hooks, beside ElasticMQ, and the delay of a long poll
     Pull,
+    /// Searches among --hooks hooks and ten times as many, their requests to MinIO, and the cost of the index
+    Search,
 }
 
 /// Options of `pipeline` and `report`.
@@ -115,12 +118,15 @@ pub(crate) struct PipelineArgs {
     /// Number of managed sources
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     sources: u32,
-    /// Stored hooks of the parts `dead-letters`, `history`, `fleet`, `boot`, `postgres` and `pull`
+    /// Stored hooks of the parts `dead-letters`, `history`, `search`, `fleet`, `boot`, `postgres` and `pull`
     #[arg(long, default_value_t = 1_000_000, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     hooks: u64,
     /// The directory with the libraries of ElasticMQ
     #[arg(long, default_value = "target/queues/elasticmq", value_name = "DIR")]
     elasticmq: PathBuf,
+    /// The `minio` program
+    #[arg(long, default_value = "target/servers/bin/minio", value_name = "FILE")]
+    minio: PathBuf,
     /// Path of `drills/kafka`, whose brokers must be running
     #[arg(long, value_name = "FILE")]
     kafka: Option<PathBuf>,
@@ -191,6 +197,7 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
         Part::DeadLetters => dead_letters::run(&rig, &mut report, args.hooks),
         Part::Fleet => fleet::run(&rig, &mut report, args.hooks),
         Part::History => history::run(&rig, &mut report, args.hooks),
+        Part::Search => search::run(&rig, &mut report, args),
         Part::Postgres => inbox::run(&rig, &mut report, args.hooks),
         Part::Pull => pull::run(&rig, &mut report, args.hooks, &args.elasticmq),
         Part::Groups => groups::run(&rig, &mut report, args.hooks),

@@ -1,6 +1,6 @@
 //! The history on disk: its cost per hook, queries on a large one, and ack latency during a body search.
 
-mod fill;
+pub(super) mod fill;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
@@ -24,7 +24,7 @@ const QUERIES: u64 = 5;
 const ARCHIVED_MAX: u64 = 100_000;
 /// `body.id == 'none'`, which reads every body and matches none.
 const BODY_SEARCH: &str = "/v1/events?where=body.id%3D%3D%27none%27";
-const MIB: f64 = (1 << 20) as f64;
+pub(super) const MIB: f64 = (1 << 20) as f64;
 
 /// The large history has ten times `hooks`.
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> {
@@ -33,14 +33,14 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> 
     body_search(rig, report, hooks)
 }
 
-fn get(admin: SocketAddr, path: &str) -> Result<Value> {
+pub(super) fn get(admin: SocketAddr, path: &str) -> Result<Value> {
     let (status, body) = request(admin, "GET", path, "", TIMEOUT)?;
     ensure!(status == 200, "GET {path} returned {status}: {body}");
     Ok(serde_json::from_str(&body)?)
 }
 
 /// The disk space of the files below `dir`.
-fn disk_bytes(dir: &Path) -> Result<u64> {
+pub(super) fn disk_bytes(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;

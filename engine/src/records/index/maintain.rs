@@ -81,7 +81,11 @@ impl Index {
             let mut failures = 0;
             loop {
                 index.system.sleep(PAUSE);
-                let result = maintainer.pass();
+                let result = match maintainer.pass() {
+                    // The next pass deletes the table.
+                    Err(error) if error.kind() == ErrorKind::InvalidData && !lock(&index.state).damaged.is_empty() => Ok(true),
+                    result => result,
+                };
                 // One failure is normal if another node has merged a table.
                 failures = if result.is_err() { failures + 1 } else { 0 };
                 let error = result.as_ref().err().filter(|_| failures > 1).map(io::Error::to_string);

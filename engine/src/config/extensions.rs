@@ -21,6 +21,8 @@ pub(crate) struct Extensions {
     pub(crate) old_signing_keys: Vec<Secret>,
     pub(crate) sharing: Sharing,
     pub(crate) access: Arc<AccessConfig>,
+    /// `egress.managed_allow`.
+    pub(super) managed_allow: Option<Vec<super::EgressRule>>,
     pub(crate) secrets: SecretsConfig,
     /// From the `OTEL_*` variables.
     pub(crate) traces: Option<Arc<super::traces::TracesConfig>>,
@@ -44,6 +46,7 @@ impl Extensions {
             sharing: Sharing::read(root),
             access: AccessConfig::read(&root.at("admin")).into(),
             secrets: SecretsConfig::read(&root.at("secrets")),
+            managed_allow: super::egress::managed::read(&root.at("egress")),
             traces: None,
             pending_restart: PendingRestart::default(),
         }

@@ -103,6 +103,16 @@ pub(super) fn warnings(c: &Config, values: &Values, env: &Env) -> Vec<Warning> {
             format!("{NODE_DEDUPE} {NODE_DEDUPE_STEP}"),
         );
     }
+    if c.shares_egress_with_tenants() {
+        warn(
+            "egress.managed_allow".into(),
+            format!(
+                "{} {}",
+                egress::managed::SHARED,
+                egress::managed::SHARED_STEP
+            ),
+        );
+    }
     if c.wal.allow_unsafe_filesystem {
         warn(
             "wal.allow_unsafe_filesystem".into(),

@@ -5,6 +5,7 @@ mod notifications;
 mod oidc;
 mod risks;
 mod shares;
+mod teams;
 mod traces;
 mod with_collector;
 

@@ -14,9 +14,15 @@ use crate::config::access::{Oidc, TENANTS_MAX};
 use crate::config::jwt::JwtKeys;
 use crate::cores::Core;
 use crate::health::problems::{Code, Problem, Subject};
-use crate::ingest::verify::{KeySet, Reason, bearer_claims};
+use crate::ingest::verify::{KeySet, Reason, bearer_claims, has_value};
 
 const NAME_BYTES_MAX: usize = 255;
+/// The claims that a user may be able to edit, each with a claim that says whether the issuer has verified it.
+const ADDRESSES: [(&str, &str); 3] = [
+    ("email", "email_verified"),
+    ("email", "xms_edov"),
+    ("phone_number", "phone_number_verified"),
+];
 const UNAVAILABLE: &str =
     "the key of this token is not known, and admin.oidc.jwks_url cannot be read now";
 
@@ -60,7 +66,9 @@ impl Issuer {
             Some(Err(Reason::MalformedSignature)) => return Err(unauthorized()),
             Some(Err(Reason::TimestampTooOld)) => "the token has expired",
             Some(Err(Reason::TimestampInFuture)) => "the token is not valid yet",
-            Some(Err(_)) => "the token's signature, iss, aud or exp does not match admin.oidc",
+            Some(Err(Reason::BadScheme)) => "the token needs an RSA, ECDSA or Ed25519 signature",
+            Some(Err(_)) if lacks_expiry(token) => "the token has no claim exp",
+            Some(Err(_)) => "the token's signature matches no key of admin.oidc",
         };
         Err(unauthorized().with("reason", reason))
     }
@@ -81,8 +89,71 @@ fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     (claims.get(name)).unwrap_or_else(|| name.split('.').fold(claims, |value, part| &value[part]))
 }
 
+/// Only for the text of a refusal: the signature is not checked.
+fn lacks_expiry(token: &[u8]) -> bool {
+    jsonwebtoken::dangerous::insecure_decode::<Value>(token)
+        .is_ok_and(|token| token.claims.get("exp").is_none())
+}
+
+fn check_required(oidc: &Oidc, claims: &Value) -> Result<(), Refused> {
+    let mut required = oidc.required.iter();
+    let Some((name, _)) =
+        required.find(|(name, wanted)| !has_value(claim(claims, name), wanted.expose()))
+    else {
+        return Ok(());
+    };
+    let (key, hint) = match name.as_str() {
+        "iss" => ("issuer", ""),
+        "aud" => (
+            "audience",
+            "; send the ID token, or add the audience at the issuer",
+        ),
+        _ => ("claims", ""),
+    };
+    let reason = match claim(claims, name) {
+        Value::Null => {
+            format!("the token has no claim {name}, which admin.oidc.{key} requires{hint}")
+        }
+        value => {
+            format!("the token's {name} is {value}, which does not match admin.oidc.{key}{hint}")
+        }
+    };
+    Err(unauthorized().with("reason", reason))
+}
+
+/// The claim that marks `group` as an unverified address. Some issuers send no such claim.
+fn unverified_by(claims: &Value, group: &Value) -> Option<&'static str> {
+    let group = group.as_str()?;
+    let found = ADDRESSES.into_iter().find(|&(address, flag)| {
+        claims[address]
+            .as_str()
+            .is_some_and(|own| own.eq_ignore_ascii_case(group))
+            && claims
+                .get(flag)
+                .is_some_and(|value| !has_value(value, b"true") && !has_value(value, b"1"))
+    });
+    found.map(|(_, flag)| flag)
+}
+
+fn without_grant(name: &str, claims: &Value, groups: &[Value]) -> Refused {
+    let is_omitted = !claims["_claim_names"][name].is_null() || claims["hasgroups"] == true;
+    forbidden(
+        match groups.iter().find_map(|group| unverified_by(claims, group)) {
+            Some(flag) => format!("the address in the claim {name} is not verified ({flag})"),
+            None if is_omitted => format!(
+                "the issuer has left out the claim {name}, because the user has too many groups; send only the application's groups, or use its roles"
+            ),
+            None if claim(claims, name).is_null() => {
+                format!("the token has no claim {name}; see admin.oidc.groups_claim")
+            }
+            None => format!("the claim {name} has no group of admin.oidc.grants"),
+        },
+    )
+}
+
 /// The first grant that matches decides the role. Later grants of that role add their tenants. Pure.
 fn principal(oidc: &Oidc, claims: &Value) -> Result<Principal, Refused> {
+    check_required(oidc, claims)?;
     let is_name = |name: &&str| {
         (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
     };
@@ -97,17 +168,15 @@ fn principal(oidc: &Oidc, claims: &Value) -> Result<Principal, Refused> {
     let groups = groups
         .as_array()
         .map_or(std::slice::from_ref(groups), Vec::as_slice);
-    let matching = oidc
-        .grants
-        .iter()
-        .filter(|(group, _)| groups.iter().any(|own| own == group));
+    let matching = oidc.grants.iter().filter(|(group, _)| {
+        groups
+            .iter()
+            .any(|own| own == group && unverified_by(claims, own).is_none())
+    });
     let mut matching = matching.map(|(_, grant)| grant);
-    let first = matching.next().ok_or_else(|| {
-        forbidden(format!(
-            "the claim {} has no group of admin.oidc.grants",
-            oidc.groups_claim
-        ))
-    })?;
+    let first = matching
+        .next()
+        .ok_or_else(|| without_grant(&oidc.groups_claim, claims, groups))?;
     let mut grant = first.clone();
     for more in matching.filter(|more| more.role == first.role) {
         grant.tenants =

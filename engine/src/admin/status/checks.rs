@@ -12,6 +12,7 @@ use super::{
 };
 use crate::admin::api::Status;
 use crate::admin::{self, Admin};
+use crate::config::egress::managed;
 use crate::config::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
 use crate::health::problems::drops::{self, Cause, Dropped};
 use crate::health::problems::{Code, Listed, Problem, Set, Subject};
@@ -62,6 +63,14 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
             .into_iter()
             .map(|(_, problem)| problem),
     );
+    if config.shares_egress_with_tenants() {
+        set.report(Problem::warning(
+            Code::EgressShared,
+            Subject::Node,
+            managed::SHARED,
+            managed::SHARED_STEP,
+        ));
+    }
     if config.lacks_fleet_dedupe() {
         set.report(Problem::warning(
             Code::DedupePerNode,

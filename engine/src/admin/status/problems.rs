@@ -341,7 +341,7 @@ impl Problems {
 /// What to do about the last failure of a sink. `source` has the options that name its source.
 fn remedy(sink: &SinkStatus, source: &str) -> String {
     let failure = sink.failure.last_failure.as_deref().unwrap_or_default();
-    let url = format!("`ankusa source show {source} --reveal` prints");
+    let url = format!("`ankusa source show {source} --reveal` prints for an admin");
     match failure.split_once(':').unwrap_or((failure, "")) {
         ("redirect", _) => format!("Redirects are not followed. Correct the URL that {url}"),
         ("status", "404" | "405" | "410") => format!("Check the method, and the URL that {url}"),
@@ -356,7 +356,7 @@ fn remedy(sink: &SinkStatus, source: &str) -> String {
         ("timeout", _) => "Make the consumer respond sooner, or raise the sink's timeout_ms".into(),
         ("connect" | "resolve", _) => "Check the address, and that the server runs".into(),
         ("tls", _) => "Check the server's certificate and the sink's tls settings".into(),
-        ("egress_refused", _) => "Add the host to egress.allow and reload".into(),
+        ("egress_refused", _) => "Add the host to egress.allow (for a managed source, to egress.managed_allow if that is set) and reload".into(),
         ("file", _) => "Check the file's permissions and the free disk space".into(),
         _ => "Check the sink with `ankusa doctor`".into(),
     }

@@ -34,6 +34,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("admin.oidc.jwks", &KEY_SET, "The key set itself, usually as `${file:PATH}`.").live(),
     Key::text("admin.oidc.name_claim", &CLAIM, "The claim that names the caller in the audit log.").or("sub").live(),
     Key::text("admin.oidc.groups_claim", &CLAIM, "The claim that has the caller's groups, as a string or a list. It can be a path, such as `realm_access.roles`.").or("groups").live(),
+    Key::pairs("admin.oidc.claims", &CLAIM, "Further claims and the values that they must have, such as `email_verified: true`.").live(),
     Key::list("admin.oidc.grants", 1, 1000, "The access of each group. A caller in none of these groups is refused.").required().live(),
     Key::text("admin.oidc.grants.#.group", &text::ANY, "A value of `groups_claim`.").required().live(),
     Key::word("admin.oidc.grants.#.role", ROLES, "The group's [role](access.md#roles).").required().live(),
@@ -71,7 +72,10 @@ pub(crate) struct Credential {
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct Oidc {
+    /// For the signature and the times only, so that a refusal can name any other claim.
     pub(crate) jwt: JwtConfig,
+    /// The claims and their values, including `iss` and `aud`.
+    pub(crate) required: Vec<(String, Secret)>,
     pub(crate) name_claim: String,
     pub(crate) groups_claim: String,
     /// With their groups, in the order of the file.
@@ -165,15 +169,18 @@ impl Oidc {
             _ => JwtKeys::Fixed(jwks::parse(r.text("jwks").as_bytes()).unwrap_or_default()),
         };
         let grants = (0..r.at("grants").len()).map(|i| r.at("grants").item(i));
+        let standard = [("iss", "issuer"), ("aud", "audience")]
+            .map(|(claim, key)| (claim.to_owned(), Secret::from(r.text(key).as_str())));
         Oidc {
+            required: standard.into_iter().chain(r.pairs("claims")).collect(),
             jwt: JwtConfig {
                 header: "authorization".into(),
                 scheme: "Bearer".into(),
                 algorithms: vec![
                     RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA,
                 ],
-                issuers: vec![r.text("issuer")],
-                audiences: vec![r.text("audience")],
+                issuers: Vec::new(),
+                audiences: Vec::new(),
                 claims: Vec::new(),
                 body_hash_claim: None,
                 is_body: false,

@@ -232,6 +232,12 @@ pub(in crate::config) const EGRESS_KEYS: &[Key] = &[
     )
     .live(),
     Key::texts(
+        "egress.managed_allow",
+        &text::EGRESS,
+        "Replaces `allow` and `allow_private` for sources created over the API. `[]` limits them to public addresses.",
+    )
+    .live(),
+    Key::texts(
         "egress.brokers",
         &text::BROKER,
         "The Kafka, NATS, PostgreSQL, RabbitMQ and Redis addresses that sources created over the API may name. Broker sinks in this file need no entry.",

@@ -21,6 +21,7 @@
 //! The decision is pure. It runs on a shard core for every new connection, and in the configuration check.
 
 mod class;
+pub(crate) mod managed;
 mod route;
 #[cfg(test)]
 mod tests;

@@ -243,7 +243,7 @@ impl ManagedSource {
                 return Err(InvalidSource::new(format!("sinks[{i}].{key}"), reason));
             }
             let url = sink.options.auth.as_ref().and_then(|auth| auth.token_url());
-            if let Some(reason) = url.and_then(|url| warnings::closed(url, &config.egress)) {
+            if let Some(reason) = url.and_then(|url| config.closed_to_managed(url)) {
                 return Err(InvalidSource::new(
                     format!("sinks[{i}].auth.token_url"),
                     reason,
@@ -346,7 +346,10 @@ impl ManagedSource {
             // The address may have been removed from `egress.brokers` since the source was stored.
             sink.paused = sink.paused || node.delivery.unlisted_broker(sink).is_some();
         }
-        node.with_source(source, self.endpoint.clone())
+        Config {
+            egress: node.managed_egress(),
+            ..node.with_source(source, self.endpoint.clone())
+        }
     }
 }
 
@@ -393,7 +396,7 @@ fn sink_fault(sink: &SinkConfig, config: &Config) -> Option<(&'static str, Strin
         )),
         SinkKind::Http(_) | SinkKind::Broker(_) => {
             let (key, url) = sink.request_url()?;
-            Some((key, warnings::closed(url, &config.egress)?))
+            Some((key, config.closed_to_managed(url)?))
         }
         SinkKind::File { .. } => Some(("type", "is allowed only in the configuration file".into())),
     }

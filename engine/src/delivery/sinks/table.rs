@@ -95,9 +95,13 @@ impl CoreSinks {
         let (config, tenant) = (source.to_config(&self.node), source.tenant());
         let alias =
             (config.compat == Compat::Reference).then(|| format!("{tenant}.{}", source.name()));
+        let context = SinkContext {
+            egress: Rc::new(config.egress.clone()),
+            ..self.context.clone()
+        };
         let mut plans = CoreSinks::plans(
             &config,
-            &self.context,
+            &context,
             self.concurrency,
             |_| SinkLabel::default(),
             alias,

@@ -226,7 +226,11 @@ pub(crate) fn source_table(core: &Rc<Core>, config: &Config) -> Result<SourceTab
         None => Ok(ankusa_wal::SinkNo(0)),
     })?;
     sources.set_fetch(core.provider_fetch(config, true));
-    sources.set_tenant_fetch(core.provider_fetch(config, false));
+    let managed = Config {
+        egress: config.managed_egress(),
+        ..config.without_sources()
+    };
+    sources.set_tenant_fetch(core.provider_fetch(&managed, false));
     crate::fleet::managed::attach(core, config, &sources);
     Ok(sources)
 }

@@ -174,17 +174,21 @@ fn check_claims(config: &JwtConfig, claims: &Value, now_s: u64) -> Result<(), Re
         return Err(Reason::TimestampInFuture);
     }
     for (name, wanted) in &config.claims {
-        let claim = &claims[name];
-        let values = claim
-            .as_array()
-            .map_or(std::slice::from_ref(claim), Vec::as_slice);
-        let is_wanted =
-            |value| matches!(scalar(Some(value)), Ok(Some(text)) if *text == *wanted.expose());
-        if !values.iter().any(is_wanted) {
+        if !has_value(&claims[name], wanted.expose()) {
             return Err(wrong_claim(name));
         }
     }
     Ok(())
+}
+
+/// Whether a claim is `wanted`, or a list that contains it.
+pub(crate) fn has_value(claim: &Value, wanted: &[u8]) -> bool {
+    let values = claim
+        .as_array()
+        .map_or(std::slice::from_ref(claim), Vec::as_slice);
+    values
+        .iter()
+        .any(|value| matches!(scalar(Some(value)), Ok(Some(text)) if *text == *wanted))
 }
 
 fn wrong_claim(claim: &str) -> Reason {

@@ -33,7 +33,7 @@ pub(super) use challenge::is_ssl_check;
 pub use challenge::{CHALLENGE_BODY_BYTES_MAX, slack_challenge};
 pub use check::{Check, Verifier};
 pub use header::{CANDIDATES_MAX, ED25519_CANDIDATES_MAX};
-pub(crate) use jwt::bearer_claims;
+pub(crate) use jwt::{bearer_claims, has_value};
 pub(crate) use key_set::KeySet;
 
 /// Why verification failed. The labels appear in responses and must not change.

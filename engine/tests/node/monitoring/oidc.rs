@@ -10,7 +10,9 @@ fn groups_decide_the_access_and_an_unreachable_issuer_is_reported() {
     let node = Node::start(Sink::start(200).address);
     let oidc = json!({
         "issuer": "i", "audience": "a", "jwks_url": format!("http://{issuer}/keys"), "groups_claim": "realm.roles",
+        "claims": { "hd": "example.com" },
         "grants": [
+            { "group": "ops@example.com", "role": "admin" },
             { "group": "pay", "role": "operator", "tenants": ["default"] },
             { "group": "staff", "role": "viewer" },
             { "group": "shop", "role": "operator", "tenants": ["shop"] },
@@ -19,7 +21,7 @@ fn groups_decide_the_access_and_an_unreachable_issuer_is_reported() {
     protect(&node, &format!("oidc: {oidc}"));
     let now = jiff::Timestamp::now().as_second();
     let token = |key, claim: &str, value: Value| {
-        let mut claims = json!({ "iss": "i", "aud": "a", "exp": now + 3600, "sub": "u1", "realm": { "roles": ["staff", "shop", "pay"] } });
+        let mut claims = json!({ "iss": "i", "aud": "a", "exp": now + 3600, "sub": "u1", "hd": "example.com", "realm": { "roles": ["staff", "shop", "pay"] } });
         claims[claim] = value;
         sign(key, &claims)
     };
@@ -43,6 +45,45 @@ fn groups_decide_the_access_and_an_unreachable_issuer_is_reported() {
         ("realm", json!({ "roles": ["other"] }), 403),
     ] {
         assert_eq!(access(&token(1, claim, value)).0, expected, "{claim}");
+    }
+    let address = "ops@example.com";
+    for (changes, expected, cause) in [
+        (json!({ "email_verified": true }), 200, "admin"),
+        (json!({ "email_verified": "true" }), 200, "admin"),
+        (json!({}), 200, "admin"),
+        (json!({ "email_verified": false }), 403, "not verified"),
+        (json!({ "email_verified": "false" }), 403, "not verified"),
+        (json!({ "xms_edov": false }), 403, "not verified"),
+        (
+            json!({ "email_verified": false, "realm.roles": [address, "staff"] }),
+            200,
+            "viewer",
+        ),
+        (json!({ "aud": ["account", "a"] }), 200, "admin"),
+        (
+            json!({ "aud": "account" }),
+            401,
+            "does not match admin.oidc.audience",
+        ),
+        (json!({ "aud": null }), 401, "no claim aud"),
+        (json!({ "iss": null }), 401, "no claim iss"),
+        (json!({ "exp": null }), 401, "no claim exp"),
+        (json!({ "hd": "example.org" }), 401, "admin.oidc.claims"),
+        (
+            json!({ "realm.roles": null, "_claim_names": { "realm.roles": "src1" } }),
+            403,
+            "too many groups",
+        ),
+    ] {
+        let mut claims = json!({ "iss": "i", "aud": "a", "exp": now + 3600, "sub": "u1", "hd": "example.com", "email": address, "realm.roles": address });
+        let members = claims.as_object_mut().unwrap();
+        members.extend(changes.as_object().unwrap().clone());
+        members.retain(|_, value| !value.is_null());
+        let (status, answer) = access(&sign(1, &claims));
+        assert!(
+            status == expected && answer.to_string().contains(cause),
+            "{changes}: {answer}"
+        );
     }
     let other = token(1, "sub", "u2".into());
     let mixed = format!(

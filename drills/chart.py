@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Installs the Helm chart on a real Kubernetes API server, on loopback. No pod runs.
+"""Installs the Helm chart on a real Kubernetes control plane, on loopback. No container runs.
 
-Needs helm, kubectl, etcd and kube-apiserver on PATH: `drills/fleet install kube-apiserver helm`.
+Needs helm, kubectl, etcd and the Kubernetes servers on PATH: `drills/tools install kube-apiserver helm`.
 """
 
 import json
@@ -20,6 +20,7 @@ BINARY = Path(os.environ.get("ANKUSA_BINARY", REPOSITORY / "target/debug/ankusa"
 FLEET = REPOSITORY / "docs/examples/kubernetes.yml"
 PROFILE = '{"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [{"names": ["io_uring_setup"], "action": "SCMP_ACT_ALLOW"}]}\n'
 TIMEOUT_S = 120
+READY = [{"type": "Ready", "status": "True"}]
 
 Object = dict[str, Any]
 
@@ -166,7 +167,106 @@ class Chart(unittest.TestCase):
         names = re.findall(r"\$\{(\w+)\}", FLEET.read_text())
         config = self.effective_config("t", "edge", {name: f"{name.replace('_', '')}{'a1' * 30}"[:44] for name in names})
         self.assertRegex(config, r"node_id: \W?edge-1")
+        self.assertRegex(config, r"\n  concurrency: \W?auto")
         self.assertIn("http://edge-1.edge-peers.t.svc:4002", config)
+
+    def create(self, kind: str, name: str, **members: object) -> None:
+        metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
+        self.check("kubectl create -f -", json.dumps({"apiVersion": "v1", "kind": kind, "metadata": metadata} | members))
+
+    def add_host(self, name: str, *taints: Object) -> None:
+        capacity = {"cpu": "16", "memory": "64Gi", "pods": "20"}
+        self.create("Node", name, spec={"taints": taints}, status={"capacity": capacity, "conditions": READY})
+        self.until(f"! kubectl get node {name} -o json | grep not-ready")
+
+    def settle(self) -> list[Object]:
+        """Acts as the kubelets until the three pods of `fleet` are current and ready, and returns them."""
+        end = time.monotonic() + TIMEOUT_S
+        while True:
+            owner, budget, *pods = self.get("-n s statefulsets,pdb,pods")["items"]
+            current = 0
+            for pod in pods:
+                name, revision = pod["metadata"]["name"], pod["metadata"]["labels"]["controller-revision-hash"]
+                if "deletionTimestamp" in pod["metadata"]:
+                    self.shell(f"kubectl delete -n s pod {name} --force --wait=false")
+                elif pod["status"]["phase"] == "Running":
+                    current += revision == owner["status"].get("updateRevision")
+                elif "nodeName" in pod["spec"]:
+                    status = json.dumps({"status": {"phase": "Running", "conditions": READY}})
+                    self.shell(f"kubectl patch -n s pod {name} --subresource status -p '{status}'")
+            is_observed = owner["status"].get("observedGeneration") == owner["metadata"]["generation"]
+            if current == 3 and is_observed and budget["status"]["disruptionsAllowed"] == 1:
+                return list(pods)
+            assert time.monotonic() < end, [pod["status"] for pod in pods]
+            time.sleep(0.5)
+
+    def test_a_fleet_is_scheduled_upgraded_drained_and_resized(self) -> None:
+        common = "--kubeconfig .kube/config --leader-elect=false --secure-port 0"
+        self.start(f"exec kube-scheduler {common}")
+        self.start(
+            f"exec kube-controller-manager {common} --node-monitor-grace-period 1h --flex-volume-plugin-dir plugins"
+            " --controllers statefulset,disruption,persistentvolume-binder,nodelifecycle,garbagecollector"
+        )
+        self.add_host("control", {"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"})
+        self.add_host("a")
+        self.add_host("b")
+        self.create("StorageClass", "disk", apiVersion="storage.k8s.io/v1", provisioner="test", allowVolumeExpansion=True)
+        volume = {"storageClassName": "disk", "capacity": {"storage": "50Gi"}, "accessModes": ["ReadWriteOnce"]}
+        for name in "xyz":
+            self.create("PersistentVolume", name, spec=volume | {"csi": {"driver": "test", "volumeHandle": name}})
+        upgrade = (
+            "helm upgrade --install fleet engine/packaging/chart -n s --create-namespace --set-file config=fleet.yml"
+            " --set replicas=3,seccomp.install=false,storage.className=disk"
+        )
+        self.check(f"cp {FLEET} fleet.yml; {upgrade}")
+        first = self.settle()
+        self.assertEqual({pod["spec"]["nodeName"] for pod in first}, {"a", "b"})
+
+        self.add_host("c")
+        self.check(f"echo '# changed' >> fleet.yml; {upgrade}")
+        for old, new in zip(first, self.settle(), strict=True):
+            self.assertNotEqual(old["metadata"]["annotations"], new["metadata"]["annotations"])
+
+        self.check("kubectl cordon c")
+        (evicted,) = (pod["metadata"]["name"] for pod in self.settle() if pod["spec"]["nodeName"] == "c")
+        eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": evicted}})
+        self.check(f"kubectl create --raw /api/v1/namespaces/s/pods/{evicted}/eviction -f -", eviction)
+        drained = self.settle()
+        self.assertEqual({pod["spec"]["nodeName"] for pod in drained}, {"a", "b"})
+
+        upgrade += ",storage.size=80Gi"
+        self.check(self.check(upgrade).split("The pods keep running.")[1])
+        self.assertNotIn("WARNING", self.check(upgrade))
+        self.assertEqual([pod["metadata"]["uid"] for pod in self.settle()], [pod["metadata"]["uid"] for pod in drained])
+        claims = self.get("-n s pvc")["items"] + self.get("-n s statefulset fleet")["spec"]["volumeClaimTemplates"]
+        self.assertEqual([claim["spec"]["resources"]["requests"]["storage"] for claim in claims], ["80Gi"] * 4)
+
+    def test_pull_the_proxy_protocol_and_placement_values(self) -> None:
+        (self.work / "proxied.yml").write_text(
+            "http: { proxy_protocol: true, trusted_proxies: [127.0.0.0/8] }\npull: { port: 4100 }\n"
+            "sources: { a: { verify: { type: github, secret: sixteen-byte-key }, sinks: [{ type: log }] } }\n"
+        )
+        rule = {"maxSkew": 2, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
+        self.check(
+            "helm install p engine/packaging/chart --set-file config=proxied.yml"
+            f" --set seccomp.install=false,serviceAccountName=hooks --set-json 'topologySpreadConstraints={json.dumps([rule])}'"
+        )
+        owner = self.get("statefulset p")["spec"]
+        pod = owner["template"]["spec"]
+        self.assertEqual(pod["topologySpreadConstraints"], [rule | {"labelSelector": owner["selector"]}])
+        self.assertEqual(pod["serviceAccountName"], "hooks")
+        container, port = pod["containers"][0], self.get("service p-pull")["spec"]["ports"][0]
+        self.assertIn({"name": port["targetPort"], "containerPort": 4100, "protocol": "TCP"}, container["ports"])
+        self.assertRegex(self.effective_config("default", "p", {}), r"\npull:\n(  .*\n)*?  ip: \W?0.0.0.0")
+
+        self.assertIn("tcpSocket", container["livenessProbe"])
+        variables = " ".join(f"ANKUSA_{name}_PORT={free_port()}" for name in ["HTTP", "ADMIN", "PULL"])
+        variables += " ANKUSA_HTTP_IP=127.0.0.1 ANKUSA_NODE_CORES=1 ANKUSA_WAL_ALLOW_UNSAFE_FILESYSTEM=true"
+        probe = " ".join([variables, *container["readinessProbe"]["exec"]["command"][:-1], "proxied.yml"])
+        node = self.start(f"exec env {variables} ANKUSA_NODE_DRAIN_MS=1m ankusa serve -c proxied.yml")
+        self.until(probe)
+        node.terminate()
+        self.until(f"{probe} 2>&1 | grep 'answered 503'")
 
     def test_values_that_would_not_work_are_refused(self) -> None:
         for options, config, expected in [

@@ -15,6 +15,7 @@ image: localhost/ankusa
 imagePullSecrets: []
 
 storage:
+  # An upgrade does not resize volumes; it prints the commands that do.
   size: 50Gi
   # It must provide ext4 or XFS. Empty for the default class.
   className: ""
@@ -33,6 +34,12 @@ terminationGracePeriodSeconds: 120
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
+affinity: {}
+# Replaces the rule that spreads the pods evenly over the usable hosts; [] removes it. A rule without
+# a labelSelector gets that of the pods.
+topologySpreadConstraints: null
+# An existing ServiceAccount, for an AWS or Google identity. Empty for the namespace's default.
+serviceAccountName: ""
 
 seccomp:
   # Whether a DaemonSet copies the profile to every host. If not, put it there yourself as `file`.

@@ -35,12 +35,25 @@ ankusa-{{ include "ankusa.profile" . | sha256sum | trunc 12 }}.json
 {{- if and $shared (not $hasToken) -}}
 {{- fail "fleet.shared requires admin.token, because the nodes call each other's admin ports" -}}
 {{- end -}}
+{{- $pullPort := dig "pull" "port" "" $config -}}
 {{- dict
   "shared" $shared
   "hasToken" $hasToken
   "dual" (dig "wal" "type" "" $config | eq "dual")
   "hasDrain" (dig "node" "drain_ms" nil $config | kindIs "invalid" | not)
+  "hasConcurrency" (dig "dispatch" "concurrency" nil $config | kindIs "invalid" | not)
+  "hasProxyProtocol" (dig "http" "proxy_protocol" false $config | toString | ne "false")
+  "pullPort" (empty $pullPort | ternary 0 (int $pullPort | default 4003))
   "ingestScheme" (dig "http" "tls" nil $config | empty | ternary "HTTP" "HTTPS")
   "adminScheme" (dig "admin" "tls" nil $config | empty | ternary "http" "https")
   | toJson -}}
+{{- end }}
+
+{{/* The size in the claim template, which Kubernetes does not let an upgrade change. */}}
+{{- define "ankusa.claimSize" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name -}}
+{{- (first .spec.volumeClaimTemplates).spec.resources.requests.storage -}}
+{{- else -}}
+{{- .Values.storage.size -}}
+{{- end -}}
 {{- end }}

@@ -23,3 +23,19 @@ spec:
   selector: {{- include "ankusa.selector" . | nindent 4 }}
   ports:
     - { name: admin, port: 4002, targetPort: admin }
+{{- with (include "ankusa.settings" . | fromJson).pullPort }}
+    - { name: pull, port: {{ . }}, targetPort: pull }
+---
+# The pull port has its own Service, so that a public load balancer for hooks does not expose it.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $.Release.Name }}-pull
+  labels: {{- include "ankusa.selector" $ | nindent 4 }}
+spec:
+  selector: {{- include "ankusa.selector" $ | nindent 4 }}
+  # A node with a full store is not ready, and only its consumers can empty it.
+  publishNotReadyAddresses: true
+  ports:
+    - { name: pull, port: {{ . }}, targetPort: pull }
+{{- end }}

@@ -16,6 +16,9 @@ spec:
       # A changed configuration restarts the pods, one at a time.
       annotations: {{ merge (dict "checksum/config" (sha256sum .Values.config)) .Values.podAnnotations | toJson }}
     spec:
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       automountServiceAccountToken: false
       # Service links would set variables named ANKUSA_*, which the node reads as configuration.
       enableServiceLinks: false
@@ -28,12 +31,20 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: Localhost, localhostProfile: {{ include "ankusa.profileFile" . | quote }} }
+      {{- with .Values.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
+      {{- $rules := .Values.topologySpreadConstraints }}
+      {{- if not (kindIs "slice" $rules) }}
+      {{- /* Without Honor, a tainted or drained host counts as empty, and no other host gets a second pod. */}}
+      {{- $rules = list (dict "maxSkew" 1 "topologyKey" "kubernetes.io/hostname" "whenUnsatisfiable" "DoNotSchedule" "nodeTaintsPolicy" "Honor") }}
+      {{- end }}
+      {{- with $rules }}
       topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
-          labelSelector:
-            matchLabels: {{- include "ankusa.selector" . | nindent 14 }}
+        {{- range . }}
+        - {{ set (deepCopy .) "labelSelector" (.labelSelector | default (dict "matchLabels" (include "ankusa.selector" $ | fromYaml))) | toJson }}
+        {{- end }}
+      {{- end }}
       containers:
         - name: ankusa
           image: {{ .Values.image | quote }}
@@ -53,9 +64,16 @@ spec:
             - { name: ANKUSA_HTTP_PORT, value: "4000" }
             - { name: ANKUSA_ADMIN_IP, value: {{ ternary "0.0.0.0" "127.0.0.1" $settings.hasToken }} }
             - { name: ANKUSA_ADMIN_PORT, value: "4002" }
+            {{- with $settings.pullPort }}
+            - { name: ANKUSA_PULL_IP, value: 0.0.0.0 }
+            - { name: ANKUSA_PULL_PORT, value: {{ quote . }} }
+            {{- end }}
             {{- if not $settings.hasDrain }}
             # Until the Service has stopped sending requests.
             - { name: ANKUSA_NODE_DRAIN_MS, value: 10s }
+            {{- end }}
+            {{- if not $settings.hasConcurrency }}
+            - { name: ANKUSA_DISPATCH_CONCURRENCY, value: auto }
             {{- end }}
             {{- if $settings.dual }}
             - { name: ANKUSA_INTAKE_NODE_ID, value: "$(POD_NAME)" }
@@ -67,6 +85,19 @@ spec:
           ports:
             - { name: ingest, containerPort: 4000 }
             - { name: admin, containerPort: 4002 }
+            {{- with $settings.pullPort }}
+            - { name: pull, containerPort: {{ . }} }
+            {{- end }}
+          {{- if $settings.hasProxyProtocol }}
+          # The kubelet sends no PROXY header, so its requests fail if its host is a trusted proxy.
+          livenessProbe:
+            tcpSocket: { port: ingest }
+            timeoutSeconds: 5
+          readinessProbe:
+            exec: { command: [ankusa, status, --only, ready, --config, /etc/ankusa/ankusa.yml] }
+            periodSeconds: 2
+            timeoutSeconds: 5
+          {{- else }}
           # /health also answers during a restore, so no startup probe is needed.
           livenessProbe:
             httpGet: { path: /health, port: ingest, scheme: {{ $settings.ingestScheme }} }
@@ -75,6 +106,7 @@ spec:
             httpGet: { path: /ready, port: ingest, scheme: {{ $settings.ingestScheme }} }
             periodSeconds: 2
             timeoutSeconds: 2
+          {{- end }}
           resources: {{ .Values.resources | toJson }}
           securityContext:
             allowPrivilegeEscalation: false
@@ -102,7 +134,7 @@ spec:
         storageClassName: {{ quote . }}
         {{- end }}
         resources:
-          requests: { storage: {{ .Values.storage.size | quote }} }
+          requests: { storage: {{ include "ankusa.claimSize" . | quote }} }
 {{- if gt (int .Values.replicas) 1 }}
 ---
 apiVersion: policy/v1

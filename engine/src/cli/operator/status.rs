@@ -17,8 +17,9 @@ const PROBLEMS_SHOWN: usize = 6;
 
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
-    /// Ignore the problems of sources, sinks and other nodes in the exit code; for health checks
-    #[arg(long, value_name = "WHAT", value_parser = ["node"])]
+    /// For health checks. `node` ignores the problems of sources, sinks and other nodes in the exit code;
+    /// `ready` checks only whether the node accepts hooks
+    #[arg(long, value_name = "WHAT", value_parser = ["node", "ready"])]
     only: Option<String>,
     /// Acknowledge the problem with this id, so that for a time it does not fail the status, notify or fire AnkusaProblem
     #[arg(long, value_name = "ID", conflicts_with = "only")]
@@ -94,6 +95,10 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
         return acknowledge(context, id, args);
     }
     let format = args.format;
+    if args.only.as_deref() == Some("ready") {
+        let ready = call::<serde::de::IgnoredAny>(context.config, "GET", "/ready", None)?;
+        return context.print(format, &ready.json, "The node is ready.");
+    }
     let status = match args.only {
         // A health check must not wait for other nodes, or fail because of them.
         Some(_) => call::<Status>(context.config, "GET", "/v1/status", None)?,

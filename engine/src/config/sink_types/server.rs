@@ -46,9 +46,17 @@ impl Server {
         schemes: &[Scheme],
         read_query: impl FnOnce(&str, &mut Server) -> Result<(), &'static str>,
     ) -> Server {
-        let parsed = r
-            .text_opt("url")
-            .map(|url| Server::parse(&url, schemes, read_query));
+        Server::read_url(r, r.text_opt("url"), schemes, read_query)
+    }
+
+    /// Like [`Server::read`], with `url` in place of the key's value.
+    pub(super) fn read_url(
+        r: &Reader<'_>,
+        url: Option<String>,
+        schemes: &[Scheme],
+        read_query: impl FnOnce(&str, &mut Server) -> Result<(), &'static str>,
+    ) -> Server {
+        let parsed = url.map(|url| Server::parse(&url, schemes, read_query));
         let mut server = match parsed {
             Some(Ok(server)) => server,
             Some(Err(why)) => {

@@ -34,7 +34,7 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 pub(super) enum Connection {
     Single(MultiplexedConnection),
     Tls(tls::Connection),
-    Cluster(ClusterConnection),
+    Cluster(ClusterConnection<tls::Connection>),
     Simulated(System),
 }
 
@@ -177,10 +177,7 @@ impl Connector {
             .set_connection_timeout(None)
             .set_response_timeout(None);
         let certificates = self.certificates()?;
-        // The cluster client always uses the library's TLS, so its members are tried with that too.
-        let connection = if matches!(server.addr(), ConnectionAddr::TcpTls { .. })
-            && !matches!(self.config.mode, RedisMode::Cluster)
-        {
+        let connection = if matches!(server.addr(), ConnectionAddr::TcpTls { .. }) {
             let connecting = tls::connect(
                 address_of(&server),
                 &aliases,
@@ -190,10 +187,7 @@ impl Connector {
             );
             Connection::Tls(within(&self.system, self.timeout, connecting).await?)
         } else {
-            let client = match certificates {
-                Some(certificates) => Client::build_with_tls(server, certificates)?,
-                None => Client::open(server)?,
-            };
+            let client = Client::open(server)?;
             let connecting = client.get_multiplexed_async_connection_with_config(&config);
             Connection::Single(within(&self.system, self.timeout, connecting).await?)
         };
@@ -214,11 +208,13 @@ impl Connector {
             .retries(4)
             .min_retry_wait(5)
             .max_retry_wait(50);
-        if let Some(certificates) = self.certificates()? {
-            builder = builder.certs(certificates);
-        }
         if matches!(self.url.addr(), ConnectionAddr::TcpTls { .. }) {
             let (map, aliases) = self.member_aliases().await?;
+            tls::MEMBERS.set(tls::Members {
+                aliases: aliases.clone(),
+                certificates: self.certificates()?,
+                timeout: self.timeout,
+            });
             builder = builder.node_address_map(map).async_dns_resolver(aliases);
         }
         let client = builder.build()?;
@@ -226,7 +222,7 @@ impl Connector {
         let connection = within(
             &self.system,
             self.timeout * 4,
-            client.get_async_connection(),
+            client.get_async_generic_connection::<tls::Connection>(),
         );
         Ok(Connection::Cluster(connection.await?))
     }

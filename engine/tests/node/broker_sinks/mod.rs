@@ -172,7 +172,7 @@ fn invalid_settings_name_the_key() {
         ("type: postgres, url: 'postgres://u:hidden@h/d', table: 'a\"; --'".into(), "sinks[0].table"),
         ("type: postgres, url: 'postgres://u:hidden@h/d?sslmode=requir'".into(), "sslmode must be"),
         ("type: postgres, url: 'postgres://u@h/d?sslcrl=hidden'".into(), "unknown option `sslcrl`"),
-        ("type: postgres, url: 'postgres://u@h/d?hostaddr=127.0.0.1'".into(), "name one host"),
+        ("type: postgres, url: 'postgres://u@h/d?hostaddr=127.0.0.1'".into(), "name the hosts"),
         ("type: postgres, url: 'postgres://u@h/d?sslrootcert=/missing'".into(), "file of sslrootcert"),
         ("type: postgres, url: 'postgres://u:1?hidden=x@h/d'".into(), "percent-encoded"),
         ("type: postgres, url: 'postgres://u:1/hidden@h/d'".into(), "percent-encoded"),

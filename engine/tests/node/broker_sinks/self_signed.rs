@@ -78,6 +78,35 @@ fn with_valkey() {
 }
 
 #[test]
+#[ignore = "needs valkey-server"]
+fn with_valkey_as_a_cluster() {
+    let (dir, address, bus) = (
+        tempfile::tempdir().unwrap(),
+        free_port(),
+        free_port().port(),
+    );
+    let (own, port) = (certificate(dir.path(), "own", LOOPBACK), address.port());
+    let server = Valkey::start(&format!(
+        "cluster-enabled yes\ncluster-port {bus}\ncluster-announce-ip 127.0.0.1\ntls-cluster yes\ntls-port {port}\n\
+         tls-cert-file {own}.crt\ntls-key-file {own}.key\ntls-ca-cert-file {own}.crt\ntls-auth-clients no"
+    ))
+    .unwrap();
+    server.cli("CLUSTER ADDSLOTSRANGE 0 16383");
+    server.until("CLUSTER INFO", |info| info.contains("cluster_state:ok"));
+    let settings = format!(
+        "{SETTINGS}dedupe: {{ scope: fleet }}\nfleet: {{ timeout_ms: 5s, mode: cluster, redis_url: 'rediss://{address}', tls: {{ ca: {own}.crt }} }}\n"
+    );
+    let node = Node::start_as(
+        free_port(),
+        &[],
+        &settings,
+        &source("s", &["type: log".to_owned()]),
+    );
+    node.post("s", &json!({ "id": 1 }));
+    server.until("DBSIZE", |keys| keys.trim() != "0");
+}
+
+#[test]
 #[ignore = "needs nats-server"]
 fn with_nats() {
     let dir = tempfile::tempdir().unwrap();

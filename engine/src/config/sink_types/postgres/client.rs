@@ -20,7 +20,7 @@ use tokio_postgres::{AsyncMessage, Client, Error, SimpleQueryMessage};
 
 use super::Postgres;
 use crate::config::sink_types::batch::{Protocol, Results};
-use crate::config::sink_types::server::IoTask;
+use crate::config::sink_types::server::{IoTask, Server};
 use crate::config::sink_types::slot::Slot;
 use crate::config::sink_types::{Failure, Stored, excerpt, header};
 
@@ -42,6 +42,7 @@ type Row<'a> = (usize, &'a Message<'static>);
 
 pub(in crate::config::sink_types) struct Connection {
     client: Client,
+    server: Server,
     begin: String,
     insert: String,
     slot: Arc<Slot>,
@@ -68,40 +69,26 @@ impl Protocol for Postgres {
         table: &str,
         timeout: Duration,
     ) -> Result<Connection, SendError> {
-        let (client, mut io) = self.log_in(slot).await?;
-        let is_unreplicated = Arc::<AtomicBool>::default();
-        let flag = Arc::clone(&is_unreplicated);
-        let io = async move {
-            while let Some(Ok(message)) = poll_fn(|cx| io.poll_message(cx)).await {
-                // The text depends on the server's language, and the code is that of any warning.
-                if matches!(message, AsyncMessage::Notice(notice) if notice.routine() == Some("SyncRepWaitForLSN"))
-                {
-                    flag.store(true, Relaxed);
-                }
+        if self.others.is_empty() {
+            return self.connect_to(&self.server, slot, table, timeout).await;
+        }
+        // Hosts that do not answer must leave time for the others, and for the insert.
+        let (share, mut causes) = (timeout / (self.others.len() as u32 + 2), Vec::new());
+        for server in self.servers() {
+            let attempt = async {
+                let connection = self.connect_to(server, slot, table, timeout).await?;
+                connection.if_writable().await
+            };
+            match tokio::time::timeout(share, attempt)
+                .await
+                .unwrap_or_else(|_| Err(server.failed(Self::NO_ANSWER)))
+            {
+                Ok(connection) => return Ok(connection),
+                Err(SendError::Connect(cause)) => causes.push(cause),
+                Err(error) => causes.push(error.to_string()),
             }
-        };
-        let table = quote(table);
-        Ok(Connection {
-            client,
-            // Without the timeout, a backend that waits for a lock would outlive its connection.
-            begin: format!(
-                "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {}; \
-                 SET LOCAL client_min_messages = warning; \
-                 SELECT set_config('synchronous_commit', 'on', true) \
-                 WHERE current_setting('synchronous_commit') = 'off'; \
-                 SELECT 'standby' WHERE current_setting('synchronous_standby_names', true) <> ''",
-                timeout.as_millis() * 8 / 10
-            ),
-            insert: format!(
-                "INSERT INTO {table} (idempotency_key, id, tenant_id, source_id, event_type, key, metadata, body) \
-                 SELECT unnest($1), unnest($2)::uuid, unnest($3), unnest($4), unnest($5), unnest($6), \
-                 unnest($7)::json, unnest($8) ON CONFLICT (idempotency_key) DO NOTHING \
-                 RETURNING idempotency_key::text"
-            ),
-            slot: Arc::clone(slot),
-            is_unreplicated,
-            io: IoTask::spawn(io),
-        })
+        }
+        Err(SendError::Connect(causes.join("; ")))
     }
 
     async fn write(
@@ -130,7 +117,7 @@ impl Protocol for Postgres {
                 }
                 Err(error) => error,
             };
-            let of_row = of_row(&error).ok_or_else(|| self.of_table(&error))?;
+            let of_row = of_row(&error).ok_or_else(|| connection.of_table(&error))?;
             match part {
                 [(index, _)] => results[*index] = Err(of_row),
                 _ => parts.extend(part.chunks(part.len().div_ceil(2)).rev()),
@@ -147,7 +134,7 @@ impl Protocol for Postgres {
         connection
             .transact(&[], "COMMIT")
             .await
-            .map_err(|error| self.of_table(&error))?;
+            .map_err(|error| connection.of_table(&error))?;
         super::check::table(&connection.client, &quote(table)).await
     }
 
@@ -159,15 +146,76 @@ impl Protocol for Postgres {
 }
 
 impl Postgres {
-    fn of_table(&self, error: &Error) -> SendError {
-        match error.as_db_error() {
-            Some(_) => SendError::Broker(describe(error)),
-            None => self.server.failed(describe(error)),
-        }
+    async fn connect_to(
+        &self,
+        server: &Server,
+        slot: &Arc<Slot>,
+        table: &str,
+        timeout: Duration,
+    ) -> Result<Connection, SendError> {
+        let (client, mut io) = self.log_in(server, slot).await?;
+        let is_unreplicated = Arc::<AtomicBool>::default();
+        let flag = Arc::clone(&is_unreplicated);
+        let io = async move {
+            while let Some(Ok(message)) = poll_fn(|cx| io.poll_message(cx)).await {
+                // The text depends on the server's language, and the code is that of any warning.
+                if matches!(message, AsyncMessage::Notice(notice) if notice.routine() == Some("SyncRepWaitForLSN"))
+                {
+                    flag.store(true, Relaxed);
+                }
+            }
+        };
+        let table = quote(table);
+        Ok(Connection {
+            client,
+            server: server.clone(),
+            // Without the timeout, a backend that waits for a lock would outlive its connection.
+            begin: format!(
+                "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {}; \
+                 SET LOCAL client_min_messages = warning; \
+                 SELECT set_config('synchronous_commit', 'on', true) \
+                 WHERE current_setting('synchronous_commit') = 'off'; \
+                 SELECT 'standby' WHERE current_setting('synchronous_standby_names', true) <> ''",
+                timeout.as_millis() * 8 / 10
+            ),
+            insert: format!(
+                "INSERT INTO {table} (idempotency_key, id, tenant_id, source_id, event_type, key, metadata, body) \
+                 SELECT unnest($1), unnest($2)::uuid, unnest($3), unnest($4), unnest($5), unnest($6), \
+                 unnest($7)::json, unnest($8) ON CONFLICT (idempotency_key) DO NOTHING \
+                 RETURNING idempotency_key::text"
+            ),
+            slot: Arc::clone(slot),
+            is_unreplicated,
+            io: IoTask::spawn(io),
+        })
     }
 }
 
 impl Connection {
+    async fn if_writable(self) -> Result<Connection, SendError> {
+        let query = "SELECT 1 WHERE current_setting('transaction_read_only') = 'off'";
+        let rows = self
+            .client
+            .query_typed(query, &[])
+            .await
+            .map_err(|error| self.of_table(&error))?;
+        match rows.is_empty() {
+            true => Err(self.server.failed("the server is read-only")),
+            false => Ok(self),
+        }
+    }
+
+    fn of_table(&self, error: &Error) -> SendError {
+        match error.code().map(|code| code.code()) {
+            Some("42P10") => SendError::Broker(format!(
+                "the table needs a unique index on idempotency_key alone, so it can be partitioned only by that column: {}",
+                describe(error)
+            )),
+            Some(_) => SendError::Broker(describe(error)),
+            None => self.server.failed(describe(error)),
+        }
+    }
+
     /// Returns the idempotency keys of the new rows.
     async fn insert(&self, rows: &[Row<'_>]) -> Result<HashSet<String>, Error> {
         let mut committed = self.transact(rows, "COMMIT").await?;

@@ -18,14 +18,16 @@ use x509_parser::oid_registry as oid;
 
 use super::Postgres;
 use super::client::describe;
+use crate::config::sink_types::server::Server;
 use crate::config::sink_types::slot::Slot;
 
 impl Postgres {
     pub(super) async fn log_in(
         &self,
+        server: &Server,
         slot: &Slot,
     ) -> Result<(Client, Connection<TcpStream, Encrypted>), SendError> {
-        let (server, mut config) = (&self.server, self.parameters.config.clone());
+        let mut config = self.parameters.config.clone();
         config
             .user(&server.user)
             .ssl_mode(match (server.uses_tls, self.parameters.is_plain) {
@@ -44,9 +46,13 @@ impl Postgres {
         }
         let tls = Tls {
             sink: self,
+            server,
             is_offered: &AtomicBool::new(false),
         };
-        let error = match config.connect_raw(self.open(slot).await?, tls).await {
+        let error = match config
+            .connect_raw(self.open(server, slot).await?, tls)
+            .await
+        {
             Ok(connected) => return Ok(connected),
             Err(error) => error,
         };
@@ -59,16 +65,18 @@ impl Postgres {
         }
         // The server's TLS may be unusable, or `pg_hba.conf` may allow only plain connections.
         config.ssl_mode(SslMode::Disable);
-        let plain = config.connect_raw(self.open(slot).await?, tls).await;
+        let plain = config
+            .connect_raw(self.open(server, slot).await?, tls)
+            .await;
         plain.map_err(|error| server.failed(format!("{cause}; without TLS: {}", describe(&error))))
     }
 
-    async fn open(&self, slot: &Slot) -> Result<TcpStream, SendError> {
-        let connect = slot.connect(&self.server);
+    async fn open(&self, server: &Server, slot: &Slot) -> Result<TcpStream, SendError> {
+        let connect = slot.connect(server);
         match self.parameters.config.get_connect_timeout() {
             Some(&limit) => tokio::time::timeout(limit, connect)
                 .await
-                .map_err(|_| self.server.failed("connect_timeout is exceeded"))?,
+                .map_err(|_| server.failed("connect_timeout is exceeded"))?,
             None => connect.await,
         }
     }
@@ -77,6 +85,7 @@ impl Postgres {
 #[derive(Clone, Copy)]
 struct Tls<'a> {
     sink: &'a Postgres,
+    server: &'a Server,
     is_offered: &'a AtomicBool,
 }
 
@@ -87,7 +96,7 @@ impl TlsConnect<TcpStream> for Tls<'_> {
 
     fn connect(self, tcp: TcpStream) -> Self::Future {
         self.is_offered.store(true, Relaxed);
-        let server = self.sink.server.clone();
+        let server = self.server.clone();
         let alpn = self.sink.parameters.is_direct.then_some("postgresql");
         Box::pin(async move { server.handshake(tcp, alpn).await.map(Encrypted) })
     }

@@ -2,6 +2,7 @@
 
 mod check;
 mod client;
+mod hosts;
 mod login;
 mod parameters;
 
@@ -42,13 +43,37 @@ pub(super) const TYPE: Registration = Registration {
 #[derive(Clone, Debug)]
 struct Postgres {
     server: Server,
+    /// The hosts after the first. They differ from it only in their address.
+    others: Vec<Server>,
     parameters: Parameters,
 }
 
 fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
+    let urls = r.text_opt("url").and_then(|url| {
+        hosts::split(&url)
+            .map_err(|error| r.fault("url", Fault::Rule(error.to_string())))
+            .ok()
+    });
+    let mut urls = urls.into_iter().flatten();
+    let (server, parameters) = read_host(r, urls.next());
+    let others = urls.map(|url| read_host(r, Some(url)).0).collect();
+    BrokerSinkConfig::read(
+        r,
+        dispatch,
+        Postgres {
+            server,
+            others,
+            parameters,
+        },
+        r.text("table"),
+    )
+    .into_kind()
+}
+
+fn read_host(r: &Reader<'_>, url: Option<String>) -> (Server, Parameters) {
     let schemes = [("postgres", 5432, false), ("postgresql", 5432, false)];
     let mut parameters = Parameters::default();
-    let mut server = Server::read(r, &schemes, |query, server| {
+    let mut server = Server::read_url(r, url, &schemes, |query, server| {
         if let Err(error) = parameters.read(query, server, r.values.is_managed) {
             r.fault("url", Fault::Rule(error.to_string()));
         }
@@ -61,13 +86,13 @@ fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
     if server.user.is_empty() && !server.address.is_empty() {
         r.fault("url", Fault::Rule("needs a user name".into()));
     }
-    BrokerSinkConfig::read(
-        r,
-        dispatch,
-        Postgres { server, parameters },
-        r.text("table"),
-    )
-    .into_kind()
+    (server, parameters)
+}
+
+impl Postgres {
+    fn servers(&self) -> impl Iterator<Item = &Server> {
+        std::iter::once(&self.server).chain(&self.others)
+    }
 }
 
 impl SinkType for Postgres {
@@ -80,7 +105,9 @@ impl SinkType for Postgres {
     }
 
     fn addresses(&self) -> Vec<&str> {
-        vec![&self.server.address]
+        self.servers()
+            .map(|server| server.address.as_str())
+            .collect()
     }
 
     fn inbox<'a>(&'a self, table: &'a str) -> Option<[&'a str; 3]> {

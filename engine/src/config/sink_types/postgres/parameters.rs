@@ -38,8 +38,13 @@ pub(super) struct Parameters {
 pub(super) enum ParameterError {
     #[error("sslmode must be disable, allow, prefer, require, verify-ca or verify-full")]
     Mode,
-    #[error("the parameter {0} is not supported; name one host and its port before the database")]
+    #[error("the parameter {0} is not supported; name the hosts before the database")]
     Address(String),
+    #[error(
+        "needs 1 to {} TCP hosts, and one port or a port for each",
+        super::hosts::HOSTS_MAX
+    )]
+    Hosts,
     #[error("target_session_attrs must be any, read-write or primary, because the sink writes")]
     ReadOnly,
     #[error("{0}: file paths are allowed only in the configuration file")]
@@ -91,11 +96,12 @@ impl Parameters {
                 ("user", user) => server.user = user.into(),
                 ("password", password) => server.password = Some(Secret::from(password)),
                 ("dbname", database) => server.path = database.into(),
-                ("host" | "hostaddr" | "port", _) => {
+                ("hostaddr", _) => {
                     return Err(ParameterError::Address(name.to_string()));
                 }
-                // There is one host, and an insert fails if it is a standby.
-                ("target_session_attrs", "any" | "read-write" | "primary")
+                // `hosts` has applied the first two. The sink always chooses a host that accepts writes.
+                ("host" | "port", _)
+                | ("target_session_attrs", "any" | "read-write" | "primary")
                 | ("gssencmode", "disable" | "prefer") => {}
                 ("target_session_attrs", _) => return Err(ParameterError::ReadOnly),
                 both @ (name, _) if IGNORED.contains(&name) || both == ("schema", "public") => {

@@ -102,3 +102,36 @@ fn parameters_and_tls_modes() {
         }
     }
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn of_several_hosts_the_one_that_accepts_writes_is_used() {
+    let (first, mut second) = (Postgres::start(), Postgres::start());
+    first.sql("ALTER USER u SET default_transaction_read_only = on");
+    second.sql("CREATE TABLE by_tenant (LIKE ankusa_inbox, PRIMARY KEY (idempotency_key, tenant_id)) PARTITION BY LIST (tenant_id);
+        GRANT ALL ON by_tenant TO u");
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let hosts = [
+        free_port(),
+        silent.local_addr().unwrap(),
+        first.address,
+        second.address,
+    ]
+    .map(|host| host.to_string())
+    .join(",");
+    let keys = format!(
+        "type: postgres, url: 'postgres://u:p%40ss%2Fword@{hosts}/postgres?target_session_attrs=read-write'"
+    );
+    let node = start([("s", keys.clone()), ("parts", keys + ", table: by_tenant")]);
+    let arrives_at = |server: &Postgres| {
+        let id = node.post("s", &json!({}));
+        wait_delivered(&node, &id);
+        assert_eq!(server.sql("SELECT id FROM ankusa_inbox"), id);
+    };
+    node.post("parts", &json!({}));
+    arrives_at(&second);
+    wait_error(&node, "parts", "partitioned only by");
+    second.daemon = None;
+    first.sql("ALTER USER u RESET default_transaction_read_only");
+    arrives_at(&first);
+}

@@ -20,6 +20,7 @@ use crate::cores::Core;
 use crate::cores::fetch::{FetchError, Outbound};
 use crate::delivery::history::Event;
 use crate::delivery::history::feed::Batch;
+use crate::delivery::sinks::parse_retry_after;
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 use crate::platform::system::lock;
@@ -30,7 +31,8 @@ const REQUESTS_MAX: usize = 32;
 const POLL: Duration = Duration::from_millis(250);
 const LOCK_RETRY: Duration = Duration::from_millis(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
-const RESPONSE_BYTES_MAX: usize = 4096;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+const JSON_ONLY: &str = "; the node sends JSON, so a service that takes only protobuf needs an OpenTelemetry Collector in between";
 
 /// The spans of one request, separated by commas.
 struct Encoded {
@@ -113,20 +115,20 @@ impl Exporter {
                     continue;
                 };
                 let body = [head.clone(), json.into(), tail.clone()];
-                let metric = match exporter.export(&*host, &outbound, &body).await {
-                    true => AddedMetric::SpansExported,
-                    false => AddedMetric::SpansDropped,
-                };
-                exporter.count(metric, count);
+                let dropped = exporter.export(&*host, &outbound, &body).await.min(count);
+                exporter.count(AddedMetric::SpansExported, count - dropped);
+                exporter.count(AddedMetric::SpansDropped, dropped);
             }
         });
     }
 
-    /// Retries as OTLP specifies. Returns false if the collector has refused the request permanently.
-    async fn export(&self, host: &dyn Host, outbound: &Outbound, body: &[Bytes]) -> bool {
+    /// Retries as OTLP specifies. Returns the number of spans that the collector has refused permanently,
+    /// or `usize::MAX` for all.
+    async fn export(&self, host: &dyn Host, outbound: &Outbound, body: &[Bytes]) -> usize {
         let (url, mut headers, mut delay) = (&self.config.url, self.config.headers.clone(), POLL);
         headers.insert("content-type", HeaderValue::from_static("application/json"));
         loop {
+            let mut asked_ms = None;
             let error = match outbound
                 .send(
                     Method::POST,
@@ -138,22 +140,51 @@ impl Exporter {
                 .await
             {
                 Ok(answer) if answer.status.is_success() => {
-                    *lock(&self.error) = None;
-                    return true;
+                    let (count, cause) = rejected(&answer.body);
+                    *lock(&self.error) = (count > 0).then(|| {
+                        format!("{}: {count} spans were rejected: {cause:?}", url.origin())
+                    });
+                    return count;
                 }
-                Ok(answer) => FetchError::Status(answer.status),
+                Ok(answer) => {
+                    let value = answer.headers.get("retry-after");
+                    asked_ms =
+                        value.and_then(|value| parse_retry_after(value.as_bytes(), host.wall_ms()));
+                    FetchError::Status(answer.status)
+                }
                 Err(error) => error,
             };
             crate::log_limited!(warn, Duration::from_secs(60), %error, "cannot export traces; hooks are not affected");
-            *lock(&self.error) = Some(format!("{}: {error}", url.origin()));
+            let hint = match &error {
+                FetchError::Status(status) if matches!(status.as_u16(), 400 | 415) => JSON_ONLY,
+                _ => "",
+            };
+            *lock(&self.error) = Some(format!("{}: {error}{hint}", url.origin()));
             if matches!(error, FetchError::Status(status) if !matches!(status.as_u16(), 429 | 502..=504))
             {
-                return false;
+                return usize::MAX;
             }
             delay = (delay * 2).min(RETRY_DELAY_MAX);
-            host.sleep(delay).await;
+            host.sleep(delay.max(Duration::from_millis(asked_ms.unwrap_or(0))))
+                .await;
         }
     }
+}
+
+/// The count and the message of `partialSuccess`. The count is a string or a number.
+fn rejected(response: &[u8]) -> (usize, String) {
+    let response: serde_json::Value = serde_json::from_slice(response).unwrap_or_default();
+    let partial = &response["partialSuccess"];
+    let count = partial["rejectedSpans"]
+        .to_string()
+        .trim_matches('"')
+        .parse()
+        .unwrap_or(0);
+    let message = partial["errorMessage"].as_str().unwrap_or_default();
+    (
+        count,
+        message.chars().filter(|c| *c != '`').take(200).collect(),
+    )
 }
 
 /// Appends a span. Returns false if the queue is full.

@@ -121,4 +121,45 @@ fn spans_wait_for_the_collector_and_hooks_do_not() {
     collector.status.store(400, Ordering::SeqCst);
     node.post("app", &json!({}));
     until_scraped(&node, "ankusa_traces_dropped_spans_total 2");
+    assert!(
+        problem(&node, "traces_failing")
+            .to_string()
+            .contains("protobuf")
+    );
+}
+
+#[test]
+fn retry_after_is_honored_and_rejected_spans_count_as_dropped() {
+    let mut first = None;
+    let collector = respond_with(move |_| match first.replace(std::time::Instant::now()) {
+        None => (429, "retry-after: 1\r\n".into(), String::new()),
+        Some(at) => {
+            let message = if at.elapsed().as_secs() >= 1 {
+                "after the pause"
+            } else {
+                "too early"
+            };
+            (
+                200,
+                String::new(),
+                json!({ "partialSuccess": { "rejectedSpans": "1", "errorMessage": message } })
+                    .to_string(),
+            )
+        }
+    });
+    let endpoint = format!("http://{collector}");
+    let node = Node::start_as(
+        collector,
+        &[("OTEL_EXPORTER_OTLP_ENDPOINT", &*endpoint)],
+        "",
+        SOURCE,
+    );
+    node.call(node.ingest, "POST", "/webhooks/signed", None);
+    until_scraped(&node, "ankusa_traces_dropped_spans_total 1");
+    assert_eq!(node.metric("ankusa_traces_exported_spans_total"), 0.0);
+    assert!(
+        problem(&node, "traces_failing")
+            .to_string()
+            .contains("after the pause")
+    );
 }

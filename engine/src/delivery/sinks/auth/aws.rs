@@ -54,8 +54,7 @@ pub(super) fn of_node(region: &str) -> Result<Fetched, TokenError> {
             return found;
         }
         let is_container = has("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
-            || (has("AWS_CONTAINER_CREDENTIALS_FULL_URI")
-                && has("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"));
+            || has("AWS_CONTAINER_CREDENTIALS_FULL_URI");
         let is_disabled =
             variable("AWS_EC2_METADATA_DISABLED").is_some_and(|v| v.eq_ignore_ascii_case("true"));
         // A missing profile must not fall back to another identity.
@@ -63,6 +62,7 @@ pub(super) fn of_node(region: &str) -> Result<Fetched, TokenError> {
             return Err(TokenError::NoAwsCredentials);
         }
     }
+    check_identity(has)?;
     // The library offers its credential providers only as part of an S3 client.
     let mut builder = AmazonS3Builder::new();
     for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
@@ -98,6 +98,29 @@ pub(super) fn of_node(region: &str) -> Result<Fetched, TokenError> {
         &found.secret_key,
         found.token.as_deref().unwrap_or_default(),
     ])
+}
+
+/// The library skips an identity that lacks a variable, and would act as the instance's role.
+fn check_identity(has: impl Fn(&'static str) -> bool) -> Result<(), TokenError> {
+    let in_order = [
+        ("AWS_ACCESS_KEY_ID", Some("AWS_SECRET_ACCESS_KEY")),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", Some("AWS_ROLE_ARN")),
+        ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", None),
+        (
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+            Some("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
+        ),
+        (
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+            Some("AWS_CONTAINER_CREDENTIALS_FULL_URI"),
+        ),
+    ];
+    match in_order.into_iter().find(|&(name, _)| has(name)) {
+        Some((name, Some(needed))) if !has(needed) => {
+            Err(TokenError::IncompleteAwsIdentity(name, needed))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The URL of a failed request to STS contains the web identity token.
@@ -138,4 +161,34 @@ fn from_profile() -> Option<Result<Fetched, TokenError>> {
         get("aws_secret_access_key")?,
         get("aws_session_token").unwrap_or_default(),
     ]))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_incomplete_identity_does_not_fall_back_to_the_instance() {
+        for (set, is_accepted) in [
+            ("", true),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", false),
+            (
+                "AWS_WEB_IDENTITY_TOKEN_FILE AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+                false,
+            ),
+            (
+                "AWS_WEB_IDENTITY_TOKEN_FILE AWS_ROLE_ARN AWS_CONTAINER_CREDENTIALS_FULL_URI",
+                true,
+            ),
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", false),
+            (
+                "AWS_CONTAINER_CREDENTIALS_FULL_URI AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+                true,
+            ),
+        ] {
+            assert_eq!(
+                super::check_identity(|name| set.contains(name)).is_ok(),
+                is_accepted,
+                "{set}"
+            );
+        }
+    }
 }

@@ -47,6 +47,8 @@ pub(super) enum TokenError {
     Signing,
     #[error("neither the environment nor the profile in the credentials file has an access key")]
     NoAwsCredentials,
+    #[error("{0} is set, but {1} is not")]
+    IncompleteAwsIdentity(&'static str, &'static str),
     #[error(transparent)]
     File(#[from] io::Error),
 }

@@ -117,18 +117,35 @@ impl Trail {
         audited: &AuditedAction,
         work: impl Future<Output = Result<T, Refused>>,
     ) -> Result<T, Refused> {
+        self.run_all(core, caller, std::slice::from_ref(audited), work)
+            .await
+    }
+
+    /// Like [`Trail::run`], for an action that has a row for each of its tenants.
+    pub async fn run_all<T>(
+        &self,
+        core: &Rc<Core>,
+        caller: &Caller,
+        all: &[AuditedAction],
+        work: impl Future<Output = Result<T, Refused>>,
+    ) -> Result<T, Refused> {
         let home = home(core)?;
         let at_ms = core.host.wall_ms();
-        let no = self.next_no(&home.store.state());
-        let row = |result| row(no, at_ms, caller, audited, result);
-        if !write(core, &home, row(BEGUN)).await {
-            return Err(Refused::unavailable("store_unavailable"));
+        let mut begun = Vec::new();
+        for audited in all {
+            let no = self.next_no(&home.store.state());
+            if !write(core, &home, row(no, at_ms, caller, audited, BEGUN)).await {
+                return Err(Refused::unavailable("store_unavailable"));
+            }
+            begun.push((no, audited));
         }
         let done = work.await;
         let result = done.as_ref().map_or_else(|refused| refused.code, |_| "ok");
         // The action has already run, so a failure to record its result does not fail the request.
-        write(core, &home, row(result)).await;
-        if audited.action != BACKUP_START {
+        for (no, audited) in begun {
+            write(core, &home, row(no, at_ms, caller, audited, result)).await;
+        }
+        if all.iter().any(|audited| audited.action != BACKUP_START) {
             core.backups.request_early(Trigger::Admin);
         }
         done

@@ -271,7 +271,7 @@ pub const ROUTES: &[Route] = &[
     .allow(Viewer, Owner),
     route("GET", "/v1/hooks/{id}/preview", &[], Action::HookPreview).allow(Operator, Owner),
     route("GET", "/v1/events", EVENTS, Action::Events).allow(Viewer, Filter),
-    with_body("POST", "/v1/erasures", &["ids"], Action::Erase).allow(Admin, Denied),
+    with_body("POST", "/v1/erasures", &["ids"], Action::Erase).allow(Admin, Owner),
     route("GET", "/v1/traffic", &[], Action::Traffic).allow(Viewer, Owner),
     route("GET", "/v1/report", REPORT, Action::Report).allow(Viewer, Filter),
     route("GET", "/v1/history", HISTORY, Action::History).allow(Viewer, Filter),

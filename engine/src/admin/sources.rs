@@ -281,7 +281,14 @@ pub async fn change_sink(
         source.name.clone(),
         sink.name.clone(),
     ];
-    let name = key.join("/");
+    let (name, is_by_tenant) = (key.join("/"), caller.principal.is_limited());
+    let is_locked =
+        is_by_tenant && crate::fleet::settings::pauses::is_locked(core, &name, sink.paused);
+    if is_locked && paused == Some(false) {
+        return Err(super::access::forbidden(
+            "the node's operator has paused this sink; only a credential that is not limited to tenants can resume it",
+        ));
+    }
     let task = move |core: Rc<Core>| -> LocalFuture<()> {
         let key = key.clone();
         Box::pin(async move {
@@ -296,8 +303,9 @@ pub async fn change_sink(
         })
     };
     let work = async {
-        if let Some(paused) = paused {
-            crate::fleet::settings::pauses::set(core, name, paused, sink.paused).await?;
+        if let Some(paused) = paused.filter(|_| !is_locked) {
+            crate::fleet::settings::pauses::set(core, name, paused, sink.paused, is_by_tenant)
+                .await?;
         }
         for answer in ask::every_core(core, ask::TIMEOUT, task).await {
             answer?;

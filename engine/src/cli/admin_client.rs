@@ -1,11 +1,11 @@
 //! The client with which commands call the admin API of the running node.
 //!
 //! Each call blocks, uses its own connection, and has time and size limits. It finds the node through
-//! `admin.ip`, `admin.port` and `admin.token`. Proxy variables and redirects are ignored, so the token goes
+//! `--url`, or `admin.ip` and `admin.port`. Proxy variables and redirects are ignored, so the token goes
 //! only to that address.
 
 use std::io;
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,8 +15,10 @@ use serde_json::Value;
 use super::output::escape;
 use super::scope;
 use crate::admin::api::Error as ErrorBody;
+use crate::config::client::Client;
 use crate::config::{AdminConfig, Config};
 use crate::operations::test_hook::transport::{self, local_address};
+use crate::platform::http_client;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,16 +29,20 @@ const RESPONSE_BYTES_MAX: u64 = 128 << 20;
 pub(super) enum CallError {
     /// The connection was refused or timed out.
     #[error(
-        "cannot connect to the node at {0}: {1} (check that it is running, and admin.ip and \
+        "cannot connect to the node at {0}: {1} (check that it is running, and --url or admin.ip and \
          admin.port; the port is also closed while a node restores a backup)"
     )]
-    Unreachable(SocketAddr, io::Error),
+    Unreachable(String, io::Error),
+    #[error(
+        "cannot verify the node at {0}: {1}. A command trusts the CA certificates of the system, or those in SSL_CERT_FILE"
+    )]
+    Certificate(String, String),
     /// The connection broke.
     #[error("the node at {0} did not answer: {1}")]
-    Broken(SocketAddr, io::Error),
+    Broken(String, io::Error),
     /// The response is not valid HTTP or JSON.
     #[error("invalid response from {0}: {1}")]
-    Invalid(SocketAddr, &'static str),
+    Invalid(String, &'static str),
     /// A member of the response has another type than this release expects.
     #[error("invalid response from the node: {}", escape(&.0.to_string()))]
     Shape(#[from] serde_json::Error),
@@ -56,11 +62,14 @@ pub(super) enum CallError {
 fn explain(code: &str, detail: Option<&str>) -> String {
     let next = match code {
         "unauthorized" => {
-            "; pass the node's configuration with --config, or set ANKUSA_ADMIN_TOKEN"
+            "; pass the node's configuration with --config, or a token with --token or ANKUSA_CLIENT_TOKEN"
         }
         "backup_disabled" => "; set backup.enabled and backup.store, and restart the node",
         "unknown_source" | "unknown_sink" => "; `ankusa status` lists the configured names",
         "read_only" => "; admin.read_token and the role viewer only read",
+        "forbidden_host" => {
+            "; a node without admin.token answers only to an IP address or localhost"
+        }
         "tenant_required" => "; add --tenant",
         "archive_disabled" => "; the node has no archive.store",
         "history_disabled" => "; change these settings and restart the node",
@@ -123,6 +132,7 @@ pub(super) fn without_nulls(json: &Value) -> Value {
 #[derive(Clone, Copy)]
 pub(super) struct Port<'a> {
     admin: &'a AdminConfig,
+    client: Option<&'a Client>,
     /// The certificate that the node must present, if the port has TLS.
     certificate: Option<&'a Path>,
     /// Whether the request covers the fleet, unless `--node` is given.
@@ -133,6 +143,7 @@ impl<'a> From<&'a AdminConfig> for Port<'a> {
     fn from(admin: &'a AdminConfig) -> Port<'a> {
         Port {
             admin,
+            client: None,
             certificate: None,
             is_scoped: false,
         }
@@ -143,6 +154,7 @@ impl<'a> From<&'a Config> for Port<'a> {
     fn from(config: &'a Config) -> Port<'a> {
         Port {
             admin: &config.admin,
+            client: Some(config.client()),
             certificate: config.sharing().admin_tls.as_ref().map(|tls| &*tls.cert),
             is_scoped: true,
         }
@@ -171,32 +183,40 @@ pub(super) fn call_json<'a>(
 ) -> Result<Value, CallError> {
     let Port {
         admin,
+        client,
         certificate,
         is_scoped,
     } = port.into();
-    let to = local_address(admin.ip, admin.port);
+    let (address, url) = (
+        local_address(admin.ip, admin.port),
+        client.and_then(Client::base),
+    );
+    let to = url.clone().unwrap_or_else(|| address.to_string());
+    let token = client.and_then(|client| client.token.as_ref());
     let mut headers = vec![
         ("x-ankusa-api", "native".to_owned()),
         ("accept", "application/json".into()),
     ];
     headers.extend(
-        (admin.token.iter())
+        token
+            .or(admin.token.as_ref())
             .map(|token| ("authorization", format!("Bearer {}", token.expose_str()))),
     );
     headers.extend(body.map(|_| ("content-type", "application/json".into())));
     headers.extend((is_scoped && scope::is_fleet()).then(|| ("x-ankusa-scope", "fleet".into())));
     let (path, body) = (scope::target(path), body.map(Value::to_string));
-    let (status, bytes) = match certificate {
-        None => send(to, method, &path, &headers, body)?,
-        Some(certificate) => {
-            let stream = TcpStream::connect_timeout(&to, CONNECT_TIMEOUT);
-            let stream = stream.map_err(|error| CallError::Unreachable(to, error))?;
-            headers.push(("host", to.to_string()));
+    let (status, bytes) = match (url, certificate) {
+        (Some(_), _) => send_to_url(&to, method, &path, &headers, body)?,
+        (None, None) => send(&to, method, &path, &headers, body)?,
+        (None, Some(certificate)) => {
+            let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
+            let stream = stream.map_err(|error| CallError::Unreachable(to.clone(), error))?;
+            headers.push(("host", to.clone()));
             let request =
                 transport::encode(method, &path, headers, body.unwrap_or_default().as_bytes());
             let sent =
                 transport::exchange_pinned(stream, certificate, &request, RESPONSE_BYTES_MAX);
-            let (status, text) = sent.map_err(|error| CallError::Broken(to, error))?;
+            let (status, text) = sent.map_err(|error| CallError::Broken(to.clone(), error))?;
             (status, text.into_bytes())
         }
     };
@@ -224,22 +244,71 @@ pub(super) fn call_json<'a>(
     }
 }
 
+/// Verifies an https server with the system's certificates, or those in `SSL_CERT_FILE`.
+fn send_to_url(
+    base: &str,
+    method: &str,
+    path: &str,
+    headers: &[(&str, String)],
+    body: Option<String>,
+) -> Result<(u16, Vec<u8>), CallError> {
+    if let Some(to) = base.strip_prefix("http://") {
+        return send(to, method, path, headers, body);
+    }
+    let exchange = async {
+        let client = http_client::builder(None)?
+            .no_proxy()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(RESPONSE_TIMEOUT)
+            .build()?;
+        let mut request = client.request(method.parse::<http::Method>()?, format!("{base}{path}"));
+        for (name, value) in headers {
+            request = request.header(*name, value);
+        }
+        let (mut response, mut bytes) = (
+            request.body(body.unwrap_or_default()).send().await?,
+            Vec::new(),
+        );
+        while let Some(chunk) = response.chunk().await?
+            && (bytes.len() as u64) < RESPONSE_BYTES_MAX
+        {
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok::<_, Box<dyn std::error::Error>>((response.status().as_u16(), bytes))
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(|error| CallError::Broken(base.into(), error))?;
+    runtime.block_on(exchange).map_err(|error| {
+        let cause = http_client::cause(&*error);
+        match error
+            .downcast_ref::<reqwest::Error>()
+            .is_some_and(reqwest::Error::is_connect)
+        {
+            true if cause.contains("certificate") => CallError::Certificate(base.into(), cause),
+            true => CallError::Unreachable(base.into(), io::Error::other(cause)),
+            false => CallError::Broken(base.into(), io::Error::other(cause)),
+        }
+    })
+}
+
 fn send(
-    to: SocketAddr,
+    to: &str,
     method: &str,
     path: &str,
     headers: &[(&str, String)],
     body: Option<String>,
 ) -> Result<(u16, Vec<u8>), CallError> {
     let failed = |error: ureq::Error| match error {
-        ureq::Error::Protocol(_) => CallError::Invalid(to, "it is not HTTP"),
+        ureq::Error::Protocol(_) => CallError::Invalid(to.into(), "it is not HTTP"),
         ureq::Error::Io(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
-            CallError::Unreachable(to, e)
+            CallError::Unreachable(to.into(), e)
         }
         ureq::Error::ConnectionFailed | ureq::Error::Timeout(ureq::Timeout::Connect) => {
-            CallError::Unreachable(to, error.into_io())
+            CallError::Unreachable(to.into(), error.into_io())
         }
-        _ => CallError::Broken(to, error.into_io()),
+        _ => CallError::Broken(to.into(), error.into_io()),
     };
     let agent = ureq::Agent::config_builder()
         .proxy(None)

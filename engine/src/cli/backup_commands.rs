@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use super::admin_client::{CallError, call, key_value_lines};
 use super::args::{BackupCommand, From};
+use super::output;
 use super::progress::Progress;
 use crate::admin::api::{BackupRun, Backups};
 use crate::config::Config;
@@ -228,24 +229,44 @@ fn list(config: &Config, from: From, as_json: bool, out: &mut impl Write) -> Res
 }
 
 fn table(listed: &[Listed], out: &mut impl Write) -> io::Result<()> {
-    writeln!(
-        out,
-        "{:>8}  {:<20}  {:>10}  {:>10}  SHARDS  INCARNATION  LOG OFFSET",
-        "ID", "TAKEN AT", "HOOKS", "SIZE"
-    )?;
+    let header = [
+        "ID",
+        "TAKEN AT",
+        "HOOKS",
+        "SIZE",
+        "SHARDS",
+        "INCARNATION",
+        "LOG OFFSET",
+    ];
+    let cells = |m: &Manifest| {
+        [
+            m.number.to_string(),
+            time(m.began_at_ms),
+            m.hooks().to_string(),
+            size(m.bytes()),
+            m.shards.len().to_string(),
+            m.store.incarnation.to_string(),
+            m.offset().map_or("-".into(), |offset| offset.to_string()),
+        ]
+    };
+    // Scripts rely on these fixed columns.
+    let line = |[id, at, hooks, size, shards, incarnation, offset]: [String; 7]| {
+        format!(
+            "{id:>8}  {at:<20}  {hooks:>10}  {size:>10}  {shards:>6}  {incarnation:>11}  {offset:>10}"
+        )
+    };
+    let is_piped = output::terminal_width().is_none();
+    let usable = listed
+        .iter()
+        .filter_map(|backup| Some(cells(backup.manifest.as_ref().ok()?)));
+    match is_piped {
+        true => writeln!(out, "{}", line(header.map(String::from)))?,
+        false => writeln!(out, "{}", output::table(header, usable))?,
+    }
     for backup in listed {
         match &backup.manifest {
-            Ok(m) => writeln!(
-                out,
-                "{:>8}  {:<20}  {:>10}  {:>10}  {:>6}  {:>11}  {:>10}",
-                m.number,
-                time(m.began_at_ms),
-                m.hooks(),
-                size(m.bytes()),
-                m.shards.len(),
-                m.store.incarnation,
-                m.offset().map_or("-".into(), |offset| offset.to_string()),
-            )?,
+            Ok(manifest) if is_piped => writeln!(out, "{}", line(cells(manifest)))?,
+            Ok(_) => {}
             Err(error) => writeln!(out, "{:>8}  UNUSABLE: {error}", backup.number)?,
         }
     }

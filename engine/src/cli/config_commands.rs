@@ -24,6 +24,10 @@ pub(super) fn strict_arg() -> Arg {
 
 /// The configuration file of a command. Says so if the working directory's file hides the installed one.
 pub(super) fn file_of(flag: Option<&PathBuf>, env: &Env) -> Option<PathBuf> {
+    // The token of a file that merely happens to be here must not go to another node.
+    if flag.is_none() && env.client.url.is_some() {
+        return None;
+    }
     let file = config::file_of(flag.map(PathBuf::as_path), env)?;
     let variable = std::env::var_os(config::FILE_VARIABLE).filter(|name| !name.is_empty());
     if flag.is_none()

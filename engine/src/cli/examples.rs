@@ -46,6 +46,7 @@ const EXAMPLES: &[&str] = &[
     "sink pause --source payments --sink app",
     "sink resume --source payments --sink app",
     "sink retry --source payments",
+    "sink schema > inbox.sql",
     "sink test --source payments --data @event.json",
     "sink test --source payments --sink app --last 5",
     "sink test --id 019b5414-7a10-7000-8c3f-5d2e9a41b7c6",

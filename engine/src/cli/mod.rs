@@ -17,6 +17,7 @@ mod output;
 mod progress;
 mod recover_command;
 mod reload_command;
+mod remote;
 mod restore_command;
 mod scope;
 mod send;
@@ -47,6 +48,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
             return Ok(Ok(exit));
         }
         scope::read_option(&matches);
+        let env = remote::environment(&matches)?;
         Ok(
             match matches
                 .subcommand_name()
@@ -55,9 +57,10 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
                 true => operator_command(
                     OperatorCommand::from_arg_matches(&matches)?,
                     &matches,
+                    env,
                     &mut out,
                 ),
-                false => command(Cli::from_arg_matches(&matches)?, &matches, &mut out),
+                false => command(Cli::from_arg_matches(&matches)?, &matches, env, &mut out),
             },
         )
     });
@@ -92,6 +95,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
 
 fn parser() -> clap::Command {
     let all = scope::add_option(OperatorCommand::augment_subcommands(Cli::command()));
+    let all = remote::add_options(all);
     let with_file = |command: clap::Command| command.arg(config_commands::file_arg());
     let all = examples::add(all.arg(env_file::arg()), "")
         .mut_subcommand("serve", with_file)
@@ -105,9 +109,9 @@ fn parser() -> clap::Command {
 fn operator_command(
     command: OperatorCommand,
     matches: &ArgMatches,
+    env: Env,
     out: &mut impl Write,
 ) -> io::Result<Exit> {
-    let env = Env::process();
     let file = config_commands::file_of(matches.get_one("config"), &env);
     let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
     let admin = || parts(&["admin"]);
@@ -131,6 +135,9 @@ fn operator_command(
             let config = match command {
                 operator::sink::SinkCommand::Test(_) => {
                     config::load_for_preview(file.as_deref(), &env).map_err(refuse)
+                }
+                operator::sink::SinkCommand::Schema => {
+                    config::load_parts(None, &Env::default(), &[]).map_err(refuse)
                 }
                 _ => admin(),
             };
@@ -163,8 +170,7 @@ fn operator_command(
     }
 }
 
-fn command(cli: Cli, matches: &ArgMatches, out: &mut impl Write) -> io::Result<Exit> {
-    let env = Env::process();
+fn command(cli: Cli, matches: &ArgMatches, env: Env, out: &mut impl Write) -> io::Result<Exit> {
     let named = matches
         .subcommand()
         .and_then(|(_, args)| args.try_get_one::<PathBuf>("FILE").ok()?);

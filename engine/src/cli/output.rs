@@ -16,8 +16,9 @@ use crate::platform::escape;
 /// Columns up to this width are never wrapped, so that ids and times can be copied.
 const UNWRAPPED_WIDTH: u16 = 36;
 const NARROW_WIDTH: u16 = 110;
-/// A wrapped column gets at least this width, even if the table then overflows.
-const WRAPPED_WIDTH_MIN: u16 = 30;
+/// A table is printed as a list if a wrapped column would be narrower.
+const WRAPPED_WIDTH_MIN: u16 = 20;
+const GAP: u16 = 2;
 
 /// One line of text that a terminal displays and does not interpret.
 pub(super) fn escape(text: &str) -> String {
@@ -68,7 +69,12 @@ pub(super) fn short_date(ms: u64) -> String {
 
 /// Whether standard output is a terminal on which a list must leave out columns.
 pub(super) fn is_narrow() -> bool {
-    terminal_size::terminal_size_of(io::stdout()).is_some_and(|(width, _)| width.0 < NARROW_WIDTH)
+    terminal_width().is_some_and(|width| width < NARROW_WIDTH)
+}
+
+/// `None` if standard output is not a terminal.
+pub(super) fn terminal_width() -> Option<u16> {
+    terminal_size::terminal_size_of(io::stdout()).map(|(width, _)| width.0)
 }
 
 /// Joins a tenant, a source and a sink with slashes, without the default tenant.
@@ -109,7 +115,44 @@ pub(super) fn table<const N: usize>(
         rows.iter()
             .map(|row| columns.iter().map(move |&at| escape(&row[at]))),
     );
-    render(table)
+    match terminal_width().filter(|width| usize::from(*width) < width_needed(&table)) {
+        Some(width) => {
+            let mut list = Table::new();
+            list.add_rows(rows.iter().map(|row| [entry(&header, row, width.into())]));
+            render(list)
+        }
+        None => render(table),
+    }
+}
+
+/// A row as its first cell and labelled values. The lines after the first are indented.
+fn entry(header: &[&str], row: &[String], width: usize) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for (label, cell) in header.iter().zip(row).filter(|(_, cell)| *cell != "-") {
+        let part = format!("  {}: {}", label.to_lowercase(), escape(cell));
+        match lines.last_mut() {
+            None => lines.push(escape(cell)),
+            Some(line) if line.chars().chain(part.chars()).count() <= width => *line += &part,
+            Some(_) => lines.push(part),
+        }
+    }
+    lines.join("\n")
+}
+
+/// The width of a table whose wide columns are wrapped as far as possible.
+fn width_needed(table: &Table) -> usize {
+    let widths = table.column_max_content_widths().into_iter();
+    let narrowest = widths.map(|width| {
+        if width <= UNWRAPPED_WIDTH {
+            width
+        } else {
+            WRAPPED_WIDTH_MIN
+        }
+    });
+    narrowest
+        .map(|width| usize::from(width + GAP))
+        .sum::<usize>()
+        .saturating_sub(GAP.into())
 }
 
 /// Labelled values, without those that are `-`.
@@ -124,20 +167,18 @@ pub(super) fn fields<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) -> S
 fn render(mut table: Table) -> String {
     table.load_style(presets::NOTHING);
     let widths = table.column_max_content_widths();
-    let mut needed = 0;
+    let fits = terminal_width().is_none_or(|width| width_needed(&table) <= usize::from(width));
     for (column, width) in table.column_iter_mut().zip(widths) {
-        column.set_padding((0, 2));
-        if width <= UNWRAPPED_WIDTH {
+        column.set_padding((0, GAP));
+        if width <= UNWRAPPED_WIDTH && fits {
             column.set_constraint(ColumnConstraint::ContentWidth);
-            needed += width + 2;
-        } else {
-            needed += WRAPPED_WIDTH_MIN;
         }
     }
-    if let Some((width, _)) = terminal_size::terminal_size_of(io::stdout()) {
+    if let Some(width) = terminal_width() {
+        // The gap after the last column is trimmed.
         table
             .set_content_arrangement(ContentArrangement::Dynamic)
-            .set_width(width.0.max(needed));
+            .set_width(width.saturating_add(GAP));
     }
     table.trim_fmt()
 }

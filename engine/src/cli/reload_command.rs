@@ -96,7 +96,9 @@ fn request(config: &Config) -> Result<Outcome, RequestError> {
             detail: Some(reason),
             ..
         }) => Ok(Err(ReloadError::Refused(reason))),
-        Err(error @ (CallError::Unreachable(..) | CallError::Refused { status: 401, .. })) => {
+        Err(error @ (CallError::Unreachable(..) | CallError::Refused { status: 401, .. }))
+            if *config.client() == Default::default() =>
+        {
             let local = file_of(config).zip(last_pid(config));
             local
                 .and_then(|(file, pid)| request_locally(pid, Some(file)).ok())

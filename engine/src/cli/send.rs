@@ -162,6 +162,9 @@ fn send(
         event_type: args.event_type.clone(),
         headers: args.header.clone(),
     };
+    if config.client().url.is_some() {
+        return send_managed(config, args, &options);
+    }
     let (name, in_file) = (
         args.source.clone(),
         config.sources.iter().find(|s| s.name == args.source),

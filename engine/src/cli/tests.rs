@@ -203,7 +203,7 @@ fn strict_check_fails_on_a_warning() {
     ];
     let matches = parser().get_matches_from(args);
     let cli = Cli::from_arg_matches(&matches).unwrap();
-    let (exit, text) = printed(|out| command(cli, &matches, out));
+    let (exit, text) = printed(|out| command(cli, &matches, crate::config::Env::process(), out));
     assert_eq!(exit, Exit::Config);
     assert!(
         text.contains("\"ok\": false") && text.contains("no source"),

@@ -9,8 +9,13 @@ use std::path::Path;
 use super::{Config, DEFAULT_FILE, Origin};
 
 impl Config {
-    /// Adds `--config FILE` to each command in `text`, if the command would otherwise read a different file.
+    /// Adds `--config FILE` and `--url URL` to each command in `text` that would otherwise concern another node.
     pub fn in_commands(&self, text: &str) -> String {
+        let with_url = self
+            .client()
+            .base()
+            .map(|url| with_option(text, "url", &url, super::client::calls_node));
+        let text = with_url.as_deref().unwrap_or(text);
         match &self.origin {
             Origin::File(file) if file != Path::new(DEFAULT_FILE) => with_file(text, file),
             Origin::File(_) | Origin::Tryout => text.to_owned(),
@@ -47,17 +52,20 @@ pub(crate) fn shell_word(text: &str) -> Cow<'_, str> {
 }
 
 fn with_file(text: &str, file: &Path) -> String {
-    let config = option("config", &file.display().to_string());
+    with_option(text, "config", &file.display().to_string(), |_| true)
+}
+
+fn with_option(text: &str, name: &str, value: &str, applies: fn(&str) -> bool) -> String {
     let mut parts = text.split('`');
     let mut out = parts.next().unwrap_or_default().to_owned();
     // Every other part is between two backticks.
     for (at, part) in parts.enumerate() {
         out.push('`');
         out.push_str(part);
-        let is_command = at % 2 == 0 && part.starts_with("ankusa ");
-        if is_command && !part.contains("--config") {
+        let is_command = at % 2 == 0 && part.strip_prefix("ankusa ").is_some_and(applies);
+        if is_command && !part.contains(&format!("--{name}")) {
             out.push(' ');
-            out.push_str(&config);
+            out.push_str(&option(name, value));
         }
     }
     out

@@ -23,6 +23,8 @@ pub struct Env {
     vars: BTreeMap<String, OsString>,
     /// Whether `${…}` is ordinary text.
     is_literal: bool,
+    /// From the options of a command.
+    pub(crate) client: super::client::Client,
 }
 
 impl Env {
@@ -33,15 +35,15 @@ impl Env {
             .collect();
         Env {
             vars,
-            is_literal: false,
+            ..Env::default()
         }
     }
 
     /// An environment in which nothing is expanded, for values from the admin API.
     pub(super) fn literal() -> Env {
         Env {
-            vars: BTreeMap::new(),
             is_literal: true,
+            ..Env::default()
         }
     }
 
@@ -56,7 +58,7 @@ impl Env {
                 .iter()
                 .map(|(name, value)| (name.to_string(), value.into()))
                 .collect(),
-            is_literal: false,
+            ..Env::default()
         }
     }
 

@@ -26,6 +26,7 @@ pub(crate) struct Extensions {
     pub(crate) secrets: SecretsConfig,
     /// From the `OTEL_*` variables.
     pub(crate) traces: Option<Arc<super::traces::TracesConfig>>,
+    pub(super) client: super::client::Client,
     /// Set by a reload.
     pub(crate) pending_restart: PendingRestart,
 }
@@ -48,6 +49,7 @@ impl Extensions {
             secrets: SecretsConfig::read(&root.at("secrets")),
             managed_allow: super::egress::managed::read(&root.at("egress")),
             traces: None,
+            client: Default::default(),
             pending_restart: PendingRestart::default(),
         }
     }

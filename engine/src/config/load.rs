@@ -78,9 +78,7 @@ pub fn load_parts(file: Option<&Path>, env: &Env, parts: &[&str]) -> Result<Conf
     let counts = |problem: &Problem| {
         let path = &problem.path;
         let touches = |part: &&str| under(part, path) || under(path, part);
-        // A command sends `admin.token`, which a variable may set to the token of a named credential.
-        let is_for_node = under("admin.credentials", path) || under("admin.oidc", path);
-        path.is_empty() || (parts.iter().any(touches) && !is_for_node)
+        path.is_empty() || (parts.iter().any(touches) && !env.client.ignores(problem))
     };
     load_checked(file, env, &counts).map(|loaded| loaded.config)
 }
@@ -212,15 +210,16 @@ pub(super) fn build_where(
         problems.dedup();
         return Err(ConfigError { file, problems });
     }
+    config.effective = effective::entries(&values);
     let mut warnings = warnings::warnings(&config, &values, env);
     for warning in &mut warnings {
         written.restore(&mut warning.path);
     }
-    config.effective = effective::entries(&values);
     match super::traces::TracesConfig::read(env, &config) {
         Ok(traces) => config.extensions_mut().traces = traces.map(Into::into),
         Err(warning) => warnings.push(warning),
     }
+    env.client.apply(&mut config);
     Ok(Loaded { config, warnings })
 }
 

@@ -8,6 +8,7 @@
 
 mod areas;
 pub(crate) mod certificate;
+pub(crate) mod client;
 mod commands;
 pub(crate) mod compat;
 pub(crate) mod connection;

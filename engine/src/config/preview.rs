@@ -23,7 +23,7 @@ const SOURCE_KEYS: [&str; 6] = [
 pub(crate) fn load_for_preview(file: Option<&Path>, env: &Env) -> Result<Config, ConfigError> {
     let counts = |problem: &Problem| {
         let area = problem.path.split('.').next().unwrap_or_default();
-        matches!(area, "" | "admin") || affects_routing(problem)
+        (matches!(area, "" | "admin") && !env.client.ignores(problem)) || affects_routing(problem)
     };
     load_checked(file, env, &counts).map(|loaded| loaded.config)
 }

@@ -20,10 +20,12 @@ use crate::syntax::may_never_go;
 /// A signing secret shorter than this can be guessed.
 const SECRET_BYTES_GOOD: usize = 16;
 
-/// `ANKUSA_*` variables that are not configuration keys: the file location, the I/O path and, only in builds for drills,
+/// `ANKUSA_*` variables that are not configuration keys: the file location, the options of commands, the I/O path and, only in builds for drills,
 /// the fault injection switches.
 const PROCESS_VARIABLES: &[&str] = &[
     FILE_VARIABLE,
+    super::client::URL_VARIABLE,
+    super::client::TOKEN_VARIABLE,
     crate::platform::runtime::RING_VARIABLE,
     #[cfg(feature = "mutations")]
     "ANKUSA_FAILPOINT",

@@ -129,9 +129,7 @@ impl HomeKeeper {
         let upgrade = |home: &mut Home| {
             if home.facts().format < STORE_FORMAT {
                 home.change(|facts| facts.format = STORE_FORMAT)?;
-                tracing::info!(
-                    "store upgraded to format {STORE_FORMAT}; release 0.1.0 can no longer open it"
-                );
+                tracing::info!("store upgraded to format {STORE_FORMAT}");
             }
             Ok(())
         };

@@ -81,7 +81,7 @@ totals! {
     DryRun { first: dry_run kind, sum: matched skipped, all: complete, any: upgrades_store }
     DeadLetterPurge { sum: purged matched, some: next }
     QuarantinePurge { sum: deleted bytes, any: more }
-    Erasure { first: ids, sum: removed, any: marked, extend: debounced }
+    Erasure { sorted_union: ids, sum: removed, any: marked, extend: debounced }
     Sink {
         first: tenant source sink kind url, any: paused, sum: waiting in_flight, worst_breaker: breaker,
         max: next_probe_at retry_after_until, optional: pace, latest: failure,
@@ -161,6 +161,12 @@ fn everywhere<T>(own: &mut Option<T>, other: Option<T>) {
 
 fn extend<T: IntoIterator + Extend<T::Item>>(own: &mut T, other: T) {
     own.extend(other);
+}
+
+fn sorted_union(own: &mut Vec<String>, other: Vec<String>) {
+    own.extend(other);
+    own.sort();
+    own.dedup();
 }
 
 fn common(own: &mut Vec<String>, other: Vec<String>) {

@@ -6,6 +6,7 @@
 mod events;
 mod merge;
 mod outcome;
+mod owners;
 mod search;
 
 use std::cmp::Reverse;
@@ -17,6 +18,7 @@ use ankusa_wal::state::SINKS_PER_HOOK_MAX;
 use ankusa_wal::{HookId, Host};
 
 pub(super) use self::events::{compile, events as list_events, needs_history};
+pub(super) use owners::owners;
 pub(super) use search::search;
 
 use super::access::Principal;

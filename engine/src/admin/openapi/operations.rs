@@ -69,7 +69,7 @@ pub(super) fn operation(action: Action) -> Operation {
             .details("Nothing is sent.")
             .fails("404", "The request is neither stored nor archived, or its source no longer exists."),
         A::Erase => ok::<Erasure>("Permanently erase hooks")
-            .details("Ends their deliveries, and hides them in the history and the archive. Cannot be undone.")
+            .details("Ends their deliveries, and hides them in the history and the archive. Cannot be undone. For a tenant's credential, the ids of other hooks are ignored and left out of the response.")
             .requires(&["ids"])
             .fails("503", "`erasure_incomplete`: repeat the request."),
         A::Traffic => ok::<Traffic>("Get the requests of the last hour, by source and over time"),

@@ -117,7 +117,14 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     )
     .await;
     traffic.sources.retain(|source| who.sees(&source.name[0]));
-    traffic.unknown_paths.retain(|_| !who.is_limited());
+    let prefix = format!(
+        "{}/",
+        core.config.borrow().http.prefix.trim_end_matches('/')
+    );
+    traffic.unknown_paths.retain(|unknown| {
+        let below = unknown.path.strip_prefix(&prefix);
+        who.sees_owner(below.and_then(|below| below.split('/').next()))
+    });
     let mut inputs = checks::Inputs {
         silent_cores: reports.iter().filter(|report| report.is_err()).count(),
         traffic,

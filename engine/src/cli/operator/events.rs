@@ -208,11 +208,16 @@ pub(super) fn erase(
         "Erased {}. Removed from the store: {removed}.{marked}",
         counted(erased.len() as u64, "hook")
     );
+    let known = BTreeSet::from_iter(&erased);
+    let has_unknown = ids.iter().any(|id| !known.contains(id));
     (json["ids"], json["removed"]) = (erased.into(), removed.into());
     json["debounced"] = json!(debounced);
     context.print(args.format, &json, summary)?;
     super::stranded::warn(context, &debounced);
     match is_complete {
+        _ if has_unknown => Err(Failure::Failed(
+            "some hooks were not erased, because they were not found in this credential's tenants",
+        )),
         true => Ok(()),
         false => Err(Failure::Failed(
             "the search was incomplete, so other matching hooks may remain",

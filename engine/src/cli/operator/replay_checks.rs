@@ -34,7 +34,10 @@ pub(super) fn check_match(
         }
         return Ok(());
     }
-    warn_if_skipped(context, names, request.kind, skipped);
+    match skip_causes(context, request).filter(|_| skipped == ids) {
+        Some(causes) => eprintln!("warning: {skipped} skipped: {}", causes.join("; ")),
+        None => warn_if_skipped(context, names, request.kind, skipped),
+    }
     Err(Failure::Failed(if skipped > 0 {
         "no job was started: every selected hook would be skipped"
     } else if request.kind == "quarantine" {
@@ -48,6 +51,30 @@ pub(super) fn check_match(
     } else {
         "no job was started: no dead letter matches. To resend delivered hooks, add --archive"
     }))
+}
+
+/// Why each hook of a resend by id or key is skipped, if there are only a few and the node has an archive.
+fn skip_causes(context: &Context<'_>, request: &ReplayRequest) -> Option<Vec<String>> {
+    let ids = request
+        .ids
+        .as_ref()
+        .filter(|ids| request.kind == "events" && ids.len() <= 5)?;
+    context
+        .get::<Status>("/v1/status")
+        .ok()
+        .filter(|status| status.has_archive)?;
+    let cause = |id: &String| {
+        let hook = super::hook::history(context, id.clone(), true).ok()?;
+        Some(match hook.state.as_str() {
+            "waiting" => format!("hook {id} is still waiting"),
+            "refused" | "quarantined" => format!("hook {id} was never accepted"),
+            _ if hook.body_base64.is_none() => {
+                format!("the body of hook {id} is not in the archive")
+            }
+            _ => format!("no configured sink wants hook {id}"),
+        })
+    };
+    ids.iter().map(cause).collect()
 }
 
 /// Gives the causes for which a job or a dry run of `kind` skips hooks.

@@ -1,4 +1,4 @@
-//! `sink pause | resume | retry | test`.
+//! `sink pause | resume | retry | test | schema`.
 
 use clap::{Args, Subcommand};
 
@@ -8,6 +8,8 @@ use super::{Context, Failure, Format};
 use crate::admin::api::{Names, Sink, Source};
 use crate::cli::args::{name, source_name};
 use crate::cli::output::path;
+
+const INBOX_SQL: &str = include_str!("../../../../docs/examples/inbox.sql");
 
 #[derive(Debug, Subcommand)]
 pub enum SinkCommand {
@@ -19,6 +21,8 @@ pub enum SinkCommand {
     Retry(SinkArgs),
     /// Show which sinks match a hook and what each would receive. Sends nothing
     Test(TestArgs),
+    /// Print the SQL that creates the inbox table of a postgres sink
+    Schema,
 }
 
 #[derive(Debug, Args)]
@@ -41,6 +45,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: SinkCommand) -> Re
         SinkCommand::Pause(args) => (args, Some(true), "is paused until it is resumed"),
         SinkCommand::Resume(args) => (args, Some(false), "is resumed"),
         SinkCommand::Retry(args) => (args, None, "is being retried"),
+        SinkCommand::Schema => return Ok(context.out.write_all(INBOX_SQL.as_bytes())?),
         SinkCommand::Test(args) => return sink_test::run(context, &args),
     };
     let retry_now = paused.is_none().then_some(true);

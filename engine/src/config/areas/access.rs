@@ -116,7 +116,7 @@ impl AccessConfig {
                 &r,
                 "token",
                 tokens.contains(&token),
-                "must differ from all other admin tokens",
+                "must differ from all other admin tokens. ANKUSA_ADMIN_TOKEN sets admin.token; give a command its token in ANKUSA_CLIENT_TOKEN",
             );
             tokens.push(token.clone());
             Some(Credential {

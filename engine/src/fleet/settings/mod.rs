@@ -41,6 +41,8 @@ use crate::host_loss::recovery::with_polling;
 pub(crate) const SOURCE: &str = "source/";
 pub(crate) const LIMIT: &str = "limit/";
 const PAUSE: &str = "pause/";
+/// Marks a pause that a tenant's credential cannot end.
+const PAUSE_LOCK: &str = "pause-lock/";
 /// A pause that is in effect on this node and is not in the log yet.
 const PENDING_PAUSE: &str = "pending-pause/";
 

@@ -10,7 +10,9 @@ use std::time::Duration;
 use ankusa_wal::{Host, State, TaskClass};
 
 use super::log::Change;
-use super::{PAUSE, PENDING_PAUSE, Proposal, SettingsError, commit, detached, local, service};
+use super::{
+    PAUSE, PAUSE_LOCK, PENDING_PAUSE, Proposal, SettingsError, commit, detached, local, service,
+};
 use crate::commit::rows::{Batch, table};
 use crate::config::Config;
 use crate::config::managed::ManagedSource;
@@ -43,12 +45,45 @@ pub(crate) fn load(config: &Config, state: &State) {
     }
 }
 
+/// The changes that store or delete the value of a sink.
+pub(super) fn changes(sink: &str, value: Option<bool>, is_locked: bool) -> [Change; 2] {
+    [
+        (format!("{PAUSE}{sink}"), value.map(Into::into)),
+        (
+            format!("{PAUSE_LOCK}{sink}"),
+            is_locked.then(|| true.into()),
+        ),
+    ]
+}
+
+/// Whether the file or a credential of the whole node has paused a sink. A pending pause has no known
+/// author, and counts as such.
+pub(crate) fn is_locked(core: &Core, sink: &str, configured: bool) -> bool {
+    let (config, [tenant, source, _]) = (core.config.borrow(), names(sink));
+    let (pauses, key) = (config.managed.pauses(), format!("{PAUSE_LOCK}{sink}"));
+    pauses.pending().contains(sink)
+        || match pauses.stored(sink) {
+            Some(paused) => {
+                paused
+                    && core.home().is_ok_and(|home| {
+                        home.store
+                            .state()
+                            .table(table::SETTINGS)
+                            .get(key.as_bytes())
+                            .is_some()
+                    })
+            }
+            None => configured && config.file_source(tenant, source).is_some(),
+        }
+}
+
 /// Pauses or resumes the sink `tenant/source/sink`, whose own `paused` setting is `configured`.
 pub(crate) async fn set(
     core: &Rc<Core>,
     sink: String,
     paused: bool,
     configured: bool,
+    is_by_tenant: bool,
 ) -> Result<(), PauseError> {
     let config = Arc::clone(&core.config.borrow());
     let pauses = config.managed.pauses();
@@ -61,7 +96,7 @@ pub(crate) async fn set(
     }
     let value = (paused || configured).then_some(paused);
     let proposal = Proposal {
-        changes: vec![(format!("{PAUSE}{sink}"), value.map(Into::into))],
+        changes: changes(&sink, value, paused && !is_by_tenant).into(),
         expected: None,
     };
     let write = async move |core: Rc<Core>| commit(&core, proposal, Batch::default()).await;
@@ -126,9 +161,9 @@ pub(crate) fn ended_by_source(
         let stored = config.managed.pauses().stored(&key)?;
         let now = new.and_then(|new| new.sinks().iter().find(|own| own.name == sink.name));
         ends(stored, Some(sink.paused), now.map(|sink| sink.paused))
-            .then(|| (format!("{PAUSE}{key}"), None))
+            .then(|| changes(&key, None, false))
     });
-    ended.collect()
+    ended.flatten().collect()
 }
 
 /// Deletes the stored values that the configuration file has ended. `old` is the configuration before
@@ -155,7 +190,7 @@ pub(crate) fn follow_file(core: &Rc<Core>, old: Option<&Config>) {
     host.start(TaskClass::Dispatch, async move {
         while !core.is_stopping() {
             ended.retain(|key, stored| config.managed.pauses().stored(key) == Some(*stored));
-            let deletions = ended.keys().map(|key| (format!("{PAUSE}{key}"), None));
+            let deletions = ended.keys().flat_map(|key| changes(key, None, false));
             let proposal = Proposal {
                 changes: deletions.collect(),
                 expected: None,

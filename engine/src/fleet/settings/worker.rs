@@ -217,7 +217,7 @@ impl Worker<'_> {
     fn log_pending_pauses(&mut self) -> Result<(), SettingsError> {
         for sink in self.fleet.config().managed.pauses().pending() {
             let proposal = Proposal {
-                changes: vec![(format!("{PAUSE}{sink}"), Some(true.into()))],
+                changes: super::pauses::changes(&sink, Some(true), true).into(),
                 expected: None,
             };
             self.commit(

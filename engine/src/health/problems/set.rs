@@ -51,6 +51,8 @@ impl Set {
         let is_visible = match (&self.tenants, problem.subject.owners().first()) {
             (None, _) => true,
             (Some(own), Some(tenant)) => own.contains(tenant),
+            // The check gets only the paths below the caller's tenants.
+            (Some(_), None) if problem.code == Code::UnknownSource => true,
             (Some(_), None) => problem.code.concerns_all_tenants(),
         };
         if !is_visible {

@@ -59,10 +59,10 @@ pub(crate) fn get(node: &Node, name: &str, path: &str) -> (u16, Value) {
 }
 
 /// What a tenant has in each place that a route reads.
-struct Tenant {
+pub(super) struct Tenant {
     name: &'static str,
-    dead: String,
-    quarantined: String,
+    pub(super) dead: String,
+    pub(super) quarantined: String,
     job: String,
 }
 
@@ -115,7 +115,7 @@ fn populate(node: &Node, name: &'static str) -> Tenant {
     }
 }
 
-fn two_tenants(sink: &Sink) -> (Node, [Tenant; 2]) {
+pub(super) fn two_tenants(sink: &Sink) -> (Node, [Tenant; 2]) {
     let node = Node::start_as(sink.address, &[], SETTINGS, "");
     let tenants = ["acme", "rival"].map(|name| populate(&node, name));
     add_credentials(&node);

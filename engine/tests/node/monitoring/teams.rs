@@ -1,7 +1,7 @@
 //! What a tenant's team can do with its own credentials, and what it cannot reach.
 
 use super::super::commands::expect;
-use super::access::{add_credentials, ask, get};
+use super::access::{add_credentials, ask, get, token, two_tenants};
 use super::*;
 
 #[test]
@@ -53,4 +53,170 @@ fn managed_sources_have_their_own_egress_list() {
     edit(&node, "managed_allow: []", "managed_allow: [127.0.0.1/32]");
     expect(&node, "reload", 0, &[]);
     until_history(&node.post("acme/pay", &json!({})), "\"delivered\"");
+}
+
+/// Runs a command with the token of a credential, and checks its exit code and output.
+#[track_caller]
+fn expect_as(dir: &std::path::Path, name: &str, line: &str, code: i32, part: &str) {
+    let mut command = binary();
+    command
+        .current_dir(dir)
+        .args(line.split(' '))
+        .env("ANKUSA_CLIENT_TOKEN", token(name));
+    let output = command
+        .env("SSL_CERT_FILE", "ca.crt")
+        .env_remove("SSL_CERT_DIR")
+        .output()
+        .unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(
+        output.status.code() == Some(code) && text.contains(part),
+        "{line}: {}\n{text}",
+        output.status
+    );
+}
+
+#[test]
+fn a_tenant_finishes_routine_tasks_with_a_url_and_a_token() {
+    let (node, [own, foreign]) = two_tenants(&Sink::start(422));
+    let elsewhere = tempfile::tempdir().unwrap();
+    std::fs::write(elsewhere.path().join("ankusa.yml"), "not: [read").unwrap();
+    std::fs::write(elsewhere.path().join("token"), token("acme-viewer") + "\n").unwrap();
+    let url = format!("--url http://localhost:{}", node.admin.port());
+    let (pause, resume) = (
+        "sink pause --tenant acme --source pay --sink out",
+        "sink resume --tenant acme --source pay --sink out",
+    );
+    let erase = |ids: &[&str]| format!("hook erase --yes {}", ids.join(" "));
+    for (name, line, code, part) in [
+        ("unknown", "status", 1, "ANKUSA_CLIENT_TOKEN"),
+        ("unknown", "status --token @token", 0, &*url),
+        (
+            "acme-operator",
+            "sink test --source pay --data {}",
+            0,
+            "held",
+        ),
+        ("operator", "send --source app", 0, "201"),
+        (
+            "acme-operator",
+            &*format!("hook resend --yes --id {}", own.quarantined),
+            1,
+            &*format!("{} was never accepted", own.quarantined),
+        ),
+        ("acme-operator", pause, 0, ""),
+        ("acme-operator", resume, 0, ""),
+        ("operator", pause, 0, ""),
+        ("acme-operator", pause, 0, ""),
+        ("acme-admin", resume, 1, "the node's operator has paused"),
+        ("operator", resume, 0, ""),
+        (
+            "acme-admin",
+            &*erase(&[&*foreign.dead, &*own.dead]),
+            1,
+            "Erased 1 hook.",
+        ),
+        ("acme-admin", &*erase(&[&*own.dead]), 0, "Erased 1 hook."),
+        ("viewer", "dlq list", 0, &*foreign.dead),
+        (
+            "admin",
+            &*erase(&[&*foreign.quarantined, &*own.quarantined]),
+            0,
+            "Erased 2 hooks.",
+        ),
+    ] {
+        expect_as(elsewhere.path(), name, &format!("{line} {url}"), code, part);
+    }
+    let row = get(&node, "acme-viewer", "/v1/audit").1["items"][0].clone();
+    assert_eq!(
+        json!([row["actor"], row["detail"]["ids"]]),
+        json!(["admin", [own.quarantined]])
+    );
+    let paths = get(&node, "acme-viewer", "/v1/status").1["refusals"]["unknown_paths"].clone();
+    assert_eq!(
+        paths,
+        json!([{ "path": "/webhooks/acme/unknown", "requests": 1 }])
+    );
+    expect_as(
+        elsewhere.path(),
+        "none",
+        "sink schema",
+        0,
+        "CREATE TABLE ankusa_inbox",
+    );
+
+    // With the node's file, the token replaces none of its keys, and admin.token need not be known.
+    expect_as(node.dir.path(), "acme-viewer", "check-config", 0, "");
+    edit(&node, &token("root"), "'${NOT_SET}'");
+    expect_as(
+        node.dir.path(),
+        "acme-operator",
+        "sink test --source pay --data {}",
+        0,
+        "held",
+    );
+}
+
+#[test]
+fn a_command_verifies_the_certificate_at_its_url() {
+    let mut node = Node::start(Sink::start(200).address);
+    crate::broker_sinks::servers::certificates(node.dir.path());
+    node.stop();
+    edit(
+        &node,
+        "admin: {",
+        &format!(
+            "admin: {{ token: {}, tls: {{ cert: peer.crt, key: peer.key }},",
+            token("root")
+        ),
+    );
+    node.child = node.run_again();
+    node.until("the start", || {
+        super::super::commands::run(&node, "status --only ready")
+            .status
+            .success()
+    });
+    for (host, code, part) in [
+        ("127.0.0.1", 0, "is paused"),
+        ("localhost", 1, "cannot verify"),
+    ] {
+        let line = format!(
+            "sink pause --source app --sink out --url https://{host}:{}/",
+            node.admin.port()
+        );
+        expect_as(node.dir.path(), "root", &line, code, part);
+    }
+}
+
+#[test]
+fn tables_fit_the_terminal() {
+    let (node, [own, _]) = two_tenants(&Sink::start(422));
+    let program = binary().get_program().to_string_lossy().into_owned();
+    let lists = [
+        "hook list",
+        "hook waiting",
+        "dlq list",
+        "quarantine list",
+        "replay list",
+        "source list",
+        &*format!("hook show {}", own.dead),
+    ]
+    .map(|line| format!("'{program}' {line} 2>/dev/null"));
+    for width in [60, 80] {
+        let script = format!("stty cols {width} rows 24 && {}", lists.join(" && "));
+        let output = std::process::Command::new("script")
+            .args(["-qec", &script, "/dev/null"])
+            .current_dir(node.dir.path())
+            .output()
+            .unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(
+            output.status.success() && text.matches(&own.dead).count() == 4,
+            "{text}"
+        );
+        assert!(
+            text.lines().all(|line| line.chars().count() <= width),
+            "{text}"
+        );
+    }
 }

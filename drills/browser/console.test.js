@@ -13,7 +13,7 @@ const BODY = `{"note":"${MARKUP}\u202e","amount":12345678901234567890}`;
 const site = await startSite();
 const session = await startBrowser(site.admin);
 const { page, screenshot } = session;
-const { main, rows, card, see, seeRows, idle, press, open } = toolsFor(page);
+const { main, rows, card, see, seeRows, idle, press, open, signIn, assertFits } = toolsFor(page);
 
 /**
  * @param {string} name
@@ -54,12 +54,6 @@ async function filter(values) {
  */
 const charge = (type, customer) => JSON.stringify({ type, data: { customer, amount: 4200 } });
 
-/** @param {string} token */
-async function signIn(token) {
-  await page.getByLabel("Token").fill(token);
-  await press("Sign in");
-}
-
 let [hostile, binary, refund] = ["", "", ""];
 const dialog = page.locator("dialog");
 const toast = page.locator("#toast");
@@ -75,17 +69,17 @@ const steps = {
     hostile = await site.post("payments", MARKUP, BODY);
     await Promise.all(["a", "b"].map((key) => site.post("github", key, `"${key}"`)));
     await queueHas("dead", 54);
-    await see("Dead letters54");
+    await see("Not delivered: 54 dead, 2 in quarantine.", card("Balance"));
     await see(/Accepted \d/, card("Hooks per second"));
     await screenshot("overview");
   },
 
   async "problems link to their pages, and the charts survive a reload"() {
     await page.reload();
-    await see("Dead letters: 54.");
+    await see(/payments\/app.*27 dead letters/, card("Problems"));
     assert.match(String(await card("Hooks per second").locator("path.accent").getAttribute("d")), /^M/);
-    assert.doesNotMatch(await main.locator(".problems").innerText(), /ankusa /);
-    await main.getByRole("link", { name: "payments/app: 27" }).press("Enter");
+    assert.doesNotMatch(await card("Problems").innerText(), /ankusa /);
+    await main.locator('[data-subject="payments/app"] > a').press("Enter");
     await see("Dead letters", main.locator("h1"));
     await seeRows(27);
     await filter({ source: "payment" });
@@ -291,8 +285,8 @@ const steps = {
     await open("s", "Sources");
     await see("acme/billing", rows);
     await main.getByRole("link", { name: "New source" }).press("Enter");
-    await page.getByLabel("Provider").selectOption("github");
-    const presets = await page.getByLabel("Provider").locator("option").count();
+    await main.locator("[name=provider]").selectOption("github");
+    const presets = await main.locator("[name=provider]").locator("option").count();
     assert.equal(presets, (await site.get("providers")).items.length + 1);
     const fields = { Tenant: "acme", Name: "repos", Secret: SECRET, URL: "ftp://127.0.0.1/" };
     for (const [label, value] of Object.entries(fields)) await page.getByLabel(label, { exact: true }).fill(value);
@@ -300,7 +294,7 @@ const steps = {
     assert.match(await page.getByLabel("Signing secret", { exact: true }).inputValue(), /^whsec_.{43}=$/);
     await press("Review…");
     await see("http", main.locator("div:has(> label [name=url][aria-invalid]) > [role=alert]"));
-    await page.getByLabel("URL").fill(`${site.consumerUrl}private-path`);
+    await page.getByLabel("URL", { exact: true }).fill(`${site.consumerUrl}private-path`);
     await press("Review…");
     await see("Create source acme/repos?", dialog);
     assert.doesNotMatch(await dialog.innerText(), new RegExp(SECRET));
@@ -309,7 +303,7 @@ const steps = {
     await site.post("acme/repos", "push_1");
     await site.post("acme/repos", "issues_1");
     await assert.rejects(site.post("acme/repos", "push_forged", "{}", "another-secret"), /401/);
-    await see("1 no match", card("Last hour"));
+    await see("1 no match", card("Addresses"));
     await screenshot("source");
 
     await main.getByRole("link", { name: "Edit" }).press("Enter");
@@ -318,7 +312,7 @@ const steps = {
     assert.equal(await page.getByLabel("Secret", { exact: true }).inputValue(), SECRET);
     await page.reload();
     await page.getByLabel("Event types").fill("push");
-    await press("Try filter");
+    await press("Try on recent hooks");
     await see("1 of the last 2 hooks match.");
     await screenshot("edit-source");
     await press("Review…");
@@ -380,10 +374,7 @@ const steps = {
         return new Promise((shown) => addEventListener("hashchange", () => shown(null), { once: true }));
       }, hash);
       await main.locator("h1").waitFor();
-      const overflowing = await page
-        .locator("html, .scroll")
-        .evaluateAll((all) => all.filter((element) => element.scrollWidth > element.clientWidth).length);
-      assert.equal(overflowing, 0, String(hash));
+      await assertFits();
       await screenshot(`narrow-${/\w[\w-]*/.exec(String(hash)) ?? "overview"}`);
     }
     if (wide) await page.setViewportSize(wide);

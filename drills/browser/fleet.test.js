@@ -1,26 +1,11 @@
 // Two nodes of a fleet, seen through the console of one. The steps run in order.
 
 import assert from "node:assert/strict";
-import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
-import { resolve } from "node:path";
 import { startBrowser } from "./browser.js";
-import { SECRET, startSite, until } from "./site.js";
+import { startFleet, until } from "./site.js";
 import { runSteps, toolsFor } from "./steps.js";
 
-const shared = resolve(mkdtempSync("target/console/fleet-"));
-mkdirSync(`${shared}/backup`);
-/** @param {string} name */
-const startNode = (name) =>
-  startSite({
-    node: { name, data_dir: "./data", cores: 1 },
-    wal: { segment_bytes: "16MiB" },
-    intake: undefined,
-    backup: { enabled: true, signing_key: SECRET, store: { type: "local", root: `${shared}/backup` } },
-    archive: { roll_ms: 200, store: { type: "local", root: `${shared}/archive` } },
-    fleet: { shared: true, heartbeat_ms: 500, rescue_after_ms: 0 },
-  });
-const one = await startNode("hooks-1");
-const two = await startNode("hooks-2");
+const { one, two, stop } = await startFleet();
 const session = await startBrowser(one.admin);
 const { page, screenshot } = session;
 const { main, rows, card, see, seeRows, idle, press, open } = toolsFor(page);
@@ -29,7 +14,6 @@ let [erased, dead] = ["", ""];
 
 const steps = {
   async "the overview and the sources add up both nodes"() {
-    await until("both nodes", async () => (await one.get("status?scope=fleet")).nodes.length === 2);
     await one.post("payments", "evt_1", `{"type":"charge.succeeded","amount":1}`);
     await two.post("payments", "evt_2", `{"type":"charge.succeeded","amount":2}`);
     await until("the deliveries", () => one.consumer.requests === 2 && two.consumer.requests === 2);
@@ -59,9 +43,12 @@ const steps = {
 
   async "a hook of the other node is erased, found by its body, shown and resent once"() {
     await rows.filter({ hasText: erased }).locator("input").press("Space");
+    await press(`Preview ${erased}`);
+    await see("Timeline", card("Preview"));
     await press("Erase selected…");
     await press("Erase");
     await seeRows(3);
+    assert(await card("Preview").isHidden());
     assert.equal((await two.get(`hooks/${erased}/history`)).state, "erased");
     two.consumer.rejection = "";
     await page.goto(`${one.admin}console/#/events?where=body.amount==2`);
@@ -97,7 +84,4 @@ const steps = {
   },
 };
 
-runSteps("web console of a fleet", steps, session, async () => {
-  await Promise.all([one.stop(), two.stop()]);
-  rmSync(shared, { recursive: true, force: true });
-});
+runSteps("web console of a fleet", steps, session, stop);

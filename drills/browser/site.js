@@ -4,8 +4,9 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { createHmac } from "node:crypto";
 import { once } from "node:events";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
+import { resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
 export const TIMEOUT_MS = 60_000;
@@ -47,8 +48,8 @@ export async function startSite(sections = {}) {
     });
   });
   const consumerUrl = await listen(server, "127.0.0.1");
-  const probes = [createServer(), createServer()];
-  const [ingest, admin] = await Promise.all(probes.map((probe) => listen(probe, NODE_IP)));
+  const probes = [createServer(), createServer(), createServer()];
+  const [ingest, admin, pull] = await Promise.all(probes.map((probe) => listen(probe, NODE_IP)));
   await Promise.all(probes.map((probe) => new Promise((closed) => probe.close(closed))));
 
   /** @param {string} name */
@@ -58,6 +59,7 @@ export async function startSite(sections = {}) {
     node: { name: "hooks-1", data_dir: "./data", cores: 1 },
     http: { ip: NODE_IP, port: Number(ingest.port) },
     admin: { ip: NODE_IP, port: Number(admin.port) },
+    pull: { ip: NODE_IP, port: Number(pull.port) },
     wal: { type: "dual", segment_bytes: "16MiB" },
     intake: { type: "memory", node_id: "hooks-1" },
     backup: { enabled: true, max_age_ms: "1h", signing_key: SECRET, store: { type: "local", root: "./backup" } },
@@ -69,6 +71,7 @@ export async function startSite(sections = {}) {
         verify: { type: "none" },
         dedupe: { header: "x-event-id" },
         event_type: { json: "type" },
+        index: { customer: "body.data.customer" },
         sinks: [sink("app"), sink("ledger")],
       },
       billing: { tenant: "acme", verify: { type: "none" }, sinks: [sink("ledger")] },
@@ -94,8 +97,14 @@ export async function startSite(sections = {}) {
     return log.includes("web console at") && (await fetch(`${admin}ready`, { method: "HEAD" })).ok;
   });
 
+  const adminHeaders = () => ({
+    "x-ankusa-api": "native",
+    ...("token" in config.admin && { authorization: `Bearer ${config.admin.token}` }),
+  });
   return {
     admin,
+    ingest,
+    pull,
     config,
     consumer,
     consumerUrl,
@@ -108,14 +117,14 @@ export async function startSite(sections = {}) {
     },
     /** @param {string} target */
     async get(target) {
-      return (await fetch(`${admin}v1/${target}`, { headers: { "x-ankusa-api": "native" } })).json();
+      return (await fetch(`${admin}v1/${target}`, { headers: adminHeaders() })).json();
     },
     /**
      * @param {string} target
      * @param {object} body
      */
     async send(target, body) {
-      const headers = { "x-ankusa-api": "native", "content-type": "application/json" };
+      const headers = { ...adminHeaders(), "content-type": "application/json" };
       return (await fetch(`${admin}v1/${target}`, { method: "POST", headers, body: JSON.stringify(body) })).json();
     },
     /**
@@ -147,4 +156,28 @@ export async function startSite(sections = {}) {
       rmSync(dir, { recursive: true, force: true });
     },
   };
+}
+
+/** Two nodes that share their settings and their archive. */
+export async function startFleet() {
+  const shared = resolve(mkdtempSync("target/console/fleet-"));
+  mkdirSync(`${shared}/backup`);
+  /** @param {string} name */
+  const startNode = (name) =>
+    startSite({
+      node: { name, data_dir: "./data", cores: 1 },
+      wal: { segment_bytes: "16MiB" },
+      intake: undefined,
+      backup: { enabled: true, signing_key: SECRET, store: { type: "local", root: `${shared}/backup` } },
+      archive: { roll_ms: 200, store: { type: "local", root: `${shared}/archive` } },
+      fleet: { shared: true, heartbeat_ms: 500, rescue_after_ms: 0 },
+    });
+  const one = await startNode("hooks-1");
+  const two = await startNode("hooks-2");
+  const stop = async () => {
+    await Promise.all([one.stop(), two.stop()]);
+    rmSync(shared, { recursive: true, force: true });
+  };
+  await until("both nodes", async () => (await one.get("status?scope=fleet")).nodes.length === 2);
+  return { one, two, stop };
 }

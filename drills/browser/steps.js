@@ -40,7 +40,21 @@ export function toolsFor(page) {
     await see(title, main.locator("h1"));
   }
 
-  return { main, rows, card, see, seeRows, idle, press, open };
+  /** @param {string} token */
+  async function signIn(token) {
+    await page.getByLabel("Token", { exact: true }).fill(token);
+    await press("Sign in");
+  }
+
+  /** Fails if anything scrolls sideways. */
+  async function assertFits() {
+    const overflowing = await page
+      .locator("html, .scroll, dialog, .preview, .figures")
+      .evaluateAll((all) => all.filter((element) => element.scrollWidth > element.clientWidth).length);
+    assert.equal(overflowing, 0, page.url());
+  }
+
+  return { signIn, assertFits, main, rows, card, see, seeRows, idle, press, open };
 }
 
 /**

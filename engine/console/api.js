@@ -94,7 +94,7 @@ export async function send(method, target, body) {
   if (scope.tenant && route !== "access") headers.set("x-ankusa-tenant", scope.tenant);
   // The access level and the list of nodes do not depend on the chosen node, which may be down.
   const node = !/^(access|fleet\/)/.test(route) && scope.node;
-  const url = `../v1/${route}${queryString({ ...Object.fromEntries(new URLSearchParams(query)), node })}`;
+  const url = `../v1/${route}${queryString({ node, ...Object.fromEntries(new URLSearchParams(query)) })}`;
   const options = { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT_MS) };
   const response = await fetch(url, options).catch(() => {
     const advice = method === "GET" ? "" : " The audit log shows whether the action ran.";
@@ -111,7 +111,7 @@ export async function send(method, target, body) {
   /** @type {Record<string, string | undefined>} */
   const { error = response.statusText, key, reason, message } = result;
   const detail = [error.replaceAll("_", " "), key, reason, message].filter(Boolean).join(": ");
-  const isInvalid = response.status === 400 && (message ?? reason);
+  const isInvalid = response.status === 400 && (message ?? (key && reason));
   const text = isInvalid
     ? `Invalid ${message ?? `${key}: ${reason}`}`
     : `The request failed with ${response.status} (${detail}).`;

@@ -1,8 +1,8 @@
-// A line chart over time, in SVG.
+// Line and bar charts over time, in SVG.
 
 import { h, svg } from "./dom.js";
-import { localTime } from "./format.js";
-import { card, row } from "./widgets.js";
+import { duration, localTime, number } from "./format.js";
+import { card, row, small } from "./widgets.js";
 
 const [WIDTH, HEIGHT] = [520, 160];
 const [LEFT, RIGHT, TOP, BOTTOM] = [62, 504, 16, 132];
@@ -54,4 +54,50 @@ export function chart(title, times, series, format) {
   );
   const attributes = { class: "chart", viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": title };
   return card(title, svg("svg", attributes, grid, ticks, lines.reverse()), row(legend));
+}
+
+/** @typedef {{ name: string, tone: Tone, count: number, href: string | false }} Part */
+
+/** Keeps one dead letter visible beside a million deliveries. */
+const PART_HEIGHT_MIN = 3;
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact" });
+
+/**
+ * Stacked bars. Each part links to its events, and the rest of its column to those of all parts.
+ * @param {string} title
+ * @param {{ since: number, until: number, href: string | false, parts: Part[] }[]} bars
+ */
+export function barChart(title, bars) {
+  const max = axisMax(Math.max(2, ...bars.map(({ parts }) => parts.reduce((sum, { count }) => sum + count, 0))));
+  const [scale, barMs] = [(BOTTOM - TOP) / max, bars[0].until + 1 - bars[0].since];
+  /** @param {number} columns */
+  const percent = (columns) => `${((100 * columns) / bars.length).toFixed(2)}%`;
+  const grid = [0, max / 2, max].map((value) => {
+    const y = BOTTOM - value * scale;
+    const label = svg("text", { x: -8, y: y + 4, "text-anchor": "end" }, COMPACT.format(value));
+    return [svg("line", { x1: 0, x2: "100%", y1: y, y2: y }), label];
+  });
+  const ticksEvery = barMs < 3_600_000 ? 10 : bars.length > 4 ? 4 * Math.ceil(bars.length / 28) : 1;
+  const columns = bars.map(({ since, href, parts }, index) => {
+    const start = localTime(since).slice(0, 16);
+    const tick = barMs > 3_600_000 ? start.slice(5, 10) : start.slice(11);
+    const label = `${start}: ${parts.map(({ name, count }) => `${number(count)} ${name}`).join(", ")}`;
+    const column = svg("rect", { x: percent(index), width: percent(1), y: TOP, height: BOTTOM - TOP });
+    let y = BOTTOM;
+    const stack = parts.map((part) => {
+      const height = Math.max(PART_HEIGHT_MIN, part.count * scale);
+      const box = svg("rect", { x: percent(index + 0.12), width: percent(0.76), y: (y -= height), height });
+      return svg("a", { class: part.tone, href: part.href, tabindex: -1, "aria-hidden": true }, box);
+    });
+    return [
+      index % ticksEvery === 0 &&
+        svg("text", { x: percent(index + 0.5), y: BOTTOM + 18, "text-anchor": "middle" }, tick),
+      parts.length > 0 &&
+        svg("g", {}, svg("title", {}, label), svg("a", { class: "column", href, "aria-label": label }, column), stack),
+    ];
+  });
+  const tones = new Map(bars.flatMap(({ parts }) => parts.map(({ name, tone }) => [name, tone])));
+  const legend = [...tones].map(([name, tone]) => h("span", { class: `legend ${tone}` }, name));
+  const plot = svg("svg", { class: "chart", height: HEIGHT, role: "group" }, grid, columns);
+  return card(title, h("div", { class: "bars" }, plot), row(legend, small(`per ${duration(barMs)}`)));
 }

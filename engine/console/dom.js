@@ -81,8 +81,9 @@ function isSameButton(a, b) {
 }
 
 /**
- * Replaces only the nodes that differ, so that focus and text selection survive a poll. The `value` of a button
- * in a list must identify its target, so that neither a handler nor the focus passes to another target.
+ * Replaces only the nodes that differ, so that focus, text selection and open sections survive a poll.
+ * The `value` of a button in a list must identify its target, so that neither a handler nor the focus
+ * passes to another target.
  * @param {Node} parent
  * @param {Child} children
  */
@@ -91,6 +92,7 @@ export function patch(parent, children) {
   for (const extra of before.slice(after.length)) extra.remove();
   after.forEach((next, index) => {
     const old = before.at(index);
+    if (old instanceof HTMLDetailsElement && next instanceof HTMLDetailsElement) next.open = old.open;
     if (!old) {
       parent.appendChild(next);
     } else if (old.isEqualNode(next) || isSameButton(old, next)) {

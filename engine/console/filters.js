@@ -2,7 +2,7 @@
 
 import { fill, h } from "./dom.js";
 import { closest, localTime, parseTime, words } from "./format.js";
-import { form, input, link, navigate, notice, select } from "./widgets.js";
+import { button, form, input, link, navigate, notice, select } from "./widgets.js";
 
 const AGES = ["15m", "1h", "1d", "7d"];
 const SUGGESTIONS_MAX = 1000;
@@ -22,10 +22,28 @@ const CHOICES = {
     "handed_over",
     "unknown",
   ],
+  outcome: [
+    "accepted",
+    "quarantined",
+    "released",
+    "delivered",
+    "waiting",
+    "dead",
+    "filtered",
+    "superseded",
+    "discarded",
+    "purged",
+    "handed_over",
+  ],
   result: ["delivered", "failed", "purged", "skipped", "superseded", "discarded", "expired", "handed_over"],
 };
 /** @type {Record<string, string>} */
-const PLACEHOLDERS = { since: "1h, or a date", where: "body.customer == 'cus_42'", status: "404, 5xx" };
+const PLACEHOLDERS = {
+  since: "1h, or a date",
+  where: "body.customer == 'cus_42', or for any text: 'cus_42' in raw",
+  field: "customer=cus_42",
+  status: "404, 5xx",
+};
 /** @type {Record<string, string[]>} */
 const FIXED_SUGGESTIONS = { since: AGES, until: AGES, status: ["4xx", "5xx", "timeout", "connect", "tls"] };
 
@@ -47,8 +65,9 @@ export class Filters {
    * @param {Context} context
    * @param {string[]} names
    * @param {Query} [kept] other parameters of the address
+   * @param {string[]} [rare] the names whose fields are hidden until they are set or requested
    */
-  constructor(page, { params, status }, names, kept = {}) {
+  constructor(page, { params, status }, names, kept = {}, rare = []) {
     const given = names.filter((name) => params[name]);
     /** @type {Child[]} */
     const problems = [];
@@ -72,6 +91,16 @@ export class Filters {
       }
       navigate(page, { ...values, ...kept });
     });
+    const hidden = [...element.querySelectorAll("label")].filter(
+      (_, at) => rare.includes(names[at]) && !params[names[at]],
+    );
+    for (const label of hidden) label.hidden = true;
+    const more = button("More filters", () => {
+      for (const label of hidden) label.hidden = false;
+      hidden[0].control?.focus();
+      more.remove();
+    });
+    if (hidden.length) element.append(more);
     if (given.length) element.append(link(page, kept, "Clear"));
     const summary = h("summary", {}, given.length ? `Filters: ${given.map(words).join(", ")}` : "Filters");
     const open = !matchMedia("(width < 800px)").matches;

@@ -11,7 +11,7 @@ import { events } from "./pages/events.js";
 import { fleet } from "./pages/fleet.js";
 import { hook } from "./pages/hook.js";
 import { activity, search, waiting } from "./pages/hooks.js";
-import { overview } from "./pages/overview.js";
+import { healthOf, overview } from "./pages/overview.js";
 import { quarantine } from "./pages/quarantine.js";
 import { replays } from "./pages/replays.js";
 import { sinks } from "./pages/sinks.js";
@@ -140,7 +140,7 @@ function showNode(state) {
   if (!session) return;
   const { access, status } = session;
   patch(byId("node"), [
-    h("strong", {}, status.instance),
+    h("strong", {}, status.nodes && status.nodes.length > 1 ? `${status.nodes.length} nodes` : status.instance),
     h("span", { class: "muted" }, `v${status.version}`),
     h("span", { class: "muted" }, `Times in ${zone()}`),
     badge(state),
@@ -231,7 +231,7 @@ async function refresh() {
     session = { access, status };
     showScope(status);
     showMenu(status);
-    showNode(status.healthy ? "healthy" : "unhealthy");
+    showNode(healthOf(status));
     byId("search").hidden = !status.store;
     await (isFirst ? showPage() : Promise.all(regions.map((update) => update(status))));
     fill(byId("connection"), null);

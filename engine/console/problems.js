@@ -1,36 +1,39 @@
-// The problems of the status, each with a link to its page or a button for its action.
+// The problems of the status, grouped by subject, with buttons for their next steps.
 
-import { send } from "./api.js";
+import { queryString, send } from "./api.js";
 import { h } from "./dom.js";
-import { fullName, localTime, number, plural } from "./format.js";
-import { changeSink } from "./pages/sinks.js";
-import { button, buttonLink, code, link, row, small } from "./widgets.js";
+import { fullName, localTime, plural, words } from "./format.js";
+import { changeSink, fleetSinks } from "./pages/sinks.js";
+import { button, buttonLink, card, empty, markdown, row, small, toast } from "./widgets.js";
 
-const DEAD_SINKS_SHOWN = 5;
+const SUBJECTS_SHOWN = 3;
 const ACKNOWLEDGED_MS = 4 * 3_600_000;
 /** A sentence with one of these commands is replaced by a control. */
 const CONSOLE_COMMAND =
-  /`ankusa (dlq|quarantine|hook|replay|sink (resume|retry)|backup now|node (list|rescue [\w.-]+(?=`)))\b/;
+  /`ankusa (dlq|quarantine|hook|replay|reload|report|sink (resume|retry)|backup now|node (list|rescue [\w.-]+(?=`)))\b/;
+/** @type {Tone[]} */
+const BY_URGENCY = ["bad", "warn", "muted"];
 
-const PAGES_WITH_NAMES = ["events", "quarantine", "source"];
+const PAGES_WITH_NAMES = ["", "dead-letters", "events", "quarantine", "source", "waiting"];
 
 /**
  * The page for each problem code, and the filter that it always has.
  * @type {[codes: RegExp, page: string, label: string, filter?: Query][]}
  */
 const PAGES = [
+  [/^(dead_letters|sink_groups_blocked|delivery_loop)$/, "dead-letters", "Review"],
+  [/^counts_differ$/, "", "View counts", { period: "month" }],
   [/^(peer_|settings_|heartbeat_|node_unanswered)/, "fleet", "View fleet"],
-  [/^(source_)?quarantin/, "quarantine", "Open quarantine"],
-  [/^(backlog_old|tenant_at_quota|store_full|disk_low)$/, "waiting", "View waiting hooks"],
+  [/^(source_)?quarantin/, "quarantine", "Review"],
+  [/^(backlog_old|tenant_at_quota|store_full|disk_low)$/, "waiting", "View waiting"],
   [
     /^(verification_failing|provider_unavailable|hooks_(too_large|rate_limited|unavailable))$/,
     "events",
     "View refusals",
     { state: "refused" },
   ],
-  [/^(unknown_source|source_silent|dedupe_mismatch)$/, "sources", "View sources"],
-  [/^filter_/, "source", "View source"],
-  [/^sink_/, "sinks", "View sinks"],
+  [/^unknown_source$/, "sources", "View sources"],
+  [/^(filter_|sink_|source_|group_|batch_|backfill_|dedupe_mismatch)/, "source", "View source"],
   [/^backup_/, "backups", "View backups"],
   [/replay|release/, "replays", "View jobs"],
 ];
@@ -48,11 +51,19 @@ function controlOf(context, status, problem) {
   if (context.canAct && names.sink) {
     if (problem.code === "sink_paused") return changeSink(context, names, "Resume");
     if (problem.code === "sink_retry_after") return changeSink(context, names, "Retry now");
-    const view = buttonLink("source", { tenant: names.tenant, source: names.source }, "View source");
-    if (problem.code === "sink_failing") return [view, changeSink(context, names, "Retry now")];
+    if (problem.code === "sink_failing") return changeSink(context, names, "Retry now");
+  }
+  if (context.isAdmin && !status.tenants && /^(reload_failed|restart_needed|peer_sources_differ)$/.test(problem.code)) {
+    const node = problem.scope === "fleet" ? problem.subject?.name : problem.node;
+    const reload = async () => {
+      await send("POST", `config/reload${queryString({ node })}`);
+      toast("Reloaded the configuration.");
+      await context.refresh();
+    };
+    return button(`Reload ${node ?? "the file"}`, reload);
   }
   const [, page, label, filter] = PAGES.find(([codes]) => codes.test(problem.code)) ?? [];
-  if (!page || !label || (page === "fleet" && status.tenants)) return null;
+  if (page === undefined || !label || (page === "fleet" && status.tenants)) return null;
   const isUnavailable = (page === "events" && !status.history) || (page === "source" && !names.source);
   if (isUnavailable) return buttonLink("sources", {}, "View sources");
   return buttonLink(page, { ...(PAGES_WITH_NAMES.includes(page) && names), ...filter }, label);
@@ -75,73 +86,120 @@ function acknowledgement(context, { id, severity, acknowledged_until }) {
 }
 
 /**
- * The next step without the commands that the console replaces. Other commands are shown as code.
- * @param {string} text
+ * The next step without the commands that the console replaces. Only the node's operators can run the others.
+ * @param {Status} status
+ * @param {Problem} problem
  */
-function adviceOf(text) {
+function adviceOf({ tenants }, { next_step }) {
+  const text = next_step.replace(/`ankusa source show .*? --reveal` prints/, "Show URLs on the source's page gives");
   const sentences = text.split(/(?<=\.) (?=[A-Z])/).map((sentence) => {
     if (!CONSOLE_COMMAND.test(sentence)) return sentence;
-    const [before, after] = sentence.split(/, (?:then|or) run /);
-    return after && !CONSOLE_COMMAND.test(before) ? `${before}.` : "";
+    const [before, after] = sentence.split(/,? (?:then|or|and) run /);
+    if (after && !CONSOLE_COMMAND.test(before)) return `${before}.`;
+    return sentence.includes("ankusa report") ? sentence.replace(/with `.*?`/, "in the counts") : "";
   });
-  const advice = sentences.filter(Boolean).join(" ");
-  return advice && advice.split("`").map((part, index) => (index % 2 ? code(part) : part));
+  return markdown(
+    sentences.filter((sentence) => sentence && !(tenants && sentence.includes("`ankusa doctor"))).join(" "),
+  );
 }
 
+/** @param {Problem} problem */
+const rankOf = ({ acknowledged_until, severity }) => (acknowledged_until ? 2 : severity === "error" ? 0 : 1);
+
+/** @param {Problem[]} problems */
+const nodesOf = (problems) => [...new Set(problems.flatMap(({ node }) => node ?? []))].sort().join(", ");
+
 /**
- * @param {Tone} tone
- * @param {Child} text
- * @param {Child} detail
- * @param {Child} control
+ * Empty for the node that reports the problem.
+ * @param {Problem} problem
  */
-function banner(tone, text, detail, control) {
-  return h("div", { class: `notice problem ${tone}` }, h("div", {}, h("p", {}, text), small(detail)), row(control));
+function subjectOf({ subject }) {
+  if (!subject?.name) return "";
+  if (subject.source) return fullName(subject);
+  return subject.kind === "path"
+    ? "Unknown paths"
+    : `${subject.kind === "peer" ? "node" : words(subject.kind)} ${subject.name}`;
 }
 
 /**
- * One banner for the dead letters of all sinks.
+ * The messages of a problem that one or more nodes report.
  * @param {Status} status
+ * @param {Problem[]} reports
  */
-function deadLetters({ sinks, queue }) {
-  const groups = Map.groupBy(
-    sinks.filter((sink) => sink.dead > 0),
-    fullName,
-  ).values();
-  const dead = [...groups].map((all) => ({ ...all[0], dead: all.reduce((sum, sink) => sum + sink.dead, 0) }));
-  dead.sort((a, b) => b.dead - a.dead);
-  const links = dead.slice(0, DEAD_SINKS_SHOWN).map(({ tenant, source, sink, dead: count, type }, index) => {
-    const text = `${fullName({ tenant, source, sink })}: ${number(count)}${type ? "" : " (sink removed)"}`;
-    return [index > 0 && ", ", link("dead-letters", { tenant, source, sink }, text)];
+function messagesOf(status, reports) {
+  const [first] = reports;
+  const dead = first.code === "dead_letters" && fleetSinks(status).find((sink) => fullName(sink) === subjectOf(first));
+  if (dead && dead.type) return [`${plural(dead.dead ?? 0, "dead letter")}.`];
+  return [...Map.groupBy(reports, ({ message }) => message)].map(([message, same]) => {
+    if (!first.node || first.scope === "fleet") return message;
+    return `${message} On ${same.length === status.nodes?.length && !status.scope?.unanswered.length ? "each node" : nodesOf(same)}.`;
   });
-  const more = dead.length > DEAD_SINKS_SHOWN && `, and ${plural(dead.length - DEAD_SINKS_SHOWN, "more sink")}`;
-  const control = buttonLink("dead-letters", {}, "Review dead letters");
-  return banner("warn", `Dead letters: ${number(queue.dead)}.`, [links, more], control);
+}
+
+/**
+ * One line for a subject, which opens to show each of its problems with the next step.
+ * @param {Context} context
+ * @param {Status} status
+ * @param {Problem[]} problems the most urgent first
+ */
+function subjectRow(context, status, problems) {
+  const [first] = problems;
+  const distinct = [...Map.groupBy(problems, ({ id, code }) => id ?? code).values()];
+  const messages = distinct.map((reports) => messagesOf(status, reports));
+  const details = distinct.map(([problem], index) =>
+    h(
+      "li",
+      {},
+      messages[index].map((message) => h("p", {}, markdown(message))),
+      small([
+        adviceOf(status, problem),
+        !!problem.acknowledged_until && ` Acknowledged until ${localTime(problem.acknowledged_until)}.`,
+      ]),
+      row(index > 0 && controlOf(context, status, problem), acknowledgement(context, problem)),
+    ),
+  );
+  const title = subjectOf(first) || nodesOf(problems) || status.instance;
+  const summary = h(
+    "summary",
+    {},
+    h("strong", { class: BY_URGENCY[rankOf(first)] }, title),
+    h(
+      "span",
+      { class: "muted" },
+      " ",
+      first.acknowledged_until ? "acknowledged" : first.severity,
+      distinct.length > 1 && ` and ${distinct.length - 1} more`,
+    ),
+    h("small", { class: "clamp" }, messages.flat().join(" ")),
+  );
+  return h(
+    "div",
+    { class: "problem", "data-subject": title },
+    h("details", {}, summary, h("ul", {}, details)),
+    controlOf(context, status, first),
+  );
 }
 
 /**
  * @param {Context} context
  * @param {Status} status
+ * @param {(subject: Names) => boolean} isChosen
  */
-export function problemBanners(context, status) {
-  const others = status.problems.filter((problem) => problem.code !== "dead_letters");
+export function problemList(context, status, isChosen) {
+  const problems = status.problems.filter(({ subject }) => isChosen(subject ?? {}));
+  /**
+   * An error of a node affects all its sources, while a warning about it is usually advice.
+   * @param {Problem} problem
+   */
+  const order = (problem) => 2 * rankOf(problem) + Number(!!problem.subject?.source === (problem.severity === "error"));
+  problems.sort((a, b) => order(a) - order(b) || subjectOf(a).localeCompare(subjectOf(b)));
+  const rows = [...Map.groupBy(problems, subjectOf).values()].map((own) => subjectRow(context, status, own));
+  const rest = rows.splice(SUBJECTS_SHOWN);
   const omitted = status.problems_total - status.problems.length;
-  return [
-    // Nodes of a fleet that report the same problem share a banner.
-    [...Map.groupBy(others, ({ message }) => message).values()].map(([problem, ...same]) =>
-      banner(
-        problem.acknowledged_until ? "info" : problem.severity === "error" ? "bad" : "warn",
-        [
-          problem.message,
-          problem.node &&
-            !problem.code.startsWith("peer_") &&
-            ` On ${[problem, ...same].map(({ node }) => node).join(", ")}.`,
-          !!problem.acknowledged_until && ` Acknowledged until ${localTime(problem.acknowledged_until)}.`,
-        ],
-        adviceOf(problem.next_step),
-        [controlOf(context, status, problem), acknowledgement(context, problem)],
-      ),
-    ),
-    others.length < status.problems.length && deadLetters(status),
-    omitted > 0 && banner("info", `Not shown: ${plural(omitted, "more problem")}.`, null, null),
-  ];
+  const more = rest.length > 0 && h("details", { class: "more" }, h("summary", {}, `${rest.length} more`), rest);
+  return card(
+    "Problems",
+    rows.length ? [rows, more] : empty("No action is needed."),
+    omitted > 0 && small(`${plural(omitted, "problem")} not listed`),
+  );
 }

@@ -4,6 +4,8 @@ type Maybe<T> = T | null | undefined;
 type Child = Node | string | false | null | undefined | Child[];
 type Tone = "good" | "warn" | "bad" | "info" | "accent" | "muted";
 type Query = Record<string, Maybe<string | number | boolean>>;
+type Counts = Record<string, number>;
+type Settings = Record<string, unknown>;
 type Column<T> = [heading: Child, cell: (item: T) => Child];
 
 interface Context {

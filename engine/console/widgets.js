@@ -168,9 +168,14 @@ export function table(items, given, whenEmpty) {
   const nodeOf = (item) => /** @type {{ node?: string }} */ (item).node;
   /** @type {Column<T>[]} */
   const columns = items.some(nodeOf)
-    ? [...given, ["Node", (item) => h("span", { class: "nowrap" }, nodeOf(item))]]
+    ? given.toSpliced(given.findLastIndex(([title]) => title) + 1, 0, [
+        "Node",
+        (item) => h("span", { class: "nowrap" }, nodeOf(item)),
+      ])
     : given;
-  const head = columns.map(([title]) => h("th", { scope: "col" }, title));
+  const head = columns.map(([title]) =>
+    h("th", { scope: "col", "data-label": typeof title === "string" && title }, title),
+  );
   /** @param {T} item */
   const cells = (item) =>
     columns.map(([title, cell]) => h("td", { "data-label": typeof title === "string" && title }, cell(item)));
@@ -237,6 +242,42 @@ export const input = (attributes) => h("input", { autocomplete: "off", spellchec
  */
 export function field(label, attributes) {
   return h("label", {}, label, input(attributes));
+}
+
+/**
+ * @param {string} label
+ * @param {HTMLElement} control
+ * @param {Child} [help]
+ */
+export const labelled = (label, control, help) => h("div", {}, h("label", {}, label, control), small(help));
+
+/**
+ * Shows the code spans of a text from the node, and only the text of its links.
+ * @param {string} text
+ */
+export function markdown(text) {
+  const parts = text.replace(/\[([^[\]]*)\]\(.*?\)/g, "$1").split("`");
+  return parts.map((part, index) => (index % 2 ? code(part) : part));
+}
+
+/**
+ * A value with a button that copies it.
+ * @param {string} name
+ * @param {string} value
+ */
+export function copyable(name, value) {
+  const copy = async () => {
+    if (isSecureContext) {
+      await navigator.clipboard.writeText(value);
+    } else {
+      // A page that is served over plain HTTP has no clipboard API.
+      getSelection()?.selectAllChildren(control.previousElementSibling ?? control);
+      if (!document.execCommand("copy")) throw new Error("The browser refused to copy. Copy the selected text.");
+    }
+    toast(`Copied the ${name}.`);
+  };
+  const control = button("Copy", copy, { value, "aria-label": `Copy the ${name}` });
+  return h("div", { class: "row copyable" }, code(value), control);
 }
 
 /**

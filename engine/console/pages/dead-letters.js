@@ -5,6 +5,7 @@ import { h } from "../dom.js";
 import { Filters } from "../filters.js";
 import { describeFilter, describeRows, fullName, number, plural, words } from "../format.js";
 import { PagedList, pagesOf } from "../list.js";
+import { PreviewPanel } from "../preview.js";
 import { withTenant } from "../tenants.js";
 import { button, card, code, confirmAction, heading, hookLink, link, small, time, toast } from "../widgets.js";
 import { replayMatching, replaySelected, selectionsOf } from "./replays.js";
@@ -78,6 +79,7 @@ export async function deadLetters(context) {
       run: (items) => purge(context, selectionsOf(items), describeRows(items)),
     },
   ];
+  const preview = new PreviewPanel(context);
   /** @type {PagedList<DeadLetter>} */
   const list = new PagedList({
     load: pagesOf("dlq", { ...filter, details: true }),
@@ -87,6 +89,7 @@ export async function deadLetters(context) {
       ["Cause", (item) => [words(item.last_failure ?? item.reason), small(code(item.response || item.error))]],
       ["Attempts", (item) => number(item.attempts)],
       ["Failed", (item) => time(item.died_at)],
+      preview.column,
     ],
     whenEmpty: filters.isSet ? "No dead letters match this filter." : "No dead letters.",
     actions: context.canAct ? actions.filter(({ style }) => context.isAdmin || style !== "bad") : [],
@@ -114,5 +117,5 @@ export async function deadLetters(context) {
     if (dead !== last.dead && !(status || since || until)) last = { ...(await get("dlq/causes", names)), dead };
     return causes(context, last.items);
   });
-  return [heading("Dead letters", help, bulk), filters.element, summary, rows];
+  return [heading("Dead letters", help, bulk), filters.element, summary, preview.beside(rows)];
 }

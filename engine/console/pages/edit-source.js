@@ -1,40 +1,33 @@
 // The form that creates or edits a managed source. The node supplies the presets and validates the settings.
 
-import { ApiError, get, path, send } from "../api.js";
+import { ApiError, get, path, scope, send } from "../api.js";
 import { fill, h } from "../dom.js";
-import { flatten, fullName, plural, words } from "../format.js";
+import { flatten, fullName, words } from "../format.js";
 import { SecretRows } from "../secrets.js";
+import { sinkFields } from "../sink-form.js";
+import { trySink } from "../trial.js";
 import {
-  badge,
   button,
   card,
   code,
   confirmAction,
-  empty,
   form,
   heading,
   input,
+  labelled,
   link,
+  markdown,
+  messageOf,
   navigate,
   notice,
   row,
   select,
   small,
   table,
-  time,
 } from "../widgets.js";
-import { eventLink } from "./events.js";
 
-const TRIED_HOOKS = 20;
-
-/** @typedef {Record<string, unknown>} Settings */
-
-/**
- * @param {string} label
- * @param {HTMLElement} control
- * @param {Child} [help]
- */
-const labelled = (label, control, help) => h("div", {}, h("label", {}, label, control), small(help));
+/** A trial is repeated after this time without typing. */
+const TYPING_MS = 400;
 
 /**
  * Removes a text from the settings and returns it. A value of another type stays, and is edited as JSON.
@@ -77,12 +70,15 @@ function valuesOf(controls) {
  * @param {ApiError} error
  */
 function showBesideField(form, { key = "", message }) {
-  const [, sink, name, index = 0] = /^(?:sinks\[(\d+)\]\.)?(\w+)(?:\[(\d+)\])?$/.exec(key) ?? [];
+  const [, sink, name, index = 0] = /^(?:sinks\[(\d+)\]\.)?([\w.]+)(?:\[(\d+)\])?$/.exec(key) ?? [];
   const group = form.querySelectorAll("fieldset").item(sink ? Number(sink) + 1 : 0);
-  const control = name && group?.querySelectorAll(`[name=${name}]`).item(Number(index));
+  const control = name && group?.querySelectorAll(`[name="${name}"]`).item(Number(index));
   if (!(control instanceof HTMLElement)) return false;
   const text = message.replace(`Invalid ${key}: `, "");
-  control.closest("fieldset > *, .live > *")?.append(h("small", { id: "field-error", role: "alert" }, text));
+  control
+    .closest("fieldset > *, .fields > *, .live > *")
+    ?.append(h("small", { id: "field-error", role: "alert" }, text));
+  for (const section of group.querySelectorAll("details")) section.open ||= section.contains(control);
   control.ariaInvalid = "true";
   control.focus();
   return true;
@@ -114,103 +110,40 @@ function otherSettings(label, settings) {
   };
 }
 
-/**
- * Shows which of the last hooks of a source match a filter.
- * @param {Names} names
- * @param {Query} filter
- */
-async function tryFilter({ tenant, source }, filter) {
-  /** @type {Api["Events"]} */
-  const recent = await get("events", { tenant, source, limit: TRIED_HOOKS });
-  const hooks = recent.items.filter(({ state }) => state !== "refused");
-  if (!hooks.length) return empty(`${fullName({ tenant, source })} has no recent hooks.`);
-  const period = { since: hooks.at(-1)?.received_at, until: hooks[0].received_at };
-  /** @type {Api["Events"]} */
-  const found = await get("events", { tenant, source, ...period, ...filter, limit: 1000 });
-  /** @param {HookEvent} hook */
-  const matches = (hook) => found.items.some(({ id }) => id === hook.id);
-  /** @type {Column<HookEvent>[]} */
-  const columns = [
-    ["Event", eventLink],
-    ["Received", (hook) => time(hook.received_at)],
-    ["Result", (hook) => badge(matches(hook) ? "matches" : "no_match")],
-  ];
-  const unevaluated = `The condition could not be evaluated for ${plural(found.unevaluated, "hook")}.`;
-  return [
-    h("p", {}, `${hooks.filter(matches).length} of the last ${plural(hooks.length, "hook")} match.`),
-    found.unevaluated > 0 && notice("warn", unevaluated, "The body is no longer stored, or the expression fails."),
-    !found.complete && notice("warn", "The search was incomplete."),
-    table(hooks, columns, ""),
-  ];
-}
-
-/** The fields of one sink. */
+/** The fields of one sink, and the trial of its expressions. */
 class SinkEditor {
-  #controls;
-  #events;
-  #unsigned;
-  #other;
-  #isHttp;
+  #trials = 0;
+  #result = h("div", { class: "wide trial", role: "status" });
 
   /**
+   * @param {Api["SinkKey"][]} keys
    * @param {Settings} settings
    * @param {(editor: SinkEditor) => void} remove
-   * @param {Maybe<() => Names>} sample the source whose hooks a filter is tried on, if there is a history
+   * @param {Maybe<(sink: Settings) => Promise<Child>>} trial absent if there is no history
    */
-  constructor({ type, events, allow_unsigned, ...settings }, remove, sample) {
-    /** @type {(name: string, attributes?: import("../dom.js").Attributes) => HTMLInputElement} */
-    const text = (name, attributes) => input({ name, value: take(settings, name), ...attributes });
-    this.type = type;
-    this.#isHttp = type === "http";
-    const [name, when, transform] = [text("name"), text("when", { placeholder: "body.livemode" }), text("transform")];
-    const url = this.#isHttp && text("url", { required: true, placeholder: "https://" });
-    const help = "The consumer verifies deliveries with it. Copy a generated secret before you save.";
-    const options = { help, canRotate: true, canGenerate: true };
-    const secret = this.#isHttp && new SecretRows("Signing secret", "secret", takeSecrets(settings, "secret"), options);
-    this.#controls = [name, url, secret, when, transform].filter((control) => control !== false);
-    this.#events = input({ name: "events", value: [events ?? []].flat().join(", "), placeholder: "charge.*" });
-    this.#unsigned = input({ type: "checkbox", checked: String(allow_unsigned) === "true" });
-    this.#other = otherSettings("Other settings of the sink", settings);
-    const result = h("div", { class: "wide trial", role: "status" });
-    const filter = () => ({ event_type: this.#eventTypes().join(), where: when.value.trim() });
-    this.element = h(
-      "fieldset",
-      {},
-      h("legend", {}, `Sink of type ${type}`),
-      labelled("Sink name", name),
-      url && labelled("URL", url),
-      secret && secret.element,
-      labelled("Event types", this.#events, "Separated by commas. Empty for all."),
-      labelled("Condition", when, "An expression over the request."),
-      labelled("Transform", transform, "An expression for the delivered body."),
-      this.#isHttp && h("label", { class: "check wide" }, this.#unsigned, "Allow unsigned deliveries"),
-      this.#other.element,
-      h(
-        "div",
-        { class: "row wide" },
-        sample && button("Try filter", async () => fill(result, await tryFilter(sample(), filter()))),
-        button("Remove sink", () => remove(this)),
-      ),
-      result,
-    );
+  constructor(keys, settings, remove, trial) {
+    const { common, rare, read } = sinkFields(keys, settings);
+    this.read = read;
+    const controls = [
+      trial && button("Try on recent hooks", () => this.#show(trial)),
+      button("Remove sink", () => remove(this)),
+    ];
+    const legend = h("legend", {}, `Sink of type ${settings.type}`);
+    this.element = h("fieldset", {}, legend, common, h("div", { class: "row wide" }, controls), this.#result, rare);
+    let timer = 0;
+    this.element.addEventListener("input", () => {
+      clearTimeout(timer);
+      if (trial && this.#trials) timer = setTimeout(() => this.#show(trial), TYPING_MS);
+    });
   }
 
-  #eventTypes() {
-    return this.#events.value
-      .split(/\s*,\s*/)
-      .map((type) => type.trim())
-      .filter(Boolean);
-  }
-
-  read() {
-    const events = this.#eventTypes();
-    return {
-      type: this.type,
-      ...this.#other.read(),
-      ...valuesOf(this.#controls),
-      ...(events.length > 0 && { events }),
-      ...(this.#isHttp && this.#unsigned.checked && { allow_unsigned: true }),
-    };
+  /** @param {(sink: Settings) => Promise<Child>} trial */
+  async #show(trial) {
+    const own = ++this.#trials;
+    const content = await Promise.resolve()
+      .then(() => trial(this.read()))
+      .catch((error) => notice("bad", messageOf(error).replace("sinks[0].", "")));
+    if (own === this.#trials) fill(this.#result, content);
   }
 }
 
@@ -236,8 +169,7 @@ function providerEditor(providers, settings) {
       fields,
       parameters().map(({ key, secret, description }) => {
         const sentence = description.replace(/^With `provider.*?`: (.)/, (_, first) => first.toUpperCase());
-        const parts = sentence.replace(/\[(.*?)\]\(.*?\)/g, "$1").split("`");
-        const help = parts.map((part, index) => (index % 2 ? code(part) : part));
+        const help = markdown(sentence);
         const label = key[0].toUpperCase() + words(key).slice(1);
         const create = () =>
           secret
@@ -309,18 +241,30 @@ export async function editSource({ params, isAdmin, status }) {
   /** @type {Settings} */
   const { sinks, ...settings } = old?.definition ?? {};
   const fixed = { required: true, readonly: Boolean(old) };
-  const tenant = input({ name: "tenant", value: params.tenant ?? "default", ...fixed });
+  const tenant = input({ name: "tenant", value: scope.tenant || (params.tenant ?? "default"), ...fixed });
+  tenant.readOnly ||= !!scope.tenant;
   const name = input({ name: "source", value: params.source, ...fixed });
   const names = () => ({ tenant: tenant.value.trim(), source: name.value.trim() });
   const provider = providerEditor(providers.items, settings);
+  const publicUrl = input({ name: "public_url", value: take(settings, "public_url"), placeholder: "https://" });
   const other = otherSettings("Other settings of the source", settings);
+  const readSource = () => ({ ...other.read(), ...provider.read(), ...valuesOf([publicUrl]) });
 
   const sampleName = input({ name: "sample", placeholder: "this source" });
-  const sample = status.history && (() => ({ ...names(), source: sampleName.value.trim() || names().source }));
+  /** @param {Settings} sink */
+  const trial = (sink) => {
+    const source = sampleName.value.trim() || names().source;
+    return trySink({ ...names(), source }, { ...readSource(), name: names().source || source }, sink);
+  };
   /** @type {Set<SinkEditor>} */
   const editors = new Set();
   const list = h("div");
-  const add = button("Add HTTP sink", () => addSink({ type: "http" }).querySelector("input")?.focus());
+  const types = providers.sink_keys.find(({ key }) => key === "type")?.choices ?? [];
+  const type = select(
+    "new_type",
+    types.map((word) => [word, word]),
+  );
+  const add = button("Add sink", () => addSink({ type: type.value }).querySelector("input")?.focus());
   /** @param {SinkEditor} editor */
   const removeSink = (editor) => {
     editors.delete(editor);
@@ -329,7 +273,7 @@ export async function editSource({ params, isAdmin, status }) {
   };
   /** @param {Settings} sink */
   const addSink = (sink) => {
-    const editor = new SinkEditor(sink, removeSink, sample);
+    const editor = new SinkEditor(providers.sink_keys, sink, removeSink, status.history && trial);
     editors.add(editor);
     return list.appendChild(editor.element);
   };
@@ -338,14 +282,26 @@ export async function editSource({ params, isAdmin, status }) {
   const fields = [
     card(
       "Source",
-      h("fieldset", {}, labelled("Tenant", tenant), labelled("Name", name), provider.element, other.element),
+      h(
+        "fieldset",
+        {},
+        labelled("Tenant", tenant),
+        labelled("Name", name),
+        provider.element,
+        labelled("Public URL", publicUrl, "The URL that the provider calls, if a proxy is in front of the node."),
+        other.element,
+      ),
     ),
-    card("Sinks", list, row(sample && h("label", { class: "check" }, "Try filters on", sampleName), add)),
+    card(
+      "Sinks",
+      [list, row(h("label", { class: "check" }, "Sink type", type), add)],
+      status.history && h("label", { class: "check" }, "Try with hooks of", sampleName),
+    ),
   ];
   const element = form(fields, "Review…", async () => {
     element.querySelector("#field-error")?.remove();
     element.querySelector("[aria-invalid]")?.removeAttribute("aria-invalid");
-    const all = { ...other.read(), ...provider.read(), sinks: [...editors].map((editor) => editor.read()) };
+    const all = { ...readSource(), sinks: [...editors].map((editor) => editor.read()) };
     try {
       await save(names(), all, old?.revision ?? null);
     } catch (error) {

@@ -5,6 +5,7 @@ import { fill, h, patch } from "../dom.js";
 import { Filters } from "../filters.js";
 import { bytes, fullName, plural, shortKey, words } from "../format.js";
 import { PAGE_SIZE, PagedList } from "../list.js";
+import { PreviewPanel } from "../preview.js";
 import { withTenant } from "../tenants.js";
 import { badge, button, code, confirmAction, heading, link, navigate, notice, small, time, toast } from "../widgets.js";
 import { replayMatching } from "./replays.js";
@@ -13,6 +14,8 @@ import { replayMatching } from "./replays.js";
 const SEARCH_MS = 5000;
 /** The most hooks that one erasure takes. */
 const ERASE_MAX = 1000;
+/** The limit of one request. */
+const ERASE_IDS_MAX = 100;
 
 /**
  * A link to a hook that is named by its event type, above its key or id.
@@ -54,9 +57,14 @@ export async function erase(context, items) {
     "Its bytes remain in the archive, the backups and the intake log until they expire. This cannot be undone.";
   const object = plural(items.length, "hook");
   if (!(await confirmAction("Erase", object, consequence, "bad"))) return false;
-  /** @type {Api["Erasure"]} */
-  const { scope } = await send("POST", "erasures", { ids: items.map(({ id }) => id) });
-  const missing = scope?.unanswered.map(({ node }) => node).join(", ");
+  /** @type {Set<string>} */
+  const unanswered = new Set();
+  for (let at = 0; at < items.length; at += ERASE_IDS_MAX) {
+    /** @type {Api["Erasure"]} */
+    const { scope } = await send("POST", "erasures", { ids: items.slice(at, at + ERASE_IDS_MAX).map(({ id }) => id) });
+    for (const { node } of scope?.unanswered ?? []) unanswered.add(node);
+  }
+  const missing = [...unanswered].join(", ");
   if (missing) throw new Error(`The erasure is incomplete, because it does not cover ${missing}. Repeat it later.`);
   toast(`Erased ${object}.`);
   await context.refresh();
@@ -123,13 +131,16 @@ function warnings({ items, next, damaged, unevaluated, undecided, departed, othe
 
 /** @type {Page} */
 export async function events(context) {
-  const { params, canAct, status } = context;
-  const canErase = context.isAdmin && !status.tenants;
+  const { params, canAct, isAdmin: canErase, status } = context;
   const isLive = params.live === "true";
   const names = ["source", "event_type", "state", "status", "sink", "tenant", "since", "until"];
-  const filters = new Filters("events", context, canAct || params.where ? [...names, "where"] : names, {
-    live: isLive,
-  });
+  const rare = ["outcome", "group", "batch", "reason", "key"];
+  const ofContent = ["field", "where"].filter((name) => canAct || params[name]);
+  const filters = new Filters("events", context, [...names, ...rare, ...ofContent], { live: isLive }, [
+    ...rare,
+    "field",
+  ]);
+  const preview = new PreviewPanel(context);
   const notes = h("div", { class: "live" });
   /** @type {import("../list.js").Action<HookEvent>[]} */
   const actions = [
@@ -156,7 +167,7 @@ export async function events(context) {
       );
       return { ...page, complete: page.complete && !warnings(page).some(Boolean) };
     },
-    columns: COLUMNS,
+    columns: [...COLUMNS, preview.column],
     whenEmpty: filters.isSet ? "No events match this filter." : "No hooks have arrived yet.",
     // Rows that move cannot be selected.
     actions: canAct && !isLive ? actions.filter(({ style }) => canErase || style !== "bad") : [],
@@ -177,7 +188,7 @@ export async function events(context) {
   };
   const controls = [
     button("Live", toggle, { "aria-pressed": String(isLive) }),
-    canAct && button(filters.isSet ? "Resend all matching…" : "Resend all…", resendAll),
+    canAct && !params.key && button(filters.isSet ? "Resend all matching…" : "Resend all…", resendAll),
     canErase && filters.isSet && button("Erase all matching…", eraseAll, { class: "bad" }),
   ];
   const since = status.history && [
@@ -186,5 +197,5 @@ export async function events(context) {
     ", and a sample of refused requests.",
   ];
   const rows = await (isLive ? list.showLive(context) : list.show());
-  return [heading("Events", since, controls), filters.element, notes, rows];
+  return [heading("Events", since, controls), filters.element, notes, preview.beside(rows)];
 }

@@ -53,12 +53,14 @@ export async function hook(context) {
   /** @type {HookHistory} */
   let story = await get(target, { body: context.canAct });
   if (!story.found_in.length) {
+    // The record of an erased hook has no tenant, so a tenant cannot see it.
+    if (context.params.erased) return [heading("Hook", code(story.id)), notice("info", WITHOUT_CONTENT.erased)];
     const detail =
       story.archive_error ?? story.history_error ?? "Another node may have received it, or the record has expired.";
     return [heading("Hook", code(story.id)), notice("info", "There is no record of this hook.", detail)];
   }
   const hasBody = typeof story.body_base64 === "string";
-  const request = await content(story, context);
+  const request = whyNoContent(story, context) ?? (await content(story));
   let followUntil = 0;
   const resend = async () => {
     // A hook that is older than the history, or from a lost node, is only in the archive.
@@ -67,7 +69,7 @@ export async function hook(context) {
     followUntil = Infinity;
     await replayMatching(context, kind, {}, [story]).finally(() => (followUntil = performance.now() + FOLLOW_MS));
   };
-  const eraseHook = async () => (await erase(context, [story])) && navigate("hook", context.params);
+  const eraseHook = async () => (await erase(context, [story])) && navigate("hook", { id: story.id, erased: true });
   /** @type {(label: string, action: () => unknown) => Child} */
   const primary = (label, action) => button(label, action, { class: "primary" });
   const state = await context.live(async () => {
@@ -81,14 +83,42 @@ export async function hook(context) {
       story.state === "dead" && primary("Replay", () => replaySelected(context, "dlq", [story])),
       story.state === "quarantined" && primary("Release", () => replaySelected(context, "quarantine", [story])),
       hasBody && context.status.has_archive && !UNFINISHED.includes(story.state) && primary("Resend…", resend),
-      context.isAdmin &&
-        !context.status.tenants &&
-        story.state !== "erased" &&
-        button("Erase…", eraseHook, { class: "bad" }),
+      context.isAdmin && story.state !== "erased" && button("Erase…", eraseHook, { class: "bad" }),
     ];
     return [heading(story.event_type ?? "Hook", code(story.id), context.canAct && actions), summary(story)];
   });
   return [state, request];
+}
+
+/**
+ * The main parts of the page, for a panel beside a list.
+ * @param {Context} context
+ * @param {string} id
+ */
+export async function hookPreview(context, id) {
+  /** @type {HookHistory} */
+  const story = await get(path("hooks", id, "history"), { body: context.canAct });
+  const errors = [story.read_error, story.archive_error, story.history_error].map(
+    (error) => error && notice("bad", error),
+  );
+  if (!story.found_in.length) return [errors, notice("info", "There is no record of this hook.")];
+  const { text, note } = await bodyView(fromBase64(story.body_base64 ?? ""), story.content_type);
+  /** @type {(title: string, open: boolean, ...children: Child[]) => Child} */
+  const part = (title, open, ...children) => h("details", { open }, h("summary", {}, title), children);
+  return [
+    errors,
+    facts({
+      State: badge(story.state),
+      Type: story.event_type,
+      Source: fullName(story),
+      "Event id": code(story.dedupe_key),
+    }),
+    whyNoContent(story, context) ?? [
+      part("Body", true, note, text),
+      part("Headers", false, pairs(story.headers ?? [])),
+    ],
+    part("Timeline", true, timeline(story)),
+  ];
 }
 
 /** @param {HookHistory} story */
@@ -99,8 +129,8 @@ function summary(story) {
     Node: story.node,
     Received: time(story.received_at),
     "Event id": code(story.dedupe_key),
-    Group: code(story.group),
-    Batch: code(story.batch_id),
+    Group: story.group && link("events", { tenant, source, group: story.group }, code(story.group)),
+    Batch: story.batch_id && link("events", { tenant, source, batch: story.batch_id }, code(story.batch_id)),
     Request: story.method && code(`${story.method} ${story.target}`),
     "Content type": code(story.content_type),
     Client: story.client,
@@ -178,13 +208,18 @@ async function bodyView(data, contentType) {
  * @param {HookHistory} story
  * @param {Context} context
  */
-async function content({ id, state, headers = [], body_base64, content_type }, { canAct }) {
+function whyNoContent({ state, body_base64 }, { canAct }) {
   if (state in WITHOUT_CONTENT) return notice("info", WITHOUT_CONTENT[state]);
   if (!canAct) return notice("info", "Headers and bodies require admin.token or the role operator.");
   if (typeof body_base64 !== "string") {
     return notice("info", "The headers and body are not available.", "After delivery, only the archive keeps them.");
   }
-  const body = fromBase64(body_base64);
+  return null;
+}
+
+/** @param {HookHistory} story */
+async function content({ id, state, headers = [], body_base64, content_type }) {
+  const body = fromBase64(body_base64 ?? "");
   const save = button("Download", () => {
     // With this type a browser never renders the body.
     const href = URL.createObjectURL(new Blob([body], { type: "application/octet-stream" }));
@@ -218,7 +253,7 @@ async function previews(id) {
       "details",
       {},
       h("summary", { class: "padded" }, title, small(errors)),
-      h("div", { class: "grid" }, h("div", {}, h("div", { class: "padded" }, note), text), head),
+      h("div", { class: "grid" }, h("div", {}, h("div", { class: "padded" }, code(sink.request), note), text), head),
     );
   };
   return sinks.length > 0 && Promise.all(sinks.map(view));

@@ -1,11 +1,11 @@
 // Lists of hooks: search results, recent attempts and waiting deliveries.
 
-import { get, path } from "../api.js";
+import { ApiError, get, path, queryString } from "../api.js";
 import { fill, h } from "../dom.js";
 import { Filters } from "../filters.js";
 import { duration, fullName, number, words } from "../format.js";
 import { PagedList, slicePage } from "../list.js";
-import { badge, code, heading, hookLink, notice, small, time } from "../widgets.js";
+import { badge, buttonLink, code, heading, hookLink, notice, row, small, time } from "../widgets.js";
 
 const HOOK_ID = /^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i;
 /** These lists have no cursor, so this many items are loaded and paged in the browser. */
@@ -95,15 +95,50 @@ async function find({ id, source, tenant }) {
   return get("search", { key: id, source, tenant });
 }
 
+/**
+ * Whether the list of events may have a hook for this filter.
+ * @param {Query} filter
+ */
+async function mayHaveEvents(filter) {
+  try {
+    /** @type {Api["Events"]} */
+    const page = await get("events", { ...filter, limit: 1 });
+    return page.items.length > 0 || !!page.next;
+  } catch (error) {
+    // No source has an indexed field, or none can have this value.
+    if (error instanceof ApiError && error.status === 400) return false;
+    throw error;
+  }
+}
+
 /** @type {Page} */
 export async function search(context) {
   const [filters, filter] = [new Filters("search", context, ["id", "source", "tenant"]), context.params];
-  const warning = h("div", { class: "live" });
+  const [warning, address] = [h("div", { class: "live" }), location.hash];
   const list = new PagedList({
     load: async () => {
       const result = await find(filter);
-      const cause = "It reached a limit, or could not read everything. The command ankusa hook find has no time limit.";
-      fill(warning, result.complete === false && notice("warn", "The search was incomplete.", cause));
+      const { id = "", source, tenant } = filter;
+      const hasEvents = !!id && !!context.status.history;
+      const [byField, byText] = [
+        { field: `*=${id}`, source, tenant },
+        { where: `${JSON.stringify(id)} in raw`, source, tenant },
+      ];
+      const hasField = hasEvents && context.canAct && (await mayHaveEvents(byField));
+      if (hasField && result.complete && !result.items.length && location.hash === address) {
+        location.replace(`#/events${queryString(byField)}`);
+      }
+      const isIncomplete = result.complete === false;
+      fill(warning, [
+        isIncomplete &&
+          notice("warn", "The search was incomplete.", "It reached a limit, or could not read everything."),
+        hasEvents &&
+          row(
+            isIncomplete && buttonLink("events", { key: id, source, tenant }, "Continue the search"),
+            hasField && buttonLink("events", byField, "Search the indexed fields"),
+            context.canAct && buttonLink("events", byText, "Search the bodies for this text"),
+          ),
+      ]);
       return result;
     },
     columns: [
@@ -113,8 +148,8 @@ export async function search(context) {
       ["Received", (story) => time(story.received_at)],
       ["Deliveries", (story) => story.deliveries.map(({ sink, outcome }) => `${sink}: ${outcome}`).join(", ")],
     ],
-    whenEmpty: "No hook was found. Another node may have received it, or the record has expired.",
+    whenEmpty: "No hook has this id. Another node may have received it, or the record has expired.",
   });
-  const help = "Finds a hook id, or the event id that a source uses as its dedupe key.";
+  const help = "Finds a hook id, the event id that a source uses as its dedupe key, or the value of an indexed field.";
   return [heading("Search", help), filters.element, warning, await list.show()];
 }

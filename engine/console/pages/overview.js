@@ -1,12 +1,14 @@
-// The overview: problems, rates, latency and durability.
+// The overview: whether everything arrived, the problems and the sinks, and then rates, latency and durability.
 
 import { get } from "../api.js";
+import { balance, countChart, periodChoice } from "../balance.js";
 import { chart } from "../chart.js";
+import { periodOf, watchCounts } from "../counts.js";
 import { h } from "../dom.js";
-import { byName, bytes, duration, number } from "../format.js";
-import { problemBanners } from "../problems.js";
-import { badge, card, facts, heading, link, small, table, time } from "../widgets.js";
-import { sinkColumns } from "./sinks.js";
+import { bytes, duration, fullName, number } from "../format.js";
+import { problemList } from "../problems.js";
+import { badge, buttonLink, card, facts, heading, link, messageOf, navigate, notice, table, time } from "../widgets.js";
+import { fleetSinks, sinkColumns } from "./sinks.js";
 
 const SINKS_SHOWN = 8;
 /** The node takes a sample at this interval. */
@@ -14,54 +16,88 @@ const SAMPLE_MS = 10_000;
 /** A rate over a shorter interval would be noise. */
 const INTERVAL_MIN_MS = 1000;
 
-/** @type {Page} */
-export function overview(context) {
-  /** @type {Sample[]} */
-  let samples = [];
-  return context.live(async (status) => {
-    const isOfNode = !status.tenants;
-    if (isOfNode && Math.abs(status.now - (samples.at(-1)?.at ?? 0)) > SAMPLE_MS) ({ samples } = await get("traffic"));
-    return [
-      heading("Overview", status.promise),
-      h("div", { class: "problems" }, problemBanners(context, status)),
-      h("div", { class: "grid tiles" }, tiles(status)),
-      isOfNode && [
-        h("div", { class: "grid" }, charts(status.nodes && samples.length ? samples : withCurrent(samples, status))),
-        status.nodes ? nodeCard(status.nodes) : h("div", { class: "grid" }, durability(status)),
-      ],
-      card(
-        "Sinks",
-        table(status.sinks.slice(0, SINKS_SHOWN).sort(byName), sinkColumns(context), "No sinks are configured."),
-        link("sinks", {}, `View all ${number(status.sinks_total)}`),
-      ),
-    ];
+const LEVELS = /** @type {const} */ (["tenant", "source", "sink"]);
+
+/**
+ * A failing consumer or provider does not make a node unhealthy.
+ * @param {Pick<Status, "node_healthy" | "healthy">} status
+ */
+export const healthOf = ({ node_healthy, healthy }) => ((node_healthy ?? healthy) ? "healthy" : "unhealthy");
+
+/**
+ * The choice of a tenant, a source or a sink.
+ * @param {Context} context
+ */
+function subjectChoice({ status, params }) {
+  const current = LEVELS.flatMap((level) => params[level] ?? []).join("/");
+  const groups = ["Tenants", "Sources", "Sinks"].map((label, depth) => {
+    const paths = [params, ...status.sinks].map((names) => LEVELS.slice(0, depth + 1).map((level) => names[level]));
+    const values = [...new Set(paths.filter((path) => path.every(Boolean)).map((path) => path.join("/")))].sort();
+    const options = values.map((value) =>
+      h("option", { value, selected: value === current }, value.replace(/^default\//, "")),
+    );
+    return h("optgroup", { label }, options);
   });
+  const choice = h("select", { "aria-label": "Counts of" }, h("option", { value: "" }, "All sources"), groups);
+  choice.addEventListener("change", () => {
+    const [tenant, source, sink] = choice.value.split("/");
+    navigate("", { tenant, source, sink, period: params.period });
+  });
+  return choice;
 }
 
-/** @param {Status} status */
-function tiles({ counters, queue, now, problems, started_at, store, nodes, tenants }) {
-  const isPartial = problems.some((problem) => problem.code === "core_unavailable");
-  const incomplete = isPartial && "incomplete: a core does not respond";
-  const age = queue.waiting ? !tenants && `oldest ${duration(queue.oldest_age_ms)}` : "no backlog";
-  /**
-   * @param {string} name
-   * @param {number} value
-   * @param {Child} detail
-   */
-  const tile = (name, value, detail) =>
-    h("div", { class: "card tile" }, small(name), h("strong", {}, number(value)), small(detail));
-  return [
-    !tenants &&
-      tile(
-        "Accepted",
-        counters.accepted,
-        nodes ? "since each node started" : `in ${duration(now - started_at)} of uptime`,
+/** @type {Page} */
+export async function overview(context) {
+  const { tenant, source, sink } = context.params;
+  const names = { tenant, source, sink };
+  /** @param {Names} other */
+  const isChosen = (other) => LEVELS.every((level) => !names[level] || !other[level] || other[level] === names[level]);
+  const readCounts = watchCounts(names, periodOf(context.params));
+  /** @type {Sample[]} */
+  let samples = [];
+  const content = await context.live(async (status) => {
+    const isOfNode = !status.tenants && !tenant;
+    if (isOfNode && Math.abs(status.now - (samples.at(-1)?.at ?? 0)) > SAMPLE_MS) ({ samples } = await get("traffic"));
+    // The problems must be shown even if one of them prevents counting.
+    const result = status.store && (await readCounts(status).catch(messageOf));
+    const counts = typeof result === "string" ? null : result;
+    const sinks = fleetSinks(status).filter(isChosen);
+    // The order ignores a short backlog, so that the rows stay in place.
+    /** @param {Sink} own */
+    const urgency = ({ dead, paused, breaker }) => Number(!!dead || paused || breaker !== "closed");
+    const shown = sinks.toSorted((a, b) => urgency(b) - urgency(a)).slice(0, SINKS_SHOWN);
+    return [
+      typeof result === "string" && notice("warn", "The counts are not available.", result),
+      counts && balance(status, names, counts.report),
+      h(
+        "div",
+        { class: "grid pair" },
+        problemList(context, status, isChosen),
+        counts && countChart(status, names, counts, "deliveries"),
       ),
-    !tenants && tile("Delivered", counters.delivered, `${number(queue.in_flight)} in progress`),
-    store && tile("Waiting", queue.waiting, incomplete || age),
-    store && tile("Dead letters", queue.dead, incomplete || link("dead-letters", {}, "Review and replay")),
-    queue.quarantined > 0 && tile("Quarantined", queue.quarantined, link("quarantine", {}, "Review and release")),
+      card(
+        "Sinks",
+        table(
+          sinks.filter((own) => shown.includes(own)),
+          sinkColumns(context, counts?.report),
+          "No sinks are configured.",
+        ),
+        sinks.length > SINKS_SHOWN && link("sinks", { name: fullName(names) }, `View all ${number(sinks.length)}`),
+      ),
+      counts && countChart(status, names, counts, "requests"),
+      isOfNode && [
+        status.nodes ? nodeCard(status.nodes) : h("div", { class: "grid" }, durability(status)),
+        h("div", { class: "grid" }, charts(status.nodes && samples.length ? samples : withCurrent(samples, status))),
+        h("p", { class: "muted" }, status.promise),
+      ],
+    ];
+  });
+  const controls = [
+    source && buttonLink("source", { tenant, source }, "View source"),
+    subjectChoice(context),
+    context.status.store && periodChoice("", context.params),
   ];
+  return [heading("Overview", null, controls), content];
 }
 
 /**
@@ -135,7 +171,7 @@ function nodeCard(nodes) {
   /** @type {Column<(typeof rows)[number]>[]} */
   const columns = [
     ["Node", (row) => row.id],
-    ["State", (row) => badge(row.healthy ? "healthy" : "unhealthy")],
+    ["State", (row) => badge(healthOf(row))],
     ["Waiting", (row) => number(row.queue.waiting)],
     ["Dead", (row) => number(row.queue.dead)],
     ["At risk", (row) => row.at_risk],

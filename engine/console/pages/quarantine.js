@@ -4,6 +4,7 @@ import { get, queryString, send } from "../api.js";
 import { Filters } from "../filters.js";
 import { bytes, describeFilter, describeRows, fullName, plural } from "../format.js";
 import { PagedList, pagesOf } from "../list.js";
+import { PreviewPanel } from "../preview.js";
 import { withTenant } from "../tenants.js";
 import { button, code, confirmAction, heading, hookLink, time, toast } from "../widgets.js";
 import { replayMatching, replaySelected } from "./replays.js";
@@ -64,6 +65,7 @@ export async function quarantine(context) {
     { label: "Release selected", style: "primary", run: (items) => replaySelected(context, "quarantine", items) },
     { label: "Delete selected…", style: "bad", run: (items) => remove(context, items) },
   ];
+  const preview = new PreviewPanel(context);
   /** @type {PagedList<Quarantined>} */
   const list = new PagedList({
     load: pagesOf("quarantine", filter),
@@ -73,6 +75,7 @@ export async function quarantine(context) {
       ["Reason", (item) => code(item.reason)],
       ["Size", (item) => bytes(item.size)],
       ["Received", (item) => time(item.received_at)],
+      /** @type {Column<Quarantined>} */ (preview.column),
     ],
     whenEmpty: filters.isSet ? "No hooks match this filter." : "No quarantined hooks.",
     actions: context.canAct ? actions.filter(({ style }) => context.isAdmin || style !== "bad") : [],
@@ -84,5 +87,5 @@ export async function quarantine(context) {
       button(`Delete ${scope}`, async () => (await removeMatching(context, filter)) && list.show([]), { class: "bad" }),
   ];
   const help = "Hooks that failed verification. Correct the secret first: a release verifies them again.";
-  return [heading("Quarantine", help, bulk), filters.element, await list.show()];
+  return [heading("Quarantine", help, bulk), filters.element, preview.beside(await list.show())];
 }

@@ -1,6 +1,9 @@
 // Sinks, with pause, resume and retry.
 
 import { path, send } from "../api.js";
+import { eventsHref } from "../balance.js";
+import { rowOf } from "../counts.js";
+import { h } from "../dom.js";
 import { Filters } from "../filters.js";
 import { byName, duration, fullName, number, words } from "../format.js";
 import { PagedList, slicePage } from "../list.js";
@@ -12,13 +15,51 @@ const CHANGES = {
   "Retry now": { change: { retry_now: true }, result: "Retrying" },
 };
 
+/** From worst to best. */
+const STATES = ["removed", "paused", "breaker_open", "probing", "active"];
+
+/** @typedef {Sink & { only?: string[] }} FleetSink `only` names the nodes in its state, if others are better. */
+
+/**
+ * One row per sink, with the counts of all nodes, the worst state and the last failure.
+ * @param {Status} status
+ * @returns {FleetSink[]}
+ */
+export function fleetSinks({ sinks: all }) {
+  const rows = [...Map.groupBy(all, fullName).values()].map((parts) => {
+    const [worst] = parts.toSorted((a, b) => STATES.indexOf(stateOf(a)) - STATES.indexOf(stateOf(b)));
+    const [failed] = parts.toSorted((a, b) => Number(b.last_failure_at) - Number(a.last_failure_at));
+    const alike = parts.filter((part) => stateOf(part) === stateOf(worst));
+    /** @param {(part: Api["SinkStatus"]) => Maybe<number>} value */
+    const sum = (value) => parts.reduce((total, part) => total + (value(part) ?? 0), 0);
+    const limited = parts.find(({ pace }) => pace?.limited_by)?.pace ?? null;
+    const { type, paused, breaker, next_probe_at } = worst;
+    return {
+      ...failed,
+      ...{ type, paused, breaker, next_probe_at, node: undefined },
+      only: alike.length < parts.length ? alike.map(({ node }) => String(node)) : undefined,
+      waiting: sum((part) => part.waiting),
+      dead: sum((part) => part.dead),
+      pace: limited && {
+        ...limited,
+        per_second: sum(({ pace }) => pace?.per_second),
+        concurrency_limit: sum(({ pace }) => pace?.concurrency_limit),
+        rate_limit: parts.every(({ pace }) => !pace || pace.rate_limit) ? sum(({ pace }) => pace?.rate_limit) : null,
+        drain_ms: Math.max(...parts.map(({ pace }) => pace?.drain_ms ?? 0)),
+      },
+    };
+  });
+  return rows.sort(byName);
+}
+
 /** @param {Sink} sink */
 function paceOf({ pace }) {
   if (!pace?.limited_by) return null;
   const rate = pace.rate_limit ? `${pace.rate_limit < 1 ? pace.rate_limit : number(pace.rate_limit)}/s, ` : "";
   return [
-    `${number(pace.per_second)}/s`,
-    small(`limited by ${pace.limited_by}: ${rate}${number(pace.concurrency_limit)} at once`),
+    small(
+      `${number(pace.per_second)}/s, limited by ${pace.limited_by}: ${rate}${number(pace.concurrency_limit)} at once`,
+    ),
     !!pace.drain_ms && small(`drains in ${duration(pace.drain_ms)}`),
   ];
 }
@@ -32,7 +73,9 @@ function stateOf({ type, paused, breaker }) {
 
 /** @param {Sink} sink */
 function failureOf({ last_failure, last_error, last_response, last_failure_at }) {
-  return [words(last_failure), small(last_error), small(code(last_response)), small(time(last_failure_at))];
+  const detail = [last_error, last_response].filter(Boolean).join(" ");
+  const when = h("span", { class: "muted" }, time(last_failure_at));
+  return last_failure && [words(last_failure), " ", when, small(code(detail))];
 }
 
 /**
@@ -62,9 +105,21 @@ function sinkActions(context, sink) {
 
 /**
  * @param {Context} context
- * @returns {Column<Sink>[]}
+ * @param {Api["Report"]} report
+ * @param {Sink} sink
  */
-export function sinkColumns(context) {
+function deliveredOf({ status }, report, { tenant, source, sink }) {
+  const count = rowOf(report, { tenant, source })?.sinks.find((own) => own.sink === sink)?.deliveries.delivered;
+  if (!count || !status.history) return number(count ?? (report.next ? null : 0));
+  return h("a", { href: eventsHref(report, { tenant, source, sink, outcome: "delivered" }) }, number(count));
+}
+
+/**
+ * @param {Context} context
+ * @param {Api["Report"]} [report] adds a column for the deliveries of its period
+ * @returns {Column<FleetSink>[]}
+ */
+export function sinkColumns(context, report) {
   /**
    * @param {string} page
    * @param {Sink} sink
@@ -72,13 +127,26 @@ export function sinkColumns(context) {
    */
   const countLink = (page, { tenant, source, sink }, count) =>
     count ? link(page, { tenant, source, sink }, number(count)) : number(count);
+  /** @type {Column<Sink>[]} */
+  const delivered = report ? [["Delivered", (sink) => deliveredOf(context, report, sink)]] : [];
+  /** @param {Sink} sink */
+  const name = ({ tenant, source, sink, type }) => [
+    link("", { tenant, source, sink, period: context.params.period }, fullName({ tenant, source, sink })),
+    h("span", { class: "muted" }, " ", type),
+  ];
   return [
-    ["Sink", fullName],
-    ["Type", (sink) => sink.type],
-    ["State", (sink) => [badge(stateOf(sink)), !!sink.next_probe_at && small(["probe at ", time(sink.next_probe_at)])]],
-    ["Waiting", (sink) => countLink("waiting", sink, sink.waiting)],
-    ["Pace", paceOf],
-    ["Dead", (sink) => countLink("dead-letters", sink, sink.dead)],
+    ["Sink", name],
+    [
+      "State",
+      (sink) => [
+        badge(stateOf(sink)),
+        small(sink.only && `on ${sink.only.join(", ")}`),
+        !!sink.next_probe_at && small(["probe at ", time(sink.next_probe_at)]),
+      ],
+    ],
+    ...delivered,
+    ["Waiting now", (sink) => [countLink("waiting", sink, sink.waiting), paceOf(sink)]],
+    ["Dead letters", (sink) => countLink("dead-letters", sink, sink.dead)],
     ["Last failure", failureOf],
     [context.canAct && "Actions", (sink) => context.canAct && sink.type && sinkActions(context, sink)],
   ];
@@ -96,10 +164,9 @@ export async function sinks(context) {
     whenEmpty: "No sinks match.",
   });
   const limit = await context.live(async (status) => {
-    matches = status.sinks.filter((sink) => fullName(sink).includes(context.params.name ?? ""));
-    matches.sort(byName);
+    matches = fleetSinks(status).filter((sink) => fullName(sink).includes(context.params.name ?? ""));
     await list.show();
-    const text = `This list has ${number(status.sinks.length)} of ${number(status.sinks_total)} sinks.`;
+    const text = "There are more sinks than this list can show.";
     return (
       status.sinks_total > status.sinks.length &&
       notice("info", text, "Sinks with problems have priority. Find the others under Sources.")

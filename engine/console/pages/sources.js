@@ -1,26 +1,32 @@
 // The sources of all tenants with their traffic, and one source with its sinks and settings.
 
 import { ApiError, get, path, queryString, send } from "../api.js";
+import { balance, countChart, eventsHref, periodChoice } from "../balance.js";
+import { dayOf, periodOf, rowOf, watchCounts } from "../counts.js";
 import { h } from "../dom.js";
 import { Filters } from "../filters.js";
-import { byName, flatten, fullName, number, words } from "../format.js";
+import { flatten, fullName, number, words } from "../format.js";
 import { PagedList, pagesOf } from "../list.js";
+import { sendTestEvent } from "../test-event.js";
 import {
   button,
   buttonLink,
   card,
   code,
   confirmAction,
+  copyable,
   facts,
   heading,
   link,
+  messageOf,
   navigate,
+  notice,
   pairs,
   showDialog,
   small,
   table,
 } from "../widgets.js";
-import { sinkColumns } from "./sinks.js";
+import { fleetSinks, sinkColumns } from "./sinks.js";
 
 /**
  * The shortest path of a source. Only a source of the file has one without the tenant.
@@ -31,22 +37,13 @@ function pathOf({ managed, tenant, ingest_path }) {
 }
 
 /**
- * The accepted and refused requests of a source in the last hour, with links to them.
- * @param {Status} status
+ * The reasons for which a source refused requests in the last hour.
  * @param {Api["Traffic"]} traffic
  * @param {Names} names
  */
-function trafficOf(status, traffic, { tenant, source }) {
-  const found = traffic.items.find((item) => item.tenant === tenant && item.source === source);
-  /** @type {(query: Query, text: string) => Child} */
-  const events = (query, text) => (status.history ? link("events", { tenant, source, ...query }, text) : text);
-  const refusals = Object.entries(found?.refused ?? {}).map(([reason, count]) =>
-    h("div", {}, events({ state: "refused" }, `${number(Number(count))} ${words(reason)}`)),
-  );
-  return {
-    accepted: found?.accepted ? events({}, number(found.accepted)) : "0",
-    refused: refusals.length ? refusals : "0",
-  };
+function refusalsOf({ items }, names) {
+  const reasons = Object.entries(items.find((item) => fullName(item) === fullName(names))?.refused ?? {});
+  return reasons.map(([reason, count]) => `${number(count)} ${words(reason)}`).join(", ");
 }
 
 /** @param {Status} status */
@@ -70,15 +67,39 @@ async function canEdit({ isAdmin }) {
 /** @type {Page} */
 export async function sources(context) {
   const filters = new Filters("sources", context, ["tenant"]);
-  /** @type {[Status, Api["Traffic"]]} */
-  let [status, traffic] = [context.status, { window_ms: 0, items: [], samples: [] }];
+  let { status } = context;
+  /** @type {Api["Traffic"]} */
+  let traffic;
+  /** @type {Api["Report"] | null} */
+  let report;
+  /** @type {(names: Source, member: "accepted" | "refused", filter: Query) => Child} */
+  const count = ({ tenant, source }, member, filter) => {
+    const value = report && (rowOf(report, { tenant, source })?.requests[member] ?? 0);
+    if (!report || !value || !status.history) return number(value);
+    return h("a", { href: eventsHref(report, { tenant, source, ...filter }) }, number(value));
+  };
+  /** @type {Column<Source>[]} */
+  const counts = status.store
+    ? [
+        ["Accepted, last day", (item) => count(item, "accepted", { outcome: "accepted" })],
+        ["Refused, last day", (item) => count(item, "refused", { state: "refused" })],
+      ]
+    : [
+        [
+          "Accepted, last hour",
+          (item) => number(traffic.items.find((own) => fullName(own) === fullName(item))?.accepted ?? 0),
+        ],
+      ];
   /** @type {(cursor?: string) => Promise<Paged<Source>>} */
   const load = pagesOf("sources", filters.values);
   /** @type {PagedList<Source>} */
   const list = new PagedList({
     load: async (cursor) => {
       [status, traffic] = [await get("status"), await get("traffic")];
-      return load(cursor);
+      const page = await load(cursor);
+      // Unknown counts are shown as a dash.
+      report = status.store && (await dayOf(filters.values, page.items).catch(() => null));
+      return page;
     },
     columns: [
       [
@@ -90,8 +111,8 @@ export async function sources(context) {
       ],
       ["Path", (item) => code(pathOf(item))],
       ["Sinks", (item) => item.sinks.join(", ")],
-      ["Accepted, last hour", (item) => trafficOf(status, traffic, item).accepted],
-      ["Refused, last hour", (item) => trafficOf(status, traffic, item).refused],
+      ...counts,
+      ["Recent refusals", (item) => refusalsOf(traffic, item)],
     ],
     whenEmpty: filters.isSet ? "This tenant has no sources." : "No sources are configured.",
   });
@@ -128,25 +149,73 @@ async function revealUrls(names) {
   await showDialog("Sink URLs", (close) => [pairs(urls), button("Close", () => close(), { autofocus: true })]);
 }
 
+/**
+ * A listener on all addresses is reached at the host of the console.
+ * @param {string} url
+ */
+const reachable = (url) => url.replace(/\/\/(0\.0\.0\.0|\[::\]):/, `//${location.hostname}:`);
+
+/**
+ * @param {Api["Source"]} view
+ * @param {string} refusals
+ */
+function addresses({ urls, settings, ingest_path }, refusals) {
+  const { public_url } = /** @type {Settings} */ (settings);
+  const queues = Object.entries(urls?.queues ?? {}).map(([sink, url]) => [
+    `Queue of ${sink}`,
+    copyable(`queue URL of ${sink}`, reachable(url)),
+  ]);
+  const values = {
+    "Source URL": [
+      copyable("source URL", String(public_url ?? reachable(urls?.ingest ?? ingest_path))),
+      !public_url &&
+        small([
+          "This is the node's own address. Behind a proxy or a load balancer, set the source's ",
+          code("public_url"),
+          ".",
+        ]),
+    ],
+    ...Object.fromEntries(queues),
+    "Recent refusals": refusals,
+  };
+  return h("section", { class: "card addresses", "aria-label": "Addresses" }, facts(values));
+}
+
+/** @param {Api["Source"]} view */
+function settingsCards({ definition, settings, revision, sinks: states }) {
+  const entries = flatten(definition ?? settings);
+  const ofSinks = states.map(({ sink }, index) => {
+    const prefix = `sinks[${index}].`;
+    const own = entries.filter(([key]) => key.startsWith(prefix) && key !== `${prefix}name`);
+    return card(`Settings of the sink ${sink}`, pairs(own.map(([key, value]) => [key.slice(prefix.length), value])));
+  });
+  const ofSource = pairs(entries.filter(([key]) => !key.startsWith("sinks[")));
+  return h(
+    "div",
+    { class: "grid pair" },
+    card("Settings of the source", ofSource, !!revision && small(`Revision ${revision}`)),
+    ofSinks,
+  );
+}
+
 /** @type {Page} */
 export async function source(context) {
   const names = { tenant: context.params.tenant, source: context.params.source };
   const isWritable = await canEdit(context);
+  const readCounts = watchCounts(names, periodOf(context.params));
   return context.live(async (status) => {
     /** @type {Api["Source"]} */
     const view = await get(path("tenants", names.tenant, "sources", names.source));
-    const { accepted, refused } = trafficOf(status, await get("traffic"), names);
+    const refusals = refusalsOf(await get("traffic"), names);
+    const result = status.store && (await readCounts(status).catch(messageOf));
+    const counts = typeof result === "string" ? null : result;
     // Only the status counts retries and dead letters.
-    const items = view.sinks.flatMap((sink) => {
-      /** @type {Sink[]} */
-      const own = status.sinks.filter((other) => fullName(other) === fullName(sink)).sort(byName);
-      if (!own.length) own.push(sink);
-      return own;
-    });
-    const settings = flatten(view.definition ?? view.settings);
+    const counted = fleetSinks(status);
+    const items = view.sinks.map((sink) => counted.find((other) => fullName(other) === fullName(sink)) ?? sink);
     const hasUrls = context.isAdmin && view.sinks.some(({ type }) => type === "http");
     const reveal = hasUrls && button("Show URLs", () => revealUrls(names));
     const actions = [
+      context.canAct && button("Send test event…", () => sendTestEvent(view)),
       status.store && buttonLink(status.history ? "events" : "activity", names, "View hooks"),
       isWritable &&
         view.managed && [
@@ -155,10 +224,19 @@ export async function source(context) {
         ],
     ];
     return [
-      heading(fullName(names), code(pathOf(view)), actions),
-      card("Last hour", facts({ Accepted: accepted, Refused: refused })),
-      card("Sinks", table(items, sinkColumns(context), "This source has no sinks."), reveal),
-      settings.length > 0 && card("Settings", pairs(settings), !!view.revision && small(`Revision ${view.revision}`)),
+      heading(fullName(names), null, actions),
+      addresses(view, refusals),
+      typeof result === "string" && notice("warn", "The counts are not available.", result),
+      counts && [periodChoice("source", context.params), balance(status, names, counts.report)],
+      card("Sinks", table(items, sinkColumns(context, counts?.report), "This source has no sinks."), reveal),
+      counts &&
+        h(
+          "div",
+          { class: "grid pair" },
+          countChart(status, names, counts, "requests"),
+          countChart(status, names, counts, "deliveries"),
+        ),
+      settingsCards(view),
     ];
   });
 }

@@ -169,6 +169,9 @@ impl Admin {
         if route.action == Action::SourcePlan {
             return source_plan::plan(core, request, route, &names, &query);
         }
+        if let (Action::DraftPreview, [id]) = (route.action, &names[..]) {
+            return preview::with_draft(core, request, route, id).await;
+        }
         if route.action == Action::Reload {
             return self.reload(request).await;
         }
@@ -228,6 +231,7 @@ impl Admin {
             Action::Purge
             | Action::Erase
             | Action::SourcePlan
+            | Action::DraftPreview
             | Action::SourceTest
             | Action::Acknowledge
             | Action::NotificationTest

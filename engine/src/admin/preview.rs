@@ -1,19 +1,23 @@
-//! `GET /v1/hooks/{id}/preview`: what each sink would receive for a stored or archived hook now.
+//! `/v1/hooks/{id}/preview`: what each sink would receive for a stored or archived hook, with the current
+//! settings or with unsaved ones.
 
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_net::types::StatusCode;
+use ankusa_net::types::{Request, StatusCode};
 use ankusa_wal::format::envelope;
 use ankusa_wal::{Envelope, HookId};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 
 use super::access::Principal;
 use super::api::{self, SinkPreview, lossy};
 use super::gather::every_shard;
 use super::reply::{self, Refused, Reply};
+use super::routes::Route;
+use crate::config::managed::ManagedSource;
 use crate::config::{Config, SourceConfig};
 use crate::cores::Core;
 use crate::delivery::sinks::preview::{Preview, Verdict, preview};
@@ -25,17 +29,42 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(8);
 const BODIES_BYTES_MAX: usize = 16 << 20;
 
 pub(super) async fn show(core: &Rc<Core>, id: &str, who: &Principal) -> Result<Reply, Refused> {
-    let id = HookId::parse(id).ok_or_else(Refused::not_found)?;
-    let is_visible = |bytes: &Vec<u8>| who.sees(&lossy(envelope::peek(bytes).1));
-    let bytes = request(core, id)
-        .await?
-        .filter(is_visible)
-        .ok_or_else(Refused::not_found)?;
+    let bytes = visible_request(core, id, who).await?;
     let config = Arc::clone(&core.config.borrow());
     Ok(history::off_core(core, move || {
         respond(&config, &bytes).unwrap_or_else(Reply::from)
     })
     .await?)
+}
+
+/// The body has the name and the settings of a managed source.
+pub(super) async fn with_draft(
+    core: &Rc<Core>,
+    request: &Request<Bytes>,
+    route: &Route,
+    id: &str,
+) -> Result<Reply, Refused> {
+    let bytes = visible_request(core, id, Principal::of(request)?).await?;
+    let (name, mut settings) = super::managed::read_body(request, route, None)?;
+    let (config, tenant) = (
+        Arc::clone(&core.config.borrow()),
+        lossy(envelope::peek(&bytes).1),
+    );
+    if let Some(stored) = config.managed.get(&tenant, &name) {
+        stored.keep_secrets(&mut settings);
+    }
+    let (draft, _) = ManagedSource::read(&tenant, &name, 1, &settings)?;
+    Ok(history::off_core(core, move || {
+        evaluate(&draft.to_config(&config), &tenant, &name, &bytes).unwrap_or_else(Reply::from)
+    })
+    .await?)
+}
+
+async fn visible_request(core: &Rc<Core>, id: &str, who: &Principal) -> Result<Vec<u8>, Refused> {
+    let id = HookId::parse(id).ok_or_else(Refused::not_found)?;
+    let is_visible = |bytes: &Vec<u8>| who.sees(&lossy(envelope::peek(bytes).1));
+    let bytes = request(core, id).await?;
+    bytes.filter(is_visible).ok_or_else(Refused::not_found)
 }
 
 /// The envelope of a stored or archived hook.
@@ -60,15 +89,19 @@ async fn request(core: &Rc<Core>, id: HookId) -> Result<Option<Vec<u8>>, Refused
 
 /// Blocks.
 fn respond(config: &Config, bytes: &[u8]) -> Result<Reply, Refused> {
-    let hook = Envelope::parse(bytes).map_err(|_| Refused::not_found())?;
-    let (id, tenant, name) = envelope::peek(bytes);
+    let (_, tenant, name) = envelope::peek(bytes);
     let (tenant, name) = (lossy(tenant), lossy(name));
     let is_managed = config.file_source(&tenant, &name).is_none();
     let managed = config.managed.get(&tenant, &name).filter(|_| is_managed);
     let managed = managed.map(|source| source.to_config(config));
-    let config = managed.as_ref().unwrap_or(config);
+    evaluate(managed.as_ref().unwrap_or(config), &tenant, &name, bytes)
+}
+
+/// Blocks.
+fn evaluate(config: &Config, tenant: &str, name: &str, bytes: &[u8]) -> Result<Reply, Refused> {
+    let hook = Envelope::parse(bytes).map_err(|_| Refused::not_found())?;
     let unknown = Refused::new(StatusCode::NOT_FOUND, "unknown_source");
-    let source = config.file_source(&tenant, &name).ok_or(unknown)?;
+    let source = config.file_source(tenant, name).ok_or(unknown)?;
     if hook.body.len().saturating_mul(source.sinks.len()) > BODIES_BYTES_MAX {
         let refused = Refused::new(StatusCode::CONFLICT, "preview_too_large");
         return Err(refused.with(
@@ -77,7 +110,7 @@ fn respond(config: &Config, bytes: &[u8]) -> Result<Reply, Refused> {
         ));
     }
     Ok(reply::ok(&api::Preview::new(
-        Some(id.to_string()),
+        Some(hook.id.to_string()),
         source,
         preview(config, source, &hook),
     )))

@@ -35,6 +35,7 @@ pub enum Action {
     Search,
     Events,
     HookPreview,
+    DraftPreview,
     Erase,
     Traffic,
     Report,
@@ -269,6 +270,13 @@ pub const ROUTES: &[Route] = &[
         Action::HookHistory,
     )
     .allow(Viewer, Owner),
+    with_body(
+        "POST",
+        "/v1/hooks/{id}/preview",
+        super::managed::MEMBERS,
+        Action::DraftPreview,
+    )
+    .allow(Admin, Owner),
     route("GET", "/v1/hooks/{id}/preview", &[], Action::HookPreview).allow(Operator, Owner),
     route("GET", "/v1/events", EVENTS, Action::Events).allow(Viewer, Filter),
     with_body("POST", "/v1/erasures", &["ids"], Action::Erase).allow(Admin, Owner),

@@ -8,7 +8,7 @@ use super::input::Query;
 use super::managed;
 use super::reply::{self, Refused, Reply};
 use super::routes::{Action, Route};
-use crate::config::managed::ManagedSource;
+use crate::config::managed::{ManagedSource, form};
 use crate::config::presets;
 use crate::cores::Core;
 
@@ -27,6 +27,7 @@ pub(super) fn providers(core: &Core) -> Reply {
     reply::ok(&Providers {
         items: items.collect(),
         writable: core.config.borrow().managed.is_writable,
+        sink_keys: form::sink_keys(),
     })
 }
 

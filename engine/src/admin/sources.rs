@@ -5,6 +5,7 @@
 //! `paused` setting. Runs on the admin core, which queries every core.
 
 use std::cell::LazyCell;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use ankusa_net::types::StatusCode;
 use ankusa_wal::host::LocalFuture;
 use serde_json::{Map, Value, json};
 
-use super::api::{BREAKER_STATES, Pace, Sink, SinkFailure, Source, Sources};
+use super::api::{BREAKER_STATES, Pace, Sink, SinkFailure, Source, SourceUrls, Sources};
 use super::audit::{AuditedAction, Caller, Trail};
 use super::input::{Query, invalid};
 use super::reply::{self, Refused, Reply};
@@ -198,6 +199,7 @@ fn source_view<S: Default>(
         revision,
         ingest_path: format!("{}/{tenant}/{name}", config.http.prefix),
         settings,
+        urls: None,
         definition: None,
         warnings: None,
     }
@@ -231,7 +233,37 @@ pub async fn show(
     let mut view = source_view(&config, [tenant, name], revision, settings, sinks);
     let managed = config.managed.get(tenant, name).filter(|_| view.managed);
     view.definition = managed.and_then(|managed| managed.definition().as_object().cloned());
+    view.urls = Some(urls(&config, &source));
     Ok(reply::ok(&view))
+}
+
+fn urls(config: &Config, source: &SourceConfig) -> SourceUrls {
+    let origin = |has_tls: bool, address: SocketAddr| {
+        format!("{}://{address}", if has_tls { "https" } else { "http" })
+    };
+    let (http, tenant, name) = (&config.http, &source.tenant, &source.name);
+    let base = origin(http.tls.is_some(), SocketAddr::new(http.ip, http.port))
+        + http.prefix.trim_end_matches('/');
+    let has_short_path = http.routing == crate::config::Routing::Path
+        && tenant == "default"
+        && config.file_source(tenant, name).is_some();
+    let pull = config
+        .pull_port()
+        .map(|port| origin(port.tls.is_some(), port.address));
+    let queue = |sink: &SinkConfig| {
+        let origin = sink.pull().and(pull.as_ref())?;
+        Some((
+            sink.name.clone(),
+            format!("{origin}/{tenant}/{name}/{}", sink.name),
+        ))
+    };
+    SourceUrls {
+        ingest: match has_short_path {
+            true => format!("{base}/{name}"),
+            false => format!("{base}/{tenant}/{name}"),
+        },
+        queues: source.sinks.iter().filter_map(queue).collect(),
+    }
 }
 
 /// `GET …/sinks/{name}`.

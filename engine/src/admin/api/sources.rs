@@ -44,6 +44,9 @@ responses! {
         /// Null for a source of the configuration file.
         pub revision: Option<u64>,
         pub ingest_path: String,
+        /// Only when one source is requested.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub urls: Option<SourceUrls>,
         /// The keys that are set. Secrets are `[REDACTED]`.
         #[cfg_attr(test, schemars(extend("type" = "object")))]
         pub settings: Value,
@@ -55,6 +58,14 @@ responses! {
         /// source, and the backlogs of removed sinks.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub warnings: Option<Vec<SourceWarning>>,
+    }
+
+    /// A listener's host is the address that it is bound to, which can be `0.0.0.0` or `[::]`.
+    pub(crate) struct SourceUrls {
+        /// The source at this node's ingest listener.
+        pub ingest: String,
+        /// The queue of each pull sink at this node's pull listener.
+        pub queues: std::collections::BTreeMap<String, String>,
     }
 
     pub(crate) struct SourceSummary {
@@ -89,6 +100,8 @@ responses! {
         pub items: Vec<Provider>,
         /// Whether managed sources can be created and changed.
         pub writable: bool,
+        /// The choices of the key `type` are the sink types.
+        pub sink_keys: Vec<crate::config::managed::form::SinkKey>,
     }
 
     pub(crate) struct Provider {

@@ -76,6 +76,7 @@ pub(in crate::admin) fn rule(action: Action) -> Option<Rule> {
         Action::Hook | Action::HookHistory | Action::HookPreview | Action::QuarantineShow => {
             Rule::Hook
         }
+        Action::DraftPreview => Rule::Hook,
         Action::Purge => Totals(fold::<api::DeadLetterPurge>),
         Action::Erase => Totals(fold::<api::Erasure>),
         Action::QuarantinePurge => Totals(fold::<api::QuarantinePurge>),

@@ -65,6 +65,10 @@ pub(super) fn operation(action: Action) -> Operation {
         A::Events => ok::<Events>("List or search the hooks in the history, newest first")
             .details("A request works for about two seconds, so a page can be short or empty and still have `next`.")
             .fails("409", "`history_disabled`: the history is not kept on disk."),
+        A::DraftPreview => ok::<Preview>("Show what the sinks of unsaved source settings would receive for a hook")
+            .details("Nothing is sent or stored. Redacted secrets are taken from the managed source `name` of the hook's tenant.")
+            .requires(&["name", "sinks"])
+            .fails("404", "The request is neither stored nor archived."),
         A::HookPreview => ok::<Preview>("Show what each sink would receive for a hook now")
             .details("Nothing is sent.")
             .fails("404", "The request is neither stored nor archived, or its source no longer exists."),
@@ -193,7 +197,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "where") => (string, "For events: an expression that must be true for the request. Requires the role `operator`."),
         (_, "archived") => (boolean, "Reads the hooks and the history that all nodes have archived, in place of this node's disk. `false` skips the archive."),
         (A::Erase, "ids") => (json!({ "type": "array", "items": string, "minItems": 1, "maxItems": crate::admin::erase::IDS_MAX }), ""),
-        (A::SourceCreate | A::SourceReplace | A::SourcePlan, _) => (json!({}), ""),
+        (A::SourceCreate | A::SourceReplace | A::SourcePlan | A::DraftPreview, _) => (json!({}), ""),
         (A::RateLimitSet, "rate") => (json!({ "type": ["number", "null"] }), "Hooks per second. Requires `burst`."),
         (A::RateLimitSet, _) => (json!({ "type": ["integer", "null"], "minimum": 1 }), ""),
         (_, "tenant" | "source") => (name(), ""),

@@ -5,6 +5,7 @@
 
 mod definition;
 mod file;
+pub(crate) mod form;
 mod pauses;
 #[cfg(test)]
 mod tests;

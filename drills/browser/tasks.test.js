@@ -1,0 +1,257 @@
+// Routine tasks on a fleet: those of its admin, and those of a tenant's admin on a phone. The steps run in order.
+
+import assert from "node:assert/strict";
+import { startBrowser } from "./browser.js";
+import { SECRET, startFleet, until } from "./site.js";
+import { runSteps, toolsFor } from "./steps.js";
+
+const [ADMIN, TENANT] = ["token-of-the-fleet-admin", "token-of-the-acme-admin"];
+
+const { one, two, stop } = await startFleet();
+for (const node of [one, two]) {
+  const credentials = { acme: { token: TENANT, role: "admin", tenants: ["acme"] } };
+  Object.assign(node.config.admin, { token: ADMIN, credentials });
+  await node.reload();
+}
+const session = await startBrowser(one.admin);
+const { page, screenshot } = session;
+await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+const { main, rows, card, see, seeRows, idle, press, open, signIn, assertFits } = toolsFor(page);
+const dialog = page.locator("dialog");
+const lastSink = main.locator("fieldset").last();
+
+/** @param {string} name */
+const follow = (name) => main.getByRole("link", { name, exact: true }).press("Enter");
+/** @param {string} customer */
+const charge = (customer) => JSON.stringify({ type: "charge.succeeded", data: { customer } });
+
+/** @param {string} name */
+async function copied(name) {
+  await press(`Copy the ${name}`);
+  await see(`Copied the ${name}.`, page.locator("#toast"));
+  return page.evaluate(() => navigator.clipboard.readText());
+}
+
+/** @param {string} type */
+async function addSink(type) {
+  await main.locator("[name=new_type]").selectOption(type);
+  await press("Add sink");
+}
+
+const steps = {
+  async "the first screen says whether everything arrived"() {
+    await one.post("payments", "evt_1", charge("cus_1"));
+    await two.post("payments", "evt_2", charge("cus_2"));
+    await page.goto(`${one.admin}console/`);
+    await signIn(ADMIN);
+    await see(/Every accepted hook was delivered\..*Accepted2.*Deliveries4=Delivered4/, card("Balance"));
+    for (const node of [one, two]) {
+      node.consumer.rejection = "unknown order";
+      await node.post("billing", "evt_3");
+    }
+    await see("Not delivered: 2 dead.", card("Balance"));
+    one.consumer.rejection = two.consumer.rejection = "";
+    await see("2 dead letters.", main.locator('[data-subject="acme/billing/ledger"]'));
+    assert.equal(await main.locator('[data-subject="acme/billing/ledger"]').count(), 1);
+    await see(/acme\/billing\/ledger httpactive002HTTP 422/, rows);
+    assert.equal(await card("Sinks").locator("tbody tr").count(), 4);
+  },
+
+  async "an error of a source leaves the nodes healthy, and is acknowledged"() {
+    await Promise.all(Array.from({ length: 20 }, (_, n) => two.post("github", `push_${n}`, `${n}`)));
+    const problem = main.locator('[data-subject="github"]');
+    await see("github error", problem);
+    assert.doesNotMatch(await page.locator("body").innerText(), /unhealthy/);
+    await screenshot("tasks-overview");
+    await problem.locator("summary").press("Enter");
+    assert.doesNotMatch(await problem.innerText(), /ankusa /);
+    await screenshot("tasks-problem");
+    await press("Acknowledge for 4 hours");
+    await see("Acknowledged until", problem);
+  },
+
+  async "a button reloads another node"() {
+    // Each node has its own consumer, so their files differ.
+    await card("Problems").locator(".more > summary").press("Enter");
+    await press("Reload hooks-2");
+    await see("Reloaded the configuration.", page.locator("#toast"));
+    assert.match(JSON.stringify(await two.get("audit")), /config.reload/);
+  },
+
+  async "a bar of each period lists its events"() {
+    for (const [period, bar] of Object.entries({ Hour: "2 min", Day: "1 h", Week: "6 h", Month: "1 d" })) {
+      await page.getByLabel("Counts of").selectOption("acme/billing/ledger");
+      await see("Deliveries2=", card("Balance"));
+      await follow(period);
+      await see(`per ${bar}`, card("Deliveries"));
+      await idle();
+      // The two hooks can be in adjacent bars.
+      const last = card("Deliveries").locator("g").last();
+      const [, count] = /: (\d) dead$/.exec(String(await last.textContent())) ?? [];
+      await last.locator("a.bad").click();
+      await see("Events", main.locator("h1"));
+      await seeRows(Number(count));
+      await open("o", "Overview");
+    }
+  },
+
+  async "the search box finds an indexed value"() {
+    await page.getByLabel("Find a hook").fill("cus_2");
+    await page.keyboard.press("Enter");
+    await see("Events", main.locator("h1"));
+    await seeRows(1);
+    await see("evt_2", rows);
+  },
+
+  async "a text is found in the bodies, and hooks are previewed beside the list"() {
+    await page.getByLabel("Find a hook").fill("cus_");
+    await page.keyboard.press("Enter");
+    await follow("Search the bodies for this text");
+    await seeRows(2);
+    await rows.first().locator("time").click();
+    await see(/cus_2.*Delivered to app/s, card("Preview"));
+    await page.keyboard.press("ArrowDown");
+    await see("cus_1", card("Preview"));
+    await assertFits();
+    await screenshot("tasks-preview");
+    await page.keyboard.press("Escape");
+    assert(await card("Preview").isHidden());
+    await press("More filters");
+    assert(await page.getByLabel("Batch").isVisible());
+  },
+
+  async "more hooks are erased than one request takes"() {
+    await Promise.all(Array.from({ length: 101 }, (_, n) => one.post("payments", `evt_many_${n}`, charge("gone"))));
+    await page.goto(`${one.admin}console/#/events?field=customer%3Dgone`);
+    await seeRows(50);
+    await press("Erase all matching…");
+    await see("Erase 101 hooks?", dialog);
+    await press("Erase");
+    await see("No events match this filter.");
+  },
+
+  async "a tenant sees only its own counts"() {
+    await open("o", "Overview");
+    await press("Sign out");
+    await page.setViewportSize({ width: 390, height: 844 });
+    await signIn(TENANT);
+    await see(/Not delivered: 2 dead\..*Accepted2/, card("Balance"));
+    assert.doesNotMatch(String(await main.textContent()), /payments|github/);
+    await assertFits();
+    await screenshot("phone-overview");
+  },
+
+  async "a tenant creates a source with a pull sink, and copies both URLs"() {
+    await open("s", "Sources");
+    await follow("New source");
+    await main.locator("[name=provider]").selectOption("github");
+    await page.getByLabel("Name", { exact: true }).fill("repos");
+    await page.getByLabel("Secret", { exact: true }).fill(SECRET);
+    await press("Remove sink");
+    await addSink("pull");
+    await press("Generate");
+    await lastSink.getByText("More settings").press("Enter");
+    await page.getByLabel("Visibility timeout").fill("2m");
+    await assertFits();
+    await screenshot("phone-edit");
+    await press("Review…");
+    await see(/acme\/repos.*sinks.pull.visibility_timeout_ms2m/, dialog);
+    await press("Create");
+    assert.equal(await copied("source URL"), `${one.ingest}webhooks/acme/repos`);
+    assert.equal(await copied("queue URL of pull"), `${one.pull}acme/repos/pull`);
+    await press("Dismiss");
+    await assertFits();
+    await screenshot("phone-source");
+  },
+
+  async "a tenant sends a test event"() {
+    await press("Send test event…");
+    await dialog.getByLabel("Event type").fill("push");
+    await dialog.getByLabel("Body").fill(`{"ref":"größe"}`);
+    await press("Send");
+    await see("responded with HTTP 20", dialog);
+    await assertFits();
+    await screenshot("phone-test-event");
+    await dialog.getByRole("link", { name: "View the hook" }).press("Enter");
+    await see("größe", card("Body"));
+    await see("push", main.locator("h1"));
+  },
+
+  async "a filter and a transform are tried on the hooks of both nodes while they are typed"() {
+    await two.post("acme/repos", "push_1", `{"ref":"main"}`);
+    await follow("acme/repos");
+    await follow("Edit");
+    await addSink("http");
+    await lastSink.getByRole("button", { name: "Try on recent hooks" }).press("Enter");
+    await see("2 of the last 2 hooks match.");
+    await lastSink.getByLabel("Condition").fill("body.ref ==");
+    await see("Invalid when", lastSink);
+    await lastSink.getByLabel("Condition").fill("body.ref == 'main'");
+    await lastSink.getByLabel("Transform").fill("{ 'branch': body.ref }");
+    await see(/1 of the last 2 hooks match.*"branch": "main".*skipped/s, lastSink);
+    await assertFits();
+    await screenshot("phone-trial");
+    assert.equal((await one.get("tenants/acme/sources/repos")).revision, 1);
+  },
+
+  async "every sink type has a form, and saving keeps the values that were not changed"() {
+    // The sinks are paused, so any address of the test will do.
+    const broker = one.consumerUrl.host;
+    Object.assign(one.config.egress, { brokers: [broker] });
+    await one.reload();
+    const url = one.consumerUrl.href;
+    const oauth = { "auth.type": "oauth2", "auth.token_url": url, "auth.client_id": "a", "auth.client_secret": SECRET };
+    const sinks = {
+      http: {
+        url,
+        allow_unsigned: "true",
+        concurrency: "auto",
+        path_from: "body.ref",
+        headers: "x-key: a:b",
+        ...oauth,
+      },
+      log: {},
+      kafka: { brokers: broker, topic: "hooks" },
+      jetstream: { servers: broker, subject: "hooks" },
+      postgres: { url: `postgres://app@${broker}/app` },
+      sqs: { queue_url: `${url}1/hooks`, region: "local", access_key_id: "id", secret_access_key: SECRET },
+      rabbitmq: { url: `amqp://app:app@${broker}`, routing_key: "hooks" },
+      redis: { url: `redis://${broker}`, stream: "hooks" },
+      google_pubsub: { project: "project", topic: "hooks", endpoint: url, "auth.type": "none" },
+    };
+    assert.deepEqual(await main.locator("[name=new_type] option").allTextContents(), [...Object.keys(sinks), "pull"]);
+    await lastSink.getByRole("button", { name: "Remove sink" }).press("Enter");
+    for (const [type, values] of Object.entries(sinks)) {
+      await addSink(type);
+      await lastSink.locator("details").evaluateAll((all) => all.forEach((own) => own.setAttribute("open", "")));
+      for (const [name, value] of Object.entries({ ...values, paused: "true" })) {
+        const control = lastSink.locator(`[name="${name}"]`);
+        await (value === "true" || name === "auth.type" ? control.selectOption(value) : control.fill(value));
+      }
+    }
+    await press("Review…");
+    await press("Save");
+    await see("Revision 2");
+    await follow("Edit");
+    await lastSink.getByLabel("Event types").fill("push");
+    await press("Review…");
+    await see("sinks.google_pubsub.events", dialog);
+    assert.equal(await dialog.locator("tbody tr").count(), 1);
+    await press("Cancel");
+  },
+
+  async "a tenant previews a hook and erases it"() {
+    await open("e", "Events");
+    await rows.first().getByRole("button").press("Enter");
+    await see('"ref": "main"', card("Preview"));
+    await assertFits();
+    await screenshot("phone-preview");
+    await follow("Open");
+    await press("Erase…");
+    await press("Erase");
+    await see("This hook was erased.");
+    await until("the erasure", async () => !(await two.get("events?source=repos")).items.length);
+  },
+};
+
+runSteps("routine tasks in the web console", steps, session, stop);

@@ -1,0 +1,150 @@
+// Reads the stored counts of a period, and divides them into the bars of a chart.
+
+import { get } from "./api.js";
+
+const [MINUTE_MS, HOUR_MS, DAY_MS] = [60_000, 3_600_000, 86_400_000];
+const PAGE_MAX = 1000;
+/** The stored counts are hourly. Shorter bars are counted from the history, up to this many pages of events. */
+const EVENT_PAGES_MAX = 5;
+const AGE_MAX_MS = 10_000;
+/** After reading counts, the console waits this many times as long as the node took. */
+const REST_FACTOR = 10;
+
+/** @typedef {{ since: number, until: number, requests: Counts, deliveries: Counts }} Bar */
+/** @typedef {{ report: Api["Report"], bars: Bar[] }} PeriodCounts */
+
+/**
+ * Local midnight, some days ago.
+ * @param {number} now
+ * @param {number} days
+ */
+const midnight = (now, days) => new Date(now).setHours(-24 * days, 0, 0, 0);
+
+/** @type {Record<string, { label: string, barMs: number, range: (now: number) => Query }>} */
+export const PERIODS = {
+  hour: { label: "Hour", barMs: 2 * MINUTE_MS, range: (now) => ({ since: now - HOUR_MS }) },
+  day: { label: "Day", barMs: HOUR_MS, range: (now) => ({ since: now - DAY_MS }) },
+  yesterday: {
+    label: "Yesterday",
+    barMs: HOUR_MS,
+    range: (now) => ({ since: midnight(now, 1), until: midnight(now, 0) - 1 }),
+  },
+  week: { label: "Week", barMs: 6 * HOUR_MS, range: (now) => ({ since: midnight(now, 7) }) },
+  month: { label: "Month", barMs: DAY_MS, range: (now) => ({ since: midnight(now, 30) }) },
+};
+
+/** @param {Query} params */
+export const periodOf = ({ period }) => (Object.hasOwn(PERIODS, String(period)) ? String(period) : "day");
+
+/**
+ * @param {{ at: number, requests: Counts, deliveries: Counts }[]} entries
+ * @param {number} since
+ * @param {number} until
+ * @param {number} barMs
+ */
+function toBars(entries, since, until, barMs) {
+  /** @type {Bar[]} */
+  const bars = [];
+  for (let at = since; at <= until; at += barMs) {
+    bars.push({ since: at, until: at + barMs - 1, requests: {}, deliveries: {} });
+  }
+  for (const entry of entries) {
+    const bar = bars[Math.floor((entry.at - since) / barMs)];
+    if (!bar) continue;
+    for (const part of /** @type {const} */ (["requests", "deliveries"])) {
+      for (const [name, count] of Object.entries(entry[part])) bar[part][name] = (bar[part][name] ?? 0) + count;
+    }
+  }
+  return bars;
+}
+
+/**
+ * The hooks of a report, or null if they are too many or the history lacks some.
+ * @param {Api["Report"]} report
+ * @param {Names} names
+ */
+async function hooksOf({ since, until, requests }, { tenant, source }) {
+  if (requests.accepted > EVENT_PAGES_MAX * PAGE_MAX) return null;
+  /** @type {HookEvent[]} */
+  const hooks = [];
+  /** @type {Query} */
+  const query = { tenant, source, since, until, outcome: "accepted", limit: PAGE_MAX };
+  for (let pages = 0; pages < EVENT_PAGES_MAX; pages += 1) {
+    /** @type {Api["Events"]} */
+    const page = await get("events", query);
+    hooks.push(...page.items);
+    const coversPeriod = page.complete && (page.kept_since ?? Infinity) <= since;
+    if (!page.next) return coversPeriod || hooks.length >= requests.accepted ? hooks : null;
+    query.cursor = page.next;
+  }
+  return null;
+}
+
+/**
+ * @param {Status} status
+ * @param {Names} names
+ * @param {string} period
+ * @returns {Promise<PeriodCounts>}
+ */
+async function read({ now, history }, names, period) {
+  const { barMs, range } = PERIODS[period];
+  /** @type {Api["Report"]} */
+  const report = await get("report", { ...names, ...range(now), hourly: true, limit: PAGE_MAX });
+  const hooks = barMs < HOUR_MS && history && (await hooksOf(report, names));
+  if (!hooks) return { report, bars: toBars(report.hours, report.since, report.until, Math.max(barMs, HOUR_MS)) };
+  const entries = hooks.flatMap(({ received_at: at, deliveries }) =>
+    deliveries
+      .filter(({ sink }) => !names.sink || sink === names.sink)
+      .map(({ outcome }) => ({ at, requests: {}, deliveries: { [outcome]: 1 } })),
+  );
+  return { report, bars: toBars(entries, report.since, Math.max(now, hooks[0]?.received_at ?? 0), barMs) };
+}
+
+/**
+ * The bars of the requests. The history has only a sample of the refusals, so no bar is shorter than an hour.
+ * @param {PeriodCounts} counts
+ */
+export function requestBars({ report, bars }) {
+  const isHourly = bars[0].until + 1 - bars[0].since >= HOUR_MS;
+  return isHourly ? bars : toBars(report.hours, report.since, report.until, HOUR_MS);
+}
+
+/**
+ * Returns a function for each status poll. It reads the counts again if they may have changed.
+ * @param {Names} names
+ * @param {string} period
+ * @returns {(status: Status) => Promise<PeriodCounts>}
+ */
+export function watchCounts(names, period) {
+  /** @type {{ counts: PeriodCounts, state: string, restUntil: number } | undefined} */
+  let last;
+  return async (status) => {
+    const [start, state] = [performance.now(), JSON.stringify([status.counters, status.queue, status.scope])];
+    if (!last || start >= last.restUntil + (state === last.state ? AGE_MAX_MS : 0)) {
+      const counts = await read(status, names, period);
+      last = { counts, state, restUntil: start + (performance.now() - start) * REST_FACTOR };
+    }
+    return last.counts;
+  };
+}
+
+/**
+ * The counts of a source in a report.
+ * @param {Api["Report"]} report
+ * @param {Names} names
+ */
+export const rowOf = ({ items }, { tenant, source }) => items.find(({ name }) => name === `${tenant}/${source}`);
+
+/**
+ * The report of the last day, with a row for each of these sources that has counts.
+ * @param {Query} filter
+ * @param {Names[]} sources
+ */
+export async function dayOf(filter, sources) {
+  /** @type {Api["Report"]} */
+  const report = await get("report", { ...filter, limit: PAGE_MAX });
+  for (const { tenant, source } of sources.filter((names) => report.next && !rowOf(report, names))) {
+    report.items.push(.../** @type {Api["Report"]} */ (await get("report", { tenant, source })).items);
+  }
+  return report;
+}

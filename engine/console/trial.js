@@ -1,0 +1,77 @@
+// Tries the unsaved filter and transform of a sink on recent hooks.
+
+import { ApiError, get, path, queryString, send } from "./api.js";
+import { h } from "./dom.js";
+import { fullName, indentJson, plural, shortKey } from "./format.js";
+import { badge, code, empty, small, table } from "./widgets.js";
+
+const HOOKS_MAX = 10;
+const TEXT_MAX = 4000;
+
+/** @typedef {{ hook: HookEvent, result?: Api["SinkPreview"] }} Trial There is no result if the body is not kept. */
+
+/** @param {Trial} trial */
+function verdictOf({ result }) {
+  if (!result) return [badge("unknown"), small("The body is no longer stored.")];
+  const { matches, skipped_by, filter_error, transform_error, key_error, hints } = result;
+  const notes = [
+    skipped_by && `by the ${skipped_by === "when" ? "condition" : "event types"}`,
+    filter_error && `The filter fails, so the hook is delivered: ${filter_error}`,
+    transform_error,
+    key_error,
+  ];
+  return [badge(transform_error ? "failed" : matches ? "matches" : "skipped"), [...notes, ...hints].map(small)];
+}
+
+/** @type {Column<Trial>[]} */
+const COLUMNS = [
+  ["Event", ({ hook }) => [hook.event_type, small(shortKey(hook.dedupe_key) ?? hook.id)]],
+  ["Result", verdictOf],
+  [
+    "The sink would receive",
+    ({ result }) => {
+      if (typeof result?.body_base64 !== "string") return null;
+      const text = result.body ?? "A binary body";
+      const shown = text.length > TEXT_MAX ? `${text.slice(0, TEXT_MAX)}…` : indentJson(text);
+      return [
+        small(code(result.request)),
+        result.key && small(["Key: ", code(result.key)]),
+        h("pre", { tabindex: 0 }, shown),
+      ];
+    },
+  ],
+];
+
+/**
+ * @param {Names} sample the source whose hooks are used
+ * @param {Settings} source the name and the settings of the edited source
+ * @param {Settings} sink
+ * @returns {Promise<Child>}
+ */
+export async function trySink(sample, source, sink) {
+  if (!sample.source) return empty("Enter the name of the source first.");
+  /** @type {Api["Events"]} */
+  const { items } = await get("events", { ...sample, outcome: "accepted", limit: HOOKS_MAX });
+  if (!items.length)
+    return empty(`${fullName(sample)} has no recent hooks. Name another source in "Try with hooks of".`);
+  /** @type {Trial[]} */
+  const trials = [];
+  for (const hook of items) {
+    try {
+      const target = path("hooks", hook.id, "preview") + queryString({ node: hook.node });
+      /** @type {Api["Preview"]} */
+      const preview = await send("POST", target, { ...source, sinks: [sink] });
+      trials.push({ hook, result: preview.sinks[0] });
+    } catch (error) {
+      if (!(error instanceof ApiError)) throw error;
+      const { type, events, when, transform } = sink;
+      // The expressions can be tried before the destination is filled in.
+      const isUnfinished = type !== "log" && /^sinks\[0\](?!\.(events|when|transform|\w+_from))/.test(error.key ?? "");
+      if (isUnfinished) return trySink(sample, source, { type: "log", events, when, transform });
+      if (error.status !== 404) throw error;
+      trials.push({ hook });
+    }
+  }
+  const matches = trials.filter(({ result }) => result?.matches).length;
+  return [h("p", {}, `${matches} of the last ${plural(trials.length, "hook")} match.`), table(trials, COLUMNS, "")];
+}

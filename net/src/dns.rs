@@ -265,7 +265,7 @@ impl Resolver {
 
 async fn finish(cache: Cache, host: Rc<str>, lookup: Arc<Lookup>) {
     let late = async {
-        glommio::timer::sleep(REFRESH_WAIT).await;
+        ankusa_ring::sleep(REFRESH_WAIT).await;
         let waiters = cache.borrow_mut().get_mut(&host).and_then(|name| {
             name.is_late = true;
             name.waiters.as_mut().map(std::mem::take)

@@ -94,7 +94,7 @@ impl ReservedPort {
             match accepted.ok_or(io::ErrorKind::NotConnected)? {
                 Ok((socket, _)) => return Ok(socket.into()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-                Err(_) => glommio::timer::sleep(BORROWED_POLL).await,
+                Err(_) => ankusa_ring::sleep(BORROWED_POLL).await,
             }
         }
     }

@@ -62,7 +62,7 @@ async fn commit(
             samples.push((waits, began.elapsed()));
         }
         if load.pause_us > 0 {
-            glommio::timer::sleep(Duration::from_micros(random.below(2 * load.pause_us))).await;
+            ankusa_ring::sleep(Duration::from_micros(random.below(2 * load.pause_us))).await;
         }
     }
     disk.close(file).await;
@@ -72,7 +72,7 @@ async fn commit(
 fn shard(dir: &Path, index: usize, load: Load, start: Instant) -> io::Result<Vec<Sample>> {
     glommio::LocalExecutorBuilder::default().make()?.run(async {
         let ring: &Ring =
-            ankusa_ring::install(1).map_err(|error| io::Error::other(error.to_string()))?;
+            ankusa_ring::install().map_err(|error| io::Error::other(error.to_string()))?;
         // glommio can sleep while a task is ready, until its next timer.
         for round in 1..4 * ROUNDS as u32 {
             glommio::spawn_local(glommio::timer::sleep(ROUND * round)).detach();

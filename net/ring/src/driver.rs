@@ -1,7 +1,7 @@
 //! The glommio task that drives a ring. A *turn* runs the ready tasks, submits their I/O and takes completions.
 //!
-//! After recent I/O, the driver waits in the ring, because a sleep in glommio costs about ten system calls.
-//! Otherwise it waits in glommio, for an eventfd that the ring signals.
+//! The driver always waits in the ring, because a turn of glommio's reactor takes several system calls and
+//! rearms two kernel timers.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -11,24 +11,25 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::poll_once;
-use glommio::io::BufferedFile;
 use glommio::timer::Timer;
 use glommio::{Latency, Shares};
 
 use crate::kernel::{self, Kernel, Kind, Unavailable, failed};
 use crate::requests::Requests;
 use crate::sockets::Sockets;
-use crate::tasks::{Class, Inbox, Sleep, Tasks};
+use crate::tasks::{Class, Inbox, Tasks};
+use crate::timers::Timers;
 
-/// glommio runs after the turn in which this time has passed.
-const GLOMMIO_INTERVAL: Duration = Duration::from_millis(1);
-/// How long after its last completion the driver still waits in the ring.
-const LINGER: Duration = Duration::from_millis(1);
+/// The interval between glommio's turns while no task is known to wait for it.
+const GLOMMIO_INTERVAL: Duration = Duration::from_millis(100);
+/// While a task waits for glommio, the interval doubles from the first value up to the second.
+const GLOMMIO_POLL: (Duration, Duration) = (Duration::from_micros(25), Duration::from_millis(1));
 /// The time slice of requests and of deliveries. At full load, each stage handles its whole batch before the
 /// next one evicts it from the CPU cache.
 const HOOK_SLICE: Duration = Duration::from_millis(3);
 /// The commit runs three times in a turn.
 const COMMIT_SLICE: Duration = Duration::from_millis(1);
+const CONTROL_SLICE: Duration = Duration::from_millis(1);
 const MAINTENANCE_SLICE: Duration = Duration::from_micros(250);
 /// On a busy core, maintenance gets one part in this many of the time of the other classes.
 const MAINTENANCE_DIVISOR: u32 = 10;
@@ -47,29 +48,24 @@ pub(crate) struct Io {
 pub struct Ring {
     io: RefCell<Io>,
     pub(crate) tasks: Tasks,
-    /// The driver, while it waits in glommio.
-    driver: Cell<Option<Waker>>,
-    slowdown: u32,
+    pub(crate) timers: RefCell<Timers>,
+    /// The number of futures in [`with_glommio`].
+    glommio_users: Cell<usize>,
+    /// The time between glommio's last turn and its next.
+    glommio_interval: Cell<Duration>,
     turn: Cell<u64>,
     after_turn: RefCell<Vec<Waker>>,
-    /// When the last completion was taken.
-    active_at: Cell<Instant>,
     /// The time that maintenance may take from other work.
     credit: Cell<Duration>,
-    slept: Cell<Duration>,
+    /// When [`Ring::take_busy`] was last called, plus the time spent waiting since then.
+    busy_since: Cell<Instant>,
 }
 
-/// Creates the ring of the current glommio executor. `slowdown` multiplies its intervals and time
-/// slices, and is 1 except in tests.
-pub fn install(slowdown: u32) -> Result<&'static Ring, Unavailable> {
+/// Creates the ring of the current glommio executor.
+pub fn install() -> Result<&'static Ring, Unavailable> {
     let mut kernel = Kernel::new()?;
-    let mut signals = || {
-        let (to_ring, to_glommio) = (kernel::eventfd()?, kernel::eventfd()?);
-        kernel.signal_to(&to_glommio)?;
-        Ok((to_glommio.try_clone()?, Inbox::new(to_ring, to_glommio)))
-    };
-    let (signal, inbox) = signals().map_err(failed("create an eventfd"))?;
-    kernel.poll(inbox.ring_signal.as_raw_fd(), Kind::Wake, 0);
+    let inbox = Inbox::new(kernel::eventfd().map_err(failed("create an eventfd"))?);
+    kernel.poll(inbox.signal.as_raw_fd(), Kind::Wake, 0);
     let ring: &Ring = Box::leak(Box::new(Ring {
         io: RefCell::new(Io {
             kernel,
@@ -77,20 +73,43 @@ pub fn install(slowdown: u32) -> Result<&'static Ring, Unavailable> {
             requests: Requests::default(),
         }),
         tasks: Tasks::new(Box::leak(Box::new(inbox))),
-        driver: Cell::new(None),
-        slowdown,
+        timers: RefCell::default(),
+        glommio_users: Cell::new(0),
+        glommio_interval: Cell::default(),
         turn: Cell::new(0),
         after_turn: RefCell::default(),
-        active_at: Cell::new(Instant::now()),
         credit: Cell::default(),
-        slept: Cell::default(),
+        busy_since: Cell::new(Instant::now()),
     }));
     let urgent = Latency::Matters(HOOK_SLICE);
     let queue = glommio::executor().create_task_queue(Shares::Static(1000), urgent, "ring");
-    let driver = glommio::spawn_local_into(ring.drive(kernel::for_glommio(signal)), queue);
+    let driver = glommio::spawn_local_into(ring.drive(), queue);
     (driver.map_err(|error| failed("start the task")(error.into()))?).detach();
     INSTALLED.set(Some(ring));
     Ok(ring)
+}
+
+/// Runs a future that uses glommio's I/O, timers or tasks. On a core with a ring, each of its steps could
+/// otherwise take 100 ms.
+pub async fn with_glommio<T>(work: impl Future<Output = T>) -> T {
+    struct User(&'static Ring);
+    impl Drop for User {
+        fn drop(&mut self) {
+            self.0.glommio_users.update(|users| users - 1);
+        }
+    }
+    let user = Ring::installed().map(|ring| {
+        ring.glommio_users.update(|users| users + 1);
+        User(ring)
+    });
+    let mut work = pin!(work);
+    poll_fn(|cx| {
+        if let Some(User(ring)) = &user {
+            ring.glommio_interval.set(Duration::ZERO);
+        }
+        work.as_mut().poll(cx)
+    })
+    .await
 }
 
 /// Completes after glommio has polled its own I/O and fired its timers.
@@ -133,115 +152,83 @@ impl Ring {
                 return Poll::Ready(());
             }
             self.after_turn.borrow_mut().push(cx.waker().clone());
-            self.wake_driver();
             Poll::Pending
         })
     }
 
-    /// The time spent waiting in the ring since the last call. glommio counts it as running time.
-    pub fn take_slept(&self) -> Duration {
-        self.slept.take()
+    /// The time since the last call that was not spent waiting.
+    pub fn take_busy(&self) -> Duration {
+        let now = Instant::now();
+        now - self.busy_since.replace(now)
     }
 
     /// `work` must not drop a stream or a request.
     #[inline]
     pub(crate) fn with_io<T>(&self, work: impl FnOnce(&mut Io) -> T) -> T {
-        self.wake_driver();
         work(&mut self.io.borrow_mut())
     }
 
-    #[inline]
-    pub(crate) fn wake_driver(&self) {
-        if let Some(driver) = self.driver.take() {
-            driver.wake();
+    async fn drive(&'static self) {
+        loop {
+            self.run_turns();
+            self.glommio_interval
+                .update(|last| match self.glommio_users.get() {
+                    0 => GLOMMIO_INTERVAL,
+                    _ => (last * 2).clamp(GLOMMIO_POLL.0, GLOMMIO_POLL.1),
+                });
+            reactor_turn().await;
         }
     }
 
-    async fn drive(&'static self, signal: BufferedFile) {
-        let mut signalled = pin!(signal.read_at(0, 8));
+    /// Runs turns until glommio is due.
+    fn run_turns(&self) {
+        let began = Instant::now();
+        let mut now = began;
         loop {
-            if self.run_turns() || !self.begin_idle() {
-                reactor_turn().await;
-                continue;
+            let ran = self.run_tasks(now);
+            let end = began + self.glommio_interval.get();
+            let wake_at = self
+                .timers
+                .borrow()
+                .earliest()
+                .map_or(end, |at| at.min(end));
+            let may_wait = ran < wake_at && !self.has_work();
+            let has_waited = self.exchange(may_wait.then_some(wake_at));
+            now = Instant::now();
+            if has_waited {
+                self.busy_since.update(|since| since + (now - ran));
             }
-            let mut is_waiting = false;
-            let read = poll_fn(|cx| {
-                if let Poll::Ready(read) = signalled.as_mut().poll(cx) {
-                    return Poll::Ready(Some(read));
-                }
-                if std::mem::replace(&mut is_waiting, true) {
-                    return Poll::Ready(None);
-                }
-                self.driver.set(Some(cx.waker().clone()));
-                Poll::Pending
-            });
-            if let Some(read) = read.await {
-                signalled.set(signal.read_at(0, 8));
-                if read.is_err() {
-                    glommio::timer::sleep(GLOMMIO_INTERVAL).await;
-                }
-            }
-            self.driver.set(None);
-            self.io.borrow_mut().kernel.set_signalling(false);
-        }
-    }
-
-    /// Arranges for the eventfd to be signalled. Returns false if there is work already.
-    fn begin_idle(&self) -> bool {
-        let kernel = &mut self.io.borrow_mut().kernel;
-        // Only this thread posts the completions of sockets, so none can pass between these two steps.
-        let is_idle = !kernel.has_completions()
-            && !kernel.has_requests()
-            && !kernel.has_unposted()
-            && self.tasks.inbox.begin_sleep(Sleep::InGlommio);
-        kernel.set_signalling(is_idle);
-        is_idle && !kernel.has_completions()
-    }
-
-    /// Runs turns until glommio is due. Returns false if the core is idle before that.
-    fn run_turns(&self) -> bool {
-        let end = Instant::now() + GLOMMIO_INTERVAL * self.slowdown;
-        self.exchange(None);
-        loop {
-            let now = self.run_tasks();
-            if now >= end || self.has_work() {
-                self.exchange(None);
-            } else if self.expects_completion(now) {
-                self.exchange(Some(end - now));
-            } else {
-                self.exchange(None);
-                if !self.has_work() {
-                    return false;
-                }
+            if now >= wake_at {
+                self.timers.borrow_mut().fire(now);
             }
             self.turn.set(self.turn.get() + 1);
             (self.after_turn.borrow_mut().drain(..)).for_each(Waker::wake);
-            if now >= end {
-                return true;
+            if ran >= end {
+                return;
             }
         }
     }
 
-    fn has_hook_work(&self) -> bool {
-        let classes = [Class::Commit, Class::Ingest, Class::Dispatch];
+    fn has_foreground_work(&self) -> bool {
+        let classes = [
+            Class::Commit,
+            Class::Ingest,
+            Class::Dispatch,
+            Class::Control,
+        ];
         classes.iter().any(|class| self.tasks.is_ready(*class))
             || !self.after_turn.borrow().is_empty()
     }
 
     fn has_work(&self) -> bool {
-        self.has_hook_work() || self.tasks.is_ready(Class::Maintenance)
-    }
-
-    fn expects_completion(&self, now: Instant) -> bool {
-        self.io.borrow().requests.on_files > 0
-            || now < self.active_at.get() + LINGER * self.slowdown
+        self.has_foreground_work() || self.tasks.is_ready(Class::Maintenance)
     }
 
     /// Runs each class, in the order in which a hook passes through them. Returns the time at the end.
-    fn run_tasks(&self) -> Instant {
-        let (tasks, began) = (&self.tasks, Instant::now());
+    fn run_tasks(&self, began: Instant) -> Instant {
+        let tasks = &self.tasks;
         let mut now = tasks.run(Class::Commit, COMMIT_SLICE, began);
-        now = tasks.run(Class::Ingest, HOOK_SLICE * self.slowdown, now);
+        now = tasks.run(Class::Ingest, HOOK_SLICE, now);
         // The commit yields after each group.
         for _ in 0..2 {
             now = tasks.run(Class::Commit, COMMIT_SLICE, now);
@@ -253,7 +240,11 @@ impl Ring {
                 tasks.run(Class::Commit, COMMIT_SLICE, Instant::now());
                 self.exchange(None);
             }
-            now = tasks.run(Class::Dispatch, HOOK_SLICE * self.slowdown, Instant::now());
+            now = tasks.run(Class::Dispatch, HOOK_SLICE, Instant::now());
+        }
+        if tasks.is_ready(Class::Control) {
+            self.exchange(None);
+            now = tasks.run(Class::Control, CONTROL_SLICE, Instant::now());
         }
         if !tasks.is_ready(Class::Maintenance) {
             return now;
@@ -261,7 +252,7 @@ impl Ring {
         self.exchange(None);
         let credit = self.credit.get() + (now - began) / MAINTENANCE_DIVISOR;
         self.credit.set(credit);
-        if credit >= MAINTENANCE_SLICE || !self.has_hook_work() {
+        if credit >= MAINTENANCE_SLICE || !self.has_foreground_work() {
             let began = Instant::now();
             now = tasks.run(Class::Maintenance, credit.max(MAINTENANCE_SLICE), began);
             (self.credit).set(credit.saturating_sub(now - began).min(MAINTENANCE_SLICE));
@@ -269,39 +260,34 @@ impl Ring {
         now
     }
 
-    /// Submits requests, waits up to `timeout` for a completion, and wakes the tasks that can continue.
-    fn exchange(&self, timeout: Option<Duration>) {
+    /// Submits requests, waits for a completion until `deadline`, and wakes the tasks that can continue.
+    /// Returns whether it has waited.
+    fn exchange(&self, deadline: Option<Instant>) -> bool {
         let Io {
             kernel,
             sockets,
             requests,
         } = &mut *self.io.borrow_mut();
         sockets.request_sends(kernel);
-        let timeout = timeout
-            .filter(|_| !kernel.has_completions() && self.tasks.inbox.begin_sleep(Sleep::InRing));
-        if timeout.is_some() {
-            let began = Instant::now();
-            kernel.enter(timeout);
-            self.slept.set(self.slept.get() + began.elapsed());
-        } else if kernel.has_requests() || kernel.has_unposted() {
-            kernel.enter(None);
+        sockets.limit_input(kernel);
+        let deadline =
+            deadline.filter(|_| !kernel.has_completions() && self.tasks.inbox.begin_sleep());
+        if deadline.is_some() || kernel.has_requests() || kernel.has_unposted() {
+            kernel.enter(deadline);
         }
-        let mut is_active = false;
         while let Some(completion) = kernel.next() {
-            is_active |= completion.kind != Kind::Alarm;
             match completion.kind {
                 Kind::Operation => requests.complete(kernel, completion.index, completion.result),
                 Kind::Wake if completion.is_last => {
-                    kernel.poll(self.tasks.inbox.ring_signal.as_raw_fd(), Kind::Wake, 0);
+                    kernel.poll(self.tasks.inbox.signal.as_raw_fd(), Kind::Wake, 0);
                 }
                 Kind::Wake | Kind::Cancel | Kind::Alarm => {}
                 _ => sockets.complete(kernel, completion),
             }
         }
-        if is_active {
-            self.active_at.set(Instant::now());
-        }
+        kernel.adjust_offers();
         kernel.clear_staged();
         self.tasks.take_mail();
+        deadline.is_some()
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! The kernel uses three kinds of memory, and this module owns each while the kernel may use it:
 //!
-//! - An input buffer belongs to the kernel until a completion yields its [`Chunk`], and again after
-//!   [`Kernel::recycle`].
+//! - An input buffer belongs to the kernel from its offer until a completion yields its [`Chunk`].
 //! - The output buffer is only appended to, until no send is in flight.
 //! - The memory of an [`Operation`] is returned only with its completion.
 //!
@@ -13,15 +12,15 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
 use std::mem::ManuallyDrop;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use glommio::io::{BufferedFile, DmaBuffer, DmaFile};
+use glommio::io::{DmaBuffer, DmaFile};
 use io_uring::types::{BufRingEntry, Fd, FsyncFlags, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 use memmap2::{MmapOptions, MmapRaw};
@@ -32,6 +31,11 @@ const SUBMISSIONS: u32 = 256;
 const COMPLETIONS: u32 = 2048;
 /// The input buffers bound the unread input of a core: under 6 MiB.
 pub(crate) const BUFFERS: u16 = 512;
+/// The kernel uses its input buffers in rotation. It gets only as many as recent turns have needed, and at
+/// least these, so that they stay in the CPU cache.
+const OFFERED_MIN: u16 = 32;
+/// The kernel gets one buffer fewer after this many turns that needed few.
+const SHRINK_TURNS: u16 = 16;
 /// An odd number of cache lines, so that the starts of the buffers do not compete for the same cache sets.
 pub(crate) const BUFFER_BYTES: usize = 171 * 64;
 /// Limit on the bytes that are queued in one turn.
@@ -112,12 +116,19 @@ pub(crate) struct Kernel {
     offers: ManuallyDrop<MmapRaw>,
     offers_tail: u16,
     offered: u16,
+    /// The number of buffers that the kernel should have, times [`SHRINK_TURNS`].
+    demand: u16,
+    /// The buffers that the kernel has filled since [`Kernel::adjust_offers`].
+    filled: u16,
+    /// The free buffers that the kernel does not have, most recently used last.
+    spare: Vec<u16>,
     input: ManuallyDrop<MmapRaw>,
     output: ManuallyDrop<Vec<u8>>,
     sending: usize,
-    /// The kernel reads this when the alarm is submitted, so it changes only while none is set.
+    /// The kernel reads this when an alarm is submitted.
     alarm: ManuallyDrop<Box<Timespec>>,
-    is_alarm_set: bool,
+    /// The deadlines of the alarms that are set, latest first.
+    alarms: Vec<Instant>,
     /// By index. The flag is set when the request has ended.
     operations: ManuallyDrop<Vec<Option<(Operation, bool)>>>,
 }
@@ -150,17 +161,17 @@ impl Kernel {
             offers,
             offers_tail: 0,
             offered: 0,
+            demand: 0,
+            filled: 0,
+            spare: (0..BUFFERS).rev().collect(),
             input: map(usize::from(BUFFERS) * BUFFER_BYTES)?,
             output: ManuallyDrop::new(Vec::with_capacity(OUTPUT_BYTES)),
             sending: 0,
             alarm: ManuallyDrop::default(),
-            is_alarm_set: false,
+            alarms: Vec::new(),
             operations: ManuallyDrop::default(),
         };
-        for buffer in 0..BUFFERS {
-            let unread = 0..0;
-            kernel.recycle(Chunk { buffer, unread });
-        }
+        kernel.adjust_offers();
         kernel.probe().map_err(failed("use multishot receive"))?;
         Ok(kernel)
     }
@@ -233,31 +244,53 @@ impl Kernel {
         &buffer[chunk.unread.start as usize..chunk.unread.end as usize]
     }
 
-    /// Gives the chunk's buffer back to the kernel.
+    /// Frees the chunk's buffer.
     #[inline]
     pub(crate) fn recycle(&mut self, chunk: Chunk) {
+        match self.offered < self.demand / SHRINK_TURNS {
+            true => self.offer(chunk.buffer),
+            false => self.spare.push(chunk.buffer),
+        }
+    }
+
+    /// Gives the kernel four times the buffers that it has just filled, if that many are free.
+    pub(crate) fn adjust_offers(&mut self) {
+        let needed = std::mem::take(&mut self.filled)
+            .saturating_mul(4)
+            .clamp(OFFERED_MIN, BUFFERS);
+        self.demand = self.demand.saturating_sub(1).max(needed * SHRINK_TURNS);
+        while self.offered < self.demand / SHRINK_TURNS
+            && let Some(buffer) = self.spare.pop()
+        {
+            self.offer(buffer);
+        }
+    }
+
+    fn offer(&mut self, buffer: u16) {
         let entries = self.offers.as_mut_ptr().cast::<BufRingEntry>();
-        let address = self.input.as_ptr() as usize + usize::from(chunk.buffer) * BUFFER_BYTES;
+        let address = self.input.as_ptr() as usize + usize::from(buffer) * BUFFER_BYTES;
         // SAFETY: the entry is within the mapping. The kernel has fewer than `BUFFERS` offers, so it does not
         // read this one before the tail passes it.
         unsafe {
             let entry = &mut *entries.add(usize::from(self.offers_tail % BUFFERS));
             entry.set_addr(address as u64);
             entry.set_len(BUFFER_BYTES as u32);
-            entry.set_bid(chunk.buffer);
+            entry.set_bid(buffer);
             self.offers_tail = self.offers_tail.wrapping_add(1);
             BufRingEntry::publish_tail(entries, self.offers_tail);
         }
         self.offered += 1;
     }
 
-    /// Appends `bytes` to the output buffer if they fit, and returns their place.
+    /// Appends `parts` to the output buffer if they fit, and returns their place.
     #[inline]
-    pub(crate) fn stage(&mut self, bytes: &[u8]) -> Option<Range<usize>> {
+    pub(crate) fn stage(&mut self, parts: &[IoSlice<'_>]) -> Option<Range<usize>> {
         let start = self.output.len();
         // IMPORTANT: the buffer must not grow, because that would move it.
-        (bytes.len() <= OUTPUT_BYTES - start).then(|| {
-            self.output.extend_from_slice(bytes);
+        (parts.iter().map(|part| part.len()).sum::<usize>() <= OUTPUT_BYTES - start).then(|| {
+            for part in parts {
+                self.output.extend_from_slice(part);
+            }
             start..self.output.len()
         })
     }
@@ -335,12 +368,18 @@ impl Kernel {
         queue.taskrun() || queue.cq_overflow()
     }
 
-    /// Submits the requests. With a timeout, also waits for a completion other than those of sends. If the
-    /// timeout of an earlier call has not passed yet, that one applies: a timer for each wait would cost more
-    /// than the system call.
-    pub(crate) fn enter(&mut self, timeout: Option<Duration>) {
-        if let Some(timeout) = timeout.filter(|_| !self.is_alarm_set) {
-            (**self.alarm, self.is_alarm_set) = (timeout.into(), true);
+    /// Submits the requests. With a deadline, also waits for a completion other than those of sends. An alarm
+    /// stays set until it expires, and serves later calls: a timer for each wait would cost more than the
+    /// system call.
+    pub(crate) fn enter(&mut self, deadline: Option<Instant>) {
+        if let Some(deadline) = deadline
+            && self
+                .alarms
+                .last()
+                .is_none_or(|earliest| deadline < *earliest)
+        {
+            self.alarms.push(deadline);
+            **self.alarm = (deadline - Instant::now()).into();
             self.push(
                 opcode::Timeout::new(&raw const **self.alarm).build(),
                 Kind::Alarm,
@@ -361,7 +400,7 @@ impl Kernel {
         }
         check(
             self.ring
-                .submit_and_wait(timeout.map_or(0, |_| self.sending + 1)),
+                .submit_and_wait(deadline.map_or(0, |_| self.sending + 1)),
         );
     }
 
@@ -372,7 +411,7 @@ impl Kernel {
         let kind = Kind::ALL[(entry.user_data() >> 32) as usize];
         let index = entry.user_data() as u32;
         if kind == Kind::Alarm {
-            self.is_alarm_set = false;
+            self.alarms.pop();
         } else if kind == Kind::Send {
             self.sending -= 1;
         } else if kind == Kind::Operation
@@ -383,6 +422,7 @@ impl Kernel {
         let chunk = cqueue::buffer_select(flags).map(|buffer| {
             assert!(buffer < BUFFERS);
             self.offered -= 1;
+            self.filled = self.filled.saturating_add(1);
             let unread = 0..result.max(0) as u32;
             Chunk { buffer, unread }
         });
@@ -393,19 +433,6 @@ impl Kernel {
             is_last: !cqueue::more(flags),
             chunk,
         })
-    }
-
-    /// Makes the kernel signal `eventfd` for each completion while [`Kernel::set_signalling`] is on.
-    pub(crate) fn signal_to(&mut self, eventfd: &File) -> io::Result<()> {
-        self.set_signalling(false);
-        self.ring.submitter().register_eventfd(eventfd.as_raw_fd())
-    }
-
-    pub(crate) fn set_signalling(&mut self, is_on: bool) {
-        match is_on {
-            true => self.ring.completion().enable_eventfd(),
-            false => self.ring.completion().disable_eventfd(),
-        }
     }
 }
 
@@ -438,12 +465,6 @@ pub(crate) fn eventfd() -> io::Result<File> {
         fd @ 0.. => Ok(unsafe { File::from_raw_fd(fd) }),
         _ => Err(io::Error::last_os_error()),
     }
-}
-
-/// Lets glommio's reactor read from `file`.
-pub(crate) fn for_glommio(file: File) -> BufferedFile {
-    // SAFETY: the descriptor is open, and `file` gives up its ownership.
-    unsafe { BufferedFile::from_raw_fd(file.into_raw_fd()) }
 }
 
 /// A clock of the kernel.

@@ -2,10 +2,10 @@
 //!
 //! Each turn of glommio's reactor takes several system calls, and a hook needs about six turns. After
 //! [`install`], one glommio task runs the tasks that [`spawn`] starts, and submits their I/O with one system
-//! call per turn. It returns to glommio every millisecond, and when the core is idle. These tasks can still
-//! use glommio's timers and I/O, which are then up to a millisecond late.
+//! call per turn. It returns to glommio only ten times a second, so everything on the core should run in
+//! these tasks, with this crate's [`Timer`]. A future that needs glommio goes through [`with_glommio`].
 //!
-//! Without a ring, and in glommio's own tasks, the sockets and task functions of this crate use glommio.
+//! Without a ring, and in glommio's own tasks, the sockets, timers and task functions use glommio.
 //!
 //! The crate serves the other crates of this workspace. It can change in any release.
 
@@ -17,11 +17,13 @@ mod requests;
 mod sockets;
 mod stream;
 mod tasks;
+mod timers;
 
-pub use driver::{Ring, install, reactor_turn};
+pub use driver::{Ring, install, reactor_turn, with_glommio};
 pub use kernel::{ClockId, Unavailable, clock_us};
 pub use stream::TcpStream;
 pub use tasks::{Class, must_yield, run_detached, spawn, yield_if_needed};
+pub use timers::{Timer, sleep};
 
 #[cfg(test)]
 mod tests;

@@ -27,8 +27,6 @@ pub(crate) struct Requests {
     /// With each state, whether the request is a file operation.
     states: Vec<(State, bool)>,
     free: Vec<u32>,
-    /// The number of file operations in flight.
-    pub(crate) on_files: usize,
 }
 
 impl Requests {
@@ -39,14 +37,12 @@ impl Requests {
             self.states.len() as u32 - 1
         });
         self.states[index as usize] = (State::Running(None), is_on_file);
-        self.on_files += usize::from(is_on_file);
         kernel.start(operation, index);
         index
     }
 
     pub(crate) fn complete(&mut self, kernel: &mut Kernel, index: u32, result: i32) {
-        let (state, is_on_file) = &mut self.states[index as usize];
-        self.on_files -= usize::from(*is_on_file);
+        let (state, _) = &mut self.states[index as usize];
         match std::mem::replace(state, State::Ended(result)) {
             State::Running(waker) => waker.into_iter().for_each(Waker::wake),
             _ => self.release(kernel, index),

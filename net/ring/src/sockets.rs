@@ -7,7 +7,7 @@
 //! the others. A small write is queued for the end of the turn. Other writes are system calls.
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::Shutdown;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
@@ -17,7 +17,7 @@ use socket2::Socket;
 
 use crate::kernel::{self, Chunk, Completion, Kernel, Kind, SEND_FLAGS};
 
-/// A socket stops receiving when it holds this many buffers: at most 86 KiB. What the kernel has received in
+/// A socket stops receiving when its reader leaves this many buffers: at most 86 KiB. What the kernel has received in
 /// the same turn is kept too.
 pub(crate) const CHUNKS_MAX: usize = 8;
 /// Limit on a socket's queued output.
@@ -68,6 +68,8 @@ pub(crate) struct Sockets {
     free: Vec<u32>,
     /// The sockets that have queued output in this turn.
     queued: Vec<u32>,
+    /// The sockets that have reached [`CHUNKS_MAX`] in this turn.
+    full: Vec<u32>,
 }
 
 fn park<T>(place: &mut Option<Waker>, cx: &Context<'_>) -> Poll<T> {
@@ -161,31 +163,32 @@ impl Sockets {
         kernel: &mut Kernel,
         index: u32,
         cx: &Context<'_>,
-        bytes: &[u8],
+        parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        let len: usize = parts.iter().map(|part| part.len()).sum();
         let slot = self.slot(index);
         if let Output::Queued(range) = &mut slot.output {
             if range.end == kernel.staged().len()
-                && range.len() + bytes.len() <= QUEUED_BYTES_MAX
-                && let Some(added) = kernel.stage(bytes)
+                && range.len() + len <= QUEUED_BYTES_MAX
+                && let Some(added) = kernel.stage(parts)
             {
                 range.end = added.end;
-                return Poll::Ready(Ok(bytes.len()));
+                return Poll::Ready(Ok(len));
             }
             slot.is_large = true;
             slot.send_queued(kernel, index);
         }
         ready!(slot.poll_sent(cx))?;
         if !slot.is_large
-            && (1..=QUEUED_BYTES_MAX).contains(&bytes.len())
-            && let Some(range) = kernel.stage(bytes)
+            && (1..=QUEUED_BYTES_MAX).contains(&len)
+            && let Some(range) = kernel.stage(parts)
         {
             slot.output = Output::Queued(range);
             self.queued.push(index);
-            return Poll::Ready(Ok(bytes.len()));
+            return Poll::Ready(Ok(len));
         }
         slot.is_large = true;
-        match slot.socket.send_with_flags(bytes, SEND_FLAGS) {
+        match slot.socket.send_vectored_with_flags(parts, SEND_FLAGS) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 slot.await_room(kernel, index);
                 park(&mut slot.writer, cx)
@@ -257,11 +260,28 @@ impl Sockets {
         }
     }
 
+    /// Stops the sockets that still have too much unread input.
+    pub(crate) fn limit_input(&mut self, kernel: &mut Kernel) {
+        while let Some(index) = self.full.pop() {
+            if let Some(slot) = &mut self.slots[index as usize]
+                && slot.input == Input::Receiving
+                && slot.chunks.len() >= CHUNKS_MAX
+            {
+                slot.stop_receiving(kernel, index);
+            }
+        }
+    }
+
     pub(crate) fn complete(&mut self, kernel: &mut Kernel, completion: Completion) {
         let index = completion.index;
         let slot = self.slot(index);
         match completion.kind {
-            Kind::Receive => slot.received(kernel, completion),
+            Kind::Receive => {
+                slot.received(kernel, completion);
+                if slot.chunks.len() == CHUNKS_MAX {
+                    self.full.push(index);
+                }
+            }
             Kind::Readable => {
                 slot.input = Input::Direct;
                 wake(&mut slot.reader);
@@ -327,8 +347,6 @@ impl Slot {
                 ..0 | libc::ENOBUFS | libc::ECANCELED => Input::Direct,
                 errno => Input::Ended(errno),
             };
-        } else if self.input == Input::Receiving && self.chunks.len() >= CHUNKS_MAX {
-            self.stop_receiving(kernel, completion.index);
         } else if self.input == Input::Cancelling && self.chunks.len().is_multiple_of(CHUNKS_MAX) {
             // A cancellation can miss a request that is running.
             kernel.cancel(Kind::Receive, completion.index);

@@ -1,6 +1,6 @@
 //! A TCP stream on the core's ring, or on glommio's reactor.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -85,15 +85,23 @@ impl AsyncRead for TcpStream {
 
 impl AsyncWrite for TcpStream {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         match &mut self.0 {
             Inner::Ring(ring, index) => {
-                ring.with_io(|io| io.sockets.poll_write(&mut io.kernel, *index, cx, bytes))
+                ring.with_io(|io| io.sockets.poll_write(&mut io.kernel, *index, cx, parts))
             }
-            Inner::Glommio(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Inner::Glommio(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
         }
     }
 

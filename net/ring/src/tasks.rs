@@ -20,6 +20,8 @@ pub enum Class {
     Commit,
     /// Delivers hooks. It runs after the responses and writes of the turn are submitted.
     Dispatch,
+    /// Starts and stops the core, and serves the admin port.
+    Control,
     /// Runs when nothing else is ready, and otherwise for a tenth of the time.
     Maintenance,
 }
@@ -29,59 +31,49 @@ const FREE_CHECKS: u8 = 2;
 
 type Runnable = async_task::Runnable<(&'static Inbox, Class)>;
 
-/// Where the ring's driver waits.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sleep {
-    InRing,
-    InGlommio,
-}
-
 /// The tasks that other threads have woken. A task is in it at most once.
 pub(crate) struct Inbox {
-    mail: Mutex<(Vec<Runnable>, Option<Sleep>)>,
-    /// The eventfds that end each kind of sleep.
-    pub(crate) ring_signal: File,
-    glommio_signal: File,
+    /// The tasks, and whether the driver sleeps.
+    mail: Mutex<(Vec<Runnable>, bool)>,
+    /// The eventfd that ends a sleep.
+    pub(crate) signal: File,
 }
 
 impl Inbox {
-    pub(crate) fn new(ring_signal: File, glommio_signal: File) -> Inbox {
+    pub(crate) fn new(signal: File) -> Inbox {
         Inbox {
             mail: Mutex::default(),
-            ring_signal,
-            glommio_signal,
+            signal,
         }
     }
 
-    fn mail(&self) -> MutexGuard<'_, (Vec<Runnable>, Option<Sleep>)> {
+    fn mail(&self) -> MutexGuard<'_, (Vec<Runnable>, bool)> {
         self.mail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn push(&self, runnable: Runnable) {
         let mut mail = self.mail();
         mail.0.push(runnable);
-        let mut signal = match mail.1.take() {
-            None => return,
-            Some(Sleep::InRing) => &self.ring_signal,
-            Some(Sleep::InGlommio) => &self.glommio_signal,
-        };
+        if !std::mem::take(&mut mail.1) {
+            return;
+        }
         drop(mail);
         // A write to an eventfd fails only if its 64-bit counter is full.
         #[expect(clippy::host_endian_bytes, reason = "the format of an eventfd")]
-        let _ = signal.write(&1u64.to_ne_bytes());
+        let _ = (&self.signal).write(&1u64.to_ne_bytes());
     }
 
     /// Announces a sleep. Returns false if a task has been woken already.
-    pub(crate) fn begin_sleep(&self, sleep: Sleep) -> bool {
+    pub(crate) fn begin_sleep(&self) -> bool {
         let mut mail = self.mail();
-        mail.1 = mail.0.is_empty().then_some(sleep);
-        mail.1.is_some()
+        mail.1 = mail.0.is_empty();
+        mail.1
     }
 }
 
 pub(crate) struct Tasks {
     pub(crate) inbox: &'static Inbox,
-    ready: [RefCell<VecDeque<Runnable>>; 4],
+    ready: [RefCell<VecDeque<Runnable>>; 5],
     /// Tasks of the running class that have woken themselves. They wait for its next run.
     yielded: RefCell<Vec<Runnable>>,
     /// The class that is running, and the end of its time slice.
@@ -109,7 +101,7 @@ impl Tasks {
     /// Ends a sleep, and queues the tasks that other threads have woken.
     pub(crate) fn take_mail(&self) {
         let mut mail = self.inbox.mail();
-        mail.1 = None;
+        mail.1 = false;
         mail.0.drain(..).for_each(|runnable| self.push(runnable));
     }
 
@@ -119,6 +111,9 @@ impl Tasks {
 
     /// Runs the tasks of `class` from `now`, until none is ready or `slice` is over. Returns the time then.
     pub(crate) fn run(&self, class: Class, slice: Duration, mut now: Instant) -> Instant {
+        if !self.is_ready(class) {
+            return now;
+        }
         let (queue, end) = (&self.ready[class as usize], now + slice);
         self.running.set(Some((class, end)));
         while now < end {
@@ -140,10 +135,7 @@ fn schedule(runnable: Runnable, info: ScheduleInfo) {
     match Ring::installed().filter(|ring| std::ptr::eq(ring.tasks.inbox, inbox)) {
         None => inbox.push(runnable),
         Some(ring) if info.woken_while_running => ring.tasks.yielded.borrow_mut().push(runnable),
-        Some(ring) => {
-            ring.tasks.push(runnable);
-            ring.wake_driver();
-        }
+        Some(ring) => ring.tasks.push(runnable),
     }
 }
 

@@ -10,17 +10,16 @@ use std::time::Duration;
 
 use futures_lite::future::{poll_fn, poll_once, yield_now};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use glommio::timer::sleep;
 
 use crate::kernel::{BUFFER_BYTES, BUFFERS};
-use crate::{Class, Ring, TcpStream, install};
+use crate::{Class, Ring, TcpStream, Timer, install, sleep, with_glommio};
 
 const TICK: Duration = Duration::from_millis(1);
 
 fn on_ring<F: Future<Output = ()> + 'static>(test: impl FnOnce(&'static Ring) -> F) {
     let executor = glommio::LocalExecutorBuilder::default().make().unwrap();
     executor.run(async {
-        let ring = install(1).unwrap();
+        let ring = install().unwrap();
         ring.spawn(Class::Ingest, test(ring)).await;
     });
 }
@@ -186,7 +185,12 @@ fn an_idle_core_is_woken_by_a_socket_and_by_another_thread() {
 #[test]
 fn tasks_that_always_yield_stop_neither_timers_nor_maintenance() {
     on_ring(|ring| async move {
-        let classes = [Class::Ingest, Class::Commit, Class::Dispatch];
+        let classes = [
+            Class::Ingest,
+            Class::Commit,
+            Class::Dispatch,
+            Class::Control,
+        ];
         let _busy = classes.map(|class| {
             ring.spawn(class, async {
                 loop {
@@ -231,7 +235,11 @@ fn a_dropped_write_keeps_its_buffer_until_it_has_ended() {
         let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let mut options = glommio::io::OpenOptions::new();
         let options = options.create(true).read(true).write(true);
-        let file = Rc::new(options.dma_open(dir.path().join("file")).await.unwrap());
+        let file = Rc::new(
+            with_glommio(options.dma_open(dir.path().join("file")))
+                .await
+                .unwrap(),
+        );
         let mut buffer = glommio::allocate_dma_buffer(8192);
         buffer.as_bytes_mut().copy_from_slice(&pattern(8192));
         let buffer = Rc::new(buffer);
@@ -258,5 +266,23 @@ fn a_refused_connection_is_an_error() {
         let address = socket.local_addr().unwrap().as_socket().unwrap();
         let error = TcpStream::connect(address).await.err().unwrap();
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
+    });
+}
+
+#[test]
+fn timers_fire_in_order_and_never_early() {
+    on_ring(|ring| async move {
+        let began = std::time::Instant::now();
+        let [late, mut early, mut never] =
+            [TICK * 3, Duration::ZERO, Duration::MAX].map(Timer::new);
+        late.await;
+        assert!(began.elapsed() >= TICK * 3);
+        assert!(poll_once(&mut early).await.is_some());
+        assert!(poll_once(&mut never).await.is_none());
+        drop(never);
+        assert_eq!(ring.timers.borrow().earliest(), None);
+        // A timer of glommio fires with and without the wrapper.
+        with_glommio(glommio::timer::sleep(TICK)).await;
+        glommio::timer::sleep(TICK).await;
     });
 }

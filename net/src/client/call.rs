@@ -9,9 +9,9 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_ring::Timer;
 use bytes::{Bytes, BytesMut};
 use futures_lite::FutureExt;
-use glommio::timer::Timer;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::{CONTENT_LENGTH, HOST, HeaderMap, HeaderValue, TRANSFER_ENCODING};

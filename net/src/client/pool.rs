@@ -14,10 +14,10 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use ankusa_ring::TcpStream;
+use ankusa_ring::Timer;
 use atomic_waker::AtomicWaker;
 use futures_lite::FutureExt;
 use futures_rustls::TlsConnector;
-use glommio::timer::Timer;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::HeaderValue;
 use rustls::pki_types::ServerName;
@@ -515,6 +515,6 @@ async fn sweep(weak: Weak<Inner>) {
             Some(inner) => inner.deadlines.poll_earlier(next, cx),
             None => Poll::Ready(()),
         });
-        earlier.or(glommio::timer::sleep(next - now)).await;
+        earlier.or(ankusa_ring::sleep(next - now)).await;
     }
 }

@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -23,7 +23,7 @@ use super::response::{Response, ResponseError, ResponseReader};
 use super::route::Route;
 use super::stream::Stream;
 
-/// A body up to this size is copied behind its head, which is cheaper than a second write.
+/// A body up to this size is copied behind its head, so that it takes one write on any stream.
 const JOINED_BYTES_MAX: usize = 32 * 1024;
 /// Size limit of one read.
 const READ_BYTES: usize = 16 * 1024;
@@ -218,7 +218,7 @@ impl Exchange<'_> {
             };
         }
         if matches!(self.output, Output::Unsent) {
-            let body_from = if body.len() <= JOINED_BYTES_MAX {
+            let mut body_from = if body.len() <= JOINED_BYTES_MAX {
                 body.len()
             } else {
                 0
@@ -227,8 +227,12 @@ impl Exchange<'_> {
                 out.clear();
                 self.request.write_head(socket.host.as_ref(), out);
                 out.extend_from_slice(&body[..body_from]);
-                match stream.as_mut().poll_write(cx, out) {
-                    Poll::Ready(written) => written.map(|n| out[n..].to_vec()),
+                let parts = [IoSlice::new(out), IoSlice::new(&body[body_from..])];
+                match stream.as_mut().poll_write_vectored(cx, &parts) {
+                    Poll::Ready(written) => written.map(|n| {
+                        body_from += n.saturating_sub(out.len());
+                        out[n.min(out.len())..].to_vec()
+                    }),
                     Poll::Pending => Ok(out.clone()),
                 }
             })?;

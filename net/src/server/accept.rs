@@ -8,9 +8,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_ring::Timer;
 use futures_lite::FutureExt;
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use glommio::timer::Timer;
 
 use super::core::Core;
 use super::limits::SWEEP_MS;

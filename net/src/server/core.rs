@@ -2,7 +2,6 @@
 //! the table that the timeout sweep scans. Runs on its reactor core. No borrow outlasts a poll.
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -14,6 +13,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
 
+use super::buffers::Buffers;
 use super::clock::Clock;
 use super::group::Member;
 use super::{Gauges, Head, Limits, Refusal, Transport};
@@ -24,8 +24,6 @@ use crate::listen::Accepted;
 const SLAB_BYTES: usize = 64 * 1024;
 /// The next slab is started when fewer bytes than this remain.
 const SLAB_LEFT_MIN: usize = 16 * 1024;
-/// Limit on the full slabs that are kept for reuse.
-const FULL_SLABS_MAX: usize = 16;
 /// How long an idle connection keeps the memory of its last request for the next one.
 const EXPECTING_MS: u64 = 200;
 /// How long a stopping server waits for a client to close after its last response.
@@ -44,8 +42,7 @@ pub(super) struct Core {
     pub(super) clock: Clock,
     pub(super) gauges: Arc<Gauges>,
     slab: RefCell<BytesMut>,
-    /// Oldest first.
-    full_slabs: RefCell<VecDeque<BytesMut>>,
+    pub(super) buffers: RefCell<Buffers>,
     /// Scratch buffer for encoding responses. Its content is valid only within one poll.
     pub(super) out: RefCell<Vec<u8>>,
     slots: RefCell<Slots>,
@@ -169,7 +166,7 @@ impl Core {
             clock: Clock::new(),
             gauges: Arc::default(),
             slab: RefCell::new(BytesMut::new()),
-            full_slabs: RefCell::default(),
+            buffers: RefCell::default(),
             out: RefCell::new(Vec::with_capacity(4096)),
             slots: RefCell::default(),
             stopping: Cell::new(false),
@@ -231,18 +228,10 @@ impl Core {
     fn slab(&self) -> RefMut<'_, BytesMut> {
         let mut slab = self.slab.borrow_mut();
         if slab.len() < SLAB_LEFT_MIN {
-            let mut full = self.full_slabs.borrow_mut();
-            slab.clear();
-            full.push_back(std::mem::take(&mut slab));
-            // Reclaiming succeeds if no request refers to the slab any more.
-            let free = full
-                .iter_mut()
-                .position(|slab| slab.try_reclaim(SLAB_BYTES));
-            *slab = free.and_then(|at| full.remove(at)).unwrap_or_default();
+            // Without this handle, the pool can return the same slab.
+            drop(std::mem::take(&mut *slab));
+            *slab = self.buffers.borrow_mut().take(SLAB_BYTES);
             slab.resize(SLAB_BYTES, 0);
-            if full.len() > FULL_SLABS_MAX {
-                full.pop_front();
-            }
         }
         slab
     }
@@ -282,6 +271,7 @@ impl Core {
     pub(super) fn sweep(&self) {
         self.clock.tick();
         let now_ms = self.clock.now_ms();
+        self.buffers.borrow_mut().trim(now_ms);
         for slot in self.slots.borrow().entries.iter().flatten() {
             if slot.is_late(now_ms, &self.limits) {
                 slot.send_signal(Signal::Expired);

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use ankusa_ring::Timer;
 use bytes::{Bytes, BytesMut};
 use futures_lite::FutureExt;
 use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, sink};
-use glommio::timer::Timer;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
 use hyper::header::{EXPECT, HOST};
@@ -304,6 +304,19 @@ async fn collect<H>(
         }
         streams.body_bytes.update(|n| n + data.len() as u64);
         streams.entry.core().gauges.bytes_in.add(data.len() as u64);
+        let needed = whole.len() + data.len();
+        if needed > whole.capacity() {
+            let capacity = match parsed.body {
+                BodyFraming::Length(length) => (length as usize).clamp(needed, needed * 2),
+                BodyFraming::Chunked => needed.max(whole.len() * 2),
+            };
+            streams
+                .entry
+                .core()
+                .buffers
+                .borrow_mut()
+                .grow(&mut whole, capacity);
+        }
         whole.extend_from_slice(&data);
     }
     // IMPORTANT: hyper reports RST_STREAM(NO_ERROR) as a normal end. Only END_STREAM completes a body.

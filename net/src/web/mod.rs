@@ -15,9 +15,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use ankusa_ring::TcpStream;
+use ankusa_ring::Timer;
 use bytes::{Bytes, BytesMut};
 use futures_lite::FutureExt;
-use glommio::timer::Timer;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
@@ -126,7 +126,7 @@ pub(crate) fn start_web_server<S: WebService>(
         connections: RefCell::default(),
     });
     let listener = Rc::new(listener);
-    glommio::spawn_local(accept(Rc::clone(&shared), Rc::clone(&listener), service)).detach();
+    ankusa_ring::spawn(accept(Rc::clone(&shared), Rc::clone(&listener), service));
     WebServer { shared, listener }
 }
 
@@ -186,7 +186,7 @@ async fn accept<S: WebService>(shared: Rc<Shared>, listener: Rc<Listener>, servi
         match listener.accept().await {
             Ok(stream) => {
                 let entry = Entry::new(&shared);
-                glommio::spawn_local(serve(entry, stream, Rc::clone(&service))).detach();
+                ankusa_ring::spawn(serve(entry, stream, Rc::clone(&service)));
             }
             Err(_) if shared.stopping.get() => return,
             Err(error) => {

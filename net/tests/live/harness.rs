@@ -420,11 +420,12 @@ pub fn on_core<T: 'static>(work: impl Future<Output = T> + 'static) -> T {
             if std::env::var_os("ANKUSA_IO_RING").is_some_and(|value| value == "off") {
                 return work.await;
             }
-            let ring = ankusa_ring::install(1).unwrap();
-            let result = ring.spawn(ankusa_ring::Class::Ingest, work).await;
+            let ring = ankusa_ring::install().unwrap();
+            let result =
+                ankusa_ring::with_glommio(ring.spawn(ankusa_ring::Class::Ingest, work)).await;
             // A ring outlives its executor, and needs a few turns to close the sockets that were dropped.
             for _ in 0..8 {
-                ring.next_turn().await;
+                ankusa_ring::with_glommio(ring.next_turn()).await;
             }
             result
         })

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ankusa_ring::Ring;
+use ankusa_ring::{Ring, with_glommio};
 use glommio::GlommioError;
 use glommio::io::{DmaBuffer, DmaFile, OpenOptions, ReadResult};
 
@@ -238,7 +238,7 @@ impl GlommioDisk {
 
     async fn dma_open(&self, name: &str, flags: i32, create: bool) -> io::Result<GlommioFile> {
         check_name(name)?;
-        self.turn_polling_off((!create).then_some(name)).await?;
+        with_glommio(self.turn_polling_off((!create).then_some(name))).await?;
         let mut options = OpenOptions::new();
         options
             .read(true)
@@ -246,8 +246,7 @@ impl GlommioDisk {
             .create_new(create)
             .mode(0o600);
         options.custom_flags(flags | libc::O_NOFOLLOW);
-        let file = options
-            .dma_open(self.0.path.join(name))
+        let file = with_glommio(options.dma_open(self.0.path.join(name)))
             .await
             .map_err(plain)?;
         Ok(GlommioFile {
@@ -339,7 +338,7 @@ impl Disk for GlommioDisk {
 
     async fn sync_data(&self, file: &GlommioFile) -> io::Result<()> {
         if let Some(delay) = crate::mutations::sync_delay() {
-            glommio::timer::sleep(delay).await;
+            ankusa_ring::sleep(delay).await;
         }
         let covered = file.unsynced.covered();
         let running = CACHE.begin();
@@ -401,6 +400,6 @@ impl Disk for GlommioDisk {
 
     async fn close(&self, file: GlommioFile) {
         // Ignore close errors, because a sync has already reported any failed write.
-        drop(file.file.close_rc().await);
+        drop(with_glommio(file.file.close_rc()).await);
     }
 }

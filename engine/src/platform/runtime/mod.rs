@@ -63,6 +63,7 @@ pub struct CoreHost {
     start_us: u64,
     queues: [TaskQueueHandle; 4],
     random: Cell<u64>,
+    busy: Cell<Duration>,
     /// When [`CoreHost::poll_completions`] last made a system call.
     last_syscall_us: Cell<u64>,
     #[cfg(test)]
@@ -87,6 +88,7 @@ impl CoreHost {
                 queue(100, SLICE, "maintenance"),
             ],
             random: Cell::new(seed | 1),
+            busy: Cell::default(),
             last_syscall_us: Cell::new(0),
             #[cfg(test)]
             simulated: None,
@@ -101,6 +103,7 @@ impl CoreHost {
                 start_us: BEGAN.0,
                 queues: Default::default(),
                 random: Cell::new(0),
+                busy: Cell::default(),
                 last_syscall_us: Cell::new(0),
                 simulated: Some(simulator.host()),
             }),
@@ -111,8 +114,13 @@ impl CoreHost {
     /// Total time that the executor has spent running tasks, for the busy ratio.
     pub fn busy(&self) -> Duration {
         if_simulated!(self, |_| Duration::ZERO);
-        let running = glommio::executor().executor_stats().executor_runtime();
-        running.saturating_sub(Ring::installed().map_or(Duration::ZERO, Ring::take_slept))
+        // Both restart at zero when they are read.
+        let added = match Ring::installed() {
+            Some(ring) => ring.take_busy(),
+            None => glommio::executor().executor_stats().executor_runtime(),
+        };
+        self.busy.update(|total| total + added);
+        self.busy.get()
     }
 
     /// Makes a system call if the last one is older than [`SYSCALL_INTERVAL`], so that the kernel posts completions.
@@ -189,7 +197,7 @@ impl Host for CoreHost {
     fn sleep(&self, duration: Duration) -> LocalFuture<()> {
         if_simulated!(self, |host| host.sleep(duration));
         match Ring::installed() {
-            _ if !duration.is_zero() => Box::pin(glommio::timer::sleep(duration)),
+            _ if !duration.is_zero() => Box::pin(ankusa_ring::sleep(duration)),
             Some(ring) => Box::pin(ring.next_turn()),
             None => Box::pin(ankusa_ring::reactor_turn()),
         }
@@ -275,13 +283,7 @@ fn install_ring(name: &str) {
     if setting == "off" {
         return tracing::info!("{name} uses glommio for its I/O, because {RING_VARIABLE} is off");
     }
-    // The test that counts system calls traces a debug build, in which those of each millisecond would dominate.
-    let slowdown = if cfg!(feature = "mutations") && setting == "slow_clock" {
-        30
-    } else {
-        1
-    };
-    match ankusa_ring::install(slowdown) {
+    match ankusa_ring::install() {
         Ok(_) => tracing::info!("{name} uses its own io_uring, with multishot receive"),
         Err(why) => tracing::info!(
             "{name} uses glommio for its I/O, which takes more CPU time: {why}. The faster path needs \
@@ -303,7 +305,11 @@ pub(crate) fn start_core<F: Future<Output = ()> + 'static>(
             let own_name = name.to_owned();
             drop(spawn_core(name, cpu, move || async move {
                 install_ring(&own_name);
-                main().await;
+                let main = Box::pin(main());
+                match Ring::installed() {
+                    Some(ring) => ring.spawn(Class::Control, main).await,
+                    None => main.await,
+                }
             })?);
         }
     }

@@ -1,7 +1,7 @@
 //! The system calls of a core per hook, counted by strace, on its own ring and without it.
 //!
-//! This is the best case: hooks follow each other without a pause, the ring's clock is slowed to make up for
-//! strace and the debug build, and the best of eight rounds counts. A hook on an idle core takes more calls.
+//! The clock is the real one, so the counts include the core's timers. The best of eight rounds counts, because
+//! a busy host stretches a round.
 
 use std::io::Write;
 use std::process::Command;
@@ -12,11 +12,11 @@ use ankusa_harness::http::{Connection, Server};
 
 use crate::harness::*;
 
-/// Per hook: alone, and on 128 connections.
-const CALLS_MAX: [f64; 2] = [10.0, 0.5];
+/// Connections, requests on each per round, the pause after each in milliseconds, and the limit on the calls per hook.
+const LOADS: [(u32, u32, u64, f64); 3] = [(1, 25, 1, 10.0), (1, 5, 20, 16.0), (128, 1, 0, 0.5)];
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn calls_per_hook(env: (&str, &str), logged: &str) -> [f64; 2] {
+fn calls_per_hook(env: (&str, &str), logged: &str) -> [f64; 3] {
     let (delivered, deliveries) = mpsc::channel();
     let consumer = Server::start(Connection::KeepAlive, move |_| {
         delivered.send(()).map_or(500, |()| 200)
@@ -37,7 +37,7 @@ fn calls_per_hook(env: (&str, &str), logged: &str) -> [f64; 2] {
         .find(|thread| read(thread.path().join("comm")).starts_with("core-0"))
         .unwrap();
     let mut number = 0;
-    [(1, 100), (128, 4)].map(|(connections, rounds)| {
+    LOADS.map(|(connections, rounds, pause_ms, _)| {
         let mut streams = Vec::from_iter((0..connections).map(|_| connect(node.ingest)));
         let mut round = || {
             for stream in &mut streams {
@@ -49,6 +49,7 @@ fn calls_per_hook(env: (&str, &str), logged: &str) -> [f64; 2] {
                 assert_eq!(read_answer(stream).unwrap().0, 201);
                 deliveries.recv_timeout(TIMEOUT).unwrap();
             }
+            std::thread::sleep(Duration::from_millis(pause_ms));
         };
         round();
         let (trace, mut strace) = (node.dir.path().join("trace"), Command::new("strace"));
@@ -57,21 +58,21 @@ fn calls_per_hook(env: (&str, &str), logged: &str) -> [f64; 2] {
         // How many events share a call depends on the host's load, so the best round counts.
         let counts = (0..8).map(|_| {
             let before = read(trace.clone()).lines().count();
-            (0..rounds / 4).for_each(|_| round());
+            (0..rounds).for_each(|_| round());
             read(trace.clone()).lines().count() - before
         });
         let calls = counts.min().unwrap();
         ankusa_harness::process::stop(&mut strace, TIMEOUT).unwrap();
-        calls as f64 / f64::from(connections * rounds / 4)
+        calls as f64 / f64::from(connections * rounds)
     })
 }
 
 #[test]
 fn a_hook_needs_few_system_calls() {
-    let ring = calls_per_hook(("ANKUSA_IO_RING", "slow_clock"), "uses its own io_uring");
+    let ring = calls_per_hook(("ANKUSA_IO_RING", "on"), "uses its own io_uring");
     let glommio = calls_per_hook(("ANKUSA_IO_RING", "off"), "uses glommio for its I/O");
     println!("{ring:?} on the ring, {glommio:?} without it");
-    for (at, limit) in CALLS_MAX.into_iter().enumerate() {
+    for (at, (.., limit)) in LOADS.into_iter().enumerate() {
         assert!(0.0 < ring[at] && ring[at] <= limit && limit < glommio[at]);
     }
 }

@@ -123,9 +123,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
     /// Reads until `buffer` holds exactly `total` bytes. `unheld` bytes of the body are not yet counted
     /// against the memory limit.
     pub(super) async fn read_length(&mut self, total: usize, mut unheld: u64) -> Result<(), Stop> {
-        let mut own = BytesMut::with_capacity(total.min(self.body_buffer_bytes()));
-        own.extend_from_slice(&self.buffer);
-        self.buffer = own;
+        self.grow_buffer(total.min(self.body_buffer_bytes()));
         while self.buffer.len() < total {
             let (len, capacity) = (self.buffer.len(), self.buffer.capacity());
             if len == capacity {
@@ -135,12 +133,18 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
                     return Err(Stop::Refuse(Refusal::Overload));
                 }
                 unheld -= held;
-                self.buffer.reserve(more);
+                self.grow_buffer(len + more);
             }
             let want = (total.min(self.buffer.capacity()) - len).min(READ_BYTES_MAX);
             self.read_of_body(want).await?;
         }
         Ok(())
+    }
+
+    /// A part of the slab has no spare capacity, so this also moves it to a buffer of its own.
+    fn grow_buffer(&mut self, capacity: usize) {
+        let mut buffers = self.entry.core().buffers.borrow_mut();
+        buffers.grow(&mut self.buffer, capacity);
     }
 
     pub(super) async fn read_chunks(

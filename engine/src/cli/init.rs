@@ -1,5 +1,8 @@
 //! `init`: writes a first configuration for one provider. It never replaces a file.
 
+mod dual;
+mod file;
+
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -9,20 +12,37 @@ use base64::Engine as _;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 
-use crate::config::{FILE_VARIABLE, UrlHost, parse_url, providers, shell_word};
+use crate::config::{ConfigError, FILE_VARIABLE, parse_url, providers, shell_word};
 use crate::platform::exit::Exit;
+
+/// The extensions of the generated secrets.
+const SINK_SECRET: &str = "sink-secret";
+const SIGNING_KEY: &str = "signing-key";
 
 #[derive(Debug, Args)]
 pub struct InitArgs {
     /// The sender of the hooks
     #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(providers::NAMES.iter().copied()))]
+    #[arg(default_value = "standard_webhooks")]
     provider: String,
-    /// The URL of your application [default: append to the file delivered.ndjson]
-    #[arg(long, value_name = "URL", value_parser = sink_url)]
-    to: Option<String>,
+    /// The URL of your application, a postgres:// URL, or `pull` for `ankusa listen` [default: append to the file delivered.ndjson]
+    #[arg(long, value_name = "URL", value_parser = destination)]
+    to: Option<Destination>,
+    /// Sign deliveries as the provider does, with its secret, so that your handler needs no change
+    #[arg(long, value_name = "SCHEME", value_parser = ["provider"], requires = "to")]
+    sign_as: Option<String>,
     /// The name of the source, which is part of its URL [default: the provider's name]
     #[arg(long, value_parser = super::args::name)]
     source: Option<String>,
+    #[command(flatten)]
+    dual: dual::DualArgs,
+}
+
+#[derive(Clone, Debug)]
+enum Destination {
+    Http(String),
+    Postgres(String),
+    Pull,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -33,17 +53,44 @@ enum InitError {
     Write(PathBuf, io::Error),
     #[error("the configuration cannot refer to {0}: the path contains }} or is not UTF-8")]
     Path(PathBuf),
-    #[error("the system has no random numbers for the sink secret")]
+    #[error("the system has no random numbers for a secret")]
     Random,
+    #[error("--sign-as needs a provider with a shared secret, and an HTTP URL or `pull` in --to")]
+    SignAs,
+    #[error(
+        "nothing was written, because the options of --dual give an invalid configuration:\n{0}"
+    )]
+    Dual(Box<ConfigError>),
 }
 
-fn sink_url(text: &str) -> Result<String, &'static str> {
-    parse_url(text).map(|_| text.to_owned())
+fn destination(text: &str) -> Result<Destination, &'static str> {
+    match text.split_once("://") {
+        None if text == "pull" => Ok(Destination::Pull),
+        Some(("postgres" | "postgresql", _)) => Ok(Destination::Postgres(text.into())),
+        _ => parse_url(text).map(|_| Destination::Http(text.into())),
+    }
 }
 
 impl InitArgs {
     fn source(&self) -> &str {
         self.source.as_deref().unwrap_or(&self.provider)
+    }
+
+    fn is_signed(&self) -> bool {
+        matches!(self.to, Some(Destination::Http(_) | Destination::Pull))
+    }
+
+    fn has_sink_secret(&self) -> bool {
+        self.is_signed() && self.sign_as.is_none()
+    }
+
+    fn has_large_bodies(&self) -> bool {
+        self.provider == "github"
+    }
+
+    /// `intake.max_record_bytes`, if its default is too small.
+    fn record_bytes(&self) -> Option<u64> {
+        self.has_large_bodies().then_some(26 << 20)
     }
 
     /// The source keys that the preset needs, each with its environment variable.
@@ -58,17 +105,31 @@ pub(super) fn run(named: Option<&Path>, args: &InitArgs, out: &mut impl Write) -
     let in_env = std::env::var_os(FILE_VARIABLE).filter(|name| !name.is_empty());
     let file = named.map(PathBuf::from).or(in_env.map(PathBuf::from));
     let file = file.unwrap_or_else(|| "ankusa.yml".into());
-    let secret_file = file.with_extension("sink-secret");
-    if let Err(error) = write_files(&file, &secret_file, args) {
+    let secret_file = file.with_extension(SINK_SECRET);
+    if let Err(error) = write_files(&file, args) {
         eprintln!("ankusa: {error}");
         return Ok(Exit::Failure);
     }
     writeln!(out, "Wrote {}.", file.display())?;
-    if args.to.is_some() {
+    if args.has_sink_secret() {
         let name = secret_file.display();
         writeln!(
             out,
             "Wrote {name}. Your application verifies deliveries with this secret."
+        )?;
+    }
+    if args.dual.is_on() {
+        writeln!(
+            out,
+            "Wrote {}. Keep a copy of these files off this host: without this key, a replacement\ncannot recover any hook.",
+            file.with_extension(SIGNING_KEY).display()
+        )?;
+    }
+    write!(out, "{}", args.dual.prerequisites(args.record_bytes()))?;
+    if let Some(Destination::Postgres(_)) = args.to {
+        writeln!(
+            out,
+            "\nCreate the table with the output of `ankusa sink schema`."
         )?;
     }
     let query = match args.provider.as_str() {
@@ -85,28 +146,69 @@ pub(super) fn run(named: Option<&Path>, args: &InitArgs, out: &mut impl Write) -
         out,
         "\nNext, set the values that you share with the provider and start the node:"
     )?;
-    for (_, variable) in args.variables() {
+    let variables = args.variables().map(|(_, variable)| variable);
+    for variable in variables.chain(args.dual.variable().map(String::from)) {
         writeln!(out, "  export {variable}=...")?;
     }
     let file = file.to_string_lossy();
     writeln!(out, "  ankusa serve --config {}", shell_word(&file))?;
+    if let Some(Destination::Pull) = args.to {
+        writeln!(
+            out,
+            "  ankusa listen --config {} --forward-to URL",
+            shell_word(&file)
+        )?;
+    }
     Ok(Exit::Ok)
 }
 
-fn write_files(file: &Path, secret_file: &Path, args: &InitArgs) -> Result<(), InitError> {
-    let absolute = std::path::absolute(secret_file).ok();
-    let absolute = absolute.as_deref().and_then(Path::to_str);
-    let absolute = absolute.filter(|path| args.to.is_none() || !path.contains('}'));
-    let absolute = absolute.ok_or_else(|| InitError::Path(secret_file.into()))?;
-    let mut key = zeroize::Zeroizing::new([0; 32]);
-    aws_lc_rs::rand::fill(&mut *key).map_err(|_| InitError::Random)?;
-    // The URL of the sink may contain a token.
-    create(file, &configuration(args, absolute))?;
-    if args.to.is_none() {
-        return Ok(());
+/// Writes all files, or none.
+fn write_files(file: &Path, args: &InitArgs) -> Result<(), InitError> {
+    let mut files = Vec::new();
+    let mut generate = |extension: &str, prefix: &str| {
+        let path = file.with_extension(extension);
+        let absolute = std::path::absolute(&path).ok();
+        let absolute = absolute.as_deref().and_then(Path::to_str);
+        let absolute = absolute.filter(|path| !path.contains('}'));
+        let absolute = absolute.ok_or_else(|| InitError::Path(path.clone()))?;
+        let mut key = zeroize::Zeroizing::new([0; 32]);
+        aws_lc_rs::rand::fill(&mut *key).map_err(|_| InitError::Random)?;
+        let key = base64::engine::general_purpose::STANDARD.encode(*key);
+        files.push((path, format!("{prefix}{key}\n")));
+        Ok::<_, InitError>(file::quoted(&format!("${{file:{absolute}}}")))
+    };
+    let (mut sink_secret, mut signing_key) = (String::new(), String::new());
+    if args.has_sink_secret() {
+        sink_secret = generate(SINK_SECRET, "whsec_")?;
+    } else if args.sign_as.is_some() {
+        let secret = args.variables().find(|(key, _)| *key == "secret");
+        let (_, variable) = secret
+            .filter(|_| args.is_signed())
+            .ok_or(InitError::SignAs)?;
+        sink_secret = format!("\"${{{variable}}}\"");
     }
-    let key = base64::engine::general_purpose::STANDARD.encode(*key);
-    create(secret_file, &format!("whsec_{key}\n")).inspect_err(|_| drop(fs::remove_file(file)))
+    if args.dual.is_on() {
+        args.dual
+            .check(file)
+            .map_err(|error| InitError::Dual(error.into()))?;
+        signing_key = generate(SIGNING_KEY, "")?;
+    }
+    // The configuration is private too, because the URL of the sink may contain a token.
+    files.insert(
+        0,
+        (
+            file.into(),
+            file::configuration(args, &sink_secret, &signing_key),
+        ),
+    );
+    for (written, (path, text)) in files.iter().enumerate() {
+        create(path, text).inspect_err(|_| {
+            files[..written]
+                .iter()
+                .for_each(|(path, _)| drop(fs::remove_file(path)));
+        })?;
+    }
+    Ok(())
 }
 
 /// Creates a file that only its owner can read.
@@ -118,81 +220,10 @@ fn create(path: &Path, text: &str) -> Result<(), InitError> {
     let mut options = OpenOptions::new();
     let options = options.write(true).create_new(true).mode(0o600);
     let mut file = options.open(path).map_err(failed)?;
-    let written = file.write_all(text.as_bytes()).map_err(failed);
-    written.inspect_err(|_| drop(fs::remove_file(path)))
-}
-
-fn configuration(args: &InitArgs, secret_file: &str) -> String {
-    let quoted = |text: &str| serde_json::Value::from(text).to_string();
-    let (source, provider) = (args.source(), &args.provider);
-    let is_github = provider == "github";
-    let mut text = String::from("# `ankusa config-reference` describes every key.\n");
-    let mut line = |setting: &str, comment: &str| match comment {
-        "" => text += &format!("{setting}\n"),
-        _ => text += &format!("{setting:<34} # {comment}\n"),
-    };
-    line("node: { cores: 2 }", "the default is every CPU");
-    // A segment must hold the largest body.
-    let segment = if is_github { 32 } else { 16 };
-    line(
-        &format!("wal: {{ segment_bytes: {segment}MiB }}"),
-        "keeps ./data small",
-    );
-    line("http: { ip: 127.0.0.1 }", "the default is every interface");
-    line(
-        "archive:",
-        "keeps bodies, so that hooks can be shown and resent",
-    );
-    line("  store: { type: local, root: ./data/archive }", "");
-    line("  retention_days: 7", "");
-    if let Some(url) = args.to.as_deref().and_then(|url| parse_url(url).ok()) {
-        let (host, is_needed) = match &url.host {
-            UrlHost::Name(name) => (name.clone(), !url.https || name == "localhost"),
-            UrlHost::Ip(ip) => (ip.to_string(), true),
-        };
-        let off = if is_needed { "" } else { "# " };
-        let setting = format!("{off}egress: {{ allow: [{}] }}", quoted(&host));
-        line(&setting, "permits a private address and plain HTTP");
-    }
-    line("sources:", "");
-    line(
-        &format!("  {}:", quoted(source)),
-        &format!("POST /webhooks/{source}"),
-    );
-    line(
-        &format!("    provider: {provider}"),
-        "sets the verification, dedupe key and response",
-    );
-    for (key, variable) in args.variables() {
-        line(
-            &format!("    {key}: \"${{{variable}}}\""),
-            "read from the environment",
-        );
-    }
-    if is_github {
-        line(
-            "    max_body_bytes: 25MiB",
-            "the largest payload that GitHub sends",
-        );
-    }
-    line("    sinks:", "");
-    match &args.to {
-        Some(url) => {
-            line("      - name: app", "");
-            line(
-                "        type: http",
-                "retries, and signs each delivery with the secret",
-            );
-            line(&format!("        url: {}", quoted(url)), "");
-            line(
-                &format!(
-                    "        secret: {}",
-                    quoted(&format!("${{file:{secret_file}}}"))
-                ),
-                "",
-            );
-        }
-        None => line("      - { type: file, path: ./delivered.ndjson }", ""),
-    }
-    text
+    let written = file
+        .write_all(text.as_bytes())
+        .and_then(|()| file.sync_all());
+    written
+        .map_err(failed)
+        .inspect_err(|_| drop(fs::remove_file(path)))
 }

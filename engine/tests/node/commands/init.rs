@@ -23,10 +23,24 @@ fn the_file_loads_without_warnings_once_the_printed_variables_are_set() {
     let mut secrets = std::collections::BTreeSet::new();
     for (provider, url) in [
         ("stripe", "http://127.0.0.1:8080/hooks"),
-        ("github", "https://app.example/a?b='c'"),
+        (
+            "github",
+            "https://app.example/a?b='c' --dual s3://hooks/code --node-id edge-1",
+        ),
         ("meta", "http://[::1]/"),
         ("google_pubsub", "http://app:8080"),
         ("sns", "https://localhost/"),
+        ("slack", "pull"),
+        ("paddle", "pull --dual s3://hooks"),
+        (
+            "shopify",
+            "pull --dual s3://hooks/a/b/ --endpoint https://127.0.0.1:9 --nats",
+        ),
+        #[cfg(feature = "kafka")]
+        (
+            "linear",
+            "pull --dual s3://hooks/a --region eu-west-1 --kafka 127.0.0.1:9,127.0.0.2:9",
+        ),
     ] {
         let (code, text) = init(
             &dir,
@@ -52,15 +66,30 @@ fn the_file_loads_without_warnings_once_the_printed_variables_are_set() {
             0o600
         );
         assert!(secrets.insert(fs::read(secret).unwrap()));
+        for (option, advice) in [
+            ("--dual", "Keep a copy"),
+            ("--kafka", "kafka-topics.sh"),
+            ("--nats", "stream add"),
+        ] {
+            assert_eq!(url.contains(option), text.contains(advice), "{text}");
+        }
+        if url.contains("--dual") {
+            let key = file.with_extension("signing-key");
+            assert_eq!(key.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+            assert!(secrets.insert(fs::read(key).unwrap()) && loaded.config.intake.is_some());
+        }
     }
 }
 
 #[test]
 fn nothing_is_overwritten_or_left_behind() {
-    for existing in ["ankusa.yml", "ankusa.sink-secret"] {
+    for existing in ["ankusa.yml", "ankusa.sink-secret", "ankusa.signing-key"] {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(existing), "mine").unwrap();
-        let (code, text) = init(&dir, "--provider stripe --to http://127.0.0.1:8080/");
+        let (code, text) = init(
+            &dir,
+            "--provider stripe --to http://127.0.0.1:8080/ --dual store",
+        );
         assert!(
             code == Some(1) && text.contains(&format!("{existing} exists already")),
             "{text}"
@@ -68,9 +97,16 @@ fn nothing_is_overwritten_or_left_behind() {
         for line in [
             "--provider strpe -c b.yml",
             "--provider stripe --to app:80 -c b.yml",
+            "--dual gs://hooks -c b.yml",
+            "--dual data/store -c b.yml",
         ] {
             assert_eq!(init(&dir, line).0, Some(64));
         }
+        assert!(
+            init(&dir, "--dual store --node-id A/B -c b.yml")
+                .1
+                .contains("intake.node_id")
+        );
         assert_eq!(
             fs::read_to_string(dir.path().join(existing)).unwrap(),
             "mine"

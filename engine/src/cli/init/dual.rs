@@ -1,0 +1,199 @@
+//! `init --dual`: the settings that keep the intake log, the backups and the archive off the host.
+
+use std::path::Path;
+
+use clap::Args;
+
+use super::file::{Lines, quoted};
+use crate::config::{self, Config, ConfigError, Env, shell_word};
+
+#[derive(Clone, Debug)]
+enum Store {
+    Directory(String),
+    Bucket { name: String, prefix: String },
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Dual mode")]
+pub(super) struct DualArgs {
+    /// Survive the loss of this host, with s3://BUCKET/PREFIX or a directory that is not on it
+    #[arg(long, value_name = "STORE", value_parser = store)]
+    dual: Option<Store>,
+    /// The region of the bucket [default: $AWS_REGION when the node starts]
+    #[arg(long, requires = "dual")]
+    region: Option<String>,
+    /// The URL of an S3-compatible service [default: $AWS_ENDPOINT_URL, or Amazon S3]
+    #[arg(long, value_name = "URL", requires = "dual")]
+    endpoint: Option<String>,
+    /// The ID of this node, which its replacement keeps [default: the host name]
+    #[arg(long, value_name = "ID", requires = "dual")]
+    node_id: Option<String>,
+    /// Keep the intake log in Kafka, for lower latency
+    #[arg(
+        long,
+        value_name = "HOST:PORT,...",
+        requires = "dual",
+        conflicts_with = "nats"
+    )]
+    #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1:9092")]
+    kafka: Option<String>,
+    /// Keep the intake log in NATS JetStream
+    #[arg(long, value_name = "URL,...", requires = "dual")]
+    #[arg(num_args = 0..=1, default_missing_value = "nats://127.0.0.1:4222")]
+    nats: Option<String>,
+}
+
+fn store(text: &str) -> Result<Store, &'static str> {
+    if let Some(rest) = text.strip_prefix("s3://") {
+        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        return Ok(Store::Bucket {
+            name: name.into(),
+            prefix: prefix.trim_matches('/').into(),
+        });
+    }
+    let text = text.strip_prefix("file://").unwrap_or(text);
+    if text.contains(":/") {
+        return Err(
+            "expected s3://BUCKET/PREFIX or a directory; give the URL of a service with --endpoint",
+        );
+    }
+    let path = std::path::absolute(text).map_err(|_| "expected a directory")?;
+    if std::path::absolute("data").is_ok_and(|data| path.starts_with(data)) {
+        return Err("./data is the node's data directory, which is lost with the host");
+    }
+    let path = path.to_str().ok_or("the path is not UTF-8")?;
+    Ok(Store::Directory(path.trim_end_matches('/').into()))
+}
+
+impl DualArgs {
+    pub(super) fn is_on(&self) -> bool {
+        self.dual.is_some()
+    }
+
+    fn endpoint(&self) -> Option<String> {
+        let in_env = std::env::var("AWS_ENDPOINT_URL")
+            .ok()
+            .filter(|url| !url.is_empty());
+        self.endpoint.clone().or(in_env)
+    }
+
+    /// The environment variable that the file needs for its store.
+    pub(super) fn variable(&self) -> Option<&'static str> {
+        let is_bucket = matches!(self.dual, Some(Store::Bucket { .. }));
+        (is_bucket && self.region.is_none() && self.endpoint().is_none()).then_some("AWS_REGION")
+    }
+
+    /// The value of a `store` key, below `part` of the store.
+    pub(super) fn store(&self, part: &str) -> Option<String> {
+        Some(match self.dual.as_ref()? {
+            Store::Directory(root) => format!(
+                "{{ type: local, root: {} }}",
+                quoted(&format!("{root}/{part}"))
+            ),
+            Store::Bucket { name, prefix } => {
+                let endpoint = self
+                    .endpoint()
+                    .map(|url| format!(", endpoint: {}", quoted(&url)));
+                let region = if endpoint.is_some() {
+                    "${AWS_REGION:-us-east-1}"
+                } else {
+                    "${AWS_REGION}"
+                };
+                format!(
+                    "{{ type: s3, s3: {{ bucket: {}, prefix: {}, region: {}{} }} }}",
+                    quoted(name),
+                    quoted(format!("{prefix}/{part}").trim_start_matches('/')),
+                    quoted(self.region.as_deref().unwrap_or(region)),
+                    endpoint.unwrap_or_default()
+                )
+            }
+        })
+    }
+
+    /// Adds `intake` and `backup`.
+    pub(super) fn write(&self, lines: &mut Lines, signing_key: &str, record_bytes: Option<u64>) {
+        let Some(store) = self.store("backups") else {
+            return;
+        };
+        lines.add("intake:", "confirms each hook before it is acknowledged");
+        if let Some(brokers) = &self.kafka {
+            lines.add("  type: kafka", "");
+            lines.add(&format!("  kafka: {{ brokers: {} }}", quoted(brokers)), "");
+        } else if let Some(url) = &self.nats {
+            lines.add("  type: jetstream", "");
+            lines.add(
+                &format!("  jetstream: {{ url: {}, stream: ankusa }}", quoted(url)),
+                "",
+            );
+        } else {
+            lines.add("  type: bucket", "the log is in backup.store");
+        }
+        let id = self
+            .node_id
+            .clone()
+            .unwrap_or_else(|| Config::tryout().node.name.to_lowercase());
+        lines.add(
+            &format!("  node_id: {}", quoted(&id)),
+            "unique per node; a replacement host keeps it",
+        );
+        if let Some(bytes) = record_bytes {
+            lines.add(
+                &format!("  max_record_bytes: {bytes}"),
+                "holds the largest body",
+            );
+        }
+        lines.add("backup:", "an empty data directory is restored at startup");
+        lines.add("  enabled: true", "");
+        lines.add("  max_age_ms: 1h", "an older backup is reported as stale");
+        lines.add(&format!("  store: {store}"), "");
+        lines.add(&format!("  signing_key: {signing_key}"), "");
+    }
+
+    /// Checks the arguments with the rules of the configuration.
+    pub(super) fn check(&self, file: &Path) -> Result<(), ConfigError> {
+        let mut lines = Lines(
+            "wal: { type: dual }\nsources: { a: { verify: none, sinks: [{ type: log }] } }\n"
+                .into(),
+        );
+        self.write(&mut lines, &"k".repeat(44), None);
+        config::load_bytes(
+            lines.0.as_bytes(),
+            file,
+            &Env::of(&[("AWS_REGION", "us-east-1")]),
+        )
+        .map(drop)
+    }
+
+    /// What must exist before the node starts.
+    pub(super) fn prerequisites(&self, record_bytes: Option<u64>) -> String {
+        let bytes = record_bytes.unwrap_or(10_000_000);
+        let mut text = match &self.dual {
+            None => String::new(),
+            Some(Store::Directory(root)) => {
+                format!("\n{root} must be on storage that survives the loss of this host.\n")
+            }
+            Some(Store::Bucket { name, .. }) => format!(
+                "\nThe bucket {name} must exist. The node uses AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,\n\
+                 or the role of its host. `ankusa doctor` checks the access.\n"
+            ),
+        };
+        if let Some(brokers) = &self.kafka {
+            text += &format!(
+                "\nCreate the topic:\n  kafka-topics.sh --bootstrap-server {} --create --topic ankusa.intake.default \\\n    \
+                 --partitions 16 --replication-factor 3 --config min.insync.replicas=2 \\\n    \
+                 --config unclean.leader.election.enable=false --config cleanup.policy=delete \\\n    \
+                 --config retention.ms=172800000 --config retention.bytes=-1 \\\n    \
+                 --config max.message.bytes={bytes} --config message.timestamp.type=LogAppendTime\n",
+                shell_word(brokers)
+            );
+        } else if let Some(url) = &self.nats {
+            text += &format!(
+                "\nGive three NATS servers `max_payload: {bytes}` and `sync_interval: always`, and create the stream:\n  \
+                 nats --server {} stream add ankusa --subjects 'ankusa.intake.default.>' \\\n    \
+                 --storage file --replicas 3 --retention limits --discard new --max-age 48h --defaults\n",
+                shell_word(url)
+            );
+        }
+        text
+    }
+}

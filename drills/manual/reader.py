@@ -57,6 +57,14 @@ def require_free(port: int) -> None:
             ) from None
 
 
+def is_free(port: int) -> bool:
+    try:
+        require_free(port)
+    except AssertionError:
+        return False
+    return True
+
+
 class Reader:
     """Runs a page's blocks in a directory that stands in for a clone."""
 
@@ -69,6 +77,7 @@ class Reader:
         self.terminals: dict[str, Terminal] = {}
         self.servers: dict[str, Terminal] = {}
         self.terminal = self.open("first")
+        self.has_background_node = False
         self.commands: list[str] = []
         """Every command of the page that has run."""
 
@@ -106,7 +115,7 @@ class Reader:
         for server, ports in PORTS.items():
             if server in self.servers:
                 assert self.servers[server].is_busy(), f"the {server} exited:\n{self.servers[server].transcript()}"
-            else:
+            elif not (server == "node" and self.has_background_node):
                 for port in ports:
                     require_free(port)
 
@@ -132,6 +141,14 @@ class Reader:
                 self.terminal.serve(command)
                 self.servers[server] = self.terminal
                 return
+        if command.endswith(" &"):
+            self.has_background_node = True
+        if command == "kill -9 $!":
+            # A reader types the next command after the process has ended.
+            self.terminal.run(command + "; wait")
+            wait_until(lambda: all(map(is_free, PORTS["node"])), self.terminal.transcript)
+            self.has_background_node = False
+            return
         if command.startswith("tail "):
             wait_until(lambda: self.prints_something(command), self.terminal.transcript)
             return

@@ -31,7 +31,7 @@ class Pages(unittest.TestCase):
         self.assertEqual(commands[-1], "drills/check")
 
     def test_the_first_hook_of_the_readme_keeps_its_body_and_can_be_resent(self) -> None:
-        start, _ = (REPOSITORY / "README.md").read_text().split("\n## Receive real webhooks\n")
+        start, _ = (REPOSITORY / "README.md").read_text().split("\n## Lose the host\n")
         lines = [
             'export PATH="$PWD/target/release:$PATH"',
             "until ankusa status --json | grep -Eq '\"hooks\": ?0,'; do sleep 0.1; done",

@@ -1,0 +1,16 @@
+# Dual mode on one machine, for the README. ./demo/bucket stands in for storage that survives the host.
+# For production, run `ankusa init --dual`.
+node: { data_dir: ./demo/data, cores: 1 }
+http: { ip: 127.0.0.1 }
+wal: { type: dual, segment_bytes: 16MiB }
+intake: { type: bucket, node_id: demo }
+backup:
+  enabled: true
+  max_age_ms: 1h
+  store: { type: local, root: ./demo/bucket }
+  signing_key: only-for-the-demonstration
+sources:
+  demo:
+    verify: { type: none }
+    sinks:
+      - { type: file, path: ./demo/delivered.ndjson, paused: "${PAUSED:-false}" }

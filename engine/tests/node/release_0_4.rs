@@ -91,6 +91,11 @@ fn an_upgraded_node_reads_its_store_and_history() {
         list(&node, "/v1/events?source=burst", "dedupe_key state group"),
         json!([["newer", "delivered", "a"], ["older", "superseded", "a"]])
     );
+
+    let batches = || list(&node, "/v1/events?source=batch", "batch_id");
+    let erase = format!("hook erase {} --yes", batches()[0][0].as_str().unwrap());
+    super::commands::expect(&node, &erase, 0, &["Erased 4 hooks"]);
+    assert_eq!(batches(), json!([]));
 }
 
 #[test]

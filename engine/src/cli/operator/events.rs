@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ankusa_wal::HookId;
 use serde_json::{Value, json};
 
 use super::filters::{Page, confirm_deletion, counted};
@@ -14,7 +15,8 @@ use crate::cli::admin_client::{CallError, Response};
 use crate::cli::output::{date, is_narrow, last_result, path, short_date, table, text};
 use crate::cli::progress::Progress;
 use crate::cli::scope::{self, node_of};
-use crate::platform::escape;
+use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::{element_id, escape};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How far back a poll looks. A hook is listed when it is committed, which is later than its time.
@@ -27,6 +29,8 @@ const TAIL_MAX: usize = 10_000;
 /// The hooks that one command erases, and that one request does.
 const ERASE_MAX: usize = 100_000;
 const ERASE_BATCH: usize = 100;
+/// How long after its request an element that release 0.4.0 stored is looked for.
+const ELEMENT_DELAY_MS: u64 = 600_000;
 
 #[derive(Debug, clap::Args)]
 pub struct EraseArgs {
@@ -146,6 +150,62 @@ fn to_erase(
     Ok((ids.into_iter().rev().collect(), is_complete))
 }
 
+/// Adds the elements of requests that release 0.4.0 has split. Their ids are not derived from that of the
+/// request, so its erasure does not cover them. Returns whether the search was complete.
+fn add_old_elements(context: &Context<'_>, ids: &mut Vec<String>) -> Result<bool, Failure> {
+    let (mut elements, mut is_complete) = (BTreeSet::new(), true);
+    let requests = ids.iter().filter_map(|id| HookId::parse(id));
+    for request in requests.filter(|id| !element_id::is_derived(*id)) {
+        match old_elements(context, request) {
+            Ok((found, is_all)) => {
+                elements.extend(found);
+                is_complete &= is_all;
+            }
+            Err(Failure::Admin(CallError::Refused {
+                status: 404 | 409, ..
+            })) => {
+                eprintln!(
+                    "note: without a history, the id of a batch does not cover elements that release 0.4.0 stored"
+                );
+                break;
+            }
+            // The named hooks are still erased.
+            Err(Failure::Admin(error @ CallError::Refused { status: 503, .. })) => {
+                eprintln!("warning: cannot search for the elements of {request}: {error}");
+                is_complete = false;
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    elements.retain(|id| !ids.contains(id));
+    ids.extend(elements);
+    Ok(is_complete)
+}
+
+fn old_elements(context: &Context<'_>, request: HookId) -> Result<(Vec<String>, bool), Failure> {
+    let is_covered =
+        |id: &str| HookId::parse(id).is_some_and(|id| element_id::covers(&[request], id));
+    let at_ms = received_ms(&request.0);
+    let mut filter = Filter {
+        since: Some(at_ms),
+        until: Some(at_ms),
+        ..Filter::default()
+    };
+    // Usually it is a hook itself, or has derived elements. One from quarantine may have been split later.
+    let same_time = collect(context, filter.clone().into(), ERASE_BATCH, None)?.body;
+    if same_time
+        .items
+        .iter()
+        .any(|item| is_covered(&item.id) && item.reason.is_none())
+    {
+        return Ok((Vec::new(), true));
+    }
+    (filter.batch, filter.until) = (Some(request.to_string()), Some(at_ms + ELEMENT_DELAY_MS));
+    let (mut ids, is_complete) = to_erase(context, filter, None)?;
+    ids.retain(|id| !is_covered(id));
+    Ok((ids, is_complete))
+}
+
 fn note_other_writers(nodes: &[String]) {
     if !nodes.is_empty() {
         eprintln!(
@@ -162,7 +222,7 @@ pub(super) fn erase(
     mut filter: Filter,
     args: &EraseArgs,
 ) -> Result<(), Failure> {
-    let mut is_complete = true;
+    let is_complete;
     match (ids.is_empty(), filter == Filter::default()) {
         (true, true) => {
             return Err(Failure::Usage(
@@ -170,7 +230,7 @@ pub(super) fn erase(
             ));
         }
         (false, false) => return Err(Failure::Usage("hook ids cannot be combined with a filter")),
-        (false, true) => {}
+        (false, true) => is_complete = add_old_elements(context, &mut ids)?,
         (true, false) => {
             if args.key.is_some() {
                 context.resolve_tenant(&mut filter.names)?;

@@ -11,15 +11,17 @@ import hashlib
 import hmac
 import json
 import os
+import re
 import sys
+import threading
 import time
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
-FORWARD_SECONDS = 30
-LEASE_SECONDS = 60
+CALL_SECONDS = 30
+LEASE_SECONDS = 15
 # The x-ankusa-* header for each field of the message.
 FIELDS = {"source_id": "source", "tenant_id": "tenant", "sha256": "body-sha256"} | {
     name: name.replace("_", "-")
@@ -38,8 +40,20 @@ def parse_url(text: str) -> SplitResult:
     return url
 
 
+def parse_target(text: str) -> SplitResult:
+    return parse_url(text if re.match(r"\w+://", text) else f"http://{text}")
+
+
+def parse_timeout(text: str) -> float:
+    match = re.fullmatch(r"(\d+)(ms|s|m|h)", text)
+    seconds = int(match[1]) * {"ms": 0.001, "s": 1, "m": 60, "h": 3600}[match[2]] if match else 0
+    if not 0 < seconds <= 11 * 3600:
+        raise argparse.ArgumentTypeError("expected a duration of at most 11h, such as 30s or 10m")
+    return seconds
+
+
 def connect(url: SplitResult) -> HTTPConnection:
-    connection = (HTTPSConnection if url.scheme == "https" else HTTPConnection)(url.netloc, timeout=FORWARD_SECONDS)
+    connection = (HTTPSConnection if url.scheme == "https" else HTTPConnection)(url.netloc, timeout=CALL_SECONDS)
     try:
         connection.connect()
     except OSError as error:
@@ -47,9 +61,10 @@ def connect(url: SplitResult) -> HTTPConnection:
     return connection
 
 
-def post(url: SplitResult, path: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
+def post(url: SplitResult, path: str, headers: dict[str, str], body: bytes, timeout: float = CALL_SECONDS) -> tuple[int, bytes]:
     valid = {name: value.encode() for name, value in headers.items() if all(c >= " " or c == "\t" for c in value)}
     with closing(connect(url)) as connection:
+        connection.sock.settimeout(timeout)
         connection.request("POST", path, body, valid)
         response = connection.getresponse()
         return response.status, response.read()
@@ -94,7 +109,15 @@ def headers_of(hook: Any, body: bytes, attempt: str, key: bytes) -> dict[str, st
     }
 
 
-def forward_next(queue: SplitResult, target: SplitResult, secret: str, key: bytes) -> None:
+def extend_lease(queue: SplitResult, secret: str, receipt: str, done: threading.Event) -> None:
+    while not done.wait(LEASE_SECONDS / 3):
+        try:
+            call(queue, secret, "ChangeMessageVisibility", ReceiptHandle=receipt, VisibilityTimeout=LEASE_SECONDS)
+        except (OSError, HTTPException, Refused) as error:
+            print(f"cannot extend the lease: {error}", file=sys.stderr)
+
+
+def forward_next(queue: SplitResult, target: SplitResult, secret: str, key: bytes, timeout: float) -> None:
     # A receive while the target is down would use up the hook's attempts.
     connect(target).close()
     reply = call(queue, secret, "ReceiveMessage", WaitTimeSeconds=20, VisibilityTimeout=LEASE_SECONDS)
@@ -102,27 +125,32 @@ def forward_next(queue: SplitResult, target: SplitResult, secret: str, key: byte
         hook, started = json.loads(message["Body"]), time.monotonic()
         body = base64.b64decode(hook["body_base64"])
         headers = headers_of(hook, body, message["Attributes"]["ApproximateReceiveCount"], key)
+        receipt, done = message["ReceiptHandle"], threading.Event()
+        threading.Thread(target=extend_lease, args=(queue, secret, receipt, done), daemon=True).start()
         try:
-            status, _ = post(target, (target.path or "/") + (target.query and f"?{target.query}"), headers, body)
-            result = str(status)
+            status, answer = post(target, (target.path or "/") + (target.query and f"?{target.query}"), headers, body, timeout)
+            result, text = str(status), answer[:1024].decode(errors="replace")
         except (OSError, HTTPException) as error:
-            status, result = 0, str(error)
-        took_ms, receipt = int((time.monotonic() - started) * 1000), message["ReceiptHandle"]
+            status, result, text = 0, str(error), ""
+        done.set()
+        took_ms = int((time.monotonic() - started) * 1000)
+        response = {"Status": status, "Text": text if status else result, "TimedOut": "timed out" in result}
         try:
             if 200 <= status < 300:
-                call(queue, secret, "DeleteMessage", ReceiptHandle=receipt)
+                call(queue, secret, "DeleteMessage", ReceiptHandle=receipt, HandlerResponse=response)
             else:
-                call(queue, secret, "ChangeMessageVisibility", ReceiptHandle=receipt, VisibilityTimeout=0)
+                call(queue, secret, "ChangeMessageVisibility", ReceiptHandle=receipt, VisibilityTimeout=0, HandlerResponse=response)
         except (OSError, HTTPException, Refused) as error:
             print(f"the hook will be sent again: {error}", file=sys.stderr)
         line = [time.strftime("%H:%M:%SZ", time.gmtime()), hook["id"], hook.get("event_type", "-"), result, f"{took_ms} ms"]
-        print(ascii("  ".join(line))[1:-1], flush=True)
+        print(ascii("  ".join([*line, " ".join(text.split())]).rstrip())[1:-1], flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--queue", required=True, type=parse_url, help="https://HOST:PORT/TENANT/SOURCE/SINK")
-    parser.add_argument("--forward-to", required=True, type=parse_url, help="the URL that receives the hooks")
+    parser.add_argument("--forward-to", required=True, type=parse_target, help="the URL that receives the hooks")
+    parser.add_argument("--timeout", default="1h", type=parse_timeout, help="how long to wait for the handler (default: 1h)")
     args, secret = parser.parse_args(), os.environ.get("PULL_SECRET", "").strip()
     try:
         key = base64.urlsafe_b64decode(secret.removeprefix("whsec_") + "==")
@@ -134,7 +162,7 @@ def main() -> None:
     last_error = ""
     while True:
         try:
-            forward_next(args.queue, args.forward_to, secret, key)
+            forward_next(args.queue, args.forward_to, secret, key, args.timeout)
             last_error = ""
         except Refused as error:
             sys.exit(str(error))

@@ -17,9 +17,13 @@ use crate::platform::{escape, http_client};
 use crate::pull;
 
 const SECRET_VARIABLE: &str = "PULL_SECRET";
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longer than a forward, and than a long poll.
-const LEASE: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longer than a long poll.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Extended while the handler runs. It is short, because a hook waits for its end after Ctrl-C.
+const LEASE: Duration = Duration::from_secs(15);
+/// Limit on the part of a response that is printed and recorded.
+const RESPONSE_BYTES_MAX: usize = 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The header for each field of the message.
@@ -43,13 +47,30 @@ const HEADERS: [(&str, &str); 15] = [
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ListenArgs {
-    /// The URL that receives the hooks, signed with the sink's secret
-    #[arg(long, value_name = "URL", value_parser = parse_url)]
+    /// The URL that receives the hooks, signed with the sink's secret. Without a scheme, it is HTTP
+    #[arg(long, value_name = "URL", value_parser = |text: &str| parse_url(&with_scheme(text)))]
     forward_to: SinkUrl,
     /// The queue, as https://HOST:PORT/TENANT/SOURCE/SINK, with its secret in $PULL_SECRET
     /// [default: the only pull sink of the configuration file]
     #[arg(long, value_name = "URL", value_parser = parse_url)]
     queue: Option<SinkUrl>,
+    /// How long to wait for the handler, for example at a breakpoint. At most 11h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_timeout)]
+    timeout: Duration,
+}
+
+fn with_scheme(url: &str) -> String {
+    match url.split_once("://") {
+        Some((scheme, _)) if !scheme.contains(['/', '?']) => url.into(),
+        _ => format!("http://{url}"),
+    }
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, ListenError> {
+    config::parse_duration_ms(text)
+        .filter(|ms| text.ends_with(char::is_alphabetic) && (1..=11 * 3_600_000).contains(ms))
+        .map(Duration::from_millis)
+        .ok_or(ListenError::Timeout)
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +87,8 @@ enum ListenError {
     TargetDown(String),
     #[error("the queue has a message that is not a hook")]
     NotAHook,
+    #[error("expected a duration of at most 11h, such as 30s or 10m")]
+    Timeout,
     #[error(transparent)]
     Config(#[from] config::ConfigError),
     #[error(transparent)]
@@ -78,6 +101,7 @@ struct Listener {
     client: reqwest::Client,
     queue: SinkUrl,
     target: SinkUrl,
+    timeout: Duration,
     secret: Secret,
     /// `None` if the secret has the format of a provider.
     signing_key: Option<hmac::Key>,
@@ -146,13 +170,14 @@ impl Listener {
         let client = http_client::builder(None)?
             .no_proxy()
             .pool_max_idle_per_host(0)
-            .timeout(LEASE);
+            .timeout(CALL_TIMEOUT);
         Ok(Listener {
             client: client
                 .user_agent(concat!("ankusa/", env!("CARGO_PKG_VERSION")))
                 .build()?,
             queue,
             target: args.forward_to,
+            timeout: args.timeout,
             secret,
             signing_key: key.map(|key| hmac::Key::new(hmac::HMAC_SHA256, &key)),
         })
@@ -193,7 +218,7 @@ impl Listener {
             config::UrlHost::Ip(ip) => ip.to_string(),
         };
         let probe = tokio::net::TcpStream::connect((host, self.target.port));
-        if !matches!(timeout(FORWARD_TIMEOUT, probe).await, Ok(Ok(_))) {
+        if !matches!(timeout(CONNECT_TIMEOUT, probe).await, Ok(Ok(_))) {
             return Err(ListenError::TargetDown(self.target.origin()));
         }
         let input = json!({ "WaitTimeSeconds": 20, "VisibilityTimeout": LEASE.as_secs() });
@@ -216,16 +241,28 @@ impl Listener {
             .request(method_of(&hook), self.url_of(&hook))
             .headers(headers)
             .body(body);
-        let status = request
-            .timeout(FORWARD_TIMEOUT)
-            .send()
-            .await
-            .map(|response| response.status());
-        let (took_ms, mut input) = (
+        let receipt = &message["ReceiptHandle"];
+        let extend = async {
+            loop {
+                sleep(LEASE / 3).await;
+                let input =
+                    json!({ "ReceiptHandle": receipt, "VisibilityTimeout": LEASE.as_secs() });
+                if let Err(error) = self.call("ChangeMessageVisibility", input).await {
+                    eprintln!("ankusa: cannot extend the lease: {error}");
+                }
+            }
+        };
+        let result = futures_lite::future::or(send(request.timeout(self.timeout)), extend).await;
+        let (took_ms, timed_out) = (
             started.elapsed().as_millis(),
-            json!({ "ReceiptHandle": message["ReceiptHandle"] }),
+            result.as_ref().is_err_and(reqwest::Error::is_timeout),
         );
-        let action = if status.as_ref().is_ok_and(|status| status.is_success()) {
+        let (status, reason) = result.unwrap_or_else(|error| (0, http_client::cause(&error)));
+        let mut input = json!({
+            "ReceiptHandle": receipt,
+            "HandlerResponse": { "Status": status, "Text": reason, "TimedOut": timed_out },
+        });
+        let action = if (200..300).contains(&status) {
             "DeleteMessage"
         } else {
             input["VisibilityTimeout"] = 0.into();
@@ -234,17 +271,20 @@ impl Listener {
         if let Err(error) = self.call(action, input).await {
             eprintln!("ankusa: the hook will be sent again: {error}");
         }
+        let (result, body) = match status {
+            0 => (reason, String::new()),
+            _ => (
+                status.to_string(),
+                Vec::from_iter(reason.split_whitespace()).join(" "),
+            ),
+        };
         let line = format!(
-            "{}  {}  {}  {}  {took_ms} ms",
+            "{}  {}  {}  {result}  {took_ms} ms  {body}",
             jiff::Timestamp::now().strftime("%H:%M:%SZ"),
             text(&hook["id"]),
             hook["event_type"].as_str().unwrap_or("-"),
-            status.map_or_else(
-                |error| http_client::cause(&error),
-                |status| status.as_str().into()
-            ),
         );
-        Ok(writeln!(out, "{}", escape::text(&line, &[]))?)
+        Ok(writeln!(out, "{}", escape::text(line.trim_end(), &[]))?)
     }
 
     fn headers(&self, hook: &Value, body: &[u8], attempt: &str) -> HeaderMap {
@@ -333,6 +373,25 @@ fn method_of(hook: &Value) -> http::Method {
     text(&hook["request"]["method"])
         .parse()
         .unwrap_or(http::Method::POST)
+}
+
+/// The status of the response, and the start of its body.
+async fn send(request: reqwest::RequestBuilder) -> reqwest::Result<(u16, String)> {
+    let (mut response, mut body) = (request.send().await?, Vec::new());
+    // The status decides the attempt, also if the body never ends.
+    let read = async {
+        while body.len() < RESPONSE_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            body.extend_from_slice(&chunk);
+        }
+    };
+    let _ = timeout(Duration::from_secs(1), read).await;
+    body.truncate(RESPONSE_BYTES_MAX);
+    Ok((
+        response.status().as_u16(),
+        String::from_utf8_lossy(&body).into_owned(),
+    ))
 }
 
 fn text(value: &Value) -> &str {

@@ -11,18 +11,21 @@ use http::Request;
 use serde_json::{Value, json};
 
 use super::peers::{FORWARDED, Peer};
-use super::protocol::{self, BATCH_MAX, Entry, Input, PullError, within};
+use super::protocol::{self, ACCOUNT, BATCH_MAX, Entry, Input, PullError, within};
 use super::signature::{self, header};
-use super::{Port, activity};
-use crate::delivery::sinks::pull::{LeaseError, Queue};
+use super::{Port, activity, handle};
+use crate::config::sink_types::pull::Pull;
+use crate::delivery::dispatch::lease::{LeaseError, Settlement};
+use crate::delivery::sinks::pull::Queue;
 use crate::platform::system::lock;
 
 const WAIT_SECONDS_MAX: u64 = 20;
 /// How often a long poll asks the other nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const COUNTS: [&str; 2] = [
+const COUNTS: [&str; 3] = [
     "ApproximateNumberOfMessages",
     "ApproximateNumberOfMessagesNotVisible",
+    "ApproximateNumberOfMessagesDelayed",
 ];
 
 /// An authenticated request.
@@ -31,7 +34,9 @@ struct Call<'a> {
     request: &'a Request<Bytes>,
     input: Input,
     queue: Arc<Queue>,
-    default_lease: Duration,
+    sink: Pull,
+    /// The index of the consumer's secret. It signs the receipts, so that they outlast the removal of another.
+    secret: usize,
     is_forwarded: bool,
     peers: Vec<Peer>,
 }
@@ -75,13 +80,15 @@ impl<'a> Call<'a> {
         let secrets = sink.as_ref().map_or(&[][..], |sink| &sink.secrets);
         let clock = &port.queues.clock;
         let now = jiff::Timestamp::from_millisecond(clock.system().wall_ms() as i64);
-        if let Err(error) = signature::verify(request, secrets, now.unwrap_or_default()) {
-            if sink.is_some() && header(request, "x-amz-target") == Some("AmazonSQS.ReceiveMessage")
-            {
-                lock(&port.queues.get(name).usage).note_refusal(clock.now(), error.to_string());
-            }
-            return Err(error);
-        }
+        let secret =
+            signature::verify(request, secrets, now.unwrap_or_default()).inspect_err(|error| {
+                if sink.is_some()
+                    && header(request, "x-amz-target") == Some("AmazonSQS.ReceiveMessage")
+                {
+                    lock(&port.queues.get(name.clone()).usage)
+                        .note_refusal(clock.now(), error.to_string());
+                }
+            })?;
         if header(request, FORWARDED).is_some_and(|id| id != port.peers.own_id()) {
             return Err(PullError::WrongNode);
         }
@@ -90,7 +97,8 @@ impl<'a> Call<'a> {
             port,
             request,
             input,
-            default_lease: sink.ok_or(PullError::Denied)?.lease,
+            sink: sink.ok_or(PullError::Denied)?,
+            secret,
             queue: port.queues.get(name),
             is_forwarded,
             peers: if is_forwarded {
@@ -130,7 +138,7 @@ impl<'a> Call<'a> {
         let lease = input
             .single
             .visibility_timeout
-            .map_or(Ok(self.default_lease), |_| input.single.lease())?;
+            .map_or(Ok(self.sink.lease), |_| input.single.lease())?;
         let until = self.port.queues.clock.now()
             + Duration::from_secs(if self.is_forwarded { 0 } else { wait_s });
         let (nodes, own_id, mut wait) = (
@@ -149,10 +157,14 @@ impl<'a> Call<'a> {
                 if let Some(peer) = self.peers.get(turn % nodes) {
                     reply = self.ask(peer).await;
                 } else {
-                    let leased = self.queue.receive(count as usize, lease, wait).await;
+                    let leased = self
+                        .queue
+                        .receive(count as usize, lease, wait, self.sink.leases_max)
+                        .await;
+                    let secret = &self.sink.secrets[self.secret];
                     let messages = leased
                         .iter()
-                        .map(|(receipt, offer)| protocol::message(own_id, *receipt, offer));
+                        .map(|offer| protocol::message(own_id, &self.queue.name, secret, offer));
                     reply["Messages"] = messages.collect();
                 }
                 if reply["Messages"][0].is_object() {
@@ -180,13 +192,10 @@ impl<'a> Call<'a> {
             return Err(PullError::SameIds);
         }
         let mut results =
-            Vec::from_iter(entries.iter().map(|entry| self.settle_here(entry, deletes)));
+            join_all(entries.iter().map(|entry| self.settle_here(entry, deletes))).await;
         for peer in &self.peers {
-            let is_of_peer = |at: &usize| {
-                entries[*at]
-                    .receipt()
-                    .is_some_and(|(_, node)| node == peer.id)
-            };
+            let is_of_peer =
+                |at: &usize| handle::node(&entries[*at].receipt_handle) == Some(peer.id.as_str());
             let foreign = Vec::from_iter((0..entries.len()).filter(is_of_peer));
             if !foreign.is_empty() {
                 let reply = self
@@ -216,30 +225,35 @@ impl<'a> Call<'a> {
         Ok(json!({ "Successful": successful, "Failed": failed }))
     }
 
-    fn settle_here(&self, entry: &Entry, deletes: bool) -> Result<(), PullError> {
-        let own = entry
-            .receipt()
-            .filter(|(_, node)| *node == self.port.peers.own_id());
-        let (receipt, _) = own.ok_or(LeaseError::Unknown)?;
+    async fn settle_here(&self, entry: &Entry, deletes: bool) -> Result<(), PullError> {
+        let receipt = handle::verify(&entry.receipt_handle, &self.queue.name, &self.sink.secrets);
         let length = (!deletes).then(|| entry.lease()).transpose()?;
-        Ok(self.queue.update(|leases| match length {
-            Some(length) => leases.change(receipt, length, self.port.queues.clock.now()),
-            None => leases.delete(receipt),
-        })?)
+        let request = Settlement {
+            receipt: receipt.ok_or(LeaseError::Unknown)?,
+            length_ms: length.map(|length| length.as_millis() as u64),
+            response: entry.response(),
+        };
+        // If the other node is stopped or gone, a delete has no effect, and the message is offered again.
+        if handle::node(&entry.receipt_handle) != Some(self.port.peers.own_id()) {
+            return Ok(request.without_message()?);
+        }
+        Ok(self
+            .port
+            .shards
+            .settle(&self.port.queues.clock, &self.queue, request)
+            .await?)
     }
 
     async fn attributes(self) -> Value {
         let others = join_all(self.peers.iter().map(|peer| self.ask(peer))).await;
-        let leased = self.queue.update(|leases| leases.leased()) as u64;
-        let waiting = lock(&self.queue.usage).backlog();
+        let leased = self.queue.demand.leased() as u64;
+        let waiting = lock(&self.queue.usage).backlog().saturating_sub(leased);
+        let delayed = waiting.min(lock(&self.queue.usage).delayed.values().sum());
         let mut attributes = json!({
-            "QueueArn": format!("arn:aws:sqs:ankusa:000000000000:{}", self.queue.name.join(".")),
-            "VisibilityTimeout": self.default_lease.as_secs().to_string(),
+            "QueueArn": format!("arn:aws:sqs:ankusa:{ACCOUNT}:{}", self.queue.name.join(".")),
+            "VisibilityTimeout": self.sink.lease.as_secs().to_string(),
         });
-        for (name, own) in COUNTS
-            .into_iter()
-            .zip([waiting.saturating_sub(leased), leased])
-        {
+        for (name, own) in COUNTS.into_iter().zip([waiting - delayed, leased, delayed]) {
             let counts = others
                 .iter()
                 .filter_map(|reply| reply["Attributes"][name].as_str()?.parse().ok());
@@ -266,7 +280,9 @@ fn result_in(reply: &Value, entry: &Entry) -> Result<(), PullError> {
     match (find("Successful"), find("Failed")) {
         (Some(_), _) => Ok(()),
         (_, Some(failed)) if failed["Code"] == unknown.kind().1 => Err(unknown),
-        (_, Some(_)) => entry.lease().and(Err(LeaseError::TooLong.into())),
+        (_, Some(failed)) if failed["SenderFault"] == true => {
+            entry.lease().and(Err(LeaseError::TooLong.into()))
+        }
         _ => Err(PullError::Peer),
     }
 }

@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const SCAN_ROWS_MAX: usize = 4096;
 
 /// Runs until the core stops.
-pub(crate) async fn watch(core: Rc<Core>, port: Arc<Port>) {
+pub(super) async fn watch(core: Rc<Core>, port: Arc<Port>) {
     let (host, mut logged) = (&*core.host, BTreeSet::new());
     // Each check of the other nodes allows one scan.
     let mut used_checks = BTreeMap::new();
@@ -79,7 +79,12 @@ fn count<D: Disk>(shard: &Shard<D>, queue: &Queue) -> Option<SinkNo> {
     );
     let sink = state.names().find(tenant, source, sink)?;
     let waiting = state.sink_counts(sink).waiting;
-    lock(&queue.usage).waiting.insert(shard.id.0, waiting);
+    let (ready, leased) = shard.dispatch.sink_load(sink);
+    let mut usage = lock(&queue.usage);
+    usage.waiting.insert(shard.id.0, waiting);
+    usage
+        .delayed
+        .insert(shard.id.0, waiting.saturating_sub((ready + leased).into()));
     (waiting > 0).then_some(sink)
 }
 

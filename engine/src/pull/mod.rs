@@ -5,22 +5,24 @@
 
 mod actions;
 mod activity;
+mod handle;
 mod idle;
 mod peers;
 mod protocol;
 mod server;
+mod shards;
 mod signature;
 #[cfg(test)]
 mod simulated;
 mod transport;
 mod warnings;
 
-pub(crate) use idle::watch;
 #[cfg(test)]
 pub(crate) use server::respond;
 pub(crate) use signature::signed;
 pub(crate) use warnings::warnings;
 
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -28,12 +30,13 @@ use std::time::Duration;
 use ankusa_net::tls::CurrentIdentity;
 
 use self::peers::Peers;
+use self::shards::Shards;
 use self::transport::Transport;
 use crate::config::Config;
-use crate::config::descriptors::Shares;
 use crate::config::sink_types::pull::PullPort;
+use crate::cores::Core;
 use crate::cores::outside::Outside;
-use crate::delivery::sinks::pull::{Leases, Queues};
+use crate::delivery::sinks::pull::{Offers, Queues};
 use crate::fleet::Fleet;
 use crate::platform::system::lock;
 
@@ -54,10 +57,16 @@ pub(crate) enum PortError {
 pub(crate) struct Port {
     config: Mutex<Arc<Config>>,
     queues: Arc<Queues>,
-    shares: Shares,
+    shards: Shards,
     peers: Peers,
     identity: Option<CurrentIdentity>,
     is_serving: AtomicBool,
+}
+
+/// Does a core's work for the port, until the core stops.
+pub(crate) async fn watch(core: Rc<Core>, port: Arc<Port>) {
+    let idle = idle::watch(Rc::clone(&core), Arc::clone(&port));
+    futures_lite::future::or(port.shards.serve(&core), idle).await;
 }
 
 impl Port {
@@ -80,19 +89,17 @@ impl Port {
         transport: Transport,
     ) -> Arc<Port> {
         let queues = outside.files.pull_queues();
-        let port = Arc::new(Port {
+        Arc::new(Port {
             config: Mutex::new(Arc::clone(config)),
             peers: Peers::new(transport, queues.clock.clone()),
             queues,
-            shares: outside.shares,
+            shards: Shards::default(),
             identity,
             is_serving: AtomicBool::new(false),
-        });
-        port.reload(config);
-        port
+        })
     }
 
-    /// Expires leases and finds idle queues, until the process ends.
+    /// Expires offers and finds idle queues, until the process ends.
     async fn maintain(&self) {
         let sweep = async {
             loop {
@@ -112,20 +119,16 @@ impl Port {
     }
 
     pub(crate) fn reload(&self, config: &Arc<Config>) {
-        self.queues.set_limits(
-            self.shares.inflight(config),
-            config.dispatch.max_inflight_bytes,
-        );
         *lock(&self.config) = Arc::clone(config);
     }
 
-    /// Ends all leases, so that a shutdown does not wait for consumers.
+    /// Withdraws all offers, so that a shutdown does not wait for consumers.
     pub(crate) fn stop(&self) {
         self.is_serving.store(false, Ordering::SeqCst);
         self.queues
             .all()
             .iter()
-            .for_each(|queue| queue.update(Leases::close));
+            .for_each(|queue| queue.update(Offers::close));
     }
 
     fn config(&self) -> Arc<Config> {

@@ -8,12 +8,19 @@ use md5::{Digest, Md5};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::config::is_name;
+use super::handle;
 use crate::config::sink_types::pull::LEASE_MAX;
-use crate::delivery::sinks::pull::{LeaseError, Offer, QueueName, Receipt};
+use crate::config::{Secret, is_name};
+use crate::delivery::dispatch::Cause;
+use crate::delivery::dispatch::lease::{LeaseError, Receipt};
+use crate::delivery::sinks::pull::{Offer, QueueName};
 
 pub(super) const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
 pub(super) const BATCH_MAX: u64 = 10;
+/// The account in the ARN of a queue.
+pub(super) const ACCOUNT: &str = "000000000000";
+/// Limit on the characters of a handler's response that are recorded.
+const RESPONSE_CHARS_MAX: usize = 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PullError {
@@ -30,7 +37,7 @@ pub(super) enum PullError {
     #[error("The request body is not valid: {0}.")]
     Json(#[from] serde_json::Error),
     #[error(
-        "The queue URL must end with /TENANT/SOURCE/SINK, and a queue name must be TENANT.SOURCE.SINK."
+        "The queue URL must end with /TENANT/SOURCE/SINK or /000000000000/TENANT.SOURCE.SINK, and a queue name must be TENANT.SOURCE.SINK."
     )]
     QueueName,
     #[error("{name} must be from {min} to {max}.")]
@@ -68,13 +75,16 @@ impl PullError {
             PullError::QueueName => invalid("QueueDoesNotExist"),
             PullError::SameIds => invalid("BatchEntryIdsNotDistinct"),
             PullError::Lease(LeaseError::Unknown) => invalid("ReceiptHandleIsInvalid"),
-            PullError::Json(_) | PullError::Range { .. } | PullError::Lease(_) => {
-                invalid("InvalidParameterValue")
-            }
+            PullError::Json(_)
+            | PullError::Range { .. }
+            | PullError::Lease(LeaseError::TooLong) => invalid("InvalidParameterValue"),
             PullError::Unsigned => (StatusCode::FORBIDDEN, "IncompleteSignature"),
             PullError::Clock => (StatusCode::FORBIDDEN, "RequestExpired"),
             PullError::Denied => (StatusCode::FORBIDDEN, "SignatureDoesNotMatch"),
-            PullError::NotServing | PullError::Peer | PullError::WrongNode => {
+            PullError::NotServing
+            | PullError::Peer
+            | PullError::WrongNode
+            | PullError::Lease(LeaseError::Busy) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
             }
         }
@@ -102,8 +112,19 @@ pub(super) struct Input {
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Entry {
     pub(super) id: String,
-    receipt_handle: String,
+    pub(super) receipt_handle: String,
     pub(super) visibility_timeout: Option<u64>,
+    handler_response: Option<HandlerResponse>,
+}
+
+/// An addition to the protocol, with which `ankusa listen` reports an attempt.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct HandlerResponse {
+    status: u16,
+    /// The body, or without a status the error.
+    text: String,
+    timed_out: bool,
 }
 
 impl Input {
@@ -111,6 +132,11 @@ impl Input {
         let name = match &self.queue_url {
             Some(url) => url.splitn(4, '/').nth(3).unwrap_or_default(),
             None => &self.queue_name,
+        };
+        // A tenant can have the name of the account.
+        let name = match name.split_once('/') {
+            Some((ACCOUNT, rest)) if rest.split('.').count() == 3 => rest,
+            _ => name,
         };
         let parts =
             QueueName::try_from(Vec::from_iter(name.splitn(4, ['/', '.']).map(String::from)));
@@ -122,10 +148,18 @@ impl Input {
 }
 
 impl Entry {
-    /// The receipt, and the ID of the node that has issued it.
-    pub(super) fn receipt(&self) -> Option<(Receipt, &str)> {
-        let (receipt, node) = self.receipt_handle.split_at_checked(32)?;
-        Some((Receipt::from_str_radix(receipt, 16).ok()?, node))
+    pub(super) fn response(&self) -> Option<(Cause, String)> {
+        let response = self.handler_response.as_ref()?;
+        let cause = match response.status {
+            status @ 300..400 => Cause::Redirect(status),
+            status @ (100..300 | 400..1000) => Cause::Status(status),
+            _ if response.timed_out => Cause::Timeout,
+            _ => Cause::Protocol,
+        };
+        Some((
+            cause,
+            response.text.chars().take(RESPONSE_CHARS_MAX).collect(),
+        ))
     }
 
     /// The length of the lease.
@@ -147,10 +181,11 @@ pub(super) fn within(
         .ok_or(PullError::Range { name, min, max })
 }
 
-pub(super) fn message(node: &str, receipt: Receipt, offer: &Offer) -> Value {
+pub(super) fn message(node: &str, queue: &QueueName, secret: &Secret, offer: &Offer) -> Value {
+    let receipt = Receipt::new(offer.shard, offer.seq, offer.id, offer.attempt);
     let mut message = json!({
-        "MessageId": offer.id.to_string(),
-        "ReceiptHandle": format!("{receipt:032x}{node}"),
+        "MessageId": handle::message_id(node, queue, offer),
+        "ReceiptHandle": handle::sign(receipt, node, queue, secret),
         "MD5OfBody": hex::encode(Md5::digest(&offer.body)),
         "Body": String::from_utf8_lossy(&offer.body),
         "Attributes": {

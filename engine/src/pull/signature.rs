@@ -48,11 +48,12 @@ pub(crate) fn signed(
     request.body(body.into()).expect("the headers are ASCII")
 }
 
+/// Returns the index of the secret that has signed the request.
 pub(super) fn verify(
     request: &Request<Bytes>,
     secrets: &[Secret],
     now: jiff::Timestamp,
-) -> Result<(), PullError> {
+) -> Result<usize, PullError> {
     let fields = header(request, "authorization").and_then(|value| value.strip_prefix(ALGORITHM));
     let field = |name: &str| {
         let found =
@@ -94,11 +95,7 @@ pub(super) fn verify(
         let expected = signed.signature(secret.expose_str(), time, &credential[scope_at + 1..]);
         verify_slices_are_equal(expected.as_bytes(), given.as_bytes()).is_ok()
     };
-    secrets
-        .iter()
-        .any(matches)
-        .then_some(())
-        .ok_or(PullError::Denied)
+    secrets.iter().position(matches).ok_or(PullError::Denied)
 }
 
 #[cfg(test)]
@@ -116,7 +113,7 @@ mod tests {
             session_token: "",
         };
         for (signed_name, action, body, now_s, expected) in [
-            ("x-amz-target", "Receive", "{}", 1300, "Ok(())"),
+            ("x-amz-target", "Receive", "{}", 1300, "Ok(1)"),
             ("x-amz-target", "Receive", "{}", 1301, "Err(Clock)"),
             ("x-amz-target", "Receive", "{}", 699, "Err(Clock)"),
             ("x-amz-target", "Delete", "{}", 1000, "Err(Denied)"),

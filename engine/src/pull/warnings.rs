@@ -1,7 +1,7 @@
 //! The conditions of pull queues that need an operator.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Port;
 use crate::config::full_name;
@@ -10,6 +10,8 @@ use crate::delivery::sinks::pull::{Queue, QueueName, idle_time};
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::system::lock;
 
+/// Busy consumers can reach the limit on leases for a moment.
+const BLOCKED_TIME: Duration = Duration::from_secs(2);
 const START_CONSUMER: &str = "Start the consumer, or remove the sink if it is no longer needed.";
 
 pub(crate) fn warnings(core: &Core) -> Vec<Problem> {
@@ -17,17 +19,32 @@ pub(crate) fn warnings(core: &Core) -> Vec<Problem> {
         return Vec::new();
     };
     let (now, mut all) = (port.queues.clock.now(), port.peers.warnings());
-    all.extend(
-        port.queues
-            .all()
-            .iter()
-            .filter_map(|queue| without_consumer(port, queue, now)),
-    );
+    all.extend(port.queues.all().iter().filter_map(|queue| {
+        blocked(port, queue, now).or_else(|| without_consumer(port, queue, now))
+    }));
     all
 }
 
 fn shown(name: &QueueName) -> String {
     full_name(&name.each_ref().map(String::as_str))
+}
+
+fn blocked(port: &Port, queue: &Queue, now: Instant) -> Option<Problem> {
+    lock(&queue.usage)
+        .blocked_since
+        .filter(|since| now - *since >= BLOCKED_TIME)?;
+    let limit = port.config().pull_sink(&queue.name)?.leases_max;
+    let waiting = lock(&queue.usage)
+        .backlog()
+        .saturating_sub(queue.demand.leased() as u64);
+    (waiting > 0 && queue.demand.received.count() >= limit).then(|| {
+        Problem::warning(
+            Code::SinkLeasesFull,
+            Subject::Sink(queue.name.clone()),
+            format!("Receives from the sink {} return nothing, because it has reached its limit of {limit} leases. Waiting hooks: {waiting}.", shown(&queue.name)),
+            "Check that the consumers delete their messages. If the sink sets concurrency, raise or remove it. `ankusa sink retry` ends all leases.",
+        )
+    })
 }
 
 fn without_consumer(port: &Port, queue: &Queue, now: Instant) -> Option<Problem> {

@@ -182,6 +182,7 @@ impl<D: Disk> Shard<D> {
             parts.deliveries,
             Rc::clone(&parts.observer.metrics),
         );
+        dispatch.set_shard(id);
         *listener.dispatch.borrow_mut() = Some(dispatch.clone());
         commit.start();
         if let Some(work) = &work {

@@ -143,7 +143,7 @@ impl World {
     /// A slow consumer takes one message at a time, often enough that nothing may be discarded.
     async fn poll_queue(&self, source: &Source, sink: &Sink) {
         let queue = format!("{}/{}/{}", source.tenant, source.name, sink.name);
-        let mut is_busy = false;
+        let (mut is_busy, is_late) = (false, sink.choices.has("late_deletes"));
         loop {
             let is_slow =
                 sink.choices.pick("slow", &[true, true, false]) && !self.is_settling.get();
@@ -184,11 +184,40 @@ impl World {
                     Answer::Failed
                 };
                 self.receive(None, sink, id, &pulled.body, answer);
-                confirmed.extend((answer == Answer::Confirmed).then_some(pulled.receipt));
+                let is_delayed = is_late && !self.is_settling.get() && self.below(3) == 0;
+                if is_delayed || (is_late && answer == Answer::Confirmed) {
+                    let task =
+                        settle_later(queue.clone(), pulled.receipt.clone(), answer, is_delayed);
+                    self.sim.spawn(task);
+                }
+                confirmed
+                    .extend((answer == Answer::Confirmed && !is_delayed).then_some(pulled.receipt));
             }
             for receipt in confirmed {
                 is_busy = process.delete(&queue, SINK_SECRET, &receipt).await;
             }
+        }
+    }
+}
+
+/// Postpones a message before or after the end of its lease. A confirmed one is then deleted again and again, at
+/// any node, so that its receipt meets restarted and restored stores.
+async fn settle_later(queue: String, receipt: String, answer: Answer, postpones: bool) {
+    let world = world();
+    world.sleep_ms(world.below(1_500)).await;
+    if let Some(process) = world.pick(&world.serving()).filter(|_| postpones)
+        && process
+            .postpone(&queue, SINK_SECRET, &receipt, world.below(4))
+            .await
+    {
+        world.count("postponed");
+    }
+    while answer == Answer::Confirmed && !world.is_settling.get() {
+        world.sleep_ms(world.below(5_000)).await;
+        if let Some(process) = world.pick(&world.serving())
+            && process.delete(&queue, SINK_SECRET, &receipt).await
+        {
+            world.count("late delete");
         }
     }
 }

@@ -43,6 +43,7 @@ const FEATURES: &[(&str, u64)] = &[
     // Of a sink
     ("pull", 20),
     ("discard", 70),
+    ("late_deletes", 70),
     ("filter", 40),
     ("transform", 15),
     ("debounce", 30),

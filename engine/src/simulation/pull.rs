@@ -31,6 +31,9 @@ impl Process {
     async fn call_queue(&self, action: &str, secret: &str, body: Value) -> Option<Value> {
         let request = pull::signed(action, &body, secret, self.wall_ms());
         let response = self.respond_to_pull(request).await?;
+        if action == "DeleteMessage" && response.status() == 400 {
+            super::world().violate(format!("a delete was refused: {:?}", response.body()));
+        }
         (response.status() == 200).then(|| serde_json::from_slice(response.body()).unwrap())
     }
 
@@ -63,6 +66,20 @@ impl Process {
                 .map(pulled)
                 .collect(),
         )
+    }
+
+    pub(super) async fn postpone(
+        &self,
+        queue: &str,
+        secret: &str,
+        receipt: &str,
+        seconds: u64,
+    ) -> bool {
+        let body =
+            json!({ "QueueName": queue, "ReceiptHandle": receipt, "VisibilityTimeout": seconds });
+        self.call_queue("ChangeMessageVisibility", secret, body)
+            .await
+            .is_some()
     }
 
     pub(super) async fn delete(&self, queue: &str, secret: &str, receipt: &str) -> bool {

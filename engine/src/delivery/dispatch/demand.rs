@@ -7,7 +7,27 @@ use crate::platform::budget::Signal;
 use crate::platform::system::lock;
 
 #[derive(Debug, Default)]
-pub(crate) struct Demand(Mutex<State>);
+pub(crate) struct Demand {
+    state: Mutex<State>,
+    /// The leases that receives have begun in this process. The sink's limit applies to them.
+    pub(crate) received: Tokens,
+    /// The leases that were resumed after a restart or an expiry.
+    pub(super) resumed: Tokens,
+}
+
+/// Counts the tokens that have not been dropped.
+#[derive(Debug, Default)]
+pub(crate) struct Tokens(Arc<()>);
+
+impl Tokens {
+    pub(crate) fn token(&self) -> Arc<()> {
+        Arc::clone(&self.0)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        Arc::strong_count(&self.0) - 1
+    }
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -20,9 +40,13 @@ struct State {
 }
 
 impl Demand {
+    pub(crate) fn leased(&self) -> usize {
+        self.received.count() + self.resumed.count()
+    }
+
     /// Whether a delivery may start. If not, `signal` is raised when that may have changed.
     pub(super) fn admits(&self, in_flight: impl FnOnce() -> u32, signal: &Arc<Signal>) -> bool {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         let has_room = in_flight() < state.limit;
         if !has_room && !state.blocked.iter().any(|own| Arc::ptr_eq(own, signal)) {
             state.blocked.push(Arc::clone(signal));
@@ -33,32 +57,32 @@ impl Demand {
 
     /// Call it after a delivery has left the sink's window.
     pub(super) fn finished(&self, in_flight: u32) {
-        lock(&self.0).wake_if_above(in_flight);
+        lock(&self.state).wake_if_above(in_flight);
     }
 
     pub(crate) fn set_limit(&self, limit: u32) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         let old = std::mem::replace(&mut state.limit, limit);
         state.wake_if_above(old);
     }
 
     /// Whether a shard was held back since the last [`Demand::found_no_rows`].
     pub(crate) fn may_have_rows(&self) -> bool {
-        lock(&self.0).may_have_rows
+        lock(&self.state).may_have_rows
     }
 
     pub(super) fn note_arrival(&self, age_ms: u64) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.arrival_age_ms = state.arrival_age_ms.max(age_ms);
     }
 
     /// The highest age with which a hook has entered the queue since the last call.
     pub(crate) fn take_arrival_age_ms(&self) -> u64 {
-        std::mem::take(&mut lock(&self.0).arrival_age_ms)
+        std::mem::take(&mut lock(&self.state).arrival_age_ms)
     }
 
     pub(crate) fn found_no_rows(&self) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.may_have_rows = !state.blocked.is_empty();
     }
 }

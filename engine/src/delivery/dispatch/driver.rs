@@ -27,6 +27,7 @@ use super::breaker::BreakerState;
 use super::deadlines::Deadlines;
 use super::gauges::Gauges;
 use super::lanes::{LaneConfig, LaneState, TenantNo};
+use super::lease::{Leases, Summary};
 use super::oldest::Oldest;
 use super::outcome::{Cause, Outcome};
 use super::plan::{Parsed, Plan, Report, SinkTable};
@@ -47,6 +48,7 @@ mod configure;
 mod discard;
 mod end;
 mod enqueue;
+mod leases;
 #[cfg(test)]
 mod owners;
 mod record;
@@ -105,6 +107,8 @@ struct Inner<B: Backlog> {
     failures: RefCell<HashMap<SinkNo, Failure>>,
     /// The sinks with `debounce` or `ordered`.
     sequences: RefCell<BTreeMap<SinkNo, Rc<sequences::Sequenced>>>,
+    leases: RefCell<Leases>,
+    shard: Cell<ankusa_wal::ShardId>,
     history: RefCell<History>,
     oldest: Oldest,
     hashed_keys: Rc<HashedKeys>,
@@ -150,6 +154,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 labels: RefCell::default(),
                 tenants: RefCell::default(),
                 failures: RefCell::default(),
+                leases: RefCell::default(),
+                shard: Cell::default(),
                 history: RefCell::default(),
                 oldest: Oldest::default(),
                 hashed_keys: Rc::default(),
@@ -232,6 +238,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     /// such a row's id would wait in its place, possibly in the lane of a paused sink.
     pub(crate) fn unschedule(&self, rows: &[(RowId, SinkNo)]) {
         let inner = &self.inner;
+        inner.forget_leases(rows);
         let removed = inner.scheduler.borrow_mut().remove(rows);
         for row in removed {
             // The id may have been reused already.
@@ -318,7 +325,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         let (ready, inflight) = self.inner.scheduler.borrow().sink_load(sink);
         (
             ready + self.inner.sequence(sink).map_or(0, |own| own.waiting()),
-            inflight,
+            inflight + self.inner.leases.borrow().count_of(sink),
         )
     }
 
@@ -335,6 +342,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         let age_ms = |since: Option<u64>| since.map_or(0, |since| now_ms.saturating_sub(since));
         let mut counts = scheduler.counts();
         counts.scheduled_count += self.inner.sequenced_rows();
+        counts.inflight.rows += self.inner.leases.borrow().count();
         Gauges {
             counts,
             dead_count: backlog.dead_count(),
@@ -354,6 +362,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 + counts.scheduled_count
                 + counts.inflight.rows
                 + inner.sequenced_rows()
+                + inner.leases.borrow().count()
                 > 0
         };
         inner.is_started.get() && !inner.is_stopping.get() && (is_looking() || has_rows())
@@ -396,6 +405,7 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
         }
         let mut has_more = scan_from.is_some();
         has_more |= inner.take_up();
+        has_more |= inner.expire_leases(now_ms);
         has_more |= inner.advance(now_ms);
         inner.scheduler.borrow_mut().unblock(now_ms >= sweep_at);
         if now_ms >= sweep_at {
@@ -410,6 +420,10 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
             continue;
         }
         let mut wake_at = inner.scheduler.borrow().next_wake_ms();
+        let lease_end = inner.leases.borrow().next_end_ms();
+        if let Some(end_ms) = lease_end.filter(|_| inner.backlog.has_room()) {
+            wake_at = Some(wake_at.map_or(end_ms, |at_ms| at_ms.min(end_ms)));
+        }
         // Free store space, unused budgets and breakers closed by other shards are found by polling.
         if inner.scheduler.borrow().inflight().rows > 0
             || inner.scheduler.borrow().has_open_breakers()

@@ -12,6 +12,7 @@ pub(crate) mod dead_code;
 pub mod driver;
 pub mod gauges;
 pub mod lanes;
+pub(crate) mod lease;
 pub mod outcome;
 pub mod plan;
 pub mod scheduler;

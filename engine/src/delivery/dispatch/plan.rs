@@ -106,6 +106,10 @@ pub(crate) struct Report {
     pub(crate) error: Option<String>,
     /// The table already had a row with the hook's idempotency key.
     pub(crate) is_skipped: bool,
+    /// The shard that makes the attempt, for the receipt of a pull sink. The caller sets it.
+    pub(crate) shard: ankusa_wal::ShardId,
+    /// Set if a consumer has pulled the message. The attempt then ends with the lease.
+    pub(crate) lease: Option<super::lease::Grant>,
 }
 
 impl Report {

@@ -273,12 +273,10 @@ impl Scheduler {
         removed
     }
 
-    #[cfg(test)]
     pub(super) fn is_in_flight(&self, row: RowId) -> bool {
         self.links.is_held(row.0)
     }
 
-    #[cfg(test)]
     pub(super) fn has(&self, row: RowId) -> bool {
         !self.links.is_free(row.0)
     }

@@ -191,6 +191,8 @@ impl BrokerSink {
             }
             (Link::Pull(queue), _) => {
                 let offer = Offer {
+                    shard: report.shard,
+                    seq: delivery.hook.seq,
                     id: delivery.hook.id,
                     received_at_ms: delivery.hook.received_at_ms,
                     attempt: added.attempt,

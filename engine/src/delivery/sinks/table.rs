@@ -20,7 +20,6 @@ use super::registry::{self, SinkKey};
 use super::shaping::{self, Shaper};
 use super::{Sink, SinkContext, SinkError};
 use crate::config::managed::ManagedSource;
-use crate::config::sink_types::pull::LEASE_MAX;
 use crate::config::{Compat, Config, RetryConfig, SinkKind};
 use crate::delivery::dispatch::plan::Grouping;
 use crate::delivery::dispatch::{Plan, RetryPolicy, SinkTable};
@@ -180,8 +179,8 @@ impl CoreSinks {
                 concurrency,
                 retry: retry_policy(&source.retry),
                 timeout_ms: match sink.pull() {
-                    // The lease ends the attempt.
-                    Some(_) => 2 * LEASE_MAX.as_millis() as u64,
+                    // An offer that nobody takes must expire first, because that uses no attempt.
+                    Some(_) => 60_000,
                     None => own_ms.min(config.dispatch.attempt_timeout_ms),
                 },
                 paused: sink.paused,

@@ -137,6 +137,7 @@ codes! {
     SinkForbidden = "sink_forbidden", Sink, General;
     SinkGroupsBlocked = "sink_groups_blocked", Sink, General;
     SinkGroupsFull = "sink_groups_full", Sink, General;
+    SinkLeasesFull = "sink_leases_full", Sink, General;
     SinkNotPolled = "sink_not_polled", Sink, General;
     SinkOrderNotKept = "sink_order_not_kept", Sink, General;
     SinkPaused = "sink_paused", Sink, Never;

@@ -29,6 +29,7 @@ struct Limit {
 struct Site {
     node: Node,
     sink: Sink,
+    pull: std::net::SocketAddr,
     /// The disk stays below its minimum, so each new segment makes a shard refuse hooks until it has freed a slot.
     has_full_disk: bool,
     next_key: AtomicU64,
@@ -42,8 +43,14 @@ impl Site {
         let sources = "  keyed: { verify: none, dedupe: { header: X-Id }, sinks: [ { type: log } ] }
   signed: { verify: { type: bearer, secret: a-token-of-some-length }, on_verify_failure: quarantine, sinks: [ { type: log } ] }
 ";
+        let (pull, mut sources) = (free_port(), sources.to_owned());
+        if settings.contains("PULL_PORT") {
+            sources += &crate::broker_sinks::pull::source("s", ", concurrency: 20");
+        }
+        let settings = settings.replace("PULL_PORT", &pull.port().to_string());
         Site {
-            node: Node::start_as(sink.address, &[], &format!("{settings}\n"), sources),
+            pull,
+            node: Node::start_as(sink.address, &[], &format!("{settings}\n"), &sources),
             sink,
             has_full_disk: settings.contains("min_free_bytes"),
             next_key: AtomicU64::new(0),

@@ -39,6 +39,7 @@ limits! {
     pending_bytes: dual!("max_bytes: 1200 KiB"), |site| pending(site, 100_000), repair_log;
     dedupe_keys: "dedupe: { max_keys: 1000 }", keys, nothing;
     history: "history: { max_bytes: 64 KiB, max_disk_bytes: 64 KiB }", events, nothing;
+    pull_leases: "pull: { port: PULL_PORT }", leases, nothing;
     replay_jobs: "", replays, cancel_replays;
 }
 
@@ -157,6 +158,19 @@ fn events(site: &Site) -> Option<usize> {
         !is_known(&first)
     });
     record();
+    None
+}
+
+fn leases(site: &Site) -> Option<usize> {
+    let queue = crate::broker_sinks::consumer::Consumer(site.pull, "default/s/out0");
+    let is_reported = || crate::reload::problem(&site.node, "sink_leases_full").is_object();
+    site.offer("s", 30, 10, "");
+    let held = queue.receive(&site.node, 20, 600);
+    assert!(queue.poll(10, 600).is_empty());
+    site.node.until("the warning", is_reported);
+    queue.delete(&held);
+    queue.delete(&queue.receive(&site.node, 10, 600));
+    site.node.until("the end of the warning", || !is_reported());
     None
 }
 

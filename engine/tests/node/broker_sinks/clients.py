@@ -168,9 +168,59 @@ def pull_all(first_url, second_url, secret, count, ca):
         one = {"QueueUrl": QUEUE, "ReceiptHandle": batch[0]["ReceiptHandle"]}
         second.change_message_visibility(**one, VisibilityTimeout=700)
         assert len(second.delete_message_batch(QueueUrl=QUEUE, Entries=entries(batch))["Successful"]) == len(batch)
-        assert error_of(second.delete_message, **one) == "ReceiptHandleIsInvalid"
-        ids |= {item["MessageId"] for item in batch}
+        second.delete_message(**one)
+        ids |= {json.loads(item["Body"])["id"] for item in batch}
     return sorted(ids)
+
+
+def lease_script(address: str, secret: str, path: str, ingest: str | None) -> dict[str, object]:
+    """The result of each step. Without `ingest`, messages are sent with SendMessage."""
+    sqs, url, seen = aws(address, ["app", secret]), f"http://{address}/000000000000/{path}", dict[str, object]()
+
+    def take(seconds: int) -> dict[str, str]:
+        if ingest:
+            urlopen(f"http://{ingest}/webhooks/s", b"{}").read()
+        else:
+            sqs.send_message(QueueUrl=url, MessageBody="{}")
+        [item] = receive(sqs, url, VisibilityTimeout=seconds)
+        return dict(item)
+
+    def delete(item: dict[str, str]) -> object:
+        return error_of(sqs.delete_message, QueueUrl=url, ReceiptHandle=item["ReceiptHandle"])
+
+    def change(item: dict[str, str], seconds: int) -> object:
+        return error_of(sqs.change_message_visibility, QueueUrl=url, ReceiptHandle=item["ReceiptHandle"], VisibilityTimeout=seconds)
+
+    def visible() -> int:
+        return len(receive(sqs, url, WaitTimeSeconds=1))
+
+    item = take(1)
+    time.sleep(2)
+    seen["late delete"] = delete(item), visible()
+    seen["repeated delete"] = delete(item)
+    seen["change after delete"] = change(item, 5)
+    seen["invalid receipt"] = delete({"ReceiptHandle": "x"}), change({"ReceiptHandle": "x"}, 5)
+
+    old = take(1)
+    time.sleep(2)
+    seen["late change"] = change(old, 600), visible()
+    seen["return"] = change(old, 0)
+    [new] = receive(sqs, url, AttributeNames=["All"])
+    same = [new[name] == old[name] for name in ("MessageId", "ReceiptHandle")]
+    seen["second receive"] = same, new["Attributes"]["ApproximateReceiveCount"]
+    seen["change with older receipt"] = change(old, 600)
+    seen["delete with older receipt"] = delete(old)
+    seen["delete with newest receipt"] = delete(new), visible()
+
+    held = [take(600) for _ in range(300)]
+    seen["postpone"] = list({change(item, 3600) for item in held}), len({item["MessageId"] for item in held})
+    seen["receive past postponed"] = delete(take(600)), visible()
+    counts = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
+    seen["counts"] = [counts[f"ApproximateNumberOfMessages{name}"] for name in ("", "NotVisible", "Delayed")]
+    seen["shorten"] = change(held[0], 1), [item["MessageId"] for item in receive(sqs, url)] == [held[0]["MessageId"]]
+    batch = sqs.delete_message_batch(QueueUrl=url, Entries=entries([held[1], {"ReceiptHandle": "x"}]))
+    seen["batch"] = [item["Id"] for item in batch["Successful"]], [item["Code"] for item in batch["Failed"]]
+    return seen
 
 
 def pull_session(address, ingest, secret, tenant_secret):
@@ -192,7 +242,6 @@ def pull_session(address, ingest, secret, tenant_secret):
 
     lease = {"QueueUrl": QUEUE, "ReceiptHandle": held["ReceiptHandle"]}
     for action, fields, code in [
-        (sqs.delete_message, lease | {"ReceiptHandle": stale["ReceiptHandle"]}, "ReceiptHandleIsInvalid"),
         (sqs.delete_message, lease | {"ReceiptHandle": "0" * 32}, "ReceiptHandleIsInvalid"),
         (sqs.delete_message, lease | {"ReceiptHandle": "€" * 20}, "ReceiptHandleIsInvalid"),
         (tenant.delete_message, lease | {"QueueUrl": tenant_queue}, "ReceiptHandleIsInvalid"),
@@ -208,8 +257,8 @@ def pull_session(address, ingest, secret, tenant_secret):
     ]:
         assert error_of(action, **fields) == code, (fields, code)
     assert receive(sqs, WaitTimeSeconds=4) == []
-    result = sqs.delete_message_batch(QueueUrl=QUEUE, Entries=entries([stale, held]))
-    assert [[item["Id"] for item in result[name]] for name in ("Failed", "Successful")] == [["0"], ["1"]]
+    result = sqs.delete_message_batch(QueueUrl=QUEUE, Entries=entries([{"ReceiptHandle": "x"}, stale, held]))
+    assert [[item["Id"] for item in result[name]] for name in ("Failed", "Successful")] == [["0"], ["1", "2"]]
 
     post("acme/s")
     [own] = receive(tenant, tenant_queue)

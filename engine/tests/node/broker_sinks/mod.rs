@@ -1,6 +1,8 @@
 //! Sinks for brokers, queues and databases. Third-party clients read what the node published.
 
 mod conformance;
+pub(crate) mod consumer;
+mod leases;
 pub(crate) mod pull;
 mod self_signed;
 pub(crate) mod servers;

@@ -14,7 +14,8 @@ async function main(address, secret, wrongSecret) {
   const [{ ReceiptHandle, Body }] = Messages;
   await sqs.changeMessageVisibility({ QueueUrl, ReceiptHandle, VisibilityTimeout: 120 });
   await sqs.deleteMessage({ QueueUrl, ReceiptHandle });
-  await assert.rejects(sqs.deleteMessage({ QueueUrl, ReceiptHandle }), { name: "ReceiptHandleIsInvalid" });
+  await sqs.deleteMessage({ QueueUrl, ReceiptHandle });
+  await assert.rejects(sqs.deleteMessage({ QueueUrl, ReceiptHandle: "x" }), { name: "ReceiptHandleIsInvalid" });
   console.log(JSON.parse(Body).id);
 }
 

@@ -33,18 +33,8 @@ fn conforms_on_moto_with_signature_checks() {
 #[test]
 #[ignore = "needs drills/queues/install"]
 fn a_fifo_queue_of_elasticmq_takes_any_key_and_keeps_the_messages_of_two_sinks() {
-    let (dir, address, login) = (
-        tempfile::tempdir().unwrap(),
-        free_port(),
-        json!(["id", "secret"]),
-    );
-    let mut command = ankusa_harness::elasticmq::command(
-        format!("{TOOLS}/elasticmq").as_ref(),
-        dir.path(),
-        address,
-    )
-    .unwrap();
-    let _server = Daemon::listening(&mut command, address);
+    let (address, login) = (free_port(), json!(["id", "secret"]));
+    let _server = elasticmq(address);
     let sink = format!(
         "type: sqs, queue_url: 'http://{address}/000000000000/late.fifo', region: elasticmq, access_key_id: id, secret_access_key: secret, key_from: body.key"
     );
@@ -236,7 +226,7 @@ fn both_sdks_pull_extend_and_delete_and_get_clear_errors() {
 
 #[test]
 #[ignore = "needs drills/queues/install"]
-fn leases_are_limited_and_a_stop_or_a_crash_only_repeats_them() {
+fn leases_are_limited_and_a_stop_or_a_crash_uses_no_attempt() {
     let (mut node, port) = pull::start(
         "",
         &pull::source("s", ", concurrency: 3")
@@ -252,6 +242,10 @@ fn leases_are_limited_and_a_stop_or_a_crash_only_repeats_them() {
         assert!(!node.log().contains("unclean"));
         node.child = node.run_again();
         node.until("ready", || node.get("/ready").0 == 200);
+        node.until("the end of the leases", || {
+            expect(&node, "sink retry --source s", 0, &[]);
+            super::consumer::Consumer(port, "default/s/out0").counts() == ["5", "0", "0"]
+        });
     }
     ids.sort();
     let url = format!("http://{port}");
@@ -274,7 +268,7 @@ fn a_consumer_that_never_deletes_leaves_slots_for_other_sinks() {
     let held = client("pull_hold", json!([port, pull::SECRET]))
         .as_u64()
         .unwrap();
-    assert!((8..18).contains(&held), "{held}");
+    assert_eq!(held, 40);
     wait_delivered(&node, &node.post("app", &json!({})));
 }
 
@@ -303,4 +297,28 @@ fn an_ordered_queue_discards_a_whole_group_and_then_leases_one_hook_per_group() 
     post(6);
     assert_eq!(client("pull_hold", json!([port, pull::SECRET])), 2);
     assert_eq!(node.get("/v1/status").1["queue"]["waiting"], 6);
+}
+
+fn elasticmq(address: std::net::SocketAddr) -> (Daemon, tempfile::TempDir) {
+    let (dir, jars) = (tempfile::tempdir().unwrap(), format!("{TOOLS}/elasticmq"));
+    let mut command =
+        ankusa_harness::elasticmq::command(jars.as_ref(), dir.path(), address).unwrap();
+    (Daemon::listening(&mut command, address), dir)
+}
+
+#[test]
+#[ignore = "needs drills/queues/install"]
+fn leases_behave_as_in_elasticmq() {
+    let (address, (node, port)) = (free_port(), pull::start("", &pull::source("s", "")));
+    let _server = elasticmq(address);
+    let own = client(
+        "lease_script",
+        json!([port, pull::SECRET, "default.s.out0", node.ingest]),
+    );
+    let mut expected = client("lease_script", json!([address, "secret", "hooks", null]));
+    // The SQS API reference lets these succeed, and the node follows it.
+    for step in ["repeated delete", "delete with older receipt"] {
+        assert_eq!(expected[step].take(), "ReceiptHandleIsInvalid", "{step}");
+    }
+    assert_eq!(own, expected);
 }

@@ -1,6 +1,7 @@
-//! When the pull queues of a fleet discard.
+//! The pull queues of a fleet: discards and receipts.
 
 use super::*;
+use crate::broker_sinks::consumer::Consumer;
 use crate::broker_sinks::pull;
 use crate::broker_sinks::servers::Daemon;
 
@@ -98,4 +99,29 @@ fn refused_polls_are_named_and_prevent_discards_on_all_nodes() {
         assert!(until_problem(node, "sink_polls_refused").contains("is not a secret"));
         node.until("one waiting hook", || queue(node)["waiting"] == 1);
     }
+}
+
+#[test]
+fn a_receipt_is_accepted_at_any_node_also_while_its_own_is_stopped() {
+    let fleet = Fleet::new(200);
+    let [(a, url), (mut b, _)] = ["a", "b"].map(|name| start(&fleet, name));
+    until_state(&a, "b", "live");
+    let consumer = Consumer(
+        url.split('/').nth(2).unwrap().parse().unwrap(),
+        "default/s/out0",
+    );
+    for node in [&a, &b] {
+        node.post("s", &json!({}));
+    }
+    let messages = consumer.receive(&a, 2, 600);
+    consumer.postpone(&messages, 1);
+    a.until("the expiry", || consumer.counts() == ["2", "0", "0"]);
+    (0..2).for_each(|_| consumer.delete(&messages));
+    for node in [&a, &b] {
+        node.until("the delete", || queue(node)["waiting"] == 0);
+        assert!(!node.log().contains("discarded hooks"));
+    }
+    b.stop();
+    until_state(&a, "b", "stopped");
+    consumer.delete(&messages);
 }

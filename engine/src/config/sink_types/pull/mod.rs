@@ -17,6 +17,8 @@ use crate::config::{
 
 /// The longest time from a receive to the end of its lease, as in SQS.
 pub(crate) const LEASE_MAX: Duration = Duration::from_secs(12 * 3600);
+/// Limit on the leases of a sink without `concurrency`, as in SQS.
+pub(crate) const LEASES_MAX: usize = 120_000;
 const SECRET_BYTES_MIN: usize = 16;
 const NAMES: &[&str] = &["pull"];
 
@@ -44,6 +46,7 @@ pub(crate) struct Pull {
     /// As written. Each is a secret access key.
     pub(crate) secrets: Vec<Secret>,
     pub(crate) lease: Duration,
+    pub(crate) leases_max: usize,
     pub(crate) discard_after: Option<Duration>,
 }
 
@@ -76,6 +79,9 @@ fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
     let pull = Pull {
         secrets,
         lease: Duration::from_millis(r.int("visibility_timeout_ms")),
+        leases_max: r
+            .int_opt("concurrency")
+            .map_or(LEASES_MAX, |max| max as usize),
         discard_after: r.int_opt("discard_after_ms").map(Duration::from_millis),
     };
     BrokerSinkConfig::read(r, dispatch, pull, String::new()).into_kind()

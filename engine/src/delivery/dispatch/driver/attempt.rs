@@ -72,6 +72,9 @@ impl<B: Backlog + 'static> Inner<B> {
                 if matches!(cause, Cause::TOKEN | Cause::Broker) && report.error.is_some() {
                     self.note_failure(start.sink, cause, report.error.take(), None);
                 }
+                if let (Some(grant), Some(hook)) = (&mut report.lease, hook) {
+                    grant.summary = Summary::of(hook);
+                }
                 return (outcome, ended);
             }
         };
@@ -81,7 +84,14 @@ impl<B: Backlog + 'static> Inner<B> {
             self.metrics.row_skipped(self.label(start.sink));
         }
         let took_us = ended_us.saturating_sub(began_us);
-        self.record(start, subject, outcome, report, ended.wall_ms, took_us);
+        self.record(
+            (start.sink, start.attempt),
+            subject,
+            outcome,
+            report,
+            ended.wall_ms,
+            took_us,
+        );
         self.metrics
             .observe(Metric::DispatchAttemptDuration, took_us);
         (outcome, ended)
@@ -184,7 +194,7 @@ impl<B: Backlog + 'static> Inner<B> {
     }
 
     /// Stores a retry or a dead letter.
-    fn write(
+    pub(super) fn write(
         &self,
         row: RowId,
         sink: SinkNo,

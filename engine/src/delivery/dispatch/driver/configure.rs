@@ -99,6 +99,9 @@ impl<B: Backlog + 'static> Inner<B> {
             sink,
             after.and_then(|plan| plan.target.as_named_sink()?.demand()),
         );
+        if scheduler.demand(sink).is_none() {
+            self.leases.borrow_mut().cancel(sink);
+        }
         match (before, after) {
             (Some(old), Some(new)) if old.target.fingerprint() != new.target.fingerprint() => {
                 scheduler.retry_now(sink, self.now_ms());

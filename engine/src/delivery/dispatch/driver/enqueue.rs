@@ -24,12 +24,16 @@ impl<B: Backlog + 'static> Inner<B> {
             .and_then(|own| Some((own, self.backlog.seq_of(row)?)))
         {
             Some((own, seq)) => own.change(|sequence| sequence.add(seq, is_new)),
-            None => self.schedule(row, due_ms, now),
+            None => self.schedule(row, sink, due_ms, now),
         }
     }
 
-    pub(super) fn schedule(&self, row: RowId, due_ms: u64, now: Clocks) {
+    pub(super) fn schedule(&self, row: RowId, sink: SinkNo, due_ms: u64, now: Clocks) {
         let left_ms = due_ms.saturating_sub(now.wall_ms);
+        let is_pull = self.scheduler.borrow().demand(sink).is_some();
+        if is_pull && self.keeps_leased(row, sink, left_ms) {
+            return;
+        }
         self.scheduler
             .borrow_mut()
             .add(row, left_ms, now.mono_ms, &self.backlog);

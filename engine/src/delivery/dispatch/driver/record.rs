@@ -7,11 +7,11 @@ use crate::delivery::history::{Event, EventKind};
 
 /// What the history keeps of a hook.
 pub(super) struct Subject<'a> {
-    id: HookId,
-    seq: Seq,
-    key: &'a [u8],
-    body_bytes: u32,
-    sinks: u16,
+    pub(super) id: HookId,
+    pub(super) seq: Seq,
+    pub(super) key: &'a [u8],
+    pub(super) body_bytes: u32,
+    pub(super) sinks: u16,
 }
 
 impl<B: Backlog> Dispatch<B> {
@@ -39,7 +39,7 @@ impl<B: Backlog + 'static> Inner<B> {
     /// Adds an attempt that ended at `at_ms` to the history and to the sink's status.
     pub(super) fn record(
         &self,
-        start: &Start,
+        (sink, attempt): (SinkNo, u32),
         subject: Option<Subject<'_>>,
         outcome: Outcome,
         report: &mut Report,
@@ -61,9 +61,9 @@ impl<B: Backlog + 'static> Inner<B> {
                 kind: outcome
                     .failure()
                     .map_or(EventKind::Delivered, EventKind::Failed),
-                sink: start.sink,
+                sink,
                 sinks: hook.sinks,
-                attempt: start.attempt as u16,
+                attempt: attempt as u16,
                 status,
                 duration_ms: (took_us / 1000) as u32,
                 body_bytes: hook.body_bytes,
@@ -71,7 +71,7 @@ impl<B: Backlog + 'static> Inner<B> {
             (self.history.borrow_mut()).record_for(Some(hook.seq), event, hook.key, text);
         }
         if let Some(cause) = outcome.failure() {
-            self.note_failure(start.sink, cause, error, report.excerpt());
+            self.note_failure(sink, cause, error, report.excerpt());
         }
     }
 }

@@ -224,6 +224,11 @@ impl<B: Backlog + 'static> Inner<B> {
         None
     }
 
+    pub(super) fn waits_in_group(&self, seq: Seq, sink: SinkNo) -> bool {
+        self.sequence(sink)
+            .is_some_and(|own| own.sequence.borrow().waits_for(seq).is_some())
+    }
+
     pub(super) fn has_followers(&self, seq: Seq, sink: SinkNo) -> bool {
         self.sequence(sink)
             .is_some_and(|own| own.sequence.borrow().has_followers(seq))
@@ -237,7 +242,7 @@ impl<B: Backlog + 'static> Inner<B> {
         }
     }
 
-    fn row_state(&self, seq: Seq, sink: SinkNo) -> Option<(RowId, RowState)> {
+    pub(super) fn row_state(&self, seq: Seq, sink: SinkNo) -> Option<(RowId, RowState)> {
         self.backlog.with_state(|state| {
             state
                 .row_of(seq, sink)
@@ -393,7 +398,7 @@ impl<B: Backlog + 'static> Inner<B> {
         match (self.due_or_end(own, seq), step) {
             (None, _) => {}
             (Some((row, due_ms)), Step::Deliver(_)) => {
-                self.schedule(row, due_ms, self.clocks());
+                self.schedule(row, own.sink, due_ms, self.clocks());
                 self.wake();
             }
             (Some((row, _)), Step::Supersede(_, newest)) => self.end_row(

@@ -28,10 +28,11 @@ pub(crate) struct SinkStatus {
 }
 
 impl<B: Backlog + 'static> Dispatch<B> {
-    /// Closes the sink's breaker and makes its waiting deliveries due. Call it on every shard.
+    /// Closes the sink's breaker and makes its waiting and leased deliveries due. Call it on every shard.
     pub(crate) fn retry_now(&self, sink: SinkNo) {
         let now_ms = self.inner.now_ms();
         self.inner.scheduler.borrow_mut().retry_now(sink, now_ms);
+        self.inner.leases.borrow_mut().cancel(sink);
         self.inner.wake();
     }
 

@@ -72,12 +72,16 @@ impl<B: Backlog + 'static> Inner<B> {
 
 async fn work<B: Backlog + 'static>(inner: Rc<Inner<B>>, first: Start) {
     let (mailbox, mut report) = (Rc::default(), Report::default());
+    report.shard = inner.shard.get();
     let mut next = Some(first);
     while let Some(start) = next {
         let seq = inner.backlog.seq_of(start.row);
         let (outcome, ended) = inner.attempt(&start, seq, &mut report).await;
         report.clear();
-        inner.finish(start, seq, outcome, ended);
+        match report.lease.take().zip(seq) {
+            Some((grant, seq)) => inner.begin_lease(start, seq, outcome, grant),
+            None => inner.finish(start, seq, outcome, ended),
+        }
         if inner.host.must_yield() {
             inner.host.yield_now().await;
         }

@@ -286,6 +286,11 @@ impl Scheduler {
         finding
     }
 
+    /// Measures a delivery that held no slot: the delete of a pulled message.
+    pub(crate) fn count_delivery(&mut self, sink: SinkNo, now_ms: u64) {
+        self.lanes.get_mut(sink).pace.meter.count(0, now_ms);
+    }
+
     /// This shard's view of the sink's pace. `None` if the sink is not configured.
     pub(crate) fn pace(&self, sink: SinkNo, now_ms: u64) -> Option<SinkPace> {
         let lane = self.lanes.get(sink)?;

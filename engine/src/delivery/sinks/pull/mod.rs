@@ -2,12 +2,11 @@
 //! It holds only the messages that a receiver has asked for; the backlog stays in the store.
 
 mod clock;
-mod leases;
-mod share;
+mod offers;
 mod usage;
 
 pub(crate) use clock::Clock;
-pub(crate) use leases::{LeaseError, Leases, Offer, Receipt};
+pub(crate) use offers::{Offer, Offers};
 pub(crate) use usage::{Activity, idle_time};
 
 use std::collections::BTreeMap;
@@ -18,9 +17,8 @@ use futures_lite::future::or;
 use futures_util::FutureExt;
 use tokio::sync::Notify;
 
-use self::leases::End;
-use self::share::Share;
 use self::usage::Usage;
+use crate::delivery::dispatch::lease::{Grant, Summary};
 use crate::delivery::dispatch::{Cause, Demand, Outcome, Report};
 use crate::platform::system::lock;
 
@@ -37,19 +35,13 @@ pub(crate) type QueueName = [String; 3];
 pub(crate) struct Queues {
     pub(crate) clock: Clock,
     by_name: Mutex<BTreeMap<QueueName, Weak<Queue>>>,
-    share: Arc<Mutex<Share>>,
 }
 
 impl Queues {
-    /// Sets the node's limits on deliveries in flight.
-    pub(crate) fn set_limits(&self, count: u64, bytes: u64) {
-        lock(&self.share).limits = [count, bytes];
-    }
-
     pub(crate) fn get(&self, name: QueueName) -> Arc<Queue> {
         let mut all = lock(&self.by_name);
         super::registry::shared(all.entry(name.clone()).or_default(), || {
-            Queue::new(name, Arc::clone(&self.share), self.clock.clone())
+            Queue::new(name, self.clock.clone())
         })
     }
 
@@ -65,9 +57,8 @@ pub(crate) struct Queue {
     clock: Clock,
     pub(crate) demand: Arc<Demand>,
     pub(crate) usage: Mutex<Usage>,
-    leases: Mutex<Leases>,
+    offers: Mutex<Offers>,
     offered: Notify,
-    share: Arc<Mutex<Share>>,
 }
 
 /// Withdraws the request of a receiver, also if its connection closes.
@@ -75,68 +66,54 @@ struct Wanted<'a>(&'a Queue, usize);
 
 impl Drop for Wanted<'_> {
     fn drop(&mut self) {
-        self.0.update(|leases| leases.wanted -= self.1);
+        self.0.update(|offers| offers.wanted -= self.1);
     }
 }
 
 impl Queue {
-    fn new(name: QueueName, share: Arc<Mutex<Share>>, clock: Clock) -> Queue {
+    fn new(name: QueueName, clock: Clock) -> Queue {
         Queue {
             name,
             demand: Arc::default(),
             usage: Mutex::new(Usage::new(clock.now())),
             clock,
-            leases: Mutex::default(),
+            offers: Mutex::default(),
             offered: Notify::new(),
-            share,
         }
     }
 
     /// Applies `change`, and tells the schedulers and the receivers.
-    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Leases) -> T) -> T {
-        let mut leases = lock(&self.leases);
-        let held = |leases: &Leases| [leases.leased() as u64, leases.leased_bytes];
-        let (before, result, after) = (held(&leases), change(&mut leases), held(&leases));
-        if before != after {
-            lock(&self.share).change(&self.name[0], before, after);
-        }
-        self.demand
-            .set_limit((leases.leased() + leases.wanted) as u32);
-        if leases.offered() > 0 {
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Offers) -> T) -> T {
+        let mut offers = lock(&self.offers);
+        let result = change(&mut offers);
+        self.demand.set_limit(offers.wanted as u32);
+        if offers.count() > 0 {
             self.offered.notify_one();
         }
         result
     }
 
-    /// Ends the offers and leases whose time has passed.
+    /// Ends the offers whose time has passed.
     pub(crate) fn sweep(&self, now: Instant) {
-        let is_in_use = self.update(|leases| {
-            leases.expire(now);
-            leases.leased() + leases.wanted > 0
+        let wanted = self.update(|offers| {
+            offers.expire(now);
+            offers.wanted
         });
-        if is_in_use {
+        if wanted + self.demand.leased() > 0 {
             lock(&self.usage).note_use(now);
         }
     }
 
-    /// Makes one attempt, which lasts until the end of the lease. Runs on a shard core.
+    /// Offers a message. If a consumer receives it, `report` has the lease. Runs on a shard core.
     pub(super) async fn attempt(&self, offer: Offer, report: &mut Report) -> Outcome {
-        let error = match self
-            .update(|leases| leases.offer(offer, self.clock.now()))
+        report.lease = self
+            .update(|offers| offers.add(offer, self.clock.now()))
             .await
-        {
-            Ok(End::Deleted) => return Outcome::Delivered,
-            Ok(End::Expired) => "the lease expired before the consumer deleted the message",
-            Ok(End::Returned) => "the consumer ended the lease without deleting the message",
-            Err(_) => {
-                return Outcome::NotMade {
-                    cause: Cause::Busy,
-                    again_ms: 1,
-                };
-            }
-        };
-        report.error = Some(error.into());
-        Outcome::retry(Cause::Timeout)
+            .ok();
+        Outcome::NotMade {
+            cause: Cause::Busy,
+            again_ms: 1,
+        }
     }
 
     /// Leases up to `count` messages, and waits up to `wait` for the first. The result can be empty
@@ -149,20 +126,13 @@ impl Queue {
         count: usize,
         lease: Duration,
         wait: Duration,
-    ) -> Vec<(Receipt, Offer)> {
-        let (now, offered) = (self.clock.now(), || lock(&self.leases).offered());
-        lock(&self.usage).note_use(now);
-        let has_room = || lock(&self.share).has_room(&self.name[0]);
-        if !has_room() {
-            let ([tenant, source, sink], interval) = (&self.name, Duration::from_secs(60));
-            crate::log_limited!(
-                warn,
-                interval,
-                tenant,
-                source,
-                sink,
-                "a consumer waits, because leases hold their share of dispatch.max_inflight or max_inflight_bytes"
-            );
+        leases_max: usize,
+    ) -> Vec<Offer> {
+        let (now, offered) = (self.clock.now(), || lock(&self.offers).count());
+        let room = || leases_max.saturating_sub(self.demand.received.count());
+        let count = count.min(room());
+        lock(&self.usage).note_receive(now, count == 0);
+        if count == 0 {
             self.clock.sleep(wait).await;
             return Vec::new();
         }
@@ -174,7 +144,7 @@ impl Queue {
         if wait.is_zero() && offered() == 0 {
             return Vec::new();
         }
-        self.update(|leases| leases.wanted += count);
+        self.update(|offers| offers.wanted += count);
         let (mut wanted, mut until) = (Wanted(self, count), now + wait);
         while offered() < count {
             if offered() > 0 {
@@ -190,17 +160,14 @@ impl Queue {
                 break;
             }
         }
-        let mut receipts = vec![[0; 16]; if has_room() { count } else { 0 }];
-        self.clock.system().fill_random(receipts.as_flattened_mut());
-        let (receipts, now) = (
-            receipts.into_iter().map(Receipt::from_le_bytes),
-            self.clock.now(),
-        );
-        let leased = self.update(|leases| {
-            leases.wanted -= std::mem::take(&mut wanted.1);
-            Vec::from_iter(
-                receipts.map_while(|receipt| Some((receipt, leases.lease(receipt, lease, now)?))),
-            )
+        let grant = || Grant {
+            length_ms: lease.as_millis() as u64,
+            token: self.demand.received.token(),
+            summary: Summary::default(),
+        };
+        let leased = self.update(|offers| {
+            offers.wanted -= std::mem::take(&mut wanted.1);
+            Vec::from_iter((0..count.min(room())).filter_map(|_| offers.take(grant)))
         });
         if leased.is_empty() {
             self.demand.found_no_rows();

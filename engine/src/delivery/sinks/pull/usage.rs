@@ -36,6 +36,10 @@ pub(crate) struct Usage {
     is_check_requested: bool,
     /// Undelivered hooks, by shard.
     pub(crate) waiting: BTreeMap<u16, u64>,
+    /// Those of them that wait for a retry delay.
+    pub(crate) delayed: BTreeMap<u16, u64>,
+    /// Since when the limit on leases has blocked every receive.
+    pub(crate) blocked_since: Option<Instant>,
     /// Counts the receives, which take turns among the nodes of a fleet.
     pub(crate) turn: usize,
 }
@@ -49,6 +53,8 @@ impl Usage {
             checked_at: now,
             is_check_requested: false,
             waiting: BTreeMap::new(),
+            delayed: BTreeMap::new(),
+            blocked_since: None,
             turn: 0,
         }
     }
@@ -59,6 +65,11 @@ impl Usage {
 
     pub(super) fn note_use(&mut self, at: Instant) {
         self.used_at = self.used_at.max(at);
+    }
+
+    pub(super) fn note_receive(&mut self, at: Instant, is_blocked: bool) {
+        self.note_use(at);
+        self.blocked_since = is_blocked.then_some(self.blocked_since.unwrap_or(at));
     }
 
     /// A consumer with an old secret or a wrong clock still wants its hooks.

@@ -1,0 +1,397 @@
+//! Begins, changes and ends the leases of pull sinks. Runs on the shard's core.
+//!
+//! The store has the end of a lease as the row's due time, so a restart does not end the lease. A delete
+//! needs no lease, because its receipt names the row.
+
+use ankusa_wal::state::RowState;
+use ankusa_wal::{Envelope, ShardId, mutations};
+
+use super::record::Subject;
+use super::*;
+use crate::config::sink_types::pull::{LEASE_MAX, LEASES_MAX};
+use crate::delivery::dispatch::lease::{Grant, Lease, LeaseError, Receipt, Settlement, Summary};
+
+const LEASE_MS_MAX: u64 = LEASE_MAX.as_millis() as u64;
+/// How long a request waits for room in the store's queue, or for the end of an offer of its message.
+const SETTLE_TIMEOUT_MS: u64 = 3_000;
+const EXPIRED: &str = "the lease expired before the consumer deleted the message";
+const RETURNED: &str = "the consumer ended the lease without deleting the message";
+
+#[derive(Clone, Copy)]
+struct Message {
+    sink: SinkNo,
+    row: RowId,
+    seq: Seq,
+}
+
+impl<B: Backlog + 'static> Dispatch<B> {
+    /// Sets the shard that receipts name. Call it before `start`.
+    pub(crate) fn set_shard(&self, shard: ShardId) {
+        self.inner.shard.set(shard);
+    }
+
+    /// Deletes a message of a pull sink, or changes its lease.
+    pub(crate) async fn settle(
+        &self,
+        sink: SinkNo,
+        request: &Settlement,
+    ) -> Result<(), LeaseError> {
+        // After a restart, the sink of a managed source may not be built yet.
+        self.sink_state(sink);
+        let (inner, mut summary) = (&self.inner, None);
+        let (began_ms, mut pause_ms) = (inner.now_ms(), 1);
+        while !inner.is_stopping.get() && inner.now_ms() < began_ms + SETTLE_TIMEOUT_MS {
+            let Some(message) = inner.find(sink, &request.receipt) else {
+                return request.without_message();
+            };
+            let is_offered = inner.scheduler.borrow().is_in_flight(message.row);
+            let result = match request.length_ms {
+                _ if is_offered || !inner.backlog.has_room() => Err(LeaseError::Busy),
+                Some(length_ms) => inner.change_lease(message, length_ms, request),
+                None if inner.leased_attempt(message).is_none() && summary.is_none() => {
+                    let bytes = inner.backlog.read(message.seq).await.ok();
+                    let hook = bytes
+                        .as_deref()
+                        .and_then(|bytes| Envelope::parse(bytes).ok());
+                    summary = Some(hook.as_ref().map(Summary::of).unwrap_or_default());
+                    continue;
+                }
+                None => {
+                    inner.delete(message, request, summary.take().unwrap_or_default());
+                    Ok(())
+                }
+            };
+            if result != Err(LeaseError::Busy) {
+                inner.wake();
+                return result;
+            }
+            inner.host.sleep(Duration::from_millis(pause_ms)).await;
+            pause_ms = (pause_ms * 2).min(SWEEP_MS);
+        }
+        Err(LeaseError::Busy)
+    }
+}
+
+impl<B: Backlog + 'static> Inner<B> {
+    /// Frees the slot of a delivery whose message a consumer has received.
+    pub(super) fn begin_lease(&self, start: Start, seq: Seq, outcome: Outcome, grant: Grant) {
+        let (message, now) = (
+            Message {
+                sink: start.sink,
+                row: start.row,
+                seq,
+            },
+            self.clocks(),
+        );
+        if !self.is_due(message) || self.scheduler.borrow().demand(start.sink).is_none() {
+            return self.finish(start, Some(seq), outcome, now);
+        }
+        let lease = Lease {
+            seq,
+            since_ms: now.mono_ms,
+            until_ms: now.mono_ms + grant.length_ms,
+            attempt: Some((start.attempt, grant.summary)),
+            _token: grant.token,
+        };
+        self.scheduler
+            .borrow_mut()
+            .let_go(start, outcome, now.mono_ms);
+        self.store_due(message, self.attempts_of(message.row), grant.length_ms);
+        self.leases
+            .borrow_mut()
+            .insert(message.sink, message.row, lease);
+        self.wake();
+    }
+
+    /// Whether a row of a pull sink must stay out of the scheduler. One that is due later resumes its lease.
+    pub(super) fn keeps_leased(&self, row: RowId, sink: SinkNo, left_ms: u64) -> bool {
+        let Some(seq) = self.backlog.seq_of(row) else {
+            return false;
+        };
+        let mut leases = self.leases.borrow_mut();
+        if leases.get(sink, row, seq).is_some() || leases.deleted.contains(&(seq, sink)) {
+            return true;
+        }
+        if !(1..=LEASE_MS_MAX).contains(&left_ms) || self.scheduler.borrow().has(row) {
+            return false;
+        }
+        let Some(lease) = self.resumed_lease(sink, seq, left_ms) else {
+            return false;
+        };
+        leases.insert(sink, row, lease);
+        true
+    }
+
+    /// Forgets the leases of rows that were finished without a delivery.
+    pub(super) fn forget_leases(&self, rows: &[(RowId, SinkNo)]) {
+        let mut leases = self.leases.borrow_mut();
+        for &(row, sink) in rows {
+            if let Some(lease) = leases.remove(sink, row)
+                && self.is_due(Message {
+                    sink,
+                    row,
+                    seq: lease.seq,
+                })
+            {
+                leases.insert(sink, row, lease);
+            }
+        }
+    }
+
+    /// Ends a batch of expired or cancelled leases. Returns true if more may remain.
+    pub(super) fn expire_leases(&self, now_ms: u64) -> bool {
+        let mut leases = self.leases.borrow_mut();
+        while let Some(&(seq, sink)) = leases.deleted.first()
+            && self
+                .row_state(seq, sink)
+                .is_none_or(|(_, state)| state == RowState::Finished)
+        {
+            leases.deleted.pop_first();
+        }
+        drop(leases);
+        for _ in 0..SLICE_ROWS {
+            let ended = self
+                .backlog
+                .has_room()
+                .then(|| self.leases.borrow_mut().pop_ended(now_ms));
+            let Some((sink, row, lease)) = ended.flatten() else {
+                return false;
+            };
+            let message = Message {
+                sink,
+                row,
+                seq: lease.seq,
+            };
+            if self.is_due(message) && !mutations::is("expired_lease_forgotten") {
+                self.fail_lease(message, lease, (Cause::Timeout, EXPIRED));
+            }
+        }
+        true
+    }
+
+    fn is_due(&self, Message { row, seq, .. }: Message) -> bool {
+        self.backlog.seq_of(row) == Some(seq) && self.backlog.facts(row).is_some()
+    }
+
+    /// The waiting delivery or the dead letter that a receipt names.
+    fn find(&self, sink: SinkNo, receipt: &Receipt) -> Option<Message> {
+        let seq = receipt.seq;
+        let (row, state) = self.row_state(seq, sink)?;
+        let hook = self
+            .backlog
+            .with_state(|state| state.hook(state.row(row).slot))?;
+        let is_open =
+            state != RowState::Finished && !self.leases.borrow().deleted.contains(&(seq, sink));
+        (is_open && hook.is_durable && receipt.is_of_hook(hook.id)).then_some(Message {
+            sink,
+            row,
+            seq,
+        })
+    }
+
+    fn leased_attempt(&self, Message { sink, row, seq }: Message) -> Option<u32> {
+        Some(
+            self.leases
+                .borrow()
+                .get(sink, row, seq)?
+                .attempt
+                .as_ref()?
+                .0,
+        )
+    }
+
+    fn take_lease(&self, Message { sink, row, seq }: Message) -> Option<Lease> {
+        self.leases
+            .borrow_mut()
+            .remove(sink, row)
+            .filter(|lease| lease.seq == seq)
+    }
+
+    fn resumed_lease(&self, sink: SinkNo, seq: Seq, length_ms: u64) -> Option<Lease> {
+        let (scheduler, now_ms) = (self.scheduler.borrow(), self.now_ms());
+        let resumed = &scheduler.demand(sink)?.resumed;
+        (resumed.count() < LEASES_MAX).then(|| Lease {
+            seq,
+            since_ms: now_ms,
+            until_ms: now_ms + length_ms,
+            attempt: None,
+            _token: resumed.token(),
+        })
+    }
+
+    fn delete(&self, message: Message, request: &Settlement, summary: Summary) {
+        let Message { sink, row, seq } = message;
+        // The next hook of a group must not start while a later receiver still handles this one.
+        if self
+            .leased_attempt(message)
+            .is_some_and(|n| !request.receipt.is_of_attempt(n))
+            && self.has_followers(seq, sink)
+        {
+            return;
+        }
+        let (lease, now) = (self.take_lease(message), self.clocks());
+        if lease.is_none() {
+            self.scheduler.borrow_mut().remove(&[(row, sink)]);
+        }
+        let took_ms = lease
+            .as_ref()
+            .map_or(0, |lease| now.mono_ms - lease.since_ms);
+        let attempt = lease
+            .and_then(|lease| lease.attempt)
+            .unwrap_or((request.receipt.attempt, summary));
+        let response = request
+            .response
+            .as_ref()
+            .map(|(cause, text)| (*cause, text.as_str()));
+        self.record_lease(message, &attempt, Outcome::Delivered, response, took_ms);
+        self.scheduler
+            .borrow_mut()
+            .count_delivery(sink, now.mono_ms);
+        self.leases.borrow_mut().deleted.insert((seq, sink));
+        self.end_row(row, sink, attempt.0, End::Delivered, None, now.wall_ms);
+    }
+
+    /// Only the newest receipt changes a lease. It does so after the expiry too.
+    fn change_lease(
+        &self,
+        message: Message,
+        length_ms: u64,
+        request: &Settlement,
+    ) -> Result<(), LeaseError> {
+        let (Message { sink, row, seq }, now_ms) = (message, self.now_ms());
+        let failed = self.backlog.facts(row).ok_or(LeaseError::Unknown)?.attempts;
+        let newest = self
+            .leased_attempt(message)
+            .map_or([failed, failed + 1], |n| [n; 2]);
+        if !newest.iter().any(|n| request.receipt.is_of_attempt(*n)) {
+            return Err(LeaseError::Unknown);
+        }
+        let since_ms = self
+            .leases
+            .borrow()
+            .get(sink, row, seq)
+            .map(|lease| lease.since_ms);
+        if since_ms.is_some_and(|since_ms| now_ms + length_ms > since_ms + LEASE_MS_MAX) {
+            return Err(LeaseError::TooLong);
+        }
+        let mut lease = match self.take_lease(message) {
+            Some(lease) => lease,
+            None if length_ms == 0 => return Ok(()),
+            None => {
+                let lease = self
+                    .resumed_lease(sink, seq, length_ms)
+                    .ok_or(LeaseError::Unknown)?;
+                let removed = self.scheduler.borrow_mut().remove(&[(row, sink)]);
+                // The startup scan has not found the row yet, or it is about to become a dead letter.
+                if removed.is_empty() && !self.waits_in_group(seq, sink) {
+                    return Err(LeaseError::Busy);
+                }
+                lease
+            }
+        };
+        if length_ms == 0 {
+            let response = request
+                .response
+                .as_ref()
+                .map(|(cause, text)| (*cause, text.as_str()));
+            self.fail_lease(
+                message,
+                lease,
+                response.unwrap_or((Cause::Timeout, RETURNED)),
+            );
+        } else {
+            lease.until_ms = now_ms + length_ms;
+            self.store_due(message, failed, length_ms);
+            self.leases.borrow_mut().insert(sink, row, lease);
+        }
+        Ok(())
+    }
+
+    /// Counts the lease's attempt as failed, and schedules the row or makes it a dead letter.
+    fn fail_lease(&self, message: Message, lease: Lease, failure: (Cause, &str)) {
+        let (Message { sink, row, seq }, now_ms) = (message, self.now_ms());
+        let (took_ms, state) = (now_ms - lease.since_ms, self.scheduler.borrow().sink(sink));
+        let mut verdict = Verdict::Unchanged;
+        if let (Some(attempt), LaneState::Live(lane)) = (&lease.attempt, state) {
+            let outcome = Outcome::retry(failure.0);
+            self.record_lease(message, attempt, outcome, Some(failure), took_ms);
+            verdict = Verdict::decide(outcome, attempt.0, false, &lane.retry, self.host.random());
+        }
+        let (attempts, left_ms) = match verdict {
+            Verdict::Dead { attempts, reason } => {
+                return self.make_dead_letter(row, sink, attempts, reason, Some(failure.0));
+            }
+            // The delay runs from the receive, so it does not add to the consumer's own backoff.
+            Verdict::RetryIn { attempts, delay_ms } => (attempts, delay_ms.saturating_sub(took_ms)),
+            _ => (self.attempts_of(row), 0),
+        };
+        self.store_due(message, attempts, left_ms);
+        if !self.waits_in_group(seq, sink) {
+            self.scheduler
+                .borrow_mut()
+                .add(row, left_ms, now_ms, &self.backlog);
+        }
+    }
+
+    fn store_due(&self, message: Message, attempts: u32, left_ms: u64) {
+        let due_ms = self.host.wall_ms() + left_ms;
+        self.write(
+            message.row,
+            message.sink,
+            attempts,
+            DeliveryState::Due,
+            due_ms,
+            0,
+        );
+    }
+
+    /// Adds the attempt of a lease to the metrics, the history and the sink's status.
+    fn record_lease(
+        &self,
+        Message { sink, row, seq }: Message,
+        (attempt, summary): &(u32, Summary),
+        outcome: Outcome,
+        response: Option<(Cause, &str)>,
+        took_ms: u64,
+    ) {
+        let mut report = Report::default();
+        match response.map(|(cause, text)| (cause.status(), text)) {
+            Some((Some(status), body)) => {
+                (report.response.status, report.response.body) = (status, body.into())
+            }
+            other => report.error = other.map(|(_, text)| text.into()),
+        }
+        let result = outcome
+            .failure()
+            .map_or(DeliveryResult::Delivered, |_| DeliveryResult::Retry);
+        if let Some(Some(plan)) = self.plans.borrow().get(usize::from(sink.0)) {
+            self.metrics.delivery(plan.label, result);
+        }
+        self.metrics.sink_delivery(self.label(sink), result);
+        self.metrics
+            .observe(Metric::DispatchAttemptDuration, took_ms * 1000);
+        let hook = self
+            .backlog
+            .with_state(|state| state.hook(state.row(row).slot));
+        let subject = self
+            .history
+            .borrow()
+            .since_ms()
+            .and(hook)
+            .map(|hook| Subject {
+                id: hook.id,
+                seq,
+                key: &summary.key,
+                body_bytes: summary.body_bytes,
+                sinks: hook.rows,
+            });
+        self.record(
+            (sink, *attempt),
+            subject,
+            outcome,
+            &mut report,
+            self.host.wall_ms(),
+            took_ms * 1000,
+        );
+    }
+}

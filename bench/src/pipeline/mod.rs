@@ -5,7 +5,7 @@
 
 mod boot;
 mod dead_letters;
-mod delay;
+pub(crate) mod delay;
 mod dual;
 mod features;
 mod fleet;

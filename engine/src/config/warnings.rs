@@ -337,7 +337,7 @@ fn dual_warnings(c: &Config, intake: &IntakeConfig, warn: &mut impl FnMut(String
             "sends its secret in clear text: intake.kafka.ssl is not on".into(),
         );
     }
-    if intake.kind == IntakeType::Memory {
+    if intake.kind == IntakeType::Memory && !c.has_bucket_log() {
         warn(
             "intake.type".into(),
             "the memory log is stored on this host: losing the host loses both copies".into(),

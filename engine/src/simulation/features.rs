@@ -12,6 +12,7 @@ const FEATURES: &[(&str, u64)] = &[
     // Of the fleet
     ("third_node", 50),
     ("dual", 50),
+    ("bucket_log", 40),
     ("fleet_dedupe", 50),
     ("archive", 35),
     ("history", 35),

@@ -41,35 +41,98 @@ const fn of(name: &'static str, noticed_by: NoticedBy, breaks: &'static str) -> 
 /// Every mutation. Not offered to other programs.
 #[doc(hidden)]
 pub fn all() -> impl Iterator<Item = &'static Mutation> {
-    MUTATIONS.iter().chain(&ADDED).chain(&BUCKET_LOG)
+    MUTATIONS.iter().chain(ADDED).chain(&BUCKET_LOG)
 }
 
-const BUCKET_WRITERS: NoticedBy = Test("simulation::bucket::tests::two_writers_and_a_trim_lose_no_confirmed_record");
-const BUCKET_FAULTS: NoticedBy = Test("simulation::bucket::tests::faults_of_the_store_are_never_taken_for_records");
-const BUCKET_TRIM: NoticedBy = Test("simulation::bucket::tests::a_trim_spares_what_a_backup_or_a_replacement_needs");
+const BUCKET_WRITERS: NoticedBy =
+    Test("simulation::bucket::tests::two_writers_and_a_trim_lose_no_confirmed_record");
+const BUCKET_FAULTS: NoticedBy =
+    Test("simulation::bucket::tests::faults_of_the_store_are_never_taken_for_records");
+const BUCKET_TRIM: NoticedBy =
+    Test("simulation::bucket::tests::a_trim_spares_what_a_backup_or_a_replacement_needs");
 
 const BUCKET_LOG: [Mutation; 15] = [
-of("bucket_writes_no_marker", BUCKET_WRITERS, "appends to the log without a marker"),
-of("bucket_trims_markers", BUCKET_WRITERS, "deletes markers in a trim"),
-of("bucket_writer_ignores_floor", BUCKET_WRITERS, "writes after a marker below the floor"),
-of("bucket_reader_ignores_floor", BUCKET_WRITERS, "takes a late marker for trimmed hooks"),
-of("bucket_trim_without_floor", BUCKET_WRITERS, "deletes objects without raising the floor"),
-of("bucket_objects_not_unique", BUCKET_WRITERS, "takes another writer's marker for its own"),
-of("bucket_collision_confirms", BUCKET_WRITERS, "confirms hooks whose name was taken"),
-of("bucket_timeout_confirms", BUCKET_FAULTS, "confirms a write that timed out"),
-of("bucket_gap_not_reported", BUCKET_FAULTS, "skips a missing object silently"),
-of("bucket_signature_not_checked", BUCKET_FAULTS, "replays an altered object"),
-of("bucket_name_not_signed", BUCKET_FAULTS, "replays an object under another name"),
-of("bucket_writes_not_checked", BUCKET_FAULTS, "uses a store without conditional writes"),
-of("bucket_trims_to_newest_backup", BUCKET_TRIM, "trims what an older backup needs"),
-of("bucket_trim_ignores_pin", BUCKET_TRIM, "trims what a replacement has not read"),
-of("bucket_other_writer_ignored", BUCKET_TRIM, "trims another writer's hooks unread"),
+    of(
+        "bucket_writes_no_marker",
+        BUCKET_WRITERS,
+        "appends to the log without a marker",
+    ),
+    of(
+        "bucket_trims_markers",
+        BUCKET_WRITERS,
+        "deletes markers in a trim",
+    ),
+    of(
+        "bucket_writer_ignores_floor",
+        BUCKET_WRITERS,
+        "writes after a marker below the floor",
+    ),
+    of(
+        "bucket_reader_ignores_floor",
+        BUCKET_WRITERS,
+        "takes a late marker for trimmed hooks",
+    ),
+    of(
+        "bucket_trim_without_floor",
+        BUCKET_WRITERS,
+        "deletes objects without raising the floor",
+    ),
+    of(
+        "bucket_objects_not_unique",
+        BUCKET_WRITERS,
+        "takes another writer's marker for its own",
+    ),
+    of(
+        "bucket_collision_confirms",
+        BUCKET_WRITERS,
+        "confirms hooks whose name was taken",
+    ),
+    of(
+        "bucket_timeout_confirms",
+        BUCKET_FAULTS,
+        "confirms a write that timed out",
+    ),
+    of(
+        "bucket_gap_not_reported",
+        BUCKET_FAULTS,
+        "skips a missing object silently",
+    ),
+    of(
+        "bucket_signature_not_checked",
+        BUCKET_FAULTS,
+        "replays an altered object",
+    ),
+    of(
+        "bucket_name_not_signed",
+        BUCKET_FAULTS,
+        "replays an object under another name",
+    ),
+    of(
+        "bucket_writes_not_checked",
+        BUCKET_FAULTS,
+        "uses a store without conditional writes",
+    ),
+    of(
+        "bucket_trims_to_newest_backup",
+        BUCKET_TRIM,
+        "trims what an older backup needs",
+    ),
+    of(
+        "bucket_trim_ignores_pin",
+        BUCKET_TRIM,
+        "trims what a replacement has not read",
+    ),
+    of(
+        "bucket_other_writer_ignored",
+        BUCKET_TRIM,
+        "trims another writer's hooks unread",
+    ),
 ];
 
 const GROUPS_SIM: NoticedBy =
     Test("simulation::groups::batches_and_groups_survive_a_fault_at_any_step");
 
-const ADDED: [Mutation; 21] = [
+const ADDED: &[Mutation] = &[
     of(
         "ack_before_other_syncs",
         Sim(2_000),
@@ -149,6 +212,11 @@ const ADDED: [Mutation; 21] = [
         "poll_counts_on_one_node",
         FLEET_SIM,
         "discards from a pull queue that is polled on another node",
+    ),
+    of(
+        "expired_lease_forgotten",
+        FLEET_SIM,
+        "never offers a pulled message again after its lease has expired",
     ),
     of(
         "filter_reads_whole_batch",

@@ -7,10 +7,7 @@ const INVALID: [&str; 1] = ["ReceiptHandleIsInvalid"];
 
 fn start_with(settings: &str, sources: &str) -> (Node, Consumer) {
     let port = free_port();
-    let settings = format!(
-        "wal: {{ segment_bytes: 2 MiB }}\npull: {{ port: {} }}\n{settings}\n",
-        port.port()
-    );
+    let settings = format!("{settings}\npull: {{ port: {} }}\n", port.port());
     (
         Node::start_as(free_port(), &[], &settings, sources),
         Consumer(port, "default/s/out0"),

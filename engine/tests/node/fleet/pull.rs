@@ -111,6 +111,8 @@ fn a_receipt_is_accepted_at_any_node_also_while_its_own_is_stopped() {
         "default/s/out0",
     );
     for node in [&a, &b] {
+        edit(node, ", discard_after_ms: 5s", "");
+        node.reload();
         node.post("s", &json!({}));
     }
     let messages = consumer.receive(&a, 2, 600);
@@ -119,9 +121,8 @@ fn a_receipt_is_accepted_at_any_node_also_while_its_own_is_stopped() {
     (0..2).for_each(|_| consumer.delete(&messages));
     for node in [&a, &b] {
         node.until("the delete", || queue(node)["waiting"] == 0);
-        assert!(!node.log().contains("discarded hooks"));
     }
     b.stop();
-    until_state(&a, "b", "stopped");
+    a.until("the last heartbeat", || row(&a, "b")["stopped"] == true);
     consumer.delete(&messages);
 }

@@ -6,7 +6,7 @@
 //! helper thread (module `side`). Errors keep their errno. Nothing is retried here, and short writes are
 //! left to the caller.
 //!
-//! Buffers come from the executor's registered memory while it lasts, and are not zeroed. The caller must
+//! Buffers come from the executor's pool while it lasts, and are not zeroed. The caller must
 //! fill every byte that it writes, so that no process memory reaches the disk as padding.
 //!
 //! All calls run on a shard's core. [`GlommioDisk::open`] blocks, so call it only at startup.
@@ -29,13 +29,12 @@ use super::side_thread::SideThread;
 use super::sys::{self, check_name};
 use super::{BLOCK_BYTES, DirEntry, Disk, DiskBuf, IO_BYTES_MAX, Space};
 
-/// The memory that an executor should register with its rings. Writes from registered memory save the kernel
-/// from pinning each page.
+/// The size of an executor's buffer pool. The node does not register it with the kernel (see [`super::rings`]),
+/// so only the pages that have been used take memory.
 ///
 /// The size covers the writes in flight, plus twice the store's cache of recent groups
 /// ([`crate::StoreConfig::cache_bytes_max`]) because allocations are rounded up to powers of two. With less,
-/// every buffer would come from the heap once that cache is full. If the memlock limit is lower, the memory
-/// is not registered and writes are slightly slower.
+/// every buffer would come from the heap once that cache is full.
 pub const REGISTERED_BYTES: usize = 48 << 20;
 
 /// A directory, used from one glommio core. Clones refer to the same directory.

@@ -61,6 +61,19 @@ pub unsafe extern "C" fn __wrap___sys_io_uring_setup(entries: u32, params: *mut 
     setup(params)
 }
 
+/// Replaces liburing's `io_uring_register_buffers`, and refuses. glommio then uses its buffer pool as ordinary
+/// memory. Registration would make the whole pool resident, and a core's own ring could not use it.
+#[expect(unsafe_code, reason = "takes the place of a C function")]
+// SAFETY: the name exists only for `--wrap`, so no other symbol in the program has it.
+#[unsafe(no_mangle)]
+extern "C" fn __wrap_io_uring_register_buffers(
+    _ring: *mut libc::c_void,
+    _buffers: *const libc::iovec,
+    _count: u32,
+) -> i32 {
+    -libc::EOPNOTSUPP
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

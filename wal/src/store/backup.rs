@@ -6,7 +6,7 @@
 //! - Nothing listed is changed or reused while the [`Pin`] exists, except that a generation may be removed
 //!   once its last row has expired.
 //! - A store opened from the copies contains every group up to [`BackupSource::durable_lsn`].
-//! - The watermark and intake offset are no newer than the checkpoint's, so they never cover a hook that the
+//! - The watermark and intake offset are durable in the copies, so they never cover a hook that the
 //!   copies lack.
 //!
 //! This module copies nothing itself. Runs on the shard core.
@@ -24,12 +24,19 @@ use crate::relocate::Needs;
 use crate::slots::SlotNo;
 use crate::state::State;
 
+/// A backup always replaces a smaller checkpoint, which costs little to copy.
+const REUSED_BYTES_MIN: u64 = 64 << 10;
+/// A backup replaces an older checkpoint, so that deleted rows and expired dedupe keys leave the backups.
+const REUSED_AGE_MS_MAX: u64 = 3_600_000;
+
 /// A completed checkpoint, which has been renamed to its final name.
 #[derive(Clone, Debug)]
 pub(crate) struct Named {
     pub(crate) start: Start,
     pub(crate) end: End,
     pub(crate) bytes: u64,
+    /// The number of fences before it.
+    pub(crate) fences: u64,
 }
 
 /// A segment to copy.
@@ -99,15 +106,22 @@ pub struct BackupSource {
 }
 
 impl<D: Disk> Store<D> {
-    /// Takes a checkpoint, pins the files that it needs and returns what to copy. After [`Store::close`], it
-    /// uses the final checkpoint instead of taking one.
+    /// Takes a checkpoint, pins the files that it needs and returns what to copy. It uses the newest
+    /// checkpoint instead after [`Store::close`], or if that one is large and little has changed since.
     ///
     /// # Cancel safety
     /// As [`Store::checkpoint`].
     pub async fn backup_source(&self) -> Result<(BackupSource, Pin), CheckpointError> {
         let inner = &self.inner;
         let before = marks(&inner.state.borrow());
-        let has_last = inner.is_closed.get() && inner.maintenance.borrow().newest.is_some();
+        let mut has_last = inner.is_closed.get() && inner.maintenance.borrow().newest.is_some();
+        if !has_last && self.can_reuse_checkpoint() {
+            // The copies must contain the groups that `before` covers.
+            let applied = self.applied_lsn();
+            let is_settled = || self.durable_lsn() >= applied || !self.can_reuse_checkpoint();
+            inner.progress.until(|| is_settled().then_some(())).await;
+            has_last = self.durable_lsn() >= applied && self.can_reuse_checkpoint();
+        }
         if !has_last {
             self.checkpoint().await?;
         }
@@ -135,6 +149,25 @@ impl<D: Disk> Store<D> {
             marks: lower(before, marks(&inner.state.borrow())),
         };
         Ok((source, pin))
+    }
+
+    /// Whether the newest checkpoint and the WAL after it serve as well as a new checkpoint. They must not
+    /// keep a segment of finished or erased hooks in the backups.
+    fn can_reuse_checkpoint(&self) -> bool {
+        let inner = &self.inner;
+        let (maintenance, writer) = (inner.maintenance.borrow(), inner.writer.borrow());
+        let Some((named, needs)) = maintenance.newest.as_ref().zip(maintenance.kept.first()) else {
+            return false;
+        };
+        let is_live =
+            |segment| inner.is_end(segment) || inner.state.borrow().live_in(segment).hooks > 0;
+        named.bytes >= REUSED_BYTES_MIN.max(writer.since_checkpoint.0)
+            && named.fences == writer.stats.fences
+            && inner.host.wall_ms().abs_diff(named.start.wall_ms) < REUSED_AGE_MS_MAX
+            && self
+                .segments()
+                .iter()
+                .all(|s| is_live(s.segment) || !needs.has(s))
     }
 
     fn segments_of(&self, needs: &Needs) -> Vec<SegmentSource> {

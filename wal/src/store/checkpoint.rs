@@ -286,7 +286,12 @@ impl<D: Disk> Inner<D> {
             let mut maintenance = self.maintenance.borrow_mut();
             maintenance.kept.insert(0, Needs::of(start.start_lsn, &end));
             maintenance.kept.truncate(CHECKPOINTS_KEPT);
-            maintenance.newest = Some(super::backup::Named { start, end, bytes });
+            maintenance.newest = Some(super::backup::Named {
+                start,
+                end,
+                bytes,
+                fences,
+            });
             drop(maintenance);
             self.recycle()
         };

@@ -156,6 +156,7 @@ impl<D: Disk> Shard<D> {
     pub async fn open(parts: ShardParts<D>) -> Result<Shard<D>, OpenError> {
         let (id, segment_bytes) = (parts.store.shard, parts.store.segment_bytes);
         let (hash_key, queued_max) = (parts.store.hash_key, parts.store.queued_records_max);
+        let shards = parts.store.shards_on_disk;
         let (store, report) = Store::open(parts.disk, Rc::clone(&parts.host), parts.store).await?;
         let listener = Rc::new(ShardListener {
             host: Rc::clone(&parts.host),
@@ -174,10 +175,11 @@ impl<D: Disk> Shard<D> {
             Rc::clone(&listener) as Rc<dyn Listener>,
         );
         let work = log.map(|log| Work::new(log, commit.clone(), Rc::clone(&parts.host), hash_key));
-        let queued = commit.clone();
+        let (queued, delivered) = (commit.clone(), commit.clone());
         let dispatch = Dispatch::new(
             parts.host,
-            StoreBacklog::new(store.clone(), Rc::new(move || queued.nudge()), queued_max),
+            StoreBacklog::new(store.clone(), Rc::new(move || queued.nudge()), queued_max)
+                .on_delivered(Rc::new(move || delivered.defer(shards))),
             parts.sinks,
             parts.deliveries,
             Rc::clone(&parts.observer.metrics),

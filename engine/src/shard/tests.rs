@@ -69,6 +69,10 @@ fn rig_on(world: SimWorld, disk: SimDisk) -> Rig {
 }
 
 fn rig_of(world: SimWorld, disk: SimDisk, segment_bytes: u64) -> Rig {
+    rig_among(1, world, disk, segment_bytes)
+}
+
+fn rig_among(shards_on_disk: u32, world: SimWorld, disk: SimDisk, segment_bytes: u64) -> Rig {
     let host = world.host();
     let registry = Registry::new(MetricsConfig {
         cores: 1,
@@ -80,6 +84,7 @@ fn rig_of(world: SimWorld, disk: SimDisk, segment_bytes: u64) -> Rig {
     let store = StoreConfig {
         store_uuid: [5; 16],
         segment_bytes,
+        shards_on_disk,
         group_bytes_max: 32 << 10,
         min_free_bytes: 0,
         ..StoreConfig::default()
@@ -443,4 +448,38 @@ fn numbers_of_sinks_are_durable_before_the_first_hook_that_is_taken() {
             assert_eq!(name, Some(format!("sink-{n}").into_bytes()), "{mode:?}");
         }
     }
+}
+
+#[test]
+fn results_wait_for_the_next_group_within_their_limits() {
+    let world = SimWorld::new(1).in_order();
+    let disk = SimDisk::new(&world, SimDiskConfig::new(1));
+    let rig = rig_among(64, world, disk, 256 << 10);
+    rig.run_ms(500);
+    let before = rig.shard.store.applied_lsn().0;
+    for n in 1..=10 {
+        rig.post(n);
+        rig.run_ms(600);
+        assert_eq!(rig.given.0.borrow().len(), usize::from(n));
+        assert_eq!(rig.shard.store.applied_lsn().0 - before, u64::from(n));
+    }
+    rig.run_ms(450);
+    assert!(!rig.is_live(10), "the time limit");
+
+    rig.shard.dispatch.set_paused(rig.sink, true);
+    (11..=75).for_each(|n| drop(rig.post(n)));
+    rig.run_ms(100);
+    rig.shard.dispatch.set_paused(rig.sink, false);
+    rig.world
+        .run_until(|| rig.given.0.borrow().len() == 75)
+        .unwrap();
+    rig.run_ms(20);
+    assert!(!rig.is_live(11), "the limit on results");
+
+    rig.post(76);
+    rig.run_ms(100);
+    assert!(rig.is_live(76));
+    rig.world.block_on(rig.shard.commit.drain()).unwrap();
+    rig.run_ms(1);
+    assert!(!rig.is_live(76), "a shutdown");
 }

@@ -92,6 +92,7 @@ impl<D: Disk> Commit<D> {
                 waker: RefCell::new(None),
                 started: RefCell::default(),
                 linger: Cell::new(Linger::Off),
+                deferred: Default::default(),
                 closing: Cell::new(false),
                 marks_due: Cell::new(false),
                 expects_more: Cell::new(false),
@@ -222,6 +223,13 @@ impl<D: Disk> Commit<D> {
     pub fn nudge(&self) {
         if self.inner.linger.get() != Linger::Running {
             self.inner.wake();
+        }
+    }
+
+    /// Like [`Commit::nudge`], for one record that can wait for the next hook. The node has `shards` shards.
+    pub(crate) fn defer(&self, shards: u32) {
+        if !self.inner.defer(shards) {
+            self.nudge();
         }
     }
 

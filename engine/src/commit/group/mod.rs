@@ -20,6 +20,7 @@
 //! This file does no I/O. [`driver`] and `turn` carry out its decisions on a shard core.
 
 mod build;
+mod deferred;
 pub mod driver;
 mod item;
 mod join;

@@ -14,6 +14,7 @@ use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Disk, HookRoom, Host, Lsn, Record, Refusal, Seq, Store, TaskClass, mutations};
 
 use super::build::{Build, Marks};
+use super::deferred::Deferred;
 use super::driver::{GroupLimits, Listener};
 use super::log_half::LogHalf;
 use super::own::OwnGroups;
@@ -22,7 +23,7 @@ use super::{Carried, Committer, Verdict};
 use crate::commit::group::log_half::name_sinks;
 
 /// Records that no request waits for, such as delivery results, get a group of their own after this
-/// delay, or as soon as [`QUEUED_RECORDS`] of them are queued.
+/// delay, or as soon as [`QUEUED_RECORDS`] of them are queued. For a [`Deferred`] record, it begins later.
 const QUEUED_LINGER: Duration = Duration::from_millis(10);
 const QUEUED_RECORDS: usize = 1024;
 
@@ -108,6 +109,7 @@ pub(super) struct Inner<D: Disk> {
     pub(super) waker: RefCell<Option<Waker>>,
     pub(super) started: RefCell<VecDeque<(Lsn, u64)>>,
     pub(super) linger: Cell<Linger>,
+    pub(super) deferred: Deferred,
     /// No more hooks are admitted. This can be requested in any phase, like `marks_due`.
     pub(super) closing: Cell<bool>,
     /// Write the watermark and offset even if there is nothing else to write.
@@ -251,6 +253,7 @@ impl<D: Disk> Inner<D> {
 
     /// Records that a group took the store's queued records.
     fn end_linger(&self) {
+        self.deferred.count.set(0);
         if self.linger.get() == Linger::Over {
             self.linger.set(Linger::Off);
         }
@@ -387,7 +390,7 @@ impl<D: Disk> Inner<D> {
 
     /// Starts the timer after which queued records get a group of their own.
     fn linger(self: &Rc<Self>) {
-        if self.store.queued() == 0 || self.linger.get() != Linger::Off {
+        if self.store.queued() <= self.deferred.count.get() || self.linger.get() != Linger::Off {
             return;
         }
         self.linger.set(Linger::Running);

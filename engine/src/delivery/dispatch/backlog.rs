@@ -14,7 +14,9 @@ use std::ops::Deref;
 use std::rc::Rc;
 
 use ankusa_wal::state::{HookSlot, RowState};
-use ankusa_wal::{Delivery, Disk, ReadError, Record, Seq, SinkName, SinkNo, Store, StoredHook};
+use ankusa_wal::{
+    Delivery, DeliveryState, Disk, ReadError, Record, Seq, SinkName, SinkNo, Store, StoredHook,
+};
 
 use super::RowId;
 use super::scheduler::{RowFacts, Rows};
@@ -93,6 +95,7 @@ pub trait Backlog: Rows {
 pub struct StoreBacklog<D: Disk> {
     store: Store<D>,
     queued: Rc<dyn Fn()>,
+    delivered: Rc<dyn Fn()>,
     queued_max: usize,
     /// The slot of the last hook looked up, used as a hint for the next lookup.
     last: Cell<HookSlot>,
@@ -105,11 +108,17 @@ impl<D: Disk> StoreBacklog<D> {
     pub fn new(store: Store<D>, queued: Rc<dyn Fn()>, queued_max: usize) -> StoreBacklog<D> {
         StoreBacklog {
             store,
+            delivered: Rc::clone(&queued),
             queued,
             queued_max,
             last: Cell::new(HookSlot(0)),
             unapplied: RefCell::default(),
         }
+    }
+
+    /// Calls `delivered` instead of `queued` for the record of a successful delivery.
+    pub(crate) fn on_delivered(self, delivered: Rc<dyn Fn()>) -> StoreBacklog<D> {
+        StoreBacklog { delivered, ..self }
     }
 
     /// Finds the slot of a live hook. Lookups usually come in arrival order, so the last slot is the hint.
@@ -271,7 +280,10 @@ impl<D: Disk> Backlog for StoreBacklog<D> {
             matches!(row.state, RowState::Due { .. }).then_some(row.attempts)
         });
         let is_queued = self.store.enqueue(Record::Delivery(delivery));
-        (self.queued)();
+        match delivery.state {
+            DeliveryState::Delivered if is_queued => (self.delivered)(),
+            _ => (self.queued)(),
+        }
         is_queued
     }
 }

@@ -10,7 +10,7 @@
 //! Runs on the shard's core, in the dispatch task class.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -100,6 +100,8 @@ struct Inner<B: Backlog> {
     scheduler: RefCell<Scheduler>,
     /// Indexed by sink number. `None` if the sink was removed or has not been looked up.
     plans: RefCell<Vec<Option<Plan>>>,
+    /// The sinks to which the last reload has not been applied yet.
+    outdated: RefCell<BTreeSet<SinkNo>>,
     /// Cached metric labels, by sink number.
     labels: RefCell<Vec<Option<SourceSinkLabel>>>,
     tenants: RefCell<HashMap<Box<[u8]>, TenantNo>>,
@@ -118,6 +120,7 @@ struct Inner<B: Backlog> {
     durable: RefCell<VecDeque<(Seq, Seq, bool)>>,
     /// Rows that a replay made due. They are scheduled without the other rows of their hook.
     moved: RefCell<VecDeque<(Seq, SinkNo)>>,
+    released: RefCell<VecDeque<sequences::Released>>,
     /// While the startup scan runs: its end seq, and the hooks below it that were reported as durable since
     /// it began. The scan skips those hooks.
     named: RefCell<Option<(Seq, SeqSet)>>,
@@ -162,6 +165,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 throttle: Rc::default(),
                 durable: RefCell::default(),
                 moved: RefCell::default(),
+                released: RefCell::default(),
+                outdated: RefCell::default(),
                 named: RefCell::default(),
                 is_started: Cell::new(false),
                 deadlines: Deadlines::default(),
@@ -292,6 +297,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     /// Pauses or resumes a sink, until a reload changes its `paused` setting. Returns false if the sink is
     /// not configured.
     pub fn set_paused(&self, sink: SinkNo, paused: bool) -> bool {
+        self.inner.update(sink);
         let LaneState::Live(config) = self.inner.scheduler.borrow().sink(sink) else {
             return false;
         };
@@ -314,6 +320,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
 
     /// The current state of a sink. Looks up its configuration on first use.
     pub fn sink_state(&self, sink: SinkNo) -> LaneState {
+        self.inner.update(sink);
         if self.inner.scheduler.borrow().sink(sink) == LaneState::Unknown {
             self.inner.learn(sink);
         }
@@ -403,7 +410,7 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
         if let Some(from) = scan_from {
             scan_from = inner.scan(from, end);
         }
-        let mut has_more = scan_from.is_some();
+        let mut has_more = inner.update_sinks() | inner.release_rows() | scan_from.is_some();
         has_more |= inner.take_up();
         has_more |= inner.expire_leases(now_ms);
         has_more |= inner.advance(now_ms);
@@ -522,7 +529,7 @@ impl<B: Backlog + 'static> Inner<B> {
                 self.wake();
             }
             drop(scheduler);
-            match decision? {
+            match self.confirm(decision?)? {
                 Decision::Start(start) => {
                     if let Some(start) = self.keep_order(start) {
                         return Some(start);

@@ -6,6 +6,10 @@
 //!
 //! The array grows in chunks, so growing never copies existing links. Runs on the shard's core.
 
+mod rows;
+
+pub(super) use rows::{Place, Position, RowList};
+
 /// On no list.
 const FREE: u32 = u32::MAX;
 /// On a list, as its last item.
@@ -13,14 +17,18 @@ const END: u32 = u32::MAX - 1;
 /// On no list, but in use, such as a row in flight.
 const HELD: u32 = u32::MAX - 2;
 /// Item numbers must be below this value, so that they differ from the markers.
-pub(super) const ITEMS_MAX: u32 = u32::MAX - 2;
+pub(super) const ITEMS_MAX: u32 = 0xF000_0000;
 
 const CHUNK_ITEMS: usize = 16 * 1024;
 
 /// The link of every item, indexed by item number.
 #[derive(Default)]
-pub(super) struct Links {
+pub(crate) struct Links {
     chunks: Vec<Box<[u32]>>,
+    runs: rows::Runs,
+    /// The number of links that have been read.
+    #[cfg(test)]
+    reads: std::cell::Cell<usize>,
 }
 
 impl Links {
@@ -53,9 +61,12 @@ impl Links {
     pub(super) fn bytes(&self) -> usize {
         self.chunks.len() * CHUNK_ITEMS * size_of::<u32>()
             + self.chunks.capacity() * size_of::<Box<[u32]>>()
+            + self.runs.bytes()
     }
 
     fn get(&self, item: u32) -> u32 {
+        #[cfg(test)]
+        self.reads.set(self.reads.get() + 1);
         let at = item as usize;
         self.chunks
             .get(at / CHUNK_ITEMS)
@@ -78,7 +89,7 @@ impl Links {
     }
 }
 
-/// A first-in first-out list: ready rows of a lane, active lanes of a tenant, active tenants.
+/// A first-in first-out list: the active lanes of a tenant, or the active tenants.
 pub(super) struct Fifo {
     head: u32,
     tail: u32,
@@ -136,15 +147,6 @@ impl Fifo {
         Some(item)
     }
 
-    /// Removes the items for which `keep` is false. They become free.
-    pub(super) fn retain(&mut self, links: &mut Links, keep: &mut impl FnMut(u32) -> bool) {
-        for _ in 0..self.count {
-            if let Some(item) = self.pop(links).filter(|item| keep(*item)) {
-                self.push(links, item);
-            }
-        }
-    }
-
     /// Moves the first item to the end.
     pub(super) fn rotate(&mut self, links: &mut Links) {
         if self.count > 1
@@ -152,45 +154,5 @@ impl Fifo {
         {
             self.push(links, item);
         }
-    }
-}
-
-/// A last-in first-out list with a 4-byte head, used for a timer wheel slot. A slot is always drained
-/// completely, so order does not matter.
-#[derive(Clone, Copy)]
-pub(super) struct Stack {
-    head: u32,
-}
-
-impl Default for Stack {
-    fn default() -> Stack {
-        Stack { head: END }
-    }
-}
-
-impl Stack {
-    pub(super) fn is_empty(self) -> bool {
-        self.head == END
-    }
-
-    /// Puts a free item on top.
-    pub(super) fn push(&mut self, links: &mut Links, item: u32) {
-        assert!(
-            links.is_free(item),
-            "item {item} is on a list or held already"
-        );
-        links.set(item, self.head);
-        self.head = item;
-    }
-
-    /// Removes the top item, which becomes free.
-    pub(super) fn pop(&mut self, links: &mut Links) -> Option<u32> {
-        let item = self.head;
-        if item == END {
-            return None;
-        }
-        self.head = links.get(item);
-        links.set(item, FREE);
-        Some(item)
     }
 }

@@ -3,8 +3,10 @@
 //!
 //! Runs on the shard's core.
 
+use ankusa_wal::SinkNo;
+
 use super::health::Hold;
-use super::links::Links;
+use super::links::{Links, Place, Position};
 use super::turns::Turns;
 
 /// Queues for rows with 0, 1, 2 and more failed attempts.
@@ -35,8 +37,25 @@ impl ReadyRows {
         self.queues.iter().flat_map(Turns::heads)
     }
 
-    pub(super) fn push(&mut self, links: &mut Links, row: u32, attempts: u32, bucket: u16) {
-        self.queues[(attempts as usize).min(QUEUES - 1)].push(links, row, bucket);
+    pub(super) fn push(
+        &mut self,
+        links: &mut Links,
+        row: u32,
+        sink: SinkNo,
+        attempts: u32,
+        bucket: u16,
+    ) {
+        let queue = (attempts as usize).min(QUEUES - 1) as u8;
+        self.queues[usize::from(queue)].push(
+            links,
+            row,
+            bucket,
+            Place::Ready {
+                sink,
+                queue,
+                bucket,
+            },
+        );
     }
 
     pub(super) fn pop(&mut self, links: &mut Links, queue: usize) -> Option<u32> {
@@ -45,12 +64,9 @@ impl ReadyRows {
         self.queues[queue].pop(links)
     }
 
-    /// Removes the rows for which `keep` is false.
-    pub(super) fn retain(&mut self, links: &mut Links, keep: &mut impl FnMut(u32) -> bool) {
-        for (queue, overdue) in self.queues.iter_mut().zip(&mut self.overdue) {
-            queue.retain(links, keep);
-            *overdue = queue.count().min(*overdue);
-        }
+    pub(super) fn remove(&mut self, links: &mut Links, at: Position, queue: usize, bucket: u16) {
+        self.queues[queue].remove(links, at, bucket);
+        self.overdue[queue] = self.overdue[queue].min(self.queues[queue].count());
     }
 
     /// Marks all queued rows as having waited for an open breaker.

@@ -16,7 +16,7 @@
 //! The scheduler persists nothing: the caller writes each [`Verdict`]. Runs on the shard's core.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 
 use ankusa_wal::SinkNo;
 
@@ -24,7 +24,7 @@ use super::RowId;
 use super::breaker::{BreakerPolicy, BreakerState};
 use super::gate::Ticket;
 use super::lanes::{LaneConfig, LaneState, Lanes, Load};
-use super::links::Links;
+use super::links::{Links, Place};
 use super::outcome::Outcome;
 use super::pace::{Permit, ShardId};
 use super::ready::UNTRIED;
@@ -250,25 +250,32 @@ impl Scheduler {
         true
     }
 
-    /// Takes rows out of their sinks' lanes and off the timers, and returns those that were there. This
-    /// visits every waiting row of these sinks and every timer.
+    /// Takes rows out of their sinks' lanes and off the timers, and returns those that were there. The
+    /// cost does not depend on the number of waiting rows.
     pub(crate) fn remove(&mut self, rows: &[(RowId, SinkNo)]) -> Vec<RowId> {
-        let ids: foldhash::HashSet<u32> = rows.iter().map(|(row, _)| row.0).collect();
         let mut removed = Vec::new();
-        let mut keep = |row: u32| {
-            let is_listed = ids.contains(&row);
-            removed.extend(is_listed.then_some(RowId(row)));
-            !is_listed
-        };
-        for wheel in self.expedited.wheels.iter_mut().chain([&mut self.wheel]) {
-            wheel.retain(&mut self.links, &mut keep);
-        }
-        for sink in BTreeSet::from_iter(rows.iter().map(|(_, sink)| *sink)) {
-            let ready = &mut self.lanes.get_mut(sink).ready;
-            let before = ready.count();
-            ready.retain(&mut self.links, &mut keep);
-            self.ready_count -= before - ready.count();
-            self.lanes.refresh(sink);
+        for (row, _) in rows {
+            let Some(at) = self.links.find(row.0) else {
+                continue;
+            };
+            match at.place {
+                Place::Ready {
+                    sink,
+                    queue,
+                    bucket,
+                } => {
+                    let ready = &mut self.lanes.get_mut(sink).ready;
+                    ready.remove(&mut self.links, at, queue.into(), bucket);
+                    self.ready_count -= 1;
+                    self.lanes.refresh(sink);
+                }
+                Place::Timer { wheel, level, slot } => {
+                    let replaced = self.expedited.wheels.iter_mut().find(|old| old.id == wheel);
+                    let wheel = replaced.unwrap_or(&mut self.wheel);
+                    wheel.remove(&mut self.links, at, level.into(), slot.into());
+                }
+            }
+            removed.push(*row);
         }
         removed
     }
@@ -279,20 +286,6 @@ impl Scheduler {
 
     pub(super) fn has(&self, row: RowId) -> bool {
         !self.links.is_free(row.0)
-    }
-
-    /// Empties the sink's lane, and returns its rows.
-    pub(crate) fn take_all_ready(&mut self, sink: SinkNo) -> Vec<RowId> {
-        let mut rows = Vec::new();
-        self.lanes
-            .get_mut(sink)
-            .ready
-            .retain(&mut self.links, &mut |row| {
-                rows.push(RowId(row));
-                false
-            });
-        self.ready_count -= rows.len() as u32;
-        rows
     }
 
     /// Advances time: rows that have fallen due become ready, and expired breakers become half open. Handles
@@ -531,7 +524,8 @@ impl Scheduler {
     fn enqueue(&mut self, row: RowId, sink: SinkNo, attempts: u32, bucket: u16) {
         let lane = self.lanes.get_mut(sink);
         let attempts = attempts.max(lane.pace.was_refused(row).into());
-        lane.ready.push(&mut self.links, row.0, attempts, bucket);
+        lane.ready
+            .push(&mut self.links, row.0, sink, attempts, bucket);
         self.ready_count += 1;
         self.lanes.refresh(sink);
     }

@@ -268,17 +268,23 @@ impl Sequence {
         &self.blocked
     }
 
-    /// Every row that it holds.
-    pub(super) fn rows(&self) -> impl Iterator<Item = Seq> {
+    /// Every row that it holds. The memory is freed in steps too, and a step that only does that is `None`.
+    pub(super) fn into_rows(self) -> impl Iterator<Item = Option<Seq>> {
         let steps = self
             .steps
-            .iter()
+            .into_iter()
             .map(|(Step::Deliver(seq) | Step::Supersede(seq, _))| seq);
-        self.unread
-            .keys()
-            .chain(self.members.keys())
-            .chain(steps)
-            .copied()
+        let rows = steps
+            .chain(self.members.into_keys())
+            .chain(self.unread.into_keys());
+        let chains = self
+            .chains
+            .into_values()
+            .flat_map(|chain| chain.waiting.into_iter().chain([chain.head]));
+        rows.map(Some)
+            .chain(chains.chain(self.blocked).map(|_| None))
+            .chain(self.bursts.into_values().map(|_| None))
+            .chain(self.ends.into_iter().map(|_| None))
     }
 }
 

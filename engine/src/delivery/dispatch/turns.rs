@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::links::{Fifo, Links};
+use super::links::{Links, Place, Position, RowList};
 
 /// The bucket of all rows of a source without `group_by`.
 pub(super) const NO_GROUP: u16 = u16::MAX;
@@ -11,7 +11,7 @@ pub(super) const NO_GROUP: u16 = u16::MAX;
 #[derive(Default)]
 pub(super) struct Turns {
     /// The bucket whose turn it is. Its list is empty only if the queue is.
-    current: (u16, Fifo),
+    current: (u16, RowList),
     others: Option<Box<Others>>,
     count: u32,
 }
@@ -20,7 +20,7 @@ pub(super) struct Turns {
 struct Others {
     order: VecDeque<u16>,
     /// No list is empty.
-    lists: foldhash::HashMap<u16, Fifo>,
+    lists: foldhash::HashMap<u16, RowList>,
 }
 
 impl Turns {
@@ -39,19 +39,19 @@ impl Turns {
     /// The first row of each bucket, in no particular order.
     pub(super) fn heads(&self) -> impl Iterator<Item = u32> {
         let others = self.others.iter().flat_map(|others| others.lists.values());
-        others.chain([&self.current.1]).filter_map(Fifo::head)
+        others.chain([&self.current.1]).filter_map(RowList::head)
     }
 
-    pub(super) fn push(&mut self, links: &mut Links, row: u32, bucket: u16) {
+    pub(super) fn push(&mut self, links: &mut Links, row: u32, bucket: u16, place: Place) {
         self.count += 1;
         if self.count == 1 || bucket == self.current.0 {
             self.current.0 = bucket;
-            return self.current.1.push(links, row);
+            return self.current.1.push_back(links, row, place);
         }
         let others = self.others.get_or_insert_default();
         let list = others.lists.entry(bucket).or_default();
         others.order.extend(list.is_empty().then_some(bucket));
-        list.push(links, row);
+        list.push_back(links, row, place);
     }
 
     pub(super) fn pop(&mut self, links: &mut Links) -> Option<u32> {
@@ -81,13 +81,24 @@ impl Turns {
         }
     }
 
-    /// Removes the rows for which `keep` is false.
-    pub(super) fn retain(&mut self, links: &mut Links, keep: &mut impl FnMut(u32) -> bool) {
-        self.count = 0;
-        for _ in 0..=self.others.as_ref().map_or(0, |others| others.order.len()) {
-            self.current.1.retain(links, keep);
-            self.count += self.current.1.count();
-            self.pass_turn();
+    /// Removes a row of `bucket`.
+    pub(super) fn remove(&mut self, links: &mut Links, at: Position, bucket: u16) {
+        self.count -= 1;
+        if bucket == self.current.0 {
+            self.current.1.remove(links, at);
+            if self.current.1.is_empty() {
+                self.pass_turn();
+            }
+        } else if let Some(others) = &mut self.others
+            && let Some(list) = others.lists.get_mut(&bucket)
+        {
+            list.remove(links, at);
+            if list.is_empty()
+                && let Some(turn) = others.order.iter().position(|other| *other == bucket)
+            {
+                others.lists.remove(&bucket);
+                others.order.remove(turn);
+            }
         }
     }
 }
@@ -99,16 +110,25 @@ mod tests {
     #[test]
     fn buckets_take_turns_whichever_rows_are_removed() {
         let rows = [10, 11, 12, 20, 30, 31];
+        let place = Place::Timer {
+            wheel: 0,
+            level: 0,
+            slot: 0,
+        };
         for removed in 0..1 << rows.len() {
             let (links, mut turns) = (&mut Links::default(), Turns::default());
             rows.iter()
-                .for_each(|row| turns.push(links, *row, *row as u16 / 10));
+                .for_each(|row| turns.push(links, *row, *row as u16 / 10, place));
             let is_kept = |row| {
                 rows.iter()
                     .position(|own| *own == row)
                     .is_some_and(|at| removed >> at & 1 == 0)
             };
-            turns.retain(links, &mut |row| is_kept(row));
+            for row in rows {
+                if let Some(at) = links.find(row).filter(|_| !is_kept(row)) {
+                    turns.remove(links, at, row as u16 / 10);
+                }
+            }
             let kept = Vec::from_iter(rows.into_iter().filter(|row| is_kept(*row)));
             let mut expected = kept.clone();
             expected.sort_by_key(|row| {

@@ -10,7 +10,7 @@
 //! Time comes from the caller's monotonic clock, so wall-clock jumps have no effect. Runs on the shard's
 //! core.
 
-use super::links::{Links, Stack};
+use super::links::{Links, Place, Position, RowList};
 
 /// Width of a slot of the finest level, milliseconds.
 pub(super) const TICK_MS: u64 = 16;
@@ -23,12 +23,14 @@ const LEVEL_SHIFT: u32 = 3;
 pub(super) const DELAY_MS_MAX: u64 = ((SLOTS - 2) << (LEVEL_SHIFT * (LEVELS as u32 - 1))) * TICK_MS;
 
 struct Level {
-    slots: [Stack; SLOTS as usize],
+    slots: [RowList; SLOTS as usize],
     occupied: [u64; WORDS],
 }
 
 /// Rows waiting for their due time.
 pub(super) struct Wheel {
+    /// Distinguishes the wheels of a scheduler. It may change only while the wheel is empty.
+    pub(super) id: u16,
     levels: Box<[Level]>,
     /// All rows due before this tick have been removed.
     tick: u64,
@@ -40,11 +42,12 @@ impl Wheel {
     pub(super) fn new(now_ms: u64) -> Wheel {
         let levels = (0..LEVELS)
             .map(|_| Level {
-                slots: [Stack::default(); SLOTS as usize],
+                slots: [RowList::default(); SLOTS as usize],
                 occupied: [0; WORDS],
             })
             .collect();
         Wheel {
+            id: 0,
             levels,
             tick: now_ms / TICK_MS,
             count: 0,
@@ -81,7 +84,12 @@ impl Wheel {
             }
             if slot_tick - from < SLOTS {
                 let slot = (slot_tick % SLOTS) as usize;
-                level.slots[slot].push(links, row);
+                let place = Place::Timer {
+                    wheel: self.id,
+                    level: l as u8,
+                    slot: slot as u16,
+                };
+                level.slots[slot].push_front(links, row, place);
                 level.occupied[slot / 64] |= 1 << (slot % 64);
                 self.count += 1;
                 return true;
@@ -103,22 +111,14 @@ impl Wheel {
         row
     }
 
-    /// Removes the rows for which `keep` is false.
-    pub(super) fn retain(&mut self, links: &mut Links, keep: &mut impl FnMut(u32) -> bool) {
-        for level in &mut self.levels {
-            for (slot, stack) in level.slots.iter_mut().enumerate() {
-                let mut old = std::mem::take(stack);
-                while let Some(row) = old.pop(links) {
-                    match keep(row) {
-                        true => stack.push(links, row),
-                        false => self.count -= 1,
-                    }
-                }
-                if stack.is_empty() {
-                    level.occupied[slot / 64] &= !(1 << (slot % 64));
-                }
-            }
+    /// Removes a row from its slot.
+    pub(super) fn remove(&mut self, links: &mut Links, at: Position, level: usize, slot: usize) {
+        let level = &mut self.levels[level];
+        level.slots[slot].remove(links, at);
+        if level.slots[slot].is_empty() {
+            level.occupied[slot / 64] &= !(1 << (slot % 64));
         }
+        self.count -= 1;
     }
 
     /// When the next slot is due, on the clock of `insert`.

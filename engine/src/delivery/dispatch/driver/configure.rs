@@ -2,6 +2,9 @@
 
 use super::*;
 
+/// The sinks that are configured before the task yields. Each may have to be built.
+const SLICE_SINKS: usize = 32;
+
 impl<B: Backlog + 'static> Dispatch<B> {
     /// Forgets a removed sink without rows, so that another sink can take its number. Returns false if the
     /// sink is still configured or has an attempt in flight.
@@ -16,19 +19,53 @@ impl<B: Backlog + 'static> Dispatch<B> {
 }
 
 impl<B: Backlog + 'static> Inner<B> {
-    /// Applies the current configuration to all sinks, except unused ones that are removed or built on demand.
+    /// Applies the current configuration to a batch of sinks. Each of the others gets it in a later batch, or
+    /// before its next use.
     pub(super) fn learn_all(&self) {
-        for sink in self.backlog.sinks() {
-            let is_unused = self.scheduler.borrow().sink(sink) == LaneState::Unknown;
-            let name = self.backlog.sink_name(sink).filter(|_| is_unused);
-            let can_wait = name.is_some_and(|name| {
-                let table = self.table.borrow();
-                table.is_on_demand(&name) || table.plan(&name).is_none()
-            });
-            if !can_wait {
-                self.learn(sink);
-            }
+        self.outdated
+            .replace(BTreeSet::from_iter(self.backlog.sinks()));
+        self.update_sinks();
+    }
+
+    /// Updates a batch of outdated sinks. Returns true if more may remain.
+    pub(super) fn update_sinks(&self) -> bool {
+        let next = || self.outdated.borrow().first().copied();
+        (0..SLICE_SINKS).all(|_| next().is_some_and(|sink| self.update(sink)))
+    }
+
+    /// Configures an outdated sink, except an unused one that is removed or built on demand. Returns whether
+    /// it was outdated.
+    pub(super) fn update(&self, sink: SinkNo) -> bool {
+        if !self.outdated.borrow_mut().remove(&sink) {
+            return false;
         }
+        let is_unused = self.scheduler.borrow().sink(sink) == LaneState::Unknown;
+        let name = self.backlog.sink_name(sink).filter(|_| is_unused);
+        let can_wait = name.is_some_and(|name| {
+            let table = self.table.borrow();
+            table.is_on_demand(&name) || table.plan(&name).is_none()
+        });
+        if !can_wait {
+            self.learn(sink);
+        }
+        true
+    }
+
+    /// Returns the decision, unless it rests on an outdated state of its sink. The row is then scheduled again.
+    pub(super) fn confirm(&self, decision: Decision) -> Option<Decision> {
+        let (Decision::Start(Start { row, sink, .. }) | Decision::SinkGone(row, sink)) = decision;
+        if !self.outdated.borrow().contains(&sink) {
+            return Some(decision);
+        }
+        if let Decision::Start(start) = decision {
+            self.cancel(start);
+        }
+        self.update(sink);
+        self.moved
+            .borrow_mut()
+            .extend(self.backlog.seq_of(row).map(|seq| (seq, sink)));
+        self.wake();
+        None
     }
 
     /// Applies the current configuration of a sink to its lane.

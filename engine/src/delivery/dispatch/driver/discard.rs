@@ -1,7 +1,5 @@
 //! Ends waiting deliveries without an attempt. Runs on the shard's core.
 
-use std::collections::BTreeSet;
-
 use super::*;
 
 impl<B: Backlog + 'static> Dispatch<B> {

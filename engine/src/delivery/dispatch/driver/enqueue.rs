@@ -5,6 +5,7 @@ use super::*;
 impl<B: Backlog + 'static> Inner<B> {
     /// Schedules a row that is due at the wall-clock time `due_ms`.
     pub(super) fn add(&self, row: RowId, sink: SinkNo, due_ms: u64, now: Clocks, is_new: bool) {
+        self.update(sink);
         if self.scheduler.borrow().sink(sink) == LaneState::Unknown {
             self.learn(sink);
             if self.backlog.sink_name(sink).is_none() {

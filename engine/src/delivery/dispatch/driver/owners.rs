@@ -22,6 +22,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 .borrow()
                 .iter()
                 .any(|(first, last, _)| (*first..=*last).contains(&seq))
+            || inner.released.borrow().iter().any(|(of, _)| *of == sink)
             || inner.moved.borrow().contains(&(seq, sink))
             || self.group_wait(seq, sink).is_some()
     }

@@ -24,7 +24,12 @@ pub(super) struct Sequenced {
     sequence: RefCell<Sequence>,
     waker: Cell<Option<Waker>>,
     is_replaced: Cell<bool>,
+    /// The scheduler may still have rows from before the sink became ordered.
+    is_adopting: Cell<bool>,
 }
+
+/// The rows of a replaced sequence that have not been scheduled again.
+pub(super) type Released = (SinkNo, Box<dyn Iterator<Item = Option<Seq>>>);
 
 /// The groups of one sink on one shard, for `status`.
 pub(crate) struct GroupStatus {
@@ -149,35 +154,28 @@ impl<B: Backlog + 'static> Inner<B> {
             self.sequences.borrow_mut().remove(&sink);
             old.is_replaced.set(true);
             old.change(|sequence| {
-                self.moved
-                    .borrow_mut()
-                    .extend(sequence.rows().map(|seq| (seq, sink)))
+                let rows = std::mem::take(sequence).into_rows();
+                self.released.borrow_mut().push_back((sink, Box::new(rows)));
             });
+            self.wake();
         }
         let (Some(grouping), Some(inner)) = (grouping, self.own.upgrade()) else {
             return;
         };
+        let was_in_use = self.scheduler.borrow().sink(sink) != LaneState::Unknown;
         let own = Rc::new(Sequenced {
             sink,
             sequence: RefCell::new(Sequence::new(grouping.rules)),
             grouping,
             waker: Cell::new(None),
             is_replaced: Cell::new(false),
+            is_adopting: Cell::new(is_ordered && was_in_use),
         });
         self.sequences.borrow_mut().insert(sink, Rc::clone(&own));
-        let was_in_use = self.scheduler.borrow().sink(sink) != LaneState::Unknown;
-        if own.grouping.rules.is_ordered {
-            // These rows would start before `adopt` has found them.
-            let rows = self.scheduler.borrow_mut().take_all_ready(sink);
-            let seqs = rows
-                .into_iter()
-                .filter_map(|row| Some((self.backlog.seq_of(row)?, self.backlog.facts(row)?.sink)));
-            self.moved.borrow_mut().extend(seqs);
-        }
         let task = async move {
             // The caller has not finished with the sink.
             inner.host.yield_now().await;
-            inner.adopt(&own, was_in_use).await;
+            inner.adopt(&own).await;
             inner.run_sequence(&own).await;
         };
         self.host.spawn(TaskClass::Dispatch, Box::pin(task));
@@ -209,11 +207,21 @@ impl<B: Backlog + 'static> Inner<B> {
         if let Some(own) = self.sequence(start.sink)
             && let Some(seq) = self.backlog.seq_of(start.row)
         {
-            own.change(|sequence| gives_way = sequence.gives_way(seq));
+            gives_way = own.is_adopting.get();
+            own.change(|sequence| match gives_way {
+                true => sequence.add(seq, false),
+                false => gives_way = sequence.gives_way(seq),
+            });
         }
         if !gives_way {
             return Some(start);
         }
+        self.cancel(start);
+        None
+    }
+
+    /// Takes a row out of the scheduler instead of making its attempt.
+    pub(super) fn cancel(&self, start: Start) {
         let outcome = Outcome::NotMade {
             cause: Cause::Busy,
             again_ms: 0,
@@ -221,7 +229,21 @@ impl<B: Backlog + 'static> Inner<B> {
         self.scheduler
             .borrow_mut()
             .let_go(start, outcome, self.now_ms());
-        None
+    }
+
+    /// Queues a batch of the rows of replaced sequences for scheduling. Returns true if more may remain.
+    pub(super) fn release_rows(&self) -> bool {
+        let mut released = self.released.borrow_mut();
+        for _ in 0..SLICE_ROWS {
+            let Some((sink, rows)) = released.front_mut() else {
+                return false;
+            };
+            match rows.next() {
+                Some(seq) => self.moved.borrow_mut().extend(seq.map(|seq| (seq, *sink))),
+                None => drop(released.pop_front()),
+            }
+        }
+        true
     }
 
     pub(super) fn waits_in_group(&self, seq: Seq, sink: SinkNo) -> bool {
@@ -252,14 +274,14 @@ impl<B: Backlog + 'static> Inner<B> {
 
     /// Takes the stored rows that nothing else reports: dead letters that block, and the backlog of a sink that
     /// a reload has made ordered.
-    async fn adopt(&self, own: &Sequenced, was_in_use: bool) {
+    async fn adopt(&self, own: &Sequenced) {
         let (rules, sink) = (own.grouping.rules, own.sink);
         let counts = self
             .backlog
             .with_state(|state| Some(state.sink_counts(sink)));
         let (waiting, dead) = counts.map_or((0, 0), |counts| (counts.waiting, counts.dead));
         let (wants_due, wants_dead) = (
-            rules.is_ordered && was_in_use && waiting > 0,
+            own.is_adopting.get() && waiting > 0,
             rules.blocks && dead > 0,
         );
         let scan = |state: &State, mut at| {
@@ -277,20 +299,22 @@ impl<B: Backlog + 'static> Inner<B> {
                 };
                 if let Some(hook) = state.hook(slot).filter(|hook| is_wanted && hook.is_durable) {
                     own.sequence.borrow_mut().add(hook.seq, false);
+                    if let Some(row) = state
+                        .rows(slot)
+                        .find(|row| wants_due && state.row(*row).sink == sink)
+                    {
+                        self.scheduler.borrow_mut().remove(&[(row, sink)]);
+                    }
                 }
             }
             Some(at)
         };
         let mut from = (wants_due || wants_dead).then_some(0);
-        while let Some(at) = from {
+        while let Some(at) = from.filter(|_| !own.is_replaced.get()) {
             from = self.backlog.with_state(|state| scan(state, at));
             self.host.yield_now().await;
         }
-        if wants_due && !own.is_replaced.get() {
-            let row = |seq| Some((self.row_state(seq, sink)?.0, sink));
-            let rows = Vec::from_iter(own.sequence.borrow().rows().filter_map(row));
-            self.scheduler.borrow_mut().remove(&rows);
-        }
+        own.is_adopting.set(false);
     }
 
     async fn run_sequence(&self, own: &Sequenced) {

@@ -60,7 +60,16 @@ impl Scheduler {
     pub(crate) fn make_due(&mut self, sink: SinkNo, now_ms: u64) {
         if self.wheel.count() > 0 {
             let old = std::mem::replace(&mut self.wheel, Wheel::new(now_ms));
+            self.wheel.id = old.id;
             self.expedited.wheels.push(old);
+            while self
+                .expedited
+                .wheels
+                .iter()
+                .any(|old| old.id == self.wheel.id)
+            {
+                self.wheel.id = self.wheel.id.wrapping_add(1);
+            }
         }
         if !self.expedited.wheels.is_empty() && !self.expedited.sinks.contains(&sink) {
             self.expedited.sinks.push(sink);

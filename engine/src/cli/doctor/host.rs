@@ -18,6 +18,8 @@ use crate::operations::test_hook::transport::local_address;
 
 /// The WAL segments that a new shard creates.
 const INITIAL_SEGMENTS: u64 = 3;
+/// The cores to start with on a large host.
+const CORES_RECOMMENDED: u64 = 2;
 
 pub(super) fn limits(config: &Config) -> Vec<Check> {
     let mut checks: Vec<_> = preflight::prepare_process()
@@ -98,12 +100,38 @@ fn file_system(config: &Config) -> io::Result<Vec<Check>> {
     Ok(checks)
 }
 
-fn needed_bytes(config: &Config, is_new: bool) -> u64 {
-    let cores = match &config.node.cores {
+fn core_count(config: &Config) -> u64 {
+    match &config.node.cores {
         Cores::All => cpus::usable_count() as u64,
         Cores::Count(count) => u64::from(*count),
         Cores::List(list) => list.len() as u64,
-    };
+    }
+}
+
+pub(super) fn cores(config: &Config) -> Vec<Check> {
+    let is_chosen = !matches!(config.node.cores, Cores::All);
+    Vec::from_iter(
+        config
+            .has_wal()
+            .then(|| recommend_cores(core_count(config), cpus::usable_count() as u64, is_chosen)),
+    )
+}
+
+/// Only a large count that the operator has not chosen is a warning, because the load is unknown.
+fn recommend_cores(cores: u64, cpus: u64, is_chosen: bool) -> Check {
+    // The other CPUs serve the kernel, backups, the history and the clients of brokers.
+    let recommended = (cpus / 2).clamp(1, CORES_RECOMMENDED).min(cores);
+    let detail = format!(
+        "{cores} configured, {recommended} recommended. Raise node.cores only if the cores stay busy: each adds syncs and a permanent shard"
+    );
+    match is_chosen || cores <= 2 * CORES_RECOMMENDED {
+        true => Check::ok("cores", detail),
+        false => Check::warning("cores", detail),
+    }
+}
+
+fn needed_bytes(config: &Config, is_new: bool) -> u64 {
+    let cores = core_count(config);
     let one_segment_each =
         cores.max(config.node.shards.map_or(0, u64::from)) * config.wal.segment_bytes;
     config.wal.min_free_bytes.unwrap_or(2 * one_segment_each)
@@ -195,5 +223,25 @@ fn health(config: &Config, status: &Status) -> Check {
         Check::ok("node", "running and healthy")
     } else {
         Check::warning("node", counts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn all_cores_of_a_large_host_are_a_warning() {
+        for (cores, cpus, is_chosen, result, text) in [
+            (32, 32, false, "warning", "32 configured, 2 recommended"),
+            (8, 32, true, "ok", "8 configured, 2 recommended"),
+            (1, 32, true, "ok", "1 configured, 1 recommended"),
+            (2, 2, false, "ok", "2 configured, 1 recommended"),
+        ] {
+            let check = super::recommend_cores(cores, cpus, is_chosen);
+            assert!(
+                check.result == result && check.detail.starts_with(text),
+                "{}",
+                check.detail
+            );
+        }
     }
 }

@@ -34,6 +34,7 @@ type Probe = fn(&Config) -> Vec<Check>;
 /// Each runs on its own thread.
 const PROBES: &[(&str, Probe)] = &[
     ("host", host::limits),
+    ("cores", host::cores),
     ("data directory", host::data_directory),
     ("files", host::files),
     ("placement", host::placement),

@@ -123,7 +123,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
 }
 
 /// Creates the sources through the admin API and directs the load to the first.
-fn create_sources(rig: &Rig<'_>, running: &mut Running, count: u32) -> Result<()> {
+pub(super) fn create_sources(rig: &Rig<'_>, running: &mut Running, count: u32) -> Result<()> {
     let mut settings = source(rig.consumer.server.address);
     for number in 0..count {
         settings["name"] = format!("s{number}").into();

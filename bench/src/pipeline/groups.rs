@@ -55,7 +55,7 @@ fn start(rig: &Rig<'_>, source: Value, sink: Value) -> Result<Running> {
 }
 
 /// A node whose source and sink also have these keys.
-fn setup(rig: &Rig<'_>, source: Value, sink: Value) -> Setup {
+pub(super) fn setup(rig: &Rig<'_>, source: Value, sink: Value) -> Setup {
     let mut setup = rig.setup("ankusa");
     let add = |to: &mut Value, keys: Value| {
         for (key, value) in keys.as_object().into_iter().flatten() {
@@ -69,7 +69,7 @@ fn setup(rig: &Rig<'_>, source: Value, sink: Value) -> Setup {
 }
 
 /// Signed requests with `events` new events of one shop.
-fn requests(shop: usize, events: usize) -> Result<Vec<Vec<u8>>> {
+pub(super) fn requests(shop: usize, events: usize) -> Result<Vec<Vec<u8>>> {
     let signer = Signer::new(Scheme::Github, PROVIDER_SECRET).map_err(|why| anyhow!(why))?;
     let element = |n| {
         let start = format!(r#"{{"id":"{shop:016}-{n:016}","shop":{shop},"p":""#);
@@ -92,7 +92,7 @@ fn requests(shop: usize, events: usize) -> Result<Vec<Vec<u8>>> {
 }
 
 /// Returns the last response.
-fn send(to: SocketAddr, requests: &[Vec<u8>]) -> Result<Value> {
+pub(super) fn send(to: SocketAddr, requests: &[Vec<u8>]) -> Result<Value> {
     let (mut stream, mut last) = (http::connect(to, TIMEOUT)?, Value::Null);
     for request in requests {
         stream.write_all(request)?;

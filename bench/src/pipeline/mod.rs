@@ -3,7 +3,9 @@
 //! Each hook has a GitHub signature and a dedupe key, is committed, and is delivered with a signature.
 //! Each part starts its own nodes and measures its subjects in alternating rounds.
 
+mod actions;
 mod boot;
+mod cores;
 mod dead_letters;
 pub(crate) mod delay;
 mod dual;
@@ -59,6 +61,12 @@ enum Part {
     Groups,
     /// Startup after SIGKILL with --hooks waiting hooks and dedupe keys
     Boot,
+    /// The longest stall of a core during each operator action, with --hooks waiting hooks
+    BacklogStalls,
+    /// The same with --sources managed sources
+    SourceStalls,
+    /// Idle memory with 32 cores, and syncs per hook at each of --rates
+    Cores,
     /// The postgres sink with a backlog of --hooks hooks, beside batched inserts by a plain client
     Postgres,
     /// Eight receivers on a pull sink with --hooks hooks, beside ElasticMQ, and the delay of a long poll
@@ -195,6 +203,9 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
         Part::Dual => dual::run(&rig, &mut report, args),
         Part::Features => features::run(&rig, &mut report, args),
         Part::DeadLetters => dead_letters::run(&rig, &mut report, args.hooks),
+        Part::BacklogStalls => actions::backlog(&rig, &mut report, args.hooks),
+        Part::SourceStalls => actions::sources(&rig, &mut report, args.sources),
+        Part::Cores => cores::run(&rig, &mut report),
         Part::Fleet => fleet::run(&rig, &mut report, args.hooks),
         Part::History => history::run(&rig, &mut report, args.hooks),
         Part::Search => search::run(&rig, &mut report, args),

@@ -80,7 +80,7 @@ pub fn oddness(cores: &Cores, allowed: &[usize]) -> Option<String> {
             let plural = if n == 1 { "" } else { "s" };
             format!(
                 "{count} cores share the {n} CPU{plural} that this process may use, and each \
-                 locks additional memory; to avoid sharing, use 1 to {n}, or all"
+                 takes additional memory; to avoid sharing, use 1 to {n}, or all"
             )
         }),
         Cores::List(list) => {

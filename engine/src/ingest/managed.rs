@@ -64,6 +64,11 @@ impl ManagedTable {
             .remove(managed::key(tenant, name).as_bytes());
     }
 
+    /// Empties the cache.
+    pub(super) fn take_built(&self) -> impl Iterator<Item = Rc<Source>> + use<> {
+        self.built.take().into_values()
+    }
+
     fn build(&self, key: &str) -> Option<Rc<Source>> {
         let (tenant, name) = key.split_once('/')?;
         let definition = self.node.managed.get(tenant, name)?;

@@ -227,6 +227,19 @@ impl SourceTable {
             .get_or_init(|| ManagedTable::new(config, binding, presets, tenants));
     }
 
+    /// Frees the cached managed sources in steps. There can be tens of thousands.
+    pub(crate) async fn free_managed(&self, host: &dyn ankusa_wal::Host) {
+        for source in self
+            .managed
+            .get()
+            .into_iter()
+            .flat_map(ManagedTable::take_built)
+        {
+            drop(source);
+            crate::routing::yield_if_due(host).await;
+        }
+    }
+
     /// Makes the next request use the current revision of a managed source.
     pub(crate) fn invalidate(&self, tenant: &str, name: &str) {
         if let Some(managed) = self.managed.get() {

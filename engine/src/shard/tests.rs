@@ -6,6 +6,7 @@ mod ahead;
 mod new_slot;
 mod node_limits;
 mod own_groups;
+mod reloads;
 mod shares;
 
 use std::cell::Cell;

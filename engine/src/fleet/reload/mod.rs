@@ -248,7 +248,12 @@ pub fn take(core: &Rc<Core>, prepared: Prepared) {
         core.rate_limits().configure(&config.rate_limits);
     }
     if let Some(ingest) = core.ingest.borrow().as_ref() {
+        let (old, host) = (ingest.sources(), Rc::clone(&core.host));
         ingest.set_sources(sources);
+        core.host
+            .start(ankusa_wal::TaskClass::Dispatch, async move {
+                old.free_managed(&*host).await
+            });
         ingest.set_limits(ingest_limits(&config));
     }
     if let Some(direct) = &core.direct {

@@ -362,3 +362,47 @@ fn restored_idle_shard_without_its_checkpoints_is_damaged() {
     let error = opened.unwrap().map(|_| ()).unwrap_err();
     assert!(matches!(error, OpenError::Damaged(_)), "{error}");
 }
+
+#[test]
+fn a_large_checkpoint_is_sent_once_and_outlives_its_first_backup() {
+    let (rig, folder) = (Rig::open(1, None), MemFolder::default());
+    let (mut hooks, mut prefix) = (rig.put(0..1500), prefix(&folder, "00"));
+    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.back_up(&mut prefix).unwrap();
+    let first = rig.source().checkpoint;
+    // Two backups are kept. The new hooks cross into further segments.
+    for round in 0..4 {
+        hooks.extend(rig.put(2000 + 4 * round..2004 + 4 * round));
+        rig.end(hooks[&(100 + round)], DeliveryState::Dead);
+        rig.marks(hooks[&2000], round);
+        assert!(rig.back_up(&mut prefix).unwrap().bytes < first.bytes / 2);
+    }
+    assert_eq!(rig.source().checkpoint, first);
+    let (back, _) = restored(&folder, None);
+    back.check(&hooks);
+    assert_eq!(back.store.state().counts().rows_dead, 8);
+    assert_eq!(back.store.state().meta().offset.offset, Some(LogOffset(3)));
+
+    rig.world.shift_wall_ms(3_600_000);
+    let second = rig.source();
+    assert_ne!(second.checkpoint, first, "it is too old");
+    let finished = (0..60).flat_map(|number| {
+        [3, 9].map(|sink| {
+            Record::Delivery(ankusa_wal::Delivery {
+                seq: hooks[&number],
+                sink: ankusa_wal::SinkNo(sink),
+                attempts: 0,
+                due_ms: 1,
+                state: DeliveryState::Discarded,
+                reason: 0,
+            })
+        })
+    });
+    Vec::from_iter(finished)
+        .chunks(30)
+        .for_each(|records| rig.write(records));
+    assert!(
+        !rig.source().segments.contains(&second.segments[0]),
+        "a segment without live hooks"
+    );
+}

@@ -19,7 +19,7 @@ const HELD: u32 = u32::MAX - 2;
 /// Item numbers must be below this value, so that they differ from the markers.
 pub(super) const ITEMS_MAX: u32 = 0xF000_0000;
 
-const CHUNK_ITEMS: usize = 16 * 1024;
+const CHUNK_ITEMS: usize = 2 * 1024;
 
 /// The link of every item, indexed by item number.
 #[derive(Default)]

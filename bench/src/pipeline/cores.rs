@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use serde_json::Value;
 
-use super::rig::{Rig, at_rate, check};
+use super::rig::{Rig, Running, at_rate, check};
 use crate::measure::Round;
 use crate::report::{Figure, Report};
 
@@ -14,7 +15,20 @@ const ENV: [(&str, &str); 3] = [
     ("ANKUSA_NODE_SHARDS", "32"),
     ("ANKUSA_WAL_SEGMENT_BYTES", "16MiB"),
 ];
-const SYNCS: &str = "ankusa_wal_sync_duration_seconds_count";
+
+/// The syncs of commit groups, and those of all frames. An idle shard also writes an empty frame.
+fn syncs(running: &Running) -> Result<[f64; 2]> {
+    let wal: Value = serde_json::from_str(&crate::child::get(running.node()?.admin, "/v1/wal")?.1)?;
+    let shards = wal["shards"].as_array().context("no shards")?;
+    let frames: Option<f64> = shards
+        .iter()
+        .map(|shard| shard["applied_lsn"].as_f64())
+        .sum();
+    Ok([
+        running.metric("ankusa_wal_sync_duration_seconds_count")?,
+        frames.context("no LSN")?,
+    ])
+}
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
     for mut setup in rig.setups() {
@@ -35,9 +49,9 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
         };
         report.figure(memory("at the start")?);
         for rate in &rig.args.rates {
-            let mut syncs = Vec::new();
+            let mut per_hook = [Vec::new(), Vec::new()];
             for round in rig.rounds() {
-                let before = running.metric(SYNCS)?;
+                let before = syncs(&running)?;
                 let round = Round {
                     warmup: Duration::ZERO,
                     ..round
@@ -45,13 +59,17 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
                 let measured = at_rate(&running.subject, &round, *rate)?;
                 check(report, &name, &measured)?;
                 running.settle()?;
-                syncs.push((running.metric(SYNCS)? - before) / measured.load.acked.len() as f64);
+                for (at, after) in syncs(&running)?.into_iter().enumerate() {
+                    per_hook[at].push((after - before[at]) / measured.load.acked.len() as f64);
+                }
             }
-            report.figure(Figure::new(
-                format!("{name}: syncs per hook at {rate}/s"),
-                "",
-                &syncs,
-            ));
+            for (kind, values) in ["commit syncs", "all WAL syncs"].iter().zip(&per_hook) {
+                report.figure(Figure::new(
+                    format!("{name}: {kind} per hook at {rate}/s"),
+                    "",
+                    values,
+                ));
+            }
         }
         report.figure(memory("after the load")?);
     }

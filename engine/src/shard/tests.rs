@@ -457,12 +457,11 @@ fn results_wait_for_the_next_group_within_their_limits() {
     let disk = SimDisk::new(&world, SimDiskConfig::new(1));
     let rig = rig_among(64, world, disk, 256 << 10);
     rig.run_ms(500);
-    let before = rig.shard.store.applied_lsn().0;
     for n in 1..=10 {
         rig.post(n);
         rig.run_ms(600);
         assert_eq!(rig.given.0.borrow().len(), usize::from(n));
-        assert_eq!(rig.shard.store.applied_lsn().0 - before, u64::from(n));
+        assert!(rig.is_live(n) && !rig.is_live(n - 1));
     }
     rig.run_ms(450);
     assert!(!rig.is_live(10), "the time limit");

@@ -70,6 +70,8 @@ const steps = {
     await until("the backup", async () => (await two.get("backups")).runs_ended >= run);
     await two.stop();
     await see("does not cover hooks-2", page.locator("#partial"));
+    await open("o", "Overview");
+    await see("the counts are incomplete", card("Balance"));
     await open("f", "Fleet");
     await see(/hooks-2.*silent/, rows);
     await screenshot("fleet");

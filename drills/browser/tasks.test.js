@@ -142,7 +142,9 @@ const steps = {
   },
 
   async "a tenant creates a source with a pull sink, and copies both URLs"() {
+    await assert.rejects(one.post("acme/typo", "evt_typo"), /404/);
     await open("s", "Sources");
+    await see("/webhooks/acme/typo", card("Hooks that got 404"));
     await follow("New source");
     await main.locator("[name=provider]").selectOption("github");
     await page.getByLabel("Name", { exact: true }).fill("repos");
@@ -158,6 +160,8 @@ const steps = {
     await see(/acme\/repos.*sinks.pull.visibility_timeout_ms2m/, dialog);
     await press("Create");
     assert.equal(await copied("source URL"), `${one.ingest}webhooks/acme/repos`);
+    // Over plain HTTP, a page has no clipboard API.
+    await page.evaluate(() => void Object.defineProperty(window, "isSecureContext", { value: false }));
     assert.equal(await copied("queue URL of pull"), `${one.pull}acme/repos/pull`);
     await press("Dismiss");
     await assertFits();

@@ -9,6 +9,7 @@ const EVENT_PAGES_MAX = 5;
 const AGE_MAX_MS = 10_000;
 /** After reading counts, the console waits this many times as long as the node took. */
 const REST_FACTOR = 10;
+const REST_MAX_MS = 30_000;
 
 /** @typedef {{ since: number, until: number, requests: Counts, deliveries: Counts }} Bar */
 /** @typedef {{ report: Api["Report"], bars: Bar[] }} PeriodCounts */
@@ -122,7 +123,7 @@ export function watchCounts(names, period) {
     const [start, state] = [performance.now(), JSON.stringify([status.counters, status.queue, status.scope])];
     if (!last || start >= last.restUntil + (state === last.state ? AGE_MAX_MS : 0)) {
       const counts = await read(status, names, period);
-      last = { counts, state, restUntil: start + (performance.now() - start) * REST_FACTOR };
+      last = { counts, state, restUntil: start + Math.min(REST_MAX_MS, (performance.now() - start) * REST_FACTOR) };
     }
     return last.counts;
   };

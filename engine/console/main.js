@@ -175,7 +175,7 @@ function showScope({ scope: covered }) {
  * @param {string[]} tenants
  */
 function showTenants(tenants) {
-  byId("tenants").hidden = !tenants.length;
+  byId("tenants").hidden = tenants.length < 2;
   if (!tenants.includes(scope.tenant)) scope.tenant = tenants[0] ?? "";
   fill(
     tenantChoice,

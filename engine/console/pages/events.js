@@ -59,13 +59,18 @@ export async function erase(context, items) {
   if (!(await confirmAction("Erase", object, consequence, "bad"))) return false;
   /** @type {Set<string>} */
   const unanswered = new Set();
+  const left = new Set(items.map(({ id }) => id));
   for (let at = 0; at < items.length; at += ERASE_IDS_MAX) {
     /** @type {Api["Erasure"]} */
-    const { scope } = await send("POST", "erasures", { ids: items.slice(at, at + ERASE_IDS_MAX).map(({ id }) => id) });
+    const { scope, ids } = await send("POST", "erasures", {
+      ids: items.slice(at, at + ERASE_IDS_MAX).map(({ id }) => id),
+    });
+    for (const id of ids) left.delete(id);
     for (const { node } of scope?.unanswered ?? []) unanswered.add(node);
   }
   const missing = [...unanswered].join(", ");
   if (missing) throw new Error(`The erasure is incomplete, because it does not cover ${missing}. Repeat it later.`);
+  if (left.size) throw new Error(`Not found, and so not erased: ${plural(left.size, "hook")}.`);
   toast(`Erased ${object}.`);
   await context.refresh();
   return true;

@@ -68,6 +68,12 @@ export async function overview(context) {
     const shown = sinks.toSorted((a, b) => urgency(b) - urgency(a)).slice(0, SINKS_SHOWN);
     return [
       typeof result === "string" && notice("warn", "The counts are not available.", result),
+      !status.store &&
+        isOfNode &&
+        card(
+          "Since the node started",
+          facts({ Accepted: number(status.counters.accepted), Delivered: number(status.counters.delivered) }),
+        ),
       counts && balance(status, names, counts.report),
       h(
         "div",

@@ -244,7 +244,7 @@ class Chart(unittest.TestCase):
     def test_pull_the_proxy_protocol_and_placement_values(self) -> None:
         (self.work / "proxied.yml").write_text(
             "http: { proxy_protocol: true, trusted_proxies: [127.0.0.0/8] }\npull: { port: 4100 }\n"
-            "sources: { a: { verify: { type: github, secret: sixteen-byte-key }, sinks: [{ type: log }] } }\n"
+            "sources: { a: { verify: { type: stripe, secret: sixteen-byte-key }, sinks: [{ type: log }] } }\n"
         )
         rule = {"maxSkew": 2, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
         self.check(

@@ -216,7 +216,12 @@ impl NodePlan {
         let begun = Instant::now();
         let core = (self.cores.len() == 1 && !self.is_floating).then(|| self.cores[0]);
         let mut child = Child::start(command, "ankusa", core)?;
-        let boot = node::wait_ready(&mut child.inner, ingest, timeout, |_| false);
+        let has_tls = self
+            .env
+            .iter()
+            .any(|(name, _)| name == "ANKUSA_HTTP_TLS_CERT");
+        let plain = if has_tls { admin } else { ingest };
+        let boot = node::wait_ready(&mut child.inner, plain, timeout, |_| false);
         let what = "ankusa".to_owned();
         match boot.map_err(io("waiting for the node"))? {
             Boot::Ready => Ok(Node {

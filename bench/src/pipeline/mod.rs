@@ -20,6 +20,7 @@ pub(crate) mod page;
 mod pull;
 mod rig;
 mod search;
+mod shapes;
 mod sustained;
 mod throughput;
 
@@ -51,6 +52,8 @@ enum Part {
     Dual,
     /// Throughput with each of --features
     Features,
+    /// CPU time and ack latency for each of --shapes; needs openssl
+    Shapes,
     /// The first page of --hooks dead letters, and ack latency while it is read
     DeadLetters,
     /// The cost of the history, queries on --hooks and ten times as many, and ack latency during a body search
@@ -123,6 +126,14 @@ pub(crate) struct PipelineArgs {
         value_name = "FEATURE"
     )]
     features: Vec<Feature>,
+    /// The traffic of the part `shapes`
+    #[arg(
+        long,
+        default_value = "plain,new-connections,tls,http2,new-tls-connections,large,archive,slow-consumer",
+        value_delimiter = ',',
+        value_name = "SHAPE"
+    )]
+    shapes: Vec<shapes::Shape>,
     /// Number of managed sources
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     sources: u32,
@@ -201,6 +212,9 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
         Part::Latency => latency::delivering(&rig, &mut report).map(drop),
         Part::Backlog => latency::backlog(&rig, &mut report),
         Part::Dual => dual::run(&rig, &mut report, args),
+        Part::Shapes => {
+            (args.shapes.iter()).try_for_each(|shape| shapes::run(&rig, &mut report, *shape))
+        }
         Part::Features => features::run(&rig, &mut report, args),
         Part::DeadLetters => dead_letters::run(&rig, &mut report, args.hooks),
         Part::BacklogStalls => actions::backlog(&rig, &mut report, args.hooks),

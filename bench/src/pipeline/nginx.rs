@@ -24,6 +24,26 @@ impl Nginx {
         core: usize,
         upstream: Option<SocketAddr>,
     ) -> Result<Nginx> {
+        Nginx::with_tls(program, dir, core, upstream, None)
+    }
+
+    /// Like [`Nginx::start`]. With `pem`, a file with a certificate and its key, both sides use TLS.
+    pub(super) fn with_tls(
+        program: &Path,
+        dir: &Path,
+        core: usize,
+        upstream: Option<SocketAddr>,
+        pem: Option<&Path>,
+    ) -> Result<Nginx> {
+        let (scheme, tls) = match pem {
+            Some(pem) => (
+                "https",
+                format!(
+                    " ssl http2; ssl_protocols TLSv1.3; ssl_certificate {pem:?}; ssl_certificate_key {pem:?}"
+                ),
+            ),
+            None => ("http", String::new()),
+        };
         make(dir)?;
         let address = free_address()?;
         let (upstream, action) = match upstream {
@@ -31,9 +51,11 @@ impl Nginx {
                 format!(
                     "upstream consumer {{ server {to}; keepalive 1024; keepalive_requests 1000000000; }}"
                 ),
-                "proxy_pass http://consumer; proxy_http_version 1.1; proxy_set_header Connection '';",
+                format!(
+                    "proxy_pass {scheme}://consumer; proxy_http_version 1.1; proxy_set_header Connection '';"
+                ),
             ),
-            None => (String::new(), "return 204;"),
+            None => (String::new(), "return 204;".to_owned()),
         };
         let config = format!(
             "daemon off; master_process off; user root; pid nginx.pid; error_log stderr;
@@ -44,7 +66,7 @@ http {{
   proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
   {upstream}
   server {{
-    listen {address} backlog=4096;
+    listen {address} backlog=4096{tls};
     location = /status {{ stub_status; }}
     location = /reject {{ return 422; }}
     location / {{ {action} }}

@@ -18,7 +18,7 @@ jobs:
           persist-credentials: false
       - name: Install the tools
         run: |
-          rustup toolchain install 1.95 --profile minimal --component rust-docs,llvm-tools
+          rustup toolchain install 1.95 --profile minimal --component rust-docs
           rustup default 1.95
           sudo apt-get update
           sudo apt-get install -y gcc g++ make pkg-config libssl-dev dpkg-dev podman

@@ -285,6 +285,7 @@ impl Ring {
                 _ => sockets.complete(kernel, completion),
             }
         }
+        sockets.wake_readers();
         kernel.adjust_offers();
         kernel.clear_staged();
         self.tasks.take_mail();

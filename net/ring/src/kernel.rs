@@ -467,6 +467,18 @@ pub(crate) fn eventfd() -> io::Result<File> {
     }
 }
 
+/// Starts loading `lines` cache lines from `start`, so that their misses overlap with other work.
+#[inline]
+#[cfg_attr(not(target_arch = "x86_64"), expect(unused_variables))]
+pub(crate) fn prefetch<T>(start: *const T, lines: usize) {
+    #[cfg(target_arch = "x86_64")]
+    for line in 0..lines {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        // SAFETY: every x86-64 CPU has the instruction, and it accepts any address.
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(start.cast::<i8>().wrapping_add(line * 64)) };
+    }
+}
+
 /// A clock of the kernel.
 #[derive(Clone, Copy)]
 #[repr(i32)]

@@ -70,6 +70,8 @@ pub(crate) struct Sockets {
     queued: Vec<u32>,
     /// The sockets that have reached [`CHUNKS_MAX`] in this turn.
     full: Vec<u32>,
+    /// The readers with new input. They are woken together, because each wake-up waits for a cache miss.
+    readers: Vec<Waker>,
 }
 
 fn park<T>(place: &mut Option<Waker>, cx: &Context<'_>) -> Poll<T> {
@@ -272,13 +274,23 @@ impl Sockets {
         }
     }
 
+    pub(crate) fn wake_readers(&mut self) {
+        self.readers.drain(..).for_each(Waker::wake);
+    }
+
+    /// Call [`Sockets::wake_readers`] after the last completion.
     pub(crate) fn complete(&mut self, kernel: &mut Kernel, completion: Completion) {
         let index = completion.index;
         let slot = self.slot(index);
         match completion.kind {
             Kind::Receive => {
                 slot.received(kernel, completion);
-                if slot.chunks.len() == CHUNKS_MAX {
+                let (reader, chunks) = (slot.reader.take(), slot.chunks.len());
+                if let Some(reader) = reader {
+                    kernel::prefetch(reader.data(), 2);
+                    self.readers.push(reader);
+                }
+                if chunks == CHUNKS_MAX {
                     self.full.push(index);
                 }
             }
@@ -351,7 +363,6 @@ impl Slot {
             // A cancellation can miss a request that is running.
             kernel.cancel(Kind::Receive, completion.index);
         }
-        wake(&mut self.reader);
     }
 
     fn stop_receiving(&mut self, kernel: &mut Kernel, index: u32) {

@@ -29,6 +29,9 @@ pub enum Class {
 /// The clock was read just before a task runs, and most tasks are short.
 const FREE_CHECKS: u8 = 2;
 
+/// The cache lines of a task that are loaded while the previous task runs. Its future follows its metadata.
+const TASK_LINES: usize = 12;
+
 type Runnable = async_task::Runnable<(&'static Inbox, Class)>;
 
 /// The tasks that other threads have woken. A task is in it at most once.
@@ -120,6 +123,9 @@ impl Tasks {
             let Some(runnable) = queue.borrow_mut().pop_front() else {
                 break;
             };
+            if let Some(next) = queue.borrow().front() {
+                crate::kernel::prefetch(std::ptr::from_ref(next.metadata()), TASK_LINES);
+            }
             self.free_checks.set(FREE_CHECKS);
             runnable.run();
             now = Instant::now();

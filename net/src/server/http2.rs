@@ -266,7 +266,8 @@ async fn handle<H: Handler>(
     held: Held,
 ) -> Option<Response> {
     let streams = Rc::clone(streams);
-    let task = async move {
+    // Boxed, because each future around it would otherwise hold copies of its state.
+    let task = Box::pin(async move {
         let gauges = Arc::clone(&streams.entry.core().gauges);
         gauges.requests.add(1);
         gauges.requests_inflight.add(1);
@@ -274,7 +275,7 @@ async fn handle<H: Handler>(
         gauges.requests_inflight.sub(1);
         drop(held);
         response
-    };
+    });
     ankusa_ring::run_detached(task).await
 }
 
@@ -340,7 +341,7 @@ async fn discard<H>(streams: &Streams<H>, body: &mut Incoming) {
 
 /// Builds the HTTP/1.1 head that is equivalent to an HTTP/2 request.
 fn head_bytes(parts: &http::request::Parts) -> Option<Bytes> {
-    let mut head = Vec::with_capacity(512);
+    let mut head = Vec::with_capacity(1024);
     let mut push = |pieces: &[&[u8]]| {
         pieces
             .iter()
@@ -370,11 +371,9 @@ fn head_bytes(parts: &http::request::Parts) -> Option<Bytes> {
 #[derive(Clone, Copy)]
 struct LocalExecutor;
 
-impl<F: Future + 'static> rt::Executor<F> for LocalExecutor {
+impl<F: Future<Output = ()> + 'static> rt::Executor<F> for LocalExecutor {
     fn execute(&self, task: F) {
-        ankusa_ring::spawn(async move {
-            task.await;
-        });
+        ankusa_ring::spawn(task);
     }
 }
 

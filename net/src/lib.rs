@@ -67,6 +67,18 @@ pub mod internal {
         }
     }
 
+    /// Moves a request out of a borrow, after which the original must not be read. Every `async fn` that takes
+    /// a request by value holds two copies of it, in memory that has usually left the CPU cache.
+    #[inline]
+    pub fn take_request(request: &mut crate::server::Request) -> crate::server::Request {
+        crate::server::Request {
+            head: std::mem::take(&mut request.head),
+            parsed: request.parsed.clone(),
+            body: std::mem::take(&mut request.body),
+            peer: request.peer,
+        }
+    }
+
     /// Like `WebServer::start`, with TLS if there is an identity.
     pub fn start_web_server<S: crate::web::WebService>(
         listener: crate::Listener,

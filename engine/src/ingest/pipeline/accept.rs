@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use ankusa_net::internal::take_request;
 use ankusa_net::server::{Request, Response};
 use ankusa_wal::hook::Verification;
 use ankusa_wal::{Disk, HookId, Seq};
@@ -67,8 +68,11 @@ pub(super) enum NotStored {
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Commits a new or released hook.
-    pub(in crate::ingest) async fn accept(&self, hook: NewHook) -> (Option<Outcome>, Response) {
+    /// Commits a new or released hook, and takes its request and tags.
+    pub(in crate::ingest) async fn accept(
+        &self,
+        hook: &mut NewHook,
+    ) -> (Option<Outcome>, Response) {
         let committed = match self.submit(hook).await {
             Ok(submitted) => self.confirm(submitted).await,
             Err(not_stored) => Err(not_stored),
@@ -89,26 +93,26 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Claims the hook's dedupe key and queues it for the commit.
-    pub(super) async fn submit(&self, mut hook: NewHook) -> Result<Submitted, NotStored> {
-        self.assign_group(&mut hook).await;
+    /// Claims the hook's dedupe key and queues it for the commit. Takes its request and tags.
+    pub(super) async fn submit(&self, hook: &mut NewHook) -> Result<Submitted, NotStored> {
+        self.assign_group(hook).await;
         let batch = hook.tags.as_mut().and_then(|tags| tags.admission.take());
         let (source, id, started_us) = (&hook.source, hook.id, hook.started_us);
         // A flagged hook gets no key. Otherwise a forged request could make the genuine one a duplicate.
         let dedupe = match hook.verification {
             Verification::Flagged => None,
             _ => self
-                .dedupe(&hook)
+                .dedupe(hook)
                 .await
-                .or_else(|| self.dedupe_released(&hook)),
+                .or_else(|| self.dedupe_released(hook)),
         };
         // Without a WAL, the acceptor applies the filters, because it has its own list of sinks.
         let mut decision = None;
         if let Some((filters, _)) = source.filters.as_ref().zip(self.commit.wal()) {
-            decision = routes::decide_at_once(&*self.host, filters, &hook);
+            decision = routes::decide_at_once(&*self.host, filters, hook);
             if decision.is_none() {
                 // Boxed, so that its state does not enlarge the future of every other request.
-                let decide = Box::pin(routes::decide(&*self.host, filters, &hook));
+                let decide = Box::pin(routes::decide(&*self.host, filters, hook));
                 decision = Some(decide.await);
             }
         }
@@ -124,22 +128,22 @@ impl<D: Disk> Ingest<D> {
         if let Some(previous) = &source.previous_key
             && !matches!(hook.verification, Verification::Flagged)
         {
-            Box::pin(self.check_previous_key(&hook, previous, claim)).await?;
+            Box::pin(self.check_previous_key(hook, previous, claim)).await?;
         }
         if source.dedupe.is_some() && hook.single().is_some() {
             let previous = PreviousKey {
                 key: KeyPlan::Headers([BODY_SHA256_KEY.into()].into()),
                 needs_same_body: false,
             };
-            Box::pin(self.check_previous_key(&hook, &previous, claim)).await?;
+            Box::pin(self.check_previous_key(hook, &previous, claim)).await?;
         }
         let item = Rc::new(IngestItem {
             id,
             kept: HeaderSet::kept(&hook.request, &hook.source),
-            request: hook.request,
+            request: take_request(&mut hook.request),
             received_at_ms: hook.received_at_ms,
-            source: hook.source,
-            tags: hook.tags,
+            source: Rc::clone(&hook.source),
+            tags: hook.tags.take(),
             skipped: decision.as_ref().map(Decision::skipped).unwrap_or_default(),
             dedupe,
             verification: hook.verification,

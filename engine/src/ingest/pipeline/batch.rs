@@ -44,7 +44,7 @@ impl<D: Disk> Ingest<D> {
     /// out the elements for whose id `is_wanted` is false.
     pub(in crate::ingest) async fn accept_batch(
         &self,
-        hook: NewHook,
+        mut hook: NewHook,
         rule: &Split,
         is_wanted: &mut dyn FnMut(HookId) -> bool,
     ) -> (Option<Outcome>, Response) {
@@ -67,7 +67,7 @@ impl<D: Disk> Ingest<D> {
                 if !matches!(error, SplitError::Empty | SplitError::Flagged) {
                     rule.failures.add(self.host.wall_ms(), &error);
                 }
-                return self.accept(hook).await;
+                return self.accept(&mut hook).await;
             }
         };
         let count = pieces.len();
@@ -107,11 +107,11 @@ impl<D: Disk> Ingest<D> {
         while elements.peek().is_some() && tally.failure.is_none() {
             let (mut window, mut claiming) = (Vec::with_capacity(count.min(WINDOW)), Vec::new());
             for element in elements.by_ref().take(WINDOW) {
-                let element = prepare(element).await;
+                let mut element = prepare(element).await;
                 match is_serial {
                     _ if !is_wanted(element.id) => {}
-                    true => window.push(self.submit(element).await),
-                    false => claiming.push(self.submit(element)),
+                    true => window.push(self.submit(&mut element).await),
+                    false => claiming.push(async move { self.submit(&mut element).await }),
                 }
                 if window.last().is_some_and(is_refused) {
                     break;

@@ -99,9 +99,9 @@ impl<D: Disk> Handler for Ingest<D> {
         }
     }
 
-    async fn handle(&self, request: Request, admitted: Admitted) -> Response {
+    async fn handle(&self, mut request: Request, admitted: Admitted) -> Response {
         match admitted {
-            Admitted::Hook(source) => self.hook(request, source).await,
+            Admitted::Hook(source) => self.hook(&mut request, source).await,
             Admitted::Health => Response::fixed(200, self.health_body),
             Admitted::Ready => {
                 let readiness = (self.ready)().await;

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::rc::Rc;
 
+use ankusa_net::internal::take_request;
 use ankusa_net::server::{Request, Response};
 use ankusa_wal::Disk;
 use ankusa_wal::hook::Verification;
@@ -19,7 +20,7 @@ use crate::platform::metrics::added::SourceRefusal;
 use crate::syntax::hops;
 
 impl<D: Disk> Ingest<D> {
-    pub(super) async fn hook(&self, request: Request, source: Rc<Source>) -> Response {
+    pub(super) async fn hook(&self, request: &mut Request, source: Rc<Source>) -> Response {
         let (started_us, client) = (self.host.mono_us(), request.peer.ip());
         if let Some(throttle) = self.throttle.get() {
             throttle.admit(started_us).await;
@@ -43,7 +44,7 @@ impl<D: Disk> Ingest<D> {
 
     async fn decide(
         &self,
-        request: Request,
+        request: &mut Request,
         source: Rc<Source>,
         started_us: u64,
     ) -> (Option<Outcome>, Response) {
@@ -55,7 +56,7 @@ impl<D: Disk> Ingest<D> {
             return (Some(Outcome::RateLimited), answers::limited(limited));
         }
         let received_at_ms = self.host.wall_ms();
-        let screening = source.screen(&request, received_at_ms / 1000, Some(&*self.host));
+        let screening = source.screen(request, received_at_ms / 1000, Some(&*self.host));
         let verification = match screening.await {
             Screening::Store(verification) => verification,
             Screening::Flag(reason) => {
@@ -65,7 +66,7 @@ impl<D: Disk> Ingest<D> {
             Screening::Quarantine(reason) => {
                 let reason = self.report_failure(&source, ip, reason);
                 // Boxed, so that its state does not enlarge the future of every other request.
-                return Box::pin(self.hold(&request, &source, received_at_ms, reason)).await;
+                return Box::pin(self.hold(request, &source, received_at_ms, reason)).await;
             }
             Screening::Reject(reason) => {
                 let reason = self.report_failure(&source, ip, reason);
@@ -114,13 +115,13 @@ impl<D: Disk> Ingest<D> {
         if let Err(limited) = self.check(|l| l.charge(&source, ip, bytes)) {
             return (Some(Outcome::RateLimited), answers::limited(limited));
         }
-        let query = source.endpoint.query_as_body(&request);
+        let query = source.endpoint.query_as_body(request);
         let random = self
             .random_for(&source, query.as_deref().unwrap_or(&request.body))
             .await;
         let id = self.minter.mint(received_at_ms, random);
-        let hook = NewHook {
-            request,
+        let mut hook = NewHook {
+            request: take_request(request),
             source: Rc::clone(&source),
             id,
             is_released: false,
@@ -132,7 +133,7 @@ impl<D: Disk> Ingest<D> {
         match source.split() {
             // Boxed, so that its state does not enlarge the future of every other request.
             Some(rule) => Box::pin(self.accept_batch(hook, rule, &mut |_| true)).await,
-            None => self.accept(hook).await,
+            None => self.accept(&mut hook).await,
         }
     }
 

@@ -74,7 +74,7 @@ impl<D: Disk> Ingest<D> {
         {
             return Err(NotReleased::InProgress);
         }
-        let hook = NewHook {
+        let mut hook = NewHook {
             request,
             source: std::rc::Rc::clone(&source),
             id,
@@ -93,7 +93,7 @@ impl<D: Disk> Ingest<D> {
         let (outcome, _) = match source.split() {
             // The caller deletes the batch after its last element.
             Some(rule) => self.accept_batch(hook, rule, &mut is_wanted).await,
-            None => self.accept(hook).await,
+            None => self.accept(&mut hook).await,
         };
         quarantine.releasing.borrow_mut().remove(&id);
         match outcome {

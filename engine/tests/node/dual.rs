@@ -4,6 +4,7 @@
 mod log_lost;
 
 mod no_source;
+mod request_shape;
 
 mod moves;
 

@@ -5,7 +5,8 @@ use std::io::Write as _;
 use base64::prelude::*;
 
 use super::*;
-use crate::harness::{Node, Sink, connect, read_answer};
+use crate::broker_sinks::servers::Daemon;
+use crate::harness::{Node, Sink, binary, connect, free_port, read_answer};
 use crate::replays::{finish, start_job};
 
 /// Both are valid as text, hex and base64.
@@ -204,6 +205,30 @@ fn transformed_split_released_and_replayed_hooks_are_signed_and_flagged_ones_are
         &json!({ "provider": "gitlab", "secret": SECRET }),
         "Verified",
         "{}",
+    );
+}
+
+#[test]
+fn listen_adds_no_signature_of_its_own() {
+    let sink = Sink::start(200);
+    let source = json!({
+        "provider": "svix", "secret": SECRET, "on_verify_failure": "accept_flag",
+        "sinks": [{ "type": "pull", "sign_as": "provider", "secret": SINK_SECRET }],
+    });
+    let settings = format!("pull: {{ port: {} }}\n", free_port().port());
+    let node = Node::start_as(sink.address, &[], &settings, &format!("  s: {source}\n"));
+    let url = format!("http://{}/s", sink.address);
+    let _listen = Daemon::spawn(
+        binary()
+            .args(["listen", "--forward-to", &url, "--config"])
+            .arg(node.file()),
+    );
+    send(&node, "default", "s", None);
+    assert_eq!(verdict(&delivered(&node, &sink, &source)), "Verified");
+    node.post("s", &json!({}));
+    assert_eq!(
+        verdict(&delivered(&node, &sink, &source)),
+        "missing_signature"
     );
 }
 

@@ -31,6 +31,7 @@ pub(super) struct Sample {
     pub(super) tenant: String,
     pub(super) source: String,
     received_at_ms: u64,
+    method: Option<String>,
     target: String,
     headers: Vec<[String; 2]>,
     content_type: String,
@@ -59,6 +60,14 @@ impl Sample {
             body: send::read(data).map_err(|error| TestError::Read(data.into(), error))?,
             ..Sample::default()
         };
+        // Only a verified hook gets the provider's signature.
+        let mut rules = config
+            .resolve(source)
+            .sinks()
+            .filter_map(|sink| sink.options.request);
+        if rules.any(|rules| rules.provider_keys.is_some()) {
+            sample.verification = "verified".into();
+        }
         for (name, value) in args.header.iter().cloned() {
             let is_credential = matches!(&source.verify, VerifyConfig::Bearer { header, .. }
                 if same_name(header.as_bytes(), name.as_bytes()));
@@ -79,6 +88,7 @@ impl Sample {
             tenant: hook.tenant.unwrap_or_default(),
             source: hook.source.unwrap_or_default(),
             received_at_ms: hook.received_at.unwrap_or_default(),
+            method: hook.method,
             target: hook.target.unwrap_or_default(),
             headers: hook.headers.unwrap_or_default(),
             content_type: hook.content_type.unwrap_or_default(),
@@ -152,7 +162,7 @@ impl Sample {
             received_at_ms: self.received_at_ms,
             tenant: source.tenant.as_bytes(),
             source: source.name.as_bytes(),
-            method: b"POST",
+            method: self.method.as_deref().unwrap_or("POST").as_bytes(),
             target: self.target.as_bytes(),
             headers: self,
             content_type: self.content_type.as_bytes(),

@@ -18,14 +18,14 @@ import time
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
-from urllib.parse import SplitResult, urlsplit
+from urllib.parse import SplitResult, unquote_plus, urlsplit
 
 CALL_SECONDS = 30
 LEASE_SECONDS = 15
 # The x-ankusa-* header for each field of the message.
 FIELDS = {"source_id": "source", "tenant_id": "tenant", "sha256": "body-sha256"} | {
     name: name.replace("_", "-")
-    for name in "id idempotency_key dedupe_key event_type replay_id received_at path sub_path query client_ip".split()
+    for name in "id idempotency_key dedupe_key event_type replay_id received_at method path sub_path query client_ip".split()
 }
 
 
@@ -61,11 +61,11 @@ def connect(url: SplitResult) -> HTTPConnection:
     return connection
 
 
-def post(url: SplitResult, path: str, headers: dict[str, str], body: bytes, timeout: float = CALL_SECONDS) -> tuple[int, bytes]:
+def post(url: SplitResult, path: str, headers: dict[str, str], body: bytes, timeout: float = CALL_SECONDS, method: str = "POST") -> tuple[int, bytes]:
     valid = {name: value.encode() for name, value in headers.items() if all(c >= " " or c == "\t" for c in value)}
     with closing(connect(url)) as connection:
         connection.sock.settimeout(timeout)
-        connection.request("POST", path, body, valid)
+        connection.request(method, path, body, valid)
         response = connection.getresponse()
         return response.status, response.read()
 
@@ -89,23 +89,37 @@ def call(queue: SplitResult, secret: str, action: str, **fields: Any) -> Any:
     raise kind(f"the pull port responds with status {status}: {reply[:300].decode('latin-1')!a}")
 
 
+def path_of(target: SplitResult, request: Any) -> str:
+    """Adds the path and query that the sink has built. The parameters of the target take precedence."""
+
+    def name(pair: str) -> str:
+        return re.sub("[. ]", "_", unquote_plus(pair.split("=")[0]).split("[")[0].strip()).lower()
+
+    path = f"{target.path.rstrip('/')}/{request['path'].lstrip('/')}" if request.get("path") else target.path or "/"
+    taken = {name(pair) for pair in target.query.split("&") if pair}
+    added = [pair for pair in request.get("query", "").split("&") if taken.isdisjoint(map(name, pair.split(";")))]
+    query = "&".join(filter(None, [target.query, *added]))
+    return path + (query and f"?{query}")
+
+
 def headers_of(hook: Any, body: bytes, attempt: str, key: bytes) -> dict[str, str]:
+    # The node has put the signature of a provider into the message.
+    signs = hook.get("request", {}).get("sign_as") != "provider"
     # Some libraries would verify the svix-* headers in place of the new signature.
-    replaced = ("svix-id", "svix-timestamp", "svix-signature")
+    replaced = ("svix-id", "svix-timestamp", "svix-signature") if signs else ()
     headers = {name: value for name, value in hook["headers"].items() if name not in replaced}
     headers |= {f"x-ankusa-{name}": str(hook[field]) for field, name in FIELDS.items() if hook.get(field) is not None}
     if hook["verification"]["flagged"]:
         headers["x-ankusa-verification-flagged"] = "true"
-    now = str(int(time.time()))
-    tag = hmac.digest(key, f"{hook['id']}.{now}.".encode() + body, "sha256")
+    if signs:
+        now = str(int(time.time()))
+        tag = hmac.digest(key, f"{hook['id']}.{now}.".encode() + body, "sha256")
+        headers |= {"webhook-id": hook["id"], "webhook-timestamp": now, "webhook-signature": "v1," + base64.b64encode(tag).decode()}
     return headers | {
         "content-type": hook["content_type"] or "application/octet-stream",
         "x-ankusa-verification": {"ok": "verified", "failed": "flagged"}.get(hook["verification"]["status"], "none"),
         "x-ankusa-attempt": attempt,
         "x-ankusa-hops": str(hook.get("hops", 0) + 1),
-        "webhook-id": hook["id"],
-        "webhook-timestamp": now,
-        "webhook-signature": "v1," + base64.b64encode(tag).decode(),
     }
 
 
@@ -128,7 +142,8 @@ def forward_next(queue: SplitResult, target: SplitResult, secret: str, key: byte
         receipt, done = message["ReceiptHandle"], threading.Event()
         threading.Thread(target=extend_lease, args=(queue, secret, receipt, done), daemon=True).start()
         try:
-            status, answer = post(target, (target.path or "/") + (target.query and f"?{target.query}"), headers, body, timeout)
+            request = hook.get("request", {})
+            status, answer = post(target, path_of(target, request), headers, body, timeout, request.get("method", "POST"))
             result, text = str(status), answer[:1024].decode(errors="replace")
         except (OSError, HTTPException) as error:
             status, result, text = 0, str(error), ""
@@ -156,7 +171,7 @@ def main() -> None:
         key = base64.urlsafe_b64decode(secret.removeprefix("whsec_") + "==")
     except ValueError:
         key = b""
-    if not key:
+    if not secret:
         sys.exit("set PULL_SECRET to the secret of the pull sink")
     print(f"Forwarding {args.queue.geturl()} to {args.forward_to.netloc}. Press Ctrl-C to stop.", file=sys.stderr)
     last_error = ""

@@ -14,7 +14,7 @@ const NOT_DRAWN: [(&str, &str); 7] = [
     ),
     (
         "they change only a response or a warning",
-        "index response expect_every_ms dedupe.on_mismatch",
+        "response expect_every_ms dedupe.on_mismatch",
     ),
     (
         "they stand for other keys",
@@ -44,7 +44,10 @@ const NOT_DRAWN: [(&str, &str); 7] = [
 ];
 
 fn add_keys(value: &Value, path: &str, keys: &mut BTreeSet<String>) {
-    keys.insert(path.trim_start_matches('.').into());
+    keys.insert(
+        path.trim_start_matches('.')
+            .replace("index.order", "index.<name>"),
+    );
     for (name, member) in value.as_object().into_iter().flatten() {
         add_keys(member, &format!("{path}.{name}"), keys);
     }

@@ -83,7 +83,12 @@ impl Process {
             response.status(),
             serde_json::from_slice(response.body()).ok()?,
         );
-        assert!(status != 400 && status != 422, "{method} {path}: {body}");
+        // During a rollout, a node may not have an indexed field yet.
+        let lacks_field = body["reason"] == "no selected source has the field order in its index";
+        assert!(
+            lacks_field || (status != 400 && status != 422),
+            "{method} {path}: {body}"
+        );
         if !status.is_success() {
             world().note("refused", format_args!("{method} {path}: {body}"));
         }

@@ -1,6 +1,8 @@
 //! Compares each search that reports no gap with the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
 
 use ankusa_wal::HookId;
 use serde_json::{Value, json};
@@ -16,6 +18,9 @@ enum Filter {
     Type,
     Where(usize),
     Group(usize),
+    Field(usize),
+    /// With the number of an event.
+    Key(usize, usize),
 }
 
 /// The result of a search to its end.
@@ -63,6 +68,8 @@ impl World {
         let settings = |at: usize| self.setup.sources[at].settings(&self.setup, Default::default());
         match filter {
             Filter::Source(at) => of(at),
+            Filter::Field(at) => format!("{}&field=order%3D1", of(at)),
+            Filter::Key(at, event) => format!("{}&key={event}", of(at)),
             Filter::Type => "event_type=sent".into(),
             Filter::Where(at) => match settings(at)["split"]["keep_envelope"] == true {
                 true => format!("{}&where=body.events%5B0%5D.order%3D%3D1", of(at)),
@@ -82,7 +89,46 @@ impl World {
             Filter::Source(at) => request.source == at,
             _ if request.shape == Shape::NotJson => false,
             Filter::Type => event.kind == Some("sent"),
-            Filter::Where(at) | Filter::Group(at) => request.source == at && event.group == Some(1),
+            Filter::Key(_, wanted) => number == wanted && event.has_id,
+            Filter::Where(at) | Filter::Group(at) | Filter::Field(at) => {
+                request.source == at && event.group == Some(1)
+            }
+        }
+    }
+
+    /// Keeps a table of the index, deletes it, cuts it or changes a bit.
+    fn damage(&self, table: &[u8]) -> Option<Vec<u8>> {
+        let (mut bytes, kind) = (table.to_vec(), self.below(5));
+        match kind {
+            0 => {
+                self.count("deleted table");
+                return None;
+            }
+            1 => bytes.truncate(table.len() / 2),
+            2 if !table.is_empty() => bytes[table.len() / 2] ^= 1,
+            _ => return Some(bytes),
+        }
+        self.count("damaged table");
+        Some(bytes)
+    }
+
+    fn damage_tables(&self) {
+        self.archived.borrow_mut().retain(|key, bytes| {
+            !key.ends_with(".table") || self.damage(bytes).map(|new| *bytes = new.into()).is_some()
+        });
+        let entries = |dir: PathBuf| {
+            fs::read_dir(dir)
+                .into_iter()
+                .flatten()
+                .map(|entry| entry.unwrap().path())
+        };
+        let on_disk = entries(self.dir.path().into())
+            .flat_map(|host| entries(host.join("history/.index-v1")));
+        for path in BTreeSet::from_iter(on_disk) {
+            match self.damage(&fs::read(&path).unwrap()) {
+                Some(bytes) => fs::write(path, bytes).unwrap(),
+                None => fs::remove_file(path).unwrap(),
+            }
         }
     }
 
@@ -152,6 +198,17 @@ impl World {
                 .has_groups
                 .then_some(Filter::Group(at)),
         );
+        let source = &self.setup.sources[at];
+        filters.extend(source.choices.has("index").then_some(Filter::Field(at)));
+        if source.settings(&self.setup, Default::default())["dedupe"]["json"].is_string() {
+            let events = 0..self.ledger.borrow().events.len();
+            let events =
+                Vec::from_iter(events.filter(|event| self.is_selected(Filter::Source(at), *event)));
+            filters.extend(self.pick(&events).map(|event| Filter::Key(at, event)));
+        }
+        if self.setup.choices.has("damaged_index") && self.below(2) == 0 {
+            self.damage_tables();
+        }
         let filter = self.pick(&filters).unwrap();
         let (mut kept, mut stored, query) = (
             self.archived_events(),
@@ -205,7 +262,11 @@ impl World {
                 (_, true) if matching.is_none() || is_erased => self.violate(format!(
                     "a search for {query} lists {id}, which is erased or does not match"
                 )),
-                (_, true) => self.count("search hit"),
+                (_, true) => self.count(match filter {
+                    Filter::Field(_) => "search hit by field",
+                    Filter::Key(..) => "search hit by key",
+                    _ => "search hit",
+                }),
                 _ => {}
             }
         }

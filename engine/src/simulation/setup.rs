@@ -331,6 +331,13 @@ impl Source {
             ],
         );
         add(&mut source, self.has_groups, json!({ "group_by": group }));
+        // A rollout adds the field, so that some hooks are archived without it.
+        let has_field = choices.has("index") && (file.is_revised || !setup.choices.has("rollout"));
+        add(
+            &mut source,
+            has_field,
+            json!({ "index": { "order": format!("body.{order}") } }),
+        );
         if let Some(action) = self.on_verify_failure {
             let secret = if file.has_wrong_secret {
                 "an-outdated-secret"

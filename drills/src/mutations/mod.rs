@@ -219,6 +219,13 @@ const ADDED: &[Mutation] = &[
         "never offers a pulled message again after its lease has expired",
     ),
     of(
+        "receipt_ignores_hook_id",
+        Test(
+            "broker_sinks::leases::a_receipt_deletes_nothing_else_in_a_restored_store_and_keeps_a_group_in_order",
+        ),
+        "lets a receipt delete the hook that has its seq in a restored store",
+    ),
+    of(
         "filter_reads_whole_batch",
         FLEET_SIM,
         "applies a filter to the wrapper of a batch that is stored whole",

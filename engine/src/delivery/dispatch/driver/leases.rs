@@ -40,7 +40,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         self.sink_state(sink);
         let (inner, mut summary) = (&self.inner, None);
         let (began_ms, mut pause_ms) = (inner.now_ms(), 1);
-        while !inner.is_stopping.get() && inner.now_ms() < began_ms + SETTLE_TIMEOUT_MS {
+        while !inner.is_stopping.get() {
             let Some(message) = inner.find(sink, &request.receipt) else {
                 return request.without_message();
             };
@@ -61,7 +61,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                     Ok(())
                 }
             };
-            if result != Err(LeaseError::Busy) {
+            if result != Err(LeaseError::Busy) || inner.now_ms() >= began_ms + SETTLE_TIMEOUT_MS {
                 inner.wake();
                 return result;
             }

@@ -199,6 +199,11 @@ const ADDED: &[Mutation] = &[
         "finds archived hooks only through the history",
     ),
     of(
+        "unindexed_objects_skipped",
+        FLEET_SIM,
+        "searches only the objects that the index covers",
+    ),
+    of(
         "unlisted_peers_ignored",
         FLEET_SIM,
         "answers for the fleet without knowing its nodes",

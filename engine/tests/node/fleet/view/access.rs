@@ -40,6 +40,23 @@ fn a_peer_without_the_credential_applies_its_tenant_and_names_its_actor() {
     assert_eq!(purge("operator").0, 403);
     assert_eq!(purge("acme-admin").1["purged"], 1);
     assert_eq!(b.audit()[0]["actor"], "acme-admin");
+    let ids = json!({ "ids": [own, foreign] });
+    let erased = ask(&a, "acme-admin", "POST /v1/erasures?scope=fleet", &ids).1;
+    assert_eq!(json!([erased["ids"], queue(&b)["dead"]]), json!([[own], 1]));
+
+    let sink = format!("{SOURCES}/pay/sinks/out");
+    let set = |paused: bool| {
+        ask(
+            &a,
+            "acme-operator",
+            &format!("PATCH {sink}"),
+            &json!({ "paused": paused }),
+        )
+        .0
+    };
+    assert_eq!([set(true), set(false)], [200; 2]);
+    assert_eq!(b.order("PATCH", &sink, &json!({ "paused": true })).0, 200);
+    assert_eq!([set(true), set(false)], [200, 403]);
     assert_eq!(
         ask(
             &a,

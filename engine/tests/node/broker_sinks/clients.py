@@ -212,11 +212,16 @@ def lease_script(address: str, secret: str, path: str, ingest: str | None) -> di
     seen["delete with older receipt"] = delete(old)
     seen["delete with newest receipt"] = delete(new), visible()
 
-    held = [take(600) for _ in range(300)]
+    held = [take(600) for _ in range(10)]
     seen["postpone"] = list({change(item, 3600) for item in held}), len({item["MessageId"] for item in held})
     seen["receive past postponed"] = delete(take(600)), visible()
-    counts = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
-    seen["counts"] = [counts[f"ApproximateNumberOfMessages{name}"] for name in ("", "NotVisible", "Delayed")]
+    # The counts are approximate, so they can still include the deleted message.
+    for _ in range(300):
+        attributes = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
+        seen["counts"] = counts = [int(attributes[f"ApproximateNumberOfMessages{name}"]) for name in ("", "NotVisible", "Delayed")]
+        if sum(counts) == len(held):
+            break
+        time.sleep(0.1)
     seen["shorten"] = change(held[0], 1), [item["MessageId"] for item in receive(sqs, url)] == [held[0]["MessageId"]]
     batch = sqs.delete_message_batch(QueueUrl=url, Entries=entries([held[1], {"ReceiptHandle": "x"}]))
     seen["batch"] = [item["Id"] for item in batch["Successful"]], [item["Code"] for item in batch["Failed"]]

@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use futures_lite::future::poll_once;
+use futures_lite::future::{or, poll_once};
 use glommio::timer::Timer;
 use glommio::{Latency, Shares};
 
@@ -24,6 +24,11 @@ use crate::timers::Timers;
 const GLOMMIO_INTERVAL: Duration = Duration::from_millis(100);
 /// While a task waits for glommio, the interval doubles from the first value up to the second.
 const GLOMMIO_POLL: (Duration, Duration) = (Duration::from_micros(25), Duration::from_millis(1));
+/// glommio 0.9 sleeps with a task ready if its preemption timer expires before that task has run. The driver
+/// yields by itself, so its timer is long.
+const PREEMPTION: Duration = Duration::from_secs(10);
+/// Ends such a sleep if the timer of another task queue has caused it.
+const LOST_WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time slice of requests and of deliveries. At full load, each stage handles its whole batch before the
 /// next one evicts it from the CPU cache.
 const HOOK_SLICE: Duration = Duration::from_millis(3);
@@ -81,8 +86,8 @@ pub fn install() -> Result<&'static Ring, Unavailable> {
         credit: Cell::default(),
         busy_since: Cell::new(Instant::now()),
     }));
-    let urgent = Latency::Matters(HOOK_SLICE);
-    let queue = glommio::executor().create_task_queue(Shares::Static(1000), urgent, "ring");
+    let latency = Latency::Matters(PREEMPTION);
+    let queue = glommio::executor().create_task_queue(Shares::Static(1000), latency, "ring");
     let driver = glommio::spawn_local_into(ring.drive(), queue);
     (driver.map_err(|error| failed("start the task")(error.into()))?).detach();
     INSTALLED.set(Some(ring));
@@ -176,7 +181,7 @@ impl Ring {
                     0 => GLOMMIO_INTERVAL,
                     _ => (last * 2).clamp(GLOMMIO_POLL.0, GLOMMIO_POLL.1),
                 });
-            reactor_turn().await;
+            or(reactor_turn(), glommio::timer::sleep(LOST_WAKE_TIMEOUT)).await;
         }
     }
 

@@ -23,7 +23,7 @@ use super::response::{Response, ResponseError, ResponseReader};
 use super::route::Route;
 use super::stream::Stream;
 
-/// A body up to this size is copied behind its head, so that it takes one write on any stream.
+/// glommio's sockets have no vectored write, so without a ring a body up to this size is copied behind its head.
 const JOINED_BYTES_MAX: usize = 32 * 1024;
 /// Size limit of one read.
 const READ_BYTES: usize = 16 * 1024;
@@ -218,11 +218,12 @@ impl Exchange<'_> {
             };
         }
         if matches!(self.output, Output::Unsent) {
-            let mut body_from = if body.len() <= JOINED_BYTES_MAX {
-                body.len()
-            } else {
-                0
-            };
+            let mut body_from =
+                if body.len() <= JOINED_BYTES_MAX && ankusa_ring::Ring::current().is_none() {
+                    body.len()
+                } else {
+                    0
+                };
             let first = OUTPUT.with_borrow_mut(|out| {
                 out.clear();
                 self.request.write_head(socket.host.as_ref(), out);

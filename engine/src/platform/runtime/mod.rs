@@ -414,6 +414,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn busy_time_is_a_total() {
+        let (sender, readings) = mpsc::channel();
+        let main = move || async move {
+            let host = CoreHost::new();
+            std::thread::sleep(SLICE);
+            host.sleep(SLICE).await;
+            let _ = sender.send([host.busy(), host.busy()]);
+        };
+        assert_eq!(start_core(&System::REAL, "core-0", None, main), Ok(()));
+        let [first, second] = readings.recv().unwrap_or_default();
+        assert!(SLICE <= first && first <= second, "{first:?}, {second:?}");
+    }
+
+    #[test]
     fn an_executor_that_cannot_be_created_is_an_error() {
         // The kernel refuses a ring of this size.
         let builder = LocalExecutorBuilder::default().ring_depth(1 << 20);

@@ -132,7 +132,7 @@ impl NodePlan {
     }
 
     /// The YAML of one source without verification.
-    fn sources(&self) -> String {
+    pub(crate) fn sources(&self) -> String {
         let (url, paused) = match self.sink {
             SinkPlan::Paused => ("http://127.0.0.1:9/in".to_owned(), true),
             SinkPlan::Http(address) => (format!("http://{address}/in"), false),

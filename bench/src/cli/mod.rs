@@ -47,6 +47,8 @@ enum Command {
     Ingest(crate::ingest::IngestArgs),
     /// Compare dual mode with disk mode and with Kafka's producer benchmark
     Intake(crate::intake::IntakeArgs),
+    /// Measure the intake log in a bucket: latency, writes, CPU time and replay
+    Bucket(crate::intake::bucket::BucketArgs),
     /// Compare the latency of a single request with the device's sync time
     Lone(crate::lone::LoneArgs),
     /// Measure how fast a backlog drains to an HTTP sink during ingest
@@ -98,6 +100,7 @@ pub fn main() -> ExitCode {
         Command::Http(args) => crate::http::run(&args),
         Command::Ingest(args) => crate::ingest::run(&args),
         Command::Intake(args) => crate::intake::run(&args),
+        Command::Bucket(args) => crate::intake::bucket::run(&args),
         Command::Lone(args) => crate::lone::run(&args),
         Command::Deliver(args) => crate::deliver::run(&args),
         Command::Concurrency(args) => crate::concurrency::run(&args),

@@ -12,6 +12,7 @@
 //! including those of the log and the Kafka client, are not pinned.
 
 mod adapter;
+pub(crate) mod bucket;
 mod confirm;
 mod goals;
 mod latency;

@@ -18,7 +18,7 @@ const PIECE_BYTES_MAX: usize = 256 << 10;
 const PIECES_MAX: usize = 256;
 
 /// Accepts connections until it is dropped. Those that are open last until either side closes them.
-pub(super) struct DelayProxy {
+pub(crate) struct DelayProxy {
     address: SocketAddr,
     is_stopped: Arc<AtomicBool>,
     acceptor: Option<JoinHandle<()>>,
@@ -26,7 +26,7 @@ pub(super) struct DelayProxy {
 
 impl DelayProxy {
     /// The proxy's threads inherit the caller's CPU mask.
-    pub(super) fn start(
+    pub(crate) fn start(
         listen: SocketAddr,
         upstream: SocketAddr,
         round_trip: Duration,

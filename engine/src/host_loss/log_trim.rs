@@ -10,7 +10,9 @@ use ankusa_wal::mutations;
 
 use super::backup::stores::Stores;
 use crate::commit::log::bucket::BucketLog;
+use crate::cores::Core;
 use crate::cores::backups::Backups;
+use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::system::System;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,19 +41,39 @@ pub(crate) fn first_needed(manifest: &Manifest, identity: &str) -> u64 {
 
 /// Trims after each backup to the primary store, until the process ends.
 pub(crate) fn run(system: &System, log: &BucketLog, backups: &Backups) {
-    let (mut trimmer, mut seen) = (Trimmer::default(), None);
+    let (mut trimmer, mut seen, mut error) = (Trimmer::default(), None, None);
     loop {
         system.sleep(POLL_INTERVAL);
         let number = backups.runs().2.number;
-        if std::mem::replace(&mut seen, number) != number
-            && number.is_some()
-            && let Err(error) = trimmer.trim(system, log)
-        {
-            tracing::warn!(
-                "cannot trim the intake log, which grows until this is corrected: {error}"
-            );
+        if std::mem::replace(&mut seen, number) != number && number.is_some() {
+            error = trimmer
+                .trim(system, log)
+                .err()
+                .map(|error| error.to_string());
+            if let Some(error) = &error {
+                tracing::warn!("cannot trim the intake log: {error}");
+            }
         }
+        let failing = std::iter::once(backups)
+            .chain(backups.secondary())
+            .find(|store| store.runs().2.error.is_some());
+        log.set_trim_fault(
+            failing
+                .map(|store| format!("the backups to {} fail", store.place()))
+                .or_else(|| error.clone()),
+        );
     }
+}
+
+/// The warning of `status` while the log is not trimmed.
+pub(crate) fn problem(core: &Core) -> Option<Problem> {
+    let cause = core.intake.as_ref()?.adapter.bucket()?.trim_fault()?;
+    Some(Problem::warning(
+        Code::IntakeNotTrimmed,
+        Subject::Node,
+        format!("The intake log is not trimmed, so it grows and keeps erased hooks: {cause}."),
+        "Correct the cause. The next backup then trims the log.",
+    ))
 }
 
 impl Trimmer {
@@ -94,10 +116,9 @@ impl Trimmer {
             if pin > incarnation && !mutations::is("bucket_trim_ignores_pin") {
                 self.pin.take_if(|(seen, _)| *seen != pin);
                 if system.now() < self.pin.get_or_insert((pin, system.now())).1 + timeout {
-                    tracing::warn!(
-                        "the intake log is not trimmed, because a replacement of this node has started"
+                    return Err(
+                        "a replacement of this node has started and has no backup yet".into(),
                     );
-                    return Ok(());
                 }
             }
             prefix.unpin(pin)?;

@@ -38,6 +38,9 @@ const ACTIONS: [(&str, usize); 17] = [
 impl World {
     /// Plays one seed.
     pub(super) async fn play(&self) {
+        if self.has_bucket_log() {
+            self.note("the log is in the bucket", "");
+        }
         (0..self.setup.nodes).for_each(|at| self.start(at, self.any_file()));
         let has_backup =
             |process: &&Rc<Process>| process.cores.borrow()[0].backups.newest().is_some();
@@ -169,6 +172,9 @@ impl World {
                 }
                 self.until(self.below(4_000), || process.is_dead.get())
                     .await;
+            }
+            "takeover" if self.has_bucket_log() && self.below(2) == 0 => {
+                self.take_over_frozen(process).await
             }
             "takeover" => self.take_over(process).await,
             "maintenance" => self.maintain().await,

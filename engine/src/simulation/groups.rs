@@ -14,7 +14,7 @@ use super::tests::{on_executor, setting};
 use super::{World, provider, world};
 use crate::config::Config;
 
-const FILE: File = File {
+pub(super) const FILE: File = File {
     cores: 1,
     is_revised: false,
     has_wrong_secret: false,
@@ -69,7 +69,7 @@ impl Consumers {
         200
     }
 
-    fn of(&self, sink: &str) -> Vec<(usize, u64)> {
+    pub(super) fn of(&self, sink: &str) -> Vec<(usize, u64)> {
         self.confirmed
             .borrow()
             .get(sink)
@@ -104,7 +104,7 @@ fn configs(fault: Fault, sinks: &Value) -> Vec<Config> {
 }
 
 impl World {
-    fn with_nodes(
+    pub(super) fn with_nodes(
         seed: u64,
         resolver: &ResolverThreads,
         configs: &[Config],
@@ -132,7 +132,7 @@ impl World {
         (world, consumers)
     }
 
-    fn run_until(&self, what: &str, holds: impl Fn() -> bool) {
+    pub(super) fn run_until(&self, what: &str, holds: impl Fn() -> bool) {
         let end_ms = self.now_ms() + TIMEOUT_MS;
         self.sim
             .run_until(|| holds() || self.now_ms() > end_ms)

@@ -11,6 +11,7 @@ use super::process::{Handle, Process};
 use super::setup::{File, to_yaml};
 use super::{World, world};
 use crate::commit::dual::{DualSettings, NodeLog};
+use crate::commit::log::bucket::BucketLog;
 use crate::commit::log::{Adapter, Intake, Topic};
 use crate::config::{Config, Origin};
 use crate::cores::Core;
@@ -100,7 +101,11 @@ impl World {
     }
 
     pub(super) fn file_text(&self, at: usize, file: File) -> String {
-        to_yaml(&self.setup.file(at, file))
+        let mut all = self.setup.file(at, file);
+        if self.has_bucket_log() {
+            all["intake"]["type"] = "bucket".into();
+        }
+        to_yaml(&all)
     }
 
     /// Starts a process on the host's current disk.
@@ -158,7 +163,12 @@ impl World {
             network: handle,
             intake: config.intake.as_ref().map(|settings| {
                 Arc::new(Intake {
-                    adapter: Adapter::Simulated(SimulatedLog(at)),
+                    adapter: match config.has_bucket_log() {
+                        true => {
+                            Adapter::of_bucket(BucketLog::open(&system, &config, settings).unwrap())
+                        }
+                        false => Adapter::Simulated(SimulatedLog(at)),
+                    },
                     log: NodeLog::new(DualSettings::of(&config).unwrap(), file.cores),
                     status: Default::default(),
                     node: settings.node_id.clone(),

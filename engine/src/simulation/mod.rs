@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod actions;
+mod bucket;
 mod consumers;
 pub(crate) mod disk;
 mod ends;
@@ -71,6 +72,7 @@ struct World {
     /// Every process that was started.
     processes: RefCell<Vec<Rc<Process>>>,
     objects: RefCell<BTreeMap<String, bytes::Bytes>>,
+    store_faults: bucket::StoreFaults,
     /// The bucket of the archive.
     archived: RefCell<BTreeMap<String, bytes::Bytes>>,
     records: RefCell<Vec<log::Record>>,
@@ -204,6 +206,7 @@ impl World {
             hosts: NODES.map(Host::new),
             processes: RefCell::default(),
             objects: RefCell::default(),
+            store_faults: Default::default(),
             archived: RefCell::default(),
             records: RefCell::default(),
             redis: RefCell::default(),

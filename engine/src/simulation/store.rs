@@ -9,6 +9,7 @@ use ankusa_recovery::backup::folder::{Bucket, Condition, ReadFile, WriteFile};
 use ankusa_recovery::objects::BackupStore;
 use bytes::Bytes;
 
+use super::bucket::WriteFault;
 use super::process::Handle;
 use super::world;
 use crate::platform::system::Simulator;
@@ -47,6 +48,12 @@ impl Prefix {
         format!("{}{path}", self.path)
     }
 
+    fn wait_while_frozen(&self, key: &str) {
+        while world().is_frozen(self.client.0, key) {
+            self.client.sleep(Duration::from_millis(20));
+        }
+    }
+
     /// One direction of a request.
     fn travel(&self) -> io::Result<()> {
         let (world, process) = (world(), self.client.process());
@@ -61,6 +68,7 @@ impl Prefix {
     }
 
     fn request<T>(&self, work: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T) -> io::Result<T> {
+        self.wait_while_frozen(&self.path);
         self.travel()?;
         let result = match self.is_archive {
             true => work(&mut world().archived.borrow_mut()),
@@ -170,9 +178,27 @@ impl Folder for Prefix {
 
 impl Bucket for Prefix {
     fn put_if(&self, path: &str, bytes: &[u8], condition: Condition<'_>) -> io::Result<bool> {
-        self.request(|objects| {
-            let holds = match (condition, objects.get(&self.key(path))) {
-                (Condition::Absent, old) => old.is_none(),
+        let key = self.key(path);
+        self.wait_while_frozen(&key);
+        let fault = world().write_fault(&key);
+        if fault == Some(WriteFault::Slow) {
+            self.client.sleep(Duration::from_secs(5));
+        }
+        if fault == Some(WriteFault::LandsLate) {
+            let bytes = Bytes::copy_from_slice(bytes);
+            let land = move || {
+                world().objects.borrow_mut().entry(key).or_insert(bytes);
+            };
+            world()
+                .sim
+                .after(world().below(5_000_000) >> world().below(10), land);
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        let result = self.request(|objects| {
+            let holds = match (condition, objects.get(&key)) {
+                _ if world().store_faults.ignores_conditions.get() => true,
+                // The real client reads the object back.
+                (Condition::Absent, old) => old.is_none_or(|old| old[..] == *bytes),
                 (Condition::Matches(accepts), old) => old.is_some_and(|old| accepts(old)),
             };
             if holds {
@@ -182,7 +208,11 @@ impl Bucket for Prefix {
                 objects.insert(self.key(path), Bytes::copy_from_slice(bytes));
             }
             holds
-        })
+        });
+        match fault {
+            Some(WriteFault::LostResponse) => Err(io::ErrorKind::TimedOut.into()),
+            _ => result,
+        }
     }
 
     fn check_conditional_writes(&self) -> io::Result<()> {

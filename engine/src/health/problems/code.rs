@@ -87,6 +87,7 @@ codes! {
     HistoryWindowShort = "history_window_short", Node, General;
     HooksMayBeLost = "hooks_may_be_lost", Node, Own;
     HooksUnavailable = "hooks_unavailable", Node, Own;
+    IntakeNotTrimmed = "intake_not_trimmed", Node, General;
     IntakeStuck = "intake_stuck", Node, Own;
     IntakeUnavailable = "intake_unavailable", Node, Own;
     IssuerUnavailable = "issuer_unavailable", Node, General;

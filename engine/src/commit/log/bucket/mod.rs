@@ -74,6 +74,7 @@ struct State {
     has_conditional_writes: bool,
     read_error: Option<AskError>,
     write_error: Option<String>,
+    trim_fault: Option<String>,
     node_log: Option<Arc<NodeLog>>,
 }
 
@@ -219,6 +220,15 @@ impl BucketLog {
     pub(crate) fn trim(&self, floor: u64) -> Result<(), AskError> {
         self.note_floor(floor);
         self.prefix().trim(floor)
+    }
+
+    /// Why the log is not trimmed.
+    pub(crate) fn trim_fault(&self) -> Option<String> {
+        self.state().trim_fault.clone()
+    }
+
+    pub(crate) fn set_trim_fault(&self, fault: Option<String>) {
+        self.state().trim_fault = fault;
     }
 
     fn note_floor(&self, floor: u64) {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
+use super::brokers::{expect_refusals, is_bucket};
 use super::cluster::{Cluster, ClusterOptions, RECONCILE_DEADLINE};
 use super::host::Store;
 use super::provider::{Attempt, Provider};
@@ -157,7 +158,34 @@ impl Drill {
         Ok(format!("{lost}; replaced with `serve` alone"))
     }
 
+    /// The hosts must survive the bucket that holds their log. They then fill the new bucket, from which a
+    /// replacement starts.
+    fn log_bucket_loss(&mut self) -> Result<String> {
+        let Cluster {
+            hosts,
+            minio,
+            haproxy,
+            ..
+        } = &mut self.cluster;
+        let identity = || -> Result<serde_json::Value> {
+            let facts = std::fs::read(hosts[0].data_dir().join("store.json"))?;
+            Ok(serde_json::from_slice::<serde_json::Value>(&facts)?["intake_log"].take())
+        };
+        let old = identity()?;
+        minio.delete_bucket("primary")?;
+        minio.create_bucket("primary")?;
+        until("the node to notice the new log", || Ok(identity()? != old))?;
+        haproxy.until_both_up()?;
+        Ok(format!(
+            "the nodes continued in a new bucket; {}",
+            self.host_loss()?
+        ))
+    }
+
     fn bucket_loss(&mut self) -> Result<String> {
+        if is_bucket(&self.cluster.brokers) {
+            return self.log_bucket_loss();
+        }
         let lost = self.lose(1, Store::Secondary)?;
         self.cluster.minio.delete_bucket("primary")?;
         let command = match self.wal {
@@ -187,6 +215,7 @@ impl Drill {
             &self.sink,
             brokers,
             self.hooks,
+            || Ok(()),
         )?;
         let summary = loss.summary.clone();
         self.losses.push(loss);
@@ -207,35 +236,16 @@ impl Drill {
         let Some(brokers) = &mut self.cluster.brokers else {
             return Ok("skipped, because disk mode has no brokers".to_owned());
         };
-        brokers.set_paused(true)?;
-        let (started, first) = (Instant::now(), self.provider.next_event());
-        // Earlier events may have been confirmed before the outage, so their retries may be acked.
-        let mut attempts = Vec::new();
-        until("responses during the outage", || {
-            attempts = self.provider.attempts_since(started);
-            attempts.retain(|attempt| attempt.event >= first);
-            Ok(attempts.len() >= self.hooks)
-        })?;
-        brokers.set_paused(false)?;
-        let acks = attempts.iter().filter(|attempt| attempt.is_ack()).count();
-        ensure!(
-            acks == 0,
-            "{acks} hooks were acked while two brokers were paused"
-        );
-        for Attempt { answer, .. } in &attempts {
-            let is_refusal = answer
-                .as_ref()
-                .is_some_and(|a| a.status == 409 || a.status == 503 && a.retry_after.is_some());
-            ensure!(
-                is_refusal,
-                "expected 409, or 503 with Retry-After, but got {answer:?}"
-            );
+        if brokers.is_bucket() {
+            return self
+                .cluster
+                .minio
+                .kill_during(|| expect_refusals(&self.provider, self.hooks));
         }
-        Ok(format!(
-            "two brokers paused for {:.1?}, refused={} accepted=0",
-            started.elapsed(),
-            attempts.len()
-        ))
+        brokers.set_paused(true)?;
+        let refused = expect_refusals(&self.provider, self.hooks);
+        brokers.set_paused(false)?;
+        Ok(format!("two brokers paused {}", refused?))
     }
 
     fn finish(self) -> Result<bool> {

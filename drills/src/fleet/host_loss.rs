@@ -6,10 +6,11 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 
-use super::brokers::LogOptions;
+use super::brokers::{LogOptions, expect_refusals, is_bucket};
 use super::host::{Host, Store};
 use super::provider::Provider;
 use super::replace::lose_host;
+use super::servers::minio::Minio;
 use super::verdict::Outcome;
 use super::{Wal, in_directory};
 use crate::again::ask_again;
@@ -44,6 +45,10 @@ fn run_in(options: &HostLossOptions, dir: &Path) -> Result<bool> {
     if let Some(brokers) = &brokers {
         brokers.configure(&mut host);
     }
+    let mut minio = is_bucket(&brokers).then(|| Minio::start(dir)).transpose()?;
+    if let Some(minio) = &minio {
+        minio.configure(&mut host);
+    }
     host.serve()?;
     let provider = Provider::endless(host.ingest, options.rate);
     let rate = provider.until_acked(hooks)?;
@@ -62,6 +67,17 @@ fn run_in(options: &HostLossOptions, dir: &Path) -> Result<bool> {
             &sink,
             &mut brokers,
             hooks,
+            // The hooks that MinIO confirmed just before its end are in no backup.
+            || {
+                if let Some(minio) = &mut minio {
+                    println!(
+                        "host-loss: {}",
+                        minio.kill_during(|| expect_refusals(&provider, hooks / 10))?
+                    );
+                    provider.until_acked(hooks / 10)?;
+                }
+                Ok(())
+            },
         )?;
         println!("host-loss: {}", loss.summary);
         losses.push(loss);

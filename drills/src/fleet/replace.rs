@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 
-use super::brokers::Brokers;
+use super::brokers::{Brokers, is_bucket};
 use super::host::{Host, Store};
 use super::provider::Provider;
 use super::until;
@@ -30,6 +30,7 @@ pub(super) fn lose_host(
     sink: &Sink,
     brokers: &mut Option<Box<dyn Brokers>>,
     hooks: usize,
+    before_kill: impl FnOnce() -> Result<()>,
 ) -> Result<Loss> {
     sink.stall_after(0);
     provider.until_acked(hooks)?;
@@ -47,6 +48,12 @@ pub(super) fn lose_host(
     // The backup does not know of these deliveries, so the replacement repeats them.
     sink.stall_after(hooks / 10);
     provider.until_acked(hooks)?;
+    if is_bucket(brokers) {
+        until("the node to trim its log", || {
+            Ok(host.get("/v1/wal")?["intake"]["earliest"].as_u64() > Some(0))
+        })?;
+    }
+    before_kill()?;
     host.kill()?;
     let since_backup = requested..Instant::now();
     let sent_since = provider.next_event() as usize - 1 - acked;
@@ -55,7 +62,7 @@ pub(super) fn lose_host(
         "node {} lost with {} undelivered hooks in its backup and {sent_since} events sent since",
         host.id, backup.hooks
     );
-    if let Some(brokers) = brokers {
+    if let Some(brokers) = brokers.as_mut().filter(|log| !log.is_bucket()) {
         let Some(offset) = backup.offset else {
             anyhow::bail!("backup {} records no log offset", backup.number);
         };

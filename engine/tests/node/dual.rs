@@ -1,6 +1,7 @@
 //! Black-box tests of `wal.type: dual`. They use the memory log, whose control file injects faults. One test
 //! uses an unreachable Kafka.
 
+mod bucket;
 mod log_lost;
 
 mod no_source;

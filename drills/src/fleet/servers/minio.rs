@@ -19,6 +19,7 @@ const EMPTY_BODY: &str =
 
 pub(crate) struct Minio {
     pub(crate) server: Server,
+    command: Command,
 }
 
 impl Minio {
@@ -35,10 +36,25 @@ impl Minio {
             );
         let mut minio = Minio {
             server: Server::start(root, "minio", address, &mut command, None)?,
+            command,
         };
         minio.create_bucket("primary")?;
         minio.create_bucket("secondary")?;
         Ok(minio)
+    }
+
+    /// Ends the server with SIGKILL, and starts it again after `outage`.
+    pub(crate) fn kill_during(
+        &mut self,
+        outage: impl FnOnce() -> Result<String>,
+    ) -> Result<String> {
+        ankusa_harness::process::kill(&mut self.server.child)?;
+        let summary = outage()?;
+        self.server.child = self.command.spawn()?;
+        self.server.until("to restart", |address| {
+            output(&mut request(address, "GET", "primary")).map(drop)
+        })?;
+        Ok(format!("MinIO killed {summary}"))
     }
 
     pub(crate) fn configure(&self, host: &mut Host) {

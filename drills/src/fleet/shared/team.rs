@@ -13,7 +13,7 @@ use super::consumer::{Consumer, REJECTED};
 use super::copies::{Event, repeats_max};
 use super::relay::Relay;
 use super::steps::{Script, Step};
-use crate::fleet::brokers::Brokers;
+use crate::fleet::brokers::{Brokers, is_bucket};
 use crate::fleet::host::Host;
 use crate::fleet::servers::minio::Minio;
 use crate::fleet::servers::valkey::Single;
@@ -393,16 +393,23 @@ impl Team {
     }
 
     fn cut(&mut self, index: usize) -> Result<()> {
+        // A node that is cut off from a log in the store accepts no hooks.
+        let (before, during) = if is_bucket(&self.brokers) {
+            (self.hooks, 0)
+        } else {
+            (0, self.hooks)
+        };
+        self.send(index, "event", before)?;
         self.members[index]
             .relays
             .iter()
             .for_each(|relay| relay.set_cut(true));
-        self.send(index, "event", self.hooks)?;
+        self.send(index, "event", during)?;
         self.events.push(Event::Absent(index));
         let copied = self.until_rescued(index)?["rescue"]["copied"].as_u64();
-        self.send(index, "event", self.hooks)?;
+        self.send(index, "event", during)?;
         self.events.push(Event::Absent(index));
-        if self.wal() == Wal::Dual {
+        if self.wal() == Wal::Dual && during > 0 {
             let has_more = |row: &Value| {
                 row["state"] == "rescued" && row["rescue"]["copied"].as_u64() > copied
             };

@@ -38,6 +38,8 @@ pub(crate) enum Fault {
     RequireChecksum,
     /// An `If-Match` in quotes never holds, as on some versions of Ceph.
     UnquotedEtag,
+    /// Every upload gets the 503 with which Amazon S3 throttles.
+    Throttle,
 }
 
 #[derive(Clone)]
@@ -189,6 +191,13 @@ impl Proxy {
             return write!(
                 client,
                 "HTTP/1.1 400 X\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+            );
+        }
+        if fault == Fault::Throttle && head.starts_with("PUT") {
+            io::copy(&mut reader.take(length), &mut io::sink())?;
+            return write!(
+                client,
+                "HTTP/1.1 503 X\r\nconnection: close\r\n\r\n<Error><Code>SlowDown</Code></Error>"
             );
         }
         if fault == Fault::UnquotedEtag

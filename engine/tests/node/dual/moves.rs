@@ -5,16 +5,16 @@ use super::*;
 use crate::commands::expect;
 use crate::reload::{edit, problem};
 
-const OLD_KEY: &str = "a-key-of-some-length";
-const OLD_STORE: &str = "store: { type: local, root: ./backup }";
+pub(super) const OLD_KEY: &str = "a-key-of-some-length";
+pub(super) const OLD_STORE: &str = "store: { type: local, root: ./backup }";
 const OLD_TOPIC: &str = "topic: old-topic, memory: { dir: ./old-topic }";
 const NEW_TOPIC: &str = "topic: new-topic, memory: { dir: ./new-topic }";
 
 /// A node whose sink is down, and the number of hooks that it has acknowledged.
-struct Move {
-    dual: Dual,
-    sink: Sink,
-    acked: u32,
+pub(super) struct Move {
+    pub(super) dual: Dual,
+    pub(super) sink: Sink,
+    pub(super) acked: u32,
 }
 
 impl Move {
@@ -30,37 +30,37 @@ impl Move {
         site
     }
 
-    fn node(&self) -> &Node {
+    pub(super) fn node(&self) -> &Node {
         &self.dual.0
     }
 
-    fn ack(&mut self) {
+    pub(super) fn ack(&mut self) {
         self.dual.ack(self.acked..self.acked + 5);
         self.acked += 5;
     }
 
     /// Leaves some hooks in a backup, and some only in the log.
-    fn ack_and_back_up(&mut self) {
+    pub(super) fn ack_and_back_up(&mut self) {
         self.ack();
         self.dual.run_command(&["backup", "now"]);
         self.ack();
     }
 
-    fn restart(&mut self) {
+    pub(super) fn restart(&mut self) {
         self.dual.0.stop();
         self.dual.restart();
     }
 
-    fn remove_data(&self) {
+    pub(super) fn remove_data(&self) {
         fs::remove_dir_all(self.node().dir.path().join("data")).unwrap();
     }
 
-    fn lose_host(&mut self) {
+    pub(super) fn lose_host(&mut self) {
         self.dual.kill();
         self.remove_data();
     }
 
-    fn replace_host(&mut self) {
+    pub(super) fn replace_host(&mut self) {
         self.lose_host();
         self.dual.restart();
     }
@@ -92,7 +92,7 @@ impl Move {
         reason
     }
 
-    fn assert_all_delivered(self) {
+    pub(super) fn assert_all_delivered(self) {
         self.sink.status.store(200, Ordering::SeqCst);
         self.sink.seen.lock().unwrap().clear();
         self.node().until("an empty queue", || {
@@ -107,7 +107,7 @@ impl Move {
 }
 
 /// The result and detail of the doctor's checks with this name.
-fn doctor(node: &Node, name: &str) -> String {
+pub(super) fn doctor(node: &Node, name: &str) -> String {
     let mut command = binary();
     command.current_dir(node.dir.path());
     let output = command

@@ -30,7 +30,7 @@ pub(crate) enum Undecided {
     NoRequest,
     #[error("it is a batch that is stored whole, and some of its events may match")]
     WholeBatch,
-    #[error("its type and group are not in the history, and its source is not configured")]
+    #[error("its type, group or field is not in the history, and its source is not configured")]
     UnknownSource,
     #[error(transparent)]
     Condition(#[from] RoutingError),
@@ -173,7 +173,8 @@ impl ContentFilter {
                 let has_field = self
                     .settings(trace)
                     .is_some_and(|own| own.fields_named(name).next().is_some());
-                (trace.refused.is_some() || !has_field).then_some(false)
+                let may_have = has_field || (trace.is_archived && !self.is_configured(trace));
+                (trace.refused.is_some() || !may_have).then_some(false)
             }),
         ]
     }
@@ -206,7 +207,8 @@ impl ContentFilter {
         let [event_type, group, key, batch, mut field] = self.compare(trace);
         let s = &self.selection;
         let lacks_member = (s.event_type.is_some() && trace.event_type.is_none())
-            || (s.group.is_some() && trace.group.is_none());
+            || (s.group.is_some() && trace.group.is_none())
+            || field.is_none();
         if lacks_member && trace.is_archived && !self.is_configured(trace) {
             return Err(Undecided::UnknownSource);
         }

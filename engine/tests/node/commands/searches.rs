@@ -33,7 +33,7 @@ fn start(sink: &Sink) -> Node {
 
 /// Posts events, and waits until only the archive has them.
 fn pay(node: &Node, customer: &str, numbers: std::ops::Range<u32>) -> Vec<String> {
-    let event = |n| json!({ "id": format!("urn:evt_{n}"), "type": "paid", "customer": customer });
+    let event = |n| json!({ "id": format!("urn:evt_{n}"), "type": "paid", "customer": customer, "order": format!("o{n}") });
     let ids = numbers.map(|n| node.post("pay", &event(n))).collect();
     node.until("an empty store", || {
         node.get("/v1/wal").1["wal"]["hooks"] == 0
@@ -255,6 +255,12 @@ fn an_archived_hook_of_a_removed_source_is_named_if_its_group_is_unknown() {
     expect(
         &node,
         "hook erase --group a --yes",
+        1,
+        &[&ids[0], "not configured"],
+    );
+    expect(
+        &node,
+        "hook erase --field order=o0 --yes",
         1,
         &[&ids[0], "not configured"],
     );

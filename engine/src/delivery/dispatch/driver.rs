@@ -342,7 +342,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         let scheduler = self.inner.scheduler.borrow();
         let backlog = &self.inner.backlog;
         let due_since = scheduler
-            .heads()
+            .sampled_heads()
             .filter_map(|(_, row)| backlog.due_since_ms(row))
             .min();
         let now_ms = self.inner.host.wall_ms();

@@ -10,7 +10,7 @@ use super::links::{Links, Place, Position};
 use super::turns::Turns;
 
 /// Queues for rows with 0, 1, 2 and more failed attempts.
-const QUEUES: usize = 4;
+pub(super) const QUEUES: usize = 4;
 /// The queue of rows that have not been tried.
 pub(super) const UNTRIED: usize = 0;
 

@@ -27,7 +27,7 @@ use super::lanes::{LaneConfig, LaneState, Lanes, Load};
 use super::links::{Links, Place};
 use super::outcome::Outcome;
 use super::pace::{Permit, ShardId};
-use super::ready::UNTRIED;
+use super::ready::{QUEUES, UNTRIED};
 use super::turns::NO_GROUP;
 use super::verdict::Verdict;
 use super::wheel::Wheel;
@@ -485,6 +485,23 @@ impl Scheduler {
         self.lanes
             .iter()
             .flat_map(|(no, lane)| lane.ready.heads().map(move |row| (no, RowId(row))))
+    }
+
+    /// Like [`Scheduler::heads`], within a limit that the grouped lanes share. Above it, a lane's
+    /// longest-waiting row may be missing.
+    pub(super) fn sampled_heads(&self) -> impl Iterator<Item = (SinkNo, RowId)> {
+        const HEADS_MAX: usize = 16_384;
+        let grouped = self
+            .lanes
+            .iter()
+            .filter(|(_, lane)| lane.is_grouped && lane.ready.count() > 0);
+        let share = (HEADS_MAX / grouped.count().max(1)).max(QUEUES);
+        self.lanes.iter().flat_map(move |(no, lane)| {
+            lane.ready
+                .heads()
+                .take(share)
+                .map(move |row| (no, RowId(row)))
+        })
     }
 
     /// The number of breaker state changes so far.

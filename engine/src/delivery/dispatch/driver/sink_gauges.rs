@@ -71,7 +71,7 @@ impl SinkGauges {
                 values.oldest_undelivered_ms = values.oldest_undelivered_ms.max(age_ms);
             }
         }
-        for (sink, row) in scheduler.heads() {
+        for (sink, row) in scheduler.sampled_heads() {
             let values = self.0.entry(inner.label(sink)).or_default();
             let age_ms = age_ms(inner.backlog.due_since_ms(row));
             values.oldest_due_ms = values.oldest_due_ms.max(age_ms);

@@ -427,3 +427,37 @@ fn row_dies_when_the_store_can_count_no_further_whatever_is_configured() {
         "{verdict:?}"
     );
 }
+
+#[test]
+fn gauges_read_a_limited_number_of_groups_and_any_row_can_be_removed() {
+    struct Grouped;
+    impl super::Rows for Grouped {
+        fn facts(&self, row: RowId) -> Option<super::RowFacts> {
+            Some(super::RowFacts {
+                sink: SinkNo((row.0 % 32) as u16),
+                bytes: 100,
+                attempts: 0,
+            })
+        }
+        fn bucket(&self, row: RowId) -> u16 {
+            (row.0 / 32) as u16
+        }
+    }
+    let mut scheduler = scheduler();
+    (0..32).for_each(|sink| scheduler.set_grouped(SinkNo(sink), true, false));
+    for row in 0..20_003 {
+        let is_later = row >= 20_000;
+        if is_later {
+            // Each of these rows is on another wheel.
+            scheduler.make_due(SinkNo(0), 0);
+        }
+        assert!(scheduler.add(RowId(row), u64::from(is_later) * 1000, 0, &Grouped));
+    }
+    assert_eq!(scheduler.sampled_heads().count(), 16_384);
+    let rows = Vec::from_iter((0..20_003).map(|row| (RowId(row), SinkNo((row % 32) as u16))));
+    assert_eq!(scheduler.remove(&rows).len(), rows.len());
+    assert_eq!(
+        (scheduler.counts(), scheduler.next_wake_ms()),
+        (Default::default(), None)
+    );
+}

@@ -103,7 +103,7 @@ fn a_node_moves_from_disk_mode_to_a_directory_and_survives_its_faults() {
     site.assert_all_delivered();
 }
 
-/// The fixture is the log of a node that has acknowledged the hooks 0 to 2, each in an object of its own.
+/// The fixture is a store with an empty backup, and a trimmed log that has the hooks 0 to 2.
 #[test]
 fn a_stored_log_of_format_1_is_replayed_and_a_gap_in_it_needs_consent() {
     let (sink, fixture) = (

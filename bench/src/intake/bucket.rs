@@ -62,6 +62,7 @@ pub(crate) struct BucketArgs {
 
 struct Run<'a> {
     args: &'a BucketArgs,
+    base: NodePlan,
     /// The URL of the proxy.
     endpoint: String,
     /// MinIO's directory of the bucket, which has one entry for each object.
@@ -120,15 +121,15 @@ fn ratios(values: &[f64], bases: &[f64]) -> Vec<f64> {
 }
 
 impl Run<'_> {
-    fn plan(&self, id: &str) -> Result<NodePlan> {
-        let mut plan = self.args.node.plan(self.args.bench.server_core)?;
+    fn plan(&self, id: &str) -> NodePlan {
+        let mut plan = self.base.clone();
         (plan.is_floating, plan.dir) = (true, plan.dir.join(id));
-        Ok(plan)
+        plan
     }
 
     /// Starts a node in `dual` mode. At the lowest copy rate, no backup of replayed hooks completes.
     fn start(&self, id: &str, log: &str) -> Result<Node> {
-        let mut plan = self.plan(id)?;
+        let mut plan = self.plan(id);
         plan.env.push(("ANKUSA_WAL_TYPE".into(), "dual".into()));
         let s3 = json!({ "bucket": "bench", "region": "us-east-1", "endpoint": self.endpoint, "access_key_id": LOGIN, "secret_access_key": LOGIN });
         let backup = json!({ "enabled": true, "interval_ms": "1d", "max_age_ms": "2d", "bytes_per_s": "64 KiB", "signing_key": LOGIN, "store": { "type": "s3", "s3": s3 } });
@@ -180,7 +181,7 @@ impl Run<'_> {
     fn ingest(&mut self) -> Result<()> {
         let (bucket, disk) = (
             self.start("ingest", "type: bucket")?,
-            self.plan("disk")?.start(BOOT_PATIENCE)?,
+            self.plan("disk").start(BOOT_PATIENCE)?,
         );
         let (high, low) = (self.args.rate, self.args.rate / 5.0);
         let [
@@ -269,7 +270,7 @@ impl Run<'_> {
         node.kill();
         std::fs::remove_dir_all(data)?;
         let node = self.start(id, log)?;
-        let text = std::fs::read_to_string(self.plan(id)?.dir.join("node.log"))?;
+        let text = std::fs::read_to_string(self.plan(id).dir.join("node.log"))?;
         let summary = text
             .lines()
             .rfind(|line| line.contains("recovered: "))
@@ -373,6 +374,7 @@ fn run_in(args: &BucketArgs, dir: &Path) -> Result<()> {
     });
     let mut run = Run {
         args,
+        base: args.node.plan(args.bench.server_core)?,
         endpoint: format!("http://{front}"),
         objects: dir.join("data/bench"),
         report: Report::new("bucket", hostfacts::gather(Some(&args.node.data)), settings),

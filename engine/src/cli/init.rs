@@ -222,7 +222,7 @@ fn create(path: &Path, text: &str) -> Result<(), InitError> {
     let mut file = options.open(path).map_err(failed)?;
     let written = file
         .write_all(text.as_bytes())
-        .and_then(|()| file.sync_all());
+        .and_then(|()| ankusa_wal::disk::flush::sync_all(&file));
     written
         .map_err(failed)
         .inspect_err(|_| drop(fs::remove_file(path)))

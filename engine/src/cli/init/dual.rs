@@ -70,6 +70,11 @@ impl DualArgs {
         self.dual.is_some()
     }
 
+    pub(super) fn node_id(&self) -> String {
+        let host_name = || Config::tryout().node.name.to_lowercase();
+        self.node_id.clone().unwrap_or_else(host_name)
+    }
+
     fn endpoint(&self) -> Option<String> {
         let in_env = std::env::var("AWS_ENDPOINT_URL")
             .ok()
@@ -128,10 +133,7 @@ impl DualArgs {
         } else {
             lines.add("  type: bucket", "the log is in backup.store");
         }
-        let id = self
-            .node_id
-            .clone()
-            .unwrap_or_else(|| Config::tryout().node.name.to_lowercase());
+        let id = self.node_id();
         lines.add(
             &format!("  node_id: {}", quoted(&id)),
             "unique per node; a replacement host keeps it",

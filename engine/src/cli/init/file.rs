@@ -21,7 +21,14 @@ pub(super) fn quoted(text: &str) -> String {
 /// `sink_secret` and `signing_key` are the values of those keys.
 pub(super) fn configuration(args: &InitArgs, sink_secret: &str, signing_key: &str) -> String {
     let mut lines = Lines("# `ankusa config-reference` describes every key.\n".into());
-    lines.add("node: { cores: 2 }", "the default is every CPU");
+    let node = match args.dual.is_on() {
+        true => format!(
+            "node: {{ name: {}, cores: 2 }}",
+            quoted(&args.dual.node_id())
+        ),
+        false => "node: { cores: 2 }".into(),
+    };
+    lines.add(&node, "the default is every CPU");
     // A segment must hold the largest body.
     let segment = if args.has_large_bodies() { 32 } else { 16 };
     let mode = if args.dual.is_on() {

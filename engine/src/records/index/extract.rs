@@ -56,6 +56,9 @@ struct Step<'a> {
     sink: Cow<'a, str>,
 }
 
+/// A source's place in the header, its `Keyless` term, and its settings.
+type SourceEntry = (usize, Term, Option<Arc<RoutingConfig>>);
+
 #[derive(Default)]
 pub(crate) struct Extractor {
     contents: Contents,
@@ -66,8 +69,8 @@ pub(crate) struct Extractor {
     /// The number of the current line, and its millisecond of the day.
     line: u32,
     at_ms: u32,
-    /// By the terms of the tenant and the source: its place in the header, its `Keyless` term, and its settings.
-    sources: foldhash::HashMap<[Term; 2], (usize, Term, Option<Arc<RoutingConfig>>)>,
+    /// By the terms of the tenant and the source.
+    sources: foldhash::HashMap<[Term; 2], SourceEntry>,
     /// The first and last time of each frame of requests.
     frames: Vec<[u32; 2]>,
 }

@@ -105,7 +105,7 @@ class Reader:
                 # A text block before the first command is a diagram.
                 if self.commands:
                     self.expect(block)
-            else:
+            elif block.language != "mermaid":
                 name = re.search(r"Save this as `([\w.]+)`", block.prose)
                 assert name, f"the page does not say what to do with this block:\n{block.text}"
                 (self.terminal.directory() / name[1]).write_text(block.text)

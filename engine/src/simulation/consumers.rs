@@ -39,7 +39,11 @@ impl Endpoints for Handle {
         hook: &Envelope<'_>,
         timeout_ms: u64,
     ) -> LocalFuture<Result<Response, CallError>> {
-        let (sender, world, sink) = (*self, world(), path[1..].to_owned());
+        let (sender, world, sink) = (
+            *self,
+            world(),
+            path.split(['/', '?']).nth(1).unwrap().to_owned(),
+        );
         let (id, source, body) = (hook.id, hook.source.to_vec(), hook.body.to_vec());
         Box::pin(async move {
             let mut response = Response::default();

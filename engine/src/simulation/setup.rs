@@ -410,10 +410,18 @@ impl Sink {
         );
         add(&mut sink, self.is_ordered, json!({ "ordered": true }));
         add(&mut sink, self.blocks, json!({ "on_dead_letter": "block" }));
+        let shop = type_path.replace("type", "shop");
+        let transforms = [
+            json!({ "transform": "{'wrapped': body}" }),
+            json!({
+                "path_from": format!("[body.{shop}]"), "query_from": format!("{{'shop': body.{shop}}}"),
+                "headers_from": format!("{{'X-Shop': body.{shop}}}"), "forward": ["method", "sub_path", "query"],
+            }),
+        ];
         add(
             &mut sink,
             choices.has("transform") && !file.is_repaired,
-            json!({ "transform": "{'wrapped': body}" }),
+            choices.pick("shape", &transforms),
         );
         add(
             &mut sink,

@@ -32,7 +32,10 @@ impl Node<'_> {
                 .system
                 .recv_timeout(&self.inbox, left.min(self.watchdog.tick()))
             {
-                Ok(Event::Signal(signal)) if signals::stops(signal) => return,
+                // It also ends a retirement.
+                Ok(event @ Event::Signal(signal)) if signals::stops(signal) => {
+                    return self.held.push_back(event);
+                }
                 Ok(Event::Signal(_)) => tracing::warn!("reload ignored: the node is stopping"),
                 Ok(event @ (Event::Failed { .. } | Event::Stopped { .. })) => {
                     return self.held.push_back(event);

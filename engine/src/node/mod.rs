@@ -467,7 +467,7 @@ impl Node<'_> {
             + Duration::from_millis(self.config.node.shutdown_ms)
             + SHUTDOWN_MARGIN;
         let mut left = self.cores;
-        let mut exit = Exit::Ok;
+        let (mut exit, mut is_interrupted) = (Exit::Ok, false);
         while left > 0 {
             let wait = deadline.saturating_duration_since(self.state.system.now());
             self.watchdog.ping_if_due(&self.beats);
@@ -487,6 +487,7 @@ impl Node<'_> {
                     left -= 1;
                     exit = fail(&format!("core {core}: {why}"));
                 }
+                Ok(Event::Signal(signal)) => is_interrupted |= signals::stops(signal),
                 Ok(_) => {}
                 Err(_) if wait.is_zero() => {
                     return fail(&format!("{left} cores did not stop in time"));
@@ -505,7 +506,7 @@ impl Node<'_> {
             .cloned()
             .filter(|fleet| fleet.is_retiring() && exit == Exit::Ok)
         {
-            Some(fleet) => self.retire(&fleet),
+            Some(fleet) => self.retire(&fleet, is_interrupted),
             None => {
                 self.log_stopped();
                 exit

@@ -8,7 +8,8 @@ use crate::fleet::{Fleet, retire};
 use crate::platform::exit::{Exit, SpecialExit};
 
 impl Node<'_> {
-    pub(super) fn retire(&mut self, fleet: &Fleet) -> Exit {
+    /// `is_interrupted` is set if a stop signal arrived while the cores were stopping.
+    pub(super) fn retire(&mut self, fleet: &Fleet, mut is_interrupted: bool) -> Exit {
         tracing::info!("retiring: waiting until another node has the remaining hooks");
         let wait = |period: Duration| {
             self.watchdog.ping_if_due(&self.beats);
@@ -17,7 +18,8 @@ impl Node<'_> {
                 .state
                 .system
                 .recv_timeout(&self.inbox, period.min(self.watchdog.tick()));
-            !matches!(event, Ok(Event::Signal(signal)) if signals::stops(signal))
+            !std::mem::take(&mut is_interrupted)
+                && !matches!(event, Ok(Event::Signal(signal)) if signals::stops(signal))
         };
         if let Err(error) = retire::finish(fleet, wait) {
             self.log_stopped();

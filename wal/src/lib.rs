@@ -94,6 +94,11 @@ pub mod internal {
             .chain(["ack_before_other_syncs"])
     }
 
+    /// Whether the device of an open store has a volatile cache. Each sync then waits for the others that run.
+    pub fn has_volatile_cache() -> bool {
+        crate::disk::flush::is_volatile()
+    }
+
     /// Whether `name` is that of a slot's file.
     pub fn is_slot_file(name: &str) -> bool {
         crate::slots::SlotNo::parse(name).is_some()

@@ -140,13 +140,21 @@ pub fn run(plan: &PowerPlan) -> Result<bool> {
                     mutation: Some(mutation),
                     ..rig_plan.clone()
                 };
-                holds &= control(plan, &rig_plan)?;
+                holds &= control(plan, &overlapping(rig_plan))?;
             }
             holds &= forgets("power-fuse", &rig_plan, KEYS, plan.seed)?;
         }
     }
     println!("power-fuse: {}", if holds { "passed" } else { "FAILED" });
     Ok(holds)
+}
+
+/// Makes some groups full, because on this device a shard otherwise has only one small group in flight.
+fn overlapping(mut plan: RigPlan) -> RigPlan {
+    if !plan.dual {
+        plan.env.push(("ANKUSA_WAL_GROUP_MAX_RECORDS", "8".into()));
+    }
+    plan
 }
 
 fn on_fs(plan: &PowerPlan, rig_plan: &RigPlan) -> Result<bool> {
@@ -160,7 +168,7 @@ fn on_fs(plan: &PowerPlan, rig_plan: &RigPlan) -> Result<bool> {
     };
     if plan.cuts > 0 {
         let started = Instant::now();
-        holds &= cuts(plan, &on("cuts"), &mut rng)?;
+        holds &= cuts(plan, &overlapping(on("cuts")), &mut rng)?;
         println!("power-fuse: {fs}: cuts took {:.1?}", started.elapsed());
     }
     // In `dual` mode the intake log would restore the hook that these lose.
@@ -171,7 +179,7 @@ fn on_fs(plan: &PowerPlan, rig_plan: &RigPlan) -> Result<bool> {
     }
     if !plan.without_faults {
         let started = Instant::now();
-        holds &= all_faults(&on("faults"), &mut rng)?;
+        holds &= all_faults(&overlapping(on("faults")), &mut rng)?;
         println!("power-fuse: {fs}: faults took {:.1?}", started.elapsed());
     }
     if plan.history > 0 {

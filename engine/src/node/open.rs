@@ -87,6 +87,9 @@ async fn open_shard(
         source: Box::new(error),
     })?;
     shard.commit.set_upgrade(core.keeper.format_upgrade());
+    if disk::has_volatile_cache(facts) {
+        shard.commit.serialize_small_groups();
+    }
     let history_bytes = config
         .history_max_bytes()
         .div_ceil(u64::from(facts.shards.max(1)));

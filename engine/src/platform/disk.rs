@@ -2,7 +2,7 @@
 //! the released type of a core has no parameter for it.
 
 #[cfg(test)]
-pub(crate) use crate::simulation::disk::{SimulatedDisk as NodeDisk, open};
+pub(crate) use crate::simulation::disk::{SimulatedDisk as NodeDisk, has_volatile_cache, open};
 
 #[cfg(not(test))]
 pub(crate) type NodeDisk = ankusa_wal::disk::glommio::GlommioDisk;
@@ -14,4 +14,9 @@ pub(crate) fn open(
     dir: &std::path::Path,
 ) -> std::io::Result<NodeDisk> {
     NodeDisk::open(dir)
+}
+
+#[cfg(not(test))]
+pub(crate) fn has_volatile_cache(_store: &ankusa_wal::data_dir::StoreFacts) -> bool {
+    ankusa_wal::internal::has_volatile_cache()
 }

@@ -26,6 +26,11 @@ pub(crate) fn open(host: &Rc<CoreHost>, dir: &Path) -> io::Result<SimulatedDisk>
     })
 }
 
+/// True for half of the stores.
+pub(crate) fn has_volatile_cache(store: &ankusa_wal::data_dir::StoreFacts) -> bool {
+    store.uuid.0[15].is_multiple_of(2)
+}
+
 impl SimulatedDisk {
     async fn wait(&self) -> &BlockingDisk {
         (self

@@ -46,21 +46,17 @@ impl DeviceCache {
         self.is_volatile.store(true, SeqCst);
     }
 
+    pub(super) fn is_volatile(&self) -> bool {
+        self.is_volatile.load(SeqCst)
+    }
+
     fn failed(&self) -> u64 {
         self.failed.load(SeqCst)
     }
 
-    /// Waits for the running syncs of this core, before step 1. Linux queues a CPU's flush behind its previous
-    /// one, so a sync gains nothing by starting earlier, and the previous one would wait for it in step 3.
-    /// Fails if a flush has failed since the file was written.
-    pub(super) async fn await_turn(&self, file: &Unsynced) -> io::Result<()> {
-        self.running.own_ended().await;
-        file.synced(self, None)
-    }
-
     /// Step 1. A commit calls the steps itself, because [`DeviceCache::flush`] would enlarge its task.
     pub(super) fn begin(&self) -> Option<Running<'_>> {
-        self.is_volatile.load(SeqCst).then(|| self.running.begin())
+        self.is_volatile().then(|| self.running.begin())
     }
 
     /// Passes through the result of a flush, and counts it if it may have lost data.
@@ -99,7 +95,7 @@ impl DeviceCache {
 
     /// Steps 3 and 4, after a successful flush. `covered` is [`Unsynced::covered`] at its start.
     pub(super) async fn confirm(&self, file: &Unsynced, covered: Option<u64>) -> io::Result<()> {
-        if self.is_volatile.load(SeqCst) && !crate::mutations::is("ack_before_other_syncs") {
+        if self.is_volatile() && !crate::mutations::is("ack_before_other_syncs") {
             self.running.ended().await;
         }
         file.synced(self, covered)
@@ -197,21 +193,6 @@ mod tests {
         assert!(file.is_any.get());
         file.synced(&cache, file.covered()).unwrap();
         assert!(!file.is_any.get());
-    }
-
-    #[test]
-    fn the_next_sync_of_a_core_neither_delays_the_previous_one_nor_follows_a_failure() {
-        for result in [Ok(()), Err(io::Error::other("lost"))] {
-            let (cache, file) = (DeviceCache::new(), Unsynced::default());
-            cache.set_volatile();
-            file.writing(&cache);
-            let first = cache.begin();
-            let mut second = pin!(cache.await_turn(&file));
-            assert!(block_on(poll_once(&mut second)).is_none());
-            let is_ok = cache.end(first, result).is_ok();
-            assert!(block_on(poll_once(cache.confirm(&file, None))).is_some());
-            assert_eq!(block_on(poll_once(second)).unwrap().is_ok(), is_ok);
-        }
     }
 
     #[test]

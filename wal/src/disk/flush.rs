@@ -48,6 +48,11 @@ pub(super) fn watch(dir: &File, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether the device of an open store has a volatile cache.
+pub(crate) fn is_volatile() -> bool {
+    CACHE.is_volatile()
+}
+
 /// Turns the success of a sync of `fd` into an error if the store is on XFS and XFS has shut down.
 ///
 /// XFS checks for a shutdown before its flush, not after. A sync that waits behind a failing flush

@@ -339,7 +339,6 @@ impl Disk for GlommioDisk {
         if let Some(delay) = crate::mutations::sync_delay() {
             ankusa_ring::sleep(delay).await;
         }
-        CACHE.await_turn(&file.unsynced).await?;
         let covered = file.unsynced.covered();
         let running = CACHE.begin();
         #[expect(clippy::disallowed_methods, reason = "the result is recorded")]

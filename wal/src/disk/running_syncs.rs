@@ -50,23 +50,11 @@ impl RunningSyncs {
     }
 
     /// Completes when the syncs that are running at its first poll have ended. Later ones do not delay it.
-    pub(super) fn ended(&self) -> impl Future<Output = ()> {
-        self.ended_below(|lists| lists.next)
-    }
-
-    /// Like [`RunningSyncs::ended`], up to the last sync of this thread.
-    pub(super) fn own_ended(&self) -> impl Future<Output = ()> {
-        self.ended_below(|lists| {
-            let own = (lists.running.iter()).rfind(|sync| sync.1 == std::thread::current().id());
-            own.map_or(0, |sync| sync.0 + 1)
-        })
-    }
-
-    fn ended_below(&self, number: impl Fn(&Lists) -> u64) -> impl Future<Output = ()> {
+    pub(super) async fn ended(&self) {
         let mut below = None;
-        poll_fn(move |cx| {
+        poll_fn(|cx| {
             let mut lists = self.lists();
-            let below = *below.get_or_insert_with(|| number(&lists));
+            let below = *below.get_or_insert(lists.next);
             if lists.have_ended(below) {
                 return Poll::Ready(());
             }
@@ -76,6 +64,7 @@ impl RunningSyncs {
             }
             Poll::Pending
         })
+        .await
     }
 
     /// Ends the syncs of a thread that will never poll them again.

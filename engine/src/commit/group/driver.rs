@@ -92,6 +92,7 @@ impl<D: Disk> Commit<D> {
                 waker: RefCell::new(None),
                 started: RefCell::default(),
                 linger: Cell::new(Linger::Off),
+                is_serial: Cell::new(false),
                 deferred: Default::default(),
                 closing: Cell::new(false),
                 marks_due: Cell::new(false),
@@ -209,6 +210,12 @@ impl<D: Disk> Commit<D> {
             inner.store.durable_lsn() >= inner.store.applied_lsn()
         };
         wait_until(&inner.store, within, are_settled).await
+    }
+
+    /// Makes a small group wait until none is in flight. On a disk with a volatile cache, an overlapping sync
+    /// ends no sooner, and delays the earlier group. In `dual` mode, waiting would also delay the publish.
+    pub(crate) fn serialize_small_groups(&self) {
+        self.inner.is_serial.set(self.inner.log.is_none());
     }
 
     /// Says whether received requests wait for a later turn. While they do, call it in every turn.

@@ -40,6 +40,9 @@ const AHEAD_BYTES: usize = 16 << 10;
 /// write by tens of microseconds or more.
 const HAND_OVER_BYTES: usize = 64 << 10;
 
+/// From this size on, a write takes long enough that it should overlap the previous sync on any disk.
+const OVERLAP_BYTES: usize = 64 << 10;
+
 /// While more requests are known to follow, a smaller group waits for them, up to this time.
 const GATHER_HOOKS: usize = 96;
 const GATHER_US_MAX: u64 = 5_000;
@@ -110,6 +113,8 @@ pub(super) struct Inner<D: Disk> {
     pub(super) started: RefCell<VecDeque<(Lsn, u64)>>,
     pub(super) linger: Cell<Linger>,
     pub(super) deferred: Deferred,
+    /// Only a group that is full or has [`OVERLAP_BYTES`] starts while another is in flight.
+    pub(super) is_serial: Cell<bool>,
     /// No more hooks are admitted. This can be requested in any phase, like `marks_due`.
     pub(super) closing: Cell<bool>,
     /// Write the watermark and offset even if there is nothing else to write.
@@ -197,12 +202,21 @@ impl<D: Disk> Inner<D> {
         self.hold_hooks();
         let others = self.wants_group();
         let is_own = self.own.borrow().is_due(others);
-        if is_own || others {
+        if is_own || (others && !self.awaits_previous()) {
             self.begin(is_own, cx);
-        } else {
+        } else if !others {
             self.linger();
         }
         Poll::Pending
+    }
+
+    /// Whether the next group waits for the result of the previous one, which wakes this task.
+    fn awaits_previous(&self) -> bool {
+        self.is_serial.get()
+            && !self.started.borrow().is_empty()
+            && self.committer.borrow().waiting_bytes() < OVERLAP_BYTES
+            && self.committer.borrow().waiting() < self.group.records_max
+            && self.store.queued() < QUEUED_RECORDS
     }
 
     fn is_gathering(&self) -> bool {

@@ -94,7 +94,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         1,
         4,
         Unit::Of("groups"),
-        "Maximum concurrent group writes per shard.",
+        "Maximum concurrent group writes per shard. In `disk` mode with a volatile write cache, a group under 64 KiB waits for the previous one.",
     )
     .or("2"),
     Key::int(

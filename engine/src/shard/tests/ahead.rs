@@ -99,3 +99,25 @@ fn large_bodies_are_copied_in_steps_and_stored_as_they_are() {
     rig.run_ms(500);
     assert_eq!(rig.given.0.borrow().len(), 4, "each read back whole");
 }
+
+#[test]
+fn on_a_volatile_cache_only_a_large_group_overlaps_the_previous_one() {
+    for (hooks, overlaps) in [(3, false), (14, true)] {
+        let rig = rig();
+        rig.shard.commit.serialize_small_groups();
+        rig.run_ms(500);
+        rig.syncs_meet(&[Fault::Hang]);
+        let mut posts = vec![rig.post(1)];
+        rig.run_ms(20);
+        posts.extend((0..hooks).map(|n| rig.post_of(2 + n, 5_000)));
+        rig.run_ms(20);
+        assert_eq!((rig.is_live(1), rig.is_live(2)), (true, overlaps));
+        rig.disk.release_hangs();
+        rig.run_ms(50);
+        assert!(
+            posts
+                .iter()
+                .all(|post| rig.verdict(post) == Some(Verdict::Committed))
+        );
+    }
+}

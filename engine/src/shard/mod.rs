@@ -107,6 +107,8 @@ pub fn store_config(
         stall_ms: wal.stall_ms,
         relocate_below_percent: wal.relocate_below_percent,
         dedupe_keys_max: (config.dedupe.max_keys / homes).max(1),
+        // The more shards, the longer each waits for its next group, which makes the empty frame unnecessary.
+        idle_claim_ms: (25 * shards).clamp(100, 1000),
         ..StoreConfig::default()
     }
 }

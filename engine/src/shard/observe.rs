@@ -99,6 +99,17 @@ impl CoreObserver {
         self.managed.borrow_mut().clear();
     }
 
+    /// Like [`CoreObserver::set_sources`], but each step of the result frees one old entry. There can be
+    /// tens of thousands.
+    pub(crate) fn replace_sources(&self, config: &Config) -> impl Iterator<Item = ()> + use<> {
+        let (sources, managed) = (self.sources.take(), self.managed.take());
+        self.set_sources(config);
+        sources
+            .into_iter()
+            .map(drop)
+            .chain(managed.into_iter().map(drop))
+    }
+
     /// The index under which the managed source `tenant/name` is counted.
     pub(crate) fn managed_index(&self, key: &str) -> usize {
         *self

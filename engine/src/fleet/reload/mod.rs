@@ -242,7 +242,7 @@ pub fn take(core: &Rc<Core>, prepared: Prepared) {
         sources,
         sinks,
     } = prepared;
-    core.observer.set_sources(&config);
+    let counted = core.observer.replace_sources(&config);
     // The rate limits are node-wide, so one core applies them.
     if core.index == 0 {
         core.rate_limits().configure(&config.rate_limits);
@@ -252,7 +252,10 @@ pub fn take(core: &Rc<Core>, prepared: Prepared) {
         ingest.set_sources(sources);
         core.host
             .start(ankusa_wal::TaskClass::Dispatch, async move {
-                old.free_managed(&*host).await
+                old.free_managed(&*host).await;
+                for () in counted {
+                    crate::routing::yield_if_due(&*host).await;
+                }
             });
         ingest.set_limits(ingest_limits(&config));
     }

@@ -22,7 +22,7 @@ struct Values {
 
 /// The gauges of every sink of a core.
 #[derive(Default)]
-pub(crate) struct SinkGauges(HashMap<SourceSinkLabel, Values>);
+pub(crate) struct SinkGauges(foldhash::HashMap<SourceSinkLabel, Values>);
 
 impl SinkGauges {
     /// Adds the sinks of a shard.
@@ -43,7 +43,8 @@ impl SinkGauges {
             {
                 continue;
             }
-            let values = self.0.entry(inner.label(sink)).or_default();
+            let label = inner.label(sink);
+            let values = self.0.entry(label).or_default();
             values.backlog += counts.waiting;
             values.dead += counts.dead;
             values.blocked_groups += inner.sequence(sink).map_or(0, |own| own.blocked());
@@ -52,6 +53,10 @@ impl SinkGauges {
                 // A paused sink gets no probes, so its breaker cannot close.
                 values.is_breaker_open |=
                     !lane.paused && scheduler.breaker(sink) != BreakerState::Closed;
+            }
+            // Thousands of idle sinks can share the label `other`.
+            if counts.waiting == 0 && label == SourceSinkLabel::default() {
+                continue;
             }
             if let Some(pace) = scheduler.pace(sink, mono_ms) {
                 let rate_limit = pace

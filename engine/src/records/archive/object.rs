@@ -64,6 +64,14 @@ pub(crate) struct Container {
 }
 
 impl Container {
+    /// Has room for an object of this size.
+    pub(crate) fn with_capacity(bytes: usize) -> Container {
+        Container {
+            frames: Vec::with_capacity(bytes),
+            index: Vec::new(),
+        }
+    }
+
     pub(crate) fn add(&mut self, frame: &[u8], text_size: usize, hooks: &[[u32; 2]]) {
         let sizes = [frame.len(), text_size, hooks.len()];
         put_words(&mut self.index, &sizes.map(|size| size as u32));

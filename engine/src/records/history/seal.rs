@@ -13,6 +13,8 @@ use crate::records::archive::readers::Pacer;
 
 /// A file takes a multiple of this on disk.
 const DISK_BLOCK_BYTES: u64 = 4096;
+/// At least what an object needs for a frame besides the frame and its lines' entries.
+const FRAME_OVERHEAD_BYTES: usize = 32;
 
 /// One object for each hour of `blocks`. Small blocks are merged, because they compress badly.
 pub(super) fn objects(
@@ -25,7 +27,11 @@ pub(super) fn objects(
     }
     let (mut objects, mut pacer) = (Vec::new(), Pacer::new());
     for (hour, blocks) in by_hour {
-        let (mut container, mut first_ms, mut last_ms) = (Container::default(), u64::MAX, 0);
+        let bytes = blocks
+            .iter()
+            .map(|block| block.frame.len() + size_of_val(&block.hooks[..]) + FRAME_OVERHEAD_BYTES);
+        let (mut container, mut first_ms, mut last_ms) =
+            (Container::with_capacity(bytes.sum()), u64::MAX, 0);
         let mut add = |block: &Block| {
             let period = block.period();
             (first_ms, last_ms) = (first_ms.min(*period.start()), last_ms.max(*period.end()));

@@ -217,16 +217,19 @@ impl Writer {
         if self.open_bytes == 0 {
             self.due.seal_by_age = self.shared.system.now() + SEAL_AGE;
         }
-        let (mut bytes, mut pacer) = (Vec::new(), Pacer::new());
+        let (mut blocks, mut pacer) = (Vec::new(), Pacer::new());
         named.encode(&mut self.builder, |block| {
-            bytes.extend_from_slice(&block.frame);
+            let block = Arc::new(block);
             self.open_bytes += (block.frame.len() + size_of_val(&block.hooks[..])) as u64;
-            lock(&self.shared.open).push(Arc::new(block));
+            lock(&self.shared.open).push(Arc::clone(&block));
+            blocks.push(block);
             pacer.pause();
         })?;
         self.shared.needs_sync.store(true, Ordering::Relaxed);
         let mut file = self.file.take().map_or_else(|| self.open_file(), Ok)?;
-        file.write_all(&bytes)?;
+        blocks
+            .iter()
+            .try_for_each(|block| file.write_all(&block.frame))?;
         self.file = Some(file);
         Ok(())
     }

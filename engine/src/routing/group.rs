@@ -7,10 +7,11 @@ use ankusa_wal::HookId;
 use smallvec::SmallVec;
 
 use super::body::Body;
-use super::{EventType, Request, RoutingError, shape};
+use super::{EventType, Request, RoutingError, Unreadable, shape};
 use crate::config::grouping::GroupBy;
 use crate::config::routing::RoutingConfig;
-use crate::expression::{Variable, is_incomplete};
+use crate::dedupe::MissingKey;
+use crate::expression::{EvalError, Variable, is_incomplete};
 use crate::syntax::field_scan::FieldScan;
 
 const KEY_BYTES_MAX: usize = 256;
@@ -59,16 +60,32 @@ pub(crate) async fn group<F: Future<Output = ()>>(
     }
 }
 
-/// The values that a request has for the indexed fields with this name. Blocks.
+/// The values that a request has for the indexed fields with this name. An error stands for a value that may
+/// exist but cannot be read. Blocks.
 pub(crate) fn field_values(
     config: &RoutingConfig,
     name: &str,
     request: &Request<'_>,
-) -> impl Iterator<Item = GroupKey> {
+) -> impl Iterator<Item = Result<GroupKey, RoutingError>> {
     let value = move |rule| {
-        futures_lite::future::block_on(evaluate(rule, config, request, super::never_yield)).ok()
+        futures_lite::future::block_on(evaluate(rule, config, request, super::never_yield))
     };
-    config.fields_named(name).filter_map(value)
+    let values = config.fields_named(name).map(value);
+    values.filter(|value| value.as_ref().err().is_none_or(may_hide_value))
+}
+
+fn may_hide_value(error: &RoutingError) -> bool {
+    use MissingKey::{ExpansionLimit, InvalidGzip, TooDeep, UnsupportedEncoding};
+    matches!(
+        error,
+        RoutingError::Evaluation(EvalError::InputTooLarge | EvalError::OutOfFuel)
+            | RoutingError::Body(
+                Unreadable::LargeForm
+                    | Unreadable::Missing(
+                        ExpansionLimit | InvalidGzip | TooDeep | UnsupportedEncoding
+                    )
+            )
+    )
 }
 
 async fn evaluate<F: Future<Output = ()>>(
@@ -79,7 +96,7 @@ async fn evaluate<F: Future<Output = ()>>(
 ) -> Result<GroupKey, RoutingError> {
     // Also with a group from a header: a batch must not be superseded as if it were one event.
     if request.of_source(config).is_whole_batch {
-        return Err(super::Unreadable::WholeBatch.into());
+        return Err(Unreadable::WholeBatch.into());
     }
     if let Some(key) = plain_group(rule, request.body) {
         return Ok(key);

@@ -84,7 +84,9 @@ impl Process {
             serde_json::from_slice(response.body()).ok()?,
         );
         // During a rollout, a node may not have an indexed field yet.
-        let lacks_field = body["reason"] == "no selected source has the field order in its index";
+        let lacks_field = body["reason"]
+            .as_str()
+            .is_some_and(|text| text.starts_with("no selected source has the field order "));
         assert!(
             lacks_field || (status != 400 && status != 422),
             "{method} {path}: {body}"

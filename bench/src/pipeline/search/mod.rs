@@ -219,6 +219,11 @@ fn lookups(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> {
                 &[bytes as f64 / count as f64],
             );
         }
+        add(
+            "history with its index per hook",
+            "B",
+            &[disk_bytes(&dir.join("data/history"))? as f64 / count as f64],
+        );
         let us = named_threads_time(node.pid(), &["index"]).as_secs_f64() * 1e6;
         add(
             "CPU of the index threads per hook",

@@ -63,7 +63,9 @@ pub(in crate::admin) fn compile(
         {
             return Err(invalid_because(
                 "field",
-                format!("no selected source has the field {name} in its index"),
+                format!(
+                    "no selected source has the field {name} in its index; add it there, or search with `where`"
+                ),
             ));
         }
     }

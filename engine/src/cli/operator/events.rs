@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::filters::{Page, confirm_deletion, counted};
 use super::requests::{Filter, Query};
-use super::search::{collect, warn_of_gaps};
+use super::search::{collect, has_all_outcomes, note_other_writers, warn_of_gaps};
 use super::{Context, Failure, Format};
 use crate::admin::api::{Erasure, Event};
 use crate::cli::admin_client::{CallError, Response};
@@ -123,7 +123,10 @@ fn to_erase(
     filter: Filter,
     key: Option<String>,
 ) -> Result<(Vec<String>, bool), Failure> {
-    let (mut ids, mut is_complete) = (BTreeSet::new(), true);
+    let (mut ids, mut is_complete) = (
+        BTreeSet::new(),
+        has_all_outcomes(context, &filter, key.clone())?,
+    );
     // A replay of the archive also sends the hooks of other nodes, and those of an earlier name of this one.
     for archived in [None, Some(true)] {
         let query = Query {
@@ -133,7 +136,6 @@ fn to_erase(
         };
         let found = collect(context, query, ERASE_MAX + 1, None)?.body;
         warn_of_gaps(&found);
-        found.kept_since.into_iter().for_each(note_start);
         is_complete &= found.complete;
         ids.extend(found.items.into_iter().map(|item| item.id));
         if ids.len() > ERASE_MAX {
@@ -206,15 +208,6 @@ fn old_elements(context: &Context<'_>, request: HookId) -> Result<(Vec<String>, 
     Ok((ids, is_complete))
 }
 
-fn note_other_writers(nodes: &[String]) {
-    if !nodes.is_empty() {
-        eprintln!(
-            "note: the archive also has hooks of other nodes ({}). `ankusa hook list --archived` searches them",
-            text(nodes.join(", "))
-        );
-    }
-}
-
 /// Erases the hooks with these ids, or else all that match the filter, after counting them.
 pub(super) fn erase(
     context: &mut Context<'_>,
@@ -273,6 +266,11 @@ pub(super) fn erase(
     (json["ids"], json["removed"]) = (erased.into(), removed.into());
     json["debounced"] = json!(debounced);
     context.print(args.format, &json, summary)?;
+    if json["ids"][0].is_string() {
+        eprintln!(
+            "note: an erased hook is never shown or delivered again. Its bytes stay in the WAL, backups and archive until those expire"
+        );
+    }
     super::stranded::warn(context, &debounced);
     match is_complete {
         _ if has_unknown => Err(Failure::Failed(

@@ -249,20 +249,22 @@ pub(super) fn start(
     is_complete.then_some(()).ok_or(INCOMPLETE)
 }
 
-/// Whether a resend can examine every hook. If its dry run does not show that, runs the search to its end.
+/// Whether a resend can examine every hook. Runs its search to the end, because a dry run has a time limit and
+/// does not know of other nodes' hooks or of lost outcomes.
 fn is_search_complete(
     context: &Context<'_>,
     request: &ReplayRequest,
     count: &DryRun,
 ) -> Result<bool, CallError> {
     let mut filter = request.filter.clone();
-    // A dry run does not know of the outcomes that were lost with a node.
-    let needs_outcomes = filter.state.is_some() || filter.status.is_some();
-    if request.ids.is_some() || (count.complete && !needs_outcomes) {
+    let needs_outcomes =
+        filter.state.is_some() || filter.status.is_some() || filter.outcome.is_some();
+    if request.ids.is_some() {
         return Ok(count.complete);
     }
     filter.names.sink.take_if(|_| !needs_outcomes);
-    super::search::is_complete(context, filter.into())
+    let has_outcomes = super::search::has_all_outcomes(context, &filter, None)?;
+    Ok(super::search::is_complete(context, filter.into())? && has_outcomes)
 }
 
 /// What a dry run would send, such as `at least 5 hooks`.

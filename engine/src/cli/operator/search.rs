@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Context;
 use super::filters::counted;
-use super::requests::Query;
+use super::requests::{Filter, Query};
 use crate::admin::api::Events;
 use crate::cli::admin_client::{CallError, Response};
 use crate::cli::output::{date, text};
@@ -35,8 +35,58 @@ pub(super) fn collect(
 /// Runs a search to its end, warns of its gaps, and returns whether it has none.
 pub(super) fn is_complete(context: &Context<'_>, query: Query) -> Result<bool, CallError> {
     let found = Response::<Events>::parse(follow(context, query, usize::MAX, None, Vec::clear)?)?;
+    note_other_writers(&found.other_writers);
     warn_of_gaps(&found);
     Ok(found.complete)
+}
+
+/// Whether the outcomes by which `filter` selects are known. A crash or a host loss can lose them. Warns if not.
+pub(super) fn has_all_outcomes(
+    context: &Context<'_>,
+    filter: &Filter,
+    key: Option<String>,
+) -> Result<bool, CallError> {
+    let mut filter = filter.clone();
+    let ends = [
+        filter.state.replace("unknown".into()),
+        filter.outcome.take(),
+    ];
+    let has_attempts = filter.status.take().is_some() | filter.names.sink.take().is_some();
+    let mut ends = ends.iter().flatten().map(String::as_str);
+    // The store knows these.
+    if ends
+        .clone()
+        .any(|end| matches!(end, "waiting" | "dead" | "quarantined" | "refused"))
+        || !(has_attempts || ends.any(|end| !matches!(end, "accepted" | "unknown")))
+    {
+        return Ok(true);
+    }
+    let is_known = collect(
+        context,
+        Query {
+            key,
+            ..filter.into()
+        },
+        1,
+        None,
+    )?
+    .items
+    .is_empty();
+    if !is_known {
+        eprintln!(
+            "warning: the search is incomplete: some hooks have no recorded outcome. Select them with --state unknown, and without --sink, --status or --outcome"
+        );
+    }
+    Ok(is_known)
+}
+
+pub(super) fn note_other_writers(nodes: &[String]) {
+    if !nodes.is_empty() {
+        eprintln!(
+            "note: the archive also has hooks of other nodes ({}). `ankusa hook list --archived` searches them",
+            text(nodes.join(", "))
+        );
+    }
 }
 
 /// Passes the rows of each page to `take`. Returns the last page, with the gaps of all.

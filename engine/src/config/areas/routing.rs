@@ -405,7 +405,12 @@ impl Config {
         }
     }
 
-    /// The same, if the source can skip hooks.
+    /// Whether the source is in the file or is managed.
+    pub(crate) fn has_source(&self, tenant: &str, source: &str) -> bool {
+        self.file_source(tenant, source).is_some() || self.managed.get(tenant, source).is_some()
+    }
+
+    /// Like [`Config::routing_of`], if the source can skip hooks.
     pub(crate) fn filters(&self, tenant: &[u8], source: &[u8]) -> Option<Arc<RoutingConfig>> {
         let routing = self.routing_of(tenant, source);
         routing.filter(|routing| routing.filters(self.archive.enabled))

@@ -26,6 +26,7 @@ const ERASED_PREFIX: &str = ".erased-";
 const SUFFIX: &str = ".ndjson.zst";
 /// In a local store, the directory of files that are being written.
 pub(crate) const TEMP_DIR: &str = ".tmp";
+const SIZE_UNKNOWN: u64 = u64::MAX;
 
 /// Milliseconds since 1970, both ends included.
 pub(crate) type Period = RangeInclusive<u64>;
@@ -97,6 +98,17 @@ pub(crate) fn hours(store: &dyn BackupStore, period: &Period) -> io::Result<Vec<
 }
 
 impl Entry {
+    /// Completes an entry of [`Listing::of_names`].
+    pub(crate) fn read_size(&mut self, store: &dyn BackupStore) -> io::Result<&Entry> {
+        if self.size == SIZE_UNKNOWN {
+            self.size = Path::new(&store.describe())
+                .join(&self.path)
+                .metadata()?
+                .len();
+        }
+        Ok(self)
+    }
+
     /// The part of the name between the period and the hash.
     pub(crate) fn writer(&self) -> &str {
         let name = self.path.rsplit('/').next().unwrap_or_default();
@@ -120,6 +132,29 @@ impl Listing {
         Ok(Listing { dir, files })
     }
 
+    /// Like [`Listing::of`], but an object needs [`Entry::read_size`] before it is read. In a directory, that
+    /// saves a system call for each of the others.
+    pub(crate) fn of_names(store: &dyn BackupStore, hour: u64) -> io::Result<Listing> {
+        let (folder, dir) = (store.folder(""), hour_dir(hour * HOUR_MS));
+        let mut files = Vec::new();
+        if folder.as_bucket().is_none()
+            && let Ok(entries) = std::fs::read_dir(Path::new(&store.describe()).join(&dir))
+        {
+            for entry in entries {
+                files.extend(
+                    entry?
+                        .file_name()
+                        .into_string()
+                        .map(|name| (name, SIZE_UNKNOWN)),
+                );
+            }
+        } else {
+            files = folder.list(&dir)?;
+        }
+        files.sort_unstable();
+        Ok(Listing { dir, files })
+    }
+
     /// The objects whose names start with `prefix` and that overlap `period`. Other files are ignored.
     pub(crate) fn objects(&self, prefix: &str, period: &Period) -> Vec<Entry> {
         let entry = |(name, size): &(String, u64)| {
@@ -128,7 +163,7 @@ impl Listing {
             let (first_ms, last_ms) = (times.next()?.ok()?, times.next()?.ok()?);
             let overlaps = first_ms <= *period.end() && last_ms >= *period.start();
             overlaps.then(|| Entry {
-                path: format!("{}/{name}", self.dir),
+                path: [&self.dir, "/", name].concat(),
                 size: *size,
                 first_ms,
                 last_ms,

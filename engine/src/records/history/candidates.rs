@@ -15,7 +15,7 @@ use super::times::{Times, time};
 use super::trace::Trace;
 use crate::platform::system::Deadline;
 use crate::records::archive::ArchiveError;
-use crate::records::archive::layout::ALWAYS;
+use crate::records::archive::layout::{ALWAYS, DAY_MS};
 use crate::records::archive::line::Line;
 use crate::records::index::Query;
 
@@ -41,6 +41,8 @@ pub(super) struct Round {
     pub(super) stored: Arc<Stored>,
     /// The sink of the selection is a destination, which a hook need not have had.
     pub(super) is_resend: bool,
+    /// Also finds the objects that were just added to a past day of the archive without a table.
+    pub(super) lists_archive: bool,
     pub(super) before: Option<HookId>,
     /// The round ends at this many candidates.
     pub(super) count: usize,
@@ -87,9 +89,23 @@ impl Round {
             needle,
             needle_ends_ms: oldest_unnamed.map(|(id, _)| time(*id)),
             in_any_line: self.filter.key_text(),
-            query: query.filter(|_| !self.selects_only_stored()),
+            query: query
+                .filter(|_| !self.selects_only_stored())
+                .map(|own| own.listing_archive(self.lists_archive)),
             exempt,
+            unarchived_since_ms: self.unarchived_since_ms(has_archive),
         }
+    }
+
+    /// A search by field names the hooks from this time on whose request is missing. Older ones have expired.
+    fn unarchived_since_ms(&self, has_archive: bool) -> Option<u64> {
+        self.filter.selection.field.as_ref()?;
+        Some(match self.filter.config.archive.retention_days {
+            days @ 1.. if has_archive => {
+                self.deadline.system.wall_ms().saturating_sub(days * DAY_MS)
+            }
+            _ => 0,
+        })
     }
 
     pub(super) fn run(&self, reader: &mut Reader<'_>) -> Result<Candidates, ArchiveError> {
@@ -170,7 +186,13 @@ impl Round {
                 Err(_) => Err(Undecided::NoRequest),
             }),
             (None, None) if is_stored || filter.condition.is_some() => None,
-            (None, None) if filter.selection.field.is_some() && !has_archive => None,
+            (None, None)
+                if self
+                    .unarchived_since_ms(has_archive)
+                    .is_some_and(|ms| ms <= time(trace.id)) =>
+            {
+                None
+            }
             (None, None) => return None,
         };
         (!matches!(verdict, Some(Ok(false)))).then_some(Candidate { trace, verdict })

@@ -30,7 +30,9 @@ pub(crate) enum Undecided {
     NoRequest,
     #[error("it is a batch that is stored whole, and some of its events may match")]
     WholeBatch,
-    #[error("its type, group or field is not in the history, and its source is not configured")]
+    #[error(
+        "its key, type, group or field is not in the history, and its source is not configured"
+    )]
     UnknownSource,
     #[error(transparent)]
     Condition(#[from] RoutingError),
@@ -88,6 +90,19 @@ fn describe(hook: &Envelope<'_>, settings: Option<&RoutingConfig>) -> Trace {
     trace
 }
 
+/// Whether one of the fields with this name has the value.
+fn has_value(settings: &RoutingConfig, hook: &Envelope<'_>, name: &str, value: &str) -> Verdict {
+    let mut verdict = Ok(false);
+    for own in routing::field_values(settings, name, &Request::stored(hook)) {
+        match own {
+            Ok(own) if own.as_str() == value => return Ok(true),
+            Ok(_) => {}
+            Err(error) => verdict = Err(error.into()),
+        }
+    }
+    verdict
+}
+
 impl ContentFilter {
     pub(super) fn is_set(&self) -> bool {
         let s = &self.selection;
@@ -109,8 +124,7 @@ impl ContentFilter {
 
     fn is_configured(&self, trace: &Trace) -> bool {
         let [tenant, source] = names(trace);
-        self.config.file_source(tenant, source).is_some()
-            || self.config.managed.get(tenant, source).is_some()
+        self.config.has_source(tenant, source)
     }
 
     fn key_plan(&self, trace: &Trace) -> Option<Arc<KeyPlan>> {
@@ -133,6 +147,9 @@ impl ContentFilter {
         let has = |setting: fn(&RoutingConfig) -> bool| {
             self.settings(trace).is_some_and(|own| setting(&own))
         };
+        // The history of a quarantined hook has no members, whatever the settings were.
+        let is_unknown =
+            || trace.sinks.is_none() && !trace.is_archived && !self.is_configured(trace);
         let compare = |wanted: &Option<String>,
                        own: &Option<String>,
                        matches: fn(&str, &str) -> bool,
@@ -149,7 +166,7 @@ impl ContentFilter {
         let has_key = |key: &str, own: &str| has_part(own.as_bytes(), key.as_bytes());
         let (s, splits) = (&self.selection, || has(|own| own.split.is_some()));
         let key = compare(&self.key, &trace.key, has_key, &|| {
-            self.key_plan(trace).is_some()
+            self.key_plan(trace).is_some() || is_unknown()
         });
         // With `keep_envelope`, the paths of the type and the key read only the first event of a whole batch.
         let is_of_all_events = |wanted: &Option<String>| {
@@ -159,11 +176,11 @@ impl ContentFilter {
         };
         [
             compare(&s.event_type, &trace.event_type, has_type, &|| {
-                has(|own| !own.event_type.is_empty())
+                has(|own| !own.event_type.is_empty()) || is_unknown()
             })
             .filter(|_| is_of_all_events(&s.event_type)),
             compare(&s.group, &trace.group, |a, b| a == b, &|| {
-                has(|own| own.group_by.is_some())
+                has(|own| own.group_by.is_some()) || is_unknown()
             }),
             // The key of a whole batch is not that of its events.
             key.filter(|matches| *matches || trace.batch.is_some() || !splits())
@@ -173,7 +190,7 @@ impl ContentFilter {
                 let has_field = self
                     .settings(trace)
                     .is_some_and(|own| own.fields_named(name).next().is_some());
-                let may_have = has_field || (trace.is_archived && !self.is_configured(trace));
+                let may_have = has_field || !self.is_configured(trace);
                 (trace.refused.is_some() || !may_have).then_some(false)
             }),
         ]
@@ -208,8 +225,12 @@ impl ContentFilter {
         let s = &self.selection;
         let lacks_member = (s.event_type.is_some() && trace.event_type.is_none())
             || (s.group.is_some() && trace.group.is_none())
-            || field.is_none();
-        if lacks_member && trace.is_archived && !self.is_configured(trace) {
+            || field.is_none()
+            || (key.is_none()
+                && self
+                    .key_text()
+                    .is_some_and(|text| String::from_utf8_lossy(envelope).contains(text)));
+        if lacks_member && !self.is_configured(trace) {
             return Err(Undecided::UnknownSource);
         }
         let is_in_body =
@@ -219,11 +240,11 @@ impl ContentFilter {
             && field.is_none()
         {
             field = match is_whole_batch {
-                true => (!is_in_body(plain_text(value))).then_some(false),
-                false => Some(
-                    routing::field_values(settings, name, &Request::stored(&hook))
-                        .any(|own| own.as_str() == value),
-                ),
+                // Only the value of a plain path appears in the body as it is.
+                true => (settings.fields_named(name).all(|rule| rule.path.is_some())
+                    && !is_in_body(plain_text(value)))
+                .then_some(false),
+                false => Some(has_value(settings, &hook, name, value)?),
             };
         }
         let may_match = event_type.unwrap_or(is_whole_batch)

@@ -42,7 +42,7 @@ impl BackupStore for Counting {
 }
 
 /// The number of hooks with the key `ms`, and the requests that the search made.
-fn find(store: &Counting, index: &Arc<Index>, ms: u64) -> (usize, usize) {
+fn find(store: &Counting, index: &Arc<Index>, ms: u64, lists_archive: bool) -> (usize, usize) {
     let round = Round {
         filter: Arc::new(ContentFilter {
             selection: Arc::default(),
@@ -53,6 +53,7 @@ fn find(store: &Counting, index: &Arc<Index>, ms: u64) -> (usize, usize) {
         }),
         stored: Arc::default(),
         is_resend: false,
+        lists_archive,
         before: None,
         count: 20,
         deadline: System::REAL.deadline(Duration::from_secs(3600)),
@@ -86,13 +87,19 @@ fn a_lookup_makes_few_requests_and_is_right_whatever_happens_to_the_tables() {
     }
     let (old, late) = (first_ms + 2, first_ms + HOUR_MS);
     let expect = |ms, hooks, requests: std::ops::Range<usize>| {
-        let found = find(&store, &index, ms);
+        let found = find(&store, &index, ms, false);
         assert!(found.0 == hooks && requests.contains(&found.1), "{found:?}");
     };
     expect(old, 1, 720..2000);
     index.settle();
     expect(old, 1, 0..100);
     expect(late, 0, 0..100);
+
+    // An erasure finds an object without a table, and from then on so does a lookup.
+    let copied = first_ms + DAY_MS + HOUR_MS;
+    put(&store.0, copied..copied + 1, 1);
+    assert_eq!(find(&store, &index, copied, true).0, 1);
+    expect(copied, 1, 0..200);
 
     // Any new table makes a search list its day again.
     put(&store.0, late..late + 1, 1);

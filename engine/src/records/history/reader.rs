@@ -74,6 +74,13 @@ impl Part {
         }
     }
 
+    /// The period of a frame or block of the history.
+    pub(super) fn indexed_period(&self) -> Option<Period> {
+        let (hour, hooks) = self.index();
+        let (own, start) = (|| hooks.iter().map(|hook| hook[0]), hour * HOUR_MS);
+        Some(start + u64::from(own().min()?)..=start + u64::from(own().max()?))
+    }
+
     /// The latest of `times` that it may have a line for.
     pub(super) fn latest(&self, times: &Times) -> Option<u64> {
         match self {
@@ -85,9 +92,7 @@ impl Part {
             Part::Frame(..) | Part::Block(_) => {
                 let (hour, hooks) = self.index();
                 // Most frames have none of the times, which their period shows at less cost.
-                let (own, start) = (|| hooks.iter().map(|hook| hook[0]), hour * HOUR_MS);
-                times
-                    .latest_in(start + u64::from(own().min()?)..=start + u64::from(own().max()?))?;
+                times.latest_in(self.indexed_period()?)?;
                 super::block::times(hour, hooks)
                     .filter(|ms| times.contains(*ms))
                     .max()
@@ -268,7 +273,7 @@ impl<'a> Reader<'a> {
             parts.push(Part::Object(Place::Local, entry));
         }
         if let Some(store) = self.archive {
-            let listing = Listing::of(store, hour)?;
+            let listing = Listing::of_names(store, hour)?;
             self.erased.insert(hour, listing.erased());
             for entry in listing.objects(HISTORY_PREFIX, &ALWAYS) {
                 if !on_disk.contains(entry.writer()) && self.admits(entry.sealed().1) {
@@ -326,7 +331,7 @@ impl<'a> Reader<'a> {
     fn on_disk(&self, hour: u64) -> Result<Vec<Entry>, ArchiveError> {
         let listing = self
             .local
-            .map(|store| Listing::of(store, hour))
+            .map(|store| Listing::of_names(store, hour))
             .transpose()?;
         Ok(listing.map_or(Vec::new(), |listing| listing.objects("", &ALWAYS)))
     }
@@ -340,8 +345,12 @@ impl<'a> Reader<'a> {
         is_read
     }
 
-    pub(super) fn frames(&mut self, place: Place, entry: Entry) -> Result<Vec<Part>, ArchiveError> {
-        let frames = self.read(place, |store| entry.index(store, FORMAT))?;
+    pub(super) fn frames(
+        &mut self,
+        place: Place,
+        mut entry: Entry,
+    ) -> Result<Vec<Part>, ArchiveError> {
+        let frames = self.read(place, |store| entry.read_size(store)?.index(store, FORMAT))?;
         let object = Rc::new(OpenObject::new(entry));
         let part = |frame| Part::Frame(place, Rc::clone(&object), frame);
         Ok(frames.into_iter().map(part).collect())
@@ -350,11 +359,13 @@ impl<'a> Reader<'a> {
     /// The frames of an object of requests. Those whose text is not wanted may be left out.
     pub(super) fn request_frames(
         &mut self,
-        entry: Entry,
+        mut entry: Entry,
         lookup: Option<&Lookup<'_>>,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<Part>, ArchiveError> {
-        let frames = self.read(Place::Archive, |store| entry.frames(store))?;
+        let frames = self.read(Place::Archive, |store| {
+            entry.read_size(store)?.frames(store)
+        })?;
         let known = self
             .frame_periods
             .get(&entry.path)

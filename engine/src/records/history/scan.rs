@@ -15,6 +15,7 @@ use super::times::{Times, first_id, time};
 use super::trace::{Trace, id_of};
 use crate::platform::system::Deadline;
 use crate::records::archive::ArchiveError;
+use crate::records::archive::layout::Period;
 use crate::records::index::{Lookup, Query};
 
 /// The limits on lines that a scan holds. Beyond them, the older half is dropped and read again later.
@@ -41,9 +42,29 @@ pub(super) struct Range<'a> {
     pub(super) query: Option<Query<'a>>,
     /// Hooks of these times are wanted without `in_any_line` and `query`.
     pub(super) exempt: Times,
+    /// From this time on, the history is also read where the archive has no requests, whose terms `query` needs.
+    pub(super) unarchived_since_ms: Option<u64>,
 }
 
 impl Range<'_> {
+    /// The periods of those parts of the history that no object of requests overlaps.
+    fn unarchived(&self, parts: &[Part]) -> Vec<Period> {
+        let Some(since_ms) = self.unarchived_since_ms else {
+            return Vec::new();
+        };
+        let (mut archived, mut periods) = (Vec::new(), Vec::new());
+        for part in parts {
+            match part {
+                Part::Requests(entry) => archived.push(entry.first_ms..=entry.last_ms),
+                Part::Object(_, entry) => periods.push(entry.first_ms..=entry.last_ms),
+                _ => periods.extend(part.indexed_period()),
+            }
+        }
+        let archived = Times::from_iter(archived);
+        periods.retain(|own| since_ms <= *own.end() && archived.latest_in(own.clone()).is_none());
+        periods
+    }
+
     /// Whether some lines, of which none is later than `latest_ms`, may be wanted.
     fn admits(&self, text: &str, latest_ms: u64) -> bool {
         self.needle_ends_ms
@@ -237,6 +258,7 @@ impl Reader<'_> {
                         self.indexed_parts_of(hour, range.with_requests, lookup, &range.exempt)?;
                     hits = left
                         .within(0..=u64::MAX)
+                        .chain(range.unarchived(&parts))
                         .flat_map(|period| times.within(period))
                         .collect();
                     unread.extend(parts, &hits);

@@ -21,6 +21,7 @@ use crate::expression::SyntaxError;
 use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::jobs::scan::history::{EventView, events_since};
+use crate::records::archive::layout::DAY_MS;
 use crate::routing::Condition;
 use crate::shard::Shard;
 
@@ -28,6 +29,9 @@ use crate::shard::Shard;
 const ROUND_HOOKS: usize = 1000;
 /// The stored hooks that a page lists at first, and in each further pass over the store.
 const STORED_HOOKS: [usize; 2] = if cfg!(test) { [8, 32] } else { [4096, 32_768] };
+/// A search with larger pages, or of at most this period, lists every hour of the archive.
+const LOOKUP_HOOKS_MAX: usize = 100;
+const LISTED_MS: u64 = 2 * DAY_MS;
 /// The time of a round after the archive has failed.
 const FALLBACK_TIME: Duration = Duration::from_secs(1);
 /// The undecided hooks that a page names.
@@ -58,6 +62,7 @@ pub(crate) struct Search {
     writers: Option<Writers>,
     /// The sink of the selection is a destination, which a hook need not have had.
     is_resend: bool,
+    is_job: bool,
 }
 
 /// A listed hook.
@@ -114,6 +119,7 @@ impl Search {
             key: None,
             writers: None,
             is_resend: false,
+            is_job: false,
         })
     }
 
@@ -131,7 +137,11 @@ impl Search {
     /// Makes `sink` name a destination. With `state`, it still selects the deliveries to that sink.
     pub(super) fn for_resend(self) -> Search {
         let is_resend = self.selection.state.is_none();
-        Search { is_resend, ..self }
+        Search {
+            is_resend,
+            is_job: true,
+            ..self
+        }
     }
 
     /// Up to `limit` hooks below the id `before`.
@@ -159,6 +169,7 @@ impl Search {
             filter,
             stored,
             is_resend: self.is_resend,
+            lists_archive: !self.is_lookup(limit, flushed_ms),
             before,
             // A search that finds enough early should not pay for a full round.
             count: limit,
@@ -185,6 +196,15 @@ impl Search {
                 round.stored = self.stored(core, page.next, STORED_HOOKS[1]).await?;
             }
         }
+    }
+
+    /// Whether a page is one for which the archive is too expensive to list. Erasures ask for larger pages.
+    fn is_lookup(&self, limit: usize, now_ms: u64) -> bool {
+        let (since, until) = (
+            self.selection.since.unwrap_or(0),
+            self.selection.until.unwrap_or(now_ms),
+        );
+        !self.is_job && limit <= LOOKUP_HOOKS_MAX && until.saturating_sub(since) > LISTED_MS
     }
 
     async fn stored(
@@ -355,7 +375,7 @@ impl Row {
             .iter()
             .filter(|(name, _)| sink.is_none_or(|sink| sink == *name));
         match outcome {
-            "accepted" => sinks.is_some() || !self.outcomes.is_empty(),
+            "accepted" => self.is_accepted() || !self.outcomes.is_empty(),
             "quarantined" => quarantined.is_some() || self.state == "quarantined",
             "released" => quarantined.is_some() && (sinks.is_some() || self.state == "unknown"),
             "filtered" => {

@@ -207,8 +207,7 @@ impl Extractor {
         let is_whole_batch =
             batch.is_none() && settings.as_ref().is_some_and(|own| own.split.is_some());
         if is_whole_batch {
-            self.contents.header.has_opaque = true;
-            self.add_term(term(Kind::Opaque, ""));
+            self.add_opaque();
         }
         let Some(settings) = settings else { return };
         let request = Request::stored(hook);
@@ -220,11 +219,19 @@ impl Extractor {
             self.add_type(event.as_str().as_bytes());
         }
         for value in routing::field_values(&settings, "*", &request) {
-            self.add(Kind::Field, value.as_str());
+            match value {
+                Ok(value) => self.add(Kind::Field, value.as_str()),
+                Err(_) => self.add_opaque(),
+            }
         }
         if let Ok(group) = block_on(routing::group(&settings, &request, never_yield)) {
             self.add(Kind::Group, group.as_str());
         }
+    }
+
+    fn add_opaque(&mut self) {
+        self.contents.header.has_opaque = true;
+        self.add_term(term(Kind::Opaque, ""));
     }
 
     /// Returns the settings of the hook's source. They stay the same within an object.
@@ -237,9 +244,12 @@ impl Extractor {
         let all = &mut self.contents.header.sources;
         let (index, keyless, settings) = self.sources.entry(names).or_insert_with(|| {
             let settings = config.routing_of(hook.tenant, hook.source);
+            let names =
+                [hook.tenant, hook.source].map(|name| String::from_utf8_lossy(name).into_owned());
             all.push(IndexedSource {
                 has_keyless: false,
-                names: [hook.tenant, hook.source].map(|name| String::from_utf8_lossy(name).into()),
+                was_removed: !config.has_source(&names[0], &names[1]),
+                names,
                 versions: settings
                     .as_deref()
                     .map(Setting::all_versions)

@@ -1,5 +1,6 @@
 //! Looks a query up in the tables of the history and the archive, one day at a time. Blocking.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -11,12 +12,12 @@ use super::query::{Clause, FILTER_TERMS_MAX, Query};
 use super::table::{self, Contents, Table, TableFile};
 use super::terms::{self, Kind, Setting, term};
 use crate::platform::system::lock;
-use crate::records::archive::layout::{DAY_MS, Entry, Period};
+use crate::records::archive::layout::{ALWAYS, DAY_MS, Entry, HISTORY_PREFIX, Listing, Period};
 use crate::records::history::Place;
 use crate::records::history::times::Times;
 
-/// How many tables of a bucket are read at once.
-const PARALLEL: usize = 16;
+/// How many requests to a bucket are made at once.
+const PARALLEL: usize = 24;
 /// The limit on the tables of one store and day that are read. The objects of smaller ones are scanned.
 const DAY_TABLES_MAX: usize = 256;
 /// How often a day is looked up before it is scanned, if merges keep deleting its tables.
@@ -35,6 +36,8 @@ pub(crate) struct Lookup<'a> {
     query: &'a Query<'a>,
     views: Vec<View<'a>>,
     day: Option<u64>,
+    /// Whether the tables cover the current day of the archive, if that has been decided.
+    covers_archive: OnceCell<bool>,
     /// The times of the day at which covered lines may match.
     pub(crate) hits: Times,
 }
@@ -60,10 +63,7 @@ impl View<'_> {
         work: impl Fn(&Arc<Table>) -> io::Result<T> + Sync,
     ) -> io::Result<Vec<T>> {
         let (index, mut results) = (self.index, Vec::new());
-        for files in self
-            .files(day)
-            .chunks(if self.is_bucket { PARALLEL } else { 1 })
-        {
+        for files in self.files(day).chunks(self.parallelism()) {
             results.extend(
                 index
                     .system
@@ -71,6 +71,31 @@ impl View<'_> {
             );
         }
         results.into_iter().collect()
+    }
+
+    /// A table of the current day that covers an object. The largest is the most likely.
+    fn table_of(&self, entry: &Entry) -> Option<&TableFile> {
+        let id = terms::object_id(&entry.path);
+        let found = self
+            .tables
+            .iter()
+            .rfind(|(_, table)| table.header.objects.binary_search(&id).is_ok());
+        found.map(|(file, _)| file)
+    }
+
+    fn parallelism(&self) -> usize {
+        if self.is_bucket { PARALLEL } else { 1 }
+    }
+
+    /// Whether the current tables covered a day when it was last listed.
+    fn was_covered(&self, day: u64) -> bool {
+        let state = lock(&self.index.state);
+        !state.is_suspended
+            && !state.uncovered.contains(&day)
+            && state
+                .covered
+                .get(&day)
+                .is_some_and(|files| files == self.files(day))
     }
 
     fn files(&self, day: u64) -> &[TableFile] {
@@ -92,6 +117,7 @@ impl<'a> Lookup<'a> {
             query,
             views,
             day: None,
+            covers_archive: OnceCell::new(),
             hits: Times::default(),
         }
     }
@@ -105,6 +131,7 @@ impl<'a> Lookup<'a> {
         if self.day.replace(day) == Some(day) {
             return;
         }
+        self.covers_archive.take();
         let unsealed: Option<Vec<_>> = unsealed.collect();
         for unsealed in std::iter::repeat_n(&unsealed, ATTEMPTS_MAX).flatten() {
             match self.find(day, unsealed) {
@@ -168,13 +195,29 @@ impl<'a> Lookup<'a> {
 
     /// Whether the tables are known to cover every object that the archive has of the current day.
     pub(crate) fn covers_archive(&self) -> bool {
-        self.view(Place::Archive).is_some_and(|(view, day)| {
-            let state = lock(&view.index.state);
-            !state.is_suspended
-                && state
-                    .covered
-                    .get(&day)
-                    .is_some_and(|files| files == view.files(day))
+        *self.covers_archive.get_or_init(|| {
+            self.view(Place::Archive).is_some_and(|(view, day)| {
+                view.was_covered(day)
+                    && (!self.query.lists_archive || self.is_covered_now(view, day))
+            })
+        })
+    }
+
+    /// Lists a day for objects that were added without a table, by an operator or by release 0.4.0.
+    fn is_covered_now(&self, view: &View<'_>, day: u64) -> bool {
+        let (index, hours) = (view.index, Vec::from_iter(24 * day..24 * (day + 1)));
+        let is_covered = |listing: &Listing| {
+            let objects = ["", HISTORY_PREFIX].map(|prefix| listing.objects(prefix, &ALWAYS));
+            objects
+                .iter()
+                .flatten()
+                .all(|entry| self.covers(Place::Archive, entry))
+        };
+        hours.chunks(view.parallelism()).all(|hours| {
+            let listings = index
+                .system
+                .map_in_parallel(hours, |hour| Listing::of_names(&*index.store.get(), *hour));
+            listings.is_ok_and(|all| all.iter().all(|own| own.as_ref().is_ok_and(is_covered)))
         })
     }
 
@@ -183,10 +226,7 @@ impl<'a> Lookup<'a> {
         let Some((view, day)) = self.view(place) else {
             return false;
         };
-        let is_covered = view
-            .tables
-            .iter()
-            .any(|(_, table)| terms::is_covered(&table.header.objects, entry));
+        let is_covered = view.table_of(entry).is_some();
         if !is_covered && lock(&view.index.state).uncovered.insert(day) {
             view.index.wake.set();
         }
@@ -196,10 +236,7 @@ impl<'a> Lookup<'a> {
     /// The periods of the frames of an object of requests, if a table has them.
     pub(crate) fn frame_periods(&self, entry: &Entry, frames: usize) -> Option<Arc<[Period]>> {
         let (view, day) = self.view(Place::Archive)?;
-        let (file, _) = view
-            .tables
-            .iter()
-            .find(|(_, table)| terms::is_covered(&table.header.objects, entry))?;
+        let file = view.table_of(entry)?;
         let first = terms::first_frame(&entry.path);
         let postings = view
             .index

@@ -119,7 +119,7 @@ impl Index {
 
     /// Stores the table of a new object with hooks of the time `at_ms`. Blocking.
     ///
-    /// IMPORTANT: an upload to the archive is not complete without it. A search does not list a past day
+    /// IMPORTANT: an upload to the archive is not complete without it. A lookup does not list a past day
     /// again until its tables change.
     pub(crate) fn add(&self, at_ms: u64, contents: &mut Contents) -> io::Result<()> {
         if lock(&self.state).is_suspended {

@@ -1,6 +1,7 @@
 //! Postings, and their encoding as blocks of bit-packed columns. Pure.
 
 use std::io;
+use std::ops::Range;
 
 use tantivy_bitpacker::{BitPacker, BitUnpacker, compute_num_bits};
 
@@ -74,17 +75,25 @@ pub(super) fn encode(block: &[Posting], out: &mut Vec<u8>) -> io::Result<()> {
     pack(durations.filter(|ms| *ms > 0), out)
 }
 
-/// Calls `each` with the postings of whole blocks. Returns `None` if one is invalid.
-pub(super) fn decode(mut bytes: &[u8], mut each: impl FnMut(Posting)) -> Option<()> {
+/// The postings of `terms` in whole blocks. Returns `None` if a block is invalid.
+pub(super) fn decode(mut bytes: &[u8], terms: Range<Term>) -> Option<Vec<Posting>> {
+    let mut found = Vec::new();
     while !bytes.is_empty() {
         let (mut term, mut steps) = (unpack(&mut bytes)?.next()?, unpack(&mut bytes)?);
         let (starts, mut durations) = (unpack(&mut bytes)?, unpack(&mut bytes)?);
+        if term >= terms.end {
+            break;
+        }
+        let mut next_block = bytes;
+        if !bytes.is_empty() && unpack(&mut next_block)?.next()? < terms.start {
+            continue;
+        }
         for start in starts {
             let duration = if start & 1 == 1 { durations.next()? } else { 0 };
             let period = [(start >> 1) as u32, ((start >> 1) + duration) as u32];
-            each(Posting { term, period });
+            found.extend(terms.contains(&term).then_some(Posting { term, period }));
             term += steps.next().unwrap_or(0);
         }
     }
-    Some(())
+    Some(found)
 }

@@ -24,6 +24,8 @@ pub(super) struct Clause<'a> {
 /// What every matching hook has, the most selective first.
 pub(crate) struct Query<'a> {
     pub(super) clauses: Vec<Clause<'a>>,
+    /// Whether each day of the archive is listed, which takes 24 requests. If not, the last listing is used.
+    pub(super) lists_archive: bool,
     selection: &'a Selection,
     config: &'a Config,
     /// By tenant and source. Resolving a managed source for each table would be slow.
@@ -100,10 +102,18 @@ impl<'a> Query<'a> {
         }
         (!clauses.is_empty()).then_some(Query {
             clauses,
+            lists_archive: false,
             selection,
             config,
             has_dedupe: Mutex::default(),
         })
+    }
+
+    pub(crate) fn listing_archive(self, lists_archive: bool) -> Query<'a> {
+        Query {
+            lists_archive,
+            ..self
+        }
     }
 
     pub(super) fn selects(&self, indexed: &IndexedSource) -> bool {
@@ -136,10 +146,12 @@ impl<'a> Query<'a> {
                 .any(|version| !indexed.versions.contains(&version)),
             // The source may have been removed before the table was built. A search names such hooks as undecided.
             None => {
-                matches!(setting, Setting::Type | Setting::Group)
-                    && indexed.versions.is_empty()
-                    && self.config.file_source(tenant, source).is_none()
-                    && self.config.managed.get(tenant, source).is_none()
+                let lacks_terms = match setting {
+                    Setting::Type | Setting::Group => indexed.versions.is_empty(),
+                    Setting::Field(_) => indexed.was_removed,
+                    Setting::Split | Setting::Dedupe => false,
+                };
+                lacks_terms && !self.config.has_source(tenant, source)
             }
         }
     }

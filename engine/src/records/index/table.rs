@@ -28,6 +28,9 @@ pub(super) struct IndexedSource {
     pub(super) versions: Vec<u64>,
     /// Whether some were stored without a dedupe key.
     pub(super) has_keyless: bool,
+    /// Whether the source was no longer configured.
+    #[serde(default)]
+    pub(super) was_removed: bool,
     pub(super) period: [u32; 2],
 }
 
@@ -75,6 +78,7 @@ impl Header {
         all.sources.dedup_by(|later, earlier| {
             let is_same = later.names == earlier.names
                 && later.has_keyless == earlier.has_keyless
+                && later.was_removed == earlier.was_removed
                 && later.versions == earlier.versions;
             if is_same {
                 earlier.period[1] = earlier.period[1].max(later.period[1]);
@@ -233,15 +237,9 @@ impl Table {
         let [from, to] =
             [terms.start, terms.end].map(|term| self.sections.partition_point(|own| own.0 < term));
         let offset = |at: usize| self.sections.get(at).map(|own| own.1).ok_or_else(damaged);
-        let (bytes, mut found) = (offset(from.saturating_sub(1))?..offset(to)?, Vec::new());
-        if !bytes.is_empty() {
-            let keep = |own: Posting| {
-                if terms.contains(&own.term) {
-                    found.push(own);
-                }
-            };
-            postings::decode(&self.pages.read(bytes)?, keep).ok_or_else(damaged)?;
+        match offset(from.saturating_sub(1))?..offset(to)? {
+            bytes if bytes.is_empty() => Ok(Vec::new()),
+            bytes => postings::decode(&self.pages.read(bytes)?, terms).ok_or_else(damaged),
         }
-        Ok(found)
     }
 }

@@ -29,7 +29,7 @@ pub(super) enum Kind {
     Outcome = 8,
     Reason = 9,
     Sink = 10,
-    /// A batch that is stored whole, and may match any content.
+    /// A request that may match any content: a whole batch, or one with a field that cannot be read.
     Opaque = 11,
     Object = 12,
     /// The value of any indexed field.

@@ -81,6 +81,7 @@ fn archived_hooks_are_found_resent_and_erased_without_their_history() {
         ("--group a", 25),
         ("--source pay --type paid", 26),
         ("--state unknown", 21),
+        ("--outcome accepted", 26),
         ("--tenant other", 0),
     ] {
         assert_eq!(
@@ -95,6 +96,17 @@ fn archived_hooks_are_found_resent_and_erased_without_their_history() {
         0,
         &[&lost[0]],
     );
+    for command in [
+        "erase --group b --sink any",
+        "resend --group b --state delivered",
+    ] {
+        expect(
+            &node,
+            &format!("hook {command} --yes"),
+            1,
+            &["no recorded outcome"],
+        );
+    }
     let missing = expect(&node, "hook find --key urn:evt_99", 1, &["no record"]);
     assert!(!missing.contains("incomplete"), "{missing}");
 
@@ -129,6 +141,12 @@ fn an_erasure_covers_what_was_archived_under_another_node_name() {
     pay(&node, "a", 0..3);
     replace_host(&mut node, "second");
     expect(&node, "hook list", 0, &["other nodes (first)"]);
+    expect(
+        &node,
+        "hook resend --group a --yes",
+        1,
+        &["other nodes (first)"],
+    );
     expect(&node, "hook erase --group a --yes", 0, &["Erased 3 hooks"]);
 }
 
@@ -252,6 +270,18 @@ fn an_archived_hook_of_a_removed_source_is_named_if_its_group_is_unknown() {
     let file = fs::read_to_string(node.file()).unwrap();
     fs::write(node.file(), file.replace("  pay:", "  renamed:")).unwrap();
     replace_host(&mut node, "first");
+    let (erase, tables) = (
+        "hook erase --field order=o0 --yes",
+        node.dir.path().join("archive/.index-v1"),
+    );
+    expect(&node, erase, 1, &[&ids[0], "not configured"]);
+    fs::rename(&tables, node.dir.path().join("old-tables")).unwrap();
+    expect(&node, erase, 1, &[&ids[0], "not configured"]);
+    node.until("a new table", || {
+        files(&tables, "")
+            .iter()
+            .any(|path| path.extension().is_some_and(|own| own == "table"))
+    });
     expect(
         &node,
         "hook erase --group a --yes",
@@ -395,4 +425,78 @@ fn a_search_by_field_finds_only_the_hooks_of_its_tenant() {
     assert_eq!(listed(&node, "--tenant one --field customer=a"), ids[..1]);
     pay(&node, "", 0..0);
     assert_eq!(listed(&node, "--tenant two --field customer=a"), ids[1..]);
+}
+
+#[test]
+fn an_erasure_by_field_is_incomplete_while_the_archive_is_missing() {
+    let sink = Sink::start(200);
+    let node = start(&sink);
+    let ids = pay(&node, "a", 0..1);
+    let [archive, moved] = ["archive", "moved"].map(|name| node.dir.path().join(name));
+    fs::rename(archive, moved).unwrap();
+    expect(
+        &node,
+        "hook erase --field order=o0 --yes",
+        1,
+        &[&ids[0], "not kept"],
+    );
+}
+
+#[test]
+fn a_quarantined_hook_is_named_if_its_field_cannot_be_read() {
+    let source = |name: &str, more: &str| {
+        format!(
+            "  {name}:
+    verify: {{ type: github, secret: a-secret-of-some-length }}
+    on_verify_failure: quarantine
+    dedupe: {{ json: id }}
+    index: {{ mail: body.mail | lower }}
+    sinks: [ {{ type: log }} ]
+    {more}
+"
+        )
+    };
+    let sources =
+        source("batch", "split: { json: $ }") + &source("deep", "") + &source("old", "tenant: one");
+    let node = Node::start_as(Sink::start(200).address, &[], SETTINGS, &sources);
+    let event = json!({ "id": "evt_1", "mail": "ORDERS@EXAMPLE.COM" });
+    let nested = (0..200).fold(json!(1), |inner, _| json!([inner]));
+    let deep = json!({ "nested": nested, "mail": event["mail"] });
+    for (name, body) in [("batch", json!([event])), ("deep", deep), ("old", event)] {
+        assert_eq!(
+            node.call(
+                node.ingest,
+                "POST",
+                &format!("/webhooks/{name}"),
+                Some(&body)
+            )
+            .0,
+            202
+        );
+    }
+    let file = fs::read_to_string(node.file()).unwrap();
+    fs::write(node.file(), file.replace("  old:", "  new:")).unwrap();
+    node.reload();
+    for (filter, cause) in [
+        (
+            "--source batch --field mail=orders@example.com",
+            "stored whole",
+        ),
+        (
+            "--source deep --field mail=orders@example.com",
+            "nested too deeply",
+        ),
+        (
+            "--tenant one --field mail=orders@example.com",
+            "not configured",
+        ),
+        ("--tenant one --source old --key evt_1", "not configured"),
+    ] {
+        expect(
+            &node,
+            &format!("hook erase {filter} --yes"),
+            1,
+            &["Erased 0 hooks", cause],
+        );
+    }
 }

@@ -123,3 +123,22 @@ fn an_auto_replay_queues_only_what_the_consumer_takes() {
     reload(&node, ", rate: 10", "");
     node.until("the rest", || replayed() == HOOKS);
 }
+
+#[test]
+fn status_recommends_auto_while_a_fixed_concurrency_causes_a_backlog() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap();
+    let sources = source("shop", &format!("http://{address}/"), "concurrency: 1");
+    let node = Node::start_as(address, &[], "", &sources);
+    let is_recommended = || {
+        String::from_utf8_lossy(&crate::commands::run(&node, "status").stdout)
+            .contains("`concurrency: auto`")
+    };
+    assert!(!is_recommended());
+    for n in 0..4 {
+        node.post("shop", &json!({ "n": n }));
+    }
+    node.until("the recommendation", is_recommended);
+    reload(&node, "concurrency: 1", "concurrency: auto");
+    assert!(!is_recommended());
+}

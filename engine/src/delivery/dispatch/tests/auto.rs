@@ -75,3 +75,11 @@ fn errors_take_a_rise_back() {
         node.requests()
     );
 }
+
+#[test]
+fn one_sink_gets_at_most_a_quarter_of_the_deliveries_of_the_node() {
+    let node = node(Limit::None, 1);
+    node.accept(14_000);
+    node.drain();
+    assert_eq!(node.consumer.inflight_max.get(), 1024);
+}

@@ -10,7 +10,7 @@ import { small } from "./widgets.js";
 /** @type {Record<string, string>} */
 const INEXACT = {
   crash: "crashed, so duplicates, refusals, filtered hooks and ends in quarantine may be undercounted",
-  host_loss: "was restored or rescued from a backup, so hooks may be missing or counted twice",
+  host_loss: "was restored or rescued from a backup, so hooks may be uncounted or counted twice",
   data_loss: "lost stored data, so hooks may be missing or counted twice",
   not_counted: "has no complete counts",
 };

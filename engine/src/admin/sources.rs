@@ -1,8 +1,7 @@
 //! `/v1/tenants/{t}/sources…`: lists sources and their sinks with each sink's backlog, and pauses, resumes or
 //! retries a sink.
 //!
-//! A pause set here is not persisted. It lasts until the next restart, or until a reload changes the sink's
-//! `paused` setting. Runs on the admin core, which queries every core.
+//! Runs on the admin core, which queries every core.
 
 use std::cell::LazyCell;
 use std::net::SocketAddr;

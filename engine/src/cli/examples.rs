@@ -3,12 +3,12 @@
 use clap::Command;
 
 const EXAMPLES: &[&str] = &[
-    "init --provider stripe --to http://127.0.0.1:8080/hooks",
+    "init --provider stripe --to http://127.0.0.1:8080/hooks --sign-as provider",
     "serve --config ankusa.yml",
     "status",
     "status --only node",
     "status --ack sink_failing:payments/app --for 2h",
-    "report --since 24h",
+    "report --since yesterday --until yesterday",
     "report --source payments --since 7d --hourly",
     "reload",
     "reload --pid 4711",
@@ -22,6 +22,7 @@ const EXAMPLES: &[&str] = &[
     "hook tail --source payments",
     "hook resend --source payments --type charge.refunded --since 1d --dry-run",
     "hook resend --source payments --key evt_1042",
+    "hook erase --source payments --field customer=cus_42 --dry-run",
     "hook erase 019b5414-7a10-7000-8c3f-5d2e9a41b7c6",
     "source list --tenant acme",
     "source show --tenant acme --source payments --export",

@@ -117,6 +117,12 @@ pub(super) fn run(named: Option<&Path>, args: &InitArgs, out: &mut impl Write) -
             out,
             "Wrote {name}. Your application verifies deliveries with this secret."
         )?;
+        if args.variables().any(|(key, _)| key == "secret") {
+            writeln!(
+                out,
+                "If it verifies the provider's signature instead, it may refuse late retries. In that case, delete\nthe files and run init again with --sign-as provider."
+            )?;
+        }
     }
     if args.dual.is_on() {
         writeln!(

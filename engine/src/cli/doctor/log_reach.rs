@@ -104,7 +104,9 @@ fn compare(config: &Config) -> Option<Check> {
     } else {
         Check::ok(
             NAME,
-            format!("{name} starts at position {earliest}, and {backup} needs {wanted}"),
+            format!(
+                "{name} reaches back to {backup}: it starts at position {earliest}, and recovery at {wanted}"
+            ),
         )
     })
 }

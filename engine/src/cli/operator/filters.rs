@@ -31,7 +31,7 @@ pub struct NameArgs {
 pub struct HookFilter {
     #[command(flatten)]
     names: NameArgs,
-    /// Only hooks received at or after this time: an age (2h, 7d), a date in UTC, or RFC 3339 (2026-12-01T09:00Z)
+    /// Only hooks received at or after this time: an age (2h, 7d), a date in UTC, today, yesterday, or RFC 3339 (2026-12-01T09:00Z)
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<u64>,
     /// Only hooks received at or before this time; a date includes the whole day
@@ -231,7 +231,18 @@ pub(super) fn counted(count: u64, noun: &str) -> String {
 
 /// Like [`time`], but a date means the end of that day.
 fn end_time(text: &str) -> Result<u64, &'static str> {
-    time(&format!("{text}T23:59:59.999Z")).or_else(|_| time(text))
+    time(&format!("{}T23:59:59.999Z", as_date(text))).or_else(|_| time(text))
+}
+
+/// Replaces `today` and `yesterday` with their dates in UTC.
+fn as_date(text: &str) -> String {
+    let hours = match text {
+        "today" => 0,
+        "yesterday" => 24,
+        _ => return text.into(),
+    };
+    let at = jiff::Timestamp::now() - jiff::SignedDuration::from_hours(hours);
+    format!("{:.10}", at.to_string())
 }
 
 /// Parses a time into milliseconds since 1970. A date means the start of that day in UTC. A time of
@@ -246,7 +257,7 @@ pub(super) fn time(text: &str) -> Result<u64, &'static str> {
     let from_api = text.parse().ok().filter(|_| text.len() == 13);
     from_api
         .or_else(|| millis(text.parse().ok()?))
-        .or_else(|| millis(format!("{text}T00:00Z").parse().ok()?))
+        .or_else(|| millis(format!("{}T00:00Z", as_date(text)).parse().ok()?))
         .or_else(age)
         .ok_or(
             "expected an age (7d), a date (2026-12-01) or a time with an offset (2026-12-01T09:00Z)",
@@ -289,6 +300,8 @@ mod tests {
         }
         assert_eq!(end_time("2025-12-31"), Ok(1_767_225_599_999));
         assert_eq!(end_time("2026-01-01T00:00Z"), Ok(1_767_225_600_000));
+        assert!(time("2d") < time("yesterday") && end_time("yesterday") < time("today"));
+        assert_eq!(end_time("yesterday").map(|ms| (ms + 1) % 86_400_000), Ok(0));
         assert!(time("7d ago").is_ok() && time("7d") < time("1h30m"));
         for text in [
             "",

@@ -86,7 +86,7 @@ pub(super) enum Failure {
         "the node has no hook {0} and no record of it: whether it was delivered, purged or never received is unknown. If this is the provider's id, use `ankusa hook find --key {0}`"
     )]
     NoHook(String),
-    #[error("{0} been rejected or expired, or the source may have no dedupe setting")]
+    #[error("{0} been rejected, erased or expired, or the source may have no dedupe setting")]
     NoKey(&'static str),
     #[error("nothing was done: {0}")]
     SeveralTenants(String),

@@ -263,7 +263,7 @@ fn inexact(period: &InexactPeriod) -> String {
             "crashed. The counts of duplicates, refusals, filtered hooks and ends in quarantine may be too low"
         }
         "host_loss" => {
-            "was restored or rescued from a backup. Later hooks may be missing or counted twice"
+            "was restored or rescued from a backup. Later hooks may be uncounted or counted twice. `ankusa status` reports if any may be lost"
         }
         "data_loss" => "lost stored data, as in a repair. Hooks may be missing or counted twice",
         _ => "has no complete counts of this period, as before an upgrade",

@@ -5,7 +5,6 @@
 //! because a real bucket does not share the node's disk.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -15,17 +14,16 @@ use super::goals::Goals;
 use super::rig::{BROKERS, Brokers};
 use crate::args::{BenchArgs, NodeArgs, fresh_dir, parse_duration};
 use crate::boot::BOOT_PATIENCE;
-use crate::child::{Node, NodePlan, get};
+use crate::child::{Node, NodePlan};
 use crate::hostfacts;
 use crate::ingest::node_subject;
 use crate::load::{Pace, Stop};
 use crate::measure::{Measured, measure};
-use crate::peers::server::{Server, free_address};
+use crate::peers::minio::{self, LOGIN};
+use crate::peers::server::free_address;
 use crate::pipeline::delay::DelayProxy;
 use crate::report::{Figure, Report};
 
-/// The user and the password.
-const LOGIN: &str = "only-for-a-benchmark";
 const BODY_BYTES: usize = 1024;
 /// Enough for 5,000 hooks per second that wait for up to 400 ms.
 const CONNECTIONS: usize = 2048;
@@ -73,41 +71,19 @@ struct Run<'a> {
 
 /// Sends one PUT for each URL of a curl pattern over one connection. Returns their median time in ms.
 fn put(urls: &str, bytes: usize) -> Result<f64> {
-    let output = Command::new("curl")
-        .args([
-            "-fsS",
-            "--fail-early",
-            "--noproxy",
-            "*",
-            "-X",
-            "PUT",
-            "-w",
-            "%{time_total}\n",
-        ])
-        .args([
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-            "-H",
-            "x-amz-content-sha256: UNSIGNED-PAYLOAD",
-        ])
-        .args([
-            "-H",
-            "content-type: application/octet-stream",
-            "--data-binary",
-            &"x".repeat(bytes),
-        ])
-        .args(["-u", &format!("{LOGIN}:{LOGIN}"), urls])
-        .output()
-        .context("running curl")?;
-    ensure!(
-        output.status.success(),
-        "PUT {urls}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    let mut times = String::from_utf8(output.stdout)?
-        .lines()
-        .map(str::parse)
-        .collect::<Result<Vec<f64>, _>>()?;
+    let (header, body) = ("content-type: application/octet-stream", "x".repeat(bytes));
+    let mut times = minio::put(&[
+        "-w",
+        "%{time_total}\n",
+        "-H",
+        header,
+        "--data-binary",
+        &body,
+        urls,
+    ])?
+    .lines()
+    .map(str::parse)
+    .collect::<Result<Vec<f64>, _>>()?;
     times.sort_by(f64::total_cmp);
     Ok(times.get(times.len() / 2).context("curl printed no time")? * 1e3)
 }
@@ -344,26 +320,8 @@ impl Run<'_> {
 
 fn run_in(args: &BucketArgs, dir: &Path) -> Result<()> {
     let brokers = args.kafka.as_deref().map(Brokers::new).transpose()?;
-    let (mut command, address) = (
-        Command::new(std::path::absolute(&args.minio)?),
-        free_address()?,
-    );
-    command
-        .arg("server")
-        .arg(dir.join("data"))
-        .arg("--certs-dir")
-        .arg(dir.join("certs"))
-        .arg(format!("--address={address}"))
-        .envs([("MINIO_ROOT_USER", LOGIN), ("MINIO_ROOT_PASSWORD", LOGIN)])
-        .envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
-    let _minio = Server::start(command, "minio", dir, address, args.bench.load_core)
-        .context("starting MinIO (run drills/tools install minio, or pass --minio)")?;
-    let is_up = || {
-        get(address, "/minio/health/cluster")
-            .ok()
-            .filter(|(status, _)| *status == 200)
-    };
-    ankusa_harness::poll(BOOT_PATIENCE, is_up).context("MinIO is not ready")?;
+    let address = free_address()?;
+    let _minio = minio::start(&args.minio, dir, address, args.bench.load_core)?;
     put(&format!("http://{address}/bench"), 0)?;
     let front = free_address()?;
     let _proxy = DelayProxy::start(front, address, args.delay)?;

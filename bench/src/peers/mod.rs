@@ -12,6 +12,7 @@
 //! is skipped with a warning. Only the durable write is compared, not the products' other features.
 
 pub(crate) mod client;
+pub(crate) mod minio;
 mod nats;
 mod node;
 pub(crate) mod postgres;

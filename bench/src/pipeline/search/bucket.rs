@@ -4,25 +4,23 @@
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::SystemTime;
 
 use ankusa_wal::HookId;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 use serde_json::json;
 
 use super::{find, search, wait_for_index};
-use crate::peers::server::{Server, free_address, make};
+use crate::peers::minio::{self, LOGIN};
+use crate::peers::server::{free_address, make};
 use crate::pipeline::PipelineArgs;
 use crate::pipeline::history::fill::{HOUR_MS, hour_dir, key, mix, object, sha256};
-use crate::pipeline::rig::{Rig, wait_for};
+use crate::pipeline::rig::Rig;
 use crate::report::{Figure, Report};
 
 const HOURS: u64 = 30 * 24;
-/// The user and the password.
-const LOGIN: &str = "only-for-a-benchmark";
 
 /// Forwards connections to `server`, and counts their requests.
 fn relay(server: SocketAddr, count: Arc<AtomicUsize>) -> Result<SocketAddr> {
@@ -64,31 +62,6 @@ fn relay(server: SocketAddr, count: Arc<AtomicUsize>) -> Result<SocketAddr> {
     Ok(address)
 }
 
-fn put(arguments: &[String]) -> Result<()> {
-    let output = Command::new("curl")
-        .args([
-            "-fsS",
-            "--fail-early",
-            "--noproxy",
-            "*",
-            "-X",
-            "PUT",
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-        ])
-        .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "-u"])
-        .arg(format!("{LOGIN}:{LOGIN}"))
-        .args(arguments)
-        .output()
-        .context("running curl")?;
-    ensure!(
-        output.status.success(),
-        "an upload failed: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(())
-}
-
 /// Stores about `hooks` hooks, in one object for each hour.
 fn fill(bucket: &str, dir: &Path, hooks: u64) -> Result<()> {
     let first_hour = SystemTime::UNIX_EPOCH.elapsed()?.as_secs() / 3600 - HOURS;
@@ -125,8 +98,8 @@ fn fill(bucket: &str, dir: &Path, hooks: u64) -> Result<()> {
         );
         uploads.extend(["-T".to_owned(), file.display().to_string(), url]);
     }
-    put(&[bucket.to_owned()])?;
-    put(&uploads)
+    minio::put(&[bucket])?;
+    minio::put(&uploads).map(drop)
 }
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Result<()> {
@@ -136,23 +109,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
         Arc::<AtomicUsize>::default(),
     );
     make(&dir)?;
-    let mut command = Command::new(&args.minio);
-    command
-        .arg("server")
-        .arg(dir.join("data"))
-        .arg("--certs-dir")
-        .arg(dir.join("certs"))
-        .arg(format!("--address={address}"))
-        .envs([("MINIO_ROOT_USER", LOGIN), ("MINIO_ROOT_PASSWORD", LOGIN)])
-        .envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
-    let _minio = Server::start(command, "minio", &dir, address, rig.args.bench.load_core)
-        .context("starting MinIO (run drills/tools install minio, or pass --minio)")?;
-    wait_for("MinIO", || {
-        Ok(matches!(
-            ankusa_harness::http::get(address, "/minio/health/cluster"),
-            Ok((200, _))
-        ))
-    })?;
+    let _minio = minio::start(&args.minio, &dir, address, rig.args.bench.load_core)?;
     fill(&format!("http://{address}/archive"), &dir, args.hooks)?;
 
     let (mut setup, endpoint) = (rig.setup("ankusa"), relay(address, Arc::clone(&count))?);

@@ -61,7 +61,7 @@ pub(super) fn has_all_outcomes(
     {
         return Ok(true);
     }
-    let is_known = collect(
+    let found = collect(
         context,
         Query {
             key,
@@ -69,9 +69,8 @@ pub(super) fn has_all_outcomes(
         },
         1,
         None,
-    )?
-    .items
-    .is_empty();
+    )?;
+    let is_known = found.items.is_empty() && found.unevaluated == 0;
     if !is_known {
         eprintln!(
             "warning: the search is incomplete: some hooks have no recorded outcome. Select them with --state unknown, and without --sink, --status or --outcome"

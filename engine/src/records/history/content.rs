@@ -31,7 +31,7 @@ pub(crate) enum Undecided {
     #[error("it is a batch that is stored whole, and some of its events may match")]
     WholeBatch,
     #[error(
-        "its key, type, group or field is not in the history, and its source is not configured"
+        "its key, type, group or field is not in the history, and its source is not configured. Select a source, or use `where`"
     )]
     UnknownSource,
     #[error(transparent)]

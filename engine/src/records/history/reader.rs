@@ -318,7 +318,7 @@ impl<'a> Reader<'a> {
             let on_disk = self.on_disk(hour)?;
             if on_disk
                 .iter()
-                .all(|entry| lookup.covers(Place::Local, entry))
+                .all(|entry| lookup.covers(Place::Local, entry) && !lookup.checks_requests())
             {
                 return Ok(Default::default());
             }

@@ -203,6 +203,12 @@ impl<'a> Lookup<'a> {
         })
     }
 
+    /// Whether each hour of the history must be compared with the archive, because only requests have fields.
+    pub(crate) fn checks_requests(&self) -> bool {
+        let is_field = |clause: &Clause<'_>| matches!(clause.setting, Some(Setting::Field(_)));
+        self.query.lists_archive && self.query.clauses.iter().any(is_field)
+    }
+
     /// Lists a day for objects that were added without a table, by an operator or by release 0.4.0.
     fn is_covered_now(&self, view: &View<'_>, day: u64) -> bool {
         let (index, hours) = (view.index, Vec::from_iter(24 * day..24 * (day + 1)));

@@ -44,6 +44,7 @@ use crate::platform::budget::Budgets;
 use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
 
 mod attempt;
+mod batching;
 mod configure;
 mod discard;
 mod end;
@@ -118,6 +119,7 @@ struct Inner<B: Backlog> {
     /// Inclusive ranges of seqs whose rows still have to be scheduled. Adjacent ranges are merged, so the
     /// queue stays short even if it is not drained for a long time. The flag marks new hooks.
     durable: RefCell<VecDeque<(Seq, Seq, bool)>>,
+    batching: batching::Batching,
     /// Rows that a replay made due. They are scheduled without the other rows of their hook.
     moved: RefCell<VecDeque<(Seq, SinkNo)>>,
     released: RefCell<VecDeque<sequences::Released>>,
@@ -164,6 +166,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 hashed_keys: Rc::default(),
                 throttle: Rc::default(),
                 durable: RefCell::default(),
+                batching: Default::default(),
                 moved: RefCell::default(),
                 released: RefCell::default(),
                 outdated: RefCell::default(),
@@ -217,7 +220,9 @@ impl<B: Backlog + 'static> Dispatch<B> {
             _ => ranges.push_back((seq, seq, is_new)),
         }
         drop(ranges);
-        self.inner.wake();
+        if !is_new || self.inner.batching.add() {
+            self.inner.wake();
+        }
     }
 
     /// Sets the replay id of a delivery whose hook is about to be stored.
@@ -428,9 +433,11 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
         }
         let mut wake_at = inner.scheduler.borrow().next_wake_ms();
         let lease_end = inner.leases.borrow().next_end_ms();
-        if let Some(end_ms) = lease_end.filter(|_| inner.backlog.has_room()) {
-            wake_at = Some(wake_at.map_or(end_ms, |at_ms| at_ms.min(end_ms)));
-        }
+        let lease_end = lease_end.filter(|_| inner.backlog.has_room());
+        wake_at = [wake_at, lease_end, inner.batching.due_ms()]
+            .into_iter()
+            .flatten()
+            .min();
         // Free store space, unused budgets and breakers closed by other shards are found by polling.
         if inner.scheduler.borrow().inflight().rows > 0
             || inner.scheduler.borrow().has_open_breakers()

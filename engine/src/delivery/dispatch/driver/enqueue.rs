@@ -43,9 +43,12 @@ impl<B: Backlog + 'static> Inner<B> {
     /// Schedules a batch of newly durable hooks and replayed rows. Returns true if more remain.
     pub(super) fn take_up(&self) -> bool {
         let (mut found, now) = (smallvec::SmallVec::<[_; 8]>::new(), self.clocks());
+        let is_released = self.batching.release(now.mono_ms);
+        let is_due = |range: &(Seq, Seq, bool)| is_released || !range.2;
         for _ in 0..SLICE_ROWS {
             let mut ranges = self.durable.borrow_mut();
-            let Some((first, last, is_new)) = ranges.front_mut() else {
+            let Some((first, last, is_new)) = ranges.front_mut().filter(|range| is_due(range))
+            else {
                 break;
             };
             let (seq, is_new) = (*first, *is_new);
@@ -77,6 +80,6 @@ impl<B: Backlog + 'static> Inner<B> {
                 self.add(row, sink, due_ms, now, false);
             }
         }
-        !(self.durable.borrow().is_empty() && self.moved.borrow().is_empty())
+        self.durable.borrow().front().is_some_and(is_due) || !self.moved.borrow().is_empty()
     }
 }

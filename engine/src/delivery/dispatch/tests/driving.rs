@@ -746,3 +746,32 @@ fn age_of_the_oldest_due_is_shown() {
     rig.run_ms(2_000);
     assert_eq!(rig.metric("ankusa_dispatch_oldest_due_age_seconds"), "0");
 }
+
+#[test]
+fn new_hooks_wait_for_a_batch_unless_they_follow_a_quiet_period() {
+    let rig = rig(11, 1, |_, _| {});
+    rig.run_ms(100);
+    // The hooks that arrive, the time that then passes, and the attempts so far.
+    for (hooks, ms, attempts) in [
+        (0..1, 2, 1),
+        (1..3, 5, 1),
+        (3..4, 4, 4),
+        (4..19, 2, 4),
+        (19..20, 4, 20),
+        // This hook waits alone, so the next ones do not wait.
+        (20..21, 2, 20),
+        (0..0, 5, 21),
+        (21..22, 2, 22),
+        (22..23, 2, 23),
+        (0..0, 200, 23),
+        (23..24, 2, 24),
+        (24..25, 2, 24),
+    ] {
+        for no in hooks {
+            rig.backlog.put(no, 0, 0, 0);
+            rig.dispatch.accepted(Seq(u64::from(no)));
+        }
+        rig.run_ms(ms);
+        assert_eq!(rig.sinks[0].saw.borrow().len(), attempts);
+    }
+}

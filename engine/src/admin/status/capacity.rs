@@ -55,8 +55,9 @@ pub(super) fn dedupe(evicted: Option<HookId>, config: &Config, now_ms: u64) -> O
     })
 }
 
-/// From half of `history.max_disk_bytes`, if the retention would not fit at the rate so far.
-pub(super) fn history(status: &Status, config: &Config) -> Option<Problem> {
+/// Reports a retention that would not fit at the rate so far, once the history has reached half of its limit.
+/// That is judged by `peak_bytes`, because seals, merges and deletions make the size fall again.
+pub(super) fn history(status: &Status, peak_bytes: u64, config: &Config) -> Option<Problem> {
     let history = status.history.as_ref()?;
     let (used, limit, days) = (
         history.disk_bytes,
@@ -66,7 +67,7 @@ pub(super) fn history(status: &Status, config: &Config) -> Option<Problem> {
     let kept_ms = status.now.saturating_sub(history.kept_since);
     // An eighth of the limit can be reserved for the open file.
     let needed = scale(used + used / 7, days * DAY_MS, kept_ms);
-    (used >= limit / 2 && needed > limit && kept_ms < days * DAY_MS).then(|| {
+    (peak_bytes >= limit / 2 && needed > limit && kept_ms < days * DAY_MS).then(|| {
         Problem::warning(
             Code::HistoryWindowShort,
             Subject::Node,
@@ -84,7 +85,7 @@ mod tests {
     #[test]
     fn a_history_is_reported_only_if_its_retention_will_not_fit() {
         let config = crate::config::for_test("history: { max_disk_bytes: 800 MiB }");
-        let advice = |mebibytes: u64, days| {
+        let advice = |mebibytes: u64, peak: u64, days| {
             let kept = HistoryStatus {
                 disk_bytes: mebibytes << 20,
                 ..HistoryStatus::default()
@@ -94,12 +95,17 @@ mod tests {
                 history: Some(kept),
                 ..Status::default()
             };
-            history(&status, &config).map(|problem| problem.next_step)
+            history(&status, peak << 20, &config).map(|problem| problem.next_step)
         };
         assert_eq!(
-            [advice(100, 0), advice(450, 5), advice(790, 7)],
+            [
+                advice(100, 100, 0),
+                advice(450, 450, 5),
+                advice(790, 790, 7)
+            ],
             [None, None, None]
         );
-        assert!(advice(700, 1).is_some_and(|text| text.contains(&size(5600 << 20))));
+        assert!(advice(390, 410, 1).is_some() && advice(100, 790, 6).is_none());
+        assert!(advice(700, 700, 1).is_some_and(|text| text.contains(&size(5600 << 20))));
     }
 }

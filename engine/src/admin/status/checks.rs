@@ -56,7 +56,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(loss::problems(core, &nodes));
     set.extend(fleet::problem(registry, now_ms));
     set.extend(capacity::backlog(view, &config));
-    set.extend(capacity::history(view, &config));
+    set.extend(capacity::history(view, history::peak_bytes(core), &config));
     set.extend(capacity::dedupe(inputs.evicted, &config, now_ms));
     set.extend(
         risk::placement(core)

@@ -13,6 +13,10 @@ pub(super) fn view(core: &Core) -> Option<HistoryStatus> {
     })
 }
 
+pub(super) fn peak_bytes(core: &Core) -> u64 {
+    history::status(core).map_or(0, |status| status.peak_bytes)
+}
+
 pub(super) fn problems(core: &Core) -> impl Iterator<Item = Problem> + use<> {
     let status = history::status(core).unwrap_or_default();
     let found = [

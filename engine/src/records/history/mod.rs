@@ -129,6 +129,8 @@ struct Shared {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Status {
     pub(crate) disk_bytes: u64,
+    /// The highest `disk_bytes` since the start.
+    pub(crate) peak_bytes: u64,
     /// About the time of the oldest event that is kept.
     pub(crate) since_ms: u64,
     /// Why events are not written.

@@ -369,6 +369,7 @@ impl Writer {
             .is_short_of_space
             .then(|| "the free disk space is reserved for the WAL".into());
         let mut status = lock(&self.shared.status);
+        status.peak_bytes = status.peak_bytes.max(disk_bytes);
         (status.disk_bytes, status.write_error) = (disk_bytes, self.error.clone().or(shortage));
     }
 }

@@ -1,8 +1,10 @@
 // Routine tasks on a fleet: those of its admin, and those of a tenant's admin on a phone. The steps run in order.
 
 import assert from "node:assert/strict";
+import { mkdtempSync, readdirSync, rmSync } from "node:fs";
+import { resolve } from "node:path";
 import { startBrowser } from "./browser.js";
-import { SECRET, startFleet, until } from "./site.js";
+import { SECRET, startFleet, startSite, until } from "./site.js";
 import { runSteps, toolsFor } from "./steps.js";
 
 const [ADMIN, TENANT] = ["token-of-the-fleet-admin", "token-of-the-acme-admin"];
@@ -128,6 +130,33 @@ const steps = {
     await see("Erase 101 hooks?", dialog);
     await press("Erase");
     await see("No events match this filter.");
+  },
+
+  async "an erasure or a resend by outcome says that a lost host took outcomes with it"() {
+    const root = resolve(mkdtempSync("target/console/archive-"));
+    const archive = { roll_ms: 200, store: { type: "local", root } };
+    const lost = await startSite({ archive });
+    await lost.post("payments", "evt_lost");
+    const files = () => readdirSync(root, { recursive: true }).map(String);
+    await until("the archive", () => files().some((name) => /^date=.*zst$/.test(name)));
+    await lost.stop();
+    const replacement = await startSite({ archive });
+    const other = await startBrowser(replacement.admin);
+    try {
+      const tools = toolsFor(other.page);
+      const toast = other.page.locator("#toast");
+      await other.page.goto(`${replacement.admin}console/#/events?state=delivered`);
+      await tools.see("No events match this filter.");
+      await tools.press("Erase all matching…");
+      await tools.see("Hooks without a recorded outcome", toast);
+      await tools.press("Resend all matching…");
+      await tools.press("Resend");
+      await tools.see("Some hooks could not be examined", toast);
+    } finally {
+      await other.browser.close();
+      await replacement.stop();
+      rmSync(root, { recursive: true });
+    }
   },
 
   async "a tenant sees only its own counts"() {

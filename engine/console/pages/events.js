@@ -113,6 +113,18 @@ async function search(filter, cursor, timeoutMs, size = PAGE_SIZE) {
   return all;
 }
 
+/**
+ * Whether a filter selects by outcomes, and some hooks that it might match have none in the history.
+ * @param {Query} filter
+ */
+async function lacksOutcomes({ state, outcome, status, sink, ...others }) {
+  const ends = [state, outcome].filter(Boolean).map(String);
+  if (ends.some((end) => ["waiting", "dead", "quarantined", "refused"].includes(end))) return false;
+  if (!status && !sink && ends.every((end) => ["accepted", "unknown"].includes(end))) return false;
+  const found = await search({ ...others, state: "unknown" }, null, Infinity, ERASE_MAX);
+  return found.items.length + found.unevaluated > 0;
+}
+
 /** @param {Api["Events"]} page */
 function warnings({ items, next, damaged, unevaluated, undecided, departed, other_writers, archive_error }) {
   return [
@@ -180,7 +192,8 @@ export async function events(context) {
   const toggle = () => navigate("events", { ...params, live: !isLive });
   const resendAll = async () => (await replayMatching(context, "events", filters.values)) && list.show([]);
   const eraseAll = async () => {
-    const found = await search(await withTenant(filters.values), null, Infinity, ERASE_MAX);
+    const filter = await withTenant(filters.values);
+    const found = await search(filter, null, Infinity, ERASE_MAX);
     if (found.items.length) {
       if (!(await erase(context, found.items))) return;
       await list.show([]);
@@ -188,6 +201,9 @@ export async function events(context) {
     if (found.next) throw new Error("More hooks may match. Erase again to continue.");
     if (!found.complete || warnings(found).some(Boolean)) {
       throw new Error("The search was incomplete, so matching hooks may remain.");
+    }
+    if (await lacksOutcomes(filter)) {
+      throw new Error("Hooks without a recorded outcome may match, and remain. Select them by the state unknown.");
     }
     if (!found.items.length) toast("Nothing matches.", "info");
   };

@@ -25,6 +25,7 @@ import {
 /** How long a page follows a job that it started. */
 const FOLLOW_MS = 5000;
 const FOLLOW_POLL_MS = 100;
+const INCOMPLETE = "Some hooks could not be examined, and may match.";
 
 /** @type {Record<string, { title: string, verb: string, noun: string, effect: string, whySkipped: string }>} */
 const KINDS = {
@@ -75,7 +76,7 @@ export function selectionsOf(items) {
  */
 async function start(context, kind, selections) {
   const deadline = performance.now() + FOLLOW_MS;
-  let [moved, skipped, isDone] = [0, 0, true];
+  let [moved, skipped, isDone, isIncomplete] = [0, 0, true, false];
   for (const selection of selections) {
     /** @type {Replay} */
     let job = await send("POST", "replays", { kind, ...selection });
@@ -86,14 +87,16 @@ async function start(context, kind, selections) {
     moved += job.moved;
     skipped += job.skipped;
     isDone &&= job.state === "done";
+    isIncomplete ||= job.incomplete;
   }
   toast(
     [
       `Queued ${plural(moved, KINDS[kind].noun)} for delivery${isDone ? "" : " so far"}. `,
       skipped > 0 && `${number(skipped)} ${kind === "quarantine" ? "failed verification again" : "skipped"}. `,
+      isIncomplete && `${INCOMPLETE} `,
       link("replays", {}, "View jobs"),
     ],
-    skipped ? "warn" : "good",
+    skipped || isIncomplete ? "warn" : "good",
   );
   await context.refresh();
   return true;
@@ -200,7 +203,7 @@ export async function replays(context) {
       ["Scope", scopeOf],
       ["State", (job) => [badge(job.state), small(job.error ?? (job.reason && words(job.reason)))]],
       ["Queued", (job) => number(job.moved)],
-      ["Skipped", (job) => number(job.skipped)],
+      ["Skipped", (job) => [number(job.skipped), job.incomplete && small(INCOMPLETE)]],
       ["Started", (job) => time(job.started_at)],
       [context.canAct && "Actions", (job) => context.canAct && jobActions(context, job)],
     ],

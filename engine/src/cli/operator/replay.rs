@@ -250,7 +250,7 @@ pub(super) fn start(
 }
 
 /// Whether a resend can examine every hook. Runs its search to the end, because a dry run has a time limit and
-/// does not know of other nodes' hooks or of lost outcomes.
+/// does not name its gaps.
 fn is_search_complete(
     context: &Context<'_>,
     request: &ReplayRequest,
@@ -331,7 +331,7 @@ fn print(context: &mut Context<'_>, job: &Response<Replay>, format: Format) -> R
     }
     if job.incomplete {
         eprintln!(
-            "warning: the job could not examine every hook; `ankusa hook list` with the same filters says why"
+            "warning: the job could not examine every hook; `ankusa hook list` with the same filters, or with --state unknown, says why"
         );
     }
     warn_if_skipped(context, &job.names, &job.kind, job.skipped);

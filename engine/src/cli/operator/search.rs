@@ -12,6 +12,7 @@ use crate::admin::api::Events;
 use crate::cli::admin_client::{CallError, Response};
 use crate::cli::output::{date, text};
 use crate::cli::progress::Progress;
+use crate::jobs::redrive::job::needs_recorded_outcome;
 use crate::jobs::scan::dead_letters::received_ms;
 
 const PAGE_MAX: usize = 1000;
@@ -52,13 +53,7 @@ pub(super) fn has_all_outcomes(
         filter.outcome.take(),
     ];
     let has_attempts = filter.status.take().is_some() | filter.names.sink.take().is_some();
-    let mut ends = ends.iter().flatten().map(String::as_str);
-    // The store knows these.
-    if ends
-        .clone()
-        .any(|end| matches!(end, "waiting" | "dead" | "quarantined" | "refused"))
-        || !(has_attempts || ends.any(|end| !matches!(end, "accepted" | "unknown")))
-    {
+    if !needs_recorded_outcome(ends.each_ref().map(Option::as_deref), has_attempts) {
         return Ok(true);
     }
     let found = collect(

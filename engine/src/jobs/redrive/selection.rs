@@ -131,6 +131,14 @@ pub(crate) struct Selection {
     pub field: Option<(String, String)>,
 }
 
+/// Whether a filter can miss a hook whose history was lost. `ends` are the state and the outcome that it selects.
+pub(crate) fn needs_recorded_outcome(ends: [Option<&str>; 2], selects_attempts: bool) -> bool {
+    let mut ends = ends.into_iter().flatten();
+    let excludes_finished = |end| matches!(end, "waiting" | "dead" | "quarantined" | "refused");
+    !ends.clone().any(excludes_finished)
+        && (selects_attempts || ends.any(|end| !matches!(end, "accepted" | "unknown")))
+}
+
 fn member<T>(
     members: &Map<String, Value>,
     key: &'static str,
@@ -327,6 +335,19 @@ impl Selection {
         let has_end =
             self.state.as_ref().is_some_and(|state| state != "unknown") && !self.has_stored_state();
         has_end || self.status.is_some() || self.reason.is_some()
+    }
+
+    /// The hooks that might match if their outcomes were known. `None` if no filter needs a recorded outcome.
+    /// `sink` counts as the destination of a resend.
+    pub(crate) fn with_unknown_outcome(&self) -> Option<Selection> {
+        let ends = [self.state.as_deref(), self.outcome.as_deref()];
+        needs_recorded_outcome(ends, self.status.is_some()).then(|| Selection {
+            state: Some("unknown".into()),
+            outcome: None,
+            status: None,
+            sink: None,
+            ..self.clone()
+        })
     }
 
     /// Whether the filters by id and time match.

@@ -53,6 +53,10 @@ pub(crate) struct Resend {
     copies: RefCell<LastCopies>,
     /// The search has met something that it could not examine.
     has_gap: Cell<bool>,
+    /// Finds the hooks that `search` misses because their outcome is not recorded.
+    unknown: Option<Search>,
+    /// Where that search continues. `None` after its end.
+    unknown_before: Cell<Option<HookId>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -96,11 +100,14 @@ impl Resend {
         writers: Writers,
     ) -> Option<Resend> {
         super::status(&core)?;
+        let search = |selection| {
+            let search = Search::new(selection, Place::Local).ok()?;
+            Some(search.with_archive(writers.clone()).for_resend())
+        };
         Some(Resend {
-            search: Search::new(selection.clone(), Place::Local)
-                .ok()?
-                .with_archive(writers)
-                .for_resend(),
+            search: search(selection.clone())?,
+            unknown: selection.with_unknown_outcome().and_then(search),
+            unknown_before: Cell::new(Some(HookId([u8::MAX; 16]))),
             target: Target::new(Rc::clone(&core), Rc::clone(&shard)),
             shard,
             remaining: Cell::default(),
@@ -121,6 +128,20 @@ impl Resend {
         }
         self.has_gap.set(self.has_gap.get() || found.has_gap());
         Ok((found.rows, found.next))
+    }
+
+    /// Takes one step of the search for an unknown outcome below `first`. Returns whether it has ended.
+    async fn check_outcomes(&self, first: HookId) -> Result<bool, HistoryError> {
+        let open = self.unknown.as_ref().zip(self.unknown_before.get());
+        let Some((search, before)) = open.filter(|_| !self.has_gap.get()) else {
+            return Ok(true);
+        };
+        let found = search
+            .page(&self.core, Some(before.min(first)), 1, STEP_TIME)
+            .await?;
+        self.has_gap.set(found.has_gap() || !found.rows.is_empty());
+        self.unknown_before.set(found.next);
+        Ok(self.has_gap.get() || found.next.is_none())
     }
 
     /// The first `limit` hooks between two ids, oldest first, and where to continue.
@@ -293,6 +314,7 @@ impl Resend {
             }
         }
 
+        let is_end = next.is_none() && self.check_outcomes(first).await?;
         let mut step = Step::default();
         if erasures != erase::count(&self.core) {
             // The page may contain a hook that has just been erased, so it is read again.
@@ -300,9 +322,9 @@ impl Resend {
             return Ok(step);
         }
         // A job that waits for a backup can take another step, which must then find nothing.
-        (step.cursor, step.is_end) = (next.unwrap_or_default().0.into(), next.is_none());
+        (step.cursor, step.is_end) = (next.unwrap_or_default().0.into(), is_end);
         step.cursor
-            .extend((is_ordered && !step.is_end).then_some(1));
+            .extend((is_ordered && next.is_some()).then_some(1));
         step.has_gap = self.has_gap.get();
         let (mut dead, mut copies) = (Vec::new(), Vec::new());
         for row in &rows {

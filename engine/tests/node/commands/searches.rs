@@ -107,6 +107,17 @@ fn archived_hooks_are_found_resent_and_erased_without_their_history() {
             &["no recorded outcome"],
         );
     }
+    // The console and other clients of the API get the same verdict.
+    for (group, is_incomplete) in [("b", true), ("none", false)] {
+        let mut request = json!({ "kind": "events", "group": group, "state": "delivered" });
+        let id = node.order("POST", "/v1/replays", &request).1["id"].take();
+        let route = format!("/v1/replays/{}", id.as_str().unwrap());
+        node.until("the job's end", || node.get(&route).1["state"] == "done");
+        assert_eq!(node.get(&route).1["incomplete"], is_incomplete);
+        request["dry_run"] = true.into();
+        let count = node.order("POST", "/v1/replays", &request).1;
+        assert_eq!(count["complete"], !is_incomplete);
+    }
     let missing = expect(&node, "hook find --key urn:evt_99", 1, &["no record"]);
     assert!(!missing.contains("incomplete"), "{missing}");
 

@@ -28,6 +28,7 @@ use super::device_cache::Unsynced;
 use super::flush::{self, CACHE};
 use super::preflight::{FsTrust, judge_fs};
 use super::side_thread::SideThread;
+use super::spare_buffers::SpareBuffers;
 use super::sys::{self, check_name};
 use super::{BLOCK_BYTES, DirEntry, Disk, DiskBuf, IO_BYTES_MAX, Space};
 
@@ -50,6 +51,7 @@ struct Dir {
     dir: Arc<File>,
     side: SideThread,
     polling_off: Cell<bool>,
+    spare: Rc<SpareBuffers>,
 }
 
 /// An open file.
@@ -92,21 +94,39 @@ impl Handle {
 }
 
 /// An aligned buffer, either newly allocated or returned by a read.
-pub struct GlommioBuf(Inner);
+pub struct GlommioBuf {
+    inner: Inner,
+    returns_to: Option<Rc<SpareBuffers>>,
+}
 
 enum Inner {
     Own(Rc<DmaBuffer>),
     Read(ReadResult),
 }
 
+impl Drop for GlommioBuf {
+    fn drop(&mut self) {
+        if let (Inner::Own(buf), Some(spare)) = (&self.inner, &self.returns_to) {
+            spare.release(buf);
+        }
+    }
+}
+
 impl GlommioBuf {
+    fn new(inner: Inner) -> GlommioBuf {
+        GlommioBuf {
+            inner,
+            returns_to: None,
+        }
+    }
+
     fn own(bytes: usize, content: &[u8]) -> GlommioBuf {
-        GlommioBuf(Inner::Own(Rc::new(filled(bytes, content))))
+        GlommioBuf::new(Inner::Own(Rc::new(filled(bytes, content))))
     }
 
     /// Returns the buffer to submit to the ring. The result of a read is copied first.
     fn to_write(&self) -> Rc<DmaBuffer> {
-        match &self.0 {
+        match &self.inner {
             Inner::Own(buf) => Rc::clone(buf),
             Inner::Read(read) => Rc::new(filled(read.len(), read)),
         }
@@ -115,7 +135,7 @@ impl GlommioBuf {
 
 impl AsRef<[u8]> for GlommioBuf {
     fn as_ref(&self) -> &[u8] {
-        match &self.0 {
+        match &self.inner {
             Inner::Own(buf) => buf.as_bytes(),
             Inner::Read(read) => read,
         }
@@ -125,14 +145,14 @@ impl AsRef<[u8]> for GlommioBuf {
 impl AsMut<[u8]> for GlommioBuf {
     /// Copies the buffer first if a read returned it, or if a write with a dropped future may still use it.
     fn as_mut(&mut self) -> &mut [u8] {
-        let shared = match &mut self.0 {
+        let shared = match &mut self.inner {
             Inner::Own(buf) => Rc::get_mut(buf).is_none(),
             Inner::Read(_) => true,
         };
         if shared {
             *self = GlommioBuf::own(self.as_ref().len(), self.as_ref());
         }
-        match &mut self.0 {
+        match &mut self.inner {
             Inner::Own(buf) => Rc::get_mut(buf).map_or(&mut [], |buf| buf.as_bytes_mut()),
             Inner::Read(_) => &mut [],
         }
@@ -142,7 +162,11 @@ impl AsMut<[u8]> for GlommioBuf {
 impl DiskBuf for GlommioBuf {
     fn truncate(&mut self, bytes: usize) {
         assert!(bytes.is_multiple_of(BLOCK_BYTES) && bytes <= self.as_ref().len());
-        match &mut self.0 {
+        if bytes < self.as_ref().len() {
+            // It cannot grow again, and would hold more memory than its length shows.
+            self.returns_to = None;
+        }
+        match &mut self.inner {
             Inner::Own(buf) => match Rc::get_mut(buf) {
                 Some(buf) => buf.trim_to_size(bytes),
                 None => *self = GlommioBuf::own(bytes, &self.as_ref()[..bytes]),
@@ -218,6 +242,7 @@ impl GlommioDisk {
             dir,
             side,
             polling_off: Cell::new(false),
+            spare: Rc::default(),
         })))
     }
 
@@ -328,7 +353,10 @@ impl Disk for GlommioDisk {
     fn alloc(&self, bytes: usize) -> GlommioBuf {
         // NOTE: zeroing 1 MiB would take a fifth of the core's time with large groups. The simulated disk
         // fills new buffers with garbage, so tests detect code that relies on zeros.
-        GlommioBuf(Inner::Own(Rc::new(allocated(bytes))))
+        let returns_to = ankusa_ring::is_epoll().then(|| Rc::clone(&self.0.spare));
+        let spare = self.0.spare.take(bytes.next_multiple_of(BLOCK_BYTES));
+        let inner = Inner::Own(spare.unwrap_or_else(|| Rc::new(allocated(bytes))));
+        GlommioBuf { inner, returns_to }
     }
 
     async fn list(&self) -> io::Result<Vec<DirEntry>> {
@@ -393,7 +421,7 @@ impl Disk for GlommioDisk {
             let read = ring.read_at(file.file.for_ring(), allocated(bytes), pos);
             let (mut buf, filled) = read.await?;
             buf.as_bytes_mut()[filled..].fill(0);
-            return Ok((GlommioBuf(Inner::Own(Rc::new(buf))), filled));
+            return Ok((GlommioBuf::new(Inner::Own(Rc::new(buf))), filled));
         }
         let read = file
             .file
@@ -403,7 +431,7 @@ impl Disk for GlommioDisk {
             .map_err(plain)?;
         let filled = read.len();
         if filled == bytes {
-            return Ok((GlommioBuf(Inner::Read(read)), filled));
+            return Ok((GlommioBuf::new(Inner::Read(read)), filled));
         }
         // A short read means end of file. Pad the buffer with zeros.
         Ok((GlommioBuf::own(bytes, &read), filled))

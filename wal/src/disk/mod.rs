@@ -26,6 +26,8 @@ mod running_syncs;
 
 mod side_thread;
 
+mod spare_buffers;
+
 pub(crate) mod sys;
 
 pub(crate) mod write_cache;

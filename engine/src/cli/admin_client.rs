@@ -18,9 +18,8 @@ use crate::admin::api::Error as ErrorBody;
 use crate::config::client::Client;
 use crate::config::{AdminConfig, Config};
 use crate::operations::test_hook::transport::{self, local_address};
-use crate::platform::http_client;
+use crate::platform::http_client::{self, CONNECT_TIMEOUT, ExchangeError};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: u64 = 128 << 20;
 
@@ -206,8 +205,8 @@ pub(super) fn call_json<'a>(
     headers.extend((is_scoped && scope::is_fleet()).then(|| ("x-ankusa-scope", "fleet".into())));
     let (path, body) = (scope::target(path), body.map(Value::to_string));
     let (status, bytes) = match (url, certificate) {
-        (Some(_), _) => send_to_url(&to, method, &path, &headers, body)?,
-        (None, None) => send(&to, method, &path, &headers, body)?,
+        (Some(_), _) => send(&to, method, &path, &headers, body)?,
+        (None, None) => send(&format!("http://{to}"), method, &path, &headers, body)?,
         (None, Some(certificate)) => {
             let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
             let stream = stream.map_err(|error| CallError::Unreachable(to.clone(), error))?;
@@ -245,93 +244,32 @@ pub(super) fn call_json<'a>(
 }
 
 /// Verifies an https server with the system's certificates, or those in `SSL_CERT_FILE`.
-fn send_to_url(
+fn send(
     base: &str,
     method: &str,
     path: &str,
     headers: &[(&str, String)],
     body: Option<String>,
 ) -> Result<(u16, Vec<u8>), CallError> {
-    if let Some(to) = base.strip_prefix("http://") {
-        return send(to, method, path, headers, body);
-    }
-    let exchange = async {
-        let client = http_client::builder(None)?
-            .no_proxy()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(RESPONSE_TIMEOUT)
-            .build()?;
-        let mut request = client.request(method.parse::<http::Method>()?, format!("{base}{path}"));
-        for (name, value) in headers {
-            request = request.header(*name, value);
-        }
-        let (mut response, mut bytes) = (
-            request.body(body.unwrap_or_default()).send().await?,
-            Vec::new(),
-        );
-        while let Some(chunk) = response.chunk().await?
-            && (bytes.len() as u64) < RESPONSE_BYTES_MAX
-        {
-            bytes.extend_from_slice(&chunk);
-        }
-        Ok::<_, Box<dyn std::error::Error>>((response.status().as_u16(), bytes))
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(|error| CallError::Broken(base.into(), error))?;
-    runtime.block_on(exchange).map_err(|error| {
-        let cause = http_client::cause(&*error);
-        match error
-            .downcast_ref::<reqwest::Error>()
-            .is_some_and(reqwest::Error::is_connect)
-        {
-            true if cause.contains("certificate") => CallError::Certificate(base.into(), cause),
-            true => CallError::Unreachable(base.into(), io::Error::other(cause)),
-            false => CallError::Broken(base.into(), io::Error::other(cause)),
-        }
-    })
-}
-
-fn send(
-    to: &str,
-    method: &str,
-    path: &str,
-    headers: &[(&str, String)],
-    body: Option<String>,
-) -> Result<(u16, Vec<u8>), CallError> {
-    let failed = |error: ureq::Error| match error {
-        ureq::Error::Protocol(_) => CallError::Invalid(to.into(), "it is not HTTP"),
-        ureq::Error::Io(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
-            CallError::Unreachable(to.into(), e)
-        }
-        ureq::Error::ConnectionFailed | ureq::Error::Timeout(ureq::Timeout::Connect) => {
-            CallError::Unreachable(to.into(), error.into_io())
-        }
-        _ => CallError::Broken(to.into(), error.into_io()),
-    };
-    let agent = ureq::Agent::config_builder()
-        .proxy(None)
-        .max_redirects(0)
-        .http_status_as_error(false)
-        .timeout_connect(Some(CONNECT_TIMEOUT))
-        .timeout_global(Some(RESPONSE_TIMEOUT))
-        .build()
-        .new_agent();
+    let to = base.strip_prefix("http://").unwrap_or(base).to_owned();
     let mut request = http::Request::builder()
         .method(method)
-        .uri(format!("http://{to}{path}"));
+        .uri(format!("{base}{path}"));
     for (name, value) in headers {
         request = request.header(*name, value);
     }
-    let sent = match body {
-        Some(body) => request.body(body).map(|request| agent.run(request)),
-        None => request.body(()).map(|request| agent.run(request)),
-    };
-    let mut response = sent.map_err(|e| failed(e.into()))?.map_err(failed)?;
-    let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX);
-    let bytes = body.read_to_vec().map_err(failed)?;
-    Ok((response.status().as_u16(), bytes))
+    let request = request
+        .body(body.unwrap_or_default())
+        .map_err(|error| CallError::Broken(to.clone(), io::Error::other(error)))?;
+    let response = http_client::exchange(request, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
+    response.map_err(|error| match error {
+        ExchangeError::Connect(cause) if cause.contains("certificate") => {
+            CallError::Certificate(to, cause)
+        }
+        ExchangeError::Connect(cause) => CallError::Unreachable(to, io::Error::other(cause)),
+        ExchangeError::NotHttp => CallError::Invalid(to, "it is not HTTP"),
+        error => CallError::Broken(to, io::Error::other(error)),
+    })
 }
 
 /// Formats a response for reading: one `key: value` per line, nested values indented, and times as dates.

@@ -1,9 +1,11 @@
-//! The HTTP client of code that runs on Tokio: the pull port and `ankusa listen`.
+//! The HTTP client of the commands, and of other code that does not run on a core.
 
 use std::error::Error;
 use std::time::Duration;
 
 use ankusa_net::client::{PemError, TlsClient};
+
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client that follows no redirects, and trusts `ca` or else the system's certificates. Blocks.
 pub(crate) fn builder(ca: Option<&[u8]>) -> Result<reqwest::ClientBuilder, PemError> {
@@ -13,6 +15,73 @@ pub(crate) fn builder(ca: Option<&[u8]>) -> Result<reqwest::ClientBuilder, PemEr
         .redirect(reqwest::redirect::Policy::none())
         // Shorter than the idle timeout of the pull port.
         .pool_idle_timeout(Duration::from_secs(15)))
+}
+
+/// Sends one request without a proxy, and returns the status and the body. Blocks.
+pub(crate) fn exchange(
+    request: http::Request<String>,
+    timeout: Duration,
+    bytes_max: u64,
+) -> Result<(u16, Vec<u8>), ExchangeError> {
+    let builder = match request.uri().scheme_str() {
+        Some("https") => builder(None)?,
+        // Reading the system's certificates is slow, and a container may have none.
+        _ => reqwest::Client::builder()
+            .tls_certs_only([])
+            .redirect(reqwest::redirect::Policy::none()),
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let result = runtime.block_on(async {
+        let client = builder
+            .no_proxy()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(timeout)
+            .build()?;
+        let mut response = client.execute(request.try_into()?).await?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await? {
+            body.extend_from_slice(&chunk);
+            if body.len() as u64 > bytes_max {
+                return Err(ExchangeError::TooLarge(bytes_max));
+            }
+        }
+        Ok((response.status().as_u16(), body))
+    });
+    // Dropping the runtime would wait for a name lookup that has timed out.
+    runtime.shutdown_background();
+    result
+}
+
+/// Why [`exchange`] has no response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExchangeError {
+    #[error(transparent)]
+    Certificates(#[from] PemError),
+    #[error(transparent)]
+    Runtime(#[from] std::io::Error),
+    #[error("{0}")]
+    Connect(String),
+    #[error("the response is not HTTP")]
+    NotHttp,
+    #[error("{0}")]
+    Broken(String),
+    #[error("the response is larger than {0} bytes")]
+    TooLarge(u64),
+}
+
+impl From<reqwest::Error> for ExchangeError {
+    fn from(error: reqwest::Error) -> ExchangeError {
+        let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+        if error.is_connect() {
+            ExchangeError::Connect(cause(&error))
+        } else if causes.any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_parse)) {
+            ExchangeError::NotHttp
+        } else {
+            ExchangeError::Broken(cause(&error))
+        }
+    }
 }
 
 /// The status and the body, which is null if it is not JSON.

@@ -13,6 +13,7 @@ use super::cache::Fetched;
 use super::fetch::{self, TokenError};
 use crate::config::backfill::private_key;
 use crate::config::sink_auth::ServiceAccount;
+use crate::platform::http_client;
 
 const SCOPE: &str = "https://www.googleapis.com/auth/pubsub";
 const GRANT: &str = "urn%3Aietf%3Aparams%3Aoauth%3Agrant-type%3Ajwt-bearer";
@@ -60,27 +61,26 @@ pub(super) fn from_metadata(audience: Option<&str>, now_s: u64) -> Result<Fetche
     let host =
         std::env::var("GCE_METADATA_HOST").unwrap_or_else(|_| "metadata.google.internal".into());
     let account = format!("http://{host}/computeMetadata/v1/instance/service-accounts/default");
-    let config = ureq::Agent::config_builder()
-        .timeout_global(Some(Duration::from_millis(fetch::TIMEOUT_MS)));
-    let agent = config.proxy(None).max_redirects(0).build().new_agent();
-    let request = match audience {
-        Some(audience) => agent
-            .get(account + "/identity")
-            .query("audience", audience)
-            .query("format", "full"),
-        None => agent.get(account + "/token"),
+    let url = match audience {
+        Some(audience) => {
+            let audience: String = form_urlencoded::byte_serialize(audience.as_bytes()).collect();
+            format!("{account}/identity?audience={audience}&format=full")
+        }
+        None => account + "/token",
     };
-    let response = request.header("metadata-flavor", "Google").call();
-    let body = response.and_then(|r| {
-        r.into_body()
-            .into_with_config()
-            .limit(fetch::RESPONSE_BYTES_MAX)
-            .read_to_string()
-    });
-    let body = body.map_err(|error| TokenError::Unreachable(error.to_string()))?;
+    let request = http::Request::get(url)
+        .header("metadata-flavor", "Google")
+        .body(String::new())
+        .map_err(|error| TokenError::Unreachable(error.to_string()))?;
+    let timeout = Duration::from_millis(fetch::TIMEOUT_MS);
+    let (status, body) = http_client::exchange(request, timeout, fetch::RESPONSE_BYTES_MAX)
+        .map_err(|error| TokenError::Unreachable(error.to_string()))?;
+    if status != 200 {
+        return Err(TokenError::Unreachable(format!("http status: {status}")));
+    }
     match audience {
-        Some(_) => id_token(body.trim(), now_s),
-        None => fetch::parse_response(200, body.as_bytes()),
+        Some(_) => id_token(String::from_utf8_lossy(&body).trim(), now_s),
+        None => fetch::parse_response(status, &body),
     }
 }
 

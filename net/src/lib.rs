@@ -51,6 +51,19 @@ pub mod internal {
         identity.http1_config()
     }
 
+    /// The identity that new connections get.
+    pub fn current_identity(identity: &crate::tls::CurrentIdentity) -> crate::tls::Identity {
+        identity.get()
+    }
+
+    /// Changes the TLS settings of new connections, until the identity is replaced.
+    pub fn edit_server_tls(
+        identity: &crate::tls::CurrentIdentity,
+        edit: impl FnOnce(&mut rustls::ServerConfig),
+    ) {
+        identity.edit(edit);
+    }
+
     /// A response body that needs no allocation and no formatting.
     pub fn short_body<const N: usize>(text: &[u8; N]) -> crate::server::Body {
         crate::server::Body::Inline(crate::server::InlineBody::of(text))

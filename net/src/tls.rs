@@ -82,9 +82,21 @@ impl CurrentIdentity {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = identity;
     }
 
+    pub(crate) fn get(&self) -> Identity {
+        self.0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    pub(crate) fn edit(&self, edit: impl FnOnce(&mut ServerConfig)) {
+        let mut identity = self.get();
+        edit(Arc::make_mut(&mut identity.config));
+        self.replace(identity);
+    }
+
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
-        let identity = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        TlsAcceptor::from(Arc::clone(&identity.config))
+        TlsAcceptor::from(self.get().config)
     }
 
     /// An acceptor for a server that does not speak HTTP/2.
@@ -93,8 +105,7 @@ impl CurrentIdentity {
     }
 
     pub(crate) fn http1_config(&self) -> Arc<ServerConfig> {
-        let identity = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let mut config = ServerConfig::clone(&identity.config);
+        let mut config = Arc::unwrap_or_clone(self.get().config);
         config.alpn_protocols.retain(|name| name != ALPN_HTTP2);
         Arc::new(config)
     }

@@ -46,6 +46,15 @@ impl PemFiles {
         })
     }
 
+    /// The contents of one file that has both the chain and the key.
+    pub(crate) fn combined(paths: &TlsConfig, pem: &str) -> PemFiles {
+        PemFiles {
+            paths: paths.clone(),
+            cert: Zeroizing::new(pem.into()),
+            key: Zeroizing::new(pem.into()),
+        }
+    }
+
     pub(crate) fn parse(&self) -> Result<Identity, CertificateError> {
         Identity::from_pem(&self.cert, &self.key).map_err(|cause| CertificateError::Invalid {
             cert: self.paths.cert.clone(),
@@ -56,10 +65,15 @@ impl PemFiles {
 
     /// When the server certificate expires, in seconds since 1970.
     pub(crate) fn expiry_s(&self) -> Option<u64> {
+        self.validity_s().map(|validity| validity.end)
+    }
+
+    pub(crate) fn validity_s(&self) -> Option<std::ops::Range<u64>> {
         let mut blocks = Pem::iter_from_buffer(&self.cert).map_while(Result::ok);
         let leaf = blocks.find(|block| block.label == "CERTIFICATE")?;
-        let not_after = leaf.parse_x509().ok()?.validity().not_after;
-        not_after.timestamp().try_into().ok()
+        let validity = leaf.parse_x509().ok()?.validity().clone();
+        let start_s = validity.not_before.timestamp().try_into().unwrap_or(0);
+        Some(start_s..validity.not_after.timestamp().try_into().ok()?)
     }
 }
 

@@ -19,6 +19,7 @@ use super::{Config, Secret};
 pub(crate) struct Extensions {
     /// The entries of `backup.signing_key` after the first.
     pub(crate) old_signing_keys: Vec<Secret>,
+    pub(crate) acme: Option<super::acme::Acme>,
     pub(crate) sharing: Sharing,
     pub(crate) access: Arc<AccessConfig>,
     /// `egress.managed_allow`.
@@ -47,6 +48,7 @@ impl Extensions {
         let signing_keys = root.at("backup").secrets("signing_key");
         Extensions {
             old_signing_keys: signing_keys.into_iter().skip(1).collect(),
+            acme: super::acme::Acme::read(root),
             sharing: Sharing::read(root),
             access: AccessConfig::read(&root.at("admin")).into(),
             secrets: SecretsConfig::read(&root.at("secrets")),

@@ -14,6 +14,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Key> + Clone {
     const AREAS: &[&[Key]] = &[
         node::KEYS,
         http::KEYS,
+        super::acme::KEYS,
         super::access::KEYS,
         wal::KEYS,
         dispatch::KEYS,

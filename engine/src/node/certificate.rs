@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use ankusa_net::tls::CurrentIdentity;
 
+use super::acme::{self, AcmeError, Renewal};
 use crate::config::TlsConfig;
+use crate::config::acme::Acme;
 use crate::config::certificate::{CertificateError, PemFiles};
 use crate::platform::metrics::{Metric, Registry};
 
@@ -19,6 +21,7 @@ pub(super) struct Certificate {
     paths: TlsConfig,
     files: PemFiles,
     pub(super) identity: CurrentIdentity,
+    pub(super) renewal: Option<Renewal>,
 }
 
 /// Loads the certificate of the admin or pull port, if it has one, and starts its reload thread.
@@ -41,6 +44,21 @@ impl Certificate {
             paths: paths.clone(),
             identity: files.parse()?.into(),
             files,
+            renewal: None,
+        })
+    }
+
+    /// Like `load`, but the file can be missing or invalid, because the node then orders a certificate.
+    pub(super) fn automatic(paths: &TlsConfig, settings: &Acme) -> Result<Certificate, AcmeError> {
+        let files = match Certificate::load(paths) {
+            Ok(stored) => stored.files,
+            Err(_) => acme::placeholder(settings, paths)?,
+        };
+        Ok(Certificate {
+            paths: paths.clone(),
+            identity: files.parse()?.into(),
+            files,
+            renewal: Some(Renewal::load(settings, paths)),
         })
     }
 
@@ -53,15 +71,21 @@ impl Certificate {
         let mut logged = None;
         let watch = move || loop {
             let error = self.reload(key).err().map(|error| error.to_string());
+            let is_missing = error.is_some() && self.renewal.is_some();
             if error != logged
+                && !is_missing
                 && let Some(error) = &error
             {
                 tracing::warn!("{key}: keeping the previous certificate: {error}");
             }
             logged = error;
+            let validity = self.files.validity_s().filter(|_| !is_missing);
             if let Some(registry) = &registry {
-                let end_s = self.files.expiry_s().unwrap_or(0);
+                let end_s = validity.as_ref().map_or(0, |validity| validity.end);
                 registry.node_set(Metric::IngestCertificateEnd, end_s);
+            }
+            if let Some(renewal) = &mut self.renewal {
+                renewal.check(&self.identity, validity);
             }
             std::thread::sleep(CHECK_INTERVAL);
         };

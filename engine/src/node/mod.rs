@@ -3,6 +3,7 @@
 //!
 //! May import: `admin` and the modules below it.
 
+mod acme;
 mod assemble;
 mod banner;
 pub mod beats;
@@ -233,6 +234,9 @@ pub fn serve(mut config: Config, log: &Log) -> Exit {
         Ok(Some(identity)) => drop(state.services.insert(identity)),
         Ok(None) => {}
         Err(error) => return fail(&format!("admin.tls: {error}")),
+    }
+    if let Some(renewal) = certificate.as_ref().and_then(|c| c.renewal.as_ref()) {
+        state.services.insert(renewal.problem.clone());
     }
     if let Some(Err(error)) = certificate.map(|c| c.watch("http.tls", Some(Arc::clone(&registry))))
     {

@@ -47,6 +47,8 @@ pub(super) enum PortError {
     AlreadyRunning(Box<HomeError>),
     #[error("http.tls: {0}")]
     Certificate(#[from] CertificateError),
+    #[error("http.acme: {0}")]
+    Acme(#[from] super::acme::AcmeError),
     #[error("http.limits: {0}")]
     Limits(#[from] LimitsError),
     #[error(transparent)]
@@ -85,12 +87,11 @@ impl IngestPort {
 
     /// Loads the certificate, if one is configured, and binds the port.
     pub(super) fn bind(config: &Config) -> Result<(IngestPort, Option<Certificate>), PortError> {
-        let certificate = config
-            .http
-            .tls
-            .as_ref()
-            .map(Certificate::load)
-            .transpose()?;
+        let certificate = match (&config.http.tls, &config.extensions().acme) {
+            (Some(paths), Some(acme)) => Some(Certificate::automatic(paths, acme)?),
+            (Some(paths), None) => Some(Certificate::load(paths)?),
+            (None, _) => None,
+        };
         let mut transport = Transport::default();
         transport.tls = certificate.as_ref().map(|c| c.identity.clone());
         transport.trusted_proxies = config.trusted_proxies().collect();

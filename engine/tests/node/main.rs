@@ -6,6 +6,7 @@ mod harness;
 
 mod host_loss;
 mod hostile;
+mod with_pebble;
 
 mod archive;
 mod at_limits;

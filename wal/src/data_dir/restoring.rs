@@ -38,8 +38,8 @@ impl Restoring {
             let entry = entry.map_err(|e| io_error("listing", dir, e))?;
             let name = entry.file_name();
             // Ignore `lost+found` at the root of a file system, the lock file that an earlier command
-            // left, and the event history, which does not depend on the store.
-            if name != "lost+found" && name != LOCK_FILE && name != "history" {
+            // left, and the event history and certificates, which do not depend on the store.
+            if name != "lost+found" && name != LOCK_FILE && name != "history" && name != "acme" {
                 return Err(HomeError::NotEmpty {
                     dir: dir.into(),
                     what: name.to_string_lossy().into_owned(),

@@ -15,8 +15,10 @@ use crate::admin::{self, Admin};
 use crate::config::egress::managed;
 use crate::config::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
 use crate::health::problems::drops::{self, Cause, Dropped};
-use crate::health::problems::{Code, Listed, Problem, Set, Subject};
+use crate::health::problems::{CertificateProblem, Code, Listed, Problem, Set, Subject};
 use crate::health::traffic::Report;
+use crate::platform::metrics::Metric;
+use crate::platform::system::lock;
 use crate::records::quarantine::by_source::Quarantined;
 use crate::shard::mismatches::Mismatch;
 
@@ -45,9 +47,17 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     acknowledged.retain(|_, until_ms| *until_ms > now_ms);
     let mut set = Set::new(view.tenants.clone(), acknowledged);
 
-    set.extend(problems::find(view, inputs.silent_cores, |metric| {
-        registry.total(metric, 0)
-    }));
+    let acme = core.node.services.get::<CertificateProblem>();
+    set.extend(acme.and_then(|problem| lock(&problem.0).clone()));
+    set.extend(problems::find(
+        view,
+        inputs.silent_cores,
+        |metric| match metric {
+            // An automatic certificate can be short-lived, and has no files for the operator to replace.
+            Metric::IngestCertificateEnd if acme.is_some() => 0,
+            _ => registry.total(metric, 0),
+        },
+    ));
     set.extend(restart::problem(view, &config));
     set.extend(host_loss::problems(view));
     set.extend(crate::host_loss::log_trim::problem(core));

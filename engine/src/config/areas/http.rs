@@ -177,10 +177,13 @@ impl HttpConfig {
                 "tenant_path" => Routing::TenantPath,
                 _ => Routing::Path,
             },
-            tls: tls.present().then(|| TlsConfig {
-                cert: tls.text("cert").into(),
-                key: tls.text("key").into(),
-            }),
+            tls: match tls.present() {
+                true => Some(TlsConfig {
+                    cert: tls.text("cert").into(),
+                    key: tls.text("key").into(),
+                }),
+                false => super::acme::tls_files(&r.root()),
+            },
             limits: HttpLimits::read(&r.at("limits")),
         }
     }

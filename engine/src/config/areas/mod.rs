@@ -3,6 +3,7 @@
 //! In a loaded configuration, every field is in range and all rules between keys hold.
 
 pub(crate) mod access;
+pub(crate) mod acme;
 pub(super) mod archive;
 pub(crate) mod backfill;
 mod backup;

@@ -180,6 +180,7 @@ fn merge(old: &Config, mut new: Config, diff: &Diff) -> Config {
         .old_signing_keys
         .clone_from(old_signing_keys);
     new.extensions_mut().sharing.keep_from(old.sharing());
+    new.extensions_mut().acme = old.extensions().acme.clone();
     new.extensions_mut().secrets = old.extensions().secrets.clone();
     new.extensions_mut().traces = old.extensions().traces.clone();
     new.managed.inherit(&old.managed);

@@ -71,6 +71,7 @@ codes! {
     BackupFailed = "backup_failed", Node, Own;
     BackupStale = "backup_stale", Node, Own;
     BackupsOnDataDisk = "backups_on_data_disk", Node, General;
+    AcmeFailing = "acme_failing", Node, General;
     CertificateExpired = "certificate_expired", Node, General;
     CertificateExpiring = "certificate_expiring", Node, General;
     CoreUnavailable = "core_unavailable", Node, General;

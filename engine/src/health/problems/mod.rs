@@ -62,6 +62,10 @@ impl Severity {
     }
 }
 
+/// Why the node cannot get its automatic certificate. The thread that orders it sets this.
+#[derive(Clone, Default)]
+pub(crate) struct CertificateProblem(pub(crate) std::sync::Arc<std::sync::Mutex<Option<Problem>>>);
+
 impl Problem {
     pub(crate) fn new(
         severity: Severity,

@@ -1,0 +1,198 @@
+//! Gets and renews the certificate of the ingest port. Runs on the thread that reloads it.
+
+mod order;
+mod schedule;
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use ankusa_net::tls::CurrentIdentity;
+use ankusa_wal::disk::flush;
+
+use crate::config::TlsConfig;
+use crate::config::acme::Acme;
+use crate::config::certificate::{CertificateError, PemFiles};
+use crate::health::problems::{CertificateProblem, Code, Problem, Severity, Subject};
+use crate::platform::escape;
+use crate::platform::system::{System, lock};
+use schedule::{Schedule, renewal_s};
+
+const SCHEDULE_FILE: &str = "schedule.json";
+const REASON_CHARS_MAX: usize = 500;
+/// The delay after a certificate that was issued in vain. Let's Encrypt issues five per week for the same names.
+const REISSUE_DELAY_S: u64 = 36 * 3600;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AcmeError {
+    #[error(transparent)]
+    Protocol(#[from] instant_acme::Error),
+    #[error("cannot reach the CA: {0}")]
+    Unreachable(String),
+    #[error("the CA is busy or limits this node: {detail}")]
+    Busy { detail: String, retry_at_s: u64 },
+    #[error("cannot use {0}: {1}")]
+    File(PathBuf, io::Error),
+    #[error("http.acme.ca: {0}")]
+    Trust(#[from] ankusa_net::client::PemError),
+    #[error("cannot create a key: {0}")]
+    Key(#[from] rcgen::Error),
+    #[error("cannot sign the challenge: {0}")]
+    Signer(#[from] rustls::Error),
+    #[error("cannot start the ACME client: {0}")]
+    Runtime(io::Error),
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(
+        "the new certificate is already due for renewal, so this host's clock is probably wrong"
+    )]
+    Clock,
+}
+
+impl AcmeError {
+    /// The earliest time for another order.
+    fn retry_at_s(&self, now_s: u64) -> u64 {
+        match self {
+            AcmeError::Protocol(instant_acme::Error::Other(cause)) => cause
+                .downcast_ref::<AcmeError>()
+                .map_or(now_s, |cause| cause.retry_at_s(now_s)),
+            AcmeError::Busy { retry_at_s, .. } => *retry_at_s,
+            AcmeError::Clock | AcmeError::Certificate(_) => now_s + REISSUE_DELAY_S,
+            _ => now_s,
+        }
+    }
+}
+
+/// A self-signed certificate, which the port presents until the CA has issued one.
+pub(super) fn placeholder(settings: &Acme, paths: &TlsConfig) -> Result<PemFiles, AcmeError> {
+    let signed = rcgen::generate_simple_self_signed(settings.domains.clone())?;
+    let pem = signed.cert.pem() + &signed.signing_key.serialize_pem();
+    Ok(PemFiles::combined(paths, &pem))
+}
+
+pub(super) struct Renewal {
+    settings: Acme,
+    paths: TlsConfig,
+    schedule: Schedule,
+    pub(super) problem: CertificateProblem,
+}
+
+impl Renewal {
+    /// Writes nothing, because the node does not hold the data directory yet.
+    pub(super) fn load(settings: &Acme, paths: &TlsConfig) -> Renewal {
+        let request = format!("{} {}", settings.directory, settings.domains.join(" "));
+        let stored = fs::read(paths.cert.with_file_name(SCHEDULE_FILE)).ok();
+        let schedule = stored
+            .and_then(|bytes| serde_json::from_slice::<Schedule>(&bytes).ok())
+            .filter(|schedule| schedule.request == request)
+            .unwrap_or_else(|| Schedule {
+                request,
+                ..Schedule::default()
+            });
+        Renewal {
+            settings: settings.clone(),
+            paths: paths.clone(),
+            schedule,
+            problem: CertificateProblem::default(),
+        }
+    }
+
+    /// Orders a certificate if one is due, and stores it. `validity` is that of the stored one. Blocks.
+    pub(super) fn check(&mut self, identity: &CurrentIdentity, validity: Option<Range<u64>>) {
+        let now_s = System::REAL.wall_ms() / 1000;
+        let is_due = self.schedule.is_due(validity.as_ref(), now_s);
+        *lock(&self.problem.0) = self.failure(validity, now_s).filter(|_| is_due);
+        if !is_due || self.schedule.pause.contains(&now_s) {
+            return;
+        }
+        self.schedule.begin(now_s);
+        match self.save().and_then(|()| self.order(identity, now_s)) {
+            Ok(()) => self.schedule.succeed(),
+            Err(error) => {
+                let reason: String = error.to_string().chars().take(REASON_CHARS_MAX).collect();
+                let reason = escape::text(&reason, &[]);
+                tracing::warn!("http.acme: cannot get a certificate: {reason}");
+                self.schedule.fail(reason, error.retry_at_s(now_s));
+            }
+        }
+        if let Err(error) = self.save() {
+            tracing::warn!("http.acme: {error}");
+        }
+    }
+
+    fn order(&self, identity: &CurrentIdentity, now_s: u64) -> Result<(), AcmeError> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(AcmeError::Runtime)?;
+        let dir = self.paths.cert.with_file_name("");
+        let usual = ankusa_net::internal::current_identity(identity);
+        let ordered = runtime.block_on(order::run(&self.settings, &dir, identity));
+        identity.replace(usual);
+        let pem = zeroize::Zeroizing::new(ordered?);
+        let files = PemFiles::combined(&self.paths, &pem);
+        let issued = files.parse()?;
+        write_private(&self.paths.cert, &pem)?;
+        // A command accepts only the certificate in the file, so the port cannot wait for the next reload.
+        identity.replace(issued);
+        match files.validity_s() {
+            Some(validity) if now_s < renewal_s(&validity) => Ok(()),
+            _ => Err(AcmeError::Clock),
+        }
+    }
+
+    fn save(&self) -> Result<(), AcmeError> {
+        let file = self.paths.cert.with_file_name(SCHEDULE_FILE);
+        write_private(&file, &serde_json::json!(self.schedule).to_string())
+    }
+
+    /// A warning during the first half of the time between renewal and expiry, and otherwise an error.
+    fn failure(&self, validity: Option<Range<u64>>, now_s: u64) -> Option<Problem> {
+        let reason = self.schedule.reason.as_ref()?;
+        let domains = self.settings.domains.join(", ");
+        let time = |seconds: u64| jiff::Timestamp::from_second(seconds as i64).unwrap_or_default();
+        let validity = validity.filter(|_| self.schedule.is_issued);
+        let state = match &validity {
+            Some(validity) => format!(
+                "cannot renew the certificate for {domains}, which is valid until {}",
+                time(validity.end)
+            ),
+            None => format!("has no certificate for {domains}, so providers cannot connect"),
+        };
+        let is_urgent =
+            validity.is_none_or(|validity| now_s >= renewal_s(&validity).midpoint(validity.end));
+        Some(Problem::new(
+            Severity::error_if(is_urgent),
+            Code::AcmeFailing,
+            Subject::Node,
+            format!("The node {state}: {reason}."),
+            format!(
+                "Check that each name's A and AAAA records point to this host, that port 443 reaches the node \
+                 through no proxy that ends TLS, and that the node can reach the CA. It tries again at {}.",
+                time(self.schedule.pause.end)
+            ),
+        ))
+    }
+}
+
+/// Replaces a file atomically and durably. Only this user can read it.
+fn write_private(path: &Path, text: &str) -> Result<(), AcmeError> {
+    let dir = path.with_file_name("");
+    let temporary = path.with_extension("tmp");
+    let write = || {
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        let mut file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&temporary)?;
+        file.write_all(text.as_bytes())?;
+        flush::sync_all(&file)?;
+        fs::rename(&temporary, path)?;
+        flush::sync_all(&File::open(&dir)?)
+    };
+    write().map_err(|error| AcmeError::File(path.into(), error))
+}

@@ -2,7 +2,7 @@
 //!
 //! Owns the keys with their defaults and ranges, the conversion from text to [`Config`], and the
 //! rules derived from it: CPU placement, file descriptor budgets and egress. Loading blocks, so it
-//! never runs on a reactor core. `sink_types` keeps the client of each sink type beside its keys.
+//! never runs on a reactor core.
 //!
 //! May import: `syntax` and the modules below it.
 

@@ -1,19 +1,17 @@
-//! The sink types. Each directory has everything that is specific to one type: its keys, their
-//! validation, its message, its client and its `doctor` check. [`ALL`] lists them.
+//! The sink types. Each directory has the keys of one type, their validation and its message.
+//! [`ALL`] lists them. Their network clients are in `delivery::sinks::clients`.
 //!
 //! `delivery::sinks::broker` drives every [`SinkType`]. The HTTP, file and log sinks have variants of
 //! their own in the released `SinkKind`, so only their registration is here.
 
-mod batch;
 mod google_pubsub;
 mod jetstream;
 mod kafka;
-mod postgres;
+pub(crate) mod postgres;
 pub(crate) mod pull;
-mod rabbitmq;
-mod redis;
-mod server;
-mod slot;
+pub(crate) mod rabbitmq;
+pub(crate) mod redis;
+pub(crate) mod server;
 mod sqs;
 
 use std::fmt::Debug;
@@ -21,14 +19,13 @@ use std::io;
 use std::panic::RefUnwindSafe;
 use std::time::Duration;
 
-use ankusa_intake::internal::{Destination, check_destination};
-use ankusa_intake::producer::{Driver, Message, Producer, SendError};
+use ankusa_intake::internal::Destination;
+use ankusa_intake::producer::{Driver, Message, SendError};
 use ankusa_wal::Envelope;
 use ankusa_wal::host::LocalFuture;
 use aws_lc_rs::digest::{SHA256, digest};
 use futures_util::future::LocalBoxFuture;
 
-pub(crate) use self::server::IoTask;
 use super::broker_sinks::BrokerSinkConfig;
 use super::key::Key;
 use super::sink_auth::SinkAuth;
@@ -225,27 +222,7 @@ impl<'a> Outgoing<'a> {
     }
 }
 
-impl Client for Producer {
-    fn send<'a>(
-        &'a self,
-        message: Message<'a>,
-        timeout: LocalFuture<()>,
-    ) -> LocalBoxFuture<'a, Sent> {
-        Box::pin(async move {
-            Producer::send(self, message, timeout).await?;
-            Ok(Stored::New)
-        })
-    }
-
-    fn check<'a>(
-        &'a self,
-        destination: &'a str,
-    ) -> LocalBoxFuture<'a, Result<Destination, SendError>> {
-        Box::pin(check_destination(self, destination))
-    }
-}
-
-fn header<'a>(message: &'a Message<'_>, name: &str) -> Option<&'a [u8]> {
+pub(crate) fn header<'a>(message: &'a Message<'_>, name: &str) -> Option<&'a [u8]> {
     let found = message.headers.iter().find(|(own, _)| *own == name);
     found.map(|(_, value)| &**value)
 }
@@ -271,7 +248,7 @@ fn identifier(key: &[u8], bytes_max: usize) -> String {
 }
 
 /// The result of a check that found these ways to lose confirmed messages.
-fn found_with_risks(found: String, risks: &[&str]) -> Destination {
+pub(crate) fn found_with_risks(found: String, risks: &[&str]) -> Destination {
     match risks {
         [] => Destination::Found(found),
         _ => Destination::Unknown(risks.join("; ")),
@@ -279,7 +256,7 @@ fn found_with_risks(found: String, risks: &[&str]) -> Destination {
 }
 
 /// The start of a server's error text.
-fn excerpt(text: &str) -> String {
+pub(crate) fn excerpt(text: &str) -> String {
     text.chars().take(300).collect()
 }
 

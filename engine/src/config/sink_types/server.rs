@@ -1,42 +1,30 @@
-//! The URL and TLS settings of a database or broker, and connections to it.
+//! The URL and TLS settings of a database or broker.
 
-use std::io;
-use std::sync::Arc;
-
-use ankusa_intake::producer::SendError;
 use ankusa_net::client::{PemError, TlsClient};
-use ankusa_net::internal::{Checks, tls_with_checks};
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
+use ankusa_net::internal::Checks;
 
 use crate::config::delivery::read_pem_key;
 use crate::config::problem::Fault;
 use crate::config::values::Reader;
 use crate::config::{REDACTED, Secret};
 
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
 /// A URL scheme, its default port, and whether it requires TLS.
 pub(super) type Scheme = (&'static str, u16, bool);
 
 /// All texts are percent-decoded.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Server {
-    host: String,
+pub(crate) struct Server {
+    pub(crate) host: String,
     /// `host:port`.
-    pub(super) address: String,
-    pub(super) user: String,
-    pub(super) password: Option<Secret>,
+    pub(crate) address: String,
+    pub(crate) user: String,
+    pub(crate) password: Option<Secret>,
     /// Without the leading slash.
-    pub(super) path: String,
-    pub(super) uses_tls: bool,
+    pub(crate) path: String,
+    pub(crate) uses_tls: bool,
     /// The contents of `tls.ca`, `tls.cert` and `tls.key`.
-    pub(super) pem: [Option<Secret>; 3],
-    pub(super) checks: Checks,
+    pub(crate) pem: [Option<Secret>; 3],
+    pub(crate) checks: Checks,
 }
 
 impl Server {
@@ -136,65 +124,16 @@ impl Server {
             .collect()
     }
 
-    fn tls_client(&self) -> Result<TlsClient, PemError> {
+    pub(crate) fn tls_client(&self) -> Result<TlsClient, PemError> {
         let [ca, cert, key] = self
             .pem
             .each_ref()
             .map(|pem| pem.as_ref().map(Secret::expose));
         TlsClient::from_pem(ca, cert.zip(key))
     }
-
-    /// An error of the connection.
-    pub(super) fn failed(&self, cause: impl std::fmt::Display) -> SendError {
-        SendError::Connect(super::excerpt(&format!("{}: {cause}", self.address)))
-    }
-
-    /// Starts TLS if it is configured.
-    pub(super) async fn secure(&self, tcp: TcpStream) -> Result<Box<dyn Stream>, SendError> {
-        if !self.uses_tls {
-            return Ok(Box::new(tcp));
-        }
-        match self.handshake(tcp, None).await {
-            Ok(stream) => Ok(Box::new(stream)),
-            Err(error) => Err(self.failed(format!("TLS: {error}"))),
-        }
-    }
-
-    pub(super) async fn handshake(
-        &self,
-        tcp: TcpStream,
-        alpn: Option<&str>,
-    ) -> io::Result<TlsStream<TcpStream>> {
-        let mut config =
-            tls_with_checks(&self.tls_client().map_err(io::Error::other)?, self.checks);
-        config.alpn_protocols.extend(alpn.map(Vec::from));
-        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
-        TlsConnector::from(Arc::new(config))
-            .connect(name, tcp)
-            .await
-    }
 }
 
 /// For a URL that has no parameters.
 pub(super) fn no_query(_: &str, _: &mut Server) -> Result<(), &'static str> {
     Err("parameters after ? are not supported")
-}
-
-/// Runs the I/O of a client library. Dropping it closes the connection, even with requests open.
-pub(crate) struct IoTask(tokio::task::JoinHandle<()>);
-
-impl IoTask {
-    pub(crate) fn spawn(io: impl Future<Output: Send> + Send + 'static) -> IoTask {
-        IoTask(tokio::spawn(async { drop(io.await) }))
-    }
-
-    pub(super) async fn finish(mut self) {
-        drop((&mut self.0).await);
-    }
-}
-
-impl Drop for IoTask {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::aliases::{Address, Aliases};
-use crate::config::sink_types::IoTask;
+use crate::platform::io_task::IoTask;
 
 #[derive(Clone)]
 pub(super) struct Connection {

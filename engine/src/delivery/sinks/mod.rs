@@ -14,6 +14,7 @@ mod answer;
 mod auth;
 mod broker;
 mod broker_clients;
+mod clients;
 mod file;
 mod forbidden;
 mod forward;

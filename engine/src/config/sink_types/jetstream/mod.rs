@@ -1,18 +1,15 @@
 //! `type: jetstream`: one message per hook. The client is in the `intake` crate.
 
-use std::io;
-use std::time::Duration;
+use ankusa_intake::producer::Message;
 
-use ankusa_intake::producer::{Driver, Message, Producer};
-
-use super::{Client, Connector, Outgoing, Registration, SinkType, Transport, has_sibling};
+use super::{Outgoing, Registration, SinkType, Transport, has_sibling};
 use crate::config::broker_sinks::{BrokerSinkConfig, require_address};
 use crate::config::key::Key;
 use crate::config::problem::Fault;
 use crate::config::text::{self, Rule};
 use crate::config::values::Reader;
 use crate::config::{
-    DispatchConfig, JetstreamConfig, Secret, SinkKind, TlsClientConfig, connection, sink_auth,
+    DispatchConfig, JetstreamConfig, Secret, SinkKind, TlsClientConfig, sink_auth,
 };
 
 const NAMES: &[&str] = &["jetstream", "nats"];
@@ -93,14 +90,6 @@ impl SinkType for JetstreamConfig {
 
     fn transport(&self) -> Transport<'_> {
         Transport::Client(self)
-    }
-}
-
-impl Connector for JetstreamConfig {
-    fn client(&self, timeout: Duration) -> io::Result<(Box<dyn Client>, Driver)> {
-        let settings = connection::jetstream(self, "sink", timeout.as_millis() as u64);
-        let (producer, driver) = Producer::jetstream(settings)?;
-        Ok((Box::new(producer), driver))
     }
 }
 

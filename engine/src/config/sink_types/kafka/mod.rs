@@ -1,11 +1,8 @@
 //! `type: kafka`: one record per hook. The client is in the `intake` crate.
 
-use std::io;
-use std::time::Duration;
+use ankusa_intake::producer::Message;
 
-use ankusa_intake::producer::{Driver, Message};
-
-use super::{Client, Connector, Outgoing, Registration, SinkType, Transport};
+use super::{Outgoing, Registration, SinkType, Transport};
 use crate::config::broker_sinks::{BrokerSinkConfig, require_address};
 use crate::config::key::Key;
 use crate::config::values::Reader;
@@ -69,21 +66,5 @@ impl SinkType for KafkaConfig {
 
     fn transport(&self) -> Transport<'_> {
         Transport::Client(self)
-    }
-}
-
-impl Connector for KafkaConfig {
-    #[cfg(feature = "kafka")]
-    fn client(&self, timeout: Duration) -> io::Result<(Box<dyn Client>, Driver)> {
-        use crate::config::connection::{kafka, sasl_extensions};
-        let settings = kafka(self, "sink", timeout.as_millis() as u64);
-        let (producer, driver) =
-            ankusa_intake::producer::Producer::kafka(settings, sasl_extensions(self))?;
-        Ok((Box::new(producer), driver))
-    }
-
-    #[cfg(not(feature = "kafka"))]
-    fn client(&self, _: Duration) -> io::Result<(Box<dyn Client>, Driver)> {
-        Err(io::ErrorKind::Unsupported.into())
     }
 }

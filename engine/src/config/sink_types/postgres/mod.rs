@@ -1,9 +1,6 @@
 //! `type: postgres`: one row per event in an inbox table.
 
-mod check;
-mod client;
 mod hosts;
-mod login;
 mod parameters;
 
 use ankusa_net::internal::Checks;
@@ -41,11 +38,11 @@ pub(super) const TYPE: Registration = Registration {
 };
 
 #[derive(Clone, Debug)]
-struct Postgres {
-    server: Server,
+pub(crate) struct Postgres {
+    pub(crate) server: Server,
     /// The hosts after the first. They differ from it only in their address.
-    others: Vec<Server>,
-    parameters: Parameters,
+    pub(crate) others: Vec<Server>,
+    pub(crate) parameters: Parameters,
 }
 
 fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
@@ -90,7 +87,7 @@ fn read_host(r: &Reader<'_>, url: Option<String>) -> (Server, Parameters) {
 }
 
 impl Postgres {
-    fn servers(&self) -> impl Iterator<Item = &Server> {
+    pub(crate) fn servers(&self) -> impl Iterator<Item = &Server> {
         std::iter::once(&self.server).chain(&self.others)
     }
 }

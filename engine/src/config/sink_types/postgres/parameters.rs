@@ -24,13 +24,13 @@ const IGNORED: &[&str] = &[
 ];
 
 #[derive(Clone, Debug)]
-pub(super) struct Parameters {
-    pub(super) config: Config,
+pub(crate) struct Parameters {
+    pub(crate) config: Config,
     /// TLS is not tried, unless a setting requires it.
-    pub(super) is_plain: bool,
+    pub(crate) is_plain: bool,
     /// TLS starts without a request for it.
-    pub(super) is_direct: bool,
-    pub(super) ignored: Vec<String>,
+    pub(crate) is_direct: bool,
+    pub(crate) ignored: Vec<String>,
 }
 
 /// No text has a value, which may be secret.

@@ -1,8 +1,5 @@
 //! `type: rabbitmq`: persistent, mandatory messages with publisher confirms.
 
-mod client;
-mod frame;
-
 use ankusa_intake::producer::Message;
 
 use super::server::{Server, no_query};
@@ -15,11 +12,10 @@ use crate::config::values::Reader;
 use crate::config::{DispatchConfig, Secret, SinkKind};
 
 const NAMES: &[&str] = &["rabbitmq"];
+pub(crate) const SHORT_BYTES_MAX: usize = 255;
 
 static SHORT: Rule = text::rule("a string of at most 255 bytes", "", |text| {
-    (text.len() <= frame::SHORT_BYTES_MAX)
-        .then_some(())
-        .ok_or("")
+    (text.len() <= SHORT_BYTES_MAX).then_some(()).ok_or("")
 });
 
 #[rustfmt::skip]
@@ -35,14 +31,14 @@ pub(super) const TYPE: Registration = Registration {
 };
 
 #[derive(Clone, Debug)]
-struct RabbitMq {
-    server: Server,
-    exchange_type: Option<String>,
+pub(crate) struct RabbitMq {
+    pub(crate) server: Server,
+    pub(crate) exchange_type: Option<String>,
 }
 
 fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
     let server = Server::read(r, &[("amqp", 5672, false), ("amqps", 5671, true)], no_query);
-    if server.path.len() > frame::SHORT_BYTES_MAX {
+    if server.path.len() > SHORT_BYTES_MAX {
         r.fault(
             "url",
             Fault::Rule("its virtual host is longer than 255 bytes".into()),

@@ -3,6 +3,8 @@
 //! The broker also confirms a message that no queue takes, after returning it. A returned message
 //! therefore stays failed. Heartbeats are off: TCP keepalive detects a dead host, and an idle connection is closed.
 
+mod frame;
+
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::sync::Arc;
@@ -14,12 +16,12 @@ use bytes::{Buf, Bytes};
 use futures_util::future::try_join;
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
 
-use super::RabbitMq;
-use super::frame::{self, Method, field, long, short};
+use self::frame::{Method, field, long, short};
+use super::batch::{Protocol, Results};
+use super::slot::Slot;
+use super::stream::Stream;
 use crate::config::Secret;
-use crate::config::sink_types::batch::{Protocol, Results};
-use crate::config::sink_types::server::Stream;
-use crate::config::sink_types::slot::Slot;
+use crate::config::sink_types::rabbitmq::RabbitMq;
 use crate::config::sink_types::{Failure, Sent, Stored, header};
 
 /// Content type, headers, delivery mode and message ID.
@@ -41,7 +43,7 @@ enum AmqpError {
     ChannelClosed(String),
 }
 
-pub(in crate::config::sink_types) struct Connection {
+pub(super) struct Connection {
     reader: BufReader<ReadHalf<Box<dyn Stream>>>,
     writer: WriteHalf<Box<dyn Stream>>,
     frame_bytes: usize,

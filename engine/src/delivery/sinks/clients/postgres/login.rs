@@ -17,9 +17,9 @@ use tokio_postgres::{Client, Connection};
 use x509_parser::oid_registry as oid;
 
 use super::Postgres;
-use super::client::describe;
+use super::describe;
 use crate::config::sink_types::server::Server;
-use crate::config::sink_types::slot::Slot;
+use crate::delivery::sinks::clients::slot::Slot;
 
 impl Postgres {
     pub(super) async fn log_in(

@@ -5,7 +5,7 @@ use ankusa_intake::producer::SendError;
 use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 
-use super::client::describe;
+use super::describe;
 use crate::config::sink_types::found_with_risks;
 
 /// An SQL condition on the table `t` and the server `s`, and its description.

@@ -15,7 +15,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::sleep;
 
-use super::server::Server;
+use crate::config::sink_types::server::Server;
 use crate::platform::system::lock;
 
 /// A host that acknowledges no packet for this long is considered dead.

@@ -4,6 +4,9 @@
 //! A commit whose wait for a synchronous standby was interrupted is visible, but not replicated. The
 //! retry finds its rows and writes no WAL, so it would not wait. It therefore writes a logical message.
 
+mod check;
+mod login;
+
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::error::Error as _;
@@ -18,11 +21,12 @@ use futures_util::future::join3;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Error, SimpleQueryMessage};
 
-use super::Postgres;
-use crate::config::sink_types::batch::{Protocol, Results};
-use crate::config::sink_types::server::{IoTask, Server};
-use crate::config::sink_types::slot::Slot;
+use super::batch::{Protocol, Results};
+use super::slot::Slot;
+use crate::config::sink_types::postgres::Postgres;
+use crate::config::sink_types::server::Server;
 use crate::config::sink_types::{Failure, Stored, excerpt, header};
+use crate::platform::io_task::IoTask;
 
 /// The headers that fill the text parameters of the insert.
 const TEXTS: [&str; 6] = [
@@ -40,7 +44,7 @@ const WRITE_WAL_AND_COMMIT: &str =
 /// A message and its position in the batch.
 type Row<'a> = (usize, &'a Message<'static>);
 
-pub(in crate::config::sink_types) struct Connection {
+pub(super) struct Connection {
     client: Client,
     server: Server,
     begin: String,
@@ -135,7 +139,7 @@ impl Protocol for Postgres {
             .transact(&[], "COMMIT")
             .await
             .map_err(|error| connection.of_table(&error))?;
-        super::check::table(&connection.client, &quote(table)).await
+        self::check::table(&connection.client, &quote(table)).await
     }
 
     async fn close(connection: Connection) {

@@ -8,7 +8,8 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-pub(super) const SHORT_BYTES_MAX: usize = 255;
+pub(super) use crate::config::sink_types::rabbitmq::SHORT_BYTES_MAX;
+
 /// The largest frame that this client sends or accepts, including [`OVERHEAD`].
 pub(super) const BYTES_MAX: usize = 128 << 10;
 pub(super) const OVERHEAD: usize = 8;

@@ -6,17 +6,14 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use futures_channel::{mpsc, oneshot};
 use futures_util::{FutureExt, StreamExt};
 
 use crate::log::{AskError, Chunk, Replay};
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+pub(crate) use ankusa_net::internal::lock;
 
 /// A future that resolves to the result of a request to the log.
 ///

@@ -14,10 +14,11 @@ use std::future::poll_fn;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::rc::Rc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use ankusa_ring::lock;
 use atomic_waker::AtomicWaker;
 
 /// Number of lookup threads. An unreachable name server blocks a thread for many seconds.
@@ -128,10 +129,6 @@ fn answer_lookups(names: &Mutex<Receiver<Arc<str>>>, asked: &Asked, look_up: Loo
             lookup.waker.wake();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 type Answer = Result<Rc<[IpAddr]>, ResolveError>;

@@ -30,6 +30,7 @@ pub use server as http1;
 /// change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use ankusa_ring::lock;
     pub use hyper::body::{Body, Bytes, Frame, SizeHint};
 
     pub use crate::client::request::{FixedHeaders, Headers, Request, RequestLine};

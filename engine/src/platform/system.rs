@@ -12,6 +12,8 @@ use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::Host;
 use ankusa_wal::host::LocalFuture;
 
+pub(crate) use ankusa_ring::lock;
+
 /// The shortest and the longest pause of a simulated wait.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_micros(500), Duration::from_millis(200)];
 
@@ -201,11 +203,6 @@ fn poll<T>(
 
 fn poll_forever<T>(simulator: &dyn Simulator, result: impl FnMut() -> Option<T>) -> T {
     poll(simulator, Duration::MAX, result).unwrap_or_else(|| unreachable!("there is no timeout"))
-}
-
-/// Locks a mutex that no thread holds while it waits.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Ends the wait of a thread early.

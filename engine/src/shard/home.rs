@@ -4,7 +4,7 @@
 //! Invariants: there is one writer at a time, and a change is durable when its call completes. The async
 //! methods never block their caller, which may be a shard core.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use ankusa_intake::{Answering, AskError, question};
 use ankusa_recovery::Stamp;
@@ -13,6 +13,7 @@ use ankusa_wal::data_dir::{GaveUp, Home, HomeError, STORE_FORMAT, StoreFacts};
 
 use crate::commit::rows::{RowError, Upgrade};
 use crate::platform::system::System;
+use crate::platform::system::lock;
 
 /// A shared handle to the data directory and its metadata. The directory stays locked until the last clone is
 /// dropped.
@@ -27,10 +28,6 @@ pub struct HomeKeeper {
 // The only state behind `system` is that of a simulation.
 impl std::panic::UnwindSafe for HomeKeeper {}
 impl std::panic::RefUnwindSafe for HomeKeeper {}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl HomeKeeper {
     /// Takes ownership of the data directory.

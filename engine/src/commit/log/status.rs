@@ -2,12 +2,13 @@
 //!
 //! Written by the core that monitors the log and read by every core. Not on the request path.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ankusa_intake::Readiness;
 
 use crate::commit::dual::{BreakerState, NodeLog};
+use crate::platform::system::lock;
 
 /// The progress of startup recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,10 +48,6 @@ impl Default for Status {
             topic: Mutex::default(),
         }
     }
-}
-
-fn lock(text: &Mutex<Option<String>>) -> MutexGuard<'_, Option<String>> {
-    text.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Status {

@@ -18,6 +18,7 @@ use crate::config::SinkConfig;
 use crate::cores::Core;
 use crate::ingest::quarantine::Entry;
 use crate::jobs::redrive::Wanted;
+use crate::routing::yield_if_due;
 use crate::shard::Shard;
 
 /// Rows that are examined without a yield.
@@ -157,10 +158,4 @@ fn has_source(wanted: &Wanted, source: &[u8]) -> bool {
 fn entry<'a>(tenants: &'a mut Tenants, tenant: &[u8]) -> &'a mut Tenant {
     let tenant = String::from_utf8_lossy(tenant).into_owned();
     tenants.entry(tenant).or_default()
-}
-
-async fn yield_if_due(host: &dyn Host) {
-    if host.must_yield() {
-        host.yield_now().await;
-    }
 }

@@ -8,7 +8,7 @@
 use ankusa_wal::{HookId, Host};
 
 use super::mint::is_current_format;
-use super::screen::yield_if_due;
+use crate::routing::yield_if_due;
 
 /// Bytes read between two chances to yield.
 const SLICE_BYTES: usize = 256 * 1024;
@@ -23,7 +23,7 @@ pub(super) async fn of(host: &dyn Host, body: &[u8]) -> u32 {
     let mut crc = flate2::Crc::new();
     for (index, slice) in body.chunks(SLICE_BYTES).enumerate() {
         if index > 0 {
-            yield_if_due(Some(host)).await;
+            yield_if_due(host).await;
         }
         crc.update(slice);
     }

@@ -11,6 +11,7 @@ use super::sources::Source;
 use super::verify::{Reason, Verified, custom, is_ssl_check, slack_challenge};
 use super::{answers, handshake};
 use crate::config::{OnVerifyFailure, VerifyConfig};
+use crate::routing::yield_if_due;
 use crate::syntax::Lookup;
 
 /// Bodies up to this size are verified without yielding.
@@ -175,19 +176,16 @@ impl Source {
         } else if !check.is_decided() {
             for chunk in request.body.chunks(check.chunk_bytes()) {
                 check.update(chunk);
-                yield_if_due(host).await;
+                if let Some(host) = host {
+                    yield_if_due(host).await;
+                }
             }
         }
         while check.step() {
-            yield_if_due(host).await;
+            if let Some(host) = host {
+                yield_if_due(host).await;
+            }
         }
         check.finish()
-    }
-}
-
-/// Lets other tasks run if this one has used up its time slice.
-pub(super) async fn yield_if_due(host: Option<&dyn Host>) {
-    if let Some(host) = host.filter(|host| host.must_yield()) {
-        host.yield_now().await;
     }
 }

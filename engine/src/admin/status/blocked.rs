@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::sinks::{Name, SinkRow, yield_if_due};
+use super::sinks::{Name, SinkRow};
 use crate::admin::api::TenantAtQuota;
 use crate::cores::Core;
 use crate::jobs::redrive::{ReplayState, job, parts};
+use crate::routing::yield_if_due;
 
 /// The tenants of the `active` sinks that have no room for another hook of their average size.
 pub(super) async fn tenants(core: &Core, active: &[(Name, SinkRow)]) -> Vec<TenantAtQuota> {

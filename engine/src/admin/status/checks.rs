@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use ankusa_wal::Host;
 
-use super::sinks::yield_if_due;
 use super::{
     acknowledged, backfill, capacity, filters, fleet, history, host_loss, loss, mismatches,
     problems, quarantine, restart, risk, traffic,
@@ -20,6 +19,7 @@ use crate::health::traffic::Report;
 use crate::platform::metrics::Metric;
 use crate::platform::system::lock;
 use crate::records::quarantine::by_source::Quarantined;
+use crate::routing::yield_if_due;
 use crate::shard::mismatches::Mismatch;
 
 /// What the checks need from the cores, apart from the status view.

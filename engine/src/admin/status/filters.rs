@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ankusa_wal::Host;
 
-use super::sinks::yield_if_due;
 use crate::config::resolved::SourceOptions;
 use crate::config::routing::SinkRouting;
 use crate::config::{Config, full_name, name_options};
 use crate::health::problems::{Code, Problem, Set, Subject};
+use crate::routing::yield_if_due;
 
 /// A filter that matches nothing is reported after this many hooks. One that selects a tenth of the
 /// hooks gets this far in 0.5 % of cases.

@@ -11,6 +11,7 @@ use crate::admin::api::{MissedReplies, Queue, SinkStatus};
 use crate::admin::sources::{SinkLoad, type_name};
 use crate::config::Config;
 use crate::cores::Core;
+use crate::routing::yield_if_due;
 use crate::shard::Shard;
 
 /// The most sinks in a response.
@@ -202,10 +203,4 @@ pub(super) async fn by_tenant(host: &dyn Host, active: &[(Name, SinkRow)]) -> su
         yield_if_due(host).await;
     }
     counts
-}
-
-pub(super) async fn yield_if_due(host: &dyn Host) {
-    if host.must_yield() {
-        host.yield_now().await;
-    }
 }

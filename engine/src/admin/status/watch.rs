@@ -102,7 +102,7 @@ async fn run(admin: Rc<Admin>) {
             if listed.problem.code != Code::NotificationFailing {
                 current.insert(listed.problem.id(), notice(&status.instance, listed));
             }
-            super::sinks::yield_if_due(&*core.host).await;
+            crate::routing::yield_if_due(&*core.host).await;
         }
         watch.notifier.observe(core, &current);
     }

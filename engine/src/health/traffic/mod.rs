@@ -24,6 +24,7 @@ use crate::platform::metrics::added::{
     AddedMetric, RefusalCause, SourceRefusal, TENANT_SERIES_MAX,
 };
 use crate::platform::system::lock;
+use crate::routing::yield_if_due;
 pub(crate) use history::{Finding, WINDOW_MS};
 use history::{History, UnknownPaths};
 pub(crate) use silence::Silent;
@@ -125,7 +126,7 @@ impl TrafficMonitor {
                 self.watches.borrow_mut().record_hook(&name, wall_ms);
             }
             histories.entry(name).or_default().record(now_ms, &delta);
-            self.yield_if_due().await;
+            yield_if_due(&*self.core.host).await;
         }
         let (mut obsolete, mut ordered) = (Vec::new(), BTreeSet::new());
         for (name, history) in histories.iter_mut() {
@@ -153,7 +154,7 @@ impl TrafficMonitor {
                     findings,
                 });
             }
-            self.yield_if_due().await;
+            yield_if_due(&*self.core.host).await;
         }
         *lock(&core.node.recent_sources) = ordered;
         for name in &obsolete {
@@ -180,7 +181,7 @@ impl TrafficMonitor {
         let mut windows = Vec::new();
         for (name, history) in self.histories.lock().await.iter() {
             windows.push((name.clone(), history.window()));
-            self.yield_if_due().await;
+            yield_if_due(&*self.core.host).await;
         }
         windows.retain(|(_, counts)| counts.requests() > 0);
         windows
@@ -202,7 +203,7 @@ impl TrafficMonitor {
             }
             for (name, delta) in batch.sources {
                 deltas.entry(name).or_default().merge(&delta);
-                self.yield_if_due().await;
+                yield_if_due(&*self.core.host).await;
             }
         }
         deltas
@@ -299,12 +300,6 @@ impl TrafficMonitor {
         if batch.bytes() > 0 {
             // The store reports its own faults, and the next round repeats the write.
             let _ = home.commit.write_rows(batch).await;
-        }
-    }
-
-    async fn yield_if_due(&self) {
-        if self.core.host.must_yield() {
-            self.core.host.yield_now().await;
         }
     }
 }

@@ -281,7 +281,7 @@ impl<D: Disk> Ingest<D> {
         let query = source.endpoint.query_as_body(request);
         let mut key = plan
             .extract(headers, query.as_deref().unwrap_or(&request.body), || {
-                self.yield_if_due()
+                crate::routing::yield_if_due(&*self.host)
             })
             .await;
         if head.method() != b"POST" {
@@ -321,13 +321,6 @@ impl<D: Disk> Ingest<D> {
             key,
             hash: KeyHash(hash),
             ttl_s,
-        }
-    }
-
-    /// Yields if this task has used up its time slice.
-    pub(super) async fn yield_if_due(&self) {
-        if self.host.must_yield() {
-            self.host.yield_now().await;
         }
     }
 }

@@ -30,7 +30,7 @@ impl<D: Disk> Ingest<D> {
             previous
                 .key
                 .extract(headers, hook.single().unwrap_or(&hook.request.body), || {
-                    self.yield_if_due()
+                    crate::routing::yield_if_due(&*self.host)
                 });
         let dedupe = key.await.ok().map(|key| self.hashed(&hook.source, key, 0));
         if let Some(dedupe) = dedupe.filter(|old| claim.is_none_or(|claim| claim.key != old.hash)) {

@@ -21,7 +21,8 @@ use crate::config::scheme::{Proof, Scheme, SchemeKeys};
 use crate::config::{CustomVerify, HmacHash, Secret, SignatureEncoding};
 use crate::ingest::endpoint::Endpoint;
 use crate::ingest::fields::{Fields, Text, replace, scalar, split};
-use crate::ingest::screen::{Failure, yield_if_due};
+use crate::ingest::screen::Failure;
+use crate::routing::yield_if_due;
 use crate::syntax::template::{Field, Part, listed_headers};
 use crate::syntax::{JsonScan, PublicKey, Scalar, ScanStep, document};
 
@@ -57,7 +58,9 @@ pub(in crate::ingest) async fn verify(
     // An empty array proves nothing.
     let mut result = Err(Reason::MissingSignature.into());
     for element in elements.into_iter().flatten() {
-        yield_if_due(host).await;
+        if let Some(host) = host {
+            yield_if_due(host).await;
+        }
         result = Ok(scope(Some(element)).verify().await?);
     }
     result
@@ -199,7 +202,11 @@ impl<'a> Scope<'a> {
         };
         loop {
             match scan.scan_step(self.fields.body) {
-                ScanStep::Pending => yield_if_due(self.host).await,
+                ScanStep::Pending => {
+                    if let Some(host) = self.host {
+                        yield_if_due(host).await;
+                    }
+                }
                 ScanStep::Found(Scalar::Short(text)) => return Ok(text.into()),
                 _ => return Err(Reason::MissingSignature),
             }
@@ -370,7 +377,9 @@ impl<'a> Scope<'a> {
 
     async fn feed(&self, message: &[Text<'_>], mut update: impl FnMut(&[u8])) {
         for slice in message.iter().flat_map(|piece| piece.chunks(SLICE_BYTES)) {
-            yield_if_due(self.host).await;
+            if let Some(host) = self.host {
+                yield_if_due(host).await;
+            }
             update(slice);
         }
     }

@@ -16,7 +16,8 @@ use crate::ingest::Fetch;
 use crate::ingest::endpoint::Endpoint;
 use crate::ingest::fields::{Fields, replace, scalar};
 use crate::ingest::refusals::LOG_INTERVAL;
-use crate::ingest::screen::{Failure, yield_if_due};
+use crate::ingest::screen::Failure;
+use crate::routing::yield_if_due;
 use crate::syntax::jwks::SigningKey;
 use crate::syntax::{Lookup, decode_base64};
 
@@ -50,7 +51,9 @@ pub(super) async fn verify(
     if let Some(name) = &config.body_hash_claim {
         let mut hash = digest::Context::new(&digest::SHA256);
         for slice in fields.body.chunks(SLICE_BYTES) {
-            yield_if_due(host).await;
+            if let Some(host) = host {
+                yield_if_due(host).await;
+            }
             hash.update(slice);
         }
         let given = claims[name].as_str().unwrap_or_default().as_bytes();

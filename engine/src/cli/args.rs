@@ -160,9 +160,9 @@ fn recover_from(text: &str) -> Result<ankusa_recovery::Start, InvalidArgument> {
 // matches it exhaustively keeps compiling.
 #[derive(Debug, Subcommand)]
 pub(super) enum OperatorCommand {
-    /// Write a first configuration to ./ankusa.yml; --config names another file
+    /// Write a first configuration to ./ankusa.yml, or set up the installed service
     #[command(display_order = 0)]
-    Init(super::init::InitArgs),
+    Init(Box<super::init::InitArgs>),
     /// Show the health, backlog and latency of the running node; exits with code 1 if unhealthy
     #[command(display_order = 0)]
     Status(super::operator::status::StatusArgs),
@@ -179,7 +179,7 @@ pub(super) enum OperatorCommand {
     /// Pause, resume or retry a sink, or test its filter and transform
     #[command(subcommand, display_order = 3)]
     Sink(SinkCommand),
-    /// List, show, apply or delete sources
+    /// Add, list, show, apply or delete sources
     #[command(subcommand)]
     Source(super::operator::source::SourceCommand),
     /// List, release or purge hooks that failed verification

@@ -4,10 +4,12 @@
 //! result. `print-config` prints problems to standard error, except with `--json`. Runs offline.
 
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, arg, value_parser};
 
+use crate::config::certificate::{CertificateError, PemFiles};
 use crate::config::descriptors;
 use crate::config::{self, Env, Place, Warning};
 use crate::platform::exit::Exit;
@@ -71,6 +73,14 @@ pub(super) fn placement_warnings(config: &config::Config) -> Vec<Warning> {
         .collect()
 }
 
+/// Whether this is the node's user, and may not read the TLS files. A missing file may still appear.
+fn is_denied_tls(config: &config::Config) -> bool {
+    let files = config.http.tls.as_ref().map(PemFiles::read);
+    let dir = config.node.data_dir.metadata();
+    matches!(files, Some(Err(CertificateError::Read(_, error))) if error.kind() == io::ErrorKind::PermissionDenied)
+        && dir.is_ok_and(|dir| dir.uid() == rustix::process::geteuid().as_raw())
+}
+
 /// Checks a file, or the try-out configuration without one. With `strict`, a warning fails the check.
 pub(super) fn check(
     file: Option<&Path>,
@@ -94,9 +104,9 @@ pub(super) fn check(
         }));
         loaded
     });
-    let passes = loaded
-        .as_ref()
-        .is_ok_and(|loaded| !strict || loaded.warnings.is_empty());
+    let passes = loaded.as_ref().is_ok_and(|loaded| {
+        loaded.warnings.is_empty() || !(strict || is_denied_tls(&loaded.config))
+    });
     match loaded {
         Ok(loaded) if json => {
             let mut summary = loaded.summary_json();
@@ -120,10 +130,10 @@ pub(super) fn check(
                     "note: without fleet.shared, no other node notices the loss of this one; its hooks wait until you replace or rescue it"
                 )?;
             }
-            let verdict = if passes {
-                "ok"
-            } else {
-                "failed: --strict allows no warnings"
+            let verdict = match (passes, strict) {
+                (true, _) => "ok",
+                (false, true) => "failed: --strict allows no warnings",
+                (false, false) => "failed: the node cannot read its TLS files",
             };
             writeln!(out, "{verdict}")?;
         }

@@ -16,7 +16,7 @@ use crate::platform::exit::Exit;
 const ID: &str = "env-file";
 
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub(super) enum Error {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -53,7 +53,7 @@ pub(super) fn apply(matches: &ArgMatches, args: &[OsString]) -> Option<Exit> {
     Some(Exit::Config)
 }
 
-fn read(file: &Path) -> Result<BTreeMap<String, String>, Error> {
+pub(super) fn read(file: &Path) -> Result<BTreeMap<String, String>, Error> {
     let mut bytes = Vec::new();
     match file == Path::new("-") {
         true => io::stdin().take(BYTES_MAX + 1).read_to_end(&mut bytes)?,
@@ -64,14 +64,21 @@ fn read(file: &Path) -> Result<BTreeMap<String, String>, Error> {
     Ok(parse(&bytes)?.into_iter().collect())
 }
 
-/// Returns only if it fails. The option is left out, because a pipe cannot be read twice.
-fn exec(args: &[OsString], variables: BTreeMap<String, String>) -> io::Error {
+/// Runs this program again with more variables. Returns only if it fails.
+pub(super) fn exec(args: &[OsString], variables: BTreeMap<String, String>) -> io::Error {
     let mut command = match std::env::current_exe() {
         Ok(program) => Command::new(program),
         Err(error) => return error,
     };
-    let mut args = args.iter();
-    command.arg0(args.next().cloned().unwrap_or_default());
+    command
+        .arg0(args.first().cloned().unwrap_or_default())
+        .envs(variables);
+    exec_command(command, args)
+}
+
+/// Appends this program's arguments. The option is left out, because a pipe cannot be read twice.
+pub(super) fn exec_command(mut command: Command, args: &[OsString]) -> io::Error {
+    let mut args = args.iter().skip(1);
     while let Some(arg) = args.next() {
         if arg == "--env-file" {
             args.next();
@@ -79,5 +86,5 @@ fn exec(args: &[OsString], variables: BTreeMap<String, String>) -> io::Error {
             command.arg(arg);
         }
     }
-    command.envs(variables).exec()
+    command.exec()
 }

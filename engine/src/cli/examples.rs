@@ -4,6 +4,8 @@ use clap::Command;
 
 const EXAMPLES: &[&str] = &[
     "init --provider stripe --to http://127.0.0.1:8080/hooks --sign-as provider",
+    "init --system --domain hooks.example.com --provider stripe --dual s3://hooks/prod --notify",
+    "source add code --provider github --to http://127.0.0.1:8080/github",
     "serve --config ankusa.yml",
     "status",
     "status --only node",

@@ -1,43 +1,62 @@
-//! `init`: writes a first configuration for one provider. It never replaces a file.
+//! `init`: writes a first configuration for one provider. It never replaces a file that the user has edited.
 
+pub(super) mod add;
+mod changes;
 mod dual;
+mod edit;
 mod file;
 mod handler;
 mod request;
+mod secrets;
+mod system;
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 
-use crate::config::{ConfigError, FILE_VARIABLE, providers, shell_word};
+use self::changes::{Access, Changes};
+use super::admin_client::CallError;
+use crate::config::{
+    Config, ConfigError, DEFAULT_FILE, FILE_VARIABLE, Routing, providers, shell_word,
+};
+use crate::operations::test_hook::transport::local_address;
 use crate::platform::exit::Exit;
 
-/// The extensions of the generated secrets.
-const SINK_SECRET: &str = "sink-secret";
-const SIGNING_KEY: &str = "signing-key";
+/// The largest payload of any preset, which is GitHub's.
+const BODY_MIB_MAX: u64 = 25;
+/// Such a body with its headers.
+const HOOK_MIB_MAX: u64 = BODY_MIB_MAX + 1;
 
 #[derive(Debug, Args)]
 pub struct InitArgs {
+    #[command(flatten)]
+    options: SourceArgs,
+    /// The name of the source, which is part of its URL [default: the provider's name]
+    #[arg(long, value_parser = super::args::name)]
+    source: Option<String>,
+    /// Send problems to this incoming webhook of Slack or a compatible chat. Without a value, it comes from $NOTIFY_URL or a prompt
+    #[arg(long, value_name = "URL")]
+    notify: Option<Option<String>>,
+    #[command(flatten)]
+    system: system::SystemArgs,
+    #[command(flatten)]
+    dual: dual::DualArgs,
+}
+
+#[derive(Debug, Args)]
+struct SourceArgs {
     /// The sender of the hooks
     #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(providers::NAMES.iter().copied()))]
     #[arg(default_value = "standard_webhooks")]
     provider: String,
-    /// The URL of your application, a postgres:// URL, or `pull` for `ankusa listen` [default: append to the file delivered.ndjson]
+    /// The URL of your application, a postgres:// URL, or `pull` for `ankusa listen` [default: append to a file in the node's directory]
     #[arg(long, value_name = "URL", value_parser = destination)]
     to: Option<Destination>,
     /// Sign deliveries as the provider does, with its secret, so that your handler needs no change
     #[arg(long, value_name = "SCHEME", value_parser = ["provider"], requires = "to")]
     sign_as: Option<String>,
-    /// The name of the source, which is part of its URL [default: the provider's name]
-    #[arg(long, value_parser = super::args::name)]
-    source: Option<String>,
-    #[command(flatten)]
-    dual: dual::DualArgs,
 }
 
 #[derive(Clone, Debug)]
@@ -48,7 +67,11 @@ enum Destination {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum InitError {
+pub(super) enum InitError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("cannot read {0}: {1}")]
+    Read(PathBuf, io::Error),
     #[error("{0} exists already, so nothing was written. Name another file with --config")]
     Exists(PathBuf),
     #[error("cannot write {0}: {1}")]
@@ -59,10 +82,52 @@ enum InitError {
     Random,
     #[error("--sign-as needs a provider with a shared secret, and an HTTP URL or `pull` in --to")]
     SignAs,
+    #[error("nothing was changed, because the configuration would be invalid:\n{0}")]
+    Invalid(Box<ConfigError>),
+    #[error("the URL of --notify is invalid: {0}")]
+    Notify(&'static str),
     #[error(
-        "nothing was written, because the options of --dual give an invalid configuration:\n{0}"
+        "{0} is not set. Enter it at the prompt on a terminal, or pass it with --env-file or sudo --preserve-env"
     )]
-    Dual(Box<ConfigError>),
+    Missing(String),
+    #[error("{0} has another value than the one given, so nothing was changed. Remove one of them")]
+    OtherValue(PathBuf),
+    #[error(
+        "--system needs systemd and the installed package. Run it with sudo, and without --config"
+    )]
+    NoService,
+    #[error(
+        "with --system, --dual needs a bucket, because the service can write only to its data directory"
+    )]
+    Directory,
+    #[error(
+        "{DEFAULT_FILE} is edited or in use, so nothing was changed. Add a provider with `ankusa source add`, or move the file away to start again"
+    )]
+    Configured,
+    #[error(
+        "cannot listen on port {0}: {1}. Nothing was changed. Stop the program that `sudo ss -ltnp sport = {0}` shows; to run behind a web server, omit --domain"
+    )]
+    Port(u16, io::Error),
+    #[error("nothing was changed, because a check as the service user failed:\n{0}")]
+    Check(String),
+    #[error(
+        "the files are written, but the service is not ready. `sudo journalctl -u ankusa` shows the cause"
+    )]
+    Start,
+    #[error("{0}\nThe service keeps running. If an option was wrong, run init again.")]
+    Certificate(String),
+    #[error(
+        "run this command on the node's host, with the node's file in --config. Without a file, use `ankusa source apply`"
+    )]
+    NoFile,
+    #[error("the source {0} exists already; choose another name")]
+    SourceExists(String),
+    #[error(
+        "cannot add to `{0}` as the file has it. Write each of its entries on its own line, without braces around them"
+    )]
+    Layout(&'static str),
+    #[error("nothing was changed: {0}")]
+    Node(CallError),
 }
 
 fn destination(text: &str) -> Result<Destination, &'static str> {
@@ -75,7 +140,30 @@ fn destination(text: &str) -> Result<Destination, &'static str> {
 
 impl InitArgs {
     fn source(&self) -> &str {
-        self.source.as_deref().unwrap_or(&self.provider)
+        self.source.as_deref().unwrap_or(&self.options.provider)
+    }
+
+    /// Whether the sizes must fit every preset, even on a small volume or a broker.
+    fn needs_full_sizes(&self) -> bool {
+        self.system.system || self.options.has_large_bodies()
+    }
+
+    /// `intake.max_record_bytes`, unless it keeps its default.
+    fn record_bytes(&self) -> Option<u64> {
+        (self.needs_full_sizes() || !self.dual.has_broker()).then_some(HOOK_MIB_MAX << 20)
+    }
+}
+
+impl SourceArgs {
+    fn handler_url(&self) -> Option<&str> {
+        match &self.to {
+            Some(Destination::Http(handler)) => Some(&handler.url),
+            _ => None,
+        }
+    }
+
+    fn has_shared_secret(&self) -> bool {
+        self.variables().any(|(key, _)| key == "secret")
     }
 
     fn is_signed(&self) -> bool {
@@ -90,150 +178,110 @@ impl InitArgs {
         self.provider == "github"
     }
 
-    /// `intake.max_record_bytes`, if its default is too small.
-    fn record_bytes(&self) -> Option<u64> {
-        self.has_large_bodies().then_some(26 << 20)
-    }
-
     /// The source keys that the preset needs, each with its environment variable.
     fn variables(&self) -> impl Iterator<Item = (&'static str, String)> {
         let keys = providers::parameters(&self.provider).into_iter();
         keys.map(|key| (key, format!("{}_{key}", self.provider).to_uppercase()))
+    }
+
+    /// What the consumer must know.
+    fn notes(&self) -> String {
+        let mut notes = String::new();
+        if self.has_sink_secret() {
+            notes += "\nYour application verifies deliveries with the secret in the .sink-secret file.\n";
+            if self.has_shared_secret() {
+                notes += "If it verifies the provider's signature instead, it may refuse late retries. In that case,\nset up the source again with --sign-as provider.\n";
+            }
+        }
+        if let Some(Destination::Postgres(_)) = self.to {
+            notes += "\nCreate the table with the output of `ankusa sink schema`.\n";
+        }
+        notes + &handler::notes(self) + request::notes(self)
+    }
+
+    fn url_notes(&self, config: &Config, source: &str) -> String {
+        let tenant = match config.http.routing {
+            Routing::Path => "",
+            Routing::TenantPath => "/default",
+        };
+        let query = match self.provider.as_str() {
+            "azure_event_grid" => "?token=SECRET",
+            _ => "",
+        };
+        let path = format!("{}{tenant}/{source}{query}", config.http.prefix);
+        let domain = config
+            .extensions()
+            .acme
+            .as_ref()
+            .and_then(|acme| acme.domains.first());
+        let host = domain.map_or("YOUR_HOST", String::as_str);
+        let mut notes = format!("\nURL for the provider: https://{host}{path}\n");
+        if config.http.tls.is_none() {
+            let address = local_address(config.http.ip, config.http.port);
+            notes += &format!("Your proxy or tunnel must forward it to http://{address}{path}\n");
+        }
+        notes
     }
 }
 
 /// `named` is the value of `--config`.
 pub(super) fn run(named: Option<&Path>, args: &InitArgs, out: &mut impl Write) -> io::Result<Exit> {
     let in_env = std::env::var_os(FILE_VARIABLE).filter(|name| !name.is_empty());
-    let file = named.map(PathBuf::from).or(in_env.map(PathBuf::from));
-    let file = file.unwrap_or_else(|| "ankusa.yml".into());
-    let secret_file = file.with_extension(SINK_SECRET);
-    if let Err(error) = write_files(&file, args) {
-        eprintln!("ankusa: {error}");
-        return Ok(Exit::Failure);
-    }
-    writeln!(out, "Wrote {}.", file.display())?;
-    if args.has_sink_secret() {
-        let name = secret_file.display();
-        writeln!(
-            out,
-            "Wrote {name}. Your application verifies deliveries with this secret."
-        )?;
-        if args.variables().any(|(key, _)| key == "secret") {
-            writeln!(
-                out,
-                "If it verifies the provider's signature instead, it may refuse late retries. In that case, delete\nthe files and run init again with --sign-as provider."
-            )?;
+    let file = named.or(in_env.as_deref().map(Path::new));
+    let done = match args.system.system {
+        true => system::run(file.unwrap_or(Path::new(DEFAULT_FILE)), args, out),
+        false => write_local(file.unwrap_or(Path::new("ankusa.yml")), args, out),
+    };
+    match done {
+        Ok(()) => Ok(Exit::Ok),
+        Err(InitError::Io(error)) if !args.system.system => Err(error),
+        Err(error) => {
+            eprintln!("ankusa: {error}");
+            Ok(Exit::Failure)
         }
     }
+}
+
+fn write_local(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(), InitError> {
+    let mut secrets = secrets::Secrets::new(false);
+    let yaml = file::configuration(file, args, &mut secrets)?;
+    let mut changes = Changes::default();
+    // The configuration is private too, because the URL of the sink may contain a token.
+    changes.create(file, &yaml, Access::PRIVATE)?;
+    secrets.write(&mut changes, Access::PRIVATE)?;
+    write!(out, "{}", changes.commit())?;
     if args.dual.is_on() {
         writeln!(
             out,
-            "Wrote {}. Keep a copy of these files off this host: without this key, a replacement\ncannot recover any hook.",
-            file.with_extension(SIGNING_KEY).display()
+            "Keep a copy of these files off this host: without the signing key, a replacement\ncannot recover any hook."
         )?;
     }
     write!(out, "{}", args.dual.mark_directory())?;
     write!(out, "{}", args.dual.prerequisites(args.record_bytes()))?;
-    write!(out, "{}", handler::notes(args))?;
-    write!(out, "{}", request::notes(args))?;
-    if let Some(Destination::Postgres(_)) = args.to {
-        writeln!(
-            out,
-            "\nCreate the table with the output of `ankusa sink schema`."
-        )?;
-    }
-    let query = match args.provider.as_str() {
-        "azure_event_grid" => "?token=SECRET",
-        _ => "",
-    };
-    let path = format!("/webhooks/{}{query}", args.source());
-    writeln!(out, "\nURL for the provider: https://YOUR_HOST{path}")?;
-    writeln!(
+    let options = &args.options;
+    write!(out, "{}", options.notes())?;
+    write!(
         out,
-        "Your proxy or tunnel must forward it to http://127.0.0.1:4000{path}"
+        "{}",
+        options.url_notes(&Config::tryout(), args.source())
     )?;
     writeln!(
         out,
         "\nNext, set the values that you share with the provider and start the node:"
     )?;
-    let variables = args.variables().map(|(_, variable)| variable);
+    let variables = options.variables().map(|(_, variable)| variable);
     for variable in variables.chain(args.dual.variable().map(String::from)) {
         writeln!(out, "  export {variable}=...")?;
     }
     let file = file.to_string_lossy();
     writeln!(out, "  ankusa serve --config {}", shell_word(&file))?;
-    if let Some(Destination::Pull) = args.to {
+    if let Some(Destination::Pull) = options.to {
         writeln!(
             out,
             "  ankusa listen --config {} --forward-to {}",
             shell_word(&file),
-            request::listen_url(args).unwrap_or("URL")
+            request::listen_url(options).unwrap_or("URL")
         )?;
     }
-    Ok(Exit::Ok)
-}
-
-/// Writes all files, or none.
-fn write_files(file: &Path, args: &InitArgs) -> Result<(), InitError> {
-    let mut files = Vec::new();
-    let mut generate = |extension: &str, prefix: &str| {
-        let path = file.with_extension(extension);
-        let absolute = std::path::absolute(&path).ok();
-        let absolute = absolute.as_deref().and_then(Path::to_str);
-        let absolute = absolute.filter(|path| !path.contains('}'));
-        let absolute = absolute.ok_or_else(|| InitError::Path(path.clone()))?;
-        let mut key = zeroize::Zeroizing::new([0; 32]);
-        aws_lc_rs::rand::fill(&mut *key).map_err(|_| InitError::Random)?;
-        let key = base64::engine::general_purpose::STANDARD.encode(*key);
-        files.push((path, format!("{prefix}{key}\n")));
-        Ok::<_, InitError>(file::quoted(&format!("${{file:{absolute}}}")))
-    };
-    let (mut sink_secret, mut signing_key) = (String::new(), String::new());
-    if args.has_sink_secret() {
-        sink_secret = generate(SINK_SECRET, "whsec_")?;
-    }
-    let can_sign = args.is_signed() && args.variables().any(|(key, _)| key == "secret");
-    if args.sign_as.is_some() && !can_sign {
-        return Err(InitError::SignAs);
-    }
-    if args.dual.is_on() {
-        args.dual
-            .check(file)
-            .map_err(|error| InitError::Dual(error.into()))?;
-        signing_key = generate(SIGNING_KEY, "")?;
-    }
-    // The configuration is private too, because the URL of the sink may contain a token.
-    files.insert(
-        0,
-        (
-            file.into(),
-            file::configuration(args, &sink_secret, &signing_key),
-        ),
-    );
-    for (written, (path, text)) in files.iter().enumerate() {
-        create(path, text).inspect_err(|_| {
-            files[..written]
-                .iter()
-                .for_each(|(path, _)| drop(fs::remove_file(path)));
-        })?;
-    }
     Ok(())
-}
-
-/// Creates a file that only its owner can read.
-fn create(path: &Path, text: &str) -> Result<(), InitError> {
-    let failed = |error: io::Error| match error.kind() {
-        io::ErrorKind::AlreadyExists => InitError::Exists(path.into()),
-        _ => InitError::Write(path.into(), error),
-    };
-    let mut options = OpenOptions::new();
-    let options = options.write(true).create_new(true).mode(0o600);
-    let mut file = options.open(path).map_err(failed)?;
-    let written = file
-        .write_all(text.as_bytes())
-        .and_then(|()| ankusa_wal::disk::flush::sync_all(&file));
-    written
-        .map_err(failed)
-        .inspect_err(|_| drop(fs::remove_file(path)))
 }

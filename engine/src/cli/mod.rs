@@ -23,6 +23,7 @@ mod remote;
 mod restore_command;
 mod scope;
 mod send;
+mod service;
 #[cfg(test)]
 mod tests;
 mod wal_commands;
@@ -51,6 +52,9 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
         }
         scope::read_option(&matches);
         let env = remote::environment(&matches)?;
+        if let Some(exit) = service::enter(&matches, &args, &env) {
+            return Ok(Ok(exit));
+        }
         Ok(
             match matches
                 .subcommand_name()

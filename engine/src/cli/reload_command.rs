@@ -129,7 +129,7 @@ fn warn_if_other_file(report: &Report, given: &Path) {
     }
 }
 
-fn print(report: &Report, out: &mut impl Write) -> io::Result<()> {
+pub(super) fn print(report: &Report, out: &mut impl Write) -> io::Result<()> {
     let from = report.file.as_ref().map(|file| format!(" from {file}"));
     let node = format!("{}{}", report.instance, from.unwrap_or_default());
     let (node, changes) = (escape(&node), escape(&report.summary));

@@ -22,7 +22,7 @@ pub(crate) struct PemFiles {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CertificateError {
-    #[error("cannot read {0}: {1}")]
+    #[error("cannot read {}: {}", .0.display(), super::files::explain(.1))]
     Read(PathBuf, io::Error),
     #[error("{0} is larger than 1 MiB")]
     TooLarge(PathBuf),

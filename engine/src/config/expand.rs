@@ -97,7 +97,7 @@ pub(super) enum ExpandError {
     VariableNotUtf8(String),
     #[error("the path of ${{file:{0}}} must be absolute")]
     RelativePath(String),
-    #[error("cannot read {0}: {1}")]
+    #[error("cannot read {}: {}", .0, super::files::explain(.1))]
     Unreadable(String, std::io::Error),
     #[error("cannot read {0}: it has more than {FILE_BYTES_MAX} bytes")]
     FileTooLarge(String),

@@ -110,6 +110,16 @@ fn of_kafka(kafka: &KafkaConfig) -> Vec<(&'static str, &PathBuf)> {
     named.filter_map(|(key, file)| Some((key, file?))).collect()
 }
 
+/// The cause of a failed read, with the remedy if permission was denied.
+pub(super) fn explain(error: &std::io::Error) -> String {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => format!(
+            "{error}. For the installed service, keep the file in /etc/ankusa with `chgrp ankusa` and `chmod 640`"
+        ),
+        _ => error.to_string(),
+    }
+}
+
 fn unreadable(file: &Path) -> Option<String> {
     let read = File::open(file).and_then(|mut file| file.read(&mut [0]));
     let error = read.err()?;

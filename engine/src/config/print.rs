@@ -133,6 +133,8 @@ impl Loaded {
         };
         let http = std::net::SocketAddr::new(c.http.ip, c.http.port);
         let admin = std::net::SocketAddr::new(c.admin.ip, c.admin.port);
+        let scheme = |has_tls| if has_tls { "https" } else { "http" };
+        let ingest = format!("{}://{http}", scheme(c.http.tls.is_some()));
         vec![
             format!("configuration: {from}"),
             format!(
@@ -140,9 +142,10 @@ impl Loaded {
                 c.node.name,
                 c.node.data_dir.display()
             ),
-            format!("ingest: POST http://{http}{}/{source}", c.http.prefix),
+            format!("ingest: POST {ingest}{}/{source}", c.http.prefix),
             format!(
-                "admin: http://{admin}{}",
+                "admin: {}://{admin}{}",
+                scheme(c.sharing().admin_tls.is_some()),
                 if c.admin.token.is_some() {
                     ", with a token"
                 } else {

@@ -147,6 +147,35 @@ impl Node {
         node
     }
 
+    /// Starts a node in `dir` with the file of `init OPTIONS`, on free ports and after `edit`.
+    pub(crate) fn from_init(
+        dir: tempfile::TempDir,
+        sink: SocketAddr,
+        options: &str,
+        edit: impl Fn(String) -> String,
+    ) -> Node {
+        let line = format!("init -c ankusa.yml --to http://{sink}/hooks {options}");
+        let output = binary().args(line.split(' ')).current_dir(&dir).output();
+        assert!(output.as_ref().unwrap().status.success(), "{output:?}");
+        let ingest = free_port();
+        let admin = free_port();
+        let ports = format!(
+            "admin: {{ port: {} }}\nhttp: {{ port: {},",
+            admin.port(),
+            ingest.port()
+        );
+        let file = dir.path().join("ankusa.yml");
+        let text = fs::read_to_string(&file).unwrap();
+        fs::write(file, edit(text.replace("http: {", &ports))).unwrap();
+        Node {
+            child: Node::run(&dir, &[]),
+            dir,
+            ingest,
+            admin,
+            sink,
+        }
+    }
+
     pub(crate) fn spawn(
         dir: &tempfile::TempDir,
         ingest: SocketAddr,

@@ -1,10 +1,13 @@
 //! `init --dual`: the settings that keep the intake log, the backups and the archive off the host.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::Args;
 
+use super::InitError;
 use super::file::{Lines, quoted};
+use super::secrets::{prompt, require, variable};
 use crate::config::{self, Config, ConfigError, Env, shell_word};
 use crate::host_loss::placement::is_on_system_disk;
 use crate::platform::directory_store::{choose_id, mark, mark_name};
@@ -87,16 +90,53 @@ impl DualArgs {
         self.dual.is_some()
     }
 
+    pub(super) fn is_directory(&self) -> bool {
+        matches!(self.dual, Some(Store::Directory { .. }))
+    }
+
+    pub(super) fn has_broker(&self) -> bool {
+        self.kafka.is_some() || self.nats.is_some()
+    }
+
+    /// The variables with which the service reaches the store, from the environment or a prompt.
+    pub(super) fn credentials(&self) -> Result<BTreeMap<String, String>, InitError> {
+        // AWS_SESSION_TOKEN is not copied, because it would expire.
+        let (prefix, key) = match self.dual {
+            Some(Store::Bucket { .. }) => ("AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY_ID"),
+            Some(Store::Google { .. }) => ("GOOGLE_", "GOOGLE_APPLICATION_CREDENTIALS"),
+            Some(Store::Azure { .. }) => ("AZURE_", "AZURE_STORAGE_KEY"),
+            _ => return Ok(BTreeMap::new()),
+        };
+        let mut found: BTreeMap<String, String> = std::env::vars_os()
+            .filter_map(|(name, _)| name.into_string().ok())
+            .filter(|name| name.starts_with(prefix))
+            .filter_map(|name| variable(&name).map(|value| (name, value)))
+            .collect();
+        if found.is_empty()
+            && let Some(value) = prompt(&format!("{key}, or nothing to use this host's role"))?
+        {
+            found.insert(key.into(), value);
+        }
+        let secret = found
+            .contains_key("AWS_ACCESS_KEY_ID")
+            .then_some("AWS_SECRET_ACCESS_KEY");
+        let region = variable("AWS_REGION").map(|_| "AWS_REGION");
+        for name in [secret, region, self.variable()].into_iter().flatten() {
+            found.insert(
+                name.into(),
+                variable(name).map_or_else(|| require(name), Ok)?,
+            );
+        }
+        Ok(found)
+    }
+
     pub(super) fn node_id(&self) -> String {
         let host_name = || Config::tryout().node.name.to_lowercase();
         self.node_id.clone().unwrap_or_else(host_name)
     }
 
     fn endpoint(&self) -> Option<String> {
-        let in_env = std::env::var("AWS_ENDPOINT_URL")
-            .ok()
-            .filter(|url| !url.is_empty());
-        self.endpoint.clone().or(in_env)
+        self.endpoint.clone().or(variable("AWS_ENDPOINT_URL"))
     }
 
     /// The environment variable that the file needs for its store.

@@ -1,8 +1,33 @@
 //! The text of the configuration that `init` writes.
 
-use super::{Destination, InitArgs};
+use std::net::ToSocketAddrs;
+use std::path::Path;
+
+use super::secrets::{Secrets, reference, require, variable};
+use super::{BODY_MIB_MAX, Destination, HOOK_MIB_MAX, InitArgs, InitError, SourceArgs};
+use crate::cli::service::HOME;
+use crate::config::egress::{AddressClass, classify};
 use crate::config::fit::volume::Volume;
 use crate::config::{UrlHost, parse_url};
+
+/// Slack reads `<` as the start of a link or a mention.
+const CHAT_SINK: &str = r#"  sinks:
+    - name: chat
+      type: http
+      allow_unsigned: true
+      events: [io.ankusa.problem.*]
+      transform: |
+        {"text": (body.data.severity ~ " on " ~ body.data.node ~ ": " ~ body.data.message ~ "\nNext step: " ~ body.data.next_step
+                  if event == "io.ankusa.problem.raised"
+                  else "cleared on " ~ body.data.node ~ ": " ~ body.data.message) | replace("<", "&lt;")}"#;
+
+/// Where the node reads the values that it shares with the provider.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Values {
+    Environment,
+    /// Beside the configuration, and named after the source.
+    Files,
+}
 
 pub(super) struct Lines(pub(super) String);
 
@@ -19,22 +44,34 @@ pub(super) fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// `sink_secret` and `signing_key` are the values of those keys.
-pub(super) fn configuration(args: &InitArgs, sink_secret: &str, signing_key: &str) -> String {
+/// The text for `file`. Adds the files to which it refers to `secrets`.
+pub(super) fn configuration(
+    file: &Path,
+    args: &InitArgs,
+    secrets: &mut Secrets,
+) -> Result<String, InitError> {
+    let is_system = args.system.system;
     let mut lines = Lines("# `ankusa config-reference` describes every key.\n".into());
-    let node = match args.dual.is_on() {
-        true => format!(
-            "node: {{ name: {}, cores: 2 }}",
-            quoted(&args.dual.node_id())
-        ),
-        false => "node: { cores: 2 }".into(),
-    };
-    lines.add(&node, "the default is every CPU");
-    // A segment must hold the largest body.
+    let mut node = String::new();
+    let mut signing_key = String::new();
+    if args.dual.is_on() {
+        args.dual
+            .check(file)
+            .map_err(|error| InitError::Invalid(error.into()))?;
+        signing_key = secrets.generate(&file.with_extension("signing-key"), "")?;
+        node += &format!("name: {}, ", quoted(&args.dual.node_id()));
+    }
+    if is_system {
+        node += &format!("data_dir: {HOME}, ");
+    }
+    lines.add(
+        &format!("node: {{ {node}cores: 2 }}"),
+        "the default is every CPU",
+    );
+    let full = HOOK_MIB_MAX.next_power_of_two();
     let segment = match Volume::inspect("data".as_ref()) {
-        _ if args.has_large_bodies() => 32,
-        Some(volume) if volume.segment_bytes(2) < 16 << 20 => 8,
-        _ => 16,
+        Some(volume) if !args.needs_full_sizes() => (volume.segment_bytes(2) >> 20).clamp(8, full),
+        _ => full,
     };
     let mode = if args.dual.is_on() {
         "type: dual, "
@@ -43,9 +80,13 @@ pub(super) fn configuration(args: &InitArgs, sink_secret: &str, signing_key: &st
     };
     lines.add(
         &format!("wal: {{ {mode}segment_bytes: {segment}MiB }}"),
-        "small segments keep ./data small",
+        "a segment must hold the largest body",
     );
-    lines.add("http: { ip: 127.0.0.1 }", "the default is every interface");
+    args.system.write_http(&mut lines, secrets)?;
+    if is_system {
+        let token = secrets.generate(&file.with_extension("admin-token"), "")?;
+        lines.add(&format!("admin: {{ token: {token} }}"), "");
+    }
     lines.add("dispatch:", "");
     lines.add(
         "  concurrency: auto",
@@ -56,15 +97,14 @@ pub(super) fn configuration(args: &InitArgs, sink_secret: &str, signing_key: &st
         "hooks keep waiting while a consumer is down",
     );
     args.dual
-        .write(&mut lines, signing_key, args.record_bytes());
+        .write(&mut lines, &signing_key, args.record_bytes());
     lines.add(
         "archive:",
         "keeps bodies, so that hooks can be shown and resent",
     );
     let store = args.dual.store("archive");
-    let store = store
-        .as_deref()
-        .unwrap_or("{ type: local, root: ./data/archive }");
+    let data_dir = if is_system { HOME } else { "./data" };
+    let store = store.unwrap_or_else(|| format!("{{ type: local, root: {data_dir}/archive }}"));
     lines.add(&format!("  store: {store}"), "");
     lines.add("  retention_days: 7", "");
     if args.dual.store("archive").is_none() {
@@ -73,41 +113,91 @@ pub(super) fn configuration(args: &InitArgs, sink_secret: &str, signing_key: &st
             "deletes the oldest delivered hooks before the disk is full",
         );
     }
+    let chat = args
+        .notify
+        .clone()
+        .map(|url| notifications(&mut lines, file, url, secrets))
+        .transpose()?;
     lines.add("egress:", "");
     lines.add(
         "  managed_allow: []",
         "sources created through the API reach no private address",
     );
-    if let Some(Destination::Http(handler)) = &args.to
-        && let Ok(url) = parse_url(&handler.url)
-    {
-        let (host, is_needed) = match &url.host {
-            UrlHost::Name(name) => (name.clone(), !url.https || name == "localhost"),
-            UrlHost::Ip(ip) => (ip.to_string(), true),
-        };
-        let off = if is_needed { "" } else { "# " };
-        lines.add(
-            &format!("  {off}allow: [{}]", quoted(&host)),
-            "permits a private address and plain HTTP",
-        );
-    }
-    if let Some(Destination::Pull) = args.to {
+    let urls = [args.options.handler_url(), chat.as_deref()];
+    let mut hosts = Vec::from_iter(
+        urls.into_iter()
+            .filter_map(|url| private_host(url?, is_system)),
+    );
+    hosts.dedup();
+    let off = if hosts.is_empty() { "# " } else { "" };
+    lines.add(
+        &format!("  {off}allow: [{}]", hosts.join(", ")),
+        "hosts that may have a private address or plain HTTP",
+    );
+    // `source add` could not open the port without a restart.
+    if is_system || matches!(args.options.to, Some(Destination::Pull)) {
         lines.add(
             "pull: { port: 4003 }",
             "for `ankusa listen` and SQS clients",
         );
     }
-    source(&mut lines, args);
-    super::handler::write_source(&mut lines, args);
-    sink(&mut lines, args, sink_secret);
-    super::request::write_sink(&mut lines, args);
-    super::handler::write_sink(&mut lines, args);
-    lines.0
+    lines.add("sources:", "");
+    let values = if is_system {
+        Values::Files
+    } else {
+        Values::Environment
+    };
+    Ok(lines.0 + &source(file, args.source(), &args.options, values, secrets)?)
 }
 
-fn source(lines: &mut Lines, args: &InitArgs) {
-    let source = args.source();
-    lines.add("sources:", "");
+/// Adds `lifecycle`, and returns the URL of the chat.
+fn notifications(
+    lines: &mut Lines,
+    file: &Path,
+    url: Option<String>,
+    secrets: &mut Secrets,
+) -> Result<String, InitError> {
+    let path = file.with_extension("notify-url");
+    let url = secrets.add(&path, url.or(variable("NOTIFY_URL")), || {
+        require("NOTIFY_URL")
+    })?;
+    parse_url(&url).map_err(InitError::Notify)?;
+    lines.add("lifecycle:", "posts the problems of `ankusa status`");
+    lines.add(CHAT_SINK, "");
+    lines.add(&format!("      url: {}", reference(&path)?), "");
+    Ok(url)
+}
+
+/// The quoted host of `url`, if it needs an entry in `egress.allow`. With `resolves`, a name is looked up.
+pub(super) fn private_host(url: &str, resolves: bool) -> Option<String> {
+    let url = parse_url(url).ok()?;
+    let name = match &url.host {
+        UrlHost::Ip(ip) => return Some(quoted(&ip.to_string())),
+        UrlHost::Name(name) => name.as_str(),
+    };
+    let is_private = || {
+        let mut addresses = (name, url.port).to_socket_addrs().into_iter().flatten();
+        addresses.any(|address| classify(address.ip()) != AddressClass::Global)
+    };
+    (!url.https || name == "localhost" || (resolves && is_private())).then(|| quoted(name))
+}
+
+/// An entry of `sources` in `file`.
+pub(super) fn source(
+    file: &Path,
+    source: &str,
+    args: &SourceArgs,
+    values: Values,
+    secrets: &mut Secrets,
+) -> Result<String, InitError> {
+    if args.sign_as.is_some() && !(args.is_signed() && args.has_shared_secret()) {
+        return Err(InitError::SignAs);
+    }
+    let (base, output) = match values {
+        Values::Environment => (file.to_path_buf(), "delivered"),
+        Values::Files => (file.with_file_name(source), source),
+    };
+    let mut lines = Lines(String::new());
     lines.add(
         &format!("  {}:", quoted(source)),
         &format!("POST /webhooks/{source}"),
@@ -116,24 +206,45 @@ fn source(lines: &mut Lines, args: &InitArgs) {
         &format!("    provider: {}", args.provider),
         "sets the verification, dedupe key and response",
     );
-    for (key, variable) in args.variables() {
-        lines.add(
-            &format!("    {key}: \"${{{variable}}}\""),
-            "read from the environment",
-        );
+    for (key, name) in args.variables() {
+        if values == Values::Environment {
+            lines.add(
+                &format!("    {key}: \"${{{name}}}\""),
+                "read from the environment",
+            );
+        } else {
+            let path = base.with_extension(key);
+            secrets.add(&path, variable(&name), || require(&name))?;
+            lines.add(&format!("    {key}: {}", reference(&path)?), "");
+        }
     }
     if args.has_large_bodies() {
         lines.add(
-            "    max_body_bytes: 25MiB",
+            &format!("    max_body_bytes: {BODY_MIB_MAX}MiB"),
             "the largest payload that GitHub sends",
         );
     }
+    super::handler::write_source(&mut lines, args);
+    sink(&mut lines, args, output);
+    if args.has_sink_secret() {
+        let secret = secrets.generate(&base.with_extension("sink-secret"), "whsec_")?;
+        lines.add(&format!("        secret: {secret}"), "");
+    }
+    super::request::write_sink(&mut lines, args);
+    super::handler::write_sink(&mut lines, args);
+    Ok(lines.0)
 }
 
-fn sink(lines: &mut Lines, args: &InitArgs, secret: &str) {
+/// `output` names the file that gets the hooks without `--to`.
+fn sink(lines: &mut Lines, args: &SourceArgs, output: &str) {
     lines.add("    sinks:", "");
     let (kind, url, comment) = match &args.to {
-        None => return lines.add("      - { type: file, path: ./delivered.ndjson }", ""),
+        None => {
+            return lines.add(
+                &format!("      - {{ type: file, path: ./{output}.ndjson }}"),
+                "",
+            );
+        }
         Some(Destination::Http(handler)) => (
             "http",
             Some(&handler.url),
@@ -154,8 +265,5 @@ fn sink(lines: &mut Lines, args: &InitArgs, secret: &str) {
             "        sign_as: provider",
             "your handler verifies as it does today",
         );
-    }
-    if !secret.is_empty() {
-        lines.add(&format!("        secret: {secret}"), "");
     }
 }

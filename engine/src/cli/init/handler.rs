@@ -1,7 +1,7 @@
 //! The settings with which an existing handler is no worse off than when the provider called it.
 
 use super::file::Lines;
-use super::{Destination, InitArgs};
+use super::{Destination, SourceArgs};
 use crate::config::providers::{Retries, facts};
 use crate::config::reply;
 
@@ -33,11 +33,11 @@ fn retry(retries: Retries) -> String {
     )
 }
 
-fn is_http(args: &InitArgs) -> bool {
+fn is_http(args: &SourceArgs) -> bool {
     matches!(args.to, Some(Destination::Http(_)))
 }
 
-pub(super) fn write_source(lines: &mut Lines, args: &InitArgs) {
+pub(super) fn write_source(lines: &mut Lines, args: &SourceArgs) {
     if args.sign_as.is_some() {
         lines.add("    # Retries for at least three days, and again if the provider resends a dead letter.", "");
         lines.add(
@@ -47,7 +47,7 @@ pub(super) fn write_source(lines: &mut Lines, args: &InitArgs) {
     }
 }
 
-pub(super) fn write_sink(lines: &mut Lines, args: &InitArgs) {
+pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
     let facts = facts(&args.provider);
     if is_http(args) && args.sign_as.is_some() {
         lines.add("        retry_statuses: [4xx]", "every failure is retried");
@@ -68,7 +68,7 @@ pub(super) fn write_sink(lines: &mut Lines, args: &InitArgs) {
 }
 
 /// What changes for the handler.
-pub(super) fn notes(args: &InitArgs) -> String {
+pub(super) fn notes(args: &SourceArgs) -> String {
     let facts = facts(&args.provider);
     let mut notes = String::new();
     if facts.retries == Retries::Never && args.is_signed() {

@@ -3,7 +3,7 @@
 use base64::prelude::*;
 
 use super::file::{Lines, quoted};
-use super::{Destination, InitArgs};
+use super::{Destination, SourceArgs};
 use crate::config::{Secret, parse_url, providers};
 
 /// Stands for the URL of the handler, which `--to pull` does not name.
@@ -44,20 +44,20 @@ impl HandlerUrl {
 }
 
 /// The `signed_url` of a pull sink that needs one.
-pub(super) fn listen_url(args: &InitArgs) -> Option<&'static str> {
+pub(super) fn listen_url(args: &SourceArgs) -> Option<&'static str> {
     let is_pull = matches!(args.to, Some(Destination::Pull));
     (is_pull && args.sign_as.is_some() && providers::signs_url(&args.provider))
         .then_some(LISTEN_URL)
 }
 
 /// Whether the provider sends a token that the node cannot create.
-fn has_foreign_token(args: &InitArgs) -> bool {
+fn has_foreign_token(args: &SourceArgs) -> bool {
     args.is_signed()
         && providers::token_header(&args.provider).is_some()
         && !providers::parameters(&args.provider).contains(&"secret")
 }
 
-pub(super) fn write_sink(lines: &mut Lines, args: &InitArgs) {
+pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
     if args.sign_as.is_some() {
         lines.add(
             "        forward: [method, sub_path, query]",
@@ -94,7 +94,7 @@ pub(super) fn write_sink(lines: &mut Lines, args: &InitArgs) {
 }
 
 /// What the user may have to change in the file.
-pub(super) fn notes(args: &InitArgs) -> &'static str {
+pub(super) fn notes(args: &SourceArgs) -> &'static str {
     if listen_url(args).is_some() {
         "\nThis provider signs the URL. Set signed_url in the file, and --forward-to, to your handler's URL.\n"
     } else if has_foreign_token(args) {

@@ -79,6 +79,8 @@ pub(super) enum Failure {
     #[error(transparent)]
     Apply(#[from] source::ApplyError),
     #[error(transparent)]
+    Add(#[from] super::init::InitError),
+    #[error(transparent)]
     Node(#[from] node::NodeError),
     #[error("{0}")]
     Usage(&'static str),

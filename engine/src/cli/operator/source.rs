@@ -13,6 +13,7 @@ use super::{Context, Failure, Format};
 use crate::admin::api::{Names, Sink, Source, SourceChange, SourcePlan, SourceSummary, to_value};
 use crate::cli::admin_client::CallError;
 use crate::cli::args::{name, source_name};
+use crate::cli::init::add;
 use crate::cli::output::{block, fields, path, safe_json, table, text};
 use crate::config::managed::{WrittenSource, read_sources};
 use crate::config::{ConfigError, Env, REDACTED};
@@ -22,6 +23,11 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Subcommand)]
 pub enum SourceCommand {
+    /// Add a provider to the configuration file, and reload the node
+    ///
+    /// The secret comes from a variable such as GITHUB_SECRET or from a prompt, and is stored in a file
+    /// beside the configuration. A failure changes nothing.
+    Add(add::AddArgs),
     /// Have GitHub send again the deliveries that never succeeded
     Backfill(super::backfill::BackfillArgs),
     /// List the sources of the configuration file, and the managed sources
@@ -107,6 +113,7 @@ pub(in crate::cli) fn run(
     command: SourceCommand,
 ) -> Result<(), Failure> {
     match command {
+        SourceCommand::Add(args) => Ok(add::run(context.config, &args, context.out)?),
         SourceCommand::Backfill(args) => super::backfill::run(context, args),
         SourceCommand::List {
             tenant,

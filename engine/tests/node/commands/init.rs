@@ -117,6 +117,43 @@ fn nothing_is_overwritten_or_left_behind() {
 }
 
 #[test]
+fn a_source_is_added_without_a_restart_or_not_at_all() {
+    let [sink, chat] = [200, 200].map(Sink::start);
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let url = format!("http://{}/", chat.address);
+    let options = format!("--provider stripe --dual store --node-id n --notify {url}");
+    let node = Node::from_init(dir, sink.address, &options, |text| {
+        text.replace("${STRIPE_SECRET}", "whsec_only-for-a-test")
+    });
+    node.until("ready", || node.get("/ready").0 == 200);
+    expect(&node, "status --test-notification", 0, &["delivered"]);
+    assert!(String::from_utf8_lossy(&chat.seen.lock().unwrap()[0].1).contains(r"\nNext step: "));
+
+    let path = |name: &str| node.dir.path().join(name);
+    fs::write(path("env"), "GITHUB_SECRET=00112233445566778899aabb").unwrap();
+    let add = "source add code --provider github --env-file env --to";
+    let valid = format!("{add} http://localhost:{}/", sink.address.port());
+    let written = fs::read_to_string(node.file()).unwrap();
+    for (line, appended, cause) in [
+        ("source add stripe --provider github", "", "exists already"),
+        ("source add code --provider github", "", "GITHUB_SECRET"),
+        (format!("{add} pull").as_str(), "", "pull.port"),
+        (valid.as_str(), "log: { level: loud }\n", "log.level"),
+    ] {
+        let before = format!("{written}{appended}");
+        fs::write(node.file(), &before).unwrap();
+        expect(&node, line, 1, &[cause]);
+        assert_eq!(fs::read_to_string(node.file()).unwrap(), before);
+        assert!(!path("code.secret").exists() && !path("code.sink-secret").exists());
+    }
+    fs::write(node.file(), written).unwrap();
+    expect(&node, &valid, 0, &["Reloaded", "/webhooks/code"]);
+    fs::write(path("body"), vec![b'a'; 25 << 20]).unwrap();
+    expect(&node, "send --source code --data @body", 0, &[]);
+    node.until("the delivery", || sink.seen.lock().unwrap().len() == 1);
+}
+
+#[test]
 fn the_list_of_commands_has_the_whole_description() {
     let help = String::from_utf8(binary().arg("--help").output().unwrap().stdout).unwrap();
     let line = help

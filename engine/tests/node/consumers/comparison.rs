@@ -172,33 +172,10 @@ fn send_events(
 
 fn start_node(provider: &Provider, sink: SocketAddr) -> Node {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let line = format!(
-        "init -c ankusa.yml --provider {} --source app --to http://{sink}/hooks --sign-as provider",
-        provider.name
-    );
-    let output = binary()
-        .current_dir(&dir)
-        .args(line.split(' '))
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let [ingest, admin] = [free_port(), free_port()];
-    let program = env!("CARGO_BIN_EXE_ankusa").as_ref();
-    let child = ankusa_harness::node::serve(program, dir.path(), &dir.path().join("log"))
-        .unwrap()
-        .current_dir(&dir)
-        .env(format!("{}_SECRET", provider.name.to_uppercase()), SECRET)
-        .env("ANKUSA_HTTP_PORT", ingest.port().to_string())
-        .env("ANKUSA_ADMIN_PORT", admin.port().to_string())
-        .spawn()
-        .unwrap();
-    let node = Node {
-        child,
-        dir,
-        ingest,
-        admin,
-        sink,
-    };
+    let name = provider.name;
+    let options = format!("--provider {name} --source app --sign-as provider");
+    let variable = format!("${{{}_SECRET}}", name.to_uppercase());
+    let node = Node::from_init(dir, sink, &options, |text| text.replace(&variable, SECRET));
     node.until("ready", || node.get("/ready").0 == 200);
     node
 }

@@ -46,38 +46,9 @@ impl Volume {
     /// Starts a node on the volume with the file that `init` writes there, after `edit`.
     fn serve(&self, sink: &Sink, edit: impl Fn(String) -> String) -> Node {
         let dir = tempfile::tempdir_in(self.0.path().join("mounted")).unwrap();
-        let init = format!("init --provider stripe --to http://{}/", sink.address);
-        let output = binary().args(init.split(' ')).current_dir(&dir).output();
-        assert!(output.unwrap().status.success());
-        let ingest = free_port();
-        let admin = free_port();
-        let file = dir.path().join("ankusa.yml");
-        let text = fs::read_to_string(&file)
-            .unwrap()
-            .replace(
-                "http: {",
-                &format!(
-                    "admin: {{ port: {} }}\nhttp: {{ port: {},",
-                    admin.port(),
-                    ingest.port()
-                ),
-            )
-            .replace("${STRIPE_SECRET}", SECRET);
-        fs::write(file, edit(text)).unwrap();
-        let log = fs::File::create(dir.path().join("log")).unwrap();
-        let child = binary()
-            .arg("serve")
-            .current_dir(&dir)
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        Node {
-            child,
-            dir,
-            ingest,
-            admin,
-            sink: sink.address,
-        }
+        Node::from_init(dir, sink.address, "--provider stripe", |text| {
+            edit(text.replace("${STRIPE_SECRET}", SECRET))
+        })
     }
 }
 

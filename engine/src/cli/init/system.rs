@@ -1,0 +1,284 @@
+//! `init --system`: configures the installed service, checks the result and starts it.
+
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde_json::Value;
+
+use super::changes::{self, Access, Changes};
+use super::file::{self, Lines, quoted};
+use super::secrets::Secrets;
+use super::{InitArgs, InitError};
+use crate::admin::api::Status;
+use crate::cli::admin_client::call;
+use crate::cli::env_file;
+use crate::cli::output::text;
+use crate::cli::progress::Progress;
+use crate::cli::service::{ENV_FILE, NAME, Service};
+use crate::config::acme::DEFAULT_DIRECTORY;
+use crate::config::{self, Config, DEFAULT_FILE, Env};
+
+const PACKAGED: &str = include_str!("../../../packaging/ankusa.yml");
+const CA_FILE: &str = "/etc/ankusa/ankusa.acme-ca";
+/// A copy of what the last run wrote. It is not among the files that a replacement host gets.
+const LAST_RUN_FILE: &str = "/run/ankusa-init.yml";
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Installed service")]
+pub(super) struct SystemArgs {
+    /// Configure and start the installed service. Secrets come from the environment or a prompt
+    #[arg(long)]
+    pub(super) system: bool,
+    /// Serve HTTPS for this name on port 443, and accept the CA's terms [default: HTTP on 127.0.0.1:4000, for a proxy]
+    #[arg(long, value_name = "NAME", requires = "system")]
+    domain: Option<String>,
+    /// The contact address for the CA
+    #[arg(long, value_name = "ADDRESS", requires = "domain")]
+    email: Option<String>,
+    /// The ACME directory of the CA [default: Let's Encrypt]
+    #[arg(long, value_name = "URL", requires = "domain")]
+    acme_directory: Option<String>,
+    /// A PEM file of the certificates that verify --acme-directory
+    #[arg(long, value_name = "FILE", requires = "acme_directory")]
+    acme_ca: Option<PathBuf>,
+}
+
+impl SystemArgs {
+    pub(super) fn write_http(
+        &self,
+        lines: &mut Lines,
+        secrets: &mut Secrets,
+    ) -> Result<(), InitError> {
+        let Some(domain) = &self.domain else {
+            lines.add("http: { ip: 127.0.0.1 }", "the default is every interface");
+            return Ok(());
+        };
+        lines.add("http:\n  port: 443", "");
+        lines.add("  acme:", "gets and renews the certificate");
+        lines.add(&format!("    domains: [{}]", quoted(domain)), "");
+        for (key, value) in [("email", &self.email), ("directory", &self.acme_directory)] {
+            if let Some(value) = value {
+                lines.add(&format!("    {key}: {}", quoted(value)), "");
+            }
+        }
+        if let Some(path) = &self.acme_ca {
+            let missing = || {
+                Err(InitError::Read(
+                    path.clone(),
+                    io::ErrorKind::NotFound.into(),
+                ))
+            };
+            secrets.add(CA_FILE.as_ref(), changes::read(path)?, missing)?;
+            lines.add(&format!("    ca: {CA_FILE}"), "");
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(), InitError> {
+    if args.dual.is_directory() {
+        return Err(InitError::Directory);
+    }
+    let service = Service::of(file).ok_or(InitError::NoService)?;
+    let _lock = changes::lock(file)?;
+    let previous = replaceable(file)?;
+    if args.system.domain.is_some() {
+        let terms = match args.system.acme_directory.as_deref() {
+            None | Some(DEFAULT_DIRECTORY) => {
+                "Let's Encrypt: https://letsencrypt.org/repository/".to_owned()
+            }
+            Some(directory) => format!("the CA: see termsOfService in {directory}"),
+        };
+        writeln!(out, "The node will accept the terms of {terms}")?;
+    }
+    let mut secrets = Secrets::new(true);
+    let yaml = file::configuration(file, args, &mut secrets)?;
+    let variables = environment_file(args)?;
+    write!(out, "{}", args.dual.prerequisites(args.record_bytes()))?;
+
+    let mut changes = Changes::default();
+    secrets.write(&mut changes, Access::for_service(service))?;
+    if let Some(variables) = variables {
+        changes.write(ENV_FILE.as_ref(), &variables, Access::PRIVATE)?;
+    }
+    let mut last_run = Changes::default();
+    last_run.write(LAST_RUN_FILE.as_ref(), &yaml, Access::PRIVATE)?;
+    changes.write(file, &yaml, Access::for_service(service))?;
+    let config = load(&["admin", "http"])?;
+    check_ports(&config, previous.as_ref())?;
+    service.create_home()?;
+    check_as_service()?;
+    last_run.commit();
+    write!(out, "\n{}", changes.commit())?;
+    write!(out, "{}", args.options.notes())?;
+    if args.dual.is_on() {
+        writeln!(
+            out,
+            "\nCopy /etc/ankusa off this host now. Without the signing key and the configuration, a replacement\ncannot recover any hook."
+        )?;
+    }
+    write!(out, "{}", args.options.url_notes(&config, args.source()))?;
+
+    start(&config)?;
+    if args.notify.is_some()
+        && !own_command(&["status", "--test-notification"])?
+            .status()?
+            .success()
+    {
+        eprintln!(
+            "warning: the test notification failed. Correct /etc/ankusa/ankusa.notify-url, and run `sudo ankusa reload`"
+        );
+    }
+    writeln!(
+        out,
+        "\nThe service is running. To test it: sudo ankusa send --source {}",
+        args.source()
+    )?;
+    Ok(())
+}
+
+fn load(parts: &[&str]) -> Result<Config, InitError> {
+    let config = config::load_parts(Some(DEFAULT_FILE.as_ref()), &Env::process(), parts);
+    config.map_err(|error| InitError::Invalid(error.into()))
+}
+
+fn lacks_certificate(config: &Config) -> bool {
+    config
+        .http
+        .tls
+        .as_ref()
+        .is_some_and(|tls| !tls.cert.exists())
+}
+
+/// The current configuration, if there is one. It must be the package's, or the unedited result of a run
+/// that got no certificate and therefore no hook.
+fn replaceable(file: &Path) -> Result<Option<Config>, InitError> {
+    let Some(yaml) = changes::read(file)? else {
+        return Ok(None);
+    };
+    let is_last_run = changes::read(LAST_RUN_FILE.as_ref())?.is_some_and(|last| last == yaml);
+    match load(&[]) {
+        Ok(config) if yaml == PACKAGED || (is_last_run && lacks_certificate(&config)) => {
+            Ok(Some(config))
+        }
+        _ => Err(InitError::Configured),
+    }
+}
+
+/// The service's environment file with the store's variables appended. `None` if it has them.
+fn environment_file(args: &InitArgs) -> Result<Option<String>, InitError> {
+    let stored = env_file::read(ENV_FILE.as_ref()).unwrap_or_default();
+    let mut added = String::new();
+    for (name, value) in args.dual.credentials()? {
+        match stored.get(&name) {
+            Some(old) if *old == value => {}
+            Some(_) => return Err(InitError::OtherValue(ENV_FILE.into())),
+            None => {
+                let value = value.replace('\\', r"\\").replace('"', "\\\"");
+                added += &format!("{name}=\"{value}\"\n");
+            }
+        }
+    }
+    let old = changes::read(ENV_FILE.as_ref())?.unwrap_or_default();
+    Ok((!added.is_empty()).then(|| format!("{old}\n{added}")))
+}
+
+fn check_ports(config: &Config, previous: Option<&Config>) -> Result<(), InitError> {
+    let ports = |config: &Config| {
+        let pull = config.pull_port().map(|pull| pull.address.port());
+        [Some(config.http.port), Some(config.admin.port), pull]
+    };
+    let is_running = systemctl("is-active")?;
+    let own = previous
+        .filter(|_| is_running)
+        .map(ports)
+        .unwrap_or_default();
+    for port in ports(config).into_iter().flatten() {
+        if !own.contains(&Some(port)) {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))
+                .map_err(|error| InitError::Port(port, error))?;
+        }
+    }
+    Ok(())
+}
+
+/// A command of this program that has only the service's variables.
+fn own_command(args: &[&str]) -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command
+        .env_clear()
+        .args(args)
+        .args(["--config", DEFAULT_FILE]);
+    Ok(command)
+}
+
+/// Runs `doctor`, which changes to the service user. A consumer may still be down, because hooks wait for it.
+fn check_as_service() -> Result<(), InitError> {
+    let output = {
+        let _progress = Progress::new("checking the host and the stores");
+        own_command(&["doctor", "--json"])?.output()?
+    };
+    let Ok(report) = serde_json::from_slice::<Value>(&output.stdout) else {
+        return Err(InitError::Check(
+            String::from_utf8_lossy(&output.stderr).trim_end().into(),
+        ));
+    };
+    let mut failures = Vec::new();
+    for check in report["checks"].as_array().into_iter().flatten() {
+        let name = text(&check["name"]);
+        let line = format!("{name}: {}", text(&check["detail"]));
+        // A running node still has the previous configuration.
+        if check["result"] == "ok" || name == "node" {
+            continue;
+        }
+        let is_consumer = name.starts_with("sink ") || name.starts_with("broker ");
+        match check["result"] == "failed" && !is_consumer {
+            true => failures.push(line),
+            false => eprintln!("warning: {line}"),
+        }
+    }
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(InitError::Check(failures.join("\n"))),
+    }
+}
+
+fn systemctl(action: &str) -> io::Result<bool> {
+    let status = Command::new("systemctl")
+        .args(["--quiet", action, NAME])
+        .status()?;
+    Ok(status.success())
+}
+
+/// Waits until the node is ready and has its certificate.
+fn start(config: &Config) -> Result<(), InitError> {
+    if !systemctl("enable")? || !systemctl("restart")? {
+        return Err(InitError::Start);
+    }
+    let _progress = Progress::new("waiting for the node");
+    let deadline = Instant::now() + START_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Ok(status) = call::<Status>(config, "GET", "/v1/status", None) {
+            if status.ready && !lacks_certificate(config) {
+                return Ok(());
+            }
+            if let Some(problem) = status
+                .problems
+                .iter()
+                .find(|problem| problem.code == "acme_failing")
+            {
+                return Err(InitError::Certificate(format!(
+                    "{}\n{}",
+                    problem.message, problem.next_step
+                )));
+            }
+        }
+        std::thread::sleep(Duration::from_millis(250));
+    }
+    Err(InitError::Start)
+}

@@ -47,12 +47,13 @@ mod tenants;
 mod test_hook;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod traffic;
 pub(crate) mod verdict;
 mod views;
 mod waiting;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
@@ -68,7 +69,7 @@ use http_body_util::Full;
 use crate::cores::Core;
 use crate::fleet::backfill::Backfills;
 use crate::health::traffic::TrafficMonitor;
-use access::Principal;
+use access::{Principal, sign_in};
 use audit::{Caller, Trail};
 use input::Query;
 use reply::{Refused, Reply};
@@ -91,6 +92,7 @@ pub struct Admin {
     watch: status::Watch,
     trail: Trail,
     issuer: access::Issuer,
+    tickets: RefCell<sign_in::Tickets>,
     is_changing: Cell<bool>,
     /// Held while a managed source is changed.
     sources_lock: std::sync::Arc<futures_util::lock::Mutex<()>>,
@@ -108,15 +110,17 @@ impl Drop for ActionGuard<'_> {
 impl Admin {
     /// Starts the services of the admin port, without a listener.
     pub(crate) fn new(core: &Rc<Core>) -> Rc<Admin> {
+        let traffic = TrafficMonitor::start(core);
         Rc::new(Admin {
             core: Rc::clone(core),
             started_at_ms: core.host.wall_ms(),
-            traffic: TrafficMonitor::start(core),
-            samples: traffic::Samples::start(core),
+            samples: traffic::Samples::start(core, Rc::clone(&traffic)),
+            traffic,
             backfills: Backfills::start(core),
             watch: status::Watch::default(),
             trail: Trail::default(),
             issuer: access::Issuer::default(),
+            tickets: RefCell::default(),
             is_changing: Cell::new(false),
             sources_lock: Default::default(),
         })
@@ -196,6 +200,9 @@ impl Admin {
             Action::Ready => views::ready(core).await,
             Action::Metrics => views::metrics(core, &self.watch).await,
             Action::Access => views::access(core, who),
+            Action::SignInLink => self.sign_in(sign_in::Kind::Link, request)?,
+            Action::SignIn => self.sign_in(sign_in::Kind::Session, request)?,
+            Action::Timeline => timeline::show(self, &query).await?,
             Action::Config => views::config(core),
             Action::Backlog => reload::backlog(core, who).await?,
             Action::Status => status::show(self, who).await,

@@ -24,7 +24,10 @@ const READABLE: &[&str] = &[
 pub(super) fn check(config: &Config, route: &Route) -> Result<(), Refused> {
     let is_readable = !route.path.starts_with("/v1/")
         || READABLE.iter().any(|prefix| route.path.starts_with(prefix));
-    if config.has_wal() || route.action == Action::Reload || (route.method == "GET" && is_readable)
+    let stores_nothing = [Action::Reload, Action::SignInLink, Action::SignIn];
+    if config.has_wal()
+        || stores_nothing.contains(&route.action)
+        || (route.method == "GET" && is_readable)
     {
         return Ok(());
     }

@@ -17,6 +17,9 @@ pub enum Action {
     Ready,
     Metrics,
     Access,
+    SignInLink,
+    SignIn,
+    Timeline,
     Config,
     Reload,
     Backlog,
@@ -215,6 +218,8 @@ const QUARANTINE_PURGE: &[&str] = &[
     "tenant", "source", "reason", "id", "since", "until", "limit", "all",
 ];
 const TENANTS: &[&str] = &["source", "sink", "limit", "cursor"];
+const NAMES: &[&str] = &["tenant", "source", "sink"];
+pub(super) const SESSIONS: &str = "/v1/access/sessions";
 const SOURCES: &str = "/v1/tenants/{tenant}/sources";
 const SOURCE: &str = "/v1/tenants/{tenant}/sources/{source}";
 const SINK: &str = "/v1/tenants/{tenant}/sources/{source}/sinks/{sink}";
@@ -227,6 +232,8 @@ pub const ROUTES: &[Route] = &[
     route("GET", "/ready", &[], Action::Ready).allow(Viewer, Denied),
     route("GET", "/metrics", &[], Action::Metrics).allow(Viewer, Denied),
     route("GET", "/v1/access", &[], Action::Access).allow(Viewer, Open),
+    route("POST", "/v1/access/links", &[], Action::SignInLink).allow(Viewer, Open),
+    route("POST", SESSIONS, &[], Action::SignIn).allow(Viewer, Open),
     route("GET", "/v1/config", &[], Action::Config).allow(Viewer, Denied),
     route("POST", "/v1/config/reload", &[], Action::Reload).allow(Admin, Denied),
     route("GET", "/v1/backlog", &[], Action::Backlog).allow(Viewer, Owner),
@@ -254,13 +261,7 @@ pub const ROUTES: &[Route] = &[
     .allow(Operator, Denied),
     route("GET", "/v1/wal", &[], Action::Wal).allow(Viewer, Denied),
     route("GET", "/v1/dlq", DLQ, Action::DeadLetters).allow(Viewer, Filter),
-    route(
-        "GET",
-        "/v1/dlq/causes",
-        &["tenant", "source", "sink"],
-        Action::DeadLetterCauses,
-    )
-    .allow(Viewer, Filter),
+    route("GET", "/v1/dlq/causes", NAMES, Action::DeadLetterCauses).allow(Viewer, Filter),
     with_body("POST", "/v1/dlq/purge", PURGE, Action::Purge).allow(Admin, Filter),
     route("GET", "/v1/hooks", WAITING, Action::Waiting).allow(Viewer, Filter),
     route("GET", "/v1/hooks/{id}", &["body"], Action::Hook).allow(Viewer, Owner),
@@ -283,6 +284,7 @@ pub const ROUTES: &[Route] = &[
     with_body("POST", "/v1/erasures", &["ids"], Action::Erase).allow(Admin, Owner),
     route("GET", "/v1/traffic", &[], Action::Traffic).allow(Viewer, Owner),
     route("GET", "/v1/report", REPORT, Action::Report).allow(Viewer, Filter),
+    route("GET", "/v1/timeline", NAMES, Action::Timeline).allow(Viewer, Filter),
     route("GET", "/v1/history", HISTORY, Action::History).allow(Viewer, Filter),
     route(
         "GET",

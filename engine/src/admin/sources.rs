@@ -244,8 +244,8 @@ fn urls(config: &Config, source: &SourceConfig) -> SourceUrls {
         format!("{}://{address}", if has_tls { "https" } else { "http" })
     };
     let (http, tenant, name) = (&config.http, &source.tenant, &source.name);
-    let base = origin(http.tls.is_some(), SocketAddr::new(http.ip, http.port))
-        + http.prefix.trim_end_matches('/');
+    let base = origin(http.tls.is_some(), SocketAddr::new(http.ip, http.port));
+    let prefix = http.prefix.trim_end_matches('/');
     let has_short_path = http.routing == crate::config::Routing::Path
         && tenant == "default"
         && config.file_source(tenant, name).is_some();
@@ -259,11 +259,13 @@ fn urls(config: &Config, source: &SourceConfig) -> SourceUrls {
             format!("{origin}/{tenant}/{name}/{}", sink.name),
         ))
     };
+    let path = match has_short_path {
+        true => format!("{prefix}/{name}"),
+        false => format!("{prefix}/{tenant}/{name}"),
+    };
     SourceUrls {
-        ingest: match has_short_path {
-            true => format!("{base}/{name}"),
-            false => format!("{base}/{tenant}/{name}"),
-        },
+        ingest: base + &path,
+        public: config.public_url().map(|url| url + &path),
         queues: source.sinks.iter().filter_map(queue).collect(),
     }
 }

@@ -11,7 +11,7 @@ use ankusa_wal::{Host, TaskClass};
 use super::access::Principal;
 use super::api::{SourceTraffic, Traffic, TrafficSample};
 use super::reply::{self, Reply};
-use super::status;
+use super::{status, timeline};
 use crate::cores::{Core, ask};
 use crate::health::traffic::{TrafficMonitor, WINDOW_MS};
 use crate::platform::metrics::recent;
@@ -25,8 +25,8 @@ const SOURCES_MAX: usize = 1000;
 pub(super) struct Samples(Rc<RefCell<VecDeque<TrafficSample>>>);
 
 impl Samples {
-    /// Starts the task that takes the samples.
-    pub(super) fn start(core: &Rc<Core>) -> Samples {
+    /// Starts the task that takes these samples and those of the timeline.
+    pub(super) fn start(core: &Rc<Core>, monitor: Rc<TrafficMonitor>) -> Samples {
         let samples = Samples::default();
         let (own, task_core) = (Rc::clone(&samples.0), Rc::clone(core));
         core.host.start(TaskClass::Dispatch, async move {
@@ -39,6 +39,7 @@ impl Samples {
                     }
                     own.push_back(sample);
                 }
+                timeline::collect(&task_core, &monitor).await;
                 task_core
                     .host
                     .sleep(Duration::from_millis(INTERVAL_MS))

@@ -36,6 +36,10 @@ pub(super) enum CallError {
         "cannot verify the node at {0}: {1}. A command trusts the CA certificates of the system, or those in SSL_CERT_FILE"
     )]
     Certificate(String, String),
+    #[error(
+        "{0} is not the admin API. --url takes the admin port (by default 4002), not the ingest port, and no path such as /console/"
+    )]
+    NotAdmin(String),
     /// The connection broke.
     #[error("the node at {0} did not answer: {1}")]
     Broken(String, io::Error),
@@ -205,7 +209,13 @@ pub(super) fn call_json<'a>(
     headers.extend((is_scoped && scope::is_fleet()).then(|| ("x-ankusa-scope", "fleet".into())));
     let (path, body) = (scope::target(path), body.map(Value::to_string));
     let (status, bytes) = match (url, certificate) {
-        (Some(_), _) => send(&to, method, &path, &headers, body)?,
+        (Some(_), _) => match send(&to, method, &path, &headers, body)? {
+            // Every release has this route.
+            (404, _) if matches!(send(&to, "GET", "/v1/config", &headers, None), Ok((404, _))) => {
+                return Err(CallError::NotAdmin(to));
+            }
+            response => response,
+        },
         (None, None) => send(&format!("http://{to}"), method, &path, &headers, body)?,
         (None, Some(certificate)) => {
             let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);

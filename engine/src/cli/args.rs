@@ -169,6 +169,9 @@ pub(super) enum OperatorCommand {
     /// Count what became of the hooks of a period; exits with code 1 if any is unaccounted for
     #[command(display_order = 0)]
     Report(super::operator::report::ReportArgs),
+    /// Print a single-use link that signs in to the web console
+    #[command(display_order = 0)]
+    Console,
     /// Make the running node reread its configuration and print the changes; exits with code 78 if
     /// the node refuses the file
     #[command(display_order = 1)]

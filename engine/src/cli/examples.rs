@@ -12,6 +12,7 @@ const EXAMPLES: &[&str] = &[
     "status --ack sink_failing:payments/app --for 2h",
     "report --since yesterday --until yesterday",
     "report --source payments --since 7d --hourly",
+    "console",
     "reload",
     "reload --pid 4711",
     "doctor --config ankusa.yml",

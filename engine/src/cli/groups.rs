@@ -7,7 +7,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Run and check",
         &[
-            "serve", "status", "report", "reload", "doctor", "send", "node",
+            "serve", "status", "report", "console", "reload", "doctor", "send", "node",
         ],
     ),
     (

@@ -125,6 +125,7 @@ fn operator_command(
         OperatorCommand::Status(args) => operator::run(admin(), out, |context| {
             operator::status::run(context, &args)
         }),
+        OperatorCommand::Console => operator::run(admin(), out, operator::console::run),
         OperatorCommand::Report(args) => {
             operator::run(admin(), out, |context| operator::report::run(context, args))
         }

@@ -6,7 +6,8 @@ pub(crate) const URL_VARIABLE: &str = "ANKUSA_ADMIN_URL";
 pub(crate) const TOKEN_VARIABLE: &str = "ANKUSA_CLIENT_TOKEN";
 
 /// The commands that need only the admin API.
-pub(crate) const COMMANDS: [&str; 12] = [
+pub(crate) const COMMANDS: [&str; 13] = [
+    "console",
     "status",
     "report",
     "hook",

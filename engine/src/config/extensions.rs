@@ -25,6 +25,8 @@ pub(crate) struct Extensions {
     /// `egress.managed_allow`.
     pub(super) managed_allow: Option<Vec<super::EgressRule>>,
     pub(crate) secrets: SecretsConfig,
+    /// `http.public_url`.
+    public_url: Option<String>,
     /// From the `OTEL_*` variables.
     pub(crate) traces: Option<Arc<super::traces::TracesConfig>>,
     pub(super) client: super::client::Client,
@@ -53,6 +55,7 @@ impl Extensions {
             access: AccessConfig::read(&root.at("admin")).into(),
             secrets: SecretsConfig::read(&root.at("secrets")),
             managed_allow: super::egress::managed::read(&root.at("egress")),
+            public_url: root.at("http").text_opt("public_url"),
             traces: None,
             client: Default::default(),
             notes: Arc::default(),
@@ -66,6 +69,12 @@ impl Extensions {
 impl Config {
     pub(crate) fn extensions(&self) -> &Extensions {
         &self.delivery.extensions
+    }
+
+    /// The node's URL for display, without a trailing slash. Signatures are not checked against it.
+    pub(crate) fn public_url(&self) -> Option<String> {
+        let url = self.extensions().public_url.as_ref()?;
+        Some(url.trim_end_matches('/').into())
     }
 
     pub(crate) fn extensions_mut(&mut self) -> &mut Extensions {

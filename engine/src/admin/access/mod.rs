@@ -5,11 +5,13 @@
 
 mod oidc;
 pub(super) mod rules;
+pub(super) mod sign_in;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ankusa_net::types::{Request, StatusCode};
+use ankusa_wal::Host;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +85,8 @@ impl Admin {
     /// Authenticates a request that is not from another node, and adds its [`Principal`].
     pub(super) async fn identify(&self, request: &mut Request<Bytes>) -> Result<(), Refused> {
         let config = Arc::clone(&self.core.config.borrow());
+        let now_ms = self.core.host.steady_ms();
+        self.tickets.borrow_mut().resolve(request, now_ms);
         let known = guard::check(request, guard::Tokens::of(&config));
         let (oidc, token) = (
             &config.extensions().access.oidc,

@@ -34,6 +34,7 @@ mod status;
 pub(crate) use self::{
     backfill::*, events::*, fleet::*, hooks::*, jobs::*, node::*, report::*, sources::*, status::*,
 };
+pub(crate) use crate::platform::metrics::minutes::Minute;
 
 responses! {
     pub(crate) struct Error {

@@ -50,6 +50,23 @@ responses! {
         pub tenants: Option<std::collections::BTreeSet<String>>,
     }
 
+    pub(crate) struct SignIn {
+        /// A bearer token for this node. Null if the node requires none.
+        pub token: Option<String>,
+        pub valid_ms: u64,
+        /// The first of `http.acme.domains`.
+        pub domain: Option<String>,
+    }
+
+    pub(crate) struct Timeline {
+        #[serde(flatten)]
+        pub names: super::Names,
+        /// Counts before this time are missing on at least one node.
+        pub kept_since: u64,
+        /// Oldest first.
+        pub minutes: Vec<super::Minute>,
+    }
+
     pub(crate) struct Wal {
         pub instance: String,
         pub wal: WalTotals,

@@ -64,6 +64,8 @@ responses! {
     pub(crate) struct SourceUrls {
         /// The source at this node's ingest listener.
         pub ingest: String,
+        /// The source below `http.public_url`. The source's own `public_url` takes precedence.
+        pub public: Option<String>,
         /// The queue of each pull sink at this node's pull listener.
         pub queues: std::collections::BTreeMap<String, String>,
     }

@@ -50,6 +50,7 @@ pub(in crate::admin) fn rule(action: Action) -> Option<Rule> {
     use Rule::{Keyed, Rows, Totals};
     Some(match action {
         Action::Status => Rule::Status,
+        Action::Timeline => Totals(fold::<api::Timeline>),
         Action::Traffic => Rule::Traffic,
         Action::Events => EVENTS,
         Action::DeadLetters => Rows(Descending("died_at"), fold::<api::DeadLetters>),

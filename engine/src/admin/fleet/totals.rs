@@ -74,6 +74,8 @@ totals! {
         sum: accepted replayed taken_over delivered waiting dead filtered superseded discarded purged erased
             handed_over moved damaged difference,
     }
+    Timeline { first: names, max: kept_since, by_minute: minutes }
+    Minute { first: at, sum: accepted quarantined refused delivered failed waiting, max: delay_ms }
     Replays { first: items next }
     Tenants { first: items next, max: total }
     Tenant { first: tenant, any: configured, sum: waiting dead quarantined }
@@ -200,6 +202,10 @@ fn by_key<T: Total, K: Ord>(own: &mut Vec<T>, other: Vec<T>, key: fn(&T) -> K) {
 
 fn by_hour(own: &mut Vec<api::ReportHour>, other: Vec<api::ReportHour>) {
     by_key(own, other, |hour| hour.at);
+}
+
+fn by_minute(own: &mut Vec<api::Minute>, other: Vec<api::Minute>) {
+    by_key(own, other, |minute| minute.at);
 }
 
 fn by_sink(own: &mut Vec<api::ReportSink>, other: Vec<api::ReportSink>) {

@@ -36,14 +36,14 @@ pub(super) fn members(schemas: &mut SchemaGenerator) -> Vec<Member> {
         ("scope", schemas.subschema_for::<Scope>().into(), &[
             "DeadLetterCauses", "DeadLetterPurge", "DeadLetters", "DryRun", "Erasure", "Error", "Events", "History", "Hook", "HookHistory",
             "Preview", "Quarantine", "QuarantinePurge", "Quarantined", "Replay", "Replays", "Search", "Sink", "Status",
-            "Report", "Tenants", "Traffic", "Waiting",
+            "Report", "Tenants", "Timeline", "Traffic", "Waiting",
         ]),
         ("node", json!({ "type": "string", "description": "With `scope=fleet`: the node that this comes from." }), &[
             "DeadLetter", "Event", "HistoryEvent", "Hook", "HookHistory", "Preview", "Problem", "Quarantined", "SinkStatus",
             "WaitingDelivery",
         ]),
         ("nodes", ids("With `scope=fleet`: the nodes whose counts are included."), &[
-            "DeadLetterCause", "DeadLetterPurge", "DryRun", "Erasure", "QuarantinePurge", "Replay", "ReportSource", "Sink", "Tenant",
+            "DeadLetterCause", "DeadLetterPurge", "DryRun", "Erasure", "QuarantinePurge", "Replay", "ReportSource", "Sink", "Tenant", "Timeline",
         ]),
         ("nodes", json!({ "type": "array", "items": schemas.subschema_for::<NodeStatus>() }), &["Status"]),
         ("not_applied", ids("After a change with `fleet.shared`: the nodes that have not applied it yet."), &[

@@ -26,6 +26,11 @@ pub(super) fn operation(action: Action) -> Operation {
         A::Metrics => new("Get metrics in Prometheus text format")
             .with("200", "Success.", Some(("text/plain", SchemaGenerator::subschema_for::<String>))),
         A::Access => ok::<Access>("Get the access level of the caller"),
+        A::SignInLink => ok::<SignIn>("Create a single-use token for a sign-in link")
+            .details("The link is `/console/#link=TOKEN`. An actor keeps its newest 16 links and sessions.")
+            .fails("503", "`too_many_sessions`: the node has 1,024."),
+        A::SignIn => ok::<SignIn>("Exchange a link's bearer token for a session's"),
+        A::Timeline => ok::<Timeline>("Get requests, attempts, backlog and delay by minute"),
         A::Config => ok::<ConfigView>("Get the effective configuration, with secrets redacted"),
         A::Reload => new("Reload the configuration file and wait for the result")
             .details("Takes no body, or an empty object. Also works with wal.type none.")

@@ -1,6 +1,7 @@
 //! The commands that query or control a running node through its admin API.
 
 mod backfill;
+pub(super) mod console;
 pub(super) mod dlq;
 mod events;
 mod filters;

@@ -72,7 +72,7 @@ static METHOD: Rule = rule("POST, PUT, PATCH, DELETE or GET", "", |text| {
         .then_some(())
         .ok_or("")
 });
-static PUBLIC_URL: Rule = rule("an http or https URL without a query", "", |url| {
+pub(super) static PUBLIC_URL: Rule = rule("an http or https URL without a query", "", |url| {
     text::parse_url(url)?;
     (!url.contains('?'))
         .then_some(())

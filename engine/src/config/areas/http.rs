@@ -86,6 +86,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("http.port", 1, 65_535, Unit::Of(""), "The TCP port of the ingest listener.").or("4000"),
     Key::text("http.ip", &text::IP, "The address of the ingest listener. Without a configuration file it is `127.0.0.1`.").or("0.0.0.0"),
     Key::int("http.max_body_bytes", 1, 64 << 20, Unit::Bytes, "Maximum request body size. A larger request gets 413.").or("8000000").live(),
+    Key::text("http.public_url", &super::endpoint::PUBLIC_URL, "The URL at which providers reach the node, without `http.prefix`. It is only displayed, and does not affect signatures. If absent: `https://` and the first of `http.acme.domains`.").live(),
     Key::text("http.prefix", &text::PREFIX, "The URL path before the source name; `/` for none.").or("/webhooks"),
     Key::word("http.routing", &["path", "tenant_path"], "`path` serves `<prefix>/{source}` and `<prefix>/{tenant}/{source}`. `tenant_path` \
          serves only the latter. A path with the wrong tenant for the source gets 404.").or("path"),

@@ -135,7 +135,7 @@ impl LogConfig {
 }
 
 /// The host name, or `ankusa` if it is not a valid node name.
-fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();
     if (text::NODE_NAME.check)(name).is_ok() {

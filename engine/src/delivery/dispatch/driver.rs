@@ -41,8 +41,10 @@ use crate::delivery::history::History;
 use crate::ingest::throttle::Throttle;
 use crate::log_limited;
 use crate::platform::budget::Budgets;
+use crate::platform::metrics::minutes::Minute;
 use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
 
+mod activity;
 mod attempt;
 mod batching;
 mod configure;
@@ -109,6 +111,8 @@ struct Inner<B: Backlog> {
     tenants: RefCell<HashMap<Box<[u8]>, TenantNo>>,
     /// The last failed attempt of each sink.
     failures: RefCell<HashMap<SinkNo, Failure>>,
+    /// The counts that the timeline has not taken yet, by sink number.
+    activity: RefCell<Vec<Minute>>,
     /// The sinks with `debounce` or `ordered`.
     sequences: RefCell<BTreeMap<SinkNo, Rc<sequences::Sequenced>>>,
     leases: RefCell<Leases>,
@@ -161,6 +165,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 labels: RefCell::default(),
                 tenants: RefCell::default(),
                 failures: RefCell::default(),
+                activity: RefCell::default(),
                 leases: RefCell::default(),
                 waiters: RefCell::default(),
                 shard: Cell::default(),

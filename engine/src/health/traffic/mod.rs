@@ -23,6 +23,7 @@ use crate::ingest::traffic::{Counts, Delta};
 use crate::platform::metrics::added::{
     AddedMetric, RefusalCause, SourceRefusal, TENANT_SERIES_MAX,
 };
+use crate::platform::metrics::minutes::{Minute, Minutes};
 use crate::platform::system::lock;
 use crate::routing::yield_if_due;
 pub(crate) use history::{Finding, WINDOW_MS};
@@ -70,6 +71,7 @@ pub(crate) struct TrafficMonitor {
     core: Rc<Core>,
     /// Locked for a whole collection, which yields.
     histories: Mutex<BTreeMap<Name, History>>,
+    pub(crate) minutes: RefCell<Minutes>,
     unknown_paths: RefCell<UnknownPaths>,
     watches: RefCell<Watches>,
     /// The accepted and the refused requests since the start, by tenant.
@@ -84,6 +86,7 @@ impl TrafficMonitor {
         let monitor = Rc::new(TrafficMonitor {
             core: Rc::clone(core),
             histories: Mutex::default(),
+            minutes: RefCell::default(),
             unknown_paths: RefCell::default(),
             watches: RefCell::default(),
             tenants: RefCell::default(),
@@ -214,11 +217,18 @@ impl TrafficMonitor {
     }
 
     fn count(&self, config: &Config, name: &Name, counts: &Counts) {
+        let sample = Minute {
+            accepted: counts.accepted,
+            quarantined: counts.quarantined,
+            refused: counts.requests() - counts.accepted,
+            ..Minute::default()
+        };
+        (self.minutes.borrow_mut()).record(self.core.host.wall_ms(), name.join("/"), &sample);
         let mut tenants = self.tenants.borrow_mut();
         if tenants.len() < TENANT_SERIES_MAX || tenants.contains_key(&name[0]) {
             let [accepted, refused] = tenants.entry(name[0].clone()).or_default();
             *accepted += counts.accepted;
-            *refused += counts.requests() - counts.accepted;
+            *refused += sample.refused;
         }
         let metrics = &self.core.observer.metrics;
         for (refusal, count) in counts.refusals() {

@@ -17,6 +17,7 @@ pub(crate) mod added;
 pub(crate) mod event_types;
 pub mod families;
 pub mod histogram;
+pub(crate) mod minutes;
 pub(crate) mod recent;
 
 mod labels;

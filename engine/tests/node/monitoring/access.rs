@@ -178,7 +178,7 @@ impl Route<'_> {
             .iter()
             .any(|role| self.operation["x-role"] == *role);
         assert!(
-            level > 0 || !has_role || self.method == "GET",
+            level > 0 || !has_role || self.method == "GET" || self.path.starts_with("/v1/access/"),
             "{}",
             self.path
         );
@@ -371,6 +371,37 @@ fn actions_stay_within_the_tenant_and_the_audit_log_names_the_actor() {
         get(&node, "root", "/v1/dlq").1["items"][0]["id"],
         foreign.dead
     );
+}
+
+#[test]
+fn a_sign_in_link_works_once_and_its_session_ends_with_the_credential() {
+    let sink = Sink::start(200);
+    let node = Node::start_as(sink.address, &[], "", "");
+    expect(&node, "console", 0, &["/console/\n", "needs no sign-in"]);
+    for url in [format!("{}/console/", node.admin), node.ingest.to_string()] {
+        let line = format!("status --url http://{url}");
+        expect(&node, &line, 1, &["is not the admin API"]);
+    }
+    add_credentials(&node);
+    expect(&node, "console --token wrong", 1, &["401"]);
+    let own = token("acme-viewer");
+    let tunnel = format!("ssh -N -L {}:{}", node.admin.port(), node.admin);
+    let text = expect(&node, &format!("console --token {own}"), 0, &[&tunnel]);
+    let link = text.split(['=', '\n']).nth(1).unwrap();
+    let call = |token: &str, request: &str| with_token(&node, token, request, &Value::Null);
+    assert_eq!(call(link, "GET /v1/access").0, 401);
+    let opened = call(link, "POST /v1/access/sessions").1;
+    assert!(!format!("{text}{opened}").contains(&own));
+    assert_eq!(call(link, "POST /v1/access/sessions").0, 401);
+    let session = opened["token"].as_str().unwrap();
+    let access = |token: &str| call(token, "GET /v1/access");
+    assert_eq!(access(session), access(&own));
+    for renewal in ["POST /v1/access/links", "POST /v1/access/sessions"] {
+        assert_eq!(call(session, renewal).0, 400);
+    }
+    edit(&node, &own, &token("replaced"));
+    node.signal("-HUP");
+    node.until("the revocation", || access(session).0 == 401);
 }
 
 #[test]

@@ -13,6 +13,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         let is_forgotten = self.inner.scheduler.borrow_mut().forget_sink(sink);
         if is_forgotten {
             self.inner.failures.borrow_mut().remove(&sink);
+            *self.inner.activity(sink) = Minute::default();
         }
         is_forgotten
     }

@@ -88,6 +88,12 @@ impl<B: Backlog + 'static> Inner<B> {
         if let Some(own) = self.sequence(sink) {
             own.change(|sequence| sequence.end(seq, false));
         }
+        if end == End::Delivered {
+            let received_ms = self.backlog.received_ms(row).unwrap_or(at_ms);
+            let mut activity = self.activity(sink);
+            activity.delivered += 1;
+            activity.delay_ms = activity.delay_ms.max(at_ms.saturating_sub(received_ms));
+        }
         let attempts = attempts.min(u16::MAX.into()) as u16;
         self.end(
             Ending::Delivery {

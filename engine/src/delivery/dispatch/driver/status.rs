@@ -104,6 +104,7 @@ impl<B: Backlog + 'static> Inner<B> {
             response,
         };
         self.failures.borrow_mut().insert(sink, failure);
+        self.activity(sink).failed += 1;
     }
 
     pub(super) fn log_pause(&self, no: SinkNo, for_ms: u64) {

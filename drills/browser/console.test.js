@@ -362,6 +362,22 @@ const steps = {
     await queueHas("quarantined", 0);
   },
 
+  async "a failing sink comes first, and its outage stays in the charts"() {
+    Object.assign(site.consumer, { rejection: "down", status: 500 });
+    await site.post("github", "push_outage", `"outage"`);
+    await open("o", "Overview");
+    await see("github/ci", card("Sinks").locator("tbody tr").first());
+    await rows.getByRole("link", { name: "github/ci" }).press("Enter");
+    await see("View source");
+    await see(/: 1 waiting/, card("Backlog"));
+    await see(/\d s delay/, card("Longest delay"));
+    site.consumer.rejection = "";
+    await press("Retry now github/ci");
+    await queueHas("waiting", 0);
+    await page.reload();
+    await see(/\d failed/, card("Attempts"));
+  },
+
   async "every page fits a narrow screen, and ? lists the shortcuts"() {
     await idle();
     await page.keyboard.press("?");

@@ -1,7 +1,7 @@
 // A real node in dual mode, and a consumer, on loopback.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { createHmac } from "node:crypto";
 import { once } from "node:events";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
@@ -37,14 +37,14 @@ async function listen(server, ip) {
 
 /** @param {object} [sections] replace those of the configuration */
 export async function startSite(sections = {}) {
-  /** While `rejection` is set, the consumer responds with 422 and that body. */
-  const consumer = { rejection: "", delivered: /** @type {Set<string>} */ (new Set()), requests: 0 };
+  /** While `rejection` is set, the consumer responds with `status` and that body. */
+  const consumer = { rejection: "", status: 422, delivered: /** @type {Set<string>} */ (new Set()), requests: 0 };
   const server = createServer((request, response) => {
     request.resume().on("end", () => {
       if (request.method === "GET") return response.setHeader("content-type", "text/html").end("Another site");
       consumer.requests += 1;
       if (!consumer.rejection) consumer.delivered.add(`${request.url} ${request.headers["x-ankusa-id"]}`);
-      response.writeHead(consumer.rejection ? 422 : 200, { connection: "close" }).end(consumer.rejection);
+      response.writeHead(consumer.rejection ? consumer.status : 200, { connection: "close" }).end(consumer.rejection);
     });
   });
   const consumerUrl = await listen(server, "127.0.0.1");
@@ -108,6 +108,10 @@ export async function startSite(sections = {}) {
     config,
     consumer,
     consumerUrl,
+    signInLink() {
+      const args = ["console", "--config", "ankusa.yml"];
+      return String(execFileSync(String(process.env.CONSOLE_BINARY), args, { cwd: dir, env: {}, stdio: "pipe" }));
+    },
     /** Applies changes to `config`. */
     async reload() {
       log = "";

@@ -19,6 +19,7 @@ const session = await startBrowser(one.admin);
 const { page, screenshot } = session;
 await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
 const { main, rows, card, see, seeRows, idle, press, open, signIn, assertFits } = toolsFor(page);
+const signInLink = one.signInLink();
 const dialog = page.locator("dialog");
 const lastSink = main.locator("fieldset").last();
 
@@ -44,8 +45,7 @@ const steps = {
   async "the first screen says whether everything arrived"() {
     await one.post("payments", "evt_1", charge("cus_1"));
     await two.post("payments", "evt_2", charge("cus_2"));
-    await page.goto(`${one.admin}console/`);
-    await signIn(ADMIN);
+    await page.goto(signInLink);
     await see(/Every accepted hook was delivered\..*Accepted2.*Deliveries4=Delivered4/, card("Balance"));
     for (const node of [one, two]) {
       node.consumer.rejection = "unknown order";
@@ -81,7 +81,7 @@ const steps = {
   },
 
   async "a bar of each period lists its events"() {
-    for (const [period, bar] of Object.entries({ Hour: "2 min", Day: "1 h", Week: "6 h", Month: "1 d" })) {
+    for (const [period, bar] of Object.entries({ Day: "1 h", Week: "6 h", Month: "1 d" })) {
       await page.getByLabel("Counts of").selectOption("acme/billing/ledger");
       await see("Deliveries2=", card("Balance"));
       await follow(period);
@@ -95,6 +95,22 @@ const steps = {
       await seeRows(Number(count));
       await open("o", "Overview");
     }
+  },
+
+  async "the minutes of a sink add up both nodes"() {
+    await page.goto(`${one.admin}console/#/?period=hour&tenant=acme&source=billing&sink=ledger`);
+    await see("per 1 min", card("Requests"));
+    assert.match(String(await card("Attempts").textContent()), /: 2 failed|: 1 failed.*: 1 failed/);
+    assert.doesNotMatch(String(await card("Attempts").textContent()), /delivered/);
+  },
+
+  async "a transform is tried on a source of the file"() {
+    await follow("View source");
+    await follow("Try a transform");
+    await page.getByLabel("Transform").fill("{ 'wrapped': body }");
+    await press("Try on recent hooks");
+    await see(/2 of the last 2 hooks match.*"wrapped": \{\}/s);
+    await screenshot("tasks-trial");
   },
 
   async "the search box finds an indexed value"() {
@@ -159,9 +175,10 @@ const steps = {
     }
   },
 
-  async "a tenant sees only its own counts"() {
-    await open("o", "Overview");
-    await press("Sign out");
+  async "a used link signs nobody in, and a tenant sees only its own counts"() {
+    await page.goto(signInLink);
+    await see("This link was used");
+    assert.equal(page.url(), `${one.admin}console/#/`);
     await page.setViewportSize({ width: 390, height: 844 });
     await signIn(TENANT);
     await see(/Not delivered: 2 dead\..*Accepted2/, card("Balance"));
@@ -189,6 +206,9 @@ const steps = {
     await see(/acme\/repos.*sinks.pull.visibility_timeout_ms2m/, dialog);
     await press("Create");
     assert.equal(await copied("source URL"), `${one.ingest}webhooks/acme/repos`);
+    Object.assign(one.config.http, { public_url: "https://hooks.example.com/" });
+    await one.reload();
+    await see("https://hooks.example.com/webhooks/acme/repos", card("Addresses"));
     // Over plain HTTP, a page has no clipboard API.
     await page.evaluate(() => void Object.defineProperty(window, "isSecureContext", { value: false }));
     assert.equal(await copied("queue URL of pull"), `${one.pull}acme/repos/pull`);

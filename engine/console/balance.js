@@ -2,9 +2,9 @@
 
 import { queryString } from "./api.js";
 import { barChart } from "./chart.js";
-import { PERIODS, periodOf, requestBars } from "./counts.js";
+import { PERIODS, periodOf } from "./counts.js";
 import { h } from "./dom.js";
-import { localTime, number, words } from "./format.js";
+import { duration, localTime, number, words } from "./format.js";
 import { small } from "./widgets.js";
 
 /** @type {Record<string, string>} */
@@ -15,6 +15,8 @@ const INEXACT = {
   not_counted: "has no complete counts",
 };
 const INEXACT_SHOWN = 3;
+const MINUTE_MS = 60_000;
+const MINUTES_MIN = 30;
 
 /** @param {number} ms */
 const minute = (ms) => localTime(ms).slice(0, 16);
@@ -70,7 +72,8 @@ export function balance(status, names, report) {
   /** @param {string} text */
   const sign = (text) => h("span", { class: "sign" }, text);
   const others = Object.values(ends).reduce((sum, count) => sum + count);
-  const tone = VERDICT_TONES[report.verdict];
+  // The verdict covers the accepted hooks, and a refused request may have been a provider's.
+  const tone = report.verdict === "delivered" && requests.refused ? "warn" : VERDICT_TONES[report.verdict];
   const notes = [
     ...report.findings.map(({ node, message, next_step }) => `${node ? `${node}: ` : ""}${message} ${next_step}`),
     ...inexact.slice(0, INEXACT_SHOWN).map(({ node, from, until: to, cause }) => {
@@ -134,12 +137,13 @@ const SERIES = {
 /**
  * @param {Status} status
  * @param {Names} names
- * @param {import("./counts.js").PeriodCounts} counts
+ * @param {import("./counts.js").Bar[]} counts
  * @param {keyof SERIES} part
+ * @param {Child} [note]
  */
-export function countChart(status, names, counts, part) {
+function countChart(status, names, counts, part, note) {
   const isOfSinks = part === "deliveries";
-  const bars = (isOfSinks ? counts.bars : requestBars(counts)).map((bar) => {
+  const bars = counts.map((bar) => {
     /** @param {Query} filter */
     const href = (filter) =>
       !!status.history && eventsHref(bar, { ...names, sink: isOfSinks && names.sink, ...filter });
@@ -151,5 +155,44 @@ export function countChart(status, names, counts, part) {
     }));
     return { ...bar, href: href({ outcome: isOfSinks && "accepted" }), parts: parts.filter(({ count }) => count) };
   });
-  return barChart(isOfSinks ? "Deliveries" : "Requests", bars);
+  return barChart(isOfSinks ? "Deliveries" : "Requests", bars, note);
+}
+
+/**
+ * The charts of a period, the most important first.
+ * @param {Status} status
+ * @param {Names} names
+ * @param {import("./counts.js").PeriodCounts} counts
+ */
+export function countCharts(status, names, { report, bars, timeline }) {
+  const deliveries = bars ? [countChart(status, names, bars, "deliveries")] : [];
+  if (!timeline) return [...deliveries, bars && countChart(status, names, bars, "requests")];
+  const { minutes, kept_since, nodes, scope } = timeline;
+  const end = minutes[minutes.length - 1].at;
+  const start = Math.min(Math.max(minutes[0].at, report.since), end - MINUTES_MIN * MINUTE_MS);
+  const shown = Array.from({ length: (end - start) / MINUTE_MS + 1 }, (_, index) => {
+    const since = start + index * MINUTE_MS;
+    const counts = /** @type {Counts} */ (minutes.find(({ at }) => at === since) ?? {});
+    return { since, until: since + MINUTE_MS - 1, requests: counts, deliveries: counts };
+  });
+  const note = [
+    kept_since > start && ` since ${minute(kept_since).slice(11)}`,
+    nodes?.length !== scope?.answered.length && ` on ${nodes?.join(", ")}`,
+  ];
+  /** @type {(title: string, tones: Record<string, Tone>, format?: typeof duration) => Child} */
+  const ofSinks = (title, tones, format) => {
+    const columns = shown.map((bar) => {
+      const series = Object.entries(tones).filter(([key]) => bar.deliveries[key]);
+      const parts = series.map(([key, tone]) => ({ name: key.replace("_ms", ""), tone, count: bar.deliveries[key] }));
+      return { ...bar, parts };
+    });
+    return barChart(title, columns, note, format);
+  };
+  return [
+    ...deliveries,
+    ofSinks("Attempts", { delivered: "accent", failed: "bad" }),
+    ofSinks("Backlog", { waiting: "info" }),
+    ofSinks("Longest delay", { delay_ms: "warn" }, duration),
+    countChart(status, names, bars ?? shown, "requests", !bars && note),
+  ];
 }

@@ -56,7 +56,7 @@ export function chart(title, times, series, format) {
   return card(title, svg("svg", attributes, grid, ticks, lines.reverse()), row(legend));
 }
 
-/** @typedef {{ name: string, tone: Tone, count: number, href: string | false }} Part */
+/** @typedef {{ name: string, tone: Tone, count: number, href?: string | false }} Part */
 
 /** Keeps one dead letter visible beside a million deliveries. */
 const PART_HEIGHT_MIN = 3;
@@ -65,23 +65,26 @@ const COMPACT = new Intl.NumberFormat("en", { notation: "compact" });
 /**
  * Stacked bars. Each part links to its events, and the rest of its column to those of all parts.
  * @param {string} title
- * @param {{ since: number, until: number, href: string | false, parts: Part[] }[]} bars
+ * @param {{ since: number, until: number, href?: string | false, parts: Part[] }[]} bars
+ * @param {Child} [note]
+ * @param {(value: number) => string} [format] for values that are not counts
  */
-export function barChart(title, bars) {
+export function barChart(title, bars, note, format) {
   const max = axisMax(Math.max(2, ...bars.map(({ parts }) => parts.reduce((sum, { count }) => sum + count, 0))));
   const [scale, barMs] = [(BOTTOM - TOP) / max, bars[0].until + 1 - bars[0].since];
   /** @param {number} columns */
   const percent = (columns) => `${((100 * columns) / bars.length).toFixed(2)}%`;
   const grid = [0, max / 2, max].map((value) => {
     const y = BOTTOM - value * scale;
-    const label = svg("text", { x: -8, y: y + 4, "text-anchor": "end" }, COMPACT.format(value));
+    const label = svg("text", { x: -8, y: y + 4, "text-anchor": "end" }, (format ?? COMPACT.format)(value));
     return [svg("line", { x1: 0, x2: "100%", y1: y, y2: y }), label];
   });
-  const ticksEvery = barMs < 3_600_000 ? 10 : bars.length > 4 ? 4 * Math.ceil(bars.length / 28) : 1;
+  const ticksEvery =
+    barMs < 3_600_000 ? 10 * Math.ceil(bars.length / 60) : bars.length > 4 ? 4 * Math.ceil(bars.length / 28) : 1;
   const columns = bars.map(({ since, href, parts }, index) => {
     const start = localTime(since).slice(0, 16);
     const tick = barMs > 3_600_000 ? start.slice(5, 10) : start.slice(11);
-    const label = `${start}: ${parts.map(({ name, count }) => `${number(count)} ${name}`).join(", ")}`;
+    const label = `${start}: ${parts.map(({ name, count }) => `${(format ?? number)(count)} ${name}`).join(", ")}`;
     const column = svg("rect", { x: percent(index), width: percent(1), y: TOP, height: BOTTOM - TOP });
     let y = BOTTOM;
     const stack = parts.map((part) => {
@@ -93,11 +96,17 @@ export function barChart(title, bars) {
       index % ticksEvery === 0 &&
         svg("text", { x: percent(index + 0.5), y: BOTTOM + 18, "text-anchor": "middle" }, tick),
       parts.length > 0 &&
-        svg("g", {}, svg("title", {}, label), svg("a", { class: "column", href, "aria-label": label }, column), stack),
+        svg(
+          "g",
+          {},
+          svg("title", {}, label),
+          svg("a", { class: "column", href, role: !href && "img", "aria-label": label }, column),
+          stack,
+        ),
     ];
   });
   const tones = new Map(bars.flatMap(({ parts }) => parts.map(({ name, tone }) => [name, tone])));
   const legend = [...tones].map(([name, tone]) => h("span", { class: `legend ${tone}` }, name));
   const plot = svg("svg", { class: "chart", height: HEIGHT, role: "group" }, grid, columns);
-  return card(title, h("div", { class: "bars" }, plot), row(legend, small(`per ${duration(barMs)}`)));
+  return card(title, h("div", { class: "bars" }, plot), row(legend, small([`per ${duration(barMs)}`, note])));
 }

@@ -2,17 +2,15 @@
 
 import { get } from "./api.js";
 
-const [MINUTE_MS, HOUR_MS, DAY_MS] = [60_000, 3_600_000, 86_400_000];
+const [HOUR_MS, DAY_MS] = [3_600_000, 86_400_000];
 const PAGE_MAX = 1000;
-/** The stored counts are hourly. Shorter bars are counted from the history, up to this many pages of events. */
-const EVENT_PAGES_MAX = 5;
 const AGE_MAX_MS = 10_000;
 /** After reading counts, the console waits this many times as long as the node took. */
 const REST_FACTOR = 10;
 const REST_MAX_MS = 30_000;
 
 /** @typedef {{ since: number, until: number, requests: Counts, deliveries: Counts }} Bar */
-/** @typedef {{ report: Api["Report"], bars: Bar[] }} PeriodCounts */
+/** @typedef {{ report: Api["Report"], bars: Bar[] | null, timeline: Api["Timeline"] | null }} PeriodCounts */
 
 /**
  * Local midnight, some days ago.
@@ -23,7 +21,7 @@ const midnight = (now, days) => new Date(now).setHours(-24 * days, 0, 0, 0);
 
 /** @type {Record<string, { label: string, barMs: number, range: (now: number) => Query }>} */
 export const PERIODS = {
-  hour: { label: "Hour", barMs: 2 * MINUTE_MS, range: (now) => ({ since: now - HOUR_MS }) },
+  hour: { label: "Hour", barMs: HOUR_MS, range: (now) => ({ since: now - HOUR_MS }) },
   day: { label: "Day", barMs: HOUR_MS, range: (now) => ({ since: now - DAY_MS }) },
   yesterday: {
     label: "Yesterday",
@@ -38,18 +36,16 @@ export const PERIODS = {
 export const periodOf = ({ period }) => (Object.hasOwn(PERIODS, String(period)) ? String(period) : "day");
 
 /**
- * @param {{ at: number, requests: Counts, deliveries: Counts }[]} entries
- * @param {number} since
- * @param {number} until
+ * @param {Api["Report"]} report
  * @param {number} barMs
  */
-function toBars(entries, since, until, barMs) {
+function toBars({ hours, since, until }, barMs) {
   /** @type {Bar[]} */
   const bars = [];
   for (let at = since; at <= until; at += barMs) {
     bars.push({ since: at, until: at + barMs - 1, requests: {}, deliveries: {} });
   }
-  for (const entry of entries) {
+  for (const entry of hours) {
     const bar = bars[Math.floor((entry.at - since) / barMs)];
     if (!bar) continue;
     for (const part of /** @type {const} */ (["requests", "deliveries"])) {
@@ -60,54 +56,18 @@ function toBars(entries, since, until, barMs) {
 }
 
 /**
- * The hooks of a report, or null if they are too many or the history lacks some.
- * @param {Api["Report"]} report
- * @param {Names} names
- */
-async function hooksOf({ since, until, requests }, { tenant, source }) {
-  if (requests.accepted > EVENT_PAGES_MAX * PAGE_MAX) return null;
-  /** @type {HookEvent[]} */
-  const hooks = [];
-  /** @type {Query} */
-  const query = { tenant, source, since, until, outcome: "accepted", limit: PAGE_MAX };
-  for (let pages = 0; pages < EVENT_PAGES_MAX; pages += 1) {
-    /** @type {Api["Events"]} */
-    const page = await get("events", query);
-    hooks.push(...page.items);
-    const coversPeriod = page.complete && (page.kept_since ?? Infinity) <= since;
-    if (!page.next) return coversPeriod || hooks.length >= requests.accepted ? hooks : null;
-    query.cursor = page.next;
-  }
-  return null;
-}
-
-/**
  * @param {Status} status
  * @param {Names} names
  * @param {string} period
  * @returns {Promise<PeriodCounts>}
  */
-async function read({ now, history }, names, period) {
+async function read({ now }, names, period) {
   const { barMs, range } = PERIODS[period];
   /** @type {Api["Report"]} */
   const report = await get("report", { ...names, ...range(now), hourly: true, limit: PAGE_MAX });
-  const hooks = barMs < HOUR_MS && history && (await hooksOf(report, names));
-  if (!hooks) return { report, bars: toBars(report.hours, report.since, report.until, Math.max(barMs, HOUR_MS)) };
-  const entries = hooks.flatMap(({ received_at: at, deliveries }) =>
-    deliveries
-      .filter(({ sink }) => !names.sink || sink === names.sink)
-      .map(({ outcome }) => ({ at, requests: {}, deliveries: { [outcome]: 1 } })),
-  );
-  return { report, bars: toBars(entries, report.since, Math.max(now, hooks[0]?.received_at ?? 0), barMs) };
-}
-
-/**
- * The bars of the requests. The history has only a sample of the refusals, so no bar is shorter than an hour.
- * @param {PeriodCounts} counts
- */
-export function requestBars({ report, bars }) {
-  const isHourly = bars[0].until + 1 - bars[0].since >= HOUR_MS;
-  return isHourly ? bars : toBars(report.hours, report.since, report.until, HOUR_MS);
+  /** @type {PeriodCounts["timeline"]} A node of an older release has none. */
+  const timeline = ["hour", "day"].includes(period) ? await get("timeline", { ...names }).catch(() => null) : null;
+  return { report, timeline, bars: timeline && period === "hour" ? null : toBars(report, barMs) };
 }
 
 /**

@@ -1,6 +1,6 @@
 // The application shell: sign-in, routing, the status poll and keyboard shortcuts.
 
-import { ApiError, get, scope, setToken } from "./api.js";
+import { ApiError, get, scope, send, setToken } from "./api.js";
 import { byId, fill, h, patch } from "./dom.js";
 import { localTime, number, zone } from "./format.js";
 import { audit } from "./pages/audit.js";
@@ -19,6 +19,7 @@ import { source, sources } from "./pages/sources.js";
 import { badge, button, field, form, heading, messageOf, navigate, notice, pairs, row, showDialog } from "./widgets.js";
 
 const POLL_MS = 2000;
+const LINK = "#link=";
 const THEME_KEY = "ankusa.theme";
 
 /** @type {Record<string, (status: Status) => unknown>} */
@@ -211,10 +212,23 @@ function showSignIn() {
     isSigningIn = false;
     await refresh();
   });
-  const help = "Enter your own token, admin.token, or admin.read_token to view only.";
+  const help = ["Run ", h("code", {}, "ankusa console"), " for a sign-in link, or enter a token."];
   fill(main, h("div", { class: "card sign-in" }, heading("Sign in", help), signIn));
   main.ariaBusy = null;
   input.control?.focus();
+}
+
+/** Exchanges the token of a sign-in link for a session, and removes it from the address. */
+async function useLink() {
+  setToken(location.hash.slice(LINK.length));
+  history.replaceState(null, "", "#/");
+  try {
+    setToken(/** @type {Api["SignIn"]} */ (await send("POST", "access/sessions")).token);
+  } catch (error) {
+    showSignIn();
+    const isSpent = error instanceof ApiError && error.status === 401;
+    main.prepend(notice("bad", isSpent ? "This link was used, has expired or is for another node." : messageOf(error)));
+  }
 }
 
 async function refresh() {
@@ -291,7 +305,8 @@ byId("search").addEventListener("submit", (event) => {
 });
 for (const choice of [nodeChoice, tenantChoice]) choice.addEventListener("change", changeScope);
 scope.onMerged = showMissing;
-addEventListener("hashchange", showPage);
+addEventListener("hashchange", () => (location.hash.startsWith(LINK) ? location.reload() : showPage()));
 bindShortcuts();
 bindTheme();
+if (location.hash.startsWith(LINK)) await useLink();
 keepPolling();

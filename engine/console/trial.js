@@ -52,8 +52,7 @@ export async function trySink(sample, source, sink) {
   if (!sample.source) return empty("Enter the name of the source first.");
   /** @type {Api["Events"]} */
   const { items } = await get("events", { ...sample, outcome: "accepted", limit: HOOKS_MAX });
-  if (!items.length)
-    return empty(`${fullName(sample)} has no recent hooks. Name another source in "Try with hooks of".`);
+  if (!items.length) return empty(`${fullName(sample)} has no recent hooks. Send it a test event.`);
   /** @type {Trial[]} */
   const trials = [];
   for (const hook of items) {

@@ -175,7 +175,7 @@ export function table(items, given, whenEmpty) {
       ])
     : given;
   const head = columns.map(([title]) =>
-    h("th", { scope: "col", "data-label": typeof title === "string" && title }, title),
+    h(title ? "th" : "td", { scope: !!title && "col", "data-label": typeof title === "string" && title }, title),
   );
   /** @param {T} item */
   const cells = (item) =>

@@ -118,7 +118,7 @@ class SinkEditor {
   /**
    * @param {Api["SinkKey"][]} keys
    * @param {Settings} settings
-   * @param {(editor: SinkEditor) => void} remove
+   * @param {Maybe<(editor: SinkEditor) => void>} remove
    * @param {Maybe<(sink: Settings) => Promise<Child>>} trial absent if there is no history
    */
   constructor(keys, settings, remove, trial) {
@@ -126,10 +126,18 @@ class SinkEditor {
     this.read = read;
     const controls = [
       trial && button("Try on recent hooks", () => this.#show(trial)),
-      button("Remove sink", () => remove(this)),
+      remove && button("Remove sink", () => remove(this)),
     ];
-    const legend = h("legend", {}, `Sink of type ${settings.type}`);
-    this.element = h("fieldset", {}, legend, common, h("div", { class: "row wide" }, controls), this.#result, rare);
+    const legend = h("legend", {}, remove ? `Sink of type ${settings.type}` : `Sink ${settings.name}`);
+    this.element = h(
+      "fieldset",
+      {},
+      legend,
+      common,
+      h("div", { class: "row wide" }, controls),
+      this.#result,
+      remove && rare,
+    );
     let timer = 0;
     this.element.addEventListener("input", () => {
       clearTimeout(timer);
@@ -225,17 +233,34 @@ async function save(names, settings, revision) {
   navigate("source", names);
 }
 
+/**
+ * The expressions of a source of the file, which can be tried but not saved.
+ * @param {Api["Source"]} view
+ * @param {Api["SinkKey"][]} keys
+ */
+function fileSourceTrial({ tenant, source, settings, sinks: states }, keys) {
+  const { sinks, dedupe, event_type, group_by, split } = /** @type {Settings & { sinks: Settings[] }} */ (settings);
+  const draft = { name: source, verify: { type: "none" }, dedupe, event_type, group_by, split };
+  const expressions = keys.filter(({ key }) => ["events", "when", "transform"].includes(key));
+  const editors = sinks.map(({ events, when, transform }, index) => {
+    const sink = { type: "log", name: states[index].sink, events, when, transform };
+    return new SinkEditor(expressions, sink, null, (own) => trySink({ tenant, source }, draft, own)).element;
+  });
+  const help = "Nothing is sent or saved. To keep a change, copy it into the configuration file and reload.";
+  return [heading(`Try a transform on ${fullName({ tenant, source })}`, help), card("Sinks", editors)];
+}
+
 /** @type {Page} */
 export async function editSource({ params, isAdmin, status }) {
   /** @type {Api["Providers"]} */
   const providers = await get("providers");
   /** @type {Api["Source"] | null} */
   const old = params.source ? await get(path("tenants", params.tenant, "sources", params.source)) : null;
+  if (isAdmin && old && !old.managed) return fileSourceTrial(old, providers.sink_keys);
   const title = old ? `Edit ${fullName(old)}` : "New source";
   const obstacle =
     (!isAdmin && "Changes require admin.token or the role admin.") ||
-    (!providers.writable && "Set source_store.type to persistent to create and change sources here.") ||
-    (old && !old.managed && "This source is defined in the configuration file.");
+    (!providers.writable && "Set source_store.type to persistent to create and change sources here.");
   if (obstacle) return [heading(title, null), notice("info", obstacle)];
 
   /** @type {Settings} */

@@ -1,7 +1,7 @@
 // The overview: whether everything arrived, the problems and the sinks, and then rates, latency and durability.
 
 import { get } from "../api.js";
-import { balance, countChart, periodChoice } from "../balance.js";
+import { balance, countCharts, periodChoice } from "../balance.js";
 import { chart } from "../chart.js";
 import { periodOf, watchCounts } from "../counts.js";
 import { h } from "../dom.js";
@@ -62,10 +62,7 @@ export async function overview(context) {
     const result = status.store && (await readCounts(status).catch(messageOf));
     const counts = typeof result === "string" ? null : result;
     const sinks = fleetSinks(status).filter(isChosen);
-    // The order ignores a short backlog, so that the rows stay in place.
-    /** @param {Sink} own */
-    const urgency = ({ dead, paused, breaker }) => Number(!!dead || paused || breaker !== "closed");
-    const shown = sinks.toSorted((a, b) => urgency(b) - urgency(a)).slice(0, SINKS_SHOWN);
+    const [firstChart, ...otherCharts] = counts ? countCharts(status, names, counts) : [];
     return [
       typeof result === "string" && notice("warn", "The counts are not available.", result),
       !status.store &&
@@ -75,22 +72,13 @@ export async function overview(context) {
           facts({ Accepted: number(status.counters.accepted), Delivered: number(status.counters.delivered) }),
         ),
       counts && balance(status, names, counts.report),
-      h(
-        "div",
-        { class: "grid pair" },
-        problemList(context, status, isChosen),
-        counts && countChart(status, names, counts, "deliveries"),
-      ),
+      h("div", { class: "grid pair" }, problemList(context, status, isChosen), firstChart),
       card(
         "Sinks",
-        table(
-          sinks.filter((own) => shown.includes(own)),
-          sinkColumns(context, counts?.report),
-          "No sinks are configured.",
-        ),
+        table(sinks.slice(0, SINKS_SHOWN), sinkColumns(context, counts?.report), "No sinks are configured."),
         sinks.length > SINKS_SHOWN && link("sinks", { name: fullName(names) }, `View all ${number(sinks.length)}`),
       ),
-      counts && countChart(status, names, counts, "requests"),
+      h("div", { class: "grid pair" }, otherCharts),
       isOfNode && [
         status.nodes ? nodeCard(status.nodes) : h("div", { class: "grid" }, durability(status)),
         h("div", { class: "grid" }, charts(status.nodes && samples.length ? samples : withCurrent(samples, status))),

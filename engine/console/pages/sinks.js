@@ -15,17 +15,18 @@ const CHANGES = {
   "Retry now": { change: { retry_now: true }, result: "Retrying" },
 };
 
+const RECENT_MS = 600_000;
 /** From worst to best. */
 const STATES = ["removed", "paused", "breaker_open", "probing", "rejecting", "active"];
 
 /** @typedef {Sink & { only?: string[] }} FleetSink `only` names the nodes in its state, if others are better. */
 
 /**
- * One row per sink, with the counts of all nodes, the worst state and the last failure.
+ * One row per sink, with the counts of all nodes, the worst state and the last failure. Failing sinks come first.
  * @param {Status} status
  * @returns {FleetSink[]}
  */
-export function fleetSinks({ sinks: all }) {
+export function fleetSinks({ sinks: all, now }) {
   const rows = [...Map.groupBy(all, fullName).values()].map((parts) => {
     const [worst] = parts.toSorted((a, b) => STATES.indexOf(stateOf(a)) - STATES.indexOf(stateOf(b)));
     const [failed] = parts.toSorted((a, b) => Number(b.last_failure_at) - Number(a.last_failure_at));
@@ -49,7 +50,18 @@ export function fleetSinks({ sinks: all }) {
       },
     };
   });
-  return rows.sort(byName);
+  return rows.sort((a, b) => urgencyOf(b, now) - urgencyOf(a, now) || byName(a, b));
+}
+
+/**
+ * Ignores a backlog without failures, so that the rows of working sinks stay in place.
+ * @param {Sink} sink
+ * @param {number} now
+ */
+function urgencyOf({ breaker, rejecting, waiting, last_failure_at, dead, paused }, now) {
+  const isRetrying = waiting > 0 && now - Number(last_failure_at) < RECENT_MS;
+  if (!paused && (breaker !== "closed" || rejecting || isRetrying)) return 2;
+  return Number(!!dead || paused);
 }
 
 /** @param {Sink} sink */

@@ -1,7 +1,7 @@
 // The sources of all tenants with their traffic, and one source with its sinks and settings.
 
 import { ApiError, get, path, queryString, send } from "../api.js";
-import { balance, countChart, eventsHref, periodChoice } from "../balance.js";
+import { balance, countCharts, eventsHref, periodChoice } from "../balance.js";
 import { dayOf, periodOf, rowOf, watchCounts } from "../counts.js";
 import { h } from "../dom.js";
 import { Filters } from "../filters.js";
@@ -160,20 +160,15 @@ const reachable = (url) => url.replace(/\/\/(0\.0\.0\.0|\[::\]):/, `//${location
  * @param {string} refusals
  */
 function addresses({ urls, settings, ingest_path }, refusals) {
-  const { public_url } = /** @type {Settings} */ (settings);
+  const publicUrl = /** @type {Settings} */ (settings).public_url ?? urls?.public;
   const queues = Object.entries(urls?.queues ?? {}).map(([sink, url]) => [
     `Queue of ${sink}`,
     copyable(`queue URL of ${sink}`, reachable(url)),
   ]);
   const values = {
     "Source URL": [
-      copyable("source URL", String(public_url ?? reachable(urls?.ingest ?? ingest_path))),
-      !public_url &&
-        small([
-          "This is the node's own address. Behind a proxy or a load balancer, set the source's ",
-          code("public_url"),
-          ".",
-        ]),
+      copyable("source URL", String(publicUrl ?? reachable(urls?.ingest ?? ingest_path))),
+      !publicUrl && small(["This is the listener's address. To show the public one, set ", code("http.public_url")]),
     ],
     ...Object.fromEntries(queues),
     "Recent refusals": refusals,
@@ -217,6 +212,7 @@ export async function source(context) {
     const actions = [
       context.canAct && button("Send test event…", () => sendTestEvent(view)),
       status.store && buttonLink(status.history ? "events" : "activity", names, "View hooks"),
+      context.isAdmin && !view.managed && status.history && buttonLink("edit-source", names, "Try a transform"),
       isWritable &&
         view.managed && [
           buttonLink("edit-source", names, "Edit"),
@@ -229,13 +225,7 @@ export async function source(context) {
       typeof result === "string" && notice("warn", "The counts are not available.", result),
       counts && [periodChoice("source", context.params), balance(status, names, counts.report)],
       card("Sinks", table(items, sinkColumns(context, counts?.report), "This source has no sinks."), reveal),
-      counts &&
-        h(
-          "div",
-          { class: "grid pair" },
-          countChart(status, names, counts, "requests"),
-          countChart(status, names, counts, "deliveries"),
-        ),
+      counts && h("div", { class: "grid pair" }, countCharts(status, names, counts)),
       settingsCards(view),
     ];
   });

@@ -49,6 +49,8 @@ pub(crate) struct BucketLog {
     /// False for the log of another node, to which this one appends nothing.
     is_own: bool,
     state: Arc<Mutex<State>>,
+    /// Held during the first listing, whose result several tasks of a starting node need.
+    first_listing: Arc<Mutex<()>>,
 }
 
 struct Client {
@@ -74,6 +76,8 @@ struct State {
     /// The head never falls, so this process uses no position twice.
     bounds: Option<Bounds>,
     listed_at: Option<Instant>,
+    /// Whether the head is from a listing after the last write.
+    is_head_listed: bool,
     has_conditional_writes: bool,
     /// Whether a read has failed since the last read or write that succeeded.
     has_failed_read: bool,
@@ -152,6 +156,7 @@ impl BucketLog {
             }),
             node: intake.node_id.clone(),
             is_own: true,
+            first_listing: Arc::default(),
             state: Arc::default(),
         })
     }
@@ -162,6 +167,7 @@ impl BucketLog {
             client: Arc::clone(&self.client),
             node: node.into(),
             is_own: false,
+            first_listing: Arc::default(),
             state: Arc::default(),
         }
     }
@@ -280,6 +286,8 @@ impl BucketLog {
 
     /// A running writer knows the head. Otherwise one read shows whether it has moved.
     fn find_bounds(&self, prefix: &Prefix) -> Result<Bounds, AskError> {
+        let is_first = self.state().bounds.is_none();
+        let _listing = is_first.then(|| prefix.system.lock(&self.first_listing));
         let (now, state) = (prefix.system.now(), self.state());
         let (known, runs, is_writing) = (state.bounds, state.runs, state.is_writing);
         let is_recent = self.is_own && state.listed_at.is_some_and(|at| now < at + LIST_INTERVAL);
@@ -303,6 +311,7 @@ impl BucketLog {
             found => return Ok(state.bounds.or(found).unwrap_or_default()),
         };
         state.listed_at = Some(now);
+        state.is_head_listed = true;
         let bounds = state.learn(found);
         drop(state);
         if self.is_own && known.is_some_and(|known| found.head < known.head) {

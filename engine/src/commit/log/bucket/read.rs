@@ -11,6 +11,9 @@ use super::prefix::{Prefix, no_thread, path};
 /// The limits on the objects that are fetched at once.
 const WINDOW_OBJECTS: usize = 32;
 const WINDOW_BYTES: u64 = 16 << 20;
+/// The limits on a range that is read without a listing, and on each of its objects.
+const SHORT_POSITIONS: u64 = 8;
+const SHORT_BYTES: u64 = 64 << 10;
 
 struct Reader<'a> {
     prefix: &'a Prefix,
@@ -41,11 +44,6 @@ pub(super) fn replay(
         }
         From::Position(position) => position,
     };
-    let mut listed = prefix.list(prefix.first_name()?.min(at))?;
-    listed.retain(|(position, _)| *position < below && at < below);
-    let first = listed
-        .partition_point(|(position, _)| *position <= at)
-        .saturating_sub(1);
     let chunker = Chunker::new(request, with_sinks);
     let mut reader = Reader {
         prefix,
@@ -55,16 +53,9 @@ pub(super) fn replay(
         below,
         cause: Invalid::Missing,
     };
-    let mut rest = &listed[first..];
-    while !rest.is_empty() {
-        let mut bytes = 0;
-        let fitting = rest.iter().take(WINDOW_OBJECTS).take_while(|(_, size)| {
-            bytes += size;
-            bytes <= WINDOW_BYTES
-        });
-        let window;
-        (window, rest) = rest.split_at(fitting.count().max(1));
-        reader.read(window)?;
+    reader.read_short_range()?;
+    if reader.at < below {
+        reader.read_listed()?;
     }
     reader.skip_to(below)?;
     let last = reader.chunker.finish(below);
@@ -92,20 +83,64 @@ impl Reader<'_> {
         }
     }
 
+    /// Each object gives the name of the next. Stops at one that is missing, damaged or large.
+    fn read_short_range(&mut self) -> Result<(), AskError> {
+        if self.below > self.at + SHORT_POSITIONS {
+            return Ok(());
+        }
+        for position in self.at..self.below {
+            if position == self.at
+                && let Ok(body) = self.prefix.load((position, SHORT_BYTES))?
+            {
+                self.take(vec![(position, Ok(body))])?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_listed(&mut self) -> Result<(), AskError> {
+        let mut listed = self.prefix.list(self.prefix.first_name()?.min(self.at))?;
+        listed.retain(|(position, _)| *position < self.below);
+        let first = listed
+            .partition_point(|(position, _)| *position <= self.at)
+            .saturating_sub(1);
+        let mut rest = &listed[first..];
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fitting = rest.iter().take(WINDOW_OBJECTS).take_while(|(_, size)| {
+                bytes += size;
+                bytes <= WINDOW_BYTES
+            });
+            let window;
+            (window, rest) = rest.split_at(fitting.count().max(1));
+            self.read(window)?;
+        }
+        Ok(())
+    }
+
     fn read(&mut self, window: &[(u64, u64)]) -> Result<(), AskError> {
         let prefix = self.prefix;
         let loaded = prefix
             .system
-            .map_in_parallel(window, |object| prefix.load(*object))
+            .map_in_parallel(window, |object| {
+                prefix.load(*object).map(|body| (object.0, body))
+            })
             .map_err(no_thread)?;
+        self.take(loaded.into_iter().collect::<Result<_, _>>()?)
+    }
+
+    fn take(&mut self, loaded: Vec<(u64, Result<Bytes, Invalid>)>) -> Result<(), AskError> {
         // Below the floor, a late marker can have the name of deleted hooks.
-        let has_marker = loaded.iter().flatten().flatten().any(Bytes::is_empty);
+        let has_marker = loaded
+            .iter()
+            .flat_map(|(_, body)| body)
+            .any(Bytes::is_empty);
         if has_marker && !mutations::is("bucket_reader_ignores_floor") {
             self.check_floor()?;
         }
-        for (&(position, _), body) in window.iter().zip(loaded) {
+        for (position, body) in loaded {
             self.skip_to(position)?;
-            match body? {
+            match body {
                 Ok(body) if body.is_empty() => self.at = self.at.max(position + 1),
                 Ok(body) => self.add(position, &body)?,
                 Err(cause) => self.cause = cause,

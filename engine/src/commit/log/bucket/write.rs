@@ -141,8 +141,9 @@ impl BucketLog {
                     .sleep(INTERVAL * u32::from(prefix.random()[0]) / 256);
             }
             let next = self.state().next.take();
+            let is_head_listed = std::mem::take(&mut self.state().is_head_listed);
             let next = match next {
-                None => self.join(prefix)?,
+                None => self.join(prefix, is_head_listed)?,
                 next => next,
             };
             if let Some(position) = next
@@ -156,9 +157,10 @@ impl BucketLog {
     }
 
     /// Creates a marker at the head. Returns the position after it, unless the head has moved.
-    fn join(&self, prefix: &Prefix) -> Result<Option<u64>, AskError> {
+    fn join(&self, prefix: &Prefix, is_head_listed: bool) -> Result<Option<u64>, AskError> {
         self.check_once(prefix)?;
-        let found = prefix.bounds()?;
+        let listed = self.state().bounds.filter(|_| is_head_listed);
+        let found = listed.map_or_else(|| prefix.bounds(), Ok)?;
         let head = self.state().learn(found).head;
         if mutations::is("bucket_writes_no_marker") {
             return Ok(Some(head));

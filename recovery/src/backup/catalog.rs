@@ -105,7 +105,7 @@ pub struct Listed {
 
 /// The numbers of the manifests, newest first.
 pub fn numbers(folder: &dyn Folder) -> io::Result<Vec<u64>> {
-    let listed = folder.list(MANIFESTS)?;
+    let listed = folder.list_series(MANIFESTS)?;
     let mut numbers: Vec<u64> = listed
         .iter()
         .filter_map(|(name, _)| layout::manifest_number(name))

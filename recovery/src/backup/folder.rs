@@ -50,6 +50,17 @@ pub trait Folder {
     fn subdirectories(&self) -> io::Result<Vec<String>> {
         Err(io::ErrorKind::Unsupported.into())
     }
+    /// Like [`Folder::list`], for a directory with a series of files: their names have one length,
+    /// ascend, and sort before the other names. It may skip those that [`Folder::remove_oldest`] has passed.
+    #[doc(hidden)]
+    fn list_series(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
+        self.list(dir)
+    }
+    /// Removes the first file of a series.
+    #[doc(hidden)]
+    fn remove_oldest(&self, path: &str) -> io::Result<()> {
+        self.remove(path)
+    }
     /// The object store behind this folder, if there is one. In an object store, a created file
     /// appears atomically at its one [`WriteFile::sync`], so writers need no temporary name.
     fn as_bucket(&self) -> Option<&dyn Bucket> {

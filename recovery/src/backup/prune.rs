@@ -40,9 +40,9 @@ pub(super) fn prune<'a>(
         }
     }
     owner::check(folder, me)?;
-    for number in &go {
+    for number in go.iter().rev() {
         let path = layout::manifest_path(*number);
-        let removed = folder.remove(&path);
+        let removed = folder.remove_oldest(&path);
         removed.map_err(|e| SendError::io("removing", &path, e))?;
     }
     mutations::point("backup.manifests_removed");
@@ -129,7 +129,10 @@ fn clear(
 ) -> Result<u64, SendError> {
     let mut removed = 0;
     for dir in dirs {
-        let listed = folder.list(&dir);
+        let listed = match dir.as_str() {
+            MANIFESTS => folder.list_series(&dir),
+            _ => folder.list(&dir),
+        };
         for (name, _) in listed.map_err(|e| SendError::io("listing", &dir, e))? {
             let path = match dir.as_str() {
                 "" => name.clone(),

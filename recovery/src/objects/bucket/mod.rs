@@ -32,6 +32,10 @@ use crate::internal::{S3WriteOptions, Traffic, Variables};
 
 /// The object used to test conditional writes.
 const WRITE_CHECK: &str = "write-check";
+/// Holds the name of a removed file of a series, so that listings skip the delete markers up to it.
+const START_AFTER: &str = "start-after";
+/// The removals between two writes of [`START_AFTER`], each of which leaves a version.
+const START_AFTER_INTERVAL: u64 = 256;
 
 /// The objects below one key prefix of a bucket.
 #[derive(Clone)]
@@ -268,6 +272,30 @@ impl Folder for S3Store {
 
     fn list(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
         self.files(dir, None)
+    }
+
+    fn list_series(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
+        if self.keeps_versions()
+            && let Some((removed, _)) = self.read_versioned(&self.below(dir).key(START_AFTER))?
+        {
+            let files = self.files(dir, str::from_utf8(&removed).ok())?;
+            // Otherwise the series may have started again with lower names.
+            if files.iter().any(|(name, _)| name.len() == removed.len()) {
+                return Ok(files);
+            }
+        }
+        self.list(dir)
+    }
+
+    fn remove_oldest(&self, path: &str) -> io::Result<()> {
+        self.remove(path)?;
+        let removals = self.client.shared.removals.fetch_add(1, Ordering::Relaxed);
+        if self.keeps_versions() && removals.is_multiple_of(START_AFTER_INTERVAL) {
+            let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
+            let key = self.below(dir).key(START_AFTER);
+            self.put(&key, name.as_bytes(), PutMode::Overwrite)?;
+        }
+        Ok(())
     }
 
     fn open(&self, path: &str) -> io::Result<Box<dyn ReadFile>> {

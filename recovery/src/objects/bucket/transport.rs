@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::error::Error;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -45,6 +45,8 @@ pub(super) struct Shared {
     tls: OnceLock<TlsClient>,
     /// Whether a response has had a version ID.
     pub(super) keeps_versions: AtomicBool,
+    /// Counts the files that were removed from a series.
+    pub(super) removals: AtomicU64,
 }
 
 impl std::fmt::Debug for Shared {

@@ -183,7 +183,7 @@ impl Prefix {
     }
 
     fn files(&self, dir: &str) -> Result<Vec<(String, u64)>, AskError> {
-        let files = self.io("list", dir, self.objects().0.list(dir))?;
+        let files = self.io("list", dir, self.objects().0.list_series(dir))?;
         self.check_mounted().map(|()| files)
     }
 
@@ -265,7 +265,11 @@ impl Prefix {
 
     /// Not synced: the next trim deletes a file that returns.
     fn remove(&self, path: &str) -> Result<(), AskError> {
-        match self.objects().0.remove(path) {
+        self.removed(path, self.objects().0.remove(path))
+    }
+
+    fn removed(&self, path: &str, result: io::Result<()>) -> Result<(), AskError> {
+        match result {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => self.io("delete", path, removed),
         }
@@ -357,7 +361,9 @@ impl Prefix {
             .into_iter()
             .collect::<Result<(), _>>()?;
         // Two stay, so that a concurrent listing finds one.
-        let mut old_floors = self.numbers("floor-")?.into_iter().rev().skip(2);
-        old_floors.try_for_each(|old| self.remove(&format!("state/floor-{old:020}")))
+        let old_floors = self.numbers("floor-")?.into_iter().rev().skip(2).rev();
+        old_floors
+            .map(|old| format!("state/floor-{old:020}"))
+            .try_for_each(|path| self.removed(&path, self.objects().0.remove_oldest(&path)))
     }
 }

@@ -49,6 +49,11 @@ impl Backup {
         last_run::was_dual(self.run.as_ref(), &self.manifest)
     }
 
+    /// Whether the intake log was given every hook that the node accepted after this backup.
+    pub(super) fn is_continued_by_log(&self) -> bool {
+        self.is_dual() && self.run.as_ref().is_none_or(|run| !run.has_left_dual)
+    }
+
     /// The node's `backup.interval_ms`, if it is known.
     pub(super) fn interval_ms(&self) -> Option<u64> {
         self.run.as_ref()?.interval_ms
@@ -81,7 +86,7 @@ impl Place {
 
     /// The prefixes of the primary store that can belong to a node.
     pub(super) fn prefixes(&self) -> io::Result<Vec<String>> {
-        let mut names = self.stores.list[0].objects.nodes()?;
+        let mut names = self.stores.list[0].objects.directories()?;
         names.retain(|name| is_node_id(name));
         Ok(names)
     }

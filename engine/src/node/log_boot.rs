@@ -80,6 +80,14 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     if let Some(reason) = survey.supersedes(&facts) {
         takeover::stop_acking(core, intake, reason, survey.shares_log(&facts)).await;
     }
+    // IMPORTANT: nobody would look for the hooks of an ID that only the brokers know.
+    if facts.intake_log.is_none() && intake.adapter.bucket().is_none() {
+        let current = || Arc::clone(&core.config.borrow());
+        while let Err(error) = prefix.register(&*core.host, current()).await {
+            waits(intake, &format!("cannot register the new node ID: {error}"));
+            core.host.sleep(probe(core)).await;
+        }
+    }
     // Until the takeover tasks start, only the replay may advance the offsets.
     intake.log.overlap.limit_offset(Some(0));
     let history = startup::with_cover(core, survey.history(&config, &facts));

@@ -26,13 +26,13 @@ impl World {
             "other ID",
             "once dual",
             "rescuer without log",
-            "unmounted store",
             "log without heartbeat",
+            "unmounted store",
         ];
         let possible = if self.has_bucket_log() {
             &all[..]
         } else {
-            &all[..3]
+            &all[..4]
         };
         let mistake = choices.pick("kind of mistake", possible);
         self.note(mistake, "");

@@ -14,6 +14,7 @@ use super::{NODES_MAX, Node, NodeState, Registry, View};
 use crate::commit::log::bucket::{BucketLog, ROOT};
 use crate::fleet::place::{Backup, Place};
 use crate::fleet::{Fleet, is_node_id, lock, rescue};
+use crate::host_loss::backup::last_run::is_registered;
 use crate::host_loss::log_trim::first_needed;
 
 /// The interval between searches, in heartbeats. A node without writes for less time is not absent.
@@ -114,8 +115,13 @@ impl Fleet {
 }
 
 impl Place {
+    /// Whether a node without backups may have written to an intake log.
+    pub(in crate::fleet) fn knows_log_of(&self, id: &str) -> io::Result<bool> {
+        Ok(self.log_ids()?.iter().any(|other| other == id) || is_registered(&*self.folder(0, id))?)
+    }
+
     /// The nodes that have an intake log in the primary store.
-    pub(in crate::fleet) fn log_ids(&self) -> io::Result<Vec<String>> {
+    fn log_ids(&self) -> io::Result<Vec<String>> {
         let mut ids = unless_denied(self.folder(0, ROOT).subdirectories())?;
         ids.retain(|id| is_node_id(id));
         Ok(ids)
@@ -198,7 +204,7 @@ impl Search<'_> {
         let backup = backups.newest.as_ref();
         let has_backups = backup.is_some() || !backups.invalid.is_empty();
         let has_log = self.logs.contains(id);
-        if !has_backups && !has_log {
+        if !has_backups && !has_log && !is_registered(&*self.place.folder(0, id))? {
             return Ok(Found::default());
         }
         let log = fleet

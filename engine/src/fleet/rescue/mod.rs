@@ -148,10 +148,8 @@ pub(crate) fn request(fleet: &Fleet, id: &str, allow_gap: bool) -> Result<(), Re
         && backups.iter().flatten().all(|number| *number == 0)
         && !fleet
             .place()
-            .log_ids()
+            .knows_log_of(id)
             .map_err(RescueError::Backups)?
-            .iter()
-            .any(|other| other == id)
     {
         return Err(RescueError::UnknownNode);
     }

@@ -6,7 +6,8 @@
 use std::io;
 
 use ankusa_recovery::backup::folder::read_small;
-use ankusa_recovery::backup::{Folder, Manifest, owner};
+use ankusa_recovery::backup::{Folder, Manifest, Owner, catalog, owner};
+use ankusa_wal::data_dir::StoreFacts;
 use serde::{Deserialize, Serialize};
 
 use crate::commit::log::Topic;
@@ -17,7 +18,7 @@ const BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RunInfo {
-    /// The process, as named in its manifests.
+    /// The process, as named in its manifests. Empty before the first backup of the prefix.
     writer: String,
     pub(crate) node_name: String,
     /// The topic or stream of the intake log.
@@ -26,6 +27,44 @@ pub(crate) struct RunInfo {
     final_backup: Option<u64>,
     /// `backup.interval_ms`. `None` up to release 0.5.0.
     pub(crate) interval_ms: Option<u64>,
+    /// Whether the store has since started in `disk` mode, so that the intake log can lack its hooks.
+    #[serde(default)]
+    pub(crate) has_left_dual: bool,
+}
+
+fn load(folder: &dyn Folder) -> io::Result<Option<RunInfo>> {
+    match read_small(folder, FILE, BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        bytes => Ok(serde_json::from_slice(&bytes?).ok()),
+    }
+}
+
+/// Makes a node ID without backups known to other nodes.
+pub(crate) fn register(folder: &dyn Folder, config: &Config) -> io::Result<()> {
+    if catalog::numbers(folder)?.is_empty() {
+        folder.make_dir("")?;
+        RunInfo::new(config, "", None).write(folder)?;
+    }
+    Ok(())
+}
+
+/// Whether the node has registered, and has taken no backup since.
+pub(crate) fn is_registered(folder: &dyn Folder) -> io::Result<bool> {
+    Ok(load(folder)?.is_some_and(|run| run.writer.is_empty()))
+}
+
+/// Records with the backups of `dual` mode that `store` now runs in `disk` mode.
+pub(super) fn leave_dual(folder: &dyn Folder, store: &StoreFacts) -> io::Result<()> {
+    let is_own = |owner: Owner| owner.store == store.uuid && owner.incarnation <= store.incarnation;
+    if let Some(mut run) = load(folder)?.filter(|run| run.topic.is_some() && !run.has_left_dual)
+        && owner::read(folder)
+            .map_err(io::Error::other)?
+            .is_some_and(is_own)
+    {
+        run.has_left_dual = true;
+        run.write(folder)?;
+    }
+    Ok(())
 }
 
 /// Whether the node ran in `dual` mode. A store keeps its node ID when it returns to `disk` mode.
@@ -45,6 +84,7 @@ impl RunInfo {
                 .map(|intake| Topic::of(config, intake).name),
             final_backup,
             interval_ms: Some(config.backup.interval_ms),
+            has_left_dual: false,
         }
     }
 
@@ -57,8 +97,7 @@ impl RunInfo {
 
     /// The facts about the process that wrote `manifest`, if the file has them.
     pub(crate) fn read(folder: &dyn Folder, manifest: &Manifest) -> Option<RunInfo> {
-        let bytes = read_small(folder, FILE, BYTES_MAX).ok()?;
-        let mut info: RunInfo = serde_json::from_slice(&bytes).ok()?;
+        let mut info = load(folder).ok()??;
         // A later process has taken over the prefix, and may have accepted hooks.
         let owner = owner::read(folder).ok().flatten();
         if owner.is_none_or(|owner| owner.writer != info.writer) {

@@ -56,7 +56,7 @@ pub(crate) struct Restored {
     pub(crate) skipped: Vec<String>,
     /// Whether the backup is from the last clean stop of the node.
     pub(super) is_final: bool,
-    /// Whether the node ran in `dual` mode when it took the backup.
+    /// Whether the node has run in `dual` mode since the backup.
     pub(super) was_dual: bool,
 }
 
@@ -268,9 +268,10 @@ impl Job<'_> {
         })?;
         mutations::point("restore.unpacked");
         let run = RunInfo::read(&*folder, &plan.manifest);
+        let has_left_dual = run.as_ref().is_some_and(|run| run.has_left_dual);
         let restored = Restored {
-            was_dual: was_dual(run.as_ref(), &plan.manifest),
-            is_final: run.is_some_and(|run| run.ended_with(&plan.manifest)),
+            was_dual: !has_left_dual && was_dual(run.as_ref(), &plan.manifest),
+            is_final: !has_left_dual && run.is_some_and(|run| run.ended_with(&plan.manifest)),
             plan,
             role: store.role,
             place: folder.describe(),

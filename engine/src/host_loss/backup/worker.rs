@@ -14,7 +14,7 @@ use ankusa_wal::{Seq, ShardId};
 
 use super::copy::{PIN_TIMEOUT, ShardEnd, Throttle, copy_shard};
 use super::early::EarlyBackups;
-use super::last_run::RunInfo;
+use super::last_run::{self, RunInfo};
 use super::stores::{Role, SetupError, Store, names_of, prefix_of};
 use super::{BackupRequest, LastRun, Shared};
 use crate::config::Config;
@@ -332,6 +332,14 @@ impl Worker {
         // since startup.
         let mut facts = parts.home.facts();
         prefix.set_facts(&facts);
+        if let Some(id) = facts
+            .intake_node
+            .as_ref()
+            .filter(|_| last_ends.is_empty() && parts.config.intake.is_none())
+            && let Err(error) = last_run::leave_dual(&*parts.store.objects.folder(id), &facts)
+        {
+            tracing::warn!(%error, "cannot record the return to disk mode in the backup store");
+        }
         // The list is empty before the first backup and after a failed one.
         let newer = last_ends.is_empty().then(|| newer_backup(parts));
         prefix.set_newer_backup(newer.flatten());

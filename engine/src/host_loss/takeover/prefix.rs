@@ -17,7 +17,7 @@ use super::advice::{self, Newest};
 use super::verdict::{Superseded, judge};
 use crate::commit::log::Topic;
 use crate::config::Config;
-use crate::host_loss::backup::last_run::{RunInfo, was_dual};
+use crate::host_loss::backup::last_run::{self, RunInfo, was_dual};
 use crate::host_loss::backup::stores::{Role, Stores};
 use crate::platform::pool::Pool;
 use crate::platform::system::System;
@@ -30,7 +30,7 @@ const NOTE_PREFIX: &str = "superseded-";
 type Cause = Box<dyn Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum PrefixError {
+pub(crate) enum PrefixError {
     #[error("backup.store did not answer within {TIMEOUT:?}")]
     Timeout,
     #[error("backup.store: {0}")]
@@ -79,6 +79,19 @@ impl PrefixClient {
             tracing::warn!("cannot check whether another node uses this node id: {error}");
             Survey::default()
         })
+    }
+
+    /// See [`last_run::register`].
+    pub(crate) async fn register(
+        &self,
+        host: &dyn Host,
+        config: Arc<Config>,
+    ) -> Result<(), PrefixError> {
+        let own = Arc::clone(&config);
+        self.call(host, &config, move |folder, _| {
+            Ok(last_run::register(folder, &own)?)
+        })
+        .await
     }
 
     /// Runs `work` on the thread. The store is reopened when a reload has changed its credentials.

@@ -27,6 +27,7 @@ pub(crate) struct Mismatch {
     /// The key setting under which they occurred.
     pub(crate) plan: KeyPlan,
     pub(crate) count: u64,
+    pub(crate) first_ms: u64,
     /// The time and key of the latest one, and the hook that it was taken for.
     pub(crate) at_ms: u64,
     pub(crate) key: String,
@@ -46,9 +47,11 @@ impl Mismatches {
         let [tenant, name, key] = [&*source.tenant, &*source.name, key]
             .map(|text| String::from_utf8_lossy(text).into_owned());
         let names = [tenant.clone(), name.clone()];
-        let (count, site) = match self.0.remove(&names) {
-            Some((old, site)) if old.plan == *plan && old.is_recent(now_ms) => (old.count, site),
-            _ => (0, Site::new()),
+        let (count, first_ms, site) = match self.0.remove(&names) {
+            Some((old, site)) if old.plan == *plan && old.is_recent(now_ms) => {
+                (old.count, old.first_ms, site)
+            }
+            _ => (0, now_ms, Site::new()),
         };
         if let Some(left_out) = site.admit(LOG_INTERVAL) {
             tracing::warn!(
@@ -73,6 +76,7 @@ impl Mismatches {
             source: name,
             plan: plan.clone(),
             count: count + 1,
+            first_ms,
             at_ms: now_ms,
             key,
             original,

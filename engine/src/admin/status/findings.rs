@@ -207,7 +207,7 @@ fn of_backups(core: &Core) -> impl Iterator<Item = (Verdict, Problem)> {
     })
 }
 
-/// The sources that have discarded a different event as a duplicate. Only the time of the last one is known.
+/// The sources that have discarded a different event as a duplicate. Only the first and last time are known.
 pub(in crate::admin) async fn of_sources(
     core: &Rc<Core>,
     who: &Principal,
@@ -215,15 +215,16 @@ pub(in crate::admin) async fn of_sources(
     sum: &Sum,
 ) -> Result<Vec<Finding>, Refused> {
     let period = period_ms(scope);
-    let applies = |tenant: &str, source: &str, last_ms: u64| {
+    let applies = |tenant: &str, source: &str, first_ms: u64, last_ms: u64| {
         let counts = sum.rows.get(&(format!("{tenant}/{source}"), String::new()));
         scope.has([tenant.as_bytes(), source.as_bytes(), b""])
+            && first_ms < period.end
             && last_ms >= period.start
             && (last_ms < period.end || counts.is_some_and(|counts| counts.get(DUPLICATES) > 0))
     };
     let answers = ask::every_core(core, CORE_TIMEOUT, |core| {
         let recent = core.observer.mismatches.borrow().snapshot();
-        Box::pin(async move { (recent, drops::of_core(&core)) })
+        Box::pin(async move { (recent, drops::kept_by(&core)) })
     });
     let mut recent = Vec::new();
     let mut stored = Vec::new();
@@ -232,19 +233,15 @@ pub(in crate::admin) async fn of_sources(
         recent.extend(answer.0);
         stored.extend(answer.1);
     }
-    recent.retain(|own| applies(&own.tenant, &own.source, own.at_ms));
+    recent.retain(|own| applies(&own.tenant, &own.source, own.first_ms, own.at_ms));
     let config = Arc::clone(&core.config.borrow());
     let mut found = mismatches::problems(&config, recent, core.host.wall_ms());
     for (cause, dropped) in drops::sum(stored) {
-        if let Cause::Mismatched([tenant, source], digest) = &cause
-            && applies(tenant, source, dropped.at_ms)
+        if let Cause::Mismatched([tenant, source], _) = &cause
+            && applies(tenant, source, dropped.from_ms, dropped.at_ms)
+            && !config.ignores_mismatch(tenant, source)
         {
-            found.extend(mismatches::before_restart(
-                &config,
-                [tenant, source],
-                digest,
-                &dropped,
-            ));
+            found.push(mismatches::stored(&config, [tenant, source], &dropped));
         }
     }
     Ok(found

@@ -58,12 +58,17 @@ pub(super) fn before_restart(
     digest: &str,
     dropped: &Dropped,
 ) -> Option<Problem> {
+    (!is_resolved(config, names, digest)).then(|| stored(config, names, dropped))
+}
+
+/// Like [`before_restart`], also if the key has changed since.
+pub(super) fn stored(config: &Config, names: [&str; 2], dropped: &Dropped) -> Problem {
     let detail = format!(
         "at least {}, one of them at {}",
         dropped.hooks,
         time(dropped.at_ms)
     );
-    (!is_resolved(config, names, digest)).then(|| problem(config, names, &detail))
+    problem(config, names, &detail)
 }
 
 /// Whether the source now has another key or ignores mismatches. Removing or renaming a source
@@ -114,6 +119,7 @@ mod tests {
             source: format!("s{source}"),
             plan: KeyPlan::Shopify,
             count: 2,
+            first_ms: at_ms,
             at_ms,
             key: format!("k{at_ms}"),
             original: HookId::default(),

@@ -20,6 +20,8 @@ use crate::shard::mismatches::REPORTED_MS;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A source with continual mismatches causes one write in this time.
 const REWRITE_MS: u64 = 60_000;
+/// The report needs a mismatch for as long as it has the counts of its hour.
+const MISMATCH_KEPT_MS: u64 = 91 * 24 * 3_600_000;
 /// Rows that are written or deleted in one round.
 const ROWS_MAX: usize = 256;
 
@@ -114,9 +116,16 @@ fn rows(state: &State) -> impl Iterator<Item = (Cause, Dropped)> {
 
 /// The drops of the last day in this core's shards.
 pub(crate) fn of_core(core: &Core) -> Vec<(Cause, Dropped)> {
-    let (now_ms, mut all) = (core.host.wall_ms(), Vec::new());
+    let mut all = kept_by(core);
+    all.retain(|(_, dropped)| dropped.is_recent(core.host.wall_ms()));
+    all
+}
+
+/// Like [`of_core`], with the older mismatches.
+pub(crate) fn kept_by(core: &Core) -> Vec<(Cause, Dropped)> {
+    let mut all = Vec::new();
     for shard in core.shards.borrow().iter() {
-        all.extend(rows(&shard.store.state()).filter(|(_, dropped)| dropped.is_recent(now_ms)));
+        all.extend(rows(&shard.store.state()));
     }
     all
 }
@@ -143,7 +152,10 @@ pub(crate) async fn maintain(core: Rc<Core>) {
 fn deletions(state: &State, now_ms: u64) -> Batch {
     let mut batch = Batch::default();
     for (cause, _) in rows(state)
-        .filter(|(_, dropped)| !dropped.is_recent(now_ms))
+        .filter(|(cause, dropped)| match cause {
+            Cause::Mismatched(..) => now_ms.saturating_sub(dropped.at_ms) >= MISMATCH_KEPT_MS,
+            _ => !dropped.is_recent(now_ms),
+        })
         .take(ROWS_MAX)
     {
         batch.delete(table::DROPS, key(&cause));
@@ -171,13 +183,14 @@ async fn store_mismatches(core: &Core) -> Result<(), RowError> {
         .filter(|own| own.is_recent(now_ms))
         .filter_map(|own| {
             let cause = Cause::Mismatched([own.tenant, own.source], key_digest(&own.plan));
-            let is_due = stored(&home.store.state(), &cause)
-                .is_none_or(|old| old.at_ms < own.at_ms && old.at_ms + REWRITE_MS <= now_ms);
+            let old = stored(&home.store.state(), &cause);
+            let is_due =
+                old.is_none_or(|old| old.at_ms < own.at_ms && old.at_ms + REWRITE_MS <= now_ms);
             is_due.then_some((
                 cause,
                 Dropped {
                     hooks: own.count,
-                    from_ms: 0,
+                    from_ms: old.map_or(own.first_ms, |old| old.from_ms.min(own.first_ms)),
                     until_ms: own.at_ms,
                     at_ms: own.at_ms,
                 },

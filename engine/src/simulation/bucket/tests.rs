@@ -9,6 +9,7 @@ use ankusa_intake::{
 };
 use ankusa_net::dns::ResolverThreads;
 use ankusa_recovery::backup::Manifest;
+use ankusa_wal::Host;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -27,8 +28,7 @@ fn config(at: usize, nodes: usize, interval: &str) -> Config {
     let mut file = node_settings(at, true, nodes > 1);
     file["intake"]["type"] = "bucket".into();
     file["backup"]["interval_ms"] = interval.into();
-    file["sources"] =
-        json!({ "app": { "verify": "none", "sinks": [http_sink("out", json!({}))] } });
+    file["sources"] = json!({ "app": { "verify": "none", "dedupe": { "json": "n" }, "sinks": [http_sink("out", json!({}))] } });
     hosts::parse_text(&to_yaml(&file))
 }
 
@@ -255,14 +255,14 @@ fn faults_of_the_store_are_never_taken_for_records() {
 }
 
 fn ack(process: usize, number: u64) {
+    assert_eq!(post(process, &json!({ "n": number })), 201);
+}
+
+fn post(process: usize, body: &Value) -> u16 {
     let process = Handle(process).process();
     let core = Rc::clone(&process.cores.borrow()[0]);
-    let response = wait(process.call(provider::post(
-        &core,
-        "app",
-        json!({ "n": number }).to_string(),
-    )));
-    assert_eq!(response.unwrap().status(), 201);
+    let response = wait(process.call(provider::post(&core, "app", body.to_string())));
+    response.unwrap().status()
 }
 
 /// Starts process 1 on an empty disk with the ID of process 0.
@@ -374,5 +374,26 @@ fn a_retired_node_leaves_no_hook_in_the_log() {
         process.retire_ms.set(Some(world.now_ms()));
         world.run_until("the exit", || process.is_dead.get());
         assert_eq!(hook_objects(world), [""; 0]);
+    });
+}
+
+#[test]
+fn a_dedupe_mismatch_fails_the_report_of_its_day_after_a_month_and_a_restore() {
+    const DAY_MS: u64 = 86_400_000;
+    with_nodes(1, "1s", |world, _| {
+        let day_ms = Handle(0).process().wall_ms() - DAY_MS / 2;
+        ack(0, 1);
+        assert!(post(0, &json!({ "n": 1, "type": "other" })) < 300);
+        pass_ms(4_000);
+        world.lose(0);
+        world.sim.shift_wall_ms(30 * DAY_MS as i64);
+        replace(world);
+        // Old rows are deleted once a minute.
+        pass_ms(65_000);
+        let verdicts = [day_ms - DAY_MS, day_ms, day_ms + DAY_MS].map(|since| {
+            let path = format!("/v1/report?since={since}&until={}", since + DAY_MS);
+            wait(world.command("GET", &path, Value::Null)).unwrap()["verdict"].take()
+        });
+        assert_eq!(verdicts, ["delivered", "failed", "delivered"]);
     });
 }

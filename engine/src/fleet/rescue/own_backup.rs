@@ -2,6 +2,7 @@
 
 use ankusa_intake::Replayed;
 use ankusa_intake::internal::{join_sinks, write_sinks};
+use ankusa_recovery::backup::Manifest;
 use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::format::envelope;
 use ankusa_wal::{Seq, ShardId};
@@ -15,9 +16,10 @@ use crate::platform::system::System;
 
 /// The live hooks of one shard of a backup, in the order of their seqs.
 pub(crate) struct BackupHooks {
-    pub(crate) number: u64,
+    pub(crate) manifest: Manifest,
+    /// False if a hook that was read was damaged, or if the node has run in `disk` mode since.
+    pub(crate) is_complete: bool,
     shard: ShardId,
-    incarnation: u32,
     seqs: std::vec::IntoIter<Seq>,
     stored: BackupShard,
     _scratch: Scratch,
@@ -74,9 +76,9 @@ impl BackupHooks {
                 stored => stored?,
             };
             return Ok(Some(BackupHooks {
-                number: manifest.number,
+                manifest: manifest.clone(),
+                is_complete: backup.is_continued_by_log(),
                 shard,
-                incarnation: manifest.store.incarnation,
                 seqs: stored.live_seqs().into_iter(),
                 stored,
                 _scratch: scratch,
@@ -90,6 +92,7 @@ impl BackupHooks {
             let bytes = self.stored.read(seq).map_err(RescueError::Scratch)?;
             let Some(copy) = bytes.and_then(|bytes| from_backup(&self.stored.state, seq, bytes))
             else {
+                self.is_complete = false;
                 continue;
             };
             let mut sinks = Vec::new();
@@ -99,7 +102,7 @@ impl BackupHooks {
                 shard: self.shard.0,
                 seq: seq.0,
                 id: envelope::peek(&copy.envelope).0.0,
-                incarnation: self.incarnation,
+                incarnation: self.manifest.store.incarnation,
                 value: join_sinks(&copy.envelope, &sinks),
             };
             return Ok(Some(BackupHook {

@@ -19,7 +19,7 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// Returns the seqs of the recovered hooks. `damaged` are the sorted seqs of the unreadable live hooks.
 pub(super) async fn apply<D: Disk>(
-    mut hooks: BackupHooks,
+    hooks: &mut BackupHooks,
     target: &ShardRecovery<D>,
     damaged: &[Seq],
 ) -> Result<SeqSet, RecoverError> {

@@ -1,17 +1,24 @@
 //! Records the lost period of `ankusa recover`.
 //!
 //! A run that has passed a gap cannot find it again. The period is therefore recorded before the
-//! run, and withdrawn if the run completes without a loss. Blocking; runs offline.
+//! run, and withdrawn if the run completes without a loss. A repair that has a backup and the log since
+//! then loses no more than a restore. Blocking; runs offline.
 
 use std::path::Path;
 use std::rc::Rc;
 
-use ankusa_recovery::Summary;
+use ankusa_intake::internal::gap_start;
+use ankusa_intake::{From, IntakeLog, ReplayRequest};
+use ankusa_recovery::backup::Manifest;
+use ankusa_recovery::{Options, Summary};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::{Disk, State};
 use serde_json::Value;
 
-use crate::host_loss::lost_periods::{Loss, LostPeriods, WriteError};
+use crate::host_loss::log_trim::first_needed;
+use crate::host_loss::lost_periods::{
+    Loss, LostPeriods, QuarantineLoss, WriteError, newest_quarantined_ms,
+};
 use crate::shard::Shard;
 
 pub(super) struct PossibleLoss<'a> {
@@ -21,14 +28,16 @@ pub(super) struct PossibleLoss<'a> {
 }
 
 impl<'a> PossibleLoss<'a> {
+    /// `is_covered`: a backup and the log have the hooks of every damaged shard.
     pub(super) fn record<D: Disk>(
         dir: &'a Path,
         origin: StoreOrigin,
         shards: &[Rc<Shard<D>>],
         allow_gap: bool,
         is_repair: bool,
+        is_covered: bool,
     ) -> Result<Self, WriteError> {
-        let previous = (allow_gap && !is_repair).then(|| LostPeriods::read(dir));
+        let previous = ((allow_gap || is_repair) && is_covered).then(|| LostPeriods::read(dir));
         let mut loss = Loss::default();
         if origin == StoreOrigin::Restored && !is_repair {
             loss.backup_ms = (shards.first()).and_then(|shard| backup_time(&shard.store.state()));
@@ -50,6 +59,52 @@ impl<'a> PossibleLoss<'a> {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether the log has every record that follows a backup. An error counts as a gap.
+pub(super) async fn log_continues(
+    log: &dyn IntakeLog,
+    options: &Options,
+    backup: &Manifest,
+) -> bool {
+    let read = async {
+        let identity = log.verify(options.expected).await.ok()?.identity;
+        (backup.store.intake_log.as_ref() == Some(&identity)).then_some(())?;
+        let mut replay = log.replay(ReplayRequest {
+            node: options.node.clone(),
+            partition: backup.store.intake_partition?,
+            from: From::Position(first_needed(backup, &identity)),
+            below: None,
+            chunk_records: options.chunk_records,
+            chunk_bytes: options.chunk_bytes,
+        });
+        while let Some(chunk) = replay.next().await {
+            chunk
+                .ok()
+                .filter(|chunk| gap_start(chunk).is_none() && chunk.malformed.is_empty())?;
+        }
+        Some(())
+    };
+    read.await.is_some()
+}
+
+/// Records that the hooks which were quarantined after a backup may be lost, because no log has them.
+pub(super) fn record_quarantine<D: Disk>(
+    dir: &Path,
+    shards: &[Rc<Shard<D>>],
+    backup_ms: u64,
+    now_ms: u64,
+) -> Result<(), WriteError> {
+    let mut file = LostPeriods::read(dir);
+    let newest = shards
+        .iter()
+        .filter_map(|shard| newest_quarantined_ms(&shard.store.state()));
+    file.quarantine = Some(QuarantineLoss {
+        backup_ms,
+        restored_ms: now_ms,
+        newest_ms: newest.max(),
+    });
+    file.write(dir)
 }
 
 /// When the last restored backup began, according to the audit trail.

@@ -314,12 +314,12 @@ async fn recover_store(
     }
     healing.extend(Healing::of(&keeper.facts()));
     let (dir, is_repair) = (&config.node.data_dir, !healing.is_empty());
-    let loss = PossibleLoss::record(dir, facts.origin, &shards, request.allow_gap, is_repair)?;
     let dyn_host = Rc::clone(host) as Rc<dyn Host>;
     let sources = current_sources(config, &facts, &dyn_host);
     let part_of = part_of(config, intake, request, &facts, healing.clone());
     let mut lines = Vec::new();
     let mut from_backups = BTreeMap::new();
+    let mut backups = Vec::new();
     let is_damaged = |id| healing.iter().any(|healing| healing.shard() == id);
     for shard in shards.iter().filter(|shard| is_damaged(shard.id)) {
         let id = shard.id;
@@ -330,22 +330,36 @@ async fn recover_store(
             }
             hooks => hooks?,
         };
-        let Some(hooks) = hooks else { continue };
-        let number = hooks.number;
+        let Some(mut hooks) = hooks else { continue };
+        let number = hooks.manifest.number;
         let target = ShardRecovery::new(
             Rc::clone(shard),
             Rc::clone(&dyn_host),
             Rc::clone(&sources),
             part_of(id),
         );
-        let seqs = from_backup::apply(hooks, &target, &part_of(id).damaged).await?;
+        let seqs = from_backup::apply(&mut hooks, &target, &part_of(id).damaged).await?;
         let seqs = Vec::from_iter(seqs.ranges());
         lines.push(format!(
             "shard {id}: recovered from backup {number}: {}",
             heal::ranges(&seqs)
         ));
         from_backups.insert(id, seqs);
+        let next_seq = Seq(hooks.manifest.shards[usize::from(id.0)].next_seq);
+        if part_of(id).lost.iter().any(|(_, end)| *end > next_seq) {
+            loss::record_quarantine(dir, &shards, hooks.manifest.began_at_ms, host.wall_ms())?;
+        }
+        backups.extend(hooks.is_complete.then_some(hooks.manifest));
     }
+    let is_covered = backups.len() == shards.iter().filter(|shard| is_damaged(shard.id)).count();
+    let loss = PossibleLoss::record(
+        dir,
+        facts.origin,
+        &shards,
+        request.allow_gap,
+        is_repair,
+        is_covered,
+    )?;
     let port = LocalPort::new(
         LocalParts {
             host: Rc::clone(&dyn_host),
@@ -382,7 +396,11 @@ async fn recover_store(
             false => RecoverError::Unrepaired(why),
         }
     })?;
-    loss.settle(&summary)?;
+    // After the replay, because the retention continues during it.
+    let mut is_whole = !is_repair || (!summary.log_went_back && summary.counts.malformed == 0);
+    for backup in &backups {
+        is_whole &= loss::log_continues(adapter.log(), &options, backup).await;
+    }
     if request.start == Start::Earliest {
         resume(&keeper, &survey).await?;
     }
@@ -395,6 +413,14 @@ async fn recover_store(
             back.there.insert_range(*first, *last);
         }
         lines.extend(healing.report(&back));
+        is_whole &= healing
+            .lost
+            .hooks
+            .keys()
+            .all(|seq| back.written.contains(Seq(*seq)) || back.there.contains(Seq(*seq)));
+    }
+    if is_whole {
+        loss.settle(&summary)?;
     }
     Ok(Report {
         summary,

@@ -57,8 +57,8 @@ pub enum HomeError {
     },
     /// A shard directory contains data, but its number is beyond the shard count in `store.json`.
     #[error(
-        "{dir}: this shard holds data, but store.json lists only {shards} shards. Restore the matching \
-         store.json, or move this directory away if it belongs to another store"
+        "{dir}: this shard holds data, but store.json lists only {shards} shards. If store.json.copy \
+         lists more, copy it over store.json. Move this directory away only if it belongs to another store"
     )]
     Uncounted {
         /// The shard's directory.
@@ -148,10 +148,7 @@ impl Home {
             return Err(HomeError::HalfRestored { dir: dir.into() });
         }
         let (facts, fresh) = match metadata::read(dir)? {
-            Some(facts) => {
-                metadata::keep_copy(dir, &facts);
-                (facts, false)
-            }
+            Some(facts) => (facts, false),
             None => {
                 if shards::used(dir, 0)?.is_some() {
                     return Err(HomeError::Orphaned {
@@ -168,6 +165,10 @@ impl Home {
         if let Some(dir) = shards::used(dir, facts.shards)? {
             let shards = facts.shards;
             return Err(HomeError::Uncounted { dir, shards });
+        }
+        // Only now, because the copy can be the last file that lists every shard.
+        if !fresh {
+            metadata::keep_copy(dir, &facts);
         }
         let mut home = Home {
             dir: dir.into(),

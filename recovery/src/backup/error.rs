@@ -24,7 +24,9 @@ pub enum SendError {
     },
     /// Another running copy of this store has taken over the prefix.
     #[error(
-        "prefix_shared: {prefix}: {what}. This node writes no more backups there. Stop this node when it has delivered its hooks; if the other one was started by mistake, stop that one and restart this one"
+        "prefix_shared: {prefix}: {what}. This node writes no more backups there. Stop it when it has no \
+         waiting, dead or quarantined hooks. If the other one was started by mistake, stop that one \
+         cleanly too, then move the data directory away on this host and start this node again"
     )]
     Shared {
         /// The location of the prefix.

@@ -131,12 +131,22 @@ impl Move {
 
     /// Takes backups until the log in `store` no longer has the hook.
     fn trim_past(&self, store: &str, id: &str) {
-        let dir = self.path(store).join("intake=log/n-1/records");
         self.node().until("a trimmed log", || {
             self.dual.run_command(&["backup", "now"]);
-            let mut files = fs::read_dir(&dir).unwrap().flatten();
-            files.all(|file| find_hook(&fs::read(file.path()).unwrap_or_default(), id).is_none())
+            self.log_object(store, id).is_none()
         });
+    }
+
+    fn log_object(&self, store: &str, id: &str) -> Option<std::path::PathBuf> {
+        let files = fs::read_dir(self.path(store).join("intake=log/n-1/records")).unwrap();
+        let mut paths = files.flatten().map(|file| file.path());
+        paths.find(|path| find_hook(&fs::read(path).unwrap_or_default(), id).is_some())
+    }
+
+    fn enable_quarantine(&self) {
+        let source = "  signed: { verify: { type: github, secret: sixteen-byte-key }, on_verify_failure: quarantine, sinks: [{ type: log }] }\n";
+        edit(self.node(), "sources:\n", &format!("sources:\n{source}"));
+        self.node().reload();
     }
 
     fn ack_one(&mut self) -> String {
@@ -167,14 +177,21 @@ fn find_hook(bytes: &[u8], id: &str) -> Option<usize> {
 
 #[test]
 fn a_replacement_with_another_id_names_the_hooks_in_a_backup_or_only_in_a_log() {
-    for has_backups in [true, false] {
+    for known_from in ["backup", "bucket", "broker"] {
         let mut site = Move::from_init();
-        if !has_backups {
+        if known_from != "backup" {
             site.lose_host();
             site.rename("store/backups/n-1", "old-backups");
             site.rename("store/backups/intake=log/n-1", "old-log");
             // The prefix looks empty, and cannot be created.
             std::os::unix::fs::symlink("missing/missing", site.path("store/backups/n-1")).unwrap();
+            if known_from == "broker" {
+                edit(site.node(), "type: bucket", "type: memory");
+                site.refused_start("cannot register the new node ID");
+                site.rename("store/backups/n-1", "link");
+                fs::create_dir(site.path("store/backups/n-1")).unwrap();
+                site.rename("link", "store/backups/n-1/manifests");
+            }
             site.dual.restart();
         }
         site.ack();
@@ -256,12 +273,10 @@ fn an_outdated_copy_is_moved_away_whether_it_is_superseded_or_behind_the_log() {
 
 #[test]
 fn recover_takes_damaged_hooks_from_the_backup_and_waits_for_it() {
-    for loses_file in [false, true] {
+    for (loses_file, quarantined) in [(false, 8), (true, 8), (false, 0), (true, 0)] {
         let mut site = Move::from_init();
-        let source = "  signed: { verify: { type: github, secret: sixteen-byte-key }, on_verify_failure: quarantine, sinks: [{ type: log }] }\n";
-        edit(site.node(), "sources:\n", &format!("sources:\n{source}"));
-        site.node().reload();
-        for _ in 0..8 {
+        site.enable_quarantine();
+        for _ in 0..quarantined {
             let response = site.node().call(
                 site.node().ingest,
                 "POST",
@@ -292,8 +307,33 @@ fn recover_takes_damaged_hooks_from_the_backup_and_waits_for_it() {
         site.open_sink();
         site.dual.restart();
         site.assert_nothing_is_lost();
-        assert_eq!(site.node().get("/v1/quarantine").1["total"], 8);
+        assert_eq!(site.node().get("/v1/quarantine").1["total"], quarantined);
+        assert!(problem(site.node(), "hooks_may_be_lost").is_null());
+        if quarantined == 0 {
+            expect(site.node(), "report --check", 0, &[]);
+        }
     }
+}
+
+#[test]
+fn a_repair_with_a_gap_in_the_log_fails_the_report() {
+    let mut site = Move::from_init();
+    let id = site.ack_one();
+    site.ack();
+    site.dual.kill();
+    site.rename(
+        &format!("data/shard-00{}/slot-0000.wal", site.damage(&id)),
+        "lost",
+    );
+    fs::remove_file(site.log_object("store/backups", &id).unwrap()).unwrap();
+    expect(site.node(), "recover", 0, &[]);
+    site.dual.restart();
+    expect(
+        site.node(),
+        "report --check",
+        1,
+        &["of any age may be lost"],
+    );
 }
 
 #[test]
@@ -360,6 +400,87 @@ fn a_store_that_lacks_the_hooks_of_its_backups_fails_the_report_until_both_are_d
         site.drain_and_restore(&message);
         site.assert_nothing_is_lost();
     }
+}
+
+#[test]
+fn a_node_whose_prefix_a_mistaken_replacement_took_keeps_the_hooks_of_both() {
+    let mut site = Move::in_disk_mode();
+    site.dual.kill();
+    site.rename("data", "first");
+    site.dual.restart();
+    site.ack();
+    site.dual.0.stop();
+    site.remove_data();
+    site.rename("first", "data");
+    site.open_sink();
+    site.dual.restart();
+    site.ack();
+    site.drain_and_restore(&expect(site.node(), "backup now", 1, &["prefix_shared"]));
+    site.assert_nothing_is_lost();
+    expect(site.node(), "backup now", 0, &[]);
+}
+
+#[test]
+fn an_extra_shard_is_kept_unless_it_belongs_to_another_store() {
+    let mut site = Move::with_bucket("cores: 2", "cores: 1");
+    edit(site.node(), "cores: 1", "cores: 2");
+    edit(site.node(), "type: dual", "type: disk");
+    site.take_snapshot();
+    (0..4).for_each(|_| site.ack());
+    site.dual.kill();
+    site.rename("snapshot/store.json", "data/store.json");
+    assert_says(
+        site.failed_start(),
+        "If store.json.copy lists more, copy it",
+    );
+    fs::copy(
+        site.path("data/store.json.copy"),
+        site.path("data/store.json"),
+    )
+    .unwrap();
+    site.rename("snapshot/shard-000", "data/shard-002");
+    assert_says(site.failed_start(), "shard-002: this shard holds data");
+    site.rename("data/shard-002", "moved");
+    site.open_sink();
+    site.dual.restart();
+    site.assert_nothing_is_lost();
+}
+
+#[test]
+fn a_wal_is_delivered_before_the_node_runs_without_one() {
+    let mut site = Move::in_disk_mode();
+    site.dual.kill();
+    edit(site.node(), "enabled: true", "enabled: false");
+    edit(site.node(), "type: disk", "type: none");
+    assert_says(
+        site.failed_start(),
+        "Deliver them under the previous wal.type, then set node.data_dir",
+    );
+    site.open_sink();
+    site.start_as_advised("ANKUSA_WAL_TYPE=disk");
+    site.drain();
+    edit(site.node(), "./data", "./empty");
+    site.restart();
+    site.ack();
+    assert_eq!(bodies(&site.sink), Vec::from_iter(0..site.acked));
+}
+
+#[test]
+fn a_clean_stop_raises_no_alarm_unless_disk_mode_without_a_backup_follows() {
+    let mut site = Move::with_bucket("", "");
+    site.enable_quarantine();
+    site.ack();
+    site.dual.0.stop();
+    site.remove_data();
+    site.dual.restart();
+    assert!(problem(site.node(), "quarantine_may_be_lost").is_null());
+    site.dual.0.stop();
+    std::os::unix::fs::symlink("missing/missing", site.path("backup/tested")).unwrap();
+    site.start_as_advised("ANKUSA_WAL_TYPE=disk");
+    site.ack();
+    expect(site.node(), "backup now", 1, &[]);
+    site.replace_host();
+    expect(site.node(), "report --check", 1, &["resend all events"]);
 }
 
 #[test]

@@ -15,9 +15,11 @@ pub(super) const ABSENCE_MS: u64 = RESCUE_AFTER_MS + 1_500;
 /// A step of all wall clocks. It exceeds the margin of a lost period.
 const AGING_MS: i64 = 20 * 60 * 1000;
 /// The features that are actions, with their weights.
-const ACTIONS: [(&str, usize); 17] = [
+const ACTIONS: [(&str, usize); 19] = [
     ("lose", 3),
-    ("kill", 3),
+    ("kill", 2),
+    ("power_cut", 3),
+    ("disk_errors", 3),
     ("stop", 2),
     ("retire", 1),
     ("takeover", 1),
@@ -149,8 +151,8 @@ impl World {
         };
         self.perform(action, &process).await;
         // What a command has just changed is in no backup.
-        let fault = self.pick(&["lose", "lose", "kill"]).unwrap();
-        if ["erase", "replay", "release", "reload"].contains(&action)
+        let fault = self.pick(&["lose", "lose", "kill", "power_cut"]).unwrap();
+        if ["erase", "replay", "release", "reload", "disk_errors"].contains(&action)
             && self.below(3) == 0
             && actions.contains(&fault)
         {
@@ -171,6 +173,22 @@ impl World {
                     self.restart(at).await;
                 }
             }
+            "power_cut" => {
+                (0..3).for_each(|_| self.send_request(process));
+                self.sim.sleep_us(self.below(1_500)).await;
+                self.note("power cut", id);
+                process.kill();
+                process.device.lose_writes(None);
+                self.restart(at).await;
+            }
+            "disk_errors" if process.is_serving() && !process.is_leaving() => {
+                let ms = self.pick(&[2, 30, 600]).unwrap();
+                self.note("disk errors", format_args!("{id} for {ms} ms"));
+                process.device.fails_until_ms.set(self.now_ms() + ms);
+                (0..3).for_each(|_| self.send_request(process));
+                self.sleep_ms(ms).await;
+            }
+            "disk_errors" => {}
             "stop" => {
                 self.stop(process).await;
                 match self.below(5) {

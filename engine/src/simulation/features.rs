@@ -63,6 +63,8 @@ const FEATURES: &[(&str, u64)] = &[
     ("lose", 85),
     ("replacements", 50),
     ("kill", 70),
+    ("power_cut", 70),
+    ("disk_errors", 60),
     ("stop", 70),
     ("retire", 70),
     ("takeover", 50),

@@ -132,7 +132,12 @@ impl World {
             "start",
             format_args!("{} {file:?}, clock {skew_ms:+} ms", self.hosts[at].id),
         );
+        let dir = config.node.data_dir.clone();
+        let device = Rc::clone(self.devices.borrow_mut().entry(dir).or_default());
+        // A node does not start on a failing disk.
+        device.fails_until_ms.set(0);
         let process = Rc::new(Process {
+            device,
             host: at,
             disk: host.disk.get(),
             file: Cell::new(file),

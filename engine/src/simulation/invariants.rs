@@ -211,7 +211,14 @@ impl World {
                 .any(|kind| self.counts.borrow().contains_key(*kind))
         };
         let is_shared = self.setup.has_fleet_dedupe
-            && !has_seen(&["cut", "kill", "lose", "takeover", "Redis loses its keys"]);
+            && !has_seen(&[
+                "cut",
+                "kill",
+                "power cut",
+                "lose",
+                "takeover",
+                "Redis loses its keys",
+            ]);
         let has_key = source.choices.has("dedupe")
             && source.on_verify_failure != Some("accept_flag")
             && request.shape == Shape::Expected

@@ -68,6 +68,8 @@ struct World {
     origin: Instant,
     /// Holds the data directories.
     dir: tempfile::TempDir,
+    /// By data directory.
+    devices: RefCell<BTreeMap<std::path::PathBuf, Rc<disk::Device>>>,
     /// Never asked. Its threads are real, so all seeds share them.
     resolver: ResolverThreads,
     hosts: [Host; 3],
@@ -204,6 +206,7 @@ impl World {
             sim: SimWorld::new(seed),
             origin: Instant::now(),
             dir: dir.unwrap(),
+            devices: RefCell::default(),
             resolver: resolver.clone(),
             hosts: NODES.map(Host::new),
             processes: RefCell::default(),

@@ -34,6 +34,7 @@ pub(super) struct Process {
     pub(super) host: usize,
     /// The number of its disk on that host.
     pub(super) disk: u32,
+    pub(super) device: Rc<super::disk::Device>,
     pub(super) file: Cell<File>,
     pub(super) is_reloading: Cell<bool>,
     /// It has written a heartbeat.

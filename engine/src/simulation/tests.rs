@@ -13,7 +13,7 @@ const THREADS: usize = 2;
 const DEFAULT_SEEDS: u64 = 100;
 /// What the default seeds must reach.
 const REACHED: &str = "reply, duplicate, limited, pulled, postponed, late delete, reload, takeover, retire, maintenance, unseen return, \
-    exact node report, exact fleet report, all-clear, alarm, \
+    exact node report, exact fleet report, all-clear, alarm, lost with the power, lost in a sync, \
     other ID, once dual, rescuer without log, unmounted store, log without heartbeat, \
     end: delivered, end: erased, end: superseded, end: lost, end: quarantined, end: dead, end: blocked";
 

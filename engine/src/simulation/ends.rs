@@ -165,7 +165,7 @@ impl World {
     }
 
     /// Whether the queue has been idle for long enough since the event was first sent.
-    fn may_be_discarded(&self, event: usize, sink: &Sink) -> bool {
+    pub(super) fn may_be_discarded(&self, event: usize, sink: &Sink) -> bool {
         let ledger = self.ledger.borrow();
         let polls_ms = ledger
             .polls_ms
@@ -193,6 +193,17 @@ impl World {
         sink: &Sink,
         stored: &[(usize, Rc<Stored>)],
     ) -> Option<End> {
+        let mut others = self
+            .successors(event, sink)?
+            .into_iter()
+            .filter(|other| *other != event);
+        others
+            .find_map(|other| self.own_end(other, sink, stored))
+            .map(|_| End::Superseded)
+    }
+
+    /// The events that may supersede this one, including a retry of it. `None` if it is not debounced.
+    pub(super) fn successors(&self, event: usize, sink: &Sink) -> Option<Vec<usize>> {
         let ledger = self.ledger.borrow();
         let key = |event: usize| {
             let request = ledger.request_of(event);
@@ -223,13 +234,10 @@ impl World {
             }
         };
         let sends = |event| ledger.request_of(event).sends.iter();
-        let mut successors = (0..ledger.events.len()).filter(|&other| {
-            other != event
-                && key(other) == Some(own_key)
+        let successors = (0..ledger.events.len()).filter(|&other| {
+            key(other) == Some(own_key)
                 && sends(event).any(|own| sends(other).any(|later| follows(other, own, later)))
         });
-        successors
-            .find_map(|other| self.own_end(other, sink, stored))
-            .map(|_| End::Superseded)
+        Some(successors.collect())
     }
 }

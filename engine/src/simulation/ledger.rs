@@ -150,6 +150,10 @@ impl Event {
 }
 
 impl Ledger {
+    pub(super) fn sends(&self) -> impl Iterator<Item = &Attempt> {
+        self.requests.iter().flat_map(|request| &request.sends)
+    }
+
     pub(super) fn request_of(&self, event: usize) -> &Request {
         &self.requests[self.events[event].request]
     }

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::World;
-use super::ledger::{Answer, Attempt};
+use super::ledger::{Ack, Answer, Attempt};
 use super::process::Process;
+use super::setup::{Sink, Source};
 use super::stored::Stage;
 use crate::admin::api::{Report, to_value};
 
@@ -20,6 +21,14 @@ const VOLATILE: [&str; 2] = ["duplicates", "refused"];
 
 /// The least and the greatest possible value, by source and count.
 type Bounds = BTreeMap<(&'static str, &'static str), [u64; 2]>;
+
+/// How many hooks a sink must have filtered, and the most that can have each end.
+struct Drops {
+    must_filter: u64,
+    filtered: u64,
+    superseded: u64,
+    discarded: u64,
+}
 
 impl World {
     /// Checks the report of each serving node.
@@ -75,6 +84,11 @@ impl World {
         (self.setup.choices.has("report") && !self.has_failed()).then_some(())?;
         let (scope, before) = (host.map_or("fleet", |_| "node"), self.request_bounds(host));
         let confirmed_before = self.confirmed();
+        let filtered_before = Vec::from_iter(
+            self.setup
+                .sinks()
+                .map(|(source, sink)| self.allowed_drops(source, sink, host, 0).must_filter),
+        );
         let json = process
             .command("GET", &format!("{PATH}&scope={scope}"), Value::Null)
             .await?;
@@ -85,26 +99,14 @@ impl World {
         // The fleet cannot know of a process that was lost before its first heartbeat.
         let is_unseen =
             |send: &Attempt| !send.process.is_announced.get() && send.process.has_lost_disk();
-        let has_unseen = self
-            .ledger
-            .borrow()
-            .requests
-            .iter()
-            .flat_map(|request| &request.sends)
-            .any(is_unseen);
+        let has_unseen = self.ledger.borrow().sends().any(is_unseen);
         // Of the counts that a lost disk had, only those of the hooks in the intake log return.
         let is_recovered = |send: &Attempt| {
             send.process.has_lost_disk()
                 && !self.has_final_backup(&send.process)
                 && host.is_none_or(|host| host == send.process.host)
         };
-        let has_recovered = self
-            .ledger
-            .borrow()
-            .requests
-            .iter()
-            .flat_map(|request| &request.sends)
-            .any(is_recovered);
+        let has_recovered = self.ledger.borrow().sends().any(is_recovered);
         let is_exact = (host.is_some() || !has_unseen)
             && json["scope"]["unanswered"][0].is_null()
             && report.inexact.iter().all(|period| period.cause == "crash");
@@ -184,21 +186,72 @@ impl World {
                 least,
                 confirmed[at][1],
             );
-            for (end, count, is_possible) in [
-                ("filtered", own.filtered, sink.filter.is_some()),
-                ("superseded", own.superseded, sink.debounces),
-                ("discarded", own.discarded, sink.discards()),
-                ("damaged", own.damaged, false),
+            let copies =
+                own.replayed + own.taken_over + item.requests.taken_over * self.largest_request();
+            let allowed = self.allowed_drops(source, sink, host.filter(|_| is_exact), copies);
+            let least = if is_exact && !has_recovered {
+                filtered_before[at]
+            } else {
+                0
+            };
+            for (end, count, least, most) in [
+                ("filtered", own.filtered, least, allowed.filtered),
+                ("superseded", own.superseded, 0, allowed.superseded),
+                ("discarded", own.discarded, 0, allowed.discarded),
+                ("damaged", own.damaged, 0, 0),
             ] {
-                check(
-                    format!("{end} at {name}"),
-                    count,
-                    0,
-                    if is_possible { u64::MAX } else { 0 },
-                );
+                check(format!("{end} at {name}"), count, least, most);
             }
         }
         Some(report)
+    }
+
+    /// Counts the hooks of one host, or of all, that a sink may drop. Replays and rescues have made
+    /// `copies` more of unknown events.
+    fn allowed_drops(
+        &self,
+        source: &Source,
+        sink: &Sink,
+        host: Option<usize>,
+        copies: u64,
+    ) -> Drops {
+        let ledger = self.ledger.borrow();
+        let has_revisions = self.setup.choices.has("rollout") && !source.is_managed;
+        let events =
+            (0..ledger.events.len()).filter(|event| self.source_of(*event).name == source.name);
+        let sends = |event: usize| {
+            let all = ledger.request_of(event).sends.iter();
+            all.filter(move |send| host.is_none_or(|host| host == send.process.host))
+        };
+        let most = |may_drop: &dyn Fn(usize) -> bool| {
+            let hooks = events
+                .clone()
+                .filter(|event| may_drop(*event))
+                .map(|event| sends(event).count() as u64);
+            hooks
+                .reduce(|sum, hooks| sum + hooks)
+                .map_or(0, |sum| sum + copies)
+        };
+        let is_unwanted = |event: usize, is_revised: bool| {
+            let is_revised = is_revised && has_revisions;
+            (is_revised || !sink.is_added) && !ledger.is_wanted(event, sink, is_revised)
+        };
+        let certain = |event: usize| {
+            let files = sends(event).filter_map(|send| send.ack.filter(Ack::is_new)?.file);
+            files
+                .filter(|file| is_unwanted(event, file.is_revised))
+                .count() as u64
+        };
+        let is_complete = |event: &usize| {
+            ledger.request_of(*event).is_regular(source) && ledger.events[*event].kind.is_some()
+        };
+        let has_successor = |later: Vec<usize>| copies > 0 || !later.is_empty();
+        Drops {
+            must_filter: events.clone().filter(is_complete).map(certain).sum(),
+            filtered: most(&|event| is_unwanted(event, false) || is_unwanted(event, true)),
+            superseded: most(&|event| self.successors(event, sink).is_some_and(has_successor)),
+            discarded: most(&|event| self.may_be_discarded(event, sink)),
+        }
     }
 
     /// Whether the running nodes must have read every hook of a lost disk by now.

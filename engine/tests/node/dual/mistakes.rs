@@ -114,7 +114,7 @@ impl Move {
     }
 
     #[track_caller]
-    fn assert_nothing_is_lost(&self) {
+    pub(super) fn assert_nothing_is_lost(&self) {
         self.drain();
         let mut delivered = bodies(&self.sink);
         delivered.dedup();

@@ -1,6 +1,5 @@
 //! Moving a node to another signing key, backup store or topic, with a host loss at each step.
 
-use super::site::bodies;
 use super::*;
 use crate::commands::expect;
 use crate::reload::{edit, problem};
@@ -95,14 +94,7 @@ impl Move {
     pub(super) fn assert_all_delivered(self) {
         self.sink.status.store(200, Ordering::SeqCst);
         self.sink.seen.lock().unwrap().clear();
-        self.node().until("an empty queue", || {
-            self.node()
-                .order("PATCH", SINK, &json!({ "retry_now": true }));
-            self.node().get("/v1/status").1["queue"]["waiting"] == 0
-        });
-        let mut delivered = bodies(&self.sink);
-        delivered.dedup();
-        assert_eq!(delivered, Vec::from_iter(0..self.acked));
+        self.assert_nothing_is_lost();
     }
 }
 

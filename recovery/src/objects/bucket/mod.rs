@@ -275,9 +275,8 @@ impl Folder for S3Store {
     }
 
     fn list_series(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
-        if self.keeps_versions()
-            && let Some((removed, _)) = self.read_versioned(&self.below(dir).key(START_AFTER))?
-        {
+        // A new client does not know yet whether the bucket has versioning.
+        if let Some((removed, _)) = self.read_versioned(&self.below(dir).key(START_AFTER))? {
             let files = self.files(dir, str::from_utf8(&removed).ok())?;
             // Otherwise the series may have started again with lower names.
             if files.iter().any(|(name, _)| name.len() == removed.len()) {

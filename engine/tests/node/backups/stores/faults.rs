@@ -168,14 +168,11 @@ fn with_minio_no_listing_of_a_versioned_log_starts_at_its_beginning() {
     site.lose_host();
     site.serve();
     site.assert_has(&ids);
+    let listings = Vec::from_iter(heads.try_iter().filter(|head| head.contains("list-type")));
+    for dir in ["records", "state", "n-1%2Fmanifests"] {
+        let own = Vec::from_iter(listings.iter().filter(|head| head.contains(dir)));
+        assert!(!own.is_empty(), "{dir}: {listings:?}");
+        own.iter().for_each(|head| assert_says(head, "start-after"));
+    }
     assert_says(site.run(binary(), "doctor --json", 0), "has versioning");
-    let listings = Vec::from_iter(
-        heads
-            .try_iter()
-            .filter(|head| head.contains("list-type") && head.contains("records")),
-    );
-    assert!(!listings.is_empty());
-    listings
-        .iter()
-        .for_each(|head| assert_says(head, "start-after"));
 }

@@ -24,7 +24,7 @@ use super::running_syncs::{Running, RunningSyncs};
 pub(super) struct DeviceCache {
     is_volatile: AtomicBool,
     failed: AtomicU64,
-    running: RunningSyncs,
+    pub(super) running: RunningSyncs,
 }
 
 /// Whether a flush with this error may have lost data. A full disk or an exceeded quota loses none.
@@ -206,6 +206,8 @@ mod tests {
             assert!(block_on(poll_once(&mut other)).is_none());
             let confirmed = block_on(poll_once(cache.confirm(&file, file.covered())));
             assert_eq!(confirmed.is_none(), is_volatile);
+            cache.abandon(std::thread::current().id());
+            assert_eq!(cache.running.waited().is_zero(), !is_volatile);
         }
     }
 }

@@ -53,6 +53,10 @@ pub(crate) fn is_volatile() -> bool {
     CACHE.is_volatile()
 }
 
+pub(crate) fn waited() -> std::time::Duration {
+    CACHE.running.waited()
+}
+
 /// Turns the success of a sync of `fd` into an error if the store is on XFS and XFS has shut down.
 ///
 /// XFS checks for a shutdown before its flush, not after. A sync that waits behind a failing flush

@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::thread::ThreadId;
+use std::time::{Duration, Instant};
 
 pub(super) struct RunningSyncs(Mutex<Lists>);
 
@@ -14,8 +15,10 @@ struct Lists {
     next: u64,
     /// In ascending order of their numbers.
     running: Vec<(u64, ThreadId)>,
-    /// Each task waits for the syncs below a number.
-    waiting: Vec<(u64, Waker)>,
+    /// Each task waits for the syncs below a number, since an instant.
+    waiting: Vec<(u64, Waker, Instant)>,
+    /// The total time of the waits that have ended.
+    waited: Duration,
 }
 
 impl Lists {
@@ -33,11 +36,16 @@ impl RunningSyncs {
             next: 0,
             running: Vec::new(),
             waiting: Vec::new(),
+            waited: Duration::ZERO,
         }))
     }
 
     fn lists(&self) -> MutexGuard<'_, Lists> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn waited(&self) -> Duration {
+        self.lists().waited
     }
 
     pub(super) fn begin(&self) -> Running<'_> {
@@ -58,9 +66,12 @@ impl RunningSyncs {
             if lists.have_ended(below) {
                 return Poll::Ready(());
             }
-            let is_this = |(at, waker): &(u64, Waker)| *at == below && waker.will_wake(cx.waker());
+            let is_this =
+                |(at, waker, _): &(u64, Waker, _)| *at == below && waker.will_wake(cx.waker());
             if !lists.waiting.iter().any(is_this) {
-                lists.waiting.push((below, cx.waker().clone()));
+                lists
+                    .waiting
+                    .push((below, cx.waker().clone(), Instant::now()));
             }
             Poll::Pending
         })
@@ -80,7 +91,8 @@ impl RunningSyncs {
             .iter()
             .position(|task| lists.have_ended(task.0))
         {
-            let (_, waker) = lists.waiting.swap_remove(at);
+            let (_, waker, since) = lists.waiting.swap_remove(at);
+            lists.waited += since.elapsed();
             drop(lists);
             waker.wake();
             lists = self.lists();

@@ -83,7 +83,9 @@ pub mod internal {
     pub use crate::disk::write_cache::{WriteCache, flush_error_warning};
     pub use crate::hash_index::{Compact, Index, Tuning};
     pub use crate::open::survey::segment_files;
+    pub use crate::store::claim::{last_record_lsn, write_empty_frame};
     pub use crate::store::read::envelope_of_record;
+    pub use crate::store::scrub::{Scrub, ScrubError};
     pub use crate::store::sink_names::{free_sink_name, reuse_sink_numbers, sink_has_rows};
     pub use crate::store::wait::wait_until;
 
@@ -110,6 +112,11 @@ pub mod internal {
     /// Whether the device of an open store has a volatile cache. Each sync then waits for the others that run.
     pub fn has_volatile_cache() -> bool {
         crate::disk::flush::is_volatile()
+    }
+
+    /// The total time that completed syncs have waited for other syncs of the store's device.
+    pub fn sync_wait_time() -> std::time::Duration {
+        crate::disk::flush::waited()
     }
 
     /// Whether `name` is that of a slot's file.

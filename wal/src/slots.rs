@@ -136,6 +136,23 @@ impl<D: Disk> Slots<D> {
         self.slots.len() as u32
     }
 
+    /// The numbers of all slots.
+    pub fn numbers(&self) -> impl Iterator<Item = SlotNo> {
+        self.slots.iter().map(|slot| slot.no)
+    }
+
+    /// Keeps segments out of an unused slot until it is prepared again. Returns its state and length.
+    pub fn withdraw(&mut self, no: SlotNo) -> (SlotUse, u64) {
+        let Some(slot) = self.get_mut(no) else {
+            unreachable!("slot {no} does not exist");
+        };
+        assert!(!matches!(slot.use_, SlotUse::Segment(_)));
+        if slot.use_ == SlotUse::Spare {
+            slot.use_ = SlotUse::Free;
+        }
+        (slot.use_, slot.bytes)
+    }
+
     /// The number of slots that are ready for a new segment.
     pub fn spares(&self) -> u32 {
         self.slots

@@ -7,6 +7,7 @@
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use super::Store;
 use super::inner::Inner;
 use super::submit::Purpose;
 use crate::disk::Disk;
@@ -83,6 +84,18 @@ impl<D: Disk> Inner<D> {
             None => false,
         }
     }
+}
+
+/// Submits an empty frame if the store is open and idle. Returns whether it has.
+pub fn write_empty_frame<D: Disk>(store: &Store<D>) -> bool {
+    let inner = &store.inner;
+    let is_idle = inner.writer.borrow().pipeline.inflight() == 0;
+    is_idle && !inner.is_closed.get() && inner.submit_empty_frame()
+}
+
+/// All frames after this LSN are empty.
+pub fn last_record_lsn<D: Disk>(store: &Store<D>) -> Lsn {
+    store.inner.writer.borrow().last_with_records
 }
 
 async fn wait_and_claim<D: Disk>(

@@ -238,7 +238,7 @@ impl<D: Disk> Inner<D> {
     }
 
     /// Overwrites the header with zeros and syncs, to check that the file is writable again.
-    async fn probe(&self, file: &D::File) -> io::Result<()> {
+    pub(super) async fn probe(&self, file: &D::File) -> io::Result<()> {
         let mut block = self.disk.alloc(BLOCK_BYTES);
         block.as_mut().fill(0);
         write_all(&self.disk, file, Rc::new(block), 0).await?;

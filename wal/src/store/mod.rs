@@ -19,7 +19,9 @@ mod shrink;
 
 pub(crate) mod sink_names;
 
-mod claim;
+pub(crate) mod claim;
+
+pub(crate) mod scrub;
 
 mod relocate;
 

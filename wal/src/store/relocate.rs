@@ -76,26 +76,28 @@ impl<D: Disk> Inner<D> {
         drop(state);
         self.maintenance.borrow_mut().is_relocating = true;
         let inner = Rc::clone(self);
-        let task = async move {
-            let mut unread = 0;
-            inner.relocate(segment, &mut unread).await;
-            inner
-                .maintenance
-                .borrow_mut()
-                .suspended_until
-                .remove(&segment);
-            if unread > 0 {
-                inner.suspend_relocation(segment, unread);
-            }
-            inner.maintenance.borrow_mut().is_relocating = false;
-            inner.housekeeping.signal();
-            inner.progress.signal();
-        };
+        let task = async move { inner.run_relocation(segment).await };
         self.host.spawn(TaskClass::Maintenance, Box::pin(task));
     }
 
+    /// Relocates a segment. The caller has set `is_relocating`.
+    pub(super) async fn run_relocation(self: &Rc<Self>, segment: SegmentId) {
+        let mut unread = 0;
+        self.relocate(segment, &mut unread).await;
+        self.maintenance
+            .borrow_mut()
+            .suspended_until
+            .remove(&segment);
+        if unread > 0 {
+            self.suspend_relocation(segment, unread);
+        }
+        self.maintenance.borrow_mut().is_relocating = false;
+        self.housekeeping.signal();
+        self.progress.signal();
+    }
+
     /// Succeeds if internal groups may be written: the store is neither closed nor fenced.
-    fn admit_internal(&self) -> Result<(), ()> {
+    pub(super) fn admit_internal(&self) -> Result<(), ()> {
         let is_off = self.is_closed.get() || self.writer.borrow().pipeline.is_frozen();
         if is_off { Err(()) } else { Ok(()) }
     }

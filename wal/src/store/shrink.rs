@@ -80,7 +80,7 @@ impl<D: Disk> Inner<D> {
 
     /// Whether the current segment's header is durable. Until then, an unused slot may hold the newest
     /// header, whose cut excludes the groups of a fence.
-    fn is_header_durable(&self) -> bool {
+    pub(super) fn is_header_durable(&self) -> bool {
         let writer = self.writer.borrow();
         let is_settled = !writer.current.is_header_due && writer.pipeline.inflight() == 0;
         !writer.pipeline.is_frozen()

@@ -18,6 +18,8 @@ mod given_up;
 
 mod pinned;
 
+mod scrub;
+
 mod shared_cache;
 
 mod shrink;

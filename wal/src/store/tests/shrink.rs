@@ -40,7 +40,7 @@ fn with_backlog() -> (Rig, Vec<(Seq, u64)>, Ledger) {
 }
 
 /// Checks that the image verifies, and that it opens from either checkpoint.
-fn check(mut image: SimImage, ledger: &Ledger, what: &str) {
+pub(super) fn check(mut image: SimImage, ledger: &Ledger, what: &str) {
     let world = SimWorld::new(1);
     let disk = SimDisk::with_image(&world, disk_of(1 << 30), &image);
     let report = world.block_on(verify(&disk, Expect::default(), &mut |_, _| {}));

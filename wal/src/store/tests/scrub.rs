@@ -1,0 +1,111 @@
+//! Tests the removal of erased hooks from the slots.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::full::delivered;
+use super::shrink::check;
+use super::*;
+use crate::disk::sim::{CrashMode, Fault, FaultPlan, SimImage};
+use crate::store::scrub::{Scrub, ScrubError};
+
+const HOOK_BYTES: usize = 9_000;
+const ERASED: u64 = 1000;
+const SECRET: u8 = b'#';
+
+/// Erased bodies are in free slots, after the end of segments, between live hooks and in the current segment.
+fn with_erased() -> (Rig, Ledger) {
+    let rig = fresh(5);
+    let mut ledger = Ledger::default();
+    for number in 0..28 {
+        if number > 15 && ![22, 27].contains(&number) {
+            let put = put(&rig.store, number..number + 1, HOOK_BYTES);
+            ledger.add(&rig.world.block_on(put).unwrap().0, HOOK_BYTES);
+            continue;
+        }
+        rig.world.run_for(Duration::from_millis(50));
+        let mut group = rig.store.try_begin_sized(HOOK_BYTES + 300).unwrap();
+        let seq = group.hook(&draft(ERASED, &[SECRET; HOOK_BYTES]));
+        rig.store.submit(group);
+        rig.world.block_on(next_settled(&rig.store)).unwrap();
+        delivered(&rig, &[(seq, ERASED)]);
+        if number >= 14 {
+            rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+        }
+    }
+    assert!(files_with_secret(&as_seen(&rig)) >= 4);
+    (rig, ledger)
+}
+
+fn files_with_secret(image: &SimImage) -> usize {
+    let has_secret = |name: &&String| {
+        image
+            .read(name)
+            .unwrap()
+            .chunks(64)
+            .any(|part| part == [SECRET; 64])
+    };
+    image.names().iter().filter(has_secret).count()
+}
+
+/// Scrubs with up to `retries` errors, and checks what a power cut would then leave.
+fn scrub(rig: &Rig, ledger: &Ledger, mut retries: u32, what: &str) {
+    let mut scrub = Scrub::new(rig.store.clone());
+    while let Err(error) = rig
+        .world
+        .block_on(scrub.run(&|id| id == id_of(ERASED)))
+        .unwrap()
+    {
+        assert!(retries > 0, "{what}: {error}");
+        retries -= 1;
+        rig.world.run_for(Duration::from_secs(2));
+    }
+    let image = rig.disk.snapshot().image(&CrashMode::NOTHING);
+    assert_eq!(files_with_secret(&image), 0, "{what}");
+    check(image, ledger, what);
+}
+
+#[test]
+fn a_power_cut_at_any_flush_keeps_the_other_hooks_and_the_next_scrub_completes() {
+    let (rig, ledger) = with_erased();
+    let cuts = Rc::new(RefCell::new(Vec::new()));
+    let seen = Rc::clone(&cuts);
+    rig.disk.observe(move |_, cut| seen.borrow_mut().push(cut));
+    scrub(&rig, &ledger, 0, "no cut");
+    assert!(cuts.borrow().len() > 20);
+    for (at, cut) in cuts.take().iter().enumerate() {
+        for mode in cut.modes(at as u64, 2) {
+            let what = format!("flush {at}, {mode:?}");
+            check(cut.image(&mode), &ledger, &what);
+            scrub(&reopen(&cut.image(&mode)).unwrap(), &ledger, 1, &what);
+        }
+    }
+}
+
+#[test]
+fn a_scrub_continues_after_an_error_in_any_step() {
+    let (rig, ledger) = with_erased();
+    let from = rig.disk.ops();
+    scrub(&rig, &ledger, 0, "no error");
+    for op in from..rig.disk.ops() {
+        let (rig, ledger) = with_erased();
+        rig.disk.set_faults(FaultPlan::none().at(op, Fault::EIO));
+        scrub(&rig, &ledger, 2, &format!("operation {op}"));
+    }
+}
+
+#[test]
+fn a_scrub_waits_for_a_backup_and_moves_no_hook_of_a_clean_segment() {
+    let (rig, ledger) = with_erased();
+    let backup = rig.world.block_on(rig.store.backup_source()).unwrap();
+    let result = rig
+        .world
+        .block_on(Scrub::new(rig.store.clone()).run(&|_| true));
+    assert!(matches!(result, Ok(Err(ScrubError::InUse(_)))));
+    drop(backup);
+    let location = || rig.store.state().location(ledger.0[&26].0);
+    let before = location();
+    scrub(&rig, &ledger, 0, "after the backup");
+    assert_eq!(location(), before);
+}

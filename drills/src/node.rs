@@ -41,7 +41,7 @@ pub struct NodePlan {
 pub struct Node {
     child: Child,
     address: SocketAddr,
-    admin: SocketAddr,
+    pub(crate) admin: SocketAddr,
     log_file: PathBuf,
 }
 

@@ -61,6 +61,11 @@ pub async fn stamp_and_amend<D: Disk>(
     restore::stamp_and_amend(disk, host, config, incarnation, trail, amend).await
 }
 
+/// Whether the last complete backup has deleted all expired ones, with their objects.
+pub fn is_pruned(prefix: &crate::backup::Prefix) -> bool {
+    prefix.is_pruned
+}
+
 /// A key that signs with the first of `keys` and verifies with all. `None` if there are none.
 pub fn signing_keys<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> Option<SigningKey> {
     let first = SigningKey::new(keys.next()?);

@@ -460,9 +460,14 @@ impl Device {
             covered: flush.covers.clone(),
             marks,
         });
-        if recording.history.epochs.len() >= recording.flushes_max
-            && let Some(recording) = self.recording.take()
-        {
+        if recording.history.epochs.len() >= recording.flushes_max {
+            self.end_recording();
+        }
+    }
+
+    /// Sends the history that has been recorded so far.
+    pub(super) fn end_recording(&mut self) {
+        if let Some(recording) = self.recording.take() {
             let _ = recording.done.send(recording.history);
         }
     }

@@ -13,6 +13,7 @@ pub mod controls;
 pub mod cut;
 pub mod device;
 mod dropped;
+mod erasure;
 pub mod faults;
 pub mod fuse;
 pub mod history;
@@ -37,7 +38,7 @@ use anyhow::{Result, bail};
 use check::Checker;
 use controls::{KEYS, control, forgets, log_lost, skip_sync};
 use cut::{CutKind, CutOrder, Moment};
-use device::Fault;
+use device::{Fault, History};
 use history::{HistoryCheck, Point};
 use host::{FsKind, Interrupt, require};
 use rig::{BODY_BYTES, Rig, RigPlan, SEGMENT_BYTES};
@@ -190,7 +191,20 @@ fn on_fs(plan: &PowerPlan, rig_plan: &RigPlan) -> Result<bool> {
             body_bytes: 6000,
             ..on("history")
         };
-        holds &= recorded(plan, &on, &mut rng)?;
+        let mut rig = Rig::start(&on)?;
+        let history = record_load(&mut rig, &on, plan.history)?;
+        holds &= check_history(plan, &on, rig, &history, &mut rng)?;
+
+        println!("power-fuse: {fs}: the history of an erasure");
+        let on = RigPlan {
+            dir: rig_plan.dir.join("erasure"),
+            // The intake log would hide a hook that the WAL has lost.
+            dual: false,
+            ..on
+        };
+        let mut rig = Rig::start(&on)?;
+        let history = erasure::record(&mut rig)?;
+        holds &= check_history(plan, &on, rig, &history, &mut rng)?;
     }
     Ok(holds)
 }
@@ -381,13 +395,11 @@ fn print_fault(fs: &str, report: &faults::FaultReport) {
     }
 }
 
-fn recorded(plan: &PowerPlan, rig_plan: &RigPlan, rng: &mut Rng) -> Result<bool> {
-    let mut rig = Rig::start(rig_plan)?;
-    let fs = rig_plan.fs.name();
+fn record_load(rig: &mut Rig, rig_plan: &RigPlan, flushes: usize) -> Result<History> {
     let (done, recording) = channel();
     rig.start_load()?;
     rig.wait_acked(100)?;
-    rig.device.lock().record(plan.history, done);
+    rig.device.lock().record(flushes, done);
     let history = loop {
         rig_plan.interrupt.check()?;
         match recording.recv_timeout(Duration::from_millis(200)) {
@@ -397,6 +409,17 @@ fn recorded(plan: &PowerPlan, rig_plan: &RigPlan, rng: &mut Rng) -> Result<bool>
         }
     };
     rig.stop_load();
+    Ok(history)
+}
+
+fn check_history(
+    plan: &PowerPlan,
+    rig_plan: &RigPlan,
+    rig: Rig,
+    history: &History,
+    rng: &mut Rng,
+) -> Result<bool> {
+    let fs = rig_plan.fs.name();
     let delivered = rig.delivered(usize::MAX);
     let check = HistoryCheck {
         dir: rig_plan.dir.clone(),
@@ -409,8 +432,8 @@ fn recorded(plan: &PowerPlan, rig_plan: &RigPlan, rng: &mut Rng) -> Result<bool>
         ledger: &rig.ledger,
         delivered: &delivered,
     };
-    let report = check.run(&history)?;
-    let hollow = report.hollow(plan.history, 1);
+    let report = check.run(history)?;
+    let hollow = report.hollow(history.epochs.len(), 1);
     println!(
         "power-fuse: {fs}: history flushes={} writes={} groups={} segments={} \
          journal_writes={} acked={}..{} {} bad={} in {:.1?}",

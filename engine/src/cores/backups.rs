@@ -74,6 +74,10 @@ pub(crate) struct Shared {
     /// The numbers of runs that this process has begun and ended.
     pub(crate) begun: AtomicU64,
     pub(crate) ended: AtomicU64,
+    /// The store has nothing from before this run. 0 while it has backups of an earlier process.
+    pub(crate) oldest_run: AtomicU64,
+    /// The intake log in this store has no records below this position.
+    pub(crate) log_floor: AtomicU64,
     /// Makes the worker skip its pauses between pieces.
     pub(crate) is_hurried: AtomicBool,
     /// Makes the worker abort the running backup.
@@ -150,7 +154,7 @@ impl Backups {
     }
 
     /// The handle of each store, primary first.
-    fn stores(&self) -> impl Iterator<Item = &Backups> {
+    pub(crate) fn stores(&self) -> impl Iterator<Item = &Backups> {
         std::iter::once(self).chain(self.secondary())
     }
 

@@ -18,6 +18,8 @@ pub(crate) struct NodeState {
     pub(crate) backend: Backend,
     pub(crate) limits: NodeLimits,
     pub(crate) erased: Arc<ErasedIds>,
+    /// What last delayed the removal of erased bytes.
+    pub(crate) erasure_delay: Mutex<Option<String>>,
     /// Counts the erasures that have written to the archive. What was read before one must be read again.
     pub(crate) archive_erasures: AtomicU64,
     /// Set in a `dual` node of a shared fleet until it has written a heartbeat.
@@ -39,6 +41,7 @@ impl NodeState {
             backend: Backend::default(),
             limits: NodeLimits::new(config, shards),
             erased: Arc::default(),
+            erasure_delay: Mutex::default(),
             archive_erasures: AtomicU64::new(0),
             is_unannounced: Arc::default(),
             is_recent_store: false,
@@ -73,12 +76,19 @@ impl ErasedIds {
         crate::platform::element_id::covers(&lock(&self.0), id)
     }
 
-    /// Only one thread at a time may call this.
+    /// Sorts outside the lock, and starts again if another thread has added IDs meanwhile.
     pub(crate) fn extend(&self, ids: &[HookId]) {
-        let mut all = [&self.all(), ids].concat();
-        all.sort();
-        all.dedup();
-        let all = all.into();
-        *lock(&self.0) = all;
+        let mut old = self.all();
+        while ids.iter().any(|id| old.binary_search(id).is_err()) {
+            let mut all = [&old[..], ids].concat();
+            all.sort();
+            all.dedup();
+            let all = all.into();
+            let mut current = lock(&self.0);
+            if Arc::ptr_eq(&current, &old) {
+                *current = all;
+            }
+            old = Arc::clone(&current);
+        }
     }
 }

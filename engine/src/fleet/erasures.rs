@@ -51,7 +51,7 @@ struct Object {
 #[derive(Default)]
 pub(crate) struct Service {
     ids: Arc<ErasedIds>,
-    /// The objects whose ids are in `ids`. Held while `ids` is extended.
+    /// The objects whose ids are in `ids`.
     read: Mutex<BTreeSet<String>>,
     was_tried: AtomicBool,
     error: Mutex<Option<String>>,
@@ -77,7 +77,11 @@ pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased,
         recorded = result.unwrap_or_else(|timeout| Err(timeout.into()));
     }
     // This step does not depend on the backup store, so that store's failure is returned last.
+    core.node.erased.extend(&ids);
     let erased = erase::erase(core, ids).await?;
+    super::erased_bytes::request(core)
+        .await
+        .map_err(EraseError::from)?;
     Ok(recorded.map(|()| erased)?)
 }
 
@@ -94,7 +98,7 @@ impl Service {
         }
     }
 
-    fn ids(&self) -> Arc<[HookId]> {
+    pub(super) fn ids(&self) -> Arc<[HookId]> {
         self.ids.all()
     }
 
@@ -165,7 +169,9 @@ impl Service {
         let hash = digest(&SHA256, object.ids.concat().as_bytes());
         let name = format!("{}-{}", hex::encode(&hash.as_ref()[..16]), place.keys.id());
         let path = format!("{DIR}/{name}");
-        (place.objects(prefix)).create(&path, &place.keys.sign(&path, &object))?;
+        if !ankusa_wal::mutations::is("erasure_not_recorded") {
+            (place.objects(prefix)).create(&path, &place.keys.sign(&path, &object))?;
+        }
         self.add(&name, ids);
         Ok(name)
     }
@@ -195,9 +201,6 @@ impl Fleet {
     fn record_erasure(&self, ids: &[HookId]) -> Result<(), ErasuresError> {
         let place = self.place();
         self.check_store(&place)?;
-        if ankusa_wal::mutations::is("erasure_not_recorded") {
-            return Ok(());
-        }
         self.erasures.store(&place, self.erasure_prefix(), ids)?;
         self.erasures.wake();
         Ok(())

@@ -228,10 +228,18 @@ pub(super) fn write(
     };
     let number = (node.beat.max(node.retirement_number + 1)).max(fleet.system.wall_ms());
     Directory::of(&fleet.place()).add_retirement(id, number, &retirement)?;
+    if !is_watched && id != fleet.id {
+        remove_rescued_log(fleet, id, node);
+    }
+    fleet.registry.refresh(fleet, false).map(drop)
+}
+
+/// Deletes the records that a complete rescue has copied.
+pub(super) fn remove_rescued_log(fleet: &Fleet, id: &str, node: &Node) {
     let rescue = node
         .current_rescue()
         .filter(|record| record.stage == Stage::Complete);
-    if let Some(Record { cursor, .. }) = rescue.filter(|_| !is_watched && id != fleet.id) {
+    if let Some(Record { cursor, .. }) = rescue {
         remove_log(fleet, id, |log| {
             cursor
                 .ranges
@@ -240,7 +248,6 @@ pub(super) fn write(
                 .map_or(0, |range| range.below)
         });
     }
-    fleet.registry.refresh(fleet, false).map(drop)
 }
 
 /// Deletes a retired node's records from an intake log in `backup.store`. `taken_over` gives, for the log's

@@ -3,6 +3,7 @@
 //! The log keeps every record that a restore of any backup in either store would replay.
 
 use std::error::Error;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use ankusa_recovery::backup::{Manifest, catalog};
@@ -50,6 +51,10 @@ pub(crate) fn run(system: &System, log: &BucketLog, backups: &Backups) {
                 .trim(system, log)
                 .err()
                 .map(|error| error.to_string());
+            backups
+                .shared
+                .log_floor
+                .store(trimmer.done.1, Ordering::SeqCst);
             if let Some(error) = &error {
                 tracing::warn!("cannot trim the intake log: {error}");
             }

@@ -333,6 +333,7 @@ async fn begin(
         core.host.start(TaskClass::Dispatch, jobs);
     }
     lifecycle::start(core);
+    crate::fleet::erased_bytes::start(core);
     core.host.start(
         TaskClass::Dispatch,
         crate::host_loss::recent_losses::store(Rc::clone(core)),

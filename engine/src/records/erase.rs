@@ -223,7 +223,7 @@ async fn clear(
 }
 
 /// Every stored copy of the hooks. The index by id has only one, but a replay can store an id twice.
-async fn copies(
+pub(crate) async fn copies(
     host: &dyn Host,
     shard: &Shard<NodeDisk>,
     ids: Option<&[HookId]>,

@@ -2,6 +2,8 @@
 //! uses an unreachable Kafka.
 
 mod bucket;
+mod erasure;
+
 mod log_lost;
 
 mod no_source;

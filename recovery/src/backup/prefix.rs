@@ -33,6 +33,8 @@ pub struct Prefix {
     pub(super) is_behind: bool,
     /// The last backup completed, so there are no leftovers to delete.
     pub(super) is_clean: bool,
+    /// The last complete backup has deleted all expired ones, with their objects.
+    pub(crate) is_pruned: bool,
     /// Another process took the prefix. This one never takes it back.
     pub(super) lost: bool,
     /// `node.name`, if it differs from the name of the prefix.
@@ -56,6 +58,7 @@ impl Prefix {
             is_row_old: false,
             is_behind: false,
             is_clean: false,
+            is_pruned: false,
             lost: false,
             node_name: None,
             rollback: RollbackGuard::default(),

@@ -18,15 +18,15 @@ use super::manifest::Manifest;
 use super::owner::{self, Owner};
 use super::{SendError, SigningKey, catalog};
 
-/// Deletes expired backups and returns the number of deleted objects. `listed` are the files of all
-/// shards from the start of this backup; what it has added since is needed.
+/// Deletes expired backups and returns the number of deleted objects, or `None` if they must stay.
+/// `listed` are the files of all shards from the start of this backup; what it has added since is needed.
 pub(super) fn prune<'a>(
     folder: &dyn Folder,
     key: &SigningKey,
     me: &Owner,
     keep: usize,
     listed: impl Iterator<Item = &'a String>,
-) -> Result<u64, SendError> {
+) -> Result<Option<u64>, SendError> {
     let listing = |e| SendError::io("listing", MANIFESTS, e);
     let numbers = catalog::numbers(folder).map_err(listing)?;
     let (mut readable, mut stay) = (0, Vec::new());
@@ -57,7 +57,7 @@ pub(super) fn prune<'a>(
                 path,
                 "cannot read a backup manifest; unused objects are kept until it expires or is deleted"
             );
-            return Ok(0);
+            return Ok(None);
         }
     };
     let mut removed = 0;
@@ -77,7 +77,7 @@ pub(super) fn prune<'a>(
         &|_| false,
     )?;
     mutations::point("backup.pruned");
-    Ok(removed)
+    Ok(Some(removed))
 }
 
 /// Cleans up after an interrupted backup: deletes temporary files and checkpoints that no manifest

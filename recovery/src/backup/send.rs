@@ -392,8 +392,10 @@ impl Run<'_> {
         let folder = &*prefix.folder;
         // The backup is complete. If the cleanup fails, the next backup repeats it.
         let listed = self.known.lengths.keys();
-        match prune::prune(folder, &prefix.key, &prefix.me, prefix.keep, listed) {
-            Ok(removed) => self.sent.removed = removed,
+        let pruned = prune::prune(folder, &prefix.key, &prefix.me, prefix.keep, listed);
+        self.prefix.is_pruned = matches!(pruned, Ok(Some(_)));
+        match pruned {
+            Ok(removed) => self.sent.removed = removed.unwrap_or(0),
             Err(error @ SendError::Shared { .. }) => return Err(error),
             Err(error) => {
                 tracing::warn!(%error, "cannot delete old backups; the next backup tries again")

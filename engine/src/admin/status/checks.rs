@@ -61,6 +61,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(restart::problem(view, &config));
     set.extend(host_loss::problems(view));
     set.extend(crate::host_loss::log_trim::problem(core));
+    set.extend(crate::fleet::erased_bytes::problem(core));
     set.extend(admin.issuer.problem(&config));
     set.extend(history::problems(core));
     set.extend(loss::problems(core, &nodes));

@@ -341,6 +341,9 @@ fn watch(lease: &mut Lease<'_>, node: &Node, memory: &mut Memory) -> Result<(), 
         Some(Sign::Record) => Stage::LaterRecords,
         None => record.stage,
     };
+    if stage == Stage::Complete {
+        super::absent_logs::trim(fleet, &lease.id, node);
+    }
     let is_due = fleet.system.now() - mark.at > fleet.sharing().heartbeat * SAVE_HEARTBEATS;
     let is_new_holder = (node.rescue.as_ref()).is_some_and(|old| old.holder != fleet.id);
     let now_ms = fleet.system.wall_ms();

@@ -80,6 +80,7 @@ codes! {
     DedupeWindowShort = "dedupe_window_short", Node, Own;
     DiskLow = "disk_low", Node, Own;
     EgressShared = "egress_shared", Node, General;
+    ErasureOverdue = "erasure_overdue", Node, General;
     ErasuresNotApplied = "erasures_not_applied", Node, General;
     FleetDedupeDown = "fleet_dedupe_down", Node, Own;
     FleetKeysLost = "fleet_keys_lost", Node, Own;

@@ -1,6 +1,7 @@
 //! The thread that takes the backups of one store: waits until one is due, copies each shard in turn
 //! and writes the manifest. Blocking; runs at a lower priority than the cores.
 
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, PoisonError};
@@ -127,6 +128,8 @@ struct Worker {
     prefix: Prefix,
     /// Where each shard ended in the last backup of this process.
     last_ends: Vec<Option<ShardEnd>>,
+    /// The successful runs whose backups will outlast the next one.
+    kept_runs: VecDeque<u64>,
     early: EarlyBackups,
     /// The next backup is the final one of a clean stop.
     is_final: bool,
@@ -158,6 +161,7 @@ impl Worker {
         prefix.set_node_name(&parts.config.node.name);
         Worker {
             last_ends: Vec::new(),
+            kept_runs: VecDeque::new(),
             early: EarlyBackups::default(),
             is_final: false,
             is_run_recorded: false,
@@ -217,6 +221,16 @@ impl Worker {
         let shared = &self.parts.shared;
         shared.newest_number.store(number, Ordering::SeqCst);
         shared.newest_ms.store(began_at_ms.max(1), Ordering::SeqCst);
+    }
+
+    fn record_kept(&mut self, run: u64) {
+        self.kept_runs.push_back(run);
+        if self.kept_runs.len() as u64 >= self.parts.config.backup.keep
+            && let Some(oldest) = self.kept_runs.pop_front()
+            && ankusa_recovery::internal::is_pruned(&self.prefix)
+        {
+            self.parts.shared.oldest_run.store(oldest, Ordering::SeqCst);
+        }
     }
 
     fn set_coverage(&self, next_seqs: impl Iterator<Item = Seq>, made_at_ms: Option<u64>) {
@@ -287,6 +301,7 @@ impl Worker {
                 let ends = self.last_ends.iter().flatten();
                 self.set_coverage(ends.map(|end| end.next_seq), None);
                 self.record_run(sent.number);
+                self.record_kept(run);
                 self.record_success(sent.number, began_at_ms);
                 (last.number, last.bytes) = (Some(sent.number), sent.bytes);
                 last.bytes_whole = sent.bytes_whole;

@@ -35,9 +35,9 @@ use self::writer::Writer;
 use crate::config::{ArchiveConfig, Config};
 pub(crate) use crate::cores::archive::SharedStore;
 use crate::cores::archive::{ArchiveReaders, LastUploadError};
+use crate::cores::node_state::NodeState;
 use crate::host_loss::backup::stores::prefix_of;
 use crate::platform::metrics::Registry;
-use crate::platform::system::System;
 use crate::records::history::Place;
 use crate::records::index::Index;
 
@@ -81,11 +81,12 @@ pub(crate) struct Archive {
 impl Archive {
     /// Starts the threads. Sends no request, so a store that is down does not delay startup.
     pub(crate) fn start(
-        system: &System,
+        node: &NodeState,
         config: &Arc<Config>,
         cores: usize,
         registry: &Arc<Registry>,
     ) -> io::Result<Archive> {
+        let system = &node.system;
         let settings = &config.archive;
         if settings.store.is_none() {
             return Ok(Archive::default());
@@ -111,16 +112,8 @@ impl Archive {
         if settings.enabled {
             index.start()?;
         }
-        let writers = (0..cores.div_ceil(CORES_PER_WRITER)).map(|_| {
-            Writer::start(
-                system,
-                settings,
-                &prefix_of(config),
-                &store,
-                &index,
-                registry,
-            )
-        });
+        let writers = (0..cores.div_ceil(CORES_PER_WRITER))
+            .map(|_| Writer::start(node, settings, &prefix_of(config), &store, &index, registry));
         Ok(Archive {
             writers: writers.collect::<io::Result<_>>()?,
             readers: Some(readers::start(system, "archive-read", &store)?),

@@ -12,7 +12,7 @@ use super::object::Builder;
 use super::search::{Wanted, fetch, search};
 use super::walk::{Next, Position, Walk};
 use super::*;
-use crate::platform::system::Deadline;
+use crate::platform::system::{Deadline, System};
 
 /// 2027-01-01T00:00:00Z.
 const MIDNIGHT: u64 = 1_798_761_600_000;

@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ankusa_wal::Envelope;
+use ankusa_wal::{Envelope, HookId};
 
 use super::SharedStore;
 use super::feeder::{Batch, Outlet, Receipt};
@@ -20,8 +20,10 @@ use super::line::Line;
 use super::object::Builder;
 use crate::config::{ArchiveConfig, Config};
 use crate::cores::archive::LastUploadError;
+use crate::cores::node_state::{ErasedIds, NodeState};
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::backoff::Backoff;
+use crate::platform::element_id::covers;
 use crate::platform::metrics::{Metric, Registry};
 use crate::platform::system::{Signal, System};
 use crate::records::index::{Extractor, Index};
@@ -57,16 +59,74 @@ struct Shared {
 
 /// A finished object, with one receipt for each of its hooks.
 struct Upload {
+    object: Object,
+    receipts: Vec<Receipt>,
+}
+
+struct OpenObject {
+    builder: Builder,
+    terms: Extractor,
+    ids: Vec<HookId>,
+}
+
+struct Object {
     bytes: Vec<u8>,
     period: Period,
     terms: Extractor,
-    receipts: Vec<Receipt>,
+    ids: Vec<HookId>,
+}
+
+impl OpenObject {
+    fn new() -> io::Result<OpenObject> {
+        Ok(OpenObject {
+            builder: Builder::new()?,
+            terms: Extractor::default(),
+            ids: Vec::new(),
+        })
+    }
+
+    /// Returns the uncompressed size of the hook.
+    fn push(&mut self, hook: &Envelope<'_>, config: &Config) -> io::Result<usize> {
+        self.ids.push(hook.id);
+        self.terms.add_request(hook, self.builder.frame, config);
+        self.builder.push(&Line::of(hook))
+    }
+
+    fn finish(self) -> io::Result<Object> {
+        let (bytes, period) = self.builder.finish()?;
+        Ok(Object {
+            bytes,
+            period,
+            terms: self.terms,
+            ids: self.ids,
+        })
+    }
+}
+
+impl Object {
+    /// Encodes the object again if it has one of the sorted `erased` hooks.
+    fn remove(&mut self, erased: &[HookId], config: &Config) -> io::Result<()> {
+        if !self.ids.iter().any(|id| covers(erased, *id)) {
+            return Ok(());
+        }
+        let mut rest = OpenObject::new()?;
+        let text = zstd::decode_all(&self.bytes[..])?;
+        for line in serde_json::Deserializer::from_slice(&text).into_iter::<Line<'static>>() {
+            let envelope = line?.to_envelope();
+            let hook = Envelope::parse(&envelope).map_err(io::Error::other)?;
+            if !covers(erased, hook.id) {
+                rest.push(&hook, config)?;
+            }
+        }
+        *self = rest.finish()?;
+        Ok(())
+    }
 }
 
 impl Writer {
     /// Starts the threads. They end when every handle is dropped.
     pub(super) fn start(
-        system: &System,
+        state: &NodeState,
         config: &ArchiveConfig,
         node: &str,
         store: &Arc<SharedStore>,
@@ -74,22 +134,21 @@ impl Writer {
         registry: &Arc<Registry>,
     ) -> io::Result<Writer> {
         let (uploads, queue) = mpsc::channel();
-        let (node, store, registry) = (node.to_owned(), Arc::clone(store), Arc::clone(registry));
+        let system = &state.system;
         let last_error = LastUploadError::default();
-        let upload_error = last_error.clone();
         let shared = Arc::<Shared>::default();
-        let (own, state, tables) = (system.clone(), Arc::clone(&shared), Arc::clone(index));
-        spawn_pool(
-            system,
-            "archive-upload",
-            UPLOADERS,
-            queue,
-            move |upload: Upload| {
-                upload.store(&own, &node, &store, &tables, &registry, &upload_error);
-                state.uploading.fetch_sub(1, Ordering::Relaxed);
-                state.uploaded.set();
-            },
-        )?;
+        let uploader = Uploader {
+            system: system.clone(),
+            node: node.to_owned(),
+            store: Arc::clone(store),
+            index: Arc::clone(index),
+            registry: Arc::clone(registry),
+            erased: Arc::clone(&state.erased),
+            shared: Arc::clone(&shared),
+            last_error: last_error.clone(),
+        };
+        let work = move |upload: Upload| uploader.upload(upload);
+        spawn_pool(system, "archive-upload", UPLOADERS, queue, work)?;
         let (batches, queue) = mpsc::channel();
         let mut encoder = Encoder {
             system: system.clone(),
@@ -141,7 +200,7 @@ struct Encoder {
     shared: Arc<Shared>,
     uploads: Sender<Upload>,
     /// By hour.
-    open: BTreeMap<u64, (Builder, Extractor, Vec<Receipt>)>,
+    open: BTreeMap<u64, (OpenObject, Vec<Receipt>)>,
     open_bytes: usize,
     opened_at: Instant,
 }
@@ -181,14 +240,11 @@ impl Encoder {
         if self.open.is_empty() {
             self.opened_at = self.system.now();
         }
-        let (builder, terms, receipts) = match self.open.entry(received_ms(&hook.id.0) / HOUR_MS) {
+        let (object, receipts) = match self.open.entry(received_ms(&hook.id.0) / HOUR_MS) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
-                entry.insert((Builder::new()?, Extractor::default(), Vec::new()))
-            }
+            Entry::Vacant(entry) => entry.insert((OpenObject::new()?, Vec::new())),
         };
-        terms.add_request(&hook, builder.frame, config);
-        self.open_bytes += builder.push(&Line::of(&hook))?;
+        self.open_bytes += object.push(&hook, config)?;
         receipts.push(receipt.clone());
         if self.open_bytes >= self.config.roll_bytes || self.open.len() == OPEN_MAX {
             self.roll()?;
@@ -199,56 +255,72 @@ impl Encoder {
     /// Hands the open objects to the uploaders. Blocks while all of them are busy.
     fn roll(&mut self) -> io::Result<()> {
         self.open_bytes = 0;
-        for (builder, terms, receipts) in std::mem::take(&mut self.open).into_values() {
-            let (bytes, period) = builder.finish()?;
+        for (object, receipts) in std::mem::take(&mut self.open).into_values() {
+            let object = object.finish()?;
             while self.shared.uploading.load(Ordering::Relaxed) == UPLOADERS {
                 self.shared.uploaded.wait(&self.system, TICK);
             }
             self.shared.uploading.fetch_add(1, Ordering::Relaxed);
             self.uploads
-                .send(Upload {
-                    bytes,
-                    period,
-                    terms,
-                    receipts,
-                })
+                .send(Upload { object, receipts })
                 .map_err(io::Error::other)?;
         }
         Ok(())
     }
 }
 
-impl Upload {
-    fn store(
-        self,
-        system: &System,
-        node: &str,
-        store: &SharedStore,
-        index: &Index,
-        registry: &Registry,
-        last_error: &LastUploadError,
-    ) {
-        let path = layout::object_path(&self.period, node, &self.bytes);
-        let (mut table, mut is_stored, mut failures) = (self.terms.finish(&path), false, 0u32);
-        let mut put = || {
-            if !is_stored {
-                layout::put(&*store.get(), &path, &self.bytes)?;
-                is_stored = true;
+#[derive(Clone)]
+struct Uploader {
+    system: System,
+    node: String,
+    store: Arc<SharedStore>,
+    index: Arc<Index>,
+    registry: Arc<Registry>,
+    erased: Arc<ErasedIds>,
+    shared: Arc<Shared>,
+    last_error: LastUploadError,
+}
+
+impl Uploader {
+    fn upload(&self, upload: Upload) {
+        let mut object = upload.object;
+        let path = self.retry(|| {
+            object.remove(&self.erased.all(), &self.index.config())?;
+            if object.ids.is_empty() {
+                return Ok(None);
             }
-            index.add(*self.period.start(), &mut table)
-        };
-        while let Err(error) = put() {
-            last_error.set(Some(error.to_string()));
-            registry.node_add(Metric::ArchiveFailures, 0, 1);
-            tracing::warn!(store = store.get().describe(), %error,
+            let path = layout::object_path(&object.period, &self.node, &object.bytes);
+            layout::put(&*self.store.get(), &path, &object.bytes)?;
+            Ok(Some(path))
+        });
+        if let Some(path) = path {
+            let mut table = object.terms.finish(&path);
+            self.retry(|| self.index.add(*object.period.start(), &mut table));
+            let registry = &self.registry;
+            registry.node_add(Metric::ArchiveHooks, 0, object.ids.len() as u64);
+            registry.node_add(Metric::ArchiveBytes, 0, object.bytes.len() as u64);
+        }
+        self.last_error.set(None);
+        upload.receipts.iter().for_each(Receipt::confirm_one);
+        self.shared.uploading.fetch_sub(1, Ordering::Relaxed);
+        self.shared.uploaded.set();
+    }
+
+    fn retry<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> T {
+        let mut failures = 0u32;
+        loop {
+            let error = match write() {
+                Ok(value) => return value,
+                Err(error) => error,
+            };
+            self.last_error.set(Some(error.to_string()));
+            self.registry.node_add(Metric::ArchiveFailures, 0, 1);
+            tracing::warn!(store = self.store.get().describe(), %error,
                 "cannot write to the archive; hooks stay in the WAL and the write is retried");
             failures = failures.saturating_add(1);
-            system.sleep(Duration::from_millis(RETRY.delay_ms(failures)));
+            self.system
+                .sleep(Duration::from_millis(RETRY.delay_ms(failures)));
         }
-        last_error.set(None);
-        registry.node_add(Metric::ArchiveHooks, 0, self.receipts.len() as u64);
-        registry.node_add(Metric::ArchiveBytes, 0, self.bytes.len() as u64);
-        self.receipts.iter().for_each(Receipt::confirm_one);
     }
 }
 

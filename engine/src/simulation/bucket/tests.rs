@@ -336,6 +336,43 @@ fn a_trim_spares_what_a_backup_or_a_replacement_needs() {
 }
 
 #[test]
+fn an_erasure_is_overdue_until_the_backups_and_the_log_of_a_lost_node_are_gone() {
+    with_nodes(2, "5s", |world, consumers| {
+        let call = |method: &str, path: &str, body: Value| {
+            wait(world.command(method, path, body)).unwrap()
+        };
+        let status_has = |text: &str| {
+            call("GET", "/v1/status", Value::Null)
+                .to_string()
+                .contains(text)
+        };
+        ack(0, 1);
+        world.lose(0);
+        world.run_until("the rescue", || consumers.of("out").contains(&(1, 1)));
+        pass_ms(5_000);
+        world.freeze(1, |key| key.starts_with("b/") && key.ends_with(".manifest"));
+        let id = ankusa_wal::HookId([1; 16]).to_string();
+        call("POST", "/v1/erasures", json!({ "ids": [id] }));
+        pass_ms(615_000);
+        assert!(!status_has("erasure_overdue"));
+        pass_ms(15_000);
+        assert!(status_has("erasure_overdue") && status_has("but older backups"));
+
+        world.freeze(1, |_| false);
+        pass_ms(30_000);
+        assert!(status_has("but the intake log of node a stays"));
+        assert_eq!(hook_objects(world).len(), 1);
+        call("POST", "/v1/fleet/retire", json!({ "node": "a" }));
+        pass_ms(60_000);
+        assert_eq!(hook_objects(world), [""; 0]);
+        assert!(!status_has("erasure_overdue"));
+
+        replace(world);
+        world.run_until("the return of the node", || world.serving().len() == 2);
+    });
+}
+
+#[test]
 fn a_deleted_object_is_reported_by_the_rescuer_and_stops_the_replacement() {
     with_nodes(2, "1h", |world, consumers| {
         (0..3).for_each(|number| ack(0, number));

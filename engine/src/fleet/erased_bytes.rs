@@ -1,0 +1,255 @@
+//! Removes the bytes of erased hooks from the WAL, and follows them until the backups and the intake log in
+//! `backup.store` have dropped them too. Runs on core 0.
+//!
+//! Each erasure has a row in shard 0 until then, so the work continues after a crash or a restore.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ankusa_wal::internal::Scrub;
+use ankusa_wal::{HookId, Host, TaskClass};
+
+use super::{lock, rescue};
+use crate::commit::rows::table::ERASURES;
+use crate::commit::rows::{Batch, RowError};
+use crate::config::Config;
+use crate::cores::{Core, ask};
+use crate::health::problems::{Code, Problem, Subject};
+use crate::host_loss::backup::text::time;
+use crate::platform::backoff::Backoff;
+use crate::platform::disk::NodeDisk;
+use crate::platform::element_id;
+use crate::platform::runtime::next_tick;
+use crate::records::erase;
+use crate::shard::Shard;
+
+/// The part of the deadline that is for the WAL.
+const WAL_MS: u64 = 600_000;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(20);
+const NO_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
+const RETRY: Backoff = Backoff {
+    first_ms: 500,
+    max_ms: 30_000,
+};
+/// The limit on the rows that one step changes.
+const ROWS_MAX: usize = 4096;
+/// The key of the row with a checksum of all IDs that the other rows cover, or have covered.
+const LIST_KEY: &[u8] = b"list";
+
+/// The time of an erasure in the upper half, and a random number.
+type Key = u128;
+
+/// Where the backups and the log were when the WAL had lost the bytes.
+struct Positions {
+    /// The runs that each backup store had begun.
+    backup_runs: Vec<u64>,
+    log_head: u64,
+}
+
+/// How long after an erasure the WAL, the backups and the log in `backup.store` may have its bytes.
+pub(crate) fn deadline_ms(config: &Config) -> u64 {
+    let backup = &config.backup;
+    match backup.enabled {
+        true => WAL_MS + (backup.keep + 2) * backup.interval_ms,
+        false => WAL_MS,
+    }
+}
+
+fn checksum(ids: &[HookId]) -> [u8; 16] {
+    let ids = ids.iter().map(|id| u128::from_le_bytes(id.0));
+    ids.fold(0, u128::wrapping_add).to_le_bytes()
+}
+
+/// The value of a row until the WAL is overwritten. It differs in every process.
+fn process_mark(home: &Shard<NodeDisk>) -> [u8; 8] {
+    home.report.next_seq.0.to_le_bytes()
+}
+
+/// The oldest erasures whose row has a selected value.
+fn pending(home: &Shard<NodeDisk>, selects: impl Fn(&[u8]) -> bool) -> Vec<Key> {
+    let state = home.store.state();
+    let rows = state
+        .table(ERASURES)
+        .iter()
+        .filter(|(_, value)| selects(value));
+    let keys = rows.filter_map(|(key, _)| key.try_into().ok().map(Key::from_be_bytes));
+    keys.take(ROWS_MAX).collect()
+}
+
+/// Durably requests the removal of all erased hooks that the node knows of.
+pub(super) async fn request(core: &Core) -> Result<(), RowError> {
+    assert_eq!(core.index, 0, "the rows are in shard 0");
+    let home = core.home().map_err(|_| RowError::Unavailable)?;
+    let key = Key::from(core.host.wall_ms()) << 64 | Key::from(core.host.random());
+    let mut batch = Batch::default();
+    batch.put(ERASURES, key.to_be_bytes(), process_mark(&home));
+    batch.put(ERASURES, LIST_KEY, checksum(&core.node.erased.all()));
+    let written = super::within(&*core.host, TIMEOUT, home.commit.write_rows(batch)).await;
+    written.map_err(|_| RowError::Unavailable)?.map(drop)
+}
+
+/// Starts the task. Call it after the replay of the intake log, which can store erased hooks again.
+pub(crate) fn start(core: &Rc<Core>) {
+    if let (0, Ok(home)) = (core.index, core.home()) {
+        core.host
+            .start(TaskClass::Maintenance, run(Rc::clone(core), home));
+    }
+}
+
+async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
+    let mut requested = 0;
+    let mut positions = BTreeMap::new();
+    while !core.is_stopping() {
+        // The backup store can list erasures that this store has missed.
+        let ids = core.node.erased.all();
+        let is_covered =
+            || home.store.state().table(ERASURES).get(LIST_KEY) == Some(&checksum(&ids)[..]);
+        if ids.len() > requested && (is_covered() || request(&core).await.is_ok()) {
+            requested = ids.len();
+        }
+        overwrite_wal(&core, &home).await;
+        complete(&core, &home, &mut positions).await;
+        next_tick(&*core.host, POLL_INTERVAL).await;
+    }
+}
+
+async fn overwrite_wal(core: &Rc<Core>, home: &Shard<NodeDisk>) {
+    let keys = pending(home, |value| !value.is_empty());
+    if keys.is_empty() {
+        return;
+    }
+    set_cause(core, "the WAL is still being rewritten");
+    // The IDs of an earlier process may be unknown, so every segment is rewritten.
+    let is_resumed = keys != pending(home, |value| value == process_mark(home));
+    let ids = core.node.erased.all();
+    let answers = ask::every_core(core, NO_TIMEOUT, move |core| {
+        let work = overwrite_shards(Rc::clone(&core), Arc::clone(&ids), is_resumed);
+        Box::pin(async move { core.host.within(TaskClass::Maintenance, work).await })
+    });
+    if answers.await.iter().all(|answer| *answer == Ok(Some(()))) {
+        let mut batch = Batch::default();
+        for key in keys {
+            batch.put(ERASURES, key.to_be_bytes(), b"");
+        }
+        // After a failure, the next round repeats the work.
+        let _ = home.commit.write_rows(batch).await;
+    }
+}
+
+/// Retries until it succeeds.
+async fn overwrite_shards(core: Rc<Core>, ids: Arc<[HookId]>, is_resumed: bool) {
+    let is_erased = |id: HookId| is_resumed || element_id::covers(&ids, id);
+    let shards = core.shards.borrow().clone();
+    for shard in shards {
+        let mut failures = 0;
+        let mut pause = |cause: &str| {
+            set_cause(&core, format!("shard {}: {cause}", shard.id));
+            failures += 1;
+            core.host
+                .sleep(Duration::from_millis(RETRY.delay_ms(failures)))
+        };
+        while !erase::copies(&*core.host, &shard, Some(&ids[..]))
+            .await
+            .is_empty()
+        {
+            pause("an erased hook waits for the intake log, or its erasure must be repeated").await;
+        }
+        let mut scrub = Scrub::new(shard.store.clone());
+        while let Err(error) = scrub.run(&is_erased).await {
+            pause(&error.to_string()).await;
+        }
+        // Without a new record, the next backup could reuse one that lists the old segments.
+        while !shard.commit.probe(TIMEOUT).await {
+            pause("the store does not accept writes").await;
+        }
+    }
+}
+
+/// Deletes the rows of the erasures whose bytes have left the backups and the logs.
+async fn complete(core: &Core, home: &Shard<NodeDisk>, positions: &mut BTreeMap<Key, Positions>) {
+    let mut done = pending(home, <[u8]>::is_empty);
+    done.retain(|key| {
+        let at = positions
+            .entry(*key)
+            .or_insert_with(|| Positions::now(core));
+        at.kept_by(core)
+            .map(|cause| set_cause(core, cause))
+            .is_none()
+    });
+    if done.is_empty() {
+        return;
+    }
+    if let Some(fleet) = super::shared(core) {
+        let found = fleet
+            .off_core(&*core.host, TIMEOUT, rescue::absent_logs::find)
+            .await;
+        if let Some(cause) = found.unwrap_or_else(|timeout| Some(timeout.to_string())) {
+            set_cause(core, cause);
+            return core.host.sleep(Duration::from_millis(RETRY.max_ms)).await;
+        }
+    }
+    let mut batch = Batch::default();
+    for key in done {
+        batch.delete(ERASURES, key.to_be_bytes());
+        positions.remove(&key);
+    }
+    if home.commit.write_rows(batch).await.is_ok() && pending(home, |_| true).is_empty() {
+        tracing::info!("the bytes of erased hooks are removed");
+    }
+}
+
+impl Positions {
+    fn now(core: &Core) -> Positions {
+        let intake = core
+            .intake
+            .as_ref()
+            .filter(|intake| intake.adapter.bucket().is_some());
+        Positions {
+            backup_runs: core.backups.begun(),
+            log_head: intake
+                .and_then(|intake| intake.log.head())
+                .map_or(0, |head| head.0),
+        }
+    }
+
+    /// What still has data from before these positions.
+    fn kept_by(&self, core: &Core) -> Option<String> {
+        for (store, begun) in core.backups.stores().zip(&self.backup_runs) {
+            if store.is_on() && store.shared.oldest_run.load(Ordering::SeqCst) <= *begun {
+                return Some(format!(
+                    "older backups in {} are not replaced and deleted",
+                    store.place()
+                ));
+            }
+        }
+        let floor = core.backups.shared.log_floor.load(Ordering::SeqCst);
+        (floor < self.log_head).then(|| "the intake log is not trimmed".into())
+    }
+}
+
+fn set_cause(core: &Core, cause: impl Into<String>) {
+    *lock(&core.node.erasure_delay) = Some(cause.into());
+}
+
+/// The warning of `status` after a missed deadline.
+pub(crate) fn problem(core: &Core) -> Option<Problem> {
+    let home = core.home().ok()?;
+    let erased_ms = (*pending(&home, |_| true).first()? >> 64) as u64;
+    let due_ms = erased_ms + deadline_ms(&core.config.borrow());
+    let cause = lock(&core.node.erasure_delay).clone()?;
+    (core.host.wall_ms() > due_ms).then(|| {
+        Problem::warning(
+            Code::ErasureOverdue,
+            Subject::Node,
+            format!(
+                "The bytes of erased hooks were due to be removed by {}, but {cause}.",
+                time(due_ms)
+            ),
+            "Correct the cause. The node keeps trying.",
+        )
+    })
+}

@@ -69,12 +69,11 @@ pub async fn metrics(core: &Rc<Core>, watch: &super::status::Watch) -> Reply {
     let mut out = String::with_capacity(64 * 1024);
     let nodes = fleet::nodes::cached(core);
     let has_fault = fleet::problems::has_settings_fault(&nodes);
-    (core.observer.metrics.registry()).node_set_series(
-        AddedMetric::SettingsFault,
-        0,
-        has_fault.into(),
-    );
-    let mut renderer = Renderer::new(Arc::clone(core.observer.metrics.registry()));
+    let registry = core.observer.metrics.registry();
+    registry.node_set_series(AddedMetric::SettingsFault, 0, has_fault.into());
+    let waited = ankusa_wal::internal::sync_wait_time();
+    registry.node_set_series(AddedMetric::WalSyncWait, 0, waited.as_micros() as u64);
+    let mut renderer = Renderer::new(Arc::clone(registry));
     while renderer.next_slice(&mut out) {
         // There are hundreds of slices, and each yield waits behind all ready deliveries.
         if core.host.must_yield() {

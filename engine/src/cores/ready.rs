@@ -9,6 +9,8 @@ use crate::ingest::Readiness;
 #[derive(Default)]
 pub struct ReadyCache {
     pub(crate) own: Cell<Option<(u64, Own)>>,
+    /// The number of the period in which this core last tested the disk.
+    pub(crate) probed_in: Cell<u64>,
     pub(crate) node: RefCell<Option<(u64, Readiness)>>,
     pub(crate) is_checking: Cell<bool>,
     /// Set when the drain period of a shutdown begins.

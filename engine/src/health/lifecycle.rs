@@ -27,6 +27,7 @@ use crate::cores::Core;
 use crate::delivery::dispatch::{Cause, Outcome, Parsed, Plan, Report, SinkTable};
 use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::Metric;
+use crate::platform::runtime::next_tick;
 use crate::routing;
 use crate::shard::Shard;
 
@@ -126,7 +127,7 @@ impl Outbox<'_> {
         while !core.is_stopping() && Arc::ptr_eq(&self.config, &core.config.borrow()) {
             let pending = pending(&self.config, &self.home.store.state());
             core.observer.metrics.set(Metric::LifecyclePending, pending);
-            core.host.sleep(POLL).await;
+            next_tick(&*core.host, POLL).await;
         }
     }
 

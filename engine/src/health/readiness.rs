@@ -1,6 +1,7 @@
-//! The readiness check: tests whether every core can commit a hook now, by committing a probe record.
+//! The readiness check: tests whether every core can commit a hook now. Runs on the shard cores.
 //!
-//! Each core writes and syncs the probe on demand, at most once a second. Runs on the shard cores.
+//! A failed or stalled commit shows at once. For the sake of an idle node, the cores also take turns to test the
+//! disk with a synced write.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -8,15 +9,20 @@ use std::time::Duration;
 
 use ankusa_wal::Host;
 use ankusa_wal::host::LocalFuture;
+use ankusa_wal::internal::{wait_until, write_empty_frame};
 
 use crate::cores::ready::Own;
 use crate::ingest::Readiness;
 
 use crate::cores::Core;
 use crate::cores::ask::{self, NoAnswer};
+use crate::platform::disk::NodeDisk;
+use crate::shard::Shard;
 
 /// How long a result is cached.
 const CACHE_US: u64 = 1_000_000;
+/// In each such period, the first check makes one core test the disk.
+const PROBE_PERIOD_MS: u64 = 30_000;
 /// A failed write in the last five seconds makes the node unready.
 const FAILURE_US: u64 = 5_000_000;
 
@@ -167,7 +173,15 @@ async fn probe(core: &Rc<Core>) -> &'static str {
         Ok(()) => {}
     }
     let within = Duration::from_millis(core.config.borrow().wal.stall_ms);
-    if !home.commit.probe(within).await {
+    let period = core.host.steady_ms() / PROBE_PERIOD_MS;
+    let has_turn = period % core.port.cores() as u64 == core.index as u64
+        && core.ready.probed_in.replace(period) != period;
+    let was_up = core
+        .ready
+        .own
+        .get()
+        .is_some_and(|(_, own)| own.store == "up");
+    if (has_turn || !was_up) && !test_disk(&home, within).await {
         return "stalled";
     }
     let since = core.observer.since_failure_us(core.host.mono_us());
@@ -175,4 +189,16 @@ async fn probe(core: &Rc<Core>) -> &'static str {
         Some(us) if us < FAILURE_US => "recovering",
         _ => "up",
     }
+}
+
+/// Prefers an empty frame, which causes neither a second frame nor a checkpoint for the next backup.
+async fn test_disk(shard: &Shard<NodeDisk>, within: Duration) -> bool {
+    let store = &shard.store;
+    if !write_empty_frame(store) {
+        return shard.commit.probe(within).await;
+    }
+    let lsn = store.applied_lsn();
+    let fences = store.stats().fences;
+    let was_fenced = || store.stats().fences != fences;
+    wait_until(store, within, || store.durable_lsn() >= lsn || was_fenced()).await && !was_fenced()
 }

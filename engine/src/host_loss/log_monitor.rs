@@ -24,6 +24,7 @@ use crate::cores::Core;
 use crate::cores::ask;
 use crate::host_loss::recovery::log_reset::are_offsets_reset;
 use crate::platform::metrics::Metric;
+use crate::platform::runtime::next_tick;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,7 +68,7 @@ async fn probe(intake: &Intake, host: &dyn Host) {
     let log = &intake.log;
     let (mut next_idle_us, mut next_doubt_us) = (0, host.mono_us() + CONFIRM_US);
     loop {
-        host.sleep(POLL_INTERVAL).await;
+        next_tick(host, POLL_INTERVAL).await;
         let Some(partition) = intake.status.partition() else {
             continue;
         };
@@ -165,7 +166,7 @@ async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
                 }
             }
         }
-        core.host.sleep(POLL_INTERVAL).await;
+        next_tick(&*core.host, POLL_INTERVAL).await;
     }
 }
 

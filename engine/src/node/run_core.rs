@@ -35,7 +35,7 @@ use crate::health::lifecycle;
 use crate::ingest::{Acceptor, DirectDelivery, Ingest, PipelineParts};
 use crate::platform::mesh::{Mesh, Port};
 use crate::platform::metrics::Registry;
-use crate::platform::runtime::CoreHost;
+use crate::platform::runtime::{CoreHost, next_tick};
 use crate::platform::system::System;
 use crate::shard::home::HomeKeeper;
 
@@ -461,7 +461,7 @@ async fn receive(core: Rc<Core>, stop: Rc<Flag>) {
 
 async fn sweep(core: Rc<Core>, beats: Beats) {
     loop {
-        core.host.sleep(SWEEP).await;
+        next_tick(&*core.host, SWEEP).await;
         beats.beat(core.index);
         let now_s = (core.host.steady_ms() / 1000) as u32;
         core.desk.sweep(now_s, core.host.mono_us());

@@ -20,9 +20,12 @@ use super::shard_log::ShardLog;
 use crate::commit::group::driver::{Admitted, LogAnswer};
 use crate::dedupe::claims::ClaimStore;
 use crate::platform::metrics::{CoreMetrics, IntakeRefusal};
+use crate::platform::runtime::next_tick;
 
 /// The interval between timer checks.
 pub const TICK: Duration = Duration::from_millis(20);
+/// The same while no hook waits for the log.
+const IDLE_TICK: Duration = Duration::from_millis(100);
 
 /// Replaces the result of an attempt that began before the log lost records.
 pub(super) const ANOTHER_LOG: Failure = Failure {
@@ -297,7 +300,8 @@ async fn receive(core: Rc<CoreLog>) {
 async fn tick(core: Rc<CoreLog>) {
     let mut answers = Vec::new();
     while !core.stopped.get() {
-        core.parts.host.sleep(TICK).await;
+        let is_idle = core.lease.used().0 == 0 && core.parts.node.is_up();
+        next_tick(&*core.parts.host, if is_idle { IDLE_TICK } else { TICK }).await;
         core.tick(&mut answers);
     }
 }

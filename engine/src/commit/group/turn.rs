@@ -21,6 +21,7 @@ use super::own::OwnGroups;
 use super::usage::Usage;
 use super::{Carried, Committer, Verdict};
 use crate::commit::group::log_half::name_sinks;
+use crate::platform::runtime::next_tick;
 
 /// Records that no request waits for, such as delivery results, get a group of their own after this
 /// delay, or as soon as [`QUEUED_RECORDS`] of them are queued. For a [`Deferred`] record, it begins later.
@@ -140,7 +141,7 @@ fn mark_bytes(mark: &Record) -> usize {
 pub(super) async fn sweep<D: Disk>(inner: Rc<Inner<D>>) {
     let (mut sweeps, mut held_for) = (0, 0);
     loop {
-        inner.host.sleep(SWEEP).await;
+        next_tick(&*inner.host, SWEEP).await;
         let now_us = inner.host.mono_us();
         let mut committer = inner.committer.borrow_mut();
         committer.expire(now_us);

@@ -12,7 +12,7 @@ use crate::cores::Core;
 /// A shard's reply to a backup request.
 #[derive(Debug)]
 pub enum Answer {
-    /// Nothing was written since the previous backup.
+    /// No record was written since the previous backup.
     Same,
     /// The data to copy, and the number of the pin to release afterwards.
     Source(Box<BackupSource>, u64),
@@ -30,7 +30,9 @@ pub fn ask(core: &Rc<Core>, shard: ShardId, last: Option<Lsn>, answer: SyncSende
     let (host, core) = (Rc::clone(&core.host), Rc::clone(core));
     host.start(TaskClass::Maintenance, async move {
         let store = &shard.store;
-        let is_same = last == Some(store.durable_lsn())
+        // The last checkpoint has counts that no record has.
+        let is_same = !core.is_stopping()
+            && last >= Some(ankusa_wal::internal::last_record_lsn(store))
             && store.applied_lsn() == store.durable_lsn()
             && store.queued() == 0;
         let reply = if is_same {

@@ -16,6 +16,8 @@ use crate::commit::log::Intake;
 use crate::cores::Core;
 use crate::host_loss::recovery::with_polling;
 use crate::platform::metrics::Metric;
+use crate::platform::runtime::next_tick;
+use crate::shard::observe::SWEEP;
 
 const READ_INTERVAL_US: u64 = 1_000_000;
 
@@ -79,7 +81,7 @@ impl Watch {
         let host = &*self.core.host;
         let (mut read_us, mut has_failed) = (host.mono_us(), false);
         while !self.intake.log.overlap.is_superseded() {
-            host.sleep(TICK).await;
+            next_tick(host, if self.is_active() { TICK } else { SWEEP }).await;
             if self.epoch.replace(self.intake.log.epoch()) != self.epoch.get() {
                 self.set_next(0);
             }

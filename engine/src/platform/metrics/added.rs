@@ -75,6 +75,8 @@ families! {
         "When Redis was last found to have possibly lost keys, or 0.";
     SourceDedupeMismatches "ankusa_source_dedupe_mismatches_total" Counter, [Sources], false,
         "Requests discarded as duplicates although their body differed, by source.";
+    WalSyncWait "ankusa_wal_sync_wait_seconds_total" Counter, [], false,
+        "Time that completed syncs have waited for other syncs on a disk with a volatile write cache.";
     SinkRateLimit "ankusa_sink_rate_limit" GaugeMax(Milli), [SourceSinks], false,
         "The sink's current limit on attempts per second, configured or adaptive, or 0 if it has none.";
     SinkConcurrencyLimit "ankusa_sink_concurrency_limit" GaugeMax(Whole), [SourceSinks], false,

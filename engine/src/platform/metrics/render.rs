@@ -101,7 +101,10 @@ fn write_series(
         match family.kind {
             Kind::Counter => {
                 let sum = merged(registry, cell, u64::wrapping_add);
-                write_sample(out, family.name, "", &labels, sum, Scale::Whole)?;
+                // A counter of time holds microseconds.
+                let is_time = family.name.ends_with("_seconds_total");
+                let scale = if is_time { Scale::Micro } else { Scale::Whole };
+                write_sample(out, family.name, "", &labels, sum, scale)?;
             }
             Kind::GaugeSum(scale) => {
                 let sum = merged(registry, cell, u64::wrapping_add);

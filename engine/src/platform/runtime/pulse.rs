@@ -19,13 +19,15 @@
 //! one task that receives the wake-ups.
 
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 /// The interval between wake-ups.
 const BEAT: Duration = Duration::from_millis(20);
+/// The same if every executor has a ring, whose driver has a timer of its own against the bug.
+const RING_BEAT: Duration = Duration::from_millis(500);
 
 /// Wake-ups sent to an unresponsive executor before the pulse slows down. Each pending wake-up holds a
 /// reference to the task, and glommio's reference count overflows above 32,767.
@@ -37,6 +39,7 @@ struct Listener {
     waker: OnceLock<Waker>,
     /// Intervals since the task last ran.
     missed: AtomicU32,
+    has_ring: AtomicBool,
 }
 
 type Listeners = Mutex<Vec<Weak<Listener>>>;
@@ -52,12 +55,17 @@ fn listeners() -> &'static Listeners {
 }
 
 fn beat() {
+    let mut interval = BEAT;
     loop {
-        std::thread::sleep(BEAT);
+        std::thread::sleep(interval);
         let mut all = listeners().lock().unwrap_or_else(PoisonError::into_inner);
+        interval = if all.is_empty() { BEAT } else { RING_BEAT };
         all.retain(|listener| match listener.upgrade() {
             None => false,
             Some(listener) => {
+                if !listener.has_ring.load(Ordering::Relaxed) {
+                    interval = BEAT;
+                }
                 listener.wake();
                 true
             }
@@ -107,6 +115,8 @@ impl Listener {
     /// Records that the task ran. Its waker is always the same.
     fn ran(&self, waker: &Waker) {
         self.waker.get_or_init(|| waker.clone());
+        self.has_ring
+            .store(ankusa_ring::Ring::installed().is_some(), Ordering::Relaxed);
         self.missed.store(0, Ordering::Relaxed);
     }
 }

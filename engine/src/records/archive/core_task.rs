@@ -12,6 +12,8 @@ use super::{Archive, CORES_PER_WRITER};
 use crate::cores::Core;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::metrics::Metric;
+use crate::platform::runtime::next_tick;
+use crate::shard::observe::SWEEP;
 
 /// The polling interval. It is short enough that new hooks are still in the WAL's read cache.
 const TICK: Duration = Duration::from_millis(50);
@@ -85,7 +87,7 @@ async fn feed(core: &Core, writer: &Writer) {
         if core.is_stopping() {
             writer.flush();
         }
-        core.host.sleep(TICK).await;
+        next_tick(&*core.host, if pending(core) > 0 { TICK } else { SWEEP }).await;
     }
 }
 

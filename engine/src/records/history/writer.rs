@@ -133,7 +133,12 @@ impl Writer {
         self.attempt(Writer::recover);
         loop {
             self.maintain();
-            let bytes = match self.shared.system.recv_timeout(queue, TICK) {
+            let timeout = if self.open_bytes > 0 {
+                TICK
+            } else {
+                SPACE_INTERVAL
+            };
+            let bytes = match self.shared.system.recv_timeout(queue, timeout) {
                 Ok(Message::Batch(named)) => {
                     self.attempt(|writer| writer.append(&named));
                     if let Some(traces) = &self.shared.traces {

@@ -20,6 +20,7 @@ use crate::ingest::quarantine::{Entry, Quarantine, QuarantineLimits, Usage};
 use crate::jobs::redrive::job::Selection;
 use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::Metric;
+use crate::platform::runtime::next_tick;
 use crate::shard::Shard;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
@@ -69,7 +70,7 @@ async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) {
         let (usage, metrics) = (quarantine.refresh(), &core.observer.metrics);
         metrics.set(Metric::QuarantineHooks, usage.hooks);
         metrics.set(Metric::QuarantineBytes, usage.bytes);
-        core.host.sleep(REFRESH_INTERVAL).await;
+        next_tick(&*core.host, REFRESH_INTERVAL).await;
     }
 }
 

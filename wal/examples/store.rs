@@ -1,6 +1,6 @@
 //! Stores a hook, reopens the store, reads the hook and records its delivery.
 //!
-//! Run `cargo run -p ankusa-wal --example store`. It needs io_uring, and uses a temporary directory.
+//! Run `cargo run -p ankusa-wal --example store`. It uses a temporary directory.
 
 #![allow(clippy::print_stdout)]
 
@@ -25,7 +25,8 @@ const BODY: &[u8] = br#"{"type":"invoice.paid"}"#;
 
 fn main() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    glommio::LocalExecutor::default().run(run(dir.path()))
+    // A glommio executor, or epoll where io_uring is blocked.
+    ankusa_ring::testing::on_core(async move { run(dir.path()).await })
 }
 
 async fn run(dir: &Path) -> Result<()> {
@@ -118,7 +119,7 @@ fn unix_ms() -> u64 {
         .as_millis() as u64
 }
 
-/// The clocks and the scheduler of a glommio executor with a single task queue.
+/// The clocks and the scheduler of a core with a single task queue.
 struct GlommioHost(Instant);
 
 impl Host for GlommioHost {
@@ -131,15 +132,15 @@ impl Host for GlommioHost {
     }
 
     fn sleep(&self, duration: Duration) -> LocalFuture<()> {
-        Box::pin(glommio::timer::sleep(duration))
+        Box::pin(ankusa_ring::sleep(duration))
     }
 
     fn spawn(&self, _class: TaskClass, task: LocalFuture<()>) {
-        glommio::spawn_local(task).detach();
+        ankusa_ring::spawn(task);
     }
 
     fn must_yield(&self) -> bool {
-        glommio::executor().need_preempt()
+        ankusa_ring::must_yield()
     }
 
     fn yield_now(&self) -> LocalFuture<()> {

@@ -1,17 +1,23 @@
-//! Listening sockets: one per core on the same address. The kernel distributes connections among them.
+//! Listening sockets: one per core on the same address, or one [`ReservedPort`] that the cores share.
 //!
 //! Sockets use `SO_REUSEPORT`, a large backlog and `TCP_NODELAY`, which accepted sockets inherit. A listener
 //! is created on the reactor core that accepts from it, and does not block. [`ensure_unclaimed`] runs on the
 //! main thread before the cores start.
 
+use std::cell::RefCell;
+use std::future::poll_fn;
 use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{FromRawFd, IntoRawFd};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use ankusa_ring::{Ring, TcpStream};
+use atomic_waker::AtomicWaker;
+use futures_lite::FutureExt;
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// Limit on established connections that wait to be accepted.
@@ -42,6 +48,7 @@ pub struct ListenError {
 #[derive(Clone)]
 pub struct ReservedPort {
     socket: Arc<Mutex<Option<Socket>>>,
+    is_taken: Arc<AtomicBool>,
     address: SocketAddr,
 }
 
@@ -49,13 +56,7 @@ impl ReservedPort {
     /// Binds `address` and listens. May be called on any thread.
     pub fn bind(address: SocketAddr) -> Result<ReservedPort, ListenError> {
         let (socket, address) = listen(address)?;
-        socket
-            .set_nonblocking(true)
-            .map_err(failed(address, "O_NONBLOCK"))?;
-        Ok(ReservedPort {
-            socket: Arc::new(Mutex::new(Some(socket))),
-            address,
-        })
+        reserve(socket, address)
     }
 
     /// Returns a listener that accepts until [`ReservedPort::take`] is first called.
@@ -69,6 +70,19 @@ impl ReservedPort {
     /// Returns a listener for the current glommio core. The first caller gets the reserved socket
     /// with its queued connections; later callers get a new socket on the same address.
     pub fn take(&self) -> Result<Listener, ListenError> {
+        self.is_taken.store(true, Ordering::SeqCst);
+        // The cores of a node share the socket, so that its queue can pass to a process with any
+        // number of cores.
+        if let (Some(ring), Some(socket)) = (Ring::current(), &*self.socket()) {
+            let socket = socket.try_clone().map_err(failed(self.address, "dup"))?;
+            let source = Source::Shared(Box::new(SharedSocket {
+                ring,
+                socket: RefCell::new(Some(Rc::new(socket))),
+                on_close: AtomicWaker::new(),
+            }));
+            let address = self.address;
+            return Ok(Listener { source, address });
+        }
         let Some(socket) = self.socket().take() else {
             return Listener::bind(self.address);
         };
@@ -80,7 +94,7 @@ impl ReservedPort {
 
     /// Whether [`ReservedPort::take`] has been called.
     pub fn is_taken(&self) -> bool {
-        self.socket().is_none()
+        self.is_taken.load(Ordering::SeqCst)
     }
 
     fn socket(&self) -> MutexGuard<'_, Option<Socket>> {
@@ -90,12 +104,67 @@ impl ReservedPort {
     /// NOTE: polls, because cancelling an io_uring accept at the hand-over could lose a connection.
     async fn accept(&self) -> io::Result<TcpStream> {
         loop {
-            let accepted = self.socket().as_ref().map(Socket::accept);
+            let accepted = self
+                .socket()
+                .as_ref()
+                .filter(|_| !self.is_taken())
+                .map(Socket::accept);
             match accepted.ok_or(io::ErrorKind::NotConnected)? {
                 Ok((socket, _)) => return Ok(socket.into()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) => ankusa_ring::sleep(BORROWED_POLL).await,
             }
+        }
+    }
+}
+
+/// Makes a port from a socket that listens on `address`.
+pub fn reserve(socket: Socket, address: SocketAddr) -> Result<ReservedPort, ListenError> {
+    (socket.set_nonblocking(true)).map_err(failed(address, "O_NONBLOCK"))?;
+    Ok(ReservedPort {
+        socket: Arc::new(Mutex::new(Some(socket))),
+        is_taken: Arc::default(),
+        address,
+    })
+}
+
+/// One core's descriptor of a socket that listens until its last descriptor is closed.
+struct SharedSocket {
+    ring: &'static Ring,
+    socket: RefCell<Option<Rc<Socket>>>,
+    on_close: AtomicWaker,
+}
+
+impl SharedSocket {
+    async fn accept(&self) -> io::Result<Accepted> {
+        let socket = self
+            .socket
+            .borrow()
+            .clone()
+            .ok_or(io::ErrorKind::NotConnected)?;
+        let closed = poll_fn(|cx| {
+            self.on_close.register(cx.waker());
+            match *self.socket.borrow() {
+                Some(_) => Poll::Pending,
+                None => Poll::Ready(Err(io::Error::from(io::ErrorKind::NotConnected))),
+            }
+        });
+        closed.or(accept_on_ring(self.ring, &socket)).await
+    }
+
+    fn close(&self) {
+        self.socket.take();
+        self.on_close.wake();
+    }
+}
+
+/// Dropping the future loses no connection.
+async fn accept_on_ring(ring: &'static Ring, listening: &Rc<Socket>) -> io::Result<Accepted> {
+    loop {
+        match listening.accept() {
+            Ok((socket, _)) => return Ok(Accepted::Socket(socket)),
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+            Err(_) => ring.readable(Rc::clone(listening)).await?,
         }
     }
 }
@@ -115,6 +184,7 @@ enum Source {
     },
     /// A non-blocking socket, for which the core's ring reports new connections.
     OnRing(&'static Ring, Rc<Socket>),
+    Shared(Box<SharedSocket>),
     Borrowed(ReservedPort),
 }
 
@@ -191,14 +261,8 @@ impl Listener {
                 Source::Owned { accepting, .. } => {
                     Accepted::Glommio(accepting.shared_accept().await.map_err(io_error)?)
                 }
-                Source::OnRing(ring, listening) => match listening.accept() {
-                    Ok((socket, _)) => Accepted::Socket(socket),
-                    Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-                    Err(_) => {
-                        ring.readable(Rc::clone(listening)).await?;
-                        continue;
-                    }
-                },
+                Source::OnRing(ring, listening) => accept_on_ring(ring, listening).await?,
+                Source::Shared(shared) => shared.accept().await?,
                 Source::Borrowed(port) => return port.accept().await,
             };
             if let Some(kept) = assign(accepted) {
@@ -212,17 +276,22 @@ impl Listener {
         matches!(self.source, Source::Borrowed(_))
     }
 
-    /// Whether the socket was borrowed and now belongs to another server.
+    /// Whether the socket is now left to other servers.
     pub(crate) fn is_handed_over(&self) -> bool {
-        matches!(&self.source, Source::Borrowed(port) if port.is_taken())
+        match &self.source {
+            Source::Borrowed(port) => port.is_taken(),
+            Source::Shared(shared) => shared.socket.borrow().is_none(),
+            Source::Owned { .. } | Source::OnRing(..) => false,
+        }
     }
 
-    /// Stops listening, so that a pending and every later `accept` fails. A borrowed socket stays
-    /// open.
+    /// Stops listening, so that a pending and every later `accept` fails. A borrowed or shared socket
+    /// stays open for its other holders.
     pub(crate) fn shut(&self) {
         let socket = match &self.source {
             Source::Owned { socket, .. } => socket,
             Source::OnRing(_, socket) => socket,
+            Source::Shared(shared) => return shared.close(),
             Source::Borrowed(_) => return,
         };
         if let Err(error) = socket.shutdown(Shutdown::Both) {
@@ -232,7 +301,7 @@ impl Listener {
 }
 
 /// Returns a listening socket and the address it is bound to.
-fn listen(address: SocketAddr) -> Result<(Socket, SocketAddr), ListenError> {
+pub fn listen(address: SocketAddr) -> Result<(Socket, SocketAddr), ListenError> {
     let fail = |step| failed(address, step);
     let domain = Domain::for_address(address);
     let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP)).map_err(fail("socket"))?;

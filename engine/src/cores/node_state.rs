@@ -22,6 +22,8 @@ pub(crate) struct NodeState {
     pub(crate) erasure_delay: Mutex<Option<String>>,
     /// Counts the erasures that have written to the archive. What was read before one must be read again.
     pub(crate) archive_erasures: AtomicU64,
+    /// The serving cores that have not finished their deliveries for a shutdown.
+    pub(crate) busy_cores: AtomicU64,
     /// Set in a `dual` node of a shared fleet until it has written a heartbeat.
     pub(crate) is_unannounced: Arc<AtomicBool>,
     /// Whether a release after 0.3.0 has created the store.
@@ -43,6 +45,7 @@ impl NodeState {
             erased: Arc::default(),
             erasure_delay: Mutex::default(),
             archive_erasures: AtomicU64::new(0),
+            busy_cores: AtomicU64::new(0),
             is_unannounced: Arc::default(),
             is_recent_store: false,
             recent_sources: Mutex::default(),

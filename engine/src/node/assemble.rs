@@ -129,6 +129,8 @@ pub(super) fn run(mut r: Resources<'_>) -> Exit {
             return fail(&why);
         }
     }
+    // The port must close when the last core stops accepting.
+    drop(listener);
     let node = Node {
         body_bytes_held_max: crate::cores::body_bytes_held_max(&r.config, 1),
         config: r.config,

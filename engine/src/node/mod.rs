@@ -107,6 +107,10 @@ pub(crate) fn serve_with_warnings(warnings: &[String], config: Config) -> Exit {
         tracing::warn!("{warning}");
     }
     let exit = serve(config, &log);
+    if exit != Exit::Ok {
+        // If every start fails, clients must be refused instead of waiting.
+        systemd::release_socket();
+    }
     log.close(LOG_FLUSH_TIMEOUT);
     exit
 }
@@ -494,8 +498,11 @@ impl Node<'_> {
     }
 
     fn stop(mut self) -> Exit {
-        tracing::info!("stopping: closing the ingest port and finishing active requests");
+        tracing::info!("stopping: hooks are accepted until the running deliveries end");
         systemd::stopping();
+        if self.fleet().is_some_and(|fleet| fleet.is_retiring()) {
+            systemd::release_socket();
+        }
         self.pull().inspect(|port| port.stop());
         for core in 0..self.cores {
             self.send(core, || Message::Stop);

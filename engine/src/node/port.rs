@@ -1,12 +1,14 @@
 //! The ingest port: bound before the data directory is opened, then handed to the cores.
 //!
-//! Restore and recovery can take long. Until the first core serves, a temporary thread answers
-//! `/health` with 200 and everything else with 503, and extends systemd's start timeout.
+//! During a start, connections wait in the socket's queue, which systemd keeps across a restart. If the
+//! start takes longer, a temporary thread answers `/health` with 200 and everything else with 503. That
+//! thread also extends systemd's start timeout.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ankusa_net::internal::{listen, reserve};
 use ankusa_net::server::{
     Handler, Head, HeadDecision, Limits, LimitsError, Refusal, Request, Response, Server,
     Transport, TransportError,
@@ -23,6 +25,8 @@ use crate::platform::runtime::{self, Backend, SpawnError};
 
 /// How long to wait for the kernel to release the ports of a node that was just killed.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long connections wait on a new socket. Liveness probes commonly time out after a second.
+const NEW_SOCKET_HOLD: Duration = Duration::from_millis(700);
 /// Connection limit during startup. Low, to leave file descriptors for recovery.
 const STARTUP_CONNECTIONS_MAX: usize = 128;
 /// How often the startup thread checks whether it can exit.
@@ -37,6 +41,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct IngestPort {
     socket: ReservedPort,
     transport: Transport,
+    /// How long connections wait for the cores, if the socket is that of the previous process.
+    pub(super) restart_hold: Option<Duration>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -56,27 +62,30 @@ pub(super) enum PortError {
 }
 
 impl IngestPort {
-    /// Checks that both ports are free, binds the ingest port and starts answering on it.
+    /// Checks that both ports are free, binds or inherits the ingest socket and starts answering on it.
     pub(super) fn open(
         config: &Config,
         backend: Backend,
         health_body: &'static str,
     ) -> Result<(IngestPort, Option<Certificate>), PortError> {
-        for (area, ip, port) in [
-            ("http", config.http.ip, config.http.port),
-            ("admin", config.admin.ip, config.admin.port),
-        ] {
-            // With SO_REUSEPORT, a second node would otherwise share the port without an error.
-            if let Err(error) = ensure_unclaimed(SocketAddr::new(ip, port), PORT_RELEASE_TIMEOUT) {
-                return Err(match Home::hold(&config.node.data_dir) {
-                    Err(locked @ HomeError::Locked { .. }) => {
-                        PortError::AlreadyRunning(Box::new(locked))
-                    }
-                    _ => PortError::Listen(area, error),
-                });
-            }
+        let address = SocketAddr::new(config.http.ip, config.http.port);
+        let inherited = inherit(address);
+        let restart_hold = inherited
+            .is_some()
+            .then(|| Duration::from_millis(config.http.limits.request_deadline_ms));
+        if inherited.is_none() {
+            ensure_free(config, "http", address)?;
         }
-        let (port, certificate) = IngestPort::bind(config)?;
+        ensure_free(
+            config,
+            "admin",
+            SocketAddr::new(config.admin.ip, config.admin.port),
+        )?;
+        let (mut port, certificate) = IngestPort::new(config, || match inherited {
+            Some(socket) => reserve(socket.into(), address),
+            None => bind_and_store(address),
+        })?;
+        port.restart_hold = restart_hold;
         let limits = limits(config, STARTUP_CONNECTIONS_MAX);
         let startup = port.clone();
         runtime::spawn_small(backend, "startup", move || {
@@ -87,6 +96,14 @@ impl IngestPort {
 
     /// Loads the certificate, if one is configured, and binds the port.
     pub(super) fn bind(config: &Config) -> Result<(IngestPort, Option<Certificate>), PortError> {
+        let address = SocketAddr::new(config.http.ip, config.http.port);
+        IngestPort::new(config, || ReservedPort::bind(address))
+    }
+
+    fn new(
+        config: &Config,
+        socket: impl FnOnce() -> Result<ReservedPort, ListenError>,
+    ) -> Result<(IngestPort, Option<Certificate>), PortError> {
         let certificate = match (&config.http.tls, &config.extensions().acme) {
             (Some(paths), Some(acme)) => Some(Certificate::automatic(paths, acme)?),
             (Some(paths), None) => Some(Certificate::load(paths)?),
@@ -101,9 +118,12 @@ impl IngestPort {
         transport.proxy_protocol = config.proxy_protocol();
         transport.on_error = Some(log_rejected);
         transport.group = Some(Default::default());
-        let socket = ReservedPort::bind(SocketAddr::new(config.http.ip, config.http.port))
-            .map_err(|error| PortError::Listen("http", error))?;
-        Ok((IngestPort { socket, transport }, certificate))
+        let port = IngestPort {
+            socket: socket().map_err(|error| PortError::Listen("http", error))?,
+            transport,
+            restart_hold: None,
+        };
+        Ok((port, certificate))
     }
 
     /// Starts the server of the current core.
@@ -125,6 +145,10 @@ impl IngestPort {
     }
 
     async fn answer_until_taken(self, handler: Starting, limits: Limits) {
+        let hold = self.restart_hold.unwrap_or(NEW_SOCKET_HOLD);
+        if wait_until_taken(&self.socket, hold).await {
+            return;
+        }
         let server = match Server::start_with(
             self.socket.lend(),
             Rc::new(handler),
@@ -136,20 +160,50 @@ impl IngestPort {
         };
         // No client may stay connected to this server after the cores have started.
         server.disable_keep_alive();
-        let mut extend_at = Instant::now();
-        while !self.socket.is_taken() {
-            if Instant::now() >= extend_at {
-                systemd::extend_timeout(START_EXTENSION);
-                extend_at = Instant::now() + START_EXTENSION / 4;
-            }
-            ankusa_ring::sleep(STARTUP_POLL).await;
-        }
+        while !wait_until_taken(&self.socket, START_EXTENSION / 4).await {}
         // Each accepted connection still gets its response, or reaches a timeout.
         while server.gauges().connections_open.get() > 0 {
             ankusa_ring::sleep(STARTUP_POLL).await;
         }
         server.stop(Duration::ZERO).await;
     }
+}
+
+/// Returns whether a core has taken the socket within `timeout`.
+async fn wait_until_taken(socket: &ReservedPort, timeout: Duration) -> bool {
+    systemd::extend_timeout(timeout + START_EXTENSION);
+    let end = Instant::now() + timeout;
+    while !socket.is_taken() && Instant::now() < end {
+        ankusa_ring::sleep(STARTUP_POLL).await;
+    }
+    socket.is_taken()
+}
+
+/// The socket of the previous process, unless the address has changed.
+fn inherit(address: SocketAddr) -> Option<TcpListener> {
+    let socket = systemd::take_socket()?;
+    if socket.local_addr().is_ok_and(|bound| bound == address) {
+        return Some(socket);
+    }
+    systemd::release_socket();
+    None
+}
+
+fn bind_and_store(address: SocketAddr) -> Result<ReservedPort, ListenError> {
+    let (socket, bound) = listen(address)?;
+    let socket = TcpListener::from(socket);
+    systemd::store_socket(&socket);
+    reserve(socket.into(), bound)
+}
+
+/// With `SO_REUSEPORT`, a second node would otherwise share the port without an error.
+fn ensure_free(config: &Config, area: &'static str, address: SocketAddr) -> Result<(), PortError> {
+    ensure_unclaimed(address, PORT_RELEASE_TIMEOUT).map_err(|error| {
+        match Home::hold(&config.node.data_dir) {
+            Err(locked @ HomeError::Locked { .. }) => PortError::AlreadyRunning(Box::new(locked)),
+            _ => PortError::Listen(area, error),
+        }
+    })
 }
 
 /// The limits of one server, from `http.limits`.

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
@@ -347,6 +348,7 @@ async fn begin(
     }
     mutations::point("boot.listening");
     core.is_serving.set(true);
+    core.node.busy_cores.fetch_add(1, Ordering::SeqCst);
     let _ = start.events.send(Event::Serving {
         core: start.index,
         ingest: (server.as_ref()).map_or(

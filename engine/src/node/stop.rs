@@ -1,11 +1,13 @@
-//! The clean shutdown of a core: stops accepting, finishes the work in flight, saves each shard's intake log
+//! The clean shutdown of a core: finishes its deliveries, stops accepting, saves each shard's intake log
 //! offset and closes the shards.
 //!
 //! Waiting steps have timeouts, and a step that times out is reported. Runs on a shard core.
 
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ankusa_net::internal::stop_accepting;
 use ankusa_net::server::Server;
 use ankusa_wal::Host;
 use futures_lite::FutureExt;
@@ -16,6 +18,15 @@ use crate::host_loss::takeover;
 use crate::records::archive;
 use crate::records::history;
 
+/// How long an idle connection may take to send one more request, whose response then ends it. Closing
+/// it at once would fail a request in transit.
+const LAST_REQUEST_WAIT: Duration = Duration::from_secs(3);
+
+/// Minimum time for the last requests, even if the deliveries have used up `node.shutdown_ms`.
+const REQUEST_GRACE: Duration = Duration::from_secs(2);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
 /// Minimum time for writing the accepted hooks, even if `node.shutdown_ms` has already passed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -25,15 +36,33 @@ const MARKS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for admin responses in flight.
 const ADMIN_GRACE: Duration = Duration::from_secs(1);
 
-/// Stops accepting requests, finishes those in flight and closes the shards. Requests and deliveries finish
-/// concurrently, within the same grace period. `server` is `None` if the node has not served yet. Returns the
-/// faults of an unclean shutdown.
+/// Returns when no core has a running delivery or a connection that may be reused, or after `grace`.
+async fn wait_until_quiet(core: &Core, server: Option<&Server>, grace: Duration) {
+    let waited = {
+        let began_us = core.host.mono_us();
+        move || Duration::from_micros(core.host.mono_us() - began_us)
+    };
+    let shards = core.shards.borrow().clone();
+    for shard in shards {
+        shard.dispatch.stop(grace.saturating_sub(waited())).await;
+    }
+    while server.is_some_and(|server| server.gauges().connections_open.get() > 0)
+        && waited() < LAST_REQUEST_WAIT.min(grace)
+    {
+        core.host.sleep(POLL_INTERVAL).await;
+    }
+    let busy = &core.node.busy_cores;
+    assert!(busy.fetch_sub(1, Ordering::SeqCst) > 0, "the core served");
+    while busy.load(Ordering::SeqCst) > 0 && waited() < grace {
+        core.host.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Accepts hooks until the running deliveries have ended, then finishes the requests and closes the shards.
+/// `server` is `None` if the node has not served yet. Returns the faults of an unclean shutdown.
 pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option<String> {
     let grace = Duration::from_millis(core.config.borrow().node.shutdown_ms);
-    core.begin_stop();
-    if let Some(ingest) = core.ingest.borrow().as_ref() {
-        ingest.close();
-    }
+    core.ready.begin_drain();
     let shards = core.shards.borrow().clone();
     for shard in &shards {
         shard.dispatch.begin_stop();
@@ -43,9 +72,17 @@ pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option
         let taken_us = core.host.mono_us().saturating_sub(began_us);
         grace.saturating_sub(Duration::from_micros(taken_us))
     };
+    if core.is_serving() {
+        wait_until_quiet(core, server.as_ref(), grace).await;
+    }
+    core.begin_stop();
+    if let Some(ingest) = core.ingest.borrow().as_ref() {
+        ingest.close();
+    }
     let mut faults = Vec::new();
     if let Some(server) = server {
-        let report = server.stop(grace).await;
+        stop_accepting(&server, LAST_REQUEST_WAIT).await;
+        let report = server.stop(left().max(REQUEST_GRACE)).await;
         if report.connections_left > 0 {
             faults.push(format!(
                 "{} connections were still busy",

@@ -1,6 +1,8 @@
-//! Notifications to systemd: ready, reloading, stopping and watchdog pings. They have no effect without a
-//! service manager. Runs on the main thread.
+//! Notifications to systemd: ready, reloading, stopping, watchdog pings and the stored ingest socket. They
+//! have no effect without a service manager.
 
+use std::net::TcpListener;
+use std::os::fd::{AsFd, FromRawFd};
 use std::time::{Duration, Instant};
 
 use sd_notify::NotifyState;
@@ -9,6 +11,33 @@ use super::beats::Beats;
 
 /// The main thread's polling interval without a watchdog, and its upper limit with one.
 const TICK: Duration = Duration::from_secs(5);
+
+/// The name of the ingest socket in systemd's file descriptor store.
+const SOCKET_NAME: &str = "ingest";
+
+/// Takes the socket that the previous process has stored. Call it only once.
+pub(super) fn take_socket() -> Option<TcpListener> {
+    let mut passed = sd_notify::listen_fds_with_names().ok()?;
+    let (descriptor, _) = passed.find(|(_, name)| name == SOCKET_NAME)?;
+    #[expect(unsafe_code, reason = "systemd passes a descriptor by its number")]
+    // SAFETY: the library has checked that the descriptor is open and was passed to this process.
+    // Nothing else takes it.
+    let socket = unsafe { TcpListener::from_raw_fd(descriptor) };
+    Some(socket)
+}
+
+/// Lets systemd keep `socket` open for the next process. It closes the socket when the unit stops.
+pub(super) fn store_socket(socket: &TcpListener) {
+    let states = [NotifyState::FdStore, NotifyState::FdName(SOCKET_NAME)];
+    if let Err(error) = sd_notify::notify_with_fds(&states, &[socket.as_fd()]) {
+        tracing::warn!(%error, "cannot pass the ingest socket to systemd; a restart will close the port");
+    }
+}
+
+/// Makes systemd close its descriptor of the stored socket.
+pub(super) fn release_socket() {
+    notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(SOCKET_NAME)]);
+}
 
 /// Reports that the node is serving.
 pub fn ready(status: &str) {

@@ -53,6 +53,7 @@ mod reload_warnings;
 mod renames;
 mod replays;
 mod report;
+mod restart;
 mod restricted_hosts;
 mod routing;
 
@@ -333,6 +334,7 @@ fn service_manager_hears_of_ready_alive_reloading_and_stopping() {
         ("WATCHDOG_USEC", "2000000"),
     ];
     let mut node = Node::start_with(sink.address, &env);
+    hear("FDSTORE=1\nFDNAME=ingest");
     assert!(hear("READY=1").contains("STATUS=listening"));
     hear("WATCHDOG=1");
     hear("WATCHDOG=1");
@@ -341,6 +343,9 @@ fn service_manager_hears_of_ready_alive_reloading_and_stopping() {
     hear("READY=1");
     node.stop();
     hear("STOPPING=1");
+    fs::write(node.dir.path().join("data/store.json"), "damaged").unwrap();
+    node.child = node.run_again_with(&env);
+    hear("FDSTOREREMOVE=1\nFDNAME=ingest");
 }
 
 #[test]

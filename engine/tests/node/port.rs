@@ -10,10 +10,10 @@ use serde_json::Value;
 
 use crate::harness::*;
 
-const HOOK: &str = "POST /webhooks/app";
+pub(crate) const HOOK: &str = "POST /webhooks/app";
 
 /// Sends a request without a body. Returns the status, the lowercase head and the body.
-fn exchange(stream: &mut TcpStream, request: &str) -> (u16, String, String) {
+pub(crate) fn exchange(stream: &mut TcpStream, request: &str) -> (u16, String, String) {
     let text = format!("{request} HTTP/1.1\r\nhost: a\r\n\r\n");
     stream.write_all(text.as_bytes()).unwrap();
     read_whole(stream).unwrap()

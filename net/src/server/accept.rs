@@ -132,6 +132,21 @@ impl Server {
     }
 }
 
+/// Stops accepting, and waits until each connection has had its last response or is `age_max` old.
+/// [`Server::stop`] alone would close a new connection whose first request is in transit.
+pub async fn stop_accepting(server: &Server, age_max: Duration) {
+    let core = &server.core;
+    server.disable_keep_alive();
+    server.listener.shut();
+    core.member.iter().for_each(|member| member.leave());
+    let answered = async {
+        while core.has_new_connection(age_max.as_millis() as u64) {
+            Timer::new(Duration::from_millis(2)).await;
+        }
+    };
+    answered.or(ankusa_ring::sleep(age_max)).await;
+}
+
 /// Serves one connection over any stream, for callers without a socket, and returns when it ends. No sweep
 /// runs, so timeouts are not enforced.
 pub async fn serve_stream<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(

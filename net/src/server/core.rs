@@ -83,6 +83,7 @@ pub(super) enum Signal {
 
 /// One connection in the table.
 pub(super) struct Slot {
+    opened_ms: u64,
     phase: Cell<Phase>,
     deadline_ms: Cell<u64>,
     /// Orders connections by when they entered their phase.
@@ -239,6 +240,7 @@ impl Core {
     /// Adds a connection to the table.
     pub(super) fn open(self: &Rc<Self>) -> Entry {
         let slot = Rc::new(Slot {
+            opened_ms: self.clock.now_ms(),
             phase: Cell::new(Phase::Idle),
             deadline_ms: Cell::new(self.clock.now_ms() + self.limits.first_byte_ms),
             phase_serial: Cell::new(self.next_phase_serial()),
@@ -283,6 +285,16 @@ impl Core {
         if let Some(waker) = self.accepting.take() {
             waker.wake();
         }
+    }
+
+    /// Whether a connection is still being handed over, or is younger than `age_ms` and has not had its
+    /// last response.
+    pub(super) fn has_new_connection(&self, age_ms: u64) -> bool {
+        let is_new = |slot: &Rc<Slot>| {
+            slot.phase.get() != Phase::Draining && self.clock.now_ms() < slot.opened_ms + age_ms
+        };
+        let assigned = self.member.as_deref().map_or(0, Member::connections);
+        assigned > self.open.get() || self.slots.borrow().entries.iter().flatten().any(is_new)
     }
 
     /// Starts shutdown: idle connections close, and no new request is started.

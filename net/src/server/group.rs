@@ -1,6 +1,6 @@
 //! Spreads connections evenly over the servers of one port.
 //!
-//! The kernel picks a listener by a hash of the addresses, which is even only for many connections.
+//! A connection goes to the server that accepts first, or by a hash of the addresses. Neither is even.
 //! The accepting server therefore hands a new connection to the server with the fewest, before any
 //! byte is read. A connection never moves afterwards.
 
@@ -65,6 +65,7 @@ impl ServerGroup {
                 target.waker.wake();
                 return None;
             }
+            target.connection_ended();
         }
     }
 

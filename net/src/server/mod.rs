@@ -8,7 +8,7 @@
 //!
 //! [`head`] and [`chunked`] are pure functions over bytes. The rest runs on a reactor core.
 
-mod accept;
+pub(crate) mod accept;
 mod buffers;
 pub mod chunked;
 mod clock;

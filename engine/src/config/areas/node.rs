@@ -76,7 +76,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::word("node.io_backend", &["auto", "io_uring", "epoll"], "How the cores do I/O. `auto` uses io_uring if the host allows it, and otherwise epoll with disk threads. Both give the same durability and use the same files.").or("auto"),
     Key::int("node.memory_bytes", 64 << 20, 1 << 50, Unit::Bytes, "The memory that the node may use. It [lowers default limits](../operate/sizing.md#memory) to fit, and hooks get 503 at 90 % of it. Set it if other programs share the host.").or_computed("the limit of the cgroup, or the host's memory"),
     Key::int("node.drain_ms", 0, 600_000, Unit::Millis, "How long the node keeps accepting hooks after SIGTERM or SIGINT while `/ready` returns 503. Set it above the time that the load balancer needs to remove the node. A second signal ends the period.").or("0").live(),
-    Key::int("node.shutdown_ms", 100, 600_000, Unit::Millis, "Time limit for finishing active requests and deliveries at shutdown. Starts after `node.drain_ms`.").or("30000").live(),
+    Key::int("node.shutdown_ms", 100, 600_000, Unit::Millis, "Time limit for running deliveries at shutdown, during which hooks are accepted. Starts after `node.drain_ms`.").or("30000").live(),
     Key::word("log.level", &["trace", "debug", "info", "warn", "warning", "error"], "Minimum log level. `warning` is an alias of `warn`.").or("info").live(),
     Key::word("log.format", &["auto", "text", "json"], "`auto` selects text on a terminal and JSON otherwise.").or("auto"),
 ];

@@ -1,0 +1,105 @@
+//! Restarts under traffic. The tests hold the socket in place of systemd.
+
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use ankusa_harness::process;
+
+use crate::harness::*;
+use crate::port::{HOOK, exchange};
+
+fn start_on(node: &mut Node, socket: &TcpListener, cores: &str) {
+    let script = "LISTEN_PID=$$ LISTEN_FDS=1 LISTEN_FDNAMES=ingest exec \"$0\" serve 3<&0 <&2";
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", script, env!("CARGO_BIN_EXE_ankusa")])
+        .current_dir(node.dir.path())
+        .env("ANKUSA_NODE_CORES", cores)
+        .stdin(OwnedFd::from(socket.try_clone().unwrap()));
+    process::log_to(&mut command, &node.dir.path().join("log")).unwrap();
+    node.child = command.spawn().unwrap();
+    node.until("ready", || node.get("/ready").0 == 200);
+}
+
+#[test]
+fn restarts_with_changing_cores_refuse_no_hook_on_new_or_reused_connections() {
+    let sink = Sink::start(200);
+    let mut node = Node::start(sink.address);
+    let address = node.ingest;
+    node.stop();
+    let socket = node.until_some("a free port", || TcpListener::bind(address).ok());
+    start_on(&mut node, &socket, "2");
+    let restarts = thread::spawn(move || {
+        for cores in ["1", "2", "2"] {
+            node.stop();
+            start_on(&mut node, &socket, cores);
+        }
+        node
+    });
+    let send = |reuses: bool| {
+        let mut stream = connect(address);
+        let mut sent = 0_usize;
+        while !restarts.is_finished() {
+            // A stop nearly always finds the connection open and idle.
+            thread::sleep(Duration::from_millis(20));
+            let (status, head, body) = exchange(&mut stream, HOOK);
+            assert_eq!(status, 201, "{body}");
+            sent += 1;
+            if !reuses || head.contains("connection: close") {
+                stream = connect(address);
+            }
+        }
+        sent
+    };
+    let sent = thread::scope(|scope| {
+        let reused = scope.spawn(|| send(true));
+        send(false) + reused.join().unwrap()
+    });
+    let node = restarts.join().unwrap();
+    node.until("all deliveries", || sink.seen.lock().unwrap().len() == sent);
+}
+
+#[test]
+fn a_socket_with_another_address_is_closed() {
+    let mut node = Node::start(Sink::start(200).address);
+    node.stop();
+    let old = free_port();
+    start_on(&mut node, &TcpListener::bind(old).unwrap(), "2");
+    assert_eq!(exchange(&mut connect(node.ingest), HOOK).0, 201);
+    node.until("a refusal", || TcpStream::connect(old).is_err());
+}
+
+#[test]
+fn a_stopping_node_accepts_hooks_and_starts_no_attempt_until_its_delivery_ends() {
+    let consumer = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut node = Node::start(consumer.local_addr().unwrap());
+    assert_eq!(exchange(&mut connect(node.ingest), HOOK).0, 201);
+    let attempt = consumer.accept().unwrap();
+    // Connections that are open together are on different cores.
+    let mut streams = [(); 4].map(|()| connect(node.ingest));
+    node.signal("-TERM");
+    for stream in &mut streams {
+        node.until_some("unready", || {
+            exchange(stream, "GET /ready")
+                .1
+                .contains("connection: close")
+                .then_some(())
+        });
+    }
+    for mut stream in [(); 4].map(|()| connect(node.ingest)) {
+        assert_eq!(exchange(&mut stream, HOOK).0, 201);
+    }
+    assert_eq!(exchange(&mut connect(node.ingest), "GET /ready").0, 503);
+    drop((attempt, streams));
+    assert!(node.child.wait().unwrap().success());
+    consumer.set_nonblocking(true).unwrap();
+    assert!(consumer.accept().is_err(), "an attempt has started");
+
+    node.child = node.run_again();
+    node.until("five hooks", || {
+        node.get("/v1/report").1["deliveries"]["waiting"] == 5
+    });
+}

@@ -34,6 +34,13 @@ pub trait Host {
         self.wall_ms()
     }
 
+    /// The time by which stored data is deleted. It does not follow a jump ahead, because correcting the
+    /// clock cannot undo a deletion. Not offered to other programs.
+    #[doc(hidden)]
+    fn expiry_ms(&self) -> u64 {
+        self.wall_ms().min(self.steady_ms())
+    }
+
     /// Monotonic clock, microseconds since an arbitrary start.
     fn mono_us(&self) -> u64;
 

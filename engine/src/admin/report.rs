@@ -11,7 +11,8 @@ use serde_json::Map;
 
 use super::access::Principal;
 use super::api::{
-    DeliveryCounts, InexactPeriod, Report, ReportHour, ReportSink, ReportSource, RequestCounts,
+    DeliveryCounts, DownPeriod, InexactPeriod, Report, ReportHour, ReportSink, ReportSource,
+    RequestCounts,
 };
 use super::gather::every_shard;
 use super::input::{Query, invalid};
@@ -24,6 +25,7 @@ use crate::delivery::end::End;
 use crate::fleet::{self, Fleet};
 use crate::ingest::counts::{DUPLICATES, REFUSED};
 use crate::records::counts::{self, Counts, Scope, Sum};
+use crate::records::uptime;
 use crate::routing::yield_if_due;
 
 const PERIOD_DEFAULT_MS: u64 = 24 * HOUR_MS;
@@ -69,6 +71,16 @@ pub(super) async fn show(
     let mut report = question
         .answer(host, sum, fleet::get(core).map(|fleet| &*fleet.id))
         .await;
+    for period in uptime::get(&core.node).map_or(Vec::new(), |uptime| uptime.down()) {
+        if period.from_ms <= report.until && period.until_ms >= report.since {
+            report.down.push(DownPeriod {
+                node: fleet::get(core).map(|fleet| String::from(&*fleet.id)),
+                from: period.from_ms,
+                until: period.until_ms,
+                cause: period.cause,
+            });
+        }
+    }
     findings::merge(&mut report.findings, [of_nodes, of_sources].concat());
     report.judge(fleet::shared(core).map_or(Coverage::Whole, |_| Coverage::OneNode));
     let (hours, items) = (

@@ -61,7 +61,7 @@ fn save(fleet: &Fleet, id: &str, shard: u16, object: &Object) {
     let objects = place.objects(SHARED);
     let oldest_ms = fleet
         .system
-        .wall_ms()
+        .expiry_ms()
         .saturating_sub(u64::from(RETENTION_HOURS + 24) * HOUR_MS);
     let write = || -> Result<(), StoreError> {
         // The old objects go first, so that a failure cannot leave them as the current ones.

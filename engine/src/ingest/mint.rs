@@ -1,5 +1,5 @@
-//! Generates hook ids: UUIDv7 (RFC 9562, section 5.7). The ids of one core always increase, even within a
-//! millisecond or when the clock steps back.
+//! Generates hook ids: UUIDv7 (RFC 9562, section 5.7). The ids of one core increase, even within a
+//! millisecond or when the clock steps back. They follow only a large correction of the clock.
 //!
 //! An id has 48 bits of milliseconds, a 12-bit counter, the core's number (8 bits) and 54 bits from the
 //! caller's random value. The core's number keeps two cores from generating the same id. Pure.
@@ -7,6 +7,8 @@
 use std::cell::Cell;
 
 use ankusa_wal::HookId;
+
+use crate::platform::trusted_time::JUMP_MS;
 
 /// The lowest value of the counter. Releases up to 0.2.0 start it below 256, so this bit marks the
 /// ids whose fingerprints can be compared between nodes. The id of an element lacks it too.
@@ -38,6 +40,9 @@ impl Minter {
     /// The next id. `random` is 64 fresh random bits.
     pub fn mint(&self, now_ms: u64, random: u64) -> HookId {
         let mut ms = now_ms.max(self.last_ms.get());
+        if ms - now_ms > JUMP_MS {
+            ms = now_ms;
+        }
         let mut counter = if ms == self.last_ms.get() {
             self.counter.get() + 1
         } else {

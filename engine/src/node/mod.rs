@@ -68,7 +68,7 @@ use crate::platform::runtime::{self, Backend};
 use crate::platform::system::System;
 use crate::pull;
 use crate::records::archive::Archive;
-use crate::records::history;
+use crate::records::{history, uptime};
 use crate::shard::home::HomeKeeper;
 
 use self::beats::Beats;
@@ -184,6 +184,7 @@ pub fn serve(mut config: Config, log: &Log) -> Exit {
         Ok(opened) => opened,
         Err(error) => return fail(&error.to_string()),
     };
+    let was_empty = crate::host_loss::backup::restore::is_needed(&config);
     if let std::ops::ControlFlow::Break(exit) = restore::if_empty(&System::REAL, &config, &inbox) {
         return exit;
     }
@@ -229,6 +230,12 @@ pub fn serve(mut config: Config, log: &Log) -> Exit {
         &config,
         if config.has_wal() { shards } else { cores },
     );
+    let data_dir = &config.node.data_dir;
+    let backup = was_empty.then(|| LostPeriods::read(data_dir).restored_from);
+    let backup_ms = backup.flatten().map(|(_, at_ms)| at_ms);
+    if let Err(error) = uptime::start(&mut state, data_dir, backup_ms, port.restart_hold) {
+        return fail(&format!("cannot start the uptime thread: {error}"));
+    }
     if let Err(error) = crate::health::memory::start(&mut state, &config, &registry) {
         return fail(&format!(
             "cannot start the thread that watches the memory: {error}"
@@ -248,7 +255,7 @@ pub fn serve(mut config: Config, log: &Log) -> Exit {
             "cannot start the certificate reload thread: {error}"
         ));
     }
-    let start_fleet = || start_dedupe(&System::REAL, &config, &home, &registry);
+    let start_fleet = || start_dedupe(&state.system, &config, &home, &registry);
     let fleet = match cpus::within(&spared, start_fleet) {
         Ok(fleet) => fleet,
         Err(error) => return fail(&format!("cannot start fleet dedupe: {error}")),
@@ -457,6 +464,7 @@ impl Node<'_> {
         systemd::ready(&self.status);
         self.backups.begin();
         self.fleet().inspect(|fleet| fleet.set_serving());
+        uptime::get(&self.state).inspect(|uptime| uptime.set_serving());
         for line in self.removed_backlogs(None) {
             tracing::warn!("{line}");
         }
@@ -544,6 +552,7 @@ impl Node<'_> {
             .get::<Arc<history::History>>()
             .inspect(|history| history::close(history));
         self.last_backup();
+        uptime::get(&self.state).inspect(|uptime| uptime.save());
         self.fleet().inspect(|fleet| fleet::registry::stop(fleet));
         match self
             .fleet()

@@ -15,8 +15,7 @@ use futures_lite::FutureExt;
 use crate::cores::Core;
 use crate::host_loss::log_monitor;
 use crate::host_loss::takeover;
-use crate::records::archive;
-use crate::records::history;
+use crate::records::{archive, history, uptime};
 
 /// How long an idle connection may take to send one more request, whose response then ends it. Closing
 /// it at once would fail a request in transit.
@@ -76,6 +75,7 @@ pub(super) async fn shut_down(core: &Rc<Core>, server: Option<Server>) -> Option
         wait_until_quiet(core, server.as_ref(), grace).await;
     }
     core.begin_stop();
+    uptime::get(&core.node).inspect(|uptime| uptime.set_stopped());
     if let Some(ingest) = core.ingest.borrow().as_ref() {
         ingest.close();
     }

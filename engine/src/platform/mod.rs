@@ -24,3 +24,4 @@ pub(crate) mod share;
 pub(crate) mod system;
 pub(crate) mod tls_errors;
 pub(crate) mod token_bucket;
+pub(crate) mod trusted_time;

@@ -12,6 +12,8 @@ use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::Host;
 use ankusa_wal::host::LocalFuture;
 
+use super::trusted_time::{TOLERANCE_MS, TrustedClock};
+
 pub(crate) use ankusa_ring::lock;
 
 /// The shortest and the longest pause of a simulated wait.
@@ -33,18 +35,27 @@ pub(crate) trait Simulator: Send + Sync {
 
 /// The operating system, or a simulation of it.
 #[derive(Clone, Default)]
-pub(crate) struct System(Option<Arc<dyn Simulator>>);
+pub(crate) struct System {
+    simulator: Option<Arc<dyn Simulator>>,
+    pub(crate) trusted: TrustedClock,
+}
 
 impl System {
-    pub(crate) const REAL: System = System(None);
+    pub(crate) const REAL: System = System {
+        simulator: None,
+        trusted: TrustedClock(None),
+    };
 
     #[cfg(test)]
     pub(crate) fn simulated(simulator: Arc<dyn Simulator>) -> System {
-        System(Some(simulator))
+        System {
+            simulator: Some(simulator),
+            ..System::REAL
+        }
     }
 
     pub(crate) fn simulator(&self) -> Option<&dyn Simulator> {
-        self.0.as_deref()
+        self.simulator.as_deref()
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -70,6 +81,25 @@ impl System {
             None => (SystemTime::now().duration_since(UNIX_EPOCH))
                 .map_or(0, |since| since.as_millis() as u64),
         }
+    }
+
+    /// The time by which stored data is deleted. See [`Host::expiry_ms`].
+    pub(crate) fn expiry_ms(&self) -> u64 {
+        match self.simulator() {
+            Some(simulator) => simulator.host().expiry_ms(),
+            None => super::runtime::expiry_ms(&self.trusted),
+        }
+    }
+
+    /// The wall clock, unless it is far behind the trusted time.
+    pub(crate) fn latest_ms(&self) -> u64 {
+        let wall_ms = self.wall_ms();
+        wall_ms.max(self.trusted.check(wall_ms))
+    }
+
+    /// Whether a stored time comes from a clock that was far ahead.
+    pub(crate) fn is_far_ahead(&self, stored_ms: u64) -> bool {
+        stored_ms.saturating_sub(self.latest_ms()) > TOLERANCE_MS
     }
 
     pub(crate) fn fill_random(&self, bytes: &mut [u8]) {

@@ -123,7 +123,7 @@ impl<D: Disk> Pass<'_, D> {
         let oldest = waiting::oldest(&*core.host, self.shard, &wanted, SCAN_ROWS_MAX).await;
         let before_ms = core
             .host
-            .wall_ms()
+            .expiry_ms()
             .saturating_sub(self.age.as_millis() as u64);
         let expired = Vec::from_iter(oldest.range(..(before_ms, 0)).map(|(_, row)| row.seq));
         if expired.is_empty() || self.allowing_check().is_none() || core.is_stopping() {

@@ -9,3 +9,4 @@ pub(crate) mod history;
 pub(crate) mod index;
 pub(crate) mod quarantine;
 pub(crate) mod traces;
+pub(crate) mod uptime;

@@ -43,7 +43,7 @@ fn until_wal_is_empty(node: &Node) {
     });
 }
 
-fn shell(node: &Node, script: &str) -> String {
+pub(crate) fn shell(node: &Node, script: &str) -> String {
     let mut command = Command::new("bash");
     command.args(["-o", "pipefail", "-c", script]);
     let output = command.current_dir(node.dir.path()).output().unwrap();
@@ -51,7 +51,7 @@ fn shell(node: &Node, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn jq(node: &Node, filter: &str) -> BTreeSet<String> {
+pub(crate) fn jq(node: &Node, filter: &str) -> BTreeSet<String> {
     let output = shell(
         node,
         &format!("cat archive/*/*/*.zst | zstd -d | jq -rc '{filter}'"),

@@ -196,6 +196,12 @@ impl Node {
         Node::run(&self.dir, env)
     }
 
+    /// Starts the node again, and waits until it is ready.
+    pub(crate) fn start_again(&mut self, env: &[(&str, &str)]) {
+        self.child = self.run_again_with(env);
+        self.until("ready", || self.get("/ready").0 == 200);
+    }
+
     fn run(dir: &tempfile::TempDir, env: &[(&str, &str)]) -> Child {
         let binary = env!("CARGO_BIN_EXE_ankusa").as_ref();
         node::serve(binary, dir.path(), &dir.path().join("log"))

@@ -65,6 +65,7 @@ mod silent;
 mod sink_auth;
 mod small_hosts;
 mod stopped_core;
+mod with_faketime;
 
 use std::fs;
 use std::sync::atomic::Ordering;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ankusa_harness::process;
 
+use crate::commands::expect;
 use crate::harness::*;
 use crate::port::{HOOK, exchange};
 
@@ -60,6 +61,7 @@ fn restarts_with_changing_cores_refuse_no_hook_on_new_or_reused_connections() {
     });
     let node = restarts.join().unwrap();
     node.until("all deliveries", || sink.seen.lock().unwrap().len() == sent);
+    expect(&node, "report", 0, &["restarted, and requests waited"]);
 }
 
 #[test]
@@ -102,4 +104,19 @@ fn a_stopping_node_accepts_hooks_and_starts_no_attempt_until_its_delivery_ends()
     node.until("five hooks", || {
         node.get("/v1/report").1["deliveries"]["waiting"] == 5
     });
+    let file = node.dir.path().join("data/uptime.json");
+    node.until("a saved start", || {
+        std::fs::read_to_string(&file).unwrap().contains("crash")
+    });
+    process::kill(&mut node.child).unwrap();
+    node.child = node.run_again();
+    node.until("two periods", || {
+        node.get("/v1/report").1["down"][1].is_object()
+    });
+    expect(
+        &node,
+        "report",
+        0,
+        &["node was stopped.", "node crashed.\n"],
+    );
 }

@@ -367,9 +367,7 @@ impl<D: Disk> Inner<D> {
             &mut self.maintenance.borrow_mut().dedupe_rows,
         ));
         let flushed = generations.flush(&*self.host).await;
-        // A file must have expired by both clocks, because correcting a wrong clock cannot undo a deletion.
-        let now_ms = self.host.wall_ms().min(self.host.steady_ms());
-        let dropped = generations.drop_expired(now_ms / 1000).await;
+        let dropped = generations.drop_expired(self.host.expiry_ms() / 1000).await;
         generations.retire_oldest().await;
         let needs = self.needs();
         let is_listed = |number| needs.iter().any(|needs| needs.has_generation(number));

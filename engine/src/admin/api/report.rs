@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::health::problems::Loss;
+use crate::records::uptime::Cause;
 
 /// `delivered`: every hook has arrived. `pending`: some wait, or a part is not known. `failed`: some are dead,
 /// deleted, lost or possibly lost.
@@ -41,6 +42,8 @@ responses! {
         /// The total of all pages.
         pub deliveries: DeliveryCounts,
         pub inexact: Vec<InexactPeriod>,
+        /// When a node accepted no hooks, among its last 200 starts. It does not change the verdict.
+        pub down: Vec<DownPeriod>,
         pub verdict: Verdict,
         /// The verdict as text. The wording can change.
         pub summary: String,
@@ -145,6 +148,14 @@ responses! {
         pub damaged: u64,
         /// By how much the counts do not add up. It must be 0.
         pub difference: u64,
+    }
+
+    pub(crate) struct DownPeriod {
+        /// Null for a node without backups.
+        pub node: Option<String>,
+        pub from: u64,
+        pub until: u64,
+        pub cause: Cause,
     }
 
     pub(crate) struct InexactPeriod {

@@ -60,7 +60,7 @@ totals! {
         extend: departed undecided, common: other_writers, some: archive_error,
     }
     Report {
-        first: since until items next summary, max: kept_since verdict, nested: requests deliveries, extend: inexact,
+        first: since until items next summary, max: kept_since verdict, nested: requests deliveries, extend: inexact down,
         by_hour: hours, merge_findings: findings,
     }
     ReportHour { first: at, nested: requests deliveries }

@@ -59,6 +59,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         },
     ));
     set.extend(restart::problem(view, &config));
+    set.extend(crate::records::uptime::get(&core.node).and_then(|uptime| uptime.clock_problem()));
     set.extend(host_loss::problems(view));
     set.extend(crate::host_loss::log_trim::problem(core));
     set.extend(crate::fleet::erased_bytes::problem(core));

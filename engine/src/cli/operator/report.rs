@@ -7,12 +7,13 @@ use serde_json::Value;
 use super::filters::HookFilter;
 use super::requests::Filter;
 use super::{Context, Failure, Format};
-use crate::admin::api::{Finding, InexactPeriod, Report, Verdict, to_value};
+use crate::admin::api::{DownPeriod, Finding, InexactPeriod, Report, Verdict, to_value};
 use crate::admin::verdict::Coverage;
 use crate::cli::admin_client::{CallError, Response};
 use crate::cli::args::sink_name;
 use crate::cli::output::{date, escape, path, table};
 use crate::cli::scope;
+use crate::records::uptime::Cause;
 
 const PAGE_SOURCES: usize = 500;
 /// The `hook list` commands that are printed without `--filters`.
@@ -233,6 +234,7 @@ fn render(report: &Report, has_all_filters: bool) -> String {
         commands(report, has_all_filters),
     ]);
     let mut notes = Vec::from_iter(report.inexact.iter().map(inexact));
+    notes.extend(report.down.iter().map(down));
     if report.kept_since > report.since {
         notes.push(format!(
             "Counts before {} are no longer kept.",
@@ -259,11 +261,24 @@ fn finding(found: &Finding) -> String {
     escape(format!("{label}{node}: {} {}", found.message, found.next_step).trim_end())
 }
 
+fn node_name(id: Option<&str>) -> String {
+    id.map_or_else(|| "the node".into(), |id| format!("node {id}"))
+}
+
+fn down(period: &DownPeriod) -> String {
+    let node = node_name(period.node.as_deref());
+    let cause = match period.cause {
+        Cause::Restart => "restarted, and requests waited",
+        Cause::Stop => "was stopped",
+        Cause::Crash => "crashed",
+        Cause::Restore => "was restored from a backup",
+    };
+    let [from, until] = [period.from, period.until].map(date);
+    escape(&format!("Down from {from} to {until}: {node} {cause}."))
+}
+
 fn inexact(period: &InexactPeriod) -> String {
-    let node = period
-        .node
-        .as_ref()
-        .map_or_else(|| "the node".into(), |id| format!("node {id}"));
+    let node = node_name(period.node.as_deref());
     let cause = match period.cause.as_str() {
         "crash" => {
             "crashed. The counts of duplicates, refusals, filtered hooks and ends in quarantine may be too low"

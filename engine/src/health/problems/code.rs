@@ -74,6 +74,7 @@ codes! {
     AcmeFailing = "acme_failing", Node, General;
     CertificateExpired = "certificate_expired", Node, General;
     CertificateExpiring = "certificate_expiring", Node, General;
+    ClockJumped = "clock_jumped", Node, General;
     CoreUnavailable = "core_unavailable", Node, General;
     DataDirNotDurable = "data_dir_not_durable", Node, General;
     DedupePerNode = "dedupe_per_node", Node, General;

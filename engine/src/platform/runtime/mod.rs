@@ -30,6 +30,7 @@ use ankusa_wal::{Host, TaskClass};
 use glommio::{Latency, Shares, TaskQueueHandle};
 
 use super::system::System;
+use super::trusted_time::TrustedClock;
 
 /// The time slice while background work is ready to run. A task should yield after it.
 pub const SLICE: Duration = Duration::from_millis(1);
@@ -56,6 +57,7 @@ macro_rules! if_simulated {
 /// Time, tasks and randomness of the core this is created on.
 pub struct CoreHost {
     start_us: u64,
+    trusted: TrustedClock,
     queues: [TaskQueueHandle; 4],
     random: Cell<u64>,
     busy: Cell<Duration>,
@@ -68,6 +70,10 @@ pub struct CoreHost {
 impl CoreHost {
     /// Creates the host of the current executor. Must be called on an executor.
     pub fn new() -> Rc<CoreHost> {
+        CoreHost::with_clock(TrustedClock::default())
+    }
+
+    fn with_clock(trusted: TrustedClock) -> Rc<CoreHost> {
         let executor = glommio::executor();
         let queue = |shares, slice, name| match ankusa_ring::is_epoll() {
             true => TaskQueueHandle::default(),
@@ -79,6 +85,7 @@ impl CoreHost {
         Rc::new(CoreHost {
             // One origin for all cores: they share the deadlines of sink breakers.
             start_us: BEGAN.0,
+            trusted,
             queues: [
                 queue(1000, HOOK_SLICE, "ingest"),
                 queue(1000, HOOK_SLICE, "commit"),
@@ -99,13 +106,14 @@ impl CoreHost {
             #[cfg(test)]
             Some(simulator) => Rc::new(CoreHost {
                 start_us: BEGAN.0,
+                trusted: TrustedClock::default(),
                 queues: Default::default(),
                 random: Cell::new(0),
                 busy: Cell::default(),
                 last_syscall_us: Cell::new(0),
                 simulated: Some(simulator.host()),
             }),
-            _ => CoreHost::new(),
+            _ => CoreHost::with_clock(system.trusted.clone()),
         }
     }
 
@@ -195,6 +203,11 @@ impl Host for CoreHost {
         BEGAN.1 + self.mono_us() / 1000
     }
 
+    fn expiry_ms(&self) -> u64 {
+        if_simulated!(self, |host| host.expiry_ms());
+        expiry_ms(&self.trusted)
+    }
+
     fn mono_us(&self) -> u64 {
         if_simulated!(self, |host| host.mono_us());
         clock_us(ClockId::Monotonic) - self.start_us
@@ -247,6 +260,13 @@ static BEGAN: LazyLock<(u64, u64)> = LazyLock::new(|| (clock_us(ClockId::Monoton
 
 fn wall_ms() -> u64 {
     clock_us(ClockId::Wall) / 1000
+}
+
+/// The earliest of the wall clock, the steady clock and the trusted time.
+pub(super) fn expiry_ms(trusted: &TrustedClock) -> u64 {
+    let steady_ms = BEGAN.1 + (clock_us(ClockId::Monotonic) - BEGAN.0) / 1000;
+    let wall_ms = wall_ms();
+    wall_ms.min(steady_ms).min(trusted.check(wall_ms))
 }
 
 fn seed_from_os() -> u64 {

@@ -96,7 +96,7 @@ async fn feed(core: &Core, writer: &Writer) {
 async fn expire(core: &Core) {
     let limit_ms = core.config.borrow().archive.discard_after_ms;
     while pending(core) > 0 {
-        let (hooks, now_ms) = (pending(core), core.host.wall_ms());
+        let (hooks, now_ms) = (pending(core), core.host.expiry_ms());
         let (mut discarded, mut oldest_ms) = (0, now_ms);
         let shards = core.shards.borrow().clone();
         for shard in shards {

@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_recovery::objects::BackupStore;
 
@@ -18,30 +18,9 @@ const INTERVAL: Duration = Duration::from_secs(600);
 /// Rounds between two that list all old hours again, for objects that were written late.
 const FULL_ROUND: u64 = 144;
 
-/// The wall clock, unless it has jumped ahead since startup. Such a jump must not delete anything.
-pub(crate) struct ExpiryClock {
-    system: System,
-    started: Instant,
-    started_ms: u64,
-}
-
-impl ExpiryClock {
-    pub(crate) fn new(system: &System) -> ExpiryClock {
-        ExpiryClock {
-            system: system.clone(),
-            started: system.now(),
-            started_ms: system.wall_ms(),
-        }
-    }
-
-    /// The time `days` ago.
-    pub(crate) fn cutoff_ms(&self, days: u64) -> u64 {
-        let steady_ms = self.started_ms + (self.system.now() - self.started).as_millis() as u64;
-        self.system
-            .wall_ms()
-            .min(steady_ms)
-            .saturating_sub(days * DAY_MS)
-    }
+/// The time before which data with a retention of `days` has expired.
+pub(crate) fn cutoff_ms(system: &System, days: u64) -> u64 {
+    system.expiry_ms().saturating_sub(days * DAY_MS)
 }
 
 /// Starts the thread. It deletes the objects of `node`, or of all nodes if that is `None`.
@@ -53,14 +32,14 @@ pub(super) fn start(
     registry: Arc<Registry>,
     last_error: LastUploadError,
 ) -> io::Result<()> {
-    let clock = ExpiryClock::new(system);
+    let clock = system.clone();
     let run = move || {
         let mut done = 0;
         for round in 0u64.. {
             if round % FULL_ROUND == 0 {
                 done = 0;
             }
-            let end = clock.cutoff_ms(days) / HOUR_MS;
+            let end = cutoff_ms(&clock, days) / HOUR_MS;
             let result = expire(&*store.get(), done..end, node.as_deref());
             last_error.set(result.as_ref().err().map(io::Error::to_string));
             match result {
@@ -77,7 +56,7 @@ pub(super) fn start(
                     tracing::warn!(%error, "cannot delete old objects from the archive; this is retried")
                 }
             }
-            clock.system.sleep(INTERVAL);
+            clock.sleep(INTERVAL);
         }
     };
     system.spawn("archive-expire", run)

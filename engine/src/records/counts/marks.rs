@@ -21,6 +21,8 @@ const INCARNATION: u8 = 35;
 const RUNNING: u8 = 36;
 /// The sum of all differences, in each hour in which it changed.
 const DIFFERENCE: u8 = 37;
+/// A node notes every hour in which it runs, so a longer distance is downtime or a wrong clock.
+const DISTANCE_HOURS_MAX: u32 = 24;
 const ALL_HOURS: Range<u32> = 0..u32::MAX;
 
 /// Why counts are inexact. As a counter, its value is the number of hours that end with its own.
@@ -133,13 +135,15 @@ pub(super) fn start(state: &mut State, now: u32, incarnation: u32, is_new: bool,
         true => (highest(&own, STOPS) < starts).then_some(Cause::Crash),
         false => Some(Cause::HostLoss),
     };
-    if let Some((cause, (hour, reach))) = cause.zip(entries(&own, RUNNING).next_back()) {
-        tally::raise(
-            state,
-            now.max(hour),
-            cause as u8,
-            u64::from(now.abs_diff(hour)) + reach,
-        );
+    let plausible = entries(&own, RUNNING).rfind(|(hour, _)| *hour <= now + DISTANCE_HOURS_MAX);
+    let last_run = plausible.or_else(|| entries(&own, RUNNING).next_back());
+    if let Some((cause, (hour, reach))) = cause.zip(last_run) {
+        let end = match cause {
+            Cause::Crash => now.min(hour + DISTANCE_HOURS_MAX),
+            _ => now,
+        };
+        let hours = u64::from(end.abs_diff(hour)) + reach;
+        tally::raise(state, end.max(hour), cause as u8, hours);
     }
     tally::raise(state, now, STARTS, starts + 1);
     tally::raise(state, now, INCARNATION, incarnation.into());

@@ -86,8 +86,7 @@ async fn run<D: Disk>(core: Rc<Core>, shard: Rc<Shard<D>>, mut hour: u32) {
         }
         if saves_left == 0 {
             note_loss(&core, &mut shard.store.state_mut());
-            // The earlier of both clocks, so that a jump of the wall clock deletes nothing.
-            expire(host, &shard, now.min(tally::hour_at(host.steady_ms()))).await;
+            expire(host, &shard, tally::hour_at(host.expiry_ms())).await;
             check(host, &shard, now).await;
             saves_left = SAVES_PER_CHECK + tally::entries(&shard.store.state()) / ENTRIES_PER_SAVE;
         }

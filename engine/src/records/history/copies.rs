@@ -15,10 +15,10 @@ use serde_json::Value;
 use super::block::{BlockBuilder, FORMAT};
 use super::writer::Limits;
 use super::{Shared, lock, seal};
-use crate::records::archive::layout::{self, ALWAYS, Entry, HISTORY_PREFIX, HOUR_MS};
+use crate::records::archive::layout::{self, ALWAYS, DAY_MS, Entry, HISTORY_PREFIX, HOUR_MS};
 use crate::records::archive::object::Container;
 use crate::records::archive::readers::Pacer;
-use crate::records::archive::retention::ExpiryClock;
+use crate::records::archive::retention;
 use crate::records::archive::{ArchiveError, SharedStore};
 use crate::records::index::Extractor;
 
@@ -97,7 +97,12 @@ impl Copies {
         archive: &dyn BackupStore,
         uploaded_ms: &mut Option<u64>,
     ) -> io::Result<()> {
+        let system = &self.shared.system;
         let done_ms = match *uploaded_ms {
+            // The writer gives such seals the current time.
+            Some(done_ms) if system.is_far_ahead(done_ms) => {
+                *uploaded_ms.insert(system.latest_ms().saturating_sub(DAY_MS))
+            }
             Some(done_ms) => done_ms,
             None => {
                 let done_ms = self.download(archive)?;
@@ -106,7 +111,7 @@ impl Copies {
             }
         };
         let sealed_ms = self.shared.sealed_ms.load(Ordering::Acquire);
-        if sealed_ms <= done_ms {
+        if sealed_ms <= done_ms || system.is_far_ahead(sealed_ms) {
             return Ok(());
         }
         let mut entries = seal::list(&self.local, "", &ALWAYS)?;
@@ -207,7 +212,7 @@ impl Copies {
     /// Downloads this node's objects that are within the limits and not on the disk. Returns the time of
     /// the last seal among them.
     fn download(&self, archive: &dyn BackupStore) -> io::Result<u64> {
-        let cutoff_ms = ExpiryClock::new(&self.shared.system).cutoff_ms(self.limits.days);
+        let cutoff_ms = retention::cutoff_ms(&self.shared.system, self.limits.days);
         let mut entries = seal::list(archive, HISTORY_PREFIX, &(cutoff_ms..=u64::MAX))?;
         entries.retain(|entry| entry.sealed().1 == self.node && entry.sealed().0 < self.started_ms);
         let own = seal::list(&self.local, "", &ALWAYS)?;

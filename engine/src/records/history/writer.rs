@@ -21,7 +21,7 @@ use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 use crate::records::archive::layout::{self, ALWAYS, HOUR_MS, TEMP_DIR};
 use crate::records::archive::readers::Pacer;
-use crate::records::archive::retention::ExpiryClock;
+use crate::records::archive::retention;
 use crate::records::index::Contents;
 
 /// The name of the open file, with the version of its format.
@@ -71,7 +71,6 @@ pub(super) struct Writer {
     limits: Limits,
     shared: Arc<Shared>,
     registry: Arc<Registry>,
-    clock: ExpiryClock,
     builder: BlockBuilder,
     file: Option<File>,
     /// The size of the open blocks, with their index.
@@ -110,7 +109,6 @@ impl Writer {
             limits,
             shared: Arc::clone(shared),
             registry: Arc::clone(registry),
-            clock: ExpiryClock::new(&shared.system),
             builder: BlockBuilder::new()?,
             file: None,
             open_bytes: 0,
@@ -268,6 +266,7 @@ impl Writer {
     fn maintain(&mut self) {
         let now = self.shared.system.now();
         let is_ripe = self.open_bytes > self.seal_bytes()
+            || self.shared.system.is_far_ahead(self.stamp_ms)
             || (self.open_bytes > 0 && now >= self.due.seal_by_age);
         if (is_ripe || self.error.is_some())
             && now >= self.due.seal_retry
@@ -292,10 +291,33 @@ impl Writer {
         self.publish();
     }
 
+    /// Gives the current time to the objects that were sealed while the clock was far ahead. They keep
+    /// their order, and can expire again.
+    fn correct_stamps(&mut self) -> io::Result<()> {
+        let system = &self.shared.system;
+        let mut stamp_ms = system.latest_ms();
+        for entry in seal::list(&self.store, "", &ALWAYS)? {
+            let (sealed_ms, node) = entry.sealed();
+            if !system.is_far_ahead(sealed_ms) {
+                stamp_ms = stamp_ms.max(sealed_ms);
+                continue;
+            }
+            stamp_ms += 1;
+            let name = |ms: u64| format!("{ms:013}-{node}-");
+            let path = entry.path.replace(&name(sealed_ms), &name(stamp_ms));
+            fs::rename(self.store.0.join(&entry.path), self.store.0.join(path))?;
+        }
+        self.stamp_ms = stamp_ms;
+        Ok(())
+    }
+
     /// Stores the open blocks as objects, and deletes the open file.
     fn seal(&mut self) -> io::Result<()> {
         let blocks = lock(&self.shared.open).clone();
-        self.stamp_ms = self.shared.system.wall_ms().max(self.stamp_ms + 1);
+        if self.shared.system.is_far_ahead(self.stamp_ms) {
+            self.correct_stamps()?;
+        }
+        self.stamp_ms = self.shared.system.latest_ms().max(self.stamp_ms + 1);
         for (bytes, period) in seal::objects(&blocks, &mut self.builder)? {
             let path = seal::path("", &period, (self.stamp_ms, &self.node), &bytes);
             self.pass_terms(&path, period.start() / HOUR_MS, &blocks);
@@ -352,7 +374,8 @@ impl Writer {
                 - self.seal_bytes()
                 - self.index_bytes().min(self.limits.bytes_max / 2),
         );
-        let count = seal::expired(&entries, bytes_max, self.clock.cutoff_ms(self.limits.days));
+        let cutoff_ms = retention::cutoff_ms(&self.shared.system, self.limits.days);
+        let count = seal::expired(&entries, bytes_max, cutoff_ms);
         let (expired, kept) = entries.split_at(count);
         for entry in expired {
             layout::remove(&self.store, &entry.path)?;

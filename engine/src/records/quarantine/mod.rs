@@ -77,11 +77,9 @@ async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) {
 /// Deletes hooks that are older than `quarantine.retention_days`.
 async fn expire(core: Rc<Core>) {
     while !core.is_stopping() {
-        // The earlier of both clocks, so that a jump of the wall clock deletes nothing.
-        let now_ms = core.host.wall_ms().min(core.host.steady_ms());
         let until_ms = match core.config.borrow().quarantine.retention_days {
             0 => 0,
-            days => now_ms.saturating_sub(days * DAY_MS),
+            days => core.host.expiry_ms().saturating_sub(days * DAY_MS),
         };
         let shards = core.shards.borrow().clone();
         for shard in shards {

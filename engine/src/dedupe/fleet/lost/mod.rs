@@ -127,7 +127,7 @@ impl LostKeys {
         let stored = get(connection, self.list_key()).await?;
         let text = String::from_utf8_lossy(&stored).into_owned();
         let mut periods = self.periods.borrow_mut();
-        periods.merge(Periods::decode(&text), self.system.wall_ms());
+        periods.merge(Periods::decode(&text), self.system.expiry_ms());
         self.first_ids
             .get_or_init(|| periods.0.iter().map(|period| period.id).collect());
         Ok(stored)

@@ -36,7 +36,7 @@ impl LostKeys {
                 let periods = record(!known.is_empty() && known != node.store.as_bytes());
                 self.periods
                     .borrow_mut()
-                    .merge(periods.0, self.system.wall_ms());
+                    .merge(periods.0, self.system.expiry_ms());
             }
         }
         let mut set = redis::cmd("SET");

@@ -137,8 +137,7 @@ pub(crate) async fn maintain(core: Rc<Core>) {
         let _ = store_mismatches(&core).await;
         if core.host.steady_ms() >= cleaned_ms + REWRITE_MS {
             cleaned_ms = core.host.steady_ms();
-            // The earlier of both clocks, so that a jump of the wall clock deletes nothing.
-            let now_ms = core.host.wall_ms().min(cleaned_ms);
+            let now_ms = core.host.expiry_ms();
             let shards = core.shards.borrow().clone();
             for shard in shards {
                 let batch = deletions(&shard.store.state(), now_ms);

@@ -83,7 +83,7 @@ pub(super) enum InitError {
     #[error("--sign-as needs a provider with a shared secret, and an HTTP URL or `pull` in --to")]
     SignAs,
     #[error("nothing was changed, because the configuration would be invalid:\n{0}")]
-    Invalid(Box<ConfigError>),
+    Invalid(#[from] ConfigError),
     #[error("the URL of --notify is invalid: {0}")]
     Notify(&'static str),
     #[error(
@@ -209,13 +209,8 @@ impl SourceArgs {
             _ => "",
         };
         let path = format!("{}{tenant}/{source}{query}", config.http.prefix);
-        let domain = config
-            .extensions()
-            .acme
-            .as_ref()
-            .and_then(|acme| acme.domains.first());
-        let host = domain.map_or("YOUR_HOST", String::as_str);
-        let mut notes = format!("\nURL for the provider: https://{host}{path}\n");
+        let base = config.public_url().unwrap_or("https://YOUR_HOST".into());
+        let mut notes = format!("\nURL for the provider: {base}{path}\n");
         if config.http.tls.is_none() {
             let address = local_address(config.http.ip, config.http.port);
             notes += &format!("Your proxy or tunnel must forward it to http://{address}{path}\n");

@@ -38,6 +38,7 @@ use clap::error::ContextKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 
 use self::args::OperatorCommand;
+use self::operator::{console, dlq, hook, node, quarantine, replay, report, sink, source, status};
 use crate::config::{self, Env, Loaded};
 use crate::platform::exit::Exit;
 
@@ -122,56 +123,41 @@ fn operator_command(
     let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
     let admin = || parts(&["admin"]);
     match command {
-        OperatorCommand::Status(args) => operator::run(admin(), out, |context| {
-            operator::status::run(context, &args)
-        }),
-        OperatorCommand::Console => operator::run(admin(), out, operator::console::run),
-        OperatorCommand::Report(args) => {
-            operator::run(admin(), out, |context| operator::report::run(context, args))
-        }
+        OperatorCommand::Status(args) => operator::run(admin(), out, status::run, &args),
+        OperatorCommand::Console => operator::run(admin(), out, |cx, ()| console::run(cx), ()),
+        OperatorCommand::Report(args) => operator::run(admin(), out, report::run, args),
         OperatorCommand::Init(args) => {
             let named = matches.get_one::<PathBuf>("config");
             init::run(named.map(PathBuf::as_path), &args, out)
         }
         OperatorCommand::Reload(args) => reload_command::run(file.as_deref(), &env, &args, out),
         OperatorCommand::Listen(args) => listen::run(file.as_deref(), &env, args, out),
-        OperatorCommand::Dlq(command) => {
-            operator::run(admin(), out, |context| operator::dlq::run(context, command))
-        }
+        OperatorCommand::Dlq(command) => operator::run(admin(), out, dlq::run, command),
         OperatorCommand::Sink(command) => {
             let config = match command {
-                operator::sink::SinkCommand::Test(_) => {
+                sink::SinkCommand::Test(_) => {
                     config::load_for_preview(file.as_deref(), &env).map_err(refuse)
                 }
-                operator::sink::SinkCommand::Schema => {
+                sink::SinkCommand::Schema => {
                     config::load_parts(None, &Env::default(), &[]).map_err(refuse)
                 }
                 _ => admin(),
             };
-            operator::run(config, out, |context| operator::sink::run(context, command))
+            operator::run(config, out, sink::run, command)
         }
-        OperatorCommand::Source(command) => operator::run(admin(), out, |context| {
-            operator::source::run(context, command)
-        }),
-        OperatorCommand::Quarantine(command) => operator::run(admin(), out, |context| {
-            operator::quarantine::run(context, command)
-        }),
-        OperatorCommand::Node(command) => operator::run(admin(), out, |context| {
-            operator::node::run(context, command)
-        }),
+        OperatorCommand::Source(command) => operator::run(admin(), out, source::run, command),
+        OperatorCommand::Quarantine(command) => {
+            operator::run(admin(), out, quarantine::run, command)
+        }
+        OperatorCommand::Node(command) => operator::run(admin(), out, node::run, command),
         OperatorCommand::Send(args) => {
             match parts(&args.parts().iter().map(String::as_str).collect::<Vec<_>>()) {
                 Ok(config) => send::run(&config, || admin().ok(), &args, out),
                 Err(exit) => Ok(exit),
             }
         }
-        OperatorCommand::Doctor { json } => match load_or_exit(file.as_deref(), &env) {
-            Ok(mut loaded) => {
-                loaded
-                    .warnings
-                    .extend(config_commands::ignored_file(file.as_deref()));
-                doctor::run(loaded, json, out)
-            }
+        OperatorCommand::Doctor { json } => match load_with_hint(file.as_deref(), &env) {
+            Ok(loaded) => doctor::run(loaded, json, out),
             Err(exit) => Ok(exit),
         },
     }
@@ -185,13 +171,8 @@ fn command(cli: Cli, matches: &ArgMatches, env: Env, out: &mut impl Write) -> io
     let loaded = || load_or_exit(file.as_deref(), &env);
     let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
     match cli.command {
-        Command::Serve => Ok(match loaded() {
-            Ok(mut loaded) => {
-                loaded
-                    .warnings
-                    .extend(config_commands::ignored_file(file.as_deref()));
-                crate::node::serve_with_warnings(&loaded.advice_lines(), loaded.config)
-            }
+        Command::Serve => Ok(match load_with_hint(file.as_deref(), &env) {
+            Ok(loaded) => crate::node::serve_with_warnings(&loaded.advice_lines(), loaded.config),
             Err(exit) => exit,
         }),
         Command::Wal { command } => {
@@ -205,12 +186,8 @@ fn command(cli: Cli, matches: &ArgMatches, env: Env, out: &mut impl Write) -> io
                 Err(exit) => Ok(exit),
             }
         }
-        Command::Hook { command } => operator::run(parts(&["admin"]), out, |context| {
-            operator::hook::run(context, command)
-        }),
-        Command::Replay { command } => operator::run(parts(&["admin"]), out, |context| {
-            operator::replay::run(context, command)
-        }),
+        Command::Hook { command } => operator::run(parts(&["admin"]), out, hook::run, command),
+        Command::Replay { command } => operator::run(parts(&["admin"]), out, replay::run, command),
         Command::Backup { command } => match parts(backup_commands::parts(&command)) {
             Ok(config) => backup_commands::backup(&config, &command, out),
             Err(exit) => Ok(exit),
@@ -263,6 +240,12 @@ fn command(cli: Cli, matches: &ArgMatches, env: Env, out: &mut impl Write) -> io
 /// The exit code for an invalid configuration.
 pub fn load_or_exit(file: Option<&Path>, env: &Env) -> Result<Loaded, Exit> {
     config::load(file, env).map_err(refuse)
+}
+
+fn load_with_hint(file: Option<&Path>, env: &Env) -> Result<Loaded, Exit> {
+    let mut loaded = load_or_exit(file, env)?;
+    loaded.warnings.extend(config_commands::ignored_file(file));
+    Ok(loaded)
 }
 
 /// For a command that opens the store in place of the node.

@@ -118,7 +118,7 @@ fn check(file: &Path, old: &str, new: &str) -> Result<(), InitError> {
             .problems
             .retain(|problem| known.iter().all(|old| old.path != problem.path));
         if !error.problems.is_empty() {
-            return Err(InitError::Invalid(error.into()));
+            return Err(error.into());
         }
     }
     Ok(())

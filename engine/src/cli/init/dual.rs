@@ -150,19 +150,15 @@ impl DualArgs {
 
     /// The value of a `store` key, below `part` of the store.
     pub(super) fn store(&self, part: &str) -> Option<String> {
+        let below = |base: &str| quoted(&format!("{base}/{part}"));
         Some(match self.dual.as_ref()? {
             Store::Directory { root, id } => format!(
                 "{{ type: local, root: {}, id: {} }}",
-                quoted(&format!("{root}/{part}")),
+                below(root),
                 quoted(id)
             ),
-            Store::Google { url } => {
-                format!("{{ type: gcs, url: {} }}", quoted(&format!("{url}/{part}")))
-            }
-            Store::Azure { url } => format!(
-                "{{ type: azure, url: {} }}",
-                quoted(&format!("{url}/{part}"))
-            ),
+            Store::Google { url } => format!("{{ type: gcs, url: {} }}", below(url)),
+            Store::Azure { url } => format!("{{ type: azure, url: {} }}", below(url)),
             Store::Bucket { name, prefix } => {
                 let endpoint = self
                     .endpoint()
@@ -188,18 +184,18 @@ impl DualArgs {
         let Some(store) = self.store("backups") else {
             return;
         };
-        lines.add("intake:", "confirms each hook before it is acknowledged");
+        lines.fixed("intake: # confirms each hook before it is acknowledged");
         if let Some(brokers) = &self.kafka {
-            lines.add("  type: kafka", "");
+            lines.fixed("  type: kafka");
             lines.add(&format!("  kafka: {{ brokers: {} }}", quoted(brokers)), "");
         } else if let Some(url) = &self.nats {
-            lines.add("  type: jetstream", "");
+            lines.fixed("  type: jetstream");
             lines.add(
                 &format!("  jetstream: {{ url: {}, stream: ankusa }}", quoted(url)),
                 "",
             );
         } else {
-            lines.add("  type: bucket", "the log is in backup.store");
+            lines.fixed("  type: bucket # the log is in backup.store");
         }
         let id = self.node_id();
         lines.add(
@@ -212,9 +208,9 @@ impl DualArgs {
                 "holds the largest body",
             );
         }
-        lines.add("backup:", "an empty data directory is restored at startup");
-        lines.add("  enabled: true", "");
-        lines.add("  max_age_ms: 1h", "an older backup is reported as stale");
+        lines.fixed("backup: # an empty data directory is restored at startup");
+        lines.fixed("  enabled: true");
+        lines.fixed("  max_age_ms: 1h # an older backup is reported as stale");
         lines.add(&format!("  store: {store}"), "");
         lines.add(&format!("  signing_key: {signing_key}"), "");
     }

@@ -32,6 +32,12 @@ pub(super) enum Values {
 pub(super) struct Lines(pub(super) String);
 
 impl Lines {
+    /// Adds a constant line, and aligns its comment.
+    pub(super) fn fixed(&mut self, line: &'static str) {
+        let (setting, comment) = line.split_once(" # ").unwrap_or((line, ""));
+        self.add(setting, comment);
+    }
+
     pub(super) fn add(&mut self, setting: &str, comment: &str) {
         self.0 += &match comment {
             "" => format!("{setting}\n"),
@@ -52,13 +58,13 @@ pub(super) fn configuration(
 ) -> Result<String, InitError> {
     let is_system = args.system.system;
     let mut lines = Lines("# `ankusa config-reference` describes every key.\n".into());
+    let mut mode = "";
     let mut node = String::new();
     let mut signing_key = String::new();
     if args.dual.is_on() {
-        args.dual
-            .check(file)
-            .map_err(|error| InitError::Invalid(error.into()))?;
+        args.dual.check(file)?;
         signing_key = secrets.generate(&file.with_extension("signing-key"), "")?;
+        mode = "type: dual, ";
         node += &format!("name: {}, ", quoted(&args.dual.node_id()));
     }
     if is_system {
@@ -73,11 +79,6 @@ pub(super) fn configuration(
         Some(volume) if !args.needs_full_sizes() => (volume.segment_bytes(2) >> 20).clamp(8, full),
         _ => full,
     };
-    let mode = if args.dual.is_on() {
-        "type: dual, "
-    } else {
-        ""
-    };
     lines.add(
         &format!("wal: {{ {mode}segment_bytes: {segment}MiB }}"),
         "a segment must hold the largest body",
@@ -87,47 +88,28 @@ pub(super) fn configuration(
         let token = secrets.generate(&file.with_extension("admin-token"), "")?;
         lines.add(&format!("admin: {{ token: {token} }}"), "");
     }
-    lines.add("dispatch:", "");
-    lines.add(
-        "  concurrency: auto",
-        "follows each consumer's response time",
-    );
-    lines.add(
-        "  retry: { outage_ms: 4d }",
-        "hooks keep waiting while a consumer is down",
-    );
+    lines.fixed("dispatch:");
+    lines.fixed("  concurrency: auto # follows each consumer's response time");
+    lines.fixed("  retry: { outage_ms: 4d } # hooks keep waiting while a consumer is down");
     args.dual
         .write(&mut lines, &signing_key, args.record_bytes());
-    lines.add(
-        "archive:",
-        "keeps bodies, so that hooks can be shown and resent",
-    );
+    lines.fixed("archive: # keeps bodies, so that hooks can be shown and resent");
     let store = args.dual.store("archive");
     let data_dir = if is_system { HOME } else { "./data" };
     let store = store.unwrap_or_else(|| format!("{{ type: local, root: {data_dir}/archive }}"));
     lines.add(&format!("  store: {store}"), "");
-    lines.add("  retention_days: 7", "");
+    lines.fixed("  retention_days: 7");
     if args.dual.store("archive").is_none() {
-        lines.add(
-            "  evict_delivered: true",
-            "deletes the oldest delivered hooks before the disk is full",
-        );
+        lines.fixed("  evict_delivered: true # frees delivered hooks before the disk is full");
     }
-    let chat = args
-        .notify
-        .clone()
-        .map(|url| notifications(&mut lines, file, url, secrets))
-        .transpose()?;
-    lines.add("egress:", "");
-    lines.add(
-        "  managed_allow: []",
-        "sources created through the API reach no private address",
-    );
-    let urls = [args.options.handler_url(), chat.as_deref()];
-    let mut hosts = Vec::from_iter(
-        urls.into_iter()
-            .filter_map(|url| private_host(url?, is_system)),
-    );
+    let handler = args.options.handler_url();
+    let mut hosts = Vec::from_iter(handler.and_then(|url| private_host(url, is_system)));
+    if let Some(url) = &args.notify {
+        let url = notifications(&mut lines, file, url.clone(), secrets)?;
+        hosts.extend(private_host(&url, is_system));
+    }
+    lines.fixed("egress:");
+    lines.fixed("  managed_allow: [] # sources created through the API reach no private address");
     hosts.dedup();
     let off = if hosts.is_empty() { "# " } else { "" };
     lines.add(
@@ -136,12 +118,9 @@ pub(super) fn configuration(
     );
     // `source add` could not open the port without a restart.
     if is_system || matches!(args.options.to, Some(Destination::Pull)) {
-        lines.add(
-            "pull: { port: 4003 }",
-            "for `ankusa listen` and SQS clients",
-        );
+        lines.fixed("pull: { port: 4003 } # for `ankusa listen` and SQS clients");
     }
-    lines.add("sources:", "");
+    lines.fixed("sources:");
     let values = if is_system {
         Values::Files
     } else {
@@ -162,7 +141,7 @@ fn notifications(
         require("NOTIFY_URL")
     })?;
     parse_url(&url).map_err(InitError::Notify)?;
-    lines.add("lifecycle:", "posts the problems of `ankusa status`");
+    lines.fixed("lifecycle: # posts the problems of `ankusa status`");
     lines.add(CHAT_SINK, "");
     lines.add(&format!("      url: {}", reference(&path)?), "");
     Ok(url)
@@ -237,7 +216,7 @@ pub(super) fn source(
 
 /// `output` names the file that gets the hooks without `--to`.
 fn sink(lines: &mut Lines, args: &SourceArgs, output: &str) {
-    lines.add("    sinks:", "");
+    lines.fixed("    sinks:");
     let (kind, url, comment) = match &args.to {
         None => {
             return lines.add(
@@ -255,15 +234,12 @@ fn sink(lines: &mut Lines, args: &SourceArgs, output: &str) {
         }
         Some(Destination::Pull) => ("pull", None, "keeps hooks until a consumer fetches them"),
     };
-    lines.add("      - name: app", "");
+    lines.fixed("      - name: app");
     lines.add(&format!("        type: {kind}"), comment);
     if let Some(url) = url {
         lines.add(&format!("        url: {}", quoted(url)), "");
     }
     if args.sign_as.is_some() {
-        lines.add(
-            "        sign_as: provider",
-            "your handler verifies as it does today",
-        );
+        lines.fixed("        sign_as: provider # your handler verifies as it does today");
     }
 }

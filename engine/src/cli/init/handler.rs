@@ -50,11 +50,8 @@ pub(super) fn write_source(lines: &mut Lines, args: &SourceArgs) {
 pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
     let facts = facts(&args.provider);
     if is_http(args) && args.sign_as.is_some() {
-        lines.add("        retry_statuses: [4xx]", "every failure is retried");
-        lines.add(
-            "        timeout_ms: 5m",
-            "a slow handler is not called again while it runs",
-        );
+        lines.fixed("        retry_statuses: [4xx] # every failure is retried");
+        lines.fixed("        timeout_ms: 5m # a slow handler is not called again while it runs");
     }
     if is_http(args) && facts.reads_replies {
         let provider_ms = facts.timeout_ms.unwrap_or(PROVIDER_TIMEOUT_MS);

@@ -59,10 +59,7 @@ fn has_foreign_token(args: &SourceArgs) -> bool {
 
 pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
     if args.sign_as.is_some() {
-        lines.add(
-            "        forward: [method, sub_path, query]",
-            "as the provider sent them",
-        );
+        lines.fixed("        forward: [method, sub_path, query] # as the provider sent them");
     } else if has_foreign_token(args) {
         lines.add(
             "        # forward: [query, credentials]",

@@ -37,9 +37,6 @@ pub(super) struct SystemArgs {
     /// Serve HTTPS for this name on port 443, and accept the CA's terms [default: HTTP on 127.0.0.1:4000, for a proxy]
     #[arg(long, value_name = "NAME", requires = "system")]
     domain: Option<String>,
-    /// The contact address for the CA
-    #[arg(long, value_name = "ADDRESS", requires = "domain")]
-    email: Option<String>,
     /// The ACME directory of the CA [default: Let's Encrypt]
     #[arg(long, value_name = "URL", requires = "domain")]
     acme_directory: Option<String>,
@@ -55,16 +52,14 @@ impl SystemArgs {
         secrets: &mut Secrets,
     ) -> Result<(), InitError> {
         let Some(domain) = &self.domain else {
-            lines.add("http: { ip: 127.0.0.1 }", "the default is every interface");
+            lines.fixed("http: { ip: 127.0.0.1 } # the default is every interface");
             return Ok(());
         };
-        lines.add("http:\n  port: 443", "");
-        lines.add("  acme:", "gets and renews the certificate");
+        lines.fixed("http:\n  port: 443");
+        lines.fixed("  acme: # gets and renews the certificate");
         lines.add(&format!("    domains: [{}]", quoted(domain)), "");
-        for (key, value) in [("email", &self.email), ("directory", &self.acme_directory)] {
-            if let Some(value) = value {
-                lines.add(&format!("    {key}: {}", quoted(value)), "");
-            }
+        if let Some(url) = &self.acme_directory {
+            lines.add(&format!("    directory: {}", quoted(url)), "");
         }
         if let Some(path) = &self.acme_ca {
             let missing = || {
@@ -109,7 +104,7 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
     let mut last_run = Changes::default();
     last_run.write(LAST_RUN_FILE.as_ref(), &yaml, Access::PRIVATE)?;
     changes.write(file, &yaml, Access::for_service(service))?;
-    let config = load(&["admin", "http"])?;
+    let config = config::load_parts(Some(file), &Env::process(), &["admin", "http"])?;
     check_ports(&config, previous.as_ref())?;
     service.create_home()?;
     check_as_service()?;
@@ -142,11 +137,6 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
     Ok(())
 }
 
-fn load(parts: &[&str]) -> Result<Config, InitError> {
-    let config = config::load_parts(Some(DEFAULT_FILE.as_ref()), &Env::process(), parts);
-    config.map_err(|error| InitError::Invalid(error.into()))
-}
-
 fn lacks_certificate(config: &Config) -> bool {
     config
         .http
@@ -162,7 +152,7 @@ fn replaceable(file: &Path) -> Result<Option<Config>, InitError> {
         return Ok(None);
     };
     let is_last_run = changes::read(LAST_RUN_FILE.as_ref())?.is_some_and(|last| last == yaml);
-    match load(&[]) {
+    match config::load_parts(Some(file), &Env::process(), &[]) {
         Ok(config) if yaml == PACKAGED || (is_last_run && lacks_certificate(&config)) => {
             Ok(Some(config))
         }

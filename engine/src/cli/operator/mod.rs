@@ -114,19 +114,17 @@ pub(super) struct Context<'a> {
 }
 
 /// Runs a command, prints its failure if it has one, and returns its exit code.
-pub(super) fn run(
+pub(super) fn run<A>(
     config: Result<Config, Exit>,
     out: &mut dyn Write,
-    command: impl FnOnce(&mut Context<'_>) -> Result<(), Failure>,
+    command: impl FnOnce(&mut Context<'_>, A) -> Result<(), Failure>,
+    args: A,
 ) -> io::Result<Exit> {
-    let config = match config {
+    let config = match &config {
         Ok(config) => config,
-        Err(exit) => return Ok(exit),
+        Err(exit) => return Ok(*exit),
     };
-    match command(&mut Context {
-        config: &config,
-        out,
-    }) {
+    match command(&mut Context { config, out }, args) {
         Ok(()) => Ok(Exit::Ok),
         Err(Failure::Io(error)) => Err(error),
         Err(failure) => {

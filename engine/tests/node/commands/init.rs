@@ -3,11 +3,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use ankusa_engine::config::{Env, load};
+use ankusa_engine::config::{Env, Loaded, load};
 
 use super::*;
 
-fn init(dir: &tempfile::TempDir, line: &str) -> (Option<i32>, String) {
+pub(crate) fn init(dir: &tempfile::TempDir, line: &str) -> (Option<i32>, String) {
     let mut command = binary();
     command.current_dir(dir.path()).env_remove("ANKUSA_CONFIG");
     let output = command.arg("init").args(line.split(' ')).output().unwrap();
@@ -15,6 +15,17 @@ fn init(dir: &tempfile::TempDir, line: &str) -> (Option<i32>, String) {
         output.status.code(),
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
     )
+}
+
+/// Loads `file` without a warning, with `value` in each variable that `init` has printed.
+pub(crate) fn load_as_told(file: &std::path::Path, printed: &str, value: &str) -> Loaded {
+    let names = printed
+        .lines()
+        .filter_map(|line| line.strip_prefix("  export ")?.strip_suffix("=..."));
+    let variables = Vec::from_iter(names.map(|name| (name, value)));
+    let loaded = load(Some(file), &Env::of(&variables)).unwrap();
+    assert_eq!(loaded.warning_lines(), [""; 0], "{printed}");
+    loaded
 }
 
 #[test]
@@ -50,15 +61,8 @@ fn the_file_loads_without_warnings_once_the_printed_variables_are_set() {
             code == Some(0) && text.contains(&format!("/webhooks/{provider}\n")),
             "{text}"
         );
-        let names = text
-            .lines()
-            .filter_map(|line| line.strip_prefix("  export ")?.strip_suffix("=..."));
-        let variables: Vec<_> = names
-            .map(|name| (name, "00112233445566778899aabbccddeeff"))
-            .collect();
         let file = dir.path().join(format!("{provider}.yml"));
-        let loaded = load(Some(&file), &Env::of(&variables)).unwrap();
-        assert_eq!(loaded.warning_lines(), [""; 0], "{provider}");
+        let loaded = load_as_told(&file, &text, "00112233445566778899aabbccddeeff");
         assert!(fs::read_to_string(&file).unwrap().contains("\narchive:"));
         let secret = file.with_extension("sink-secret");
         assert_eq!(

@@ -3,7 +3,7 @@
 mod config_text;
 mod events;
 mod history;
-mod init;
+pub(crate) mod init;
 mod problems;
 mod replays;
 mod searches;

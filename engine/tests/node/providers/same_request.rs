@@ -5,7 +5,7 @@ use base64::prelude::*;
 
 use super::sign_as::{SECRET, SINK_SECRET, delivered, send, signed_sink, verdict};
 use super::*;
-use crate::commands::expect;
+use crate::commands::{expect, init};
 use crate::harness::{Node, Sink};
 use crate::reload::edit;
 
@@ -222,29 +222,10 @@ fn init_writes_a_valid_file_for_every_preset_with_a_secret() {
         for to in ["pull", "http://user:p%40ss@127.0.0.1:8080/a@b#rc=2"] {
             let dir = tempfile::tempdir().unwrap();
             let file = dir.path().join("ankusa.yml");
-            let arguments = [
-                "init",
-                "--provider",
-                &provider,
-                "--to",
-                to,
-                "--sign-as",
-                "provider",
-                "--config",
-            ];
-            let output = crate::harness::binary()
-                .args(arguments)
-                .arg(&file)
-                .output()
-                .unwrap();
-            assert!(output.status.success(), "{output:?}");
-            let text = String::from_utf8(output.stdout).unwrap();
-            let names = text
-                .lines()
-                .filter_map(|line| line.strip_prefix("  export ")?.strip_suffix("=..."));
-            let variables = Vec::from_iter(names.map(|name| (name, SECRET)));
-            let loaded = ankusa_engine::config::load(Some(&file), &Env::of(&variables)).unwrap();
-            assert_eq!(loaded.warning_lines(), [""; 0], "{provider}");
+            let options = format!("--provider {provider} --to {to} --sign-as provider");
+            let (code, text) = init::init(&dir, &options);
+            assert_eq!(code, Some(0), "{text}");
+            init::load_as_told(&file, &text, SECRET);
             let yaml = std::fs::read_to_string(file).unwrap();
             assert_eq!(yaml.matches(" secret: ").count(), 1, "{yaml}");
             assert!(

@@ -47,7 +47,7 @@ def run(command: str, *expected: str, code: int = 0) -> str:
     print("$", command, flush=True)
     terminal, device = os.openpty()
     shell = ["nsenter", "--target", sys.argv[1], "--all", "timeout", "600", "sh", "-ec", f"cd /root; {command}"]
-    child = subprocess.Popen(shell, stdin=device, stdout=device, stderr=device, env={"PATH": "/usr/sbin:/usr/bin"}, start_new_session=True)
+    child = subprocess.Popen(shell, stdin=device, stdout=device, stderr=device, env={"PATH": "/usr/sbin:/usr/bin", "TERM": "dumb"}, start_new_session=True)
     os.close(device)
     output = ""
     # Reading fails when the command has closed the terminal.

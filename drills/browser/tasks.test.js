@@ -164,7 +164,7 @@ const steps = {
       await other.page.goto(`${replacement.admin}console/#/events?state=delivered`);
       await tools.see("No events match this filter.");
       await tools.press("Erase all matching…");
-      await tools.see("Hooks without a recorded outcome", toast);
+      await tools.see("no recorded outcome", toast);
       await tools.press("Resend all matching…");
       await tools.press("Resend");
       await tools.see("Some hooks could not be examined", toast);

@@ -64,6 +64,7 @@ export async function erase(context, items) {
     /** @type {Api["Erasure"]} */
     const { scope, ids } = await send("POST", "erasures", {
       ids: items.slice(at, at + ERASE_IDS_MAX).map(({ id }) => id),
+      batches: false,
     });
     for (const id of ids) left.delete(id);
     for (const { node } of scope?.unanswered ?? []) unanswered.add(node);
@@ -106,23 +107,11 @@ async function search(filter, cursor, timeoutMs, size = PAGE_SIZE) {
     all.unevaluated += page.unevaluated;
     all.undecided = [...all.undecided, ...(page.undecided ?? [])].slice(0, 5);
     all.other_writers = [...new Set([...all.other_writers, ...(page.other_writers ?? [])])];
-    all.departed = page.departed ?? [];
+    all.departed = [...new Set([...all.departed, ...(page.departed ?? [])])];
     if (page.archive_error) all.archive_error = page.archive_error;
     all.next = page.next;
   } while (all.next && all.items.length < size && performance.now() < deadline);
   return all;
-}
-
-/**
- * Whether a filter selects by outcomes, and some hooks that it might match have none in the history.
- * @param {Query} filter
- */
-async function lacksOutcomes({ state, outcome, status, sink, ...others }) {
-  const ends = [state, outcome].filter(Boolean).map(String);
-  if (ends.some((end) => ["waiting", "dead", "quarantined", "refused"].includes(end))) return false;
-  if (!status && !sink && ends.every((end) => ["accepted", "unknown"].includes(end))) return false;
-  const found = await search({ ...others, state: "unknown" }, null, Infinity, ERASE_MAX);
-  return found.items.length + found.unevaluated > 0;
 }
 
 /** @param {Api["Events"]} page */
@@ -193,17 +182,15 @@ export async function events(context) {
   const resendAll = async () => (await replayMatching(context, "events", filters.values)) && list.show([]);
   const eraseAll = async () => {
     const filter = await withTenant(filters.values);
-    const found = await search(filter, null, Infinity, ERASE_MAX);
+    const found = await search({ ...filter, purpose: "erase" }, null, Infinity, ERASE_MAX);
     if (found.items.length) {
       if (!(await erase(context, found.items))) return;
       await list.show([]);
     }
     if (found.next) throw new Error("More hooks may match. Erase again to continue.");
     if (!found.complete || warnings(found).some(Boolean)) {
-      throw new Error("The search was incomplete, so matching hooks may remain.");
-    }
-    if (await lacksOutcomes(filter)) {
-      throw new Error("Hooks without a recorded outcome may match, and remain. Select them by the state unknown.");
+      const causes = found.undecided.slice(0, 1).map(({ id, reason }) => ` Hook ${id}: ${reason}.`);
+      throw new Error(`The search was incomplete, so matching hooks may remain.${causes.join("")}`);
     }
     if (!found.items.length) toast("Nothing matches.", "info");
   };

@@ -90,24 +90,6 @@ pub(super) async fn by_id(
     }
 }
 
-/// The result of a search by dedupe key. `None` if there is no archive.
-pub(super) async fn by_key(
-    core: &Core,
-    tenant: Option<&str>,
-    source: &str,
-    key: &str,
-) -> Result<Option<ArchiveSearch>, Refused> {
-    let wanted = Wanted::Key {
-        tenant: tenant.map(Into::into),
-        source: source.into(),
-        key: key.into(),
-    };
-    match find(core, wanted, 0..=u64::MAX).await {
-        Err(ArchiveError::Disabled) => Ok(None),
-        result => Ok(Some(result?)),
-    }
-}
-
 async fn fetch<T: Send + 'static>(
     core: &Core,
     id: HookId,

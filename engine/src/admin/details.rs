@@ -14,8 +14,9 @@ use super::reply::Refused;
 use crate::cores::Core;
 use crate::delivery::history::{Entry, EventKind};
 use crate::jobs::redrive::Wanted;
+use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::history::{EventView, events};
-use crate::records::history::{Place, lookup::by_ids};
+use crate::records::history::search::{Purpose, Search};
 use crate::shard::Shard;
 
 /// How long a shard may read hooks from disk for their keys. Later keys stay unknown.
@@ -64,16 +65,20 @@ pub(super) async fn of_page<'a>(
 }
 
 /// Adds the failures that are no longer in memory, as after a restart.
-async fn add_from_disk(core: &Core, rows: &[Row], found: &mut [(usize, EventView)]) {
+async fn add_from_disk(core: &Rc<Core>, rows: &[Row], found: &mut [(usize, EventView)]) {
     let row = |index: usize| Some(&rows[rows.binary_search_by_key(&index, |row| row.index).ok()?]);
     let missing = found.iter().filter(|(_, event)| event.failure.is_none());
     let ids: BTreeSet<HookId> = missing
         .filter_map(|(index, _)| Some(row(*index)?.id))
         .collect();
-    if ids.is_empty() {
+    if ids.is_empty() || crate::records::history::status(core).is_none() {
         return;
     }
-    let Ok(traces) = by_ids(core, Place::Local, ids, Duration::from_micros(READ_US)).await else {
+    let Ok(search) = Search::new(Selection::of_ids(ids), None, Purpose::List) else {
+        return;
+    };
+    let time_limit = Duration::from_micros(READ_US);
+    let Ok(page) = search.find(core, None, rows.len(), time_limit).await else {
         return;
     };
     for (index, event) in found
@@ -81,7 +86,8 @@ async fn add_from_disk(core: &Core, rows: &[Row], found: &mut [(usize, EventView
         .filter(|(_, event)| event.failure.is_none())
     {
         let failure = row(*index).and_then(|row| {
-            let mut events = traces.get(&row.id)?.views().into_iter();
+            let hook = page.rows.iter().find(|hook| hook.trace.id == row.id)?;
+            let mut events = hook.trace.views().into_iter();
             events.rfind(|event| event.failure.is_some() && event.sink == row.sink)
         });
         if let Some(failure) = failure {

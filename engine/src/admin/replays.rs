@@ -25,7 +25,8 @@ use crate::jobs::redrive::job::{self, Kind, Selection};
 use crate::jobs::redrive::{self, Filter, Part, Pause, ReplayState, Wanted, part_of, restored};
 use crate::operations::replayers;
 use crate::platform::share::is_within_share;
-use crate::records::history::{self, HistoryError, Place};
+use crate::records::history::search::Purpose;
+use crate::records::history::{self, HistoryError};
 use crate::shard::Shard;
 
 const PER_SECOND_DEFAULT: u16 = 200;
@@ -117,7 +118,7 @@ pub async fn start(
         }
     } else if selection.kind == Kind::Events {
         history::status(core).ok_or(HistoryError::Disabled)?;
-        super::history::compile(core, selection.clone(), Place::Local)?;
+        super::history::compile(core, selection.clone(), &caller.principal, Purpose::Resend)?;
     } else if replayers::replayer(core, &audit::home(core)?, &selection).is_none() {
         return Err(Refused::new(StatusCode::CONFLICT, "archive_disabled"));
     }

@@ -191,26 +191,17 @@ const REPLAY: &[&str] = &[
     "per_second",
     "dry_run",
 ];
-pub(super) const EVENTS: &[&str] = &[
-    "tenant",
-    "source",
-    "sink",
-    "event_type",
-    "group",
-    "batch",
-    "outcome",
-    "state",
-    "status",
-    "reason",
-    "since",
-    "until",
-    "where",
-    "field",
-    "key",
-    "archived",
-    "limit",
-    "cursor",
-];
+/// The filters of a search, followed by the other keys of a route.
+macro_rules! search_keys {
+    ($($key:literal),+) => {
+        &[
+            "tenant", "source", "sink", "event_type", "group", "batch", "outcome", "state", "status", "reason",
+            "since", "until", "where", "field", "key", $($key),+
+        ]
+    };
+}
+pub(super) const EVENTS: &[&str] = search_keys!("archived", "purpose", "limit", "cursor");
+const ERASE: &[&str] = search_keys!("ids", "batches", "cursor");
 const QUARANTINE: &[&str] = &[
     "tenant", "source", "reason", "id", "since", "until", "limit", "cursor",
 ];
@@ -281,7 +272,7 @@ pub const ROUTES: &[Route] = &[
     .allow(Admin, Owner),
     route("GET", "/v1/hooks/{id}/preview", &[], Action::HookPreview).allow(Operator, Owner),
     route("GET", "/v1/events", EVENTS, Action::Events).allow(Viewer, Filter),
-    with_body("POST", "/v1/erasures", &["ids"], Action::Erase).allow(Admin, Owner),
+    with_body("POST", "/v1/erasures", ERASE, Action::Erase).allow(Admin, Owner),
     route("GET", "/v1/traffic", &[], Action::Traffic).allow(Viewer, Owner),
     route("GET", "/v1/report", REPORT, Action::Report).allow(Viewer, Filter),
     route("GET", "/v1/timeline", NAMES, Action::Timeline).allow(Viewer, Filter),

@@ -85,6 +85,11 @@ pub(crate) fn covers(erased: &[HookId], id: HookId) -> bool {
         })
 }
 
+/// Like [`covers`], for a set.
+pub(crate) fn set_covers(ids: &BTreeSet<HookId>, id: HookId) -> bool {
+    ids.contains(&id) || has_request(id, |range| ids.range(range))
+}
+
 /// The ids of erased hooks and requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ErasedSet(pub(crate) BTreeSet<HookId>);
@@ -92,7 +97,7 @@ pub(crate) struct ErasedSet(pub(crate) BTreeSet<HookId>);
 impl ErasedSet {
     /// See [`covers`].
     pub(crate) fn contains(&self, id: &HookId) -> bool {
-        self.0.contains(id) || has_request(*id, |range| self.0.range(range))
+        set_covers(&self.0, *id)
     }
 }
 

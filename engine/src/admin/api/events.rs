@@ -77,7 +77,7 @@ responses! {
     }
 
     pub(crate) struct Erasure {
-        /// The ids of the request. None of them is shown or resent any more.
+        /// The erased hooks and batches. None of them is shown or resent any more.
         pub ids: Vec<String>,
         /// How many of these hooks were waiting, dead, quarantined or not yet archived.
         pub removed: u64,
@@ -85,6 +85,11 @@ responses! {
         pub marked: bool,
         /// The erased deliveries to sinks with `debounce`. Nothing is delivered for the hooks that they superseded.
         pub debounced: Vec<DebouncedDelivery>,
+        /// A search could not examine every hook, so matching hooks or elements of a batch may remain.
+        pub incomplete: bool,
+        /// With filters, the hooks of this step and the gaps of their search. Its `next` is the `cursor` of the next step.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub search: Option<Events>,
     }
 
     pub(crate) struct DebouncedDelivery {
@@ -174,5 +179,15 @@ responses! {
         pub disk_bytes: u64,
         /// About the time of the oldest event.
         pub kept_since: u64,
+    }
+}
+
+impl Events {
+    /// Whether the period that was searched may have further matches.
+    pub(crate) fn has_gap(&self) -> bool {
+        self.damaged > 0
+            || self.unevaluated > 0
+            || !self.departed.is_empty()
+            || self.archive_error.is_some()
     }
 }

@@ -63,7 +63,7 @@ responses! {
         pub inflight: Option<u64>,
     }
 
-    #[derive(PartialEq)]
+    #[derive(PartialEq, Eq, PartialOrd, Ord)]
     pub(crate) struct Names {
         pub tenant: Option<String>,
         pub source: Option<String>,

@@ -255,7 +255,11 @@ impl Asker<'_> {
         let peers = self.fleet.peers().into_iter().map(|peer| peer.id);
         let nodes: Vec<_> = [self.fleet.id.clone()].into_iter().chain(peers).collect();
         let has_cursor = route.query.contains(&"cursor") || route.body.contains(&"cursor");
-        let departed = (route.action == Action::Events).then(|| self.departed(&question));
+        let is_erasure = question
+            .query
+            .get("purpose")
+            .is_some_and(|word| word == "erase");
+        let mut departed = (route.action == Action::Events).then(|| self.departed(&question));
         // A cursor of release 0.3.0 is not a hook id.
         let is_by_id = route.action == Action::Events
             && (question.query.get("cursor"))
@@ -269,7 +273,7 @@ impl Asker<'_> {
                 let questions = nodes.into_iter().map(|id| (id, question.clone()));
                 super::events::merge(self.settle(self.ask(questions).await), limit)
             }
-            Rule::Rows(..) | Rule::Totals(_) if has_cursor => {
+            Rule::Rows(..) | Rule::Totals(_) if has_cursor && route.action != Action::Erase => {
                 pages::next(self, rule, nodes, question, body).await?
             }
             _ => {
@@ -278,6 +282,12 @@ impl Asker<'_> {
                 merge::merge(rule, self.settle(self.ask(questions).await), limit)
             }
         };
+        // While the nodes disagree on who is live, none may have searched the objects of an absent node.
+        if is_erasure && merged["scope"]["unanswered"][0].is_null() {
+            let missed = merged["other_writers"].as_array().into_iter().flatten();
+            let missed = missed.filter_map(Value::as_str).map(String::from);
+            departed.get_or_insert_default().extend(missed);
+        }
         if let Some(departed) = departed.filter(|ids| !ids.is_empty() && status.is_success()) {
             (merged["departed"], merged["complete"]) = (departed.into(), false.into());
         }

@@ -2,6 +2,7 @@
 //! apply a changed setting.
 
 mod ask;
+mod erase;
 mod events;
 mod merge;
 pub(super) mod nodes;
@@ -75,6 +76,11 @@ impl Admin {
     pub(super) async fn respond(&self, request: &Request<Bytes>) -> Result<Reply, Refused> {
         let (route, names) = routes::find(request.method().as_str(), request.uri().path())?;
         let principal = rules::check(request, route, &names)?;
+        if route.action == Action::Erase
+            && let Some(body) = read_body(request, route).ok().filter(erase::is_selection)
+        {
+            return Box::pin(self.erase_selection(request, body)).await;
+        }
         let (query, shared) = (
             request.uri().query().unwrap_or_default(),
             fleet::shared(&self.core),

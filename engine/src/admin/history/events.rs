@@ -7,6 +7,8 @@ use ankusa_net::types::StatusCode;
 use ankusa_wal::HookId;
 use serde_json::Map;
 
+use super::search::stored_key;
+use crate::admin::access::Principal;
 use crate::admin::api::{Event, EventDelivery, Events, LastAttempt, UndecidedHook};
 use crate::admin::input::{Query, invalid};
 use crate::admin::invalid::invalid_because;
@@ -16,13 +18,11 @@ use crate::admin::routes::EVENTS;
 use crate::cores::Core;
 use crate::jobs::redrive::job::{Kind, Selection};
 use crate::jobs::scan::dead_letters::received_ms;
-use crate::records::history::search::{Row, Search};
-use crate::records::history::{self, HistoryError, Place};
+use crate::records::history::search::{Purpose, Reach, Row, Search};
+use crate::records::history::{self, HistoryError, Writers};
 
 /// After this time a request returns what it has found, with a cursor.
-const TIME_LIMIT: Duration = Duration::from_secs(2);
-/// The query keys of the route that do not select hooks.
-const PAGE_KEYS: [&str; 3] = ["archived", "limit", "cursor"];
+pub(super) const TIME_LIMIT: Duration = Duration::from_secs(2);
 
 impl From<HistoryError> for Refused {
     fn from(error: HistoryError) -> Refused {
@@ -40,7 +40,8 @@ impl From<HistoryError> for Refused {
 pub(in crate::admin) fn compile(
     core: &Core,
     selection: Selection,
-    place: Place,
+    who: &Principal,
+    purpose: Purpose,
 ) -> Result<Search, Refused> {
     if let Some((name, _)) = &selection.field {
         let config = core.config.borrow();
@@ -69,7 +70,8 @@ pub(in crate::admin) fn compile(
             ));
         }
     }
-    Search::new(selection, place).map_err(|error| invalid_because("where", error.to_string()))
+    Search::new(selection, who.tenants.as_ref(), purpose)
+        .map_err(|error| invalid_because("where", error.to_string()))
 }
 
 fn selection(query: &Query<'_>) -> Result<Selection, Refused> {
@@ -78,7 +80,6 @@ fn selection(query: &Query<'_>) -> Result<Selection, Refused> {
     members.extend(
         EVENTS
             .iter()
-            .filter(|key| !PAGE_KEYS.contains(key))
             .filter_map(|key| Some((key.to_string(), query.get(key)?.into()))),
     );
     parse_selection(&members, |key| key)
@@ -93,21 +94,39 @@ pub(in crate::admin) fn needs_history(query: &str) -> bool {
         || selection(&query).is_ok_and(|own| own.depends_on_history() || own.sink.is_some())
 }
 
-pub(in crate::admin) async fn events(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Refused> {
-    let key = query
-        .get("key")
-        .map(|_| super::search::key_of(query))
-        .transpose()?;
-    let key = key.map(|key| crate::admin::api::lossy(key.as_bytes()));
-    let place = if query.flag("archived")? {
-        Place::Archive
-    } else {
-        Place::Local
-    };
-    let mut search = compile(core, selection(query)?, place)?.with_key(key);
-    if query.get("archived").is_none() {
-        search = search.with_archive(crate::fleet::history_writers(core));
+/// Where a search reads unless its request says otherwise.
+pub(in crate::admin) fn usual_reach(core: &Core, selection: &Selection, purpose: Purpose) -> Reach {
+    // A replay of the archive sends the hooks of all nodes, so an erasure covers them too. The archive does not
+    // have their current state, and the nodes of a fleet divide it among themselves.
+    let is_alone = crate::fleet::shared(core).is_none();
+    match purpose == Purpose::Erase && is_alone && selection.state.is_none() {
+        true => Reach::WithArchive(Writers::ALL),
+        false => Reach::WithArchive(crate::fleet::history_writers(core)),
     }
+}
+
+pub(in crate::admin) async fn events(
+    core: &Rc<Core>,
+    query: &Query<'_>,
+    who: &Principal,
+) -> Result<Reply, Refused> {
+    let key = query.get("key").map(stored_key).transpose()?;
+    let purpose = match query.get("purpose") {
+        None => Purpose::List,
+        Some("resend") => Purpose::Resend,
+        Some("erase") => Purpose::Erase,
+        Some(_) => return Err(invalid_because("purpose", "expected resend or erase")),
+    };
+    let selection = selection(query)?;
+    let is_archived = query.flag("archived")?;
+    let reach = match query.get("archived") {
+        None => usual_reach(core, &selection, purpose),
+        Some(_) if is_archived => Reach::Archive,
+        Some(_) => Reach::Node,
+    };
+    let search = compile(core, selection, who, purpose)?
+        .with_key(key)
+        .with_reach(reach);
     let cursor = query
         .get("cursor")
         .map(|text| HookId::parse(text).ok_or_else(|| invalid("cursor")));
@@ -116,7 +135,15 @@ pub(in crate::admin) async fn events(core: &Rc<Core>, query: &Query<'_>) -> Resu
         // Hooks of a shard that is not open would be listed as unknown.
         return Err(Refused::unavailable("starting"));
     }
-    let page = search.page(core, cursor, limit, TIME_LIMIT).await?;
+    let kept_since = match is_archived {
+        true => None,
+        false => Some(
+            history::status(core)
+                .ok_or(HistoryError::Disabled)?
+                .since_ms,
+        ),
+    };
+    let page = search.find(core, cursor, limit, TIME_LIMIT).await?;
     let view = Events {
         items: Vec::new(),
         next: page.next.map(|id| id.to_string()),
@@ -133,9 +160,7 @@ pub(in crate::admin) async fn events(core: &Rc<Core>, query: &Query<'_>) -> Resu
             })
             .collect(),
         other_writers: page.other_writers.into_iter().collect(),
-        kept_since: history::status(core)
-            .filter(|_| place == Place::Local)
-            .map(|status| status.since_ms),
+        kept_since,
         departed: Vec::new(),
     };
     Ok(reply::page(&*core.host, &view, page.rows.into_iter().map(event)).await)

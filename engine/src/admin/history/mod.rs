@@ -1,12 +1,11 @@
 //! `GET /v1/hooks/{id}/history`, `/v1/search`, `/v1/events` and `/v1/history`: what happened to a hook.
 //!
-//! Combines the store, the quarantine, the history in memory and on disk, the dedupe table and the archive.
+//! `records::history::search` finds the hooks. These routes add the details that each place has of them.
 //! Runs on the admin core; each shard is read on its own core.
 
 mod events;
 mod merge;
 mod outcome;
-mod owners;
 mod search;
 
 use std::cmp::Reverse;
@@ -17,8 +16,7 @@ use ankusa_net::types::StatusCode;
 use ankusa_wal::state::SINKS_PER_HOOK_MAX;
 use ankusa_wal::{HookId, Host};
 
-pub(super) use self::events::{compile, events as list_events, needs_history};
-pub(super) use owners::owners;
+pub(super) use self::events::{compile, events as list_events, needs_history, usual_reach};
 pub(super) use search::search;
 
 use super::access::Principal;
@@ -29,12 +27,13 @@ use super::reply::{self, Refused, Reply};
 use super::{archive, hooks, quarantine};
 use crate::cores::Core;
 use crate::jobs::redrive::Wanted;
+use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::history::{EventView, events};
-use crate::records::history::trace::Trace;
-use crate::records::history::{self, HistoryError, Place, lookup::by_ids};
+use crate::records::history::{self, search::Purpose};
 
 /// The most events returned for one hook.
 const EVENTS_MAX: usize = 100;
+const TIME_LIMIT: Duration = Duration::from_secs(10);
 
 /// `GET /v1/hooks/{id}/history`. A sink's response can quote the hook, so these routes return
 /// responses only to a caller who may read its content.
@@ -46,7 +45,7 @@ pub(super) async fn show(
 ) -> Result<Reply, Refused> {
     let id = HookId::parse(id).ok_or_else(Refused::not_found)?;
     let with_body = query.flag("body")?;
-    let (mut view, body) = lookup(core, id, with_body, who.reads_content()).await?;
+    let (mut view, body) = lookup(core, id, with_body, who).await?;
     let mut archived_body = None;
     let may_be_archived = !matches!(view.state.as_str(), "erased" | "refused");
     if may_be_archived
@@ -120,13 +119,14 @@ async fn lookup(
     core: &Rc<Core>,
     id: HookId,
     with_body: bool,
-    is_admin: bool,
+    who: &Principal,
 ) -> Result<(HookHistory, Option<Vec<u8>>), Refused> {
     // The disk first: later events are then in the store or in memory.
-    let on_disk = match history::flush(core).await {
-        Ok(()) => trace(core, Place::Local, id).await,
-        Err(error) => Err(error),
-    };
+    let search = compile(core, Selection::of_ids([id].into()), who, Purpose::Lookup)?;
+    let mut found = search.find(core, None, 1, TIME_LIMIT).await?;
+    if found.has_erased_id {
+        return Ok((HookHistory::of_erased(id), None));
+    }
     let shards = every_shard(
         core,
         (id, with_body),
@@ -157,19 +157,11 @@ async fn lookup(
         .max_by_key(|(view, _)| is_unfinished(view))
         .unwrap_or_default();
     view.id = id.to_string();
-    let mut trace = on_disk.unwrap_or_else(|error| {
-        view.history_error = (!matches!(error, HistoryError::Disabled)).then(|| error.to_string());
-        None
-    });
-    if trace.is_none() && events.is_empty() && view.found_in.is_empty() {
-        // Another node may have had the hook. The lookup of its request reports a failing archive.
-        trace = self::trace(core, Place::Archive, id).await.ok().flatten();
-        view.history_archived = trace.is_some().then_some(true);
-    }
-    if let Some(trace) = trace {
-        if trace.erased_at.is_some() {
-            return Ok((HookHistory::of_erased(id), None));
-        }
+    // The lookup of the request reports a failing archive.
+    view.history_error = found.history_error.map(|error| error.to_string());
+    let trace = found.rows.pop().map(|row| row.trace);
+    if let Some(trace) = trace.filter(|trace| trace.has_lines) {
+        view.history_archived = found.is_from_archive.then_some(true);
         let in_memory: Vec<_> = events.iter().map(identity).collect();
         events.extend(
             trace
@@ -198,16 +190,12 @@ async fn lookup(
     outcome::resolve(&mut view, &events);
     let skipped = events.len().saturating_sub(EVENTS_MAX);
     let newest = events.into_iter().skip(skipped);
-    view.events = newest.map(|event| redact(event, is_admin)).collect();
+    view.events = newest
+        .map(|event| redact(event, who.reads_content()))
+        .collect();
     view.history_since = complete_since(core).await?;
     view.kept_since = history::status(core).map(|status| status.since_ms);
     Ok((view, body))
-}
-
-async fn trace(core: &Core, place: Place, id: HookId) -> Result<Option<Trace>, HistoryError> {
-    Ok(by_ids(core, place, [id].into(), Duration::ZERO)
-        .await?
-        .remove(&id))
 }
 
 /// What tells an event from the other events of its hook. The disk has no time for a skipped hook.

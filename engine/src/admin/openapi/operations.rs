@@ -78,8 +78,7 @@ pub(super) fn operation(action: Action) -> Operation {
             .details("Nothing is sent.")
             .fails("404", "The request is neither stored nor archived, or its source no longer exists."),
         A::Erase => ok::<Erasure>("Permanently erase hooks")
-            .details("Ends their deliveries, and hides them in the history and the archive. Cannot be undone. For a tenant's credential, the ids of other hooks are ignored and left out of the response.")
-            .requires(&["ids"])
+            .details("Ends their deliveries, and hides them in the history and the archive. Cannot be undone. For a tenant's credential, the ids of other hooks are ignored and left out of the response. With filters in place of `ids`, one request erases up to 100 matching hooks; repeat it with `search.next` as `cursor`.")
             .fails("503", "`erasure_incomplete`: repeat the request."),
         A::Traffic => ok::<Traffic>("Get the requests of the last hour, by source and over time"),
         A::Report => ok::<crate::admin::api::Report>("Count what became of the hooks of a period, by source and sink")
@@ -192,9 +191,9 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (A::BackfillStart, "since") => (time, "The start of the period, in milliseconds or RFC 3339."),
         (_, "backfill") => (json!({}), "Always refused: it is allowed only in the configuration file."),
         (_, "keep_secrets") => (boolean, "Keeps the stored value wherever the body has the redacted value of `definition`."),
-        (A::Events | A::ReplayStart, "state") => (one_of(&crate::jobs::redrive::job::STATES), "For events: the state of the hook."),
-        (A::Events, "status") => (string, "A status (404), class (5xx) or cause (timeout) of any failed attempt."),
-        (A::Events, "reason") => (string, "Why the request was refused or put in quarantine."),
+        (A::Events | A::Erase | A::ReplayStart, "state") => (one_of(&crate::jobs::redrive::job::STATES), "For events: the state of the hook."),
+        (A::Events | A::Erase, "status") => (string, "A status (404), class (5xx) or cause (timeout) of any failed attempt."),
+        (A::Events | A::Erase, "reason") => (string, "Why the request was refused or put in quarantine."),
         (_, "hourly") => (boolean, "Also returns the totals of each hour."),
         (_, "outcome") => (one_of(&crate::jobs::redrive::job::OUTCOMES), "For events: a count of the report that includes the hook, at `sink` or at any sink."),
         (_, "group") => (string, "For events: the result of the source's `group_by`."),
@@ -203,6 +202,8 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "field") => (string, "For events: `NAME=VALUE`, where the name is a field in the source's `index`, or `*` for any. Requires the role `operator`."),
         (_, "where") => (string, "For events: an expression that must be true for the request. Requires the role `operator`."),
         (_, "archived") => (boolean, "Reads the hooks and the history that all nodes have archived, in place of this node's disk. `false` skips the archive."),
+        (_, "purpose") => (one_of(&["resend", "erase"]), "Lists the hooks that this action would select, and the gaps that it would have."),
+        (_, "batches") => (boolean, "`false` says that no id is that of a batch, which saves a search."),
         (A::Erase, "ids") => (json!({ "type": "array", "items": string, "minItems": 1, "maxItems": crate::admin::erase::IDS_MAX }), ""),
         (A::SourceCreate | A::SourceReplace | A::SourcePlan | A::DraftPreview, _) => (json!({}), ""),
         (A::RateLimitSet, "rate") => (json!({ "type": ["number", "null"] }), "Hooks per second. Requires `burst`."),

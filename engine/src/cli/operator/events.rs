@@ -3,20 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ankusa_wal::HookId;
 use serde_json::{Value, json};
 
 use super::filters::{Page, confirm_deletion, counted};
 use super::requests::{Filter, Query};
-use super::search::{collect, has_all_outcomes, note_other_writers, warn_of_gaps};
+use super::search::{collect, note_other_writers, warn_of_gaps};
 use super::{Context, Failure, Format};
-use crate::admin::api::{Erasure, Event};
+use crate::admin::api::{Erasure, Event, Events};
 use crate::cli::admin_client::{CallError, Response};
 use crate::cli::output::{date, is_narrow, last_result, path, short_date, table, text};
 use crate::cli::progress::Progress;
 use crate::cli::scope::{self, node_of};
-use crate::jobs::scan::dead_letters::received_ms;
-use crate::platform::{element_id, escape};
+use crate::platform::escape;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How far back a poll looks. A hook is listed when it is committed, which is later than its time.
@@ -29,8 +27,6 @@ const TAIL_MAX: usize = 10_000;
 /// The hooks that one command erases, and that one request does.
 const ERASE_MAX: usize = 100_000;
 const ERASE_BATCH: usize = 100;
-/// How long after its request an element that release 0.4.0 stored is looked for.
-const ELEMENT_DELAY_MS: u64 = 600_000;
 
 #[derive(Debug, clap::Args)]
 pub struct EraseArgs {
@@ -117,95 +113,22 @@ fn note_start(kept_since: u64) {
     );
 }
 
-/// The ids of all hooks that match, and whether the search was complete.
-fn to_erase(
-    context: &Context<'_>,
-    filter: Filter,
-    key: Option<String>,
-) -> Result<(Vec<String>, bool), Failure> {
-    let (mut ids, mut is_complete) = (
-        BTreeSet::new(),
-        has_all_outcomes(context, &filter, key.clone())?,
-    );
-    // A replay of the archive also sends the hooks of other nodes, and those of an earlier name of this one.
-    for archived in [None, Some(true)] {
-        let query = Query {
-            key: key.clone(),
-            archived,
-            ..filter.clone().into()
-        };
-        let found = collect(context, query, ERASE_MAX + 1, None)?.body;
-        warn_of_gaps(&found);
-        is_complete &= found.complete;
-        ids.extend(found.items.into_iter().map(|item| item.id));
-        if ids.len() > ERASE_MAX {
-            return Err(Failure::Failed(
-                "more than 100,000 hooks match; narrow the filter with --since and --until",
-            ));
-        }
-        // The archive does not have the current state of another node's hook.
-        if found.other_writers.is_empty() || !scope::is_fleet() || filter.state.is_some() {
-            note_other_writers(&found.other_writers);
-            break;
-        }
-    }
-    Ok((ids.into_iter().rev().collect(), is_complete))
-}
-
-/// Adds the elements of requests that release 0.4.0 has split. Their ids are not derived from that of the
-/// request, so its erasure does not cover them. Returns whether the search was complete.
-fn add_old_elements(context: &Context<'_>, ids: &mut Vec<String>) -> Result<bool, Failure> {
-    let (mut elements, mut is_complete) = (BTreeSet::new(), true);
-    let requests = ids.iter().filter_map(|id| HookId::parse(id));
-    for request in requests.filter(|id| !element_id::is_derived(*id)) {
-        match old_elements(context, request) {
-            Ok((found, is_all)) => {
-                elements.extend(found);
-                is_complete &= is_all;
-            }
-            Err(Failure::Admin(CallError::Refused {
-                status: 404 | 409, ..
-            })) => {
-                eprintln!(
-                    "note: without a history, the id of a batch does not cover elements that release 0.4.0 stored"
-                );
-                break;
-            }
-            // The named hooks are still erased.
-            Err(Failure::Admin(error @ CallError::Refused { status: 503, .. })) => {
-                eprintln!("warning: cannot search for the elements of {request}: {error}");
-                is_complete = false;
-            }
-            Err(failure) => return Err(failure),
-        }
-    }
-    elements.retain(|id| !ids.contains(id));
-    ids.extend(elements);
-    Ok(is_complete)
-}
-
-fn old_elements(context: &Context<'_>, request: HookId) -> Result<(Vec<String>, bool), Failure> {
-    let is_covered =
-        |id: &str| HookId::parse(id).is_some_and(|id| element_id::covers(&[request], id));
-    let at_ms = received_ms(&request.0);
-    let mut filter = Filter {
-        since: Some(at_ms),
-        until: Some(at_ms),
-        ..Filter::default()
+/// The hooks that the node selects for an erasure.
+fn to_erase(context: &Context<'_>, filter: Filter, key: Option<String>) -> Result<Events, Failure> {
+    let query = Query {
+        key,
+        purpose: Some("erase"),
+        ..filter.into()
     };
-    // Usually it is a hook itself, or has derived elements. One from quarantine may have been split later.
-    let same_time = collect(context, filter.clone().into(), ERASE_BATCH, None)?.body;
-    if same_time
-        .items
-        .iter()
-        .any(|item| is_covered(&item.id) && item.reason.is_none())
-    {
-        return Ok((Vec::new(), true));
+    let found = collect(context, query, ERASE_MAX + 1, None)?.body;
+    note_other_writers(&found.other_writers);
+    warn_of_gaps(&found);
+    if found.items.len() > ERASE_MAX {
+        return Err(Failure::Failed(
+            "more than 100,000 hooks match; narrow the filter with --since and --until",
+        ));
     }
-    (filter.batch, filter.until) = (Some(request.to_string()), Some(at_ms + ELEMENT_DELAY_MS));
-    let (mut ids, is_complete) = to_erase(context, filter, None)?;
-    ids.retain(|id| !is_covered(id));
-    Ok((ids, is_complete))
+    Ok(found)
 }
 
 /// Erases the hooks with these ids, or else all that match the filter, after counting them.
@@ -215,7 +138,8 @@ pub(super) fn erase(
     mut filter: Filter,
     args: &EraseArgs,
 ) -> Result<(), Failure> {
-    let is_complete;
+    let mut is_complete = true;
+    let batches = ids.is_empty().then_some(false);
     match (ids.is_empty(), filter == Filter::default()) {
         (true, true) => {
             return Err(Failure::Usage(
@@ -223,12 +147,14 @@ pub(super) fn erase(
             ));
         }
         (false, false) => return Err(Failure::Usage("hook ids cannot be combined with a filter")),
-        (false, true) => is_complete = add_old_elements(context, &mut ids)?,
+        (false, true) => {}
         (true, false) => {
             if args.key.is_some() {
                 context.resolve_tenant(&mut filter.names)?;
             }
-            (ids, is_complete) = to_erase(context, filter, args.key.clone())?;
+            let found = to_erase(context, filter, args.key.clone())?;
+            is_complete = found.complete;
+            ids.extend(found.items.into_iter().map(|item| item.id));
         }
     }
     let hooks = counted(ids.len() as u64, "hook");
@@ -246,7 +172,9 @@ pub(super) fn erase(
     let mut debounced = Vec::new();
     for ids in ids.chunks(ERASE_BATCH) {
         progress.show(erased.len() as u64, total);
-        let done = context.call::<Erasure>("POST", "/v1/erasures", json!({ "ids": ids }))?;
+        let request = json!({ "ids": ids, "batches": batches });
+        let done = context.call::<Erasure>("POST", "/v1/erasures", request)?;
+        is_complete &= !done.incomplete;
         erased.extend(done.body.ids);
         debounced.extend(done.body.debounced);
         (json, removed) = (done.json, removed + done.body.removed);
@@ -265,6 +193,7 @@ pub(super) fn erase(
     let has_unknown = ids.iter().any(|id| !known.contains(id));
     (json["ids"], json["removed"]) = (erased.into(), removed.into());
     json["debounced"] = json!(debounced);
+    json["incomplete"] = (!is_complete || scope::is_partial()).into();
     context.print(args.format, &json, summary)?;
     if json["ids"][0].is_string() {
         eprintln!(

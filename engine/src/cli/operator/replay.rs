@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::filters::{DeadFilter, ask, counted};
 use super::replay_checks::{check_match, needs_match, warn_if_skipped, warn_if_upgrade};
-use super::requests::{Filter, ReplayChange, ReplayRequest};
+use super::requests::{Filter, Query, ReplayChange, ReplayRequest};
 use super::tenant::scope;
 use super::{Context, Failure, Format};
 use crate::admin::api::{DryRun, Replay, Replays};
@@ -256,15 +256,14 @@ fn is_search_complete(
     request: &ReplayRequest,
     count: &DryRun,
 ) -> Result<bool, CallError> {
-    let mut filter = request.filter.clone();
-    let needs_outcomes =
-        filter.state.is_some() || filter.status.is_some() || filter.outcome.is_some();
     if request.ids.is_some() {
         return Ok(count.complete);
     }
-    filter.names.sink.take_if(|_| !needs_outcomes);
-    let has_outcomes = super::search::has_all_outcomes(context, &filter, None)?;
-    Ok(super::search::is_complete(context, filter.into())? && has_outcomes)
+    let query = Query {
+        purpose: Some("resend"),
+        ..request.filter.clone().into()
+    };
+    super::search::is_complete(context, query)
 }
 
 /// What a dry run would send, such as `at least 5 hooks`.

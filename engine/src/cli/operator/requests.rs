@@ -34,6 +34,7 @@ pub(super) struct Query {
     pub key: Option<String>,
     pub details: Option<bool>,
     pub archived: Option<bool>,
+    pub purpose: Option<&'static str>,
     pub cursor: Option<String>,
     pub limit: Option<usize>,
 }

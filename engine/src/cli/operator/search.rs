@@ -7,12 +7,11 @@ use serde_json::{Value, json};
 
 use super::Context;
 use super::filters::counted;
-use super::requests::{Filter, Query};
+use super::requests::Query;
 use crate::admin::api::Events;
 use crate::cli::admin_client::{CallError, Response};
 use crate::cli::output::{date, text};
 use crate::cli::progress::Progress;
-use crate::jobs::redrive::job::needs_recorded_outcome;
 use crate::jobs::scan::dead_letters::received_ms;
 
 const PAGE_MAX: usize = 1000;
@@ -39,39 +38,6 @@ pub(super) fn is_complete(context: &Context<'_>, query: Query) -> Result<bool, C
     note_other_writers(&found.other_writers);
     warn_of_gaps(&found);
     Ok(found.complete)
-}
-
-/// Whether the outcomes by which `filter` selects are known. A crash or a host loss can lose them. Warns if not.
-pub(super) fn has_all_outcomes(
-    context: &Context<'_>,
-    filter: &Filter,
-    key: Option<String>,
-) -> Result<bool, CallError> {
-    let mut filter = filter.clone();
-    let ends = [
-        filter.state.replace("unknown".into()),
-        filter.outcome.take(),
-    ];
-    let has_attempts = filter.status.take().is_some() | filter.names.sink.take().is_some();
-    if !needs_recorded_outcome(ends.each_ref().map(Option::as_deref), has_attempts) {
-        return Ok(true);
-    }
-    let found = collect(
-        context,
-        Query {
-            key,
-            ..filter.into()
-        },
-        1,
-        None,
-    )?;
-    let is_known = found.items.is_empty() && found.unevaluated == 0;
-    if !is_known {
-        eprintln!(
-            "warning: the search is incomplete: some hooks have no recorded outcome. Select them with --state unknown, and without --sink, --status or --outcome"
-        );
-    }
-    Ok(is_known)
 }
 
 pub(super) fn note_other_writers(nodes: &[String]) {
@@ -107,16 +73,19 @@ fn follow(
         );
         all.undecided.extend(body.undecided);
         all.undecided.truncate(NAMED_MAX);
-        all.other_writers.extend(body.other_writers);
-        all.other_writers.sort();
-        all.other_writers.dedup();
+        for (nodes, more) in [
+            (&mut all.other_writers, body.other_writers),
+            (&mut all.departed, body.departed),
+        ] {
+            nodes.extend(more);
+            nodes.sort();
+            nodes.dedup();
+        }
         all.archive_error = all.archive_error.or(body.archive_error);
         let is_whole = count >= limit || body.next.is_none();
         if is_whole || timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
-            let has_gap = all.damaged + all.unevaluated > 0
-                || !body.departed.is_empty()
-                || all.archive_error.is_some();
-            json["complete"] = (is_whole && !has_gap).into();
+            json["complete"] = (is_whole && !all.has_gap()).into();
+            json["departed"] = all.departed.into();
             if let Some(error) = all.archive_error {
                 json["archive_error"] = error.into();
             }

@@ -15,25 +15,22 @@ const HOOKS_MAX: usize = 100_000;
 pub(super) fn warn(context: &Context<'_>, erased: &[DebouncedDelivery]) {
     let mut by_sink = BTreeMap::<_, Vec<&DebouncedDelivery>>::new();
     for own in erased {
-        by_sink
-            .entry([&own.tenant, &own.source, &own.sink])
-            .or_default()
-            .push(own);
+        let names = Names {
+            tenant: Some(own.tenant.clone()),
+            source: Some(own.source.clone()),
+            sink: Some(own.sink.clone()),
+        };
+        by_sink.entry(names).or_default().push(own);
     }
     for (names, erased) in by_sink {
-        let [tenant, source, sink] = names.map(|name| Some(name.clone()));
         let flags = format!(
             "--tenant {} --source {} --sink {}",
-            text(&tenant),
-            text(&source),
-            text(&sink)
+            text(&names.tenant),
+            text(&names.source),
+            text(&names.sink)
         );
         let filter = Filter {
-            names: Names {
-                tenant,
-                source,
-                sink,
-            },
+            names: names.clone(),
             since: erased.iter().map(|own| own.since).min(),
             outcome: Some("superseded".into()),
             ..Filter::default()
@@ -44,7 +41,10 @@ pub(super) fn warn(context: &Context<'_>, erased: &[DebouncedDelivery]) {
         // The search returns the newest first.
         let mut bursts = BTreeMap::new();
         for hook in &found.items {
-            let delivery = hook.deliveries.iter().find(|own| own.sink == *names[2]);
+            let delivery = hook
+                .deliveries
+                .iter()
+                .find(|own| Some(&own.sink) == names.sink.as_ref());
             if let Some(by) = delivery
                 .and_then(|own| own.superseded_by.as_ref())
                 .filter(|by| ids.contains(by))

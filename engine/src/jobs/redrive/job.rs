@@ -11,8 +11,7 @@ use ankusa_wal::{Seq, SinkNo, State};
 use serde_json::Value;
 
 pub(crate) use super::selection::{
-    Kind, OUTCOMES, STATES, Selection, is_sink_name, needs_recorded_outcome, parse_field,
-    sink_name, time_ms,
+    Kind, OUTCOMES, STATES, Selection, is_sink_name, parse_field, sink_name, time_ms,
 };
 use super::{Filter, Part, ReplayId, ReplayState, slot_for_new};
 use crate::commit::rows::{Batch, table};

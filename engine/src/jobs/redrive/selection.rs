@@ -11,6 +11,7 @@ use crate::delivery::dispatch::DeadReason;
 use crate::delivery::dispatch::dead_code::StatusFilter;
 use crate::ingest::verify::reason_labels;
 use crate::jobs::NO_SOURCE;
+use crate::platform::element_id;
 
 const IDS_MAX: usize = 1000;
 /// The size limit of `event_type` and `where`.
@@ -129,14 +130,10 @@ pub(crate) struct Selection {
     pub condition: Option<String>,
     /// The name of an indexed field, or `*` for any, and its value.
     pub field: Option<(String, String)>,
-}
-
-/// Whether a filter can miss a hook whose history was lost. `ends` are the state and the outcome that it selects.
-pub(crate) fn needs_recorded_outcome(ends: [Option<&str>; 2], selects_attempts: bool) -> bool {
-    let mut ends = ends.into_iter().flatten();
-    let excludes_finished = |end| matches!(end, "waiting" | "dead" | "quarantined" | "refused");
-    !ends.clone().any(excludes_finished)
-        && (selects_attempts || ends.any(|end| !matches!(end, "accepted" | "unknown")))
+    /// The id of a request in `ids` also selects its elements. Not stored.
+    pub with_elements: bool,
+    /// The tenants to which the caller of a search is limited. Not stored: a job of such a caller has `tenant`.
+    pub visible: Option<BTreeSet<String>>,
 }
 
 fn member<T>(
@@ -205,6 +202,13 @@ pub(crate) fn time_ms(value: &Value) -> Option<u64> {
 }
 
 impl Selection {
+    pub(crate) fn of_ids(ids: BTreeSet<HookId>) -> Selection {
+        Selection {
+            ids,
+            ..Selection::default()
+        }
+    }
+
     /// Reads the kind and the filters from a JSON object. Other members are ignored.
     pub(crate) fn parse(members: &Map<String, Value>) -> Result<Selection, InvalidFilter> {
         let kinds = [Kind::Dlq, Kind::Quarantine, Kind::Archive, Kind::Events];
@@ -255,6 +259,7 @@ impl Selection {
             })?,
             condition: member(members, "where", text)?,
             field: member(members, "field", |v| parse_field(&text(v)?))?,
+            ..Selection::default()
         };
         selection.ids.extend(member(members, "id", hook_id)?);
         if selection.ids.len() > IDS_MAX {
@@ -338,10 +343,14 @@ impl Selection {
     }
 
     /// The hooks that might match if their outcomes were known. `None` if no filter needs a recorded outcome.
-    /// `sink` counts as the destination of a resend.
-    pub(crate) fn with_unknown_outcome(&self) -> Option<Selection> {
-        let ends = [self.state.as_deref(), self.outcome.as_deref()];
-        needs_recorded_outcome(ends, self.status.is_some()).then(|| Selection {
+    pub(crate) fn with_unknown_outcome(&self, selects_sink: bool) -> Option<Selection> {
+        let ends = || self.state.iter().chain(&self.outcome).map(String::as_str);
+        let excludes_finished =
+            ends().any(|end| matches!(end, "waiting" | "dead" | "quarantined" | "refused"));
+        let needs_outcome = selects_sink
+            || self.status.is_some()
+            || ends().any(|end| !matches!(end, "accepted" | "unknown"));
+        (needs_outcome && !excludes_finished).then(|| Selection {
             state: Some("unknown".into()),
             outcome: None,
             status: None,
@@ -352,7 +361,9 @@ impl Selection {
 
     /// Whether the filters by id and time match.
     pub(crate) fn has_hook(&self, id: HookId, time_ms: u64) -> bool {
-        (self.ids.is_empty() || self.ids.contains(&id))
+        (self.ids.is_empty()
+            || self.ids.contains(&id)
+            || (self.with_elements && element_id::set_covers(&self.ids, id)))
             && self.since.is_none_or(|since| since <= time_ms)
             && self.until.is_none_or(|until| time_ms <= until)
     }
@@ -362,7 +373,10 @@ impl Selection {
     }
 
     pub(crate) fn has_source(&self, tenant: &[u8], source: &[u8]) -> bool {
-        matches(self.tenant.as_deref(), tenant) && matches(self.source.as_deref(), source)
+        let has_tenant = |all: &BTreeSet<String>| all.iter().any(|name| name.as_bytes() == tenant);
+        self.visible.as_ref().is_none_or(has_tenant)
+            && matches(self.tenant.as_deref(), tenant)
+            && matches(self.source.as_deref(), source)
     }
 
     pub(crate) fn has_sink(&self, sink: &[u8]) -> bool {

@@ -29,16 +29,12 @@ pub(super) struct Block {
     pub(super) hooks: Vec<[u32; 2]>,
 }
 
-pub(super) fn key_fingerprint(key: &[u8]) -> u32 {
-    fingerprint(&[key])
-}
-
 /// The index entry of a line.
 pub(super) fn index_entry(id: HookId, key: &[u8]) -> [u32; 2] {
     let key = if key.is_empty() {
         0
     } else {
-        key_fingerprint(key)
+        fingerprint(&[key])
     };
     [(received_ms(&id.0) % HOUR_MS) as u32, key]
 }

@@ -9,7 +9,7 @@ use ankusa_wal::{HookId, mutations};
 use super::content::{ContentFilter, Undecided, Verdict};
 use super::reader::Reader;
 use super::scan::Range;
-use super::search::is_candidate;
+use super::search::{Purpose, is_candidate};
 use super::stored::Stored;
 use super::times::{Times, time};
 use super::trace::Trace;
@@ -33,14 +33,14 @@ pub(super) struct Candidates {
     pub(super) next: Option<HookId>,
     pub(super) damaged: u64,
     pub(super) other_writers: BTreeSet<String>,
+    pub(super) has_erased_id: bool,
 }
 
 #[derive(Clone)]
 pub(super) struct Round {
     pub(super) filter: Arc<ContentFilter>,
     pub(super) stored: Arc<Stored>,
-    /// The sink of the selection is a destination, which a hook need not have had.
-    pub(super) is_resend: bool,
+    pub(super) purpose: Purpose,
     /// Also finds the objects that were just added to a past day of the archive without a table.
     pub(super) lists_archive: bool,
     pub(super) before: Option<HookId>,
@@ -53,7 +53,8 @@ impl Round {
     /// Whether no other hook than a stored one can match.
     pub(super) fn selects_only_stored(&self) -> bool {
         let s = &self.filter.selection;
-        s.has_stored_state() || (!s.ids.is_empty() && s.ids.len() == self.stored.hooks.len())
+        let is_by_id = !s.ids.is_empty() && !s.with_elements;
+        s.has_stored_state() || (is_by_id && s.ids.len() == self.stored.hooks.len())
     }
 
     fn stored(&self) -> impl DoubleEndedIterator<Item = &(HookId, Arc<Trace>)> {
@@ -70,8 +71,12 @@ impl Round {
             false => Times::of_ids(s.ids.iter().copied()),
         };
         let since = s.since.max(self.stored.floor.map(time)).unwrap_or(0);
-        let sink = s.sink.as_deref().filter(|_| !self.is_resend);
-        let needs_history = s.depends_on_history() || sink.is_some();
+        let sink = s
+            .sink
+            .as_deref()
+            .filter(|_| !self.purpose.sink_is_destination(s));
+        let needs_history =
+            s.depends_on_history() || sink.is_some() || self.purpose == Purpose::Lookup;
         let query = Query::new(
             s,
             self.filter.key.as_deref(),
@@ -145,11 +150,13 @@ impl Round {
             hooks.truncate(self.count);
             next = hooks.last().map(|hook| hook.trace.id);
         }
-        hooks.retain(|hook| !reader.is_erased(hook.trace.id));
+        // An erasure by id must find the stored copy of a hook that another node has just erased.
+        hooks.retain(|hook| s.with_elements || !reader.is_erased(hook.trace.id));
         Ok(Candidates {
             hooks,
             next,
             damaged: reader.damaged,
+            has_erased_id: s.ids.iter().any(|id| reader.is_erased(*id)),
             other_writers: std::mem::take(&mut reader.other_writers),
         })
     }
@@ -169,6 +176,7 @@ impl Round {
             return None;
         }
         let is_described = trace.size.is_some() || !(is_stored || request.is_some());
+        trace.has_lines = trace != Trace::new(trace.id);
         if let Some(outline) = outline {
             trace.merge(outline.clone());
         }
@@ -180,6 +188,7 @@ impl Round {
             is_described.then(|| filter.by_history(&trace)).flatten(),
             request,
         ) {
+            _ if trace.is_remembered => Some(Ok(true)),
             (Some(matches), _) => Some(Ok(matches)),
             (None, Some(line)) => Some(match serde_json::from_str::<Line<'_>>(line) {
                 Ok(line) => filter.by_request(&mut trace, &line.to_envelope()),

@@ -34,6 +34,10 @@ pub(crate) enum Undecided {
         "its key, type, group or field is not in the history, and its source is not configured. Select a source, or use `where`"
     )]
     UnknownSource,
+    #[error(
+        "it has no recorded outcome. Select it by the state `unknown`, without filters on deliveries"
+    )]
+    NoOutcome,
     #[error(transparent)]
     Condition(#[from] RoutingError),
 }
@@ -49,10 +53,6 @@ pub(super) struct ContentFilter {
     pub(super) config: Arc<Config>,
     /// The plans that have been built, by `tenant/source`.
     pub(super) key_plans: Mutex<HashMap<String, Option<Arc<KeyPlan>>>>,
-}
-
-fn names(trace: &Trace) -> [&str; 2] {
-    [&trace.tenant, &trace.source].map(|name| name.as_deref().unwrap_or_default())
 }
 
 /// The longest piece of a value that neither a composite key nor a JSON encoder escapes.
@@ -118,25 +118,23 @@ impl ContentFilter {
     }
 
     fn settings(&self, trace: &Trace) -> Option<Arc<RoutingConfig>> {
-        let [tenant, source] = names(trace);
-        self.config.routing_of(tenant.as_bytes(), source.as_bytes())
+        self.config
+            .routing_of(trace.tenant().as_bytes(), trace.source().as_bytes())
     }
 
     fn is_configured(&self, trace: &Trace) -> bool {
-        let [tenant, source] = names(trace);
-        self.config.has_source(tenant, source)
+        self.config.has_source(trace.tenant(), trace.source())
     }
 
     fn key_plan(&self, trace: &Trace) -> Option<Arc<KeyPlan>> {
-        let [tenant, source] = names(trace);
         let build = || {
-            let source = self.config.find_source(tenant, source)?;
+            let source = self.config.find_source(trace.tenant(), trace.source())?;
             KeyPlan::build(&source.dedupe.as_ref()?.key)
                 .ok()
                 .map(Arc::new)
         };
         lock(&self.key_plans)
-            .entry(format!("{tenant}/{source}"))
+            .entry(format!("{}/{}", trace.tenant(), trace.source()))
             .or_insert_with(build)
             .clone()
     }

@@ -52,7 +52,7 @@ fn find(store: &Counting, index: &Arc<Index>, ms: u64, lists_archive: bool) -> (
             key_plans: Mutex::default(),
         }),
         stored: Arc::default(),
-        is_resend: false,
+        purpose: search::Purpose::List,
         lists_archive,
         before: None,
         count: 20,

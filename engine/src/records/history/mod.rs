@@ -14,8 +14,8 @@ mod delivered;
 mod encode;
 #[cfg(test)]
 mod index_tests;
-pub(crate) mod lookup;
 mod reader;
+mod remembered;
 pub(super) mod requests;
 mod resend;
 mod resend_order;
@@ -383,18 +383,29 @@ async fn read<T: Send + 'static>(
     })
 }
 
-/// Runs work that needs no file on a reader thread of the history or, without one, of the archive.
+/// Runs work that needs no file on a reader thread of the history or, without one, on a new thread.
 pub(crate) async fn off_core<T: Send + 'static>(
     core: &Core,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, HistoryError> {
-    let has_only_archive = of(core).is_none() && core.archive.borrow().is_some();
-    let place = if has_only_archive {
-        Place::Archive
-    } else {
-        Place::Local
-    };
-    read(core, place, |_| Ok(work())).await
+    match of(core) {
+        Some(_) => read(core, Place::Local, |_| Ok(work())).await,
+        None => on_new_thread(core, work).await,
+    }
+}
+
+/// The connections of the admin port limit the number of these threads.
+async fn on_new_thread<T: Send + 'static>(
+    core: &Core,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, HistoryError> {
+    let (done, result) = oneshot::channel();
+    let started = core
+        .node
+        .system
+        .spawn("history-read", move || drop(done.send(work())));
+    started.map_err(|_| HistoryError::Busy)?;
+    result.await.map_err(|_| HistoryError::Busy)
 }
 
 impl History {

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::ErrorKind;
-use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,21 +13,19 @@ use std::time::Duration;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::HookId;
 
-use super::block::{Block, FORMAT, key_fingerprint};
+use super::block::{Block, FORMAT};
 use super::requests::{FramePeriods, OpenObject, period_of};
 use super::times::{Times, time};
 use super::trace::Trace;
 use super::{Place, Writers};
-use crate::jobs::redrive::job::Selection;
 use crate::platform::element_id::{self, ErasedSet};
-use crate::platform::system::Deadline;
 use crate::records::archive::ArchiveError;
 use crate::records::archive::layout::{
     self, ALWAYS, Entry, HISTORY_PREFIX, HOUR_MS, Listing, Period,
 };
 use crate::records::archive::object::Frame;
 use crate::records::archive::readers::Pacer;
-use crate::records::index::{Index, Lookup, Query};
+use crate::records::index::{Index, Lookup};
 
 /// What the line of an erasure contains.
 pub(super) const ERASURE: &str = "\"erased_at\":";
@@ -108,16 +105,22 @@ impl<'a> Reader<'a> {
     pub(super) fn local(store: &'a dyn BackupStore, open: Vec<Arc<Block>>) -> Reader<'a> {
         Reader {
             local: Some(store),
-            archive: None,
             open,
-            ..Reader::archived(store)
+            ..Reader::empty()
         }
     }
 
     pub(super) fn archived(store: &'a dyn BackupStore) -> Reader<'a> {
         Reader {
-            local: None,
             archive: Some(store),
+            ..Reader::empty()
+        }
+    }
+
+    pub(super) fn empty() -> Reader<'a> {
+        Reader {
+            local: None,
+            archive: None,
             open: Vec::new(),
             erased: BTreeMap::new(),
             noted: ErasedSet::default(),
@@ -158,110 +161,6 @@ impl<'a> Reader<'a> {
         markers.is_some_and(|markers| markers.contains(&id))
             || self.noted.contains(&id)
             || element_id::covers(&self.recorded, id)
-    }
-
-    /// The hooks among `ids` that the history has. It stops at the deadline, after the newest hour.
-    pub(super) fn find(
-        &mut self,
-        ids: &BTreeSet<HookId>,
-        deadline: &Deadline,
-    ) -> Result<BTreeMap<HookId, Trace>, ArchiveError> {
-        let (mut found, times) = (
-            BTreeMap::<HookId, Trace>::new(),
-            Times::of_ids(ids.iter().copied()),
-        );
-        let hours: BTreeSet<u64> = ids.iter().map(|id| time(*id) / HOUR_MS).collect();
-        for hour in hours.into_iter().rev() {
-            let is_wanted = |hook: &[u32; 2]| times.contains(hour * HOUR_MS + u64::from(hook[0]));
-            let mut parts = self.parts_of(hour, false)?;
-            parts.retain(|part| part.latest(&times).is_some());
-            while let Some(part) = parts.pop() {
-                match part {
-                    Part::Object(place, entry) => parts.extend(self.frames(place, entry)?),
-                    part => self.select(&part, is_wanted, &mut |line| {
-                        if ids.contains(&line.id) {
-                            found
-                                .entry(line.id)
-                                .or_insert_with(|| Trace::new(line.id))
-                                .merge(line);
-                        }
-                    })?,
-                }
-            }
-            if deadline.has_passed() {
-                break;
-            }
-        }
-        for id in ids.iter().filter(|id| self.is_erased(**id)) {
-            found
-                .entry(*id)
-                .or_insert_with(|| Trace::new(*id))
-                .erased_at
-                .get_or_insert(0);
-        }
-        found.values_mut().for_each(Trace::sort);
-        Ok(found)
-    }
-
-    /// Calls `each` with the lines that have this dedupe key, newest object first, until it breaks.
-    /// Returns false if the deadline passed.
-    pub(super) fn find_key(
-        &mut self,
-        key: &str,
-        deadline: &Deadline,
-        mut each: impl FnMut(Trace) -> ControlFlow<()>,
-    ) -> Result<bool, ArchiveError> {
-        let fingerprint = key_fingerprint(key.as_bytes());
-        let (indexes, all) = (self.indexes.clone(), Selection::default());
-        let config = indexes.first().map(|index| index.config());
-        let query = config
-            .as_deref()
-            .and_then(|config| Query::new(&all, Some(key), None, false, config));
-        let mut lookup = query.as_ref().map(|query| Lookup::new(query, &indexes));
-        let (mut parts, mut is_done) = (self.hours(&ALWAYS)?, false);
-        while let Some(part) = parts.pop().filter(|_| !is_done) {
-            if deadline.has_passed() {
-                return Ok(false);
-            }
-            match part {
-                Part::Hour(hour) if let Some(lookup) = &mut lookup => {
-                    let (own, hits) =
-                        self.indexed_parts_of(hour, false, lookup, &Times::default())?;
-                    parts.extend(own.into_iter().filter(|part| part.latest(&hits).is_some()));
-                }
-                Part::Hour(hour) => parts.extend(self.parts_of(hour, false)?),
-                Part::Object(place, entry) => parts.extend(self.frames(place, entry)?),
-                part => self.select(&part, |hook| hook[1] == fingerprint, &mut |line| {
-                    is_done |= line.key.as_deref() == Some(key) && each(line).is_break();
-                })?,
-            }
-        }
-        Ok(true)
-    }
-
-    /// Calls `each` with the lines of a frame or block whose index entries are wanted.
-    fn select(
-        &mut self,
-        part: &Part,
-        is_wanted: impl Fn(&[u32; 2]) -> bool,
-        each: &mut impl FnMut(Trace),
-    ) -> Result<(), ArchiveError> {
-        let (_, hooks) = part.index();
-        if !hooks.iter().any(&is_wanted) {
-            return Ok(());
-        }
-        let text = self.text(part)?;
-        for (line, _) in text
-            .split_terminator('\n')
-            .zip(hooks)
-            .filter(|(_, hook)| is_wanted(hook))
-        {
-            match Trace::parse(line.as_bytes()) {
-                Some(line) => each(line),
-                None => self.damaged += 1,
-            }
-        }
-        Ok(())
     }
 
     /// The hours that may have lines of `period`, oldest first.

@@ -19,8 +19,8 @@ use ankusa_wal::state::RowState;
 use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkName, SinkNo};
 
 use super::resend_order::LastCopies;
-use super::search::{Row, Search};
-use super::{HistoryError, Place, Writers, bodies};
+use super::search::{Purpose, Reach, Row, Search};
+use super::{HistoryError, Writers, bodies};
 use crate::cores::{Core, ask};
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::LaneState;
@@ -53,10 +53,6 @@ pub(crate) struct Resend {
     copies: RefCell<LastCopies>,
     /// The search has met something that it could not examine.
     has_gap: Cell<bool>,
-    /// Finds the hooks that `search` misses because their outcome is not recorded.
-    unknown: Option<Search>,
-    /// Where that search continues. `None` after its end.
-    unknown_before: Cell<Option<HookId>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -100,14 +96,9 @@ impl Resend {
         writers: Writers,
     ) -> Option<Resend> {
         super::status(&core)?;
-        let search = |selection| {
-            let search = Search::new(selection, Place::Local).ok()?;
-            Some(search.with_archive(writers.clone()).for_resend())
-        };
+        let search = Search::new(selection.clone(), None, Purpose::Resend).ok()?;
         Some(Resend {
-            search: search(selection.clone())?,
-            unknown: selection.with_unknown_outcome().and_then(search),
-            unknown_before: Cell::new(Some(HookId([u8::MAX; 16]))),
+            search: search.with_reach(Reach::WithArchive(writers)),
             target: Target::new(Rc::clone(&core), Rc::clone(&shard)),
             shard,
             remaining: Cell::default(),
@@ -121,27 +112,13 @@ impl Resend {
     async fn newest(&self, before: HookId, limit: usize) -> Result<Rows, Box<dyn Error>> {
         let found = self
             .search
-            .page(&self.core, Some(before), limit, STEP_TIME)
+            .find(&self.core, Some(before), limit, STEP_TIME)
             .await?;
         if let Some(error) = found.archive_error {
             return Err(error.into());
         }
         self.has_gap.set(self.has_gap.get() || found.has_gap());
         Ok((found.rows, found.next))
-    }
-
-    /// Takes one step of the search for an unknown outcome below `first`. Returns whether it has ended.
-    async fn check_outcomes(&self, first: HookId) -> Result<bool, HistoryError> {
-        let open = self.unknown.as_ref().zip(self.unknown_before.get());
-        let Some((search, before)) = open.filter(|_| !self.has_gap.get()) else {
-            return Ok(true);
-        };
-        let found = search
-            .page(&self.core, Some(before.min(first)), 1, STEP_TIME)
-            .await?;
-        self.has_gap.set(found.has_gap() || !found.rows.is_empty());
-        self.unknown_before.set(found.next);
-        Ok(self.has_gap.get() || found.next.is_none())
     }
 
     /// The first `limit` hooks between two ids, oldest first, and where to continue.
@@ -314,7 +291,7 @@ impl Resend {
             }
         }
 
-        let is_end = next.is_none() && self.check_outcomes(first).await?;
+        let is_end = next.is_none();
         let mut step = Step::default();
         if erasures != erase::count(&self.core) {
             // The page may contain a hook that has just been erased, so it is read again.

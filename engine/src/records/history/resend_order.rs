@@ -11,10 +11,21 @@ use super::trace::Trace;
 
 /// The last copy of each tenant, source and group.
 #[derive(Default)]
-pub(super) struct LastCopies(HashMap<[Option<String>; 3], HookId>);
+pub(super) struct LastCopies(HashMap<Group, HookId>);
 
-fn group_of(trace: &Trace) -> [Option<String>; 3] {
-    [&trace.tenant, &trace.source, &trace.group].map(Clone::clone)
+#[derive(PartialEq, Eq, Hash)]
+struct Group {
+    tenant: String,
+    source: String,
+    key: Option<String>,
+}
+
+fn group_of(trace: &Trace) -> Group {
+    Group {
+        tenant: trace.tenant().into(),
+        source: trace.source().into(),
+        key: trace.group.clone(),
+    }
 }
 
 impl LastCopies {

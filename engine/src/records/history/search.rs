@@ -1,4 +1,4 @@
-//! Lists the hooks that match a selection, newest first, within a time limit.
+//! [`Search::find`] finds the hooks of a selection, for show, find, list, resend and erase.
 //!
 //! Candidates come from the store, the history and the archived requests, and any one of them is enough
 //! to find a hook. The shards then say which are waiting, dead or quarantined, because only the store
@@ -14,12 +14,14 @@ use ankusa_wal::{Disk, HookId, Host};
 
 use super::candidates::{Candidate, Candidates, Round};
 use super::content::{ContentFilter, Undecided};
+use super::reader::Reader;
+use super::stored::{self, Stored};
+use super::times::time;
 use super::trace::Trace;
-use super::{HistoryError, Place, Writers, bodies, flush, read, read_both, stored};
+use super::{HistoryError, Place, Writers, bodies, flush, read, read_both, remembered};
 use crate::cores::{Core, ask};
 use crate::expression::SyntaxError;
 use crate::jobs::redrive::job::Selection;
-use crate::jobs::scan::dead_letters::received_ms;
 use crate::jobs::scan::history::{EventView, events_since};
 use crate::records::archive::layout::DAY_MS;
 use crate::routing::Condition;
@@ -51,18 +53,47 @@ pub(crate) const PRECEDENCE: [&str; 8] = [
     "superseded",
 ];
 
+/// What the hooks of a search are for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// To show the hooks of an id or a key. It reads the archive only if the node has no match, and does without
+    /// a failing history. By id it reads no archived request, which `archive::search` fetches at less cost.
+    Lookup,
+    List,
+    Resend,
+    Erase,
+}
+
+impl Purpose {
+    /// Whether `sink` names a destination, which a hook need not have had.
+    pub(super) fn sink_is_destination(self, selection: &Selection) -> bool {
+        self == Purpose::Resend && selection.state.is_none()
+    }
+
+    fn changes_hooks(self) -> bool {
+        matches!(self, Purpose::Resend | Purpose::Erase)
+    }
+}
+
+/// Where a search reads.
+#[derive(Clone)]
+pub(crate) enum Reach {
+    /// The store, the quarantine and the history of this node.
+    Node,
+    /// Those, and the objects of some nodes in the archive, if there is one.
+    WithArchive(Writers),
+    /// Only the archive, with the objects of all nodes.
+    Archive,
+}
+
 /// A selection, with its `where` compiled.
 #[derive(Clone)]
 pub(crate) struct Search {
     selection: Arc<Selection>,
     condition: Option<Arc<Condition>>,
     key: Option<String>,
-    place: Place,
-    /// The objects in the archive that are searched besides the disk.
-    writers: Option<Writers>,
-    /// The sink of the selection is a destination, which a hook need not have had.
-    is_resend: bool,
-    is_job: bool,
+    purpose: Purpose,
+    reach: Reach,
 }
 
 /// A listed hook.
@@ -90,12 +121,39 @@ pub(crate) struct Page {
     pub(crate) other_writers: BTreeSet<String>,
     /// Why the archive was not searched.
     pub(crate) archive_error: Option<HistoryError>,
+    /// Why a lookup did without the history on disk, or without its last events.
+    pub(crate) history_error: Option<HistoryError>,
+    /// A lookup has gone on to the archive.
+    pub(crate) is_from_archive: bool,
+    /// One of the selected ids has been erased.
+    pub(crate) has_erased_id: bool,
 }
 
 impl Page {
     /// Whether the period of the page may have further matches.
     pub(crate) fn has_gap(&self) -> bool {
-        self.damaged > 0 || self.unevaluated > 0 || self.archive_error.is_some()
+        self.damaged > 0
+            || self.unevaluated > 0
+            || self.archive_error.is_some()
+            || self.history_error.is_some()
+    }
+
+    /// Counts the hooks of `unknown` as undecided, and ends this page where that one ends.
+    fn add_unknown(&mut self, unknown: Page) {
+        self.is_cut |= unknown.next > self.next;
+        self.next = self.next.max(unknown.next);
+        self.rows.retain(|row| Some(row.trace.id) >= self.next);
+        self.damaged = self.damaged.max(unknown.damaged);
+        self.unevaluated = self.unevaluated.max(unknown.unevaluated);
+        self.archive_error = self.archive_error.take().or(unknown.archive_error);
+        let listed = BTreeSet::from_iter(self.rows.iter().map(|row| row.trace.id));
+        for id in unknown.rows.iter().map(|row| row.trace.id) {
+            if Some(id) >= self.next && !listed.contains(&id) {
+                self.unevaluated += 1;
+                self.undecided.push((id, Undecided::NoOutcome));
+            }
+        }
+        self.undecided.truncate(NAMED_MAX);
     }
 }
 
@@ -110,23 +168,25 @@ struct Live {
 }
 
 impl Search {
-    pub(crate) fn new(selection: Selection, place: Place) -> Result<Search, SyntaxError> {
+    /// A search of this node. `tenants` are those of a caller who may not see all.
+    pub(crate) fn new(
+        mut selection: Selection,
+        tenants: Option<&BTreeSet<String>>,
+        purpose: Purpose,
+    ) -> Result<Search, SyntaxError> {
         let condition = selection.condition.as_deref().map(Condition::compile);
+        selection.visible = tenants.cloned();
         Ok(Search {
             condition: condition.transpose()?.map(Arc::new),
             selection: Arc::new(selection),
-            place,
             key: None,
-            writers: None,
-            is_resend: false,
-            is_job: false,
+            purpose,
+            reach: Reach::Node,
         })
     }
 
-    /// Also searches the objects of these nodes in the archive, if there is one.
-    pub(crate) fn with_archive(self, writers: Writers) -> Search {
-        let writers = Some(writers);
-        Search { writers, ..self }
+    pub(crate) fn with_reach(self, reach: Reach) -> Search {
+        Search { reach, ..self }
     }
 
     /// Selects the hooks whose dedupe key is `key`, or has it as a part.
@@ -134,30 +194,55 @@ impl Search {
         Search { key, ..self }
     }
 
-    /// Makes `sink` name a destination. With `state`, it still selects the deliveries to that sink.
-    pub(super) fn for_resend(self) -> Search {
-        let is_resend = self.selection.state.is_none();
-        Search {
-            is_resend,
-            is_job: true,
-            ..self
-        }
-    }
-
-    /// Up to `limit` hooks below the id `before`.
-    pub(crate) async fn page(
+    /// Up to `limit` hooks below the id `before`, newest first.
+    pub(crate) async fn find(
         &self,
         core: &Rc<Core>,
         before: Option<HookId>,
         limit: usize,
         time_limit: Duration,
     ) -> Result<Page, HistoryError> {
-        // IMPORTANT: the store first. A hook that has left it is in the history or the archive by then.
-        let stored = self.stored(core, before, STORED_HOOKS[0]).await?;
-        let flushed_ms = core.host.wall_ms();
-        if self.place == Place::Local {
-            flush(core).await?;
+        let mut page = self.page(core, before, limit, time_limit).await?;
+        let is_unknown = page.rows.is_empty() && !page.has_erased_id;
+        if self.purpose == Purpose::Lookup && is_unknown && core.archive.borrow().is_some() {
+            let archived = self.clone().with_reach(Reach::Archive);
+            match archived.page(core, before, limit, time_limit).await {
+                Ok(more) => {
+                    page.rows = more.rows;
+                    page.next = page.next.max(more.next);
+                    page.damaged += more.damaged;
+                    page.unevaluated += more.unevaluated;
+                    page.has_erased_id = more.has_erased_id;
+                    page.is_from_archive = true;
+                }
+                Err(error) => page.archive_error = Some(error),
+            }
         }
+        if let Some(search) = self.of_unknown_outcomes(page.next) {
+            page.add_unknown(search.page(core, before, ROUND_HOOKS, time_limit).await?);
+        }
+        debug_assert!(page.rows.is_sorted_by(|a, b| a.trace.id > b.trace.id));
+        Ok(page)
+    }
+
+    /// Finds the hooks down to `last` that a resend or an erasure misses because their outcome is not recorded.
+    fn of_unknown_outcomes(&self, last: Option<HookId>) -> Option<Search> {
+        let selects_sink = self.purpose == Purpose::Erase && self.selection.sink.is_some();
+        let mut selection = self.selection.with_unknown_outcome(selects_sink)?;
+        selection.since = selection.since.max(last.map(time));
+        self.purpose.changes_hooks().then(|| Search {
+            selection: Arc::new(selection),
+            ..self.clone()
+        })
+    }
+
+    async fn page(
+        &self,
+        core: &Rc<Core>,
+        before: Option<HookId>,
+        limit: usize,
+        time_limit: Duration,
+    ) -> Result<Page, HistoryError> {
         let filter = Arc::new(ContentFilter {
             selection: Arc::clone(&self.selection),
             condition: self.condition.clone(),
@@ -165,23 +250,32 @@ impl Search {
             config: Arc::clone(&core.config.borrow()),
             key_plans: Default::default(),
         });
+        let mut page = Page::default();
+        // IMPORTANT: the store first. A hook that has left it is in the history or the archive by then.
+        let stored = self.stored(core, &filter, before, STORED_HOOKS[0]).await?;
+        let flushed_ms = core.host.wall_ms();
+        if !matches!(self.reach, Reach::Archive)
+            && let Err(error) = flush(core).await
+        {
+            self.tolerate(error, &mut page)?;
+        }
         let mut round = Round {
             filter,
             stored,
-            is_resend: self.is_resend,
+            purpose: self.purpose,
             lists_archive: !self.is_lookup(limit, flushed_ms),
             before,
             // A search that finds enough early should not pay for a full round.
             count: limit,
             deadline: core.node.system.deadline(time_limit),
         };
-        let mut page = Page::default();
         loop {
             let mut found = self.candidates(core, &round, &mut page).await?;
             let has_archive = page.archive_error.is_none();
             decide(core, &round.filter, &mut found, time_limit, has_archive).await?;
             (page.next, page.damaged) = (found.next, page.damaged.max(found.damaged));
             page.other_writers.append(&mut found.other_writers);
+            page.has_erased_id |= found.has_erased_id;
             self.add(core, found.hooks, flushed_ms, limit, &mut page)
                 .await?;
             if page.next.is_none() || page.rows.len() == limit {
@@ -193,30 +287,56 @@ impl Search {
             }
             (round.before, round.count) = (page.next, (round.count * 4).min(ROUND_HOOKS));
             if page.next == round.stored.floor {
-                round.stored = self.stored(core, page.next, STORED_HOOKS[1]).await?;
+                round.stored = self
+                    .stored(core, &round.filter, page.next, STORED_HOOKS[1])
+                    .await?;
             }
         }
     }
 
-    /// Whether a page is one for which the archive is too expensive to list. Erasures ask for larger pages.
+    /// Whether a page is one for which the archive is too expensive to list.
     fn is_lookup(&self, limit: usize, now_ms: u64) -> bool {
         let (since, until) = (
             self.selection.since.unwrap_or(0),
             self.selection.until.unwrap_or(now_ms),
         );
-        !self.is_job && limit <= LOOKUP_HOOKS_MAX && until.saturating_sub(since) > LISTED_MS
+        !self.purpose.changes_hooks()
+            && limit <= LOOKUP_HOOKS_MAX
+            && until.saturating_sub(since) > LISTED_MS
     }
 
+    /// Fails unless the search can continue after this error of the history on disk.
+    fn tolerate(&self, error: HistoryError, page: &mut Page) -> Result<(), HistoryError> {
+        match error {
+            HistoryError::Disabled => {}
+            _ if self.purpose == Purpose::Lookup => page.history_error = Some(error),
+            _ => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// The candidates that the cores have.
     async fn stored(
         &self,
         core: &Rc<Core>,
+        filter: &Arc<ContentFilter>,
         before: Option<HookId>,
         count: usize,
-    ) -> Result<Arc<stored::Stored>, HistoryError> {
-        Ok(Arc::new(match self.place {
-            Place::Local => stored::list(core, Arc::clone(&self.selection), before, count).await?,
-            Place::Archive => stored::Stored::default(),
-        }))
+    ) -> Result<Arc<Stored>, HistoryError> {
+        if matches!(self.reach, Reach::Archive) {
+            return Ok(Arc::default());
+        }
+        let mut remembered = Vec::new();
+        if self.purpose == Purpose::Lookup || self.selection.with_elements {
+            remembered = remembered::list(core, Arc::clone(filter)).await?;
+        }
+        let mut stored = Stored::default();
+        // The holder of a whole key makes a pass over the store unnecessary.
+        if !remembered.iter().any(|trace| trace.holds_key) {
+            stored = stored::list(core, Arc::clone(&self.selection), before, count).await?;
+        }
+        stored.add(remembered);
+        Ok(Arc::new(stored))
     }
 
     /// Runs a round. If the archive fails, the rest of the page does without it.
@@ -229,9 +349,12 @@ impl Search {
         let reads_archive = core.archive.borrow().is_some()
             && page.archive_error.is_none()
             && !round.selects_only_stored();
-        if let Some(writers) = self.writers.clone().filter(|_| reads_archive) {
-            let round = round.clone();
-            match read_both(core, writers, move |reader| round.run(reader)).await {
+        let run = |round: Round| move |reader: &mut Reader<'_>| round.run(reader);
+        if matches!(self.reach, Reach::Archive) {
+            return read(core, Place::Archive, run(round.clone())).await;
+        }
+        if reads_archive && let Reach::WithArchive(writers) = &self.reach {
+            match read_both(core, writers.clone(), run(round.clone())).await {
                 Ok(found) => return Ok(found),
                 Err(error) => page.archive_error = Some(error),
             }
@@ -241,7 +364,13 @@ impl Search {
             // The archive may have used up the time.
             round.deadline = core.node.system.deadline(FALLBACK_TIME);
         }
-        read(core, self.place, move |reader| round.run(reader)).await
+        match read(core, Place::Local, run(round.clone())).await {
+            Ok(found) => return Ok(found),
+            Err(error) => self.tolerate(error, page)?,
+        }
+        // Without files, a round only sorts the candidates of the cores.
+        let work = super::with_node_state(core, run(round));
+        Ok(super::on_new_thread(core, move || work(Reader::empty())).await??)
     }
 
     /// Adds the matches to a page. Moves `page.next` back if it is full before the last candidate.
@@ -253,6 +382,7 @@ impl Search {
         limit: usize,
         page: &mut Page,
     ) -> Result<(), HistoryError> {
+        let is_resend = self.purpose.sink_is_destination(&self.selection);
         hooks.retain(|hook| {
             !matches!(hook.verdict, Some(Ok(false))) && is_candidate(&self.selection, &hook.trace)
         });
@@ -270,12 +400,11 @@ impl Search {
                 break;
             }
             match verdict.unwrap_or(Err(Undecided::NoRequest)) {
-                _ if !row.is_selected(&self.selection, self.is_resend) => {}
+                _ if !row.is_selected(&self.selection, is_resend) => {}
                 Ok(_) => page.rows.push(row),
                 // Nothing is left of a hook that was deleted from quarantine, and none in it can be resent.
                 Err(_)
-                    if !row.is_accepted()
-                        && (self.is_resend || row.trace.final_state().is_some()) => {}
+                    if !row.is_accepted() && (is_resend || row.trace.final_state().is_some()) => {}
                 Err(why) => {
                     page.unevaluated += 1;
                     page.undecided.push((row.trace.id, why));
@@ -292,8 +421,6 @@ impl Search {
 
 /// Whether a hook can match the filters that do not depend on its content.
 pub(super) fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
-    let [tenant, source] =
-        [&trace.tenant, &trace.source].map(|name| name.as_deref().unwrap_or_default().as_bytes());
     let has_state = |state: &str| match trace.final_state() {
         Some(own) => own == state,
         None => !matches!(state, "skipped" | "refused"),
@@ -303,8 +430,8 @@ pub(super) fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
         .iter()
         .filter(|step| selection.has_sink(step.sink.as_deref().unwrap_or_default().as_bytes()));
     let reason = trace.refused.as_ref().or(trace.quarantined.as_ref());
-    selection.has_hook(trace.id, received_ms(&trace.id.0))
-        && selection.has_source(tenant, source)
+    selection.has_hook(trace.id, time(trace.id))
+        && selection.has_source(trace.tenant().as_bytes(), trace.source().as_bytes())
         && selection.has_reason(reason.map_or(&[], |reason| reason.as_bytes()))
         && (selection.has_stored_state() || selection.state.as_deref().is_none_or(has_state))
         && (selection.condition.is_none() || trace.refused.is_none())

@@ -34,6 +34,16 @@ pub(super) struct Stored {
 }
 
 impl Stored {
+    /// Adds hooks that may also be listed already.
+    pub(super) fn add(&mut self, traces: Vec<Trace>) {
+        for trace in traces {
+            match self.hooks.binary_search_by(|(id, _)| trace.id.cmp(id)) {
+                Ok(at) => Arc::make_mut(&mut self.hooks[at].1).merge(trace),
+                Err(at) => self.hooks.insert(at, (trace.id, Arc::new(trace))),
+            }
+        }
+    }
+
     fn keep_newest(&mut self, count: usize) {
         if self.hooks.len() > count {
             let (_, last, _) = self
@@ -99,12 +109,7 @@ fn scan(
     found: &mut Stored,
 ) -> Option<u32> {
     let mut outlines = Outlines::default();
-    for _ in 0..SLICE_HOOKS {
-        let slot = match state.next_hook(at) {
-            Ok(slot) => slot?,
-            Err(next) => return Some(next),
-        };
-        at = slot.0 + 1;
+    let mut examine = |slot: HookSlot| {
         if let Some(hook) = state.hook(slot)
             && hook.is_durable
             && Some(hook.id) > found.floor
@@ -114,6 +119,20 @@ fn scan(
         {
             found.hooks.push((hook.id, trace));
         }
+    };
+    if !selection.ids.is_empty() && !selection.with_elements {
+        let quarantined = |id| state.slot_of_seq(state.quarantined(id)?);
+        let slot_of = |id: &HookId| state.slot_of_id(*id).or_else(|| quarantined(*id));
+        selection.ids.iter().filter_map(slot_of).for_each(examine);
+        return None;
+    }
+    for _ in 0..SLICE_HOOKS {
+        let slot = match state.next_hook(at) {
+            Ok(slot) => slot?,
+            Err(next) => return Some(next),
+        };
+        at = slot.0 + 1;
+        examine(slot);
     }
     Some(at)
 }

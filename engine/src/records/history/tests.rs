@@ -306,17 +306,17 @@ fn a_scan_merges_late_events_and_makes_progress_after_its_deadline() {
         )
     );
 
-    let found = reader
-        .find(&[id(times[0]), id(MIDNIGHT + HOUR_MS)].into(), &later())
-        .unwrap();
-    assert!(found.values().eq(traces.last()));
-    let mut by_key = Vec::new();
-    let each = |trace: Trace| {
-        by_key.push(trace.id);
+    let range = Range {
+        times: Times::of_ids([id(times[77]), id(MIDNIGHT + HOUR_MS)]),
+        ..Range::default()
+    };
+    let mut found = Vec::new();
+    let each = |trace: Trace, _: Option<&str>| {
+        found.extend(trace.key);
         ControlFlow::Continue(())
     };
-    assert!(reader.find_key(&keys[77], &later(), each).unwrap());
-    assert_eq!((by_key, reader.damaged), (vec![id(times[77])], 0));
+    assert_eq!(reader.scan(&range, &later(), each).unwrap(), None);
+    assert_eq!((&found[..], reader.damaged), (&keys[77..78], 0));
 }
 
 #[test]

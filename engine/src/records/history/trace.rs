@@ -20,6 +20,15 @@ pub(crate) struct Trace {
     /// A search has found its request in the archive, so it was accepted.
     #[serde(skip)]
     pub(crate) is_archived: bool,
+    /// A search has found lines of it in the history.
+    #[serde(skip)]
+    pub(crate) has_lines: bool,
+    /// A lookup has matched it in the history in memory or in the dedupe table.
+    #[serde(skip)]
+    pub(crate) is_remembered: bool,
+    /// The dedupe table has it.
+    #[serde(skip)]
+    pub(crate) holds_key: bool,
     pub(crate) tenant: Option<String>,
     pub(crate) source: Option<String>,
     pub(crate) key: Option<String>,
@@ -86,6 +95,16 @@ impl Trace {
         })
     }
 
+    /// Empty if it is not known.
+    pub(super) fn tenant(&self) -> &str {
+        self.tenant.as_deref().unwrap_or_default()
+    }
+
+    /// Empty if it is not known.
+    pub(super) fn source(&self) -> &str {
+        self.source.as_deref().unwrap_or_default()
+    }
+
     /// Adds another line of the same hook.
     pub(super) fn merge(&mut self, other: Trace) {
         for (own, other) in [
@@ -102,6 +121,8 @@ impl Trace {
         ] {
             *own = own.take().or(other);
         }
+        self.is_remembered |= other.is_remembered;
+        self.holds_key |= other.holds_key;
         self.size = self.size.or(other.size);
         self.sinks = self.sinks.max(other.sinks);
         self.erased_at = self.erased_at.or(other.erased_at);

@@ -1,0 +1,94 @@
+//! Finds hooks by id or dedupe key in the history in memory and in the dedupe table. They can know a hook
+//! that no other place has.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_wal::Host;
+
+use super::HistoryError;
+use super::content::ContentFilter;
+use super::times::time;
+use super::trace::Trace;
+use crate::cores::{Core, ask};
+use crate::dedupe::claims::KeyHash;
+use crate::dedupe::dedupe_hash;
+use crate::delivery::history::Entry;
+use crate::jobs::scan::by_key::has_part;
+use crate::jobs::scan::history::events;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The most matching events that are read from a shard, per kind.
+const EVENTS_MAX: usize = 1000;
+
+/// A hook can be listed several times.
+pub(super) async fn list(
+    core: &Rc<Core>,
+    filter: Arc<ContentFilter>,
+) -> Result<Vec<Trace>, HistoryError> {
+    let answers = ask::every_core(core, TIMEOUT, move |core| {
+        let filter = Arc::clone(&filter);
+        Box::pin(async move {
+            let mut found = key_holders(&core, &filter).await;
+            let shards = core.shards.borrow().clone();
+            let wanted = filter.selection.wanted();
+            let matches = |entry: &Entry<'_>| match &filter.key {
+                Some(key) => has_part(entry.key, key.as_bytes()),
+                None => filter
+                    .selection
+                    .has_hook(entry.event.id, time(entry.event.id)),
+            };
+            for shard in shards {
+                let events = events(&*core.host, &shard, &wanted, EVENTS_MAX, matches).await;
+                found.extend(events.into_iter().map(|event| Trace {
+                    tenant: event.tenant,
+                    source: event.source,
+                    is_remembered: true,
+                    ..Trace::new(event.hook)
+                }));
+            }
+            found
+        })
+    });
+    let answers: Result<Vec<Vec<Trace>>, _> = answers.await.into_iter().collect();
+    Ok(answers?.concat())
+}
+
+/// Looks the key up in this core's part of the dedupe table, once for each selected source.
+async fn key_holders(core: &Core, filter: &ContentFilter) -> Vec<Trace> {
+    let Some(key) = &filter.key else {
+        return Vec::new();
+    };
+    let selection = &filter.selection;
+    let in_file = filter.config.sources.iter();
+    let managed = filter.config.managed.all();
+    let sources = in_file
+        .map(|source| (source.tenant.as_str(), source.name.as_str()))
+        .chain(
+            managed
+                .iter()
+                .map(|source| (source.tenant(), source.name())),
+        )
+        // A source that was removed can still have keys.
+        .chain(selection.tenant.as_deref().zip(selection.source.as_deref()))
+        .filter(|(tenant, source)| selection.has_source(tenant.as_bytes(), source.as_bytes()));
+    let now_s = (core.host.steady_ms() / 1000) as u32;
+    let secret = &core.facts.hash_key.0;
+    let mut found = Vec::new();
+    for (tenant, source) in sources {
+        let hash = dedupe_hash(secret, tenant.as_bytes(), source.as_bytes(), key.as_bytes());
+        found.extend(core.desk.holder(KeyHash(hash), now_s).map(|id| Trace {
+            tenant: Some(tenant.into()),
+            source: Some(source.into()),
+            key: Some(key.clone()),
+            is_remembered: true,
+            holds_key: true,
+            ..Trace::new(id)
+        }));
+        if core.host.must_yield() {
+            core.host.yield_now().await;
+        }
+    }
+    found
+}

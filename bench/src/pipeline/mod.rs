@@ -79,6 +79,8 @@ enum Part {
     Pull,
     /// Searches among --hooks hooks and ten times as many, their requests to MinIO, and the cost of the index
     Search,
+    /// Lookups among three times --hooks hooks, with dead letters and with a backlog
+    Incident,
 }
 
 /// Options of `pipeline` and `report`.
@@ -227,6 +229,7 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
         Part::Fleet => fleet::run(&rig, &mut report, args.hooks),
         Part::History => history::run(&rig, &mut report, args.hooks),
         Part::Search => search::run(&rig, &mut report, args),
+        Part::Incident => search::incident::run(&rig, &mut report, args.hooks),
         Part::Postgres => inbox::run(&rig, &mut report, args.hooks),
         Part::Pull => pull::run(&rig, &mut report, args.hooks, &args.elasticmq),
         Part::Groups => groups::run(&rig, &mut report, args.hooks),

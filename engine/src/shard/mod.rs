@@ -3,6 +3,7 @@
 //!
 //! May import: `delivery` and the modules below it.
 
+mod archived;
 pub(crate) mod dedupe_files;
 mod durable;
 mod history;
@@ -60,6 +61,7 @@ pub struct Shard<D: Disk> {
     pub segment_bytes: u64,
     /// By how much the hourly counts do not add up, by `tenant/source` and sink.
     pub(crate) differences: RefCell<Vec<((String, String), u64)>>,
+    pub(crate) archived: RefCell<archived::ArchivedSeqs>,
     work: Option<Rc<Work<D>>>,
     /// Dedupe rows of hooks that are not confirmed in the intake log.
     deferred: RefCell<Vec<DedupeRow>>,
@@ -203,6 +205,7 @@ impl<D: Disk> Shard<D> {
             deferred: RefCell::default(),
             sink_users: Default::default(),
             differences: RefCell::default(),
+            archived: RefCell::default(),
             listener,
         })
     }

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod cost;
+pub(super) mod incident;
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::history::fill::{key, mix};
 use super::history::{MIB, disk_bytes, get};
-use super::rig::{self, Rig, Setup, TIMEOUT, wait_for};
+use super::rig::{self, Rig, Running, Setup, TIMEOUT, wait_for};
 use super::{PipelineArgs, ratio};
 use crate::child::{Node, named_threads_time};
 use crate::report::{Figure, Report};
@@ -85,20 +86,32 @@ fn wait_for_index<T: PartialEq>(progress: impl Fn() -> T) -> Result<()> {
     })
 }
 
-fn grow(node: &Node, numbers: Range<u64>, spacing: u64) -> Result<()> {
+fn wait_for_archive(running: &Running, backlog: u64) -> Result<()> {
+    wait_for("the archive", || {
+        Ok(running.metric("ankusa_archive_pending_hooks")? <= backlog as f64)
+    })
+}
+
+fn settle(running: &Running) -> Result<()> {
+    let pid = running.node()?.pid();
+    // The gauge may not have the last hooks yet.
+    std::thread::sleep(Duration::from_secs(1));
+    wait_for_archive(running, 0)?;
+    wait_for_index(|| named_threads_time(pid, &["index"]))
+}
+
+fn grow(running: &Running, source: &str, numbers: Range<u64>, spacing: u64) -> Result<()> {
     /// A backlog of the archive would count as memory, so it is limited to about twice this.
     const STEP_HOOKS: u64 = 50_000;
-    let (to, archived) = (node.ingest, |backlog: u64| {
-        wait_for("the archive", || {
-            Ok(node.live_hooks().is_some_and(|live| live <= backlog))
-        })
-    });
+    let to = running.node()?.ingest;
     for start in numbers.clone().step_by(STEP_HOOKS as usize) {
         let end = numbers.end.min(start + STEP_HOOKS);
         let send = move |sender: u64| {
             (start + sender * BATCH_HOOKS..end)
                 .step_by((SENDERS * BATCH_HOOKS) as usize)
-                .try_for_each(|first| post(to, "demo", first..first + BATCH_HOOKS, spacing))
+                .try_for_each(|first| {
+                    post(to, source, first..end.min(first + BATCH_HOOKS), spacing)
+                })
         };
         std::thread::scope(|scope| {
             let threads =
@@ -107,11 +120,9 @@ fn grow(node: &Node, numbers: Range<u64>, spacing: u64) -> Result<()> {
                 .into_iter()
                 .try_for_each(|thread| thread.join().map_err(|_| anyhow!("a sender panicked"))?)
         })?;
-        archived(STEP_HOOKS)?;
+        wait_for_archive(running, STEP_HOOKS)?;
     }
-    // The dead letters stay.
-    archived(RARE_HOOKS)?;
-    wait_for_index(|| named_threads_time(node.pid(), &["index"]))
+    Ok(())
 }
 
 /// Fails unless a search is complete and lists `count` hooks. Like the commands, it continues after a time limit.
@@ -138,23 +149,41 @@ fn find(number: u64) -> String {
     format!("/v1/search?source=demo&key={}", key(number))
 }
 
+/// A name, a path, and the number of hooks that it lists.
+type Query = (&'static str, String, u64);
+
+fn list(filter: &str) -> String {
+    format!("/v1/events?limit={RARE_HOOKS}&{filter}")
+}
+
+fn by_id_and_field(number: u64) -> Vec<Query> {
+    let customer = |number| list(&format!("field=customer%3Dcus_{number}"));
+    vec![
+        ("old event ID", find(number), 1),
+        ("missing event ID", find(u64::MAX / 2 + number), 0),
+        ("one customer", customer(CUSTOMERS), RARE_HOOKS),
+        ("missing customer", customer(CUSTOMERS + 1 + number), 0),
+    ]
+}
+
+fn all_queries(number: u64) -> Vec<Query> {
+    let mut queries = by_id_and_field(number);
+    queries.extend([
+        ("quiet source", list("source=quiet"), RARE_HOOKS),
+        ("rare type", list("event_type=rare"), RARE_HOOKS),
+        ("dead hooks", list("state=dead"), RARE_HOOKS),
+    ]);
+    queries
+}
+
 /// The milliseconds of each kind of query. All matches are among the oldest hooks.
-fn time_queries(node: &Node, count: u64) -> Result<Vec<(&'static str, Vec<f64>)>> {
+fn time_queries(
+    rig: &Rig<'_>,
+    node: &Node,
+    queries: fn(u64) -> Vec<Query>,
+) -> Result<Vec<(&'static str, Vec<f64>)>> {
     let mut all = Vec::<(&str, Vec<f64>)>::new();
-    let list = |filter: &str| format!("/v1/events?limit={RARE_HOOKS}&{filter}");
-    for number in 0..count {
-        let queries = [
-            ("old event ID", find(number), 1),
-            ("missing event ID", find(u64::MAX / 2 + number), 0),
-            ("quiet source", list("source=quiet"), RARE_HOOKS),
-            ("rare type", list("event_type=rare"), RARE_HOOKS),
-            ("dead hooks", list("state=dead"), RARE_HOOKS),
-            (
-                "one customer",
-                list(&format!("field=customer%3Dcus_{CUSTOMERS}")),
-                RARE_HOOKS,
-            ),
-        ];
+    for queries in (0..u64::from(rig.args.bench.rounds) * QUERIES).map(queries) {
         all.resize(queries.len(), Default::default());
         for ((name, path, hooks), own) in queries.into_iter().zip(&mut all) {
             let start = Instant::now();
@@ -167,7 +196,7 @@ fn time_queries(node: &Node, count: u64) -> Result<Vec<(&'static str, Vec<f64>)>
 }
 
 /// The hooks arrive in batches and are only archived. Their keys have the shape of the `github` preset's.
-fn lookups(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> {
+fn indexed_setup(rig: &Rig<'_>, hooks: u64) -> Setup {
     let (mut setup, consumer) = (
         with_archive(rig.setup("ankusa")),
         rig.consumer.server.address,
@@ -179,12 +208,18 @@ fn lookups(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> {
     let mut failing = source.clone();
     failing["retry"] = json!({ "max_attempts": 1 });
     failing["sinks"] = rig::source(consumer)["sinks"].take();
+    failing["sinks"][0]["name"] = "out".into();
     failing["sinks"][0]["url"] = format!("http://{consumer}/reject").into();
     setup.config["sources"] = json!({ "demo": source, "quiet": source, "failing": failing });
     // The dedupe table must not grow with the hooks, and the history must keep all.
     setup.config["dedupe"] = json!({ "max_keys": (hooks / 10).max(1000) });
     setup.config["history"] = json!({ "max_disk_bytes": (2000 * hooks).max(1 << 30) });
     setup.plan.is_floating = true;
+    setup
+}
+
+fn lookups(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> {
+    let setup = indexed_setup(rig, hooks);
     let (dir, running) = (setup.plan.dir.clone(), rig.node(setup)?);
     let (node, spacing) = (running.node()?, hooks / RARE_HOOKS);
     for source in ["quiet", "failing"] {
@@ -193,11 +228,12 @@ fn lookups(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> {
     let mut results = Vec::new();
     for numbers in [0..hooks, hooks..10 * hooks] {
         let count = numbers.end;
-        grow(node, numbers, spacing)?;
+        grow(&running, "demo", numbers, spacing)?;
+        settle(&running)?;
         if running.metric("ankusa_history_dropped_events_total")? > 0.0 {
             report.warn("search: the history dropped events, so its index is too small");
         }
-        let times = time_queries(node, u64::from(rig.args.bench.rounds) * QUERIES)?;
+        let times = time_queries(rig, node, all_queries)?;
         let mut add = |name: &str, unit: &'static str, values: &[f64]| {
             report.figure(Figure::new(
                 format!("search, {count} hooks: {name}"),

@@ -76,8 +76,11 @@ async fn feed(core: &Core, writer: &Writer) {
             feeders.push(Feeder::new(shard.commit.clone(), host));
         }
         let mut has_more = false;
-        for feeder in &mut feeders {
+        for (at, feeder) in feeders.iter_mut().enumerate() {
             has_more |= feeder.step(writer).await;
+            if let Some(shard) = core.shards.borrow().get(at) {
+                shard.archived.borrow_mut().extend(feeder.last_sent());
+            }
         }
         set_gauges(core, feeders.iter().filter_map(Feeder::oldest_ms).min());
         if has_more {

@@ -155,6 +155,13 @@ impl<D: Disk> Feeder<D> {
         self.send(outlet).await || has_more
     }
 
+    /// The newest batch that waits for the archive.
+    pub(super) fn last_sent(&self) -> &[Seq] {
+        let is_sent = |taken: &&Taken| matches!(taken.stage, Stage::Sent(_));
+        let last = self.taken.iter().rfind(is_sent);
+        last.map_or(&[], |taken| &taken.seqs)
+    }
+
     /// The receive time of the oldest hook in progress. Hooks are taken oldest first.
     pub(super) fn oldest_ms(&self) -> Option<u64> {
         self.taken.iter().map(|taken| taken.oldest_ms).min()

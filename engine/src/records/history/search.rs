@@ -16,13 +16,14 @@ use super::candidates::{Candidate, Candidates, Round};
 use super::content::{ContentFilter, Undecided};
 use super::reader::Reader;
 use super::stored::{self, Stored};
-use super::times::time;
+use super::times::{first_id, time};
 use super::trace::Trace;
 use super::{HistoryError, Place, Writers, bodies, flush, read, read_both, remembered};
 use crate::cores::{Core, ask};
 use crate::expression::SyntaxError;
 use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::history::{EventView, events_since};
+use crate::records::archive::Archive;
 use crate::records::archive::layout::DAY_MS;
 use crate::routing::Condition;
 use crate::shard::Shard;
@@ -251,8 +252,11 @@ impl Search {
             key_plans: Default::default(),
         });
         let mut page = Page::default();
+        let mut indexed_from = self.indexed_from(core, limit);
         // IMPORTANT: the store first. A hook that has left it is in the history or the archive by then.
-        let stored = self.stored(core, &filter, before, STORED_HOOKS[0]).await?;
+        let stored = self
+            .stored(core, &filter, before, indexed_from, STORED_HOOKS[0])
+            .await?;
         let flushed_ms = core.host.wall_ms();
         if !matches!(self.reach, Reach::Archive)
             && let Err(error) = flush(core).await
@@ -272,6 +276,11 @@ impl Search {
         loop {
             let mut found = self.candidates(core, &round, &mut page).await?;
             let has_archive = page.archive_error.is_none();
+            if !has_archive && indexed_from.take().is_some() {
+                let stored = self.stored(core, &round.filter, round.before, None, STORED_HOOKS[0]);
+                round.stored = stored.await?;
+                continue;
+            }
             decide(core, &round.filter, &mut found, time_limit, has_archive).await?;
             (page.next, page.damaged) = (found.next, page.damaged.max(found.damaged));
             page.other_writers.append(&mut found.other_writers);
@@ -288,7 +297,13 @@ impl Search {
             (round.before, round.count) = (page.next, (round.count * 4).min(ROUND_HOOKS));
             if page.next == round.stored.floor {
                 round.stored = self
-                    .stored(core, &round.filter, page.next, STORED_HOOKS[1])
+                    .stored(
+                        core,
+                        &round.filter,
+                        page.next,
+                        indexed_from,
+                        STORED_HOOKS[1],
+                    )
                     .await?;
             }
         }
@@ -303,6 +318,30 @@ impl Search {
         !self.purpose.changes_hooks()
             && limit <= LOOKUP_HOOKS_MAX
             && until.saturating_sub(since) > LISTED_MS
+    }
+
+    fn is_by_value(&self) -> bool {
+        self.key.is_some() || self.selection.field.is_some()
+    }
+
+    /// The id from which a page leaves it to the index of the archive to find stored hooks. A resend or an erasure
+    /// reads them all, so that it does not depend on objects that someone may have deleted.
+    fn indexed_from(&self, core: &Core, limit: usize) -> Option<HookId> {
+        let s = &self.selection;
+        let reads_archive =
+            self.purpose == Purpose::Lookup || matches!(self.reach, Reach::WithArchive(_));
+        let selects_deliveries = s.state.is_some() || s.outcome.is_some() || s.sink.is_some();
+        let is_thorough = self.purpose.changes_hooks() || limit > LOOKUP_HOOKS_MAX;
+        if !self.is_by_value() || !reads_archive || selects_deliveries || is_thorough {
+            return None;
+        }
+        let expired_ms = match core.config.borrow().archive.retention_days {
+            0 => 0,
+            days => core.host.wall_ms().saturating_sub(days * DAY_MS),
+        };
+        let volume = core.service::<Archive>()?.volume_usage();
+        let evicted_ms = volume.and_then(|usage| usage.evicted_until_ms);
+        Some(first_id(expired_ms.max(evicted_ms.unwrap_or(0)) + 1))
     }
 
     /// Fails unless the search can continue after this error of the history on disk.
@@ -321,6 +360,7 @@ impl Search {
         core: &Rc<Core>,
         filter: &Arc<ContentFilter>,
         before: Option<HookId>,
+        indexed_from: Option<HookId>,
         count: usize,
     ) -> Result<Arc<Stored>, HistoryError> {
         if matches!(self.reach, Reach::Archive) {
@@ -333,7 +373,17 @@ impl Search {
         let mut stored = Stored::default();
         // The holder of a whole key makes a pass over the store unnecessary.
         if !remembered.iter().any(|trace| trace.holds_key) {
-            stored = stored::list(core, Arc::clone(&self.selection), before, count).await?;
+            stored = stored::list(
+                core,
+                Arc::clone(&self.selection),
+                before,
+                indexed_from,
+                count,
+            )
+            .await?;
+        }
+        if self.is_by_value() && (1..=ROUND_HOOKS).contains(&stored.hooks.len()) {
+            drop_mismatches(core, filter, &mut stored).await?;
         }
         stored.add(remembered);
         Ok(Arc::new(stored))
@@ -600,6 +650,31 @@ async fn live<D: Disk>(
         found.entry(event.hook).or_default().recent.push(event);
     }
     found
+}
+
+/// Drops the stored hooks whose request has another key or field. Each would cost a frame of the history and one
+/// of the archive.
+async fn drop_mismatches(
+    core: &Rc<Core>,
+    filter: &ContentFilter,
+    stored: &mut Stored,
+) -> Result<(), HistoryError> {
+    let by_value = Arc::new(ContentFilter {
+        selection: Arc::new(Selection {
+            field: filter.selection.field.clone(),
+            ..Selection::default()
+        }),
+        condition: None,
+        key: filter.key.clone(),
+        config: Arc::clone(&filter.config),
+        key_plans: Default::default(),
+    });
+    let verdict = move |id, envelope: Vec<u8>| by_value.by_request(&mut Trace::new(id), &envelope);
+    let ids = stored.hooks.iter().map(|(id, _)| *id).collect();
+    let read = bodies::map(core, ids, bodies::Purpose::Search, None, verdict).await?;
+    let may_match = |id: &HookId| !matches!(read.results.get(id), Some(Ok(false)));
+    stored.hooks.retain(|(id, _)| may_match(id));
+    Ok(())
 }
 
 /// Reads the requests of the candidates that have no verdict. Drops those that it does not reach.

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_wal::state::{HookSlot, RowState};
+use ankusa_wal::state::{Holds, Hook, HookSlot, RowState};
 use ankusa_wal::{HookId, Host, SinkNo, State};
 
 use super::HistoryError;
@@ -16,6 +16,8 @@ use crate::commit::rows::table;
 use crate::cores::{Core, ask};
 use crate::ingest::quarantine::Entry;
 use crate::jobs::redrive::job::Selection;
+use crate::platform::disk::NodeDisk;
+use crate::shard::Shard;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The hooks that are examined between two yields.
@@ -59,11 +61,13 @@ fn newest_first(hook: &(HookId, Arc<Trace>)) -> Reverse<u128> {
     Reverse(u128::from_be_bytes(hook.0.0))
 }
 
-/// About `count` hooks below the id `before`.
+/// About `count` hooks below the id `before`. From the id `indexed_from` on, it leaves out those that this
+/// process has archived.
 pub(super) async fn list(
     core: &Rc<Core>,
     selection: Arc<Selection>,
     before: Option<HookId>,
+    indexed_from: Option<HookId>,
     count: usize,
 ) -> Result<Stored, HistoryError> {
     let count = (count / usize::from(core.facts.shards).max(1)).max(CORE_HOOKS_MIN);
@@ -74,7 +78,7 @@ pub(super) async fn list(
             for shard in shards {
                 let mut from = Some(0);
                 while let Some(at) = from {
-                    from = scan(&shard.store.state(), at, &selection, before, &mut found);
+                    from = scan(&shard, at, &selection, before, indexed_from, &mut found);
                     if found.hooks.len() > 2 * count {
                         found.keep_newest(count);
                     }
@@ -102,16 +106,25 @@ type Outlines = HashMap<(Option<SinkNo>, usize), Option<Arc<Trace>>, foldhash::f
 
 /// Examines one slice. Returns the slot at which to continue.
 fn scan(
-    state: &State,
+    shard: &Shard<NodeDisk>,
     mut at: u32,
     selection: &Selection,
     before: Option<HookId>,
+    indexed_from: Option<HookId>,
     found: &mut Stored,
 ) -> Option<u32> {
+    let state = &*shard.store.state();
+    let archived = shard.archived.borrow();
+    let is_indexed = |hook: &Hook| {
+        indexed_from.is_some_and(|first| first <= hook.id)
+            && !hook.holds.has(Holds::ARCHIVE)
+            && archived.contains(hook.seq)
+    };
     let mut outlines = Outlines::default();
     let mut examine = |slot: HookSlot| {
         if let Some(hook) = state.hook(slot)
             && hook.is_durable
+            && !is_indexed(&hook)
             && Some(hook.id) > found.floor
             && before.is_none_or(|before| hook.id < before)
             && selection.has_hook(hook.id, time(hook.id))

@@ -37,7 +37,7 @@ pub(super) fn listed(node: &Node, filters: &str) -> Vec<String> {
         .collect()
 }
 
-fn until_archived(node: &Node, id: &str) {
+pub(super) fn until_archived(node: &Node, id: &str) {
     node.until("the archive", || {
         node.get(&format!("/v1/archive/hooks/{id}")).0 == 200
     });

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use serde_json::json;
 
-use super::events::{SETTINGS, listed, start_again};
+use super::events::{SETTINGS, listed, start_again, until_archived};
 use super::*;
 
 /// `pay` has a composite key, and `held` quarantines everything.
@@ -510,4 +510,27 @@ fn a_quarantined_hook_is_named_if_its_field_cannot_be_read() {
             &["Erased 0 hooks", cause],
         );
     }
+}
+
+#[test]
+fn a_field_finds_waiting_hooks_whether_or_not_the_archive_has_them() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink);
+    expect(&node, "sink pause --source pay", 0, &[]);
+    let post = |node: &Node, n: u32| {
+        let id = node.post("pay", &json!({ "id": n, "type": "paid", "order": "o1" }));
+        until_archived(node, &id);
+        id
+    };
+    let old = post(&node, 1);
+    node.stop();
+    let archive = node.dir.path().join("archive");
+    fs::remove_dir_all(&archive).unwrap();
+    fs::remove_dir_all(node.dir.path().join("data/history")).unwrap();
+    start_again(&mut node);
+    let both = [post(&node, 2), old];
+    assert_eq!(listed(&node, "--field order=o1"), both);
+    fs::rename(&archive, node.dir.path().join("moved")).unwrap();
+    fs::write(&archive, "not a directory").unwrap();
+    assert_eq!(listed(&node, "--field order=o1"), both);
 }

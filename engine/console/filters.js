@@ -48,7 +48,7 @@ const PLACEHOLDERS = {
 const FIXED_SUGGESTIONS = { since: AGES, until: AGES, status: ["4xx", "5xx", "timeout", "connect", "tls"] };
 
 /** @param {string} name */
-const isTime = (name) => name === "since" || name === "until";
+const isTime = (name) => name.endsWith("since") || name.endsWith("until");
 
 /** A filter with its form. */
 export class Filters {
@@ -72,7 +72,7 @@ export class Filters {
     /** @type {Child[]} */
     const problems = [];
     for (const name of given) {
-      this.values[name] = isTime(name) ? parseTime(params[name], status.now, name === "until") : params[name];
+      this.values[name] = isTime(name) ? parseTime(params[name], status.now, name.endsWith("until")) : params[name];
     }
     const fields = names.map((name) => this.#field(name, params[name]));
     for (const name of /** @type {const} */ (["tenant", "source", "sink"])) {
@@ -86,7 +86,7 @@ export class Filters {
     const element = form(fields, "Filter", (values) => {
       // The address has absolute times in UTC, so that a link means the same in every time zone.
       for (const name of Object.keys(values).filter(isTime)) {
-        const ms = parseTime(values[name], status.now, name === "until");
+        const ms = parseTime(values[name], status.now, name.endsWith("until"));
         if (values[name].includes("-")) values[name] = new Date(ms).toISOString();
       }
       navigate(page, { ...values, ...kept });

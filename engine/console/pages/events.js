@@ -140,7 +140,7 @@ export async function events(context) {
   const { params, canAct, isAdmin: canErase, status } = context;
   const isLive = params.live === "true";
   const names = ["source", "event_type", "state", "status", "sink", "tenant", "since", "until"];
-  const rare = ["outcome", "group", "batch", "reason", "key"];
+  const rare = ["delivered_since", "delivered_until", "outcome", "group", "batch", "reason", "key"];
   const ofContent = ["field", "where"].filter((name) => canAct || params[name]);
   const filters = new Filters("events", context, [...names, ...rare, ...ofContent], { live: isLive }, [
     ...rare,

@@ -183,11 +183,12 @@ function jobActions(context, job) {
 
 /** @param {Replay} job */
 function scopeOf(job) {
-  const { ids, since, until, status, reason, event_type, state, where } = job.filter;
+  const { ids, status, reason, event_type, state, where } = job.filter;
   return [
     ids?.length ? plural(ids.length, "selected hook") : fullName(job) || "All sources",
-    small(!!since && ["since ", time(since)]),
-    small(!!until && ["until ", time(until)]),
+    ["since", "until", "delivered_since", "delivered_until"].map((key) =>
+      small(!!job.filter[key] && [`${key.replace("_", " ")} `, time(job.filter[key])]),
+    ),
     small([event_type, state, status && `status ${status}`, reason].filter(Boolean).join(", ")),
     small(code(where)),
   ];

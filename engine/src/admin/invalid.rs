@@ -15,6 +15,7 @@ pub(super) fn invalid(key: &str) -> Refused {
             "a name of 1 to 64 letters, digits, - and _; only for the kind dlq, together with source"
         }
         "since" | "until" => "milliseconds since 1970 or an RFC 3339 time",
+        "delivered_since" | "delivered_until" => "a time like `since`; only for the kind events",
         "died_since" | "died_until" => {
             "milliseconds since 1970 or an RFC 3339 time; only for the kind dlq"
         }

@@ -202,6 +202,10 @@ pub(super) fn parse_selection(
         (rename("died_since"), selection.died_since),
         (rename("died_until"), selection.died_until),
     )?;
+    check_period(
+        ("delivered_since", selection.delivered_since),
+        ("delivered_until", selection.delivered_until),
+    )?;
     Ok(selection)
 }
 

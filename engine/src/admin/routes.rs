@@ -177,6 +177,8 @@ const REPLAY: &[&str] = &[
     "until",
     "died_since",
     "died_until",
+    "delivered_since",
+    "delivered_until",
     "reason",
     "status",
     "to_source",
@@ -196,7 +198,7 @@ macro_rules! search_keys {
     ($($key:literal),+) => {
         &[
             "tenant", "source", "sink", "event_type", "group", "batch", "outcome", "state", "status", "reason",
-            "since", "until", "where", "field", "key", $($key),+
+            "since", "until", "delivered_since", "delivered_until", "where", "field", "key", $($key),+
         ]
     };
 }

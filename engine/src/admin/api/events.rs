@@ -70,6 +70,9 @@ responses! {
         /// The newer hook that `debounce` delivers in place of this one.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub superseded_by: Option<String>,
+        /// The time of the last successful attempt.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub delivered_at: Option<u64>,
         /// The attempts that the history has.
         pub attempts: u64,
         #[serde(flatten)]

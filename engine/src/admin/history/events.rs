@@ -181,6 +181,7 @@ fn event(
         let (attempts, last) = (own.clone().count() as u64, own.clone().next_back());
         EventDelivery {
             outcome: outcome.into(),
+            delivered_at: trace.delivered_at(Some(&sink)).max(),
             superseded_by: (trace.events.iter().rev())
                 .filter(|step| outcome == "superseded" && step.sink.as_ref() == Some(&sink))
                 .find_map(|step| step.by.clone()),

@@ -217,6 +217,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (A::ArchiveSearch, "until") => (json!({ "type": "integer" }), "The latest receive time, in milliseconds since 1970."),
         (_, "since") => (time, "Earliest time of receipt, inclusive, in milliseconds or RFC 3339. A time in seconds is refused; 0 is valid."),
         (_, "until") => (time, "Latest time of receipt, inclusive, in milliseconds or RFC 3339."),
+        (_, "delivered_since" | "delivered_until") => (time, "For events: an inclusive bound on the time of a successful delivery, to `sink` or to any sink."),
         (_, "died_since") => (time, "For `dlq`: the first `died_at`."),
         (_, "died_until") => (time, "For `dlq`: the last `died_at`."),
         (_, "status") => (json!({ "type": ["integer", "string"] }), "The last failure of a dead letter: a status (404), a class (5xx), a cause (timeout), or unknown."),

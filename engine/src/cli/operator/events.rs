@@ -11,7 +11,7 @@ use super::search::{collect, note_other_writers, warn_of_gaps};
 use super::{Context, Failure, Format};
 use crate::admin::api::{Erasure, Event, Events};
 use crate::cli::admin_client::{CallError, Response};
-use crate::cli::output::{date, is_narrow, last_result, path, short_date, table, text};
+use crate::cli::output::{date, last_result, path, table, text};
 use crate::cli::progress::Progress;
 use crate::cli::scope::{self, node_of};
 use crate::platform::escape;
@@ -57,24 +57,11 @@ pub(super) fn list(
         ..filter.into()
     };
     let found = collect(context, query, page.limit.into(), None)?;
-    let is_narrow = is_narrow();
     let rows = found.items.iter().enumerate().map(|(row, item)| {
         let node = node_of(&found.json, "items", row);
         let [id, received, source, event_type, state, result, _] = cells(item);
         let key = format.key(item.dedupe_key.as_deref());
-        match is_narrow {
-            true => [
-                id,
-                node,
-                short_date(item.received_at),
-                source,
-                "-".into(),
-                state,
-                "-".into(),
-                "-".into(),
-            ],
-            false => [id, node, received, source, event_type, state, result, key],
-        }
+        [id, node, received, source, event_type, state, result, key]
     });
     let table = table(
         [
@@ -243,7 +230,8 @@ pub(super) fn tail(context: &mut Context<'_>, filter: &Filter, json: bool) -> Re
         ));
     }
     let now_ms = || jiff::Timestamp::now().as_millisecond().unsigned_abs();
-    let can_match_later = filter.state.is_some() || filter.status.is_some();
+    let can_match_later =
+        filter.state.is_some() || filter.status.is_some() || filter.delivered_since.is_some();
     let lookback_ms = if can_match_later {
         STATE_LOOKBACK_MS
     } else {

@@ -55,6 +55,12 @@ pub struct DeadFilter {
 pub struct EventFilter {
     #[command(flatten)]
     hooks: HookFilter,
+    /// Only hooks that --sink, or any sink, confirmed at or after this time
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    delivered_since: Option<u64>,
+    /// Only hooks that --sink, or any sink, confirmed at or before this time
+    #[arg(long, value_name = "TIME", value_parser = end_time)]
+    delivered_until: Option<u64>,
     /// Only hooks with a delivery to this sink; for `resend`, the destination
     #[arg(long, value_parser = sink_name)]
     sink: Option<String>,
@@ -156,6 +162,8 @@ impl EventFilter {
             outcome: self.outcome,
             condition: self.condition,
             field: self.field,
+            delivered_since: self.delivered_since,
+            delivered_until: self.delivered_until,
             ..filter
         }
     }
@@ -236,7 +244,7 @@ fn end_time(text: &str) -> Result<u64, &'static str> {
 
 /// Replaces `today` and `yesterday` with their dates in UTC.
 fn as_date(text: &str) -> String {
-    let hours = match text {
+    let hours = match text.to_ascii_lowercase().as_str() {
         "today" => 0,
         "yesterday" => 24,
         _ => return text.into(),
@@ -256,7 +264,7 @@ pub(super) fn time(text: &str) -> Result<u64, &'static str> {
     };
     let from_api = text.parse().ok().filter(|_| text.len() == 13);
     from_api
-        .or_else(|| millis(text.parse().ok()?))
+        .or_else(|| millis(text.replace(" UTC", "Z").parse().ok()?))
         .or_else(|| millis(format!("{}T00:00Z", as_date(text)).parse().ok()?))
         .or_else(age)
         .ok_or(
@@ -294,13 +302,14 @@ mod tests {
             "2026-01-01",
             "2026-01-01T00:00Z",
             "2026-01-01 02:00:00+02:00",
+            "2026-01-01 00:00:00 UTC",
             "1767225600000",
         ] {
             assert_eq!(time(text), Ok(1_767_225_600_000), "{text}");
         }
         assert_eq!(end_time("2025-12-31"), Ok(1_767_225_599_999));
         assert_eq!(end_time("2026-01-01T00:00Z"), Ok(1_767_225_600_000));
-        assert!(time("2d") < time("yesterday") && end_time("yesterday") < time("today"));
+        assert!(time("2d") < time("yesterday") && end_time("Yesterday") < time("today"));
         assert_eq!(end_time("yesterday").map(|ms| (ms + 1) % 86_400_000), Ok(0));
         assert!(time("7d ago").is_ok() && time("7d") < time("1h30m"));
         for text in [

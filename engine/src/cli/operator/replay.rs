@@ -198,6 +198,9 @@ pub(super) fn start(
         // Hooks that arrive during the confirmation were not counted.
         request.filter.until = Some(jiff::Timestamp::now().as_millisecond().unsigned_abs());
     }
+    if kind == "events" && request.ids.is_none() {
+        super::search::note_older_deliveries(context, &request.filter);
+    }
     let names = &request.filter.names;
     if args.dry_run {
         let count = count(context, &request)?;
@@ -422,7 +425,7 @@ fn piped(job: &Value) -> Value {
 fn selection(job: &Replay) -> String {
     let count = |ids: &Value| ids.as_array().map_or(0, Vec::len);
     let parts = job.filter.iter().map(|(name, value)| match name.as_str() {
-        "since" | "until" | "died_since" | "died_until" => {
+        _ if name.ends_with("since") || name.ends_with("until") => {
             format!("{name} {}", date(value.as_u64()))
         }
         "ids" if count(value) == 1 => format!("id {}", text(value)),

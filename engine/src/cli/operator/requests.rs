@@ -12,6 +12,8 @@ pub(super) struct Filter {
     pub names: Names,
     pub since: Option<u64>,
     pub until: Option<u64>,
+    pub delivered_since: Option<u64>,
+    pub delivered_until: Option<u64>,
     /// An HTTP status as a number, or a class or cause as a string.
     pub status: Option<Value>,
     pub reason: Option<String>,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Context;
 use super::filters::counted;
-use super::requests::Query;
+use super::requests::{Filter, Query};
 use crate::admin::api::Events;
 use crate::cli::admin_client::{CallError, Response};
 use crate::cli::output::{date, text};
@@ -38,6 +38,29 @@ pub(super) fn is_complete(context: &Context<'_>, query: Query) -> Result<bool, C
     note_other_writers(&found.other_writers);
     warn_of_gaps(&found);
     Ok(found.complete)
+}
+
+/// Points out the hooks that waited from before a period of receipt, and were delivered in it.
+pub(super) fn note_older_deliveries(context: &Context<'_>, filter: &Filter) {
+    let Some(since) = filter.since.filter(|_| filter.delivered_since.is_none()) else {
+        return;
+    };
+    let older = Filter {
+        since: None,
+        until: Some(since.saturating_sub(1)),
+        delivered_since: Some(since),
+        delivered_until: filter.delivered_until.or(filter.until),
+        ..filter.clone()
+    };
+    // One page is enough, because those hooks are usually the last before the period.
+    if let Ok(found) = collect(context, older.into(), PAGE_MAX, Some(Duration::ZERO))
+        && !found.items.is_empty()
+    {
+        eprintln!(
+            "note: --since leaves out at least {} delivered in this period. To select by the time of delivery, use --delivered-since and --delivered-until",
+            counted(found.items.len() as u64, "older hook")
+        );
+    }
 }
 
 pub(super) fn note_other_writers(nodes: &[String]) {

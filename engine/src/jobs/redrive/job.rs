@@ -20,6 +20,8 @@ use crate::jobs::scan::dead_letters::received_ms;
 /// A selection with `field` is stored inside this member. Release 0.4.0 then cannot run the job; it would
 /// otherwise ignore the filter and resend every hook.
 const WITH_FIELD: &str = "with_field";
+/// The same for a period of delivery, and release 0.5.0.
+const WITH_DELIVERY: &str = "with_delivery";
 
 /// The input of one step of a job.
 pub(crate) struct Page {
@@ -88,7 +90,8 @@ pub(crate) fn selection_of(state: &State, part: &Part) -> Option<Selection> {
     match state.table(table::REPLAYS).get(&key(part.id)) {
         Some(row) => {
             let row: Value = serde_json::from_slice(row).ok()?;
-            Selection::parse(row.get(WITH_FIELD).unwrap_or(&row).as_object()?).ok()
+            let inner = row.get(WITH_FIELD).or(row.get(WITH_DELIVERY));
+            Selection::parse(inner.unwrap_or(&row).as_object()?).ok()
         }
         None => part.filter.wanted(state.names()).map(Selection::from),
     }
@@ -146,7 +149,9 @@ pub(crate) fn create(
         part.filter = Filter::Nothing;
         let mut row = Value::Object(selection.filters());
         row["kind"] = selection.kind.word().into();
-        if selection.field.is_some() {
+        if selection.delivered_period().is_some() {
+            row = serde_json::json!({ WITH_DELIVERY: row });
+        } else if selection.field.is_some() {
             row = serde_json::json!({ WITH_FIELD: row });
         }
         batch.put(table::REPLAYS, key(part.id), row.to_string());

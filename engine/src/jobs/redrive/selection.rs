@@ -111,6 +111,9 @@ pub(crate) struct Selection {
     /// The first and last time at which a delivery became a dead letter.
     pub died_since: Option<u64>,
     pub died_until: Option<u64>,
+    /// The first and last time of a successful delivery, to `sink` or to any sink.
+    pub delivered_since: Option<u64>,
+    pub delivered_until: Option<u64>,
     pub reason: Option<String>,
     /// The last failure of a dead letter.
     pub status: Option<StatusFilter>,
@@ -220,6 +223,7 @@ impl Selection {
         let can_redirect = kind == Kind::Dlq && members.contains_key("source");
         let target = |value: &Value| name(value).filter(|_| can_redirect);
         let is_search = kind == Kind::Events;
+        let delivered_ms = |value: &Value| time_ms(value).filter(|_| is_search);
         let text = |value: &Value| {
             let fits = |text: &&str| is_search && (1..=TEXT_BYTES_MAX).contains(&text.len());
             value.as_str().filter(fits).map(String::from)
@@ -236,6 +240,8 @@ impl Selection {
             until: member(members, "until", time_ms)?,
             died_since: member(members, "died_since", died_ms)?,
             died_until: member(members, "died_until", died_ms)?,
+            delivered_since: member(members, "delivered_since", delivered_ms)?,
+            delivered_until: member(members, "delivered_until", delivered_ms)?,
             reason: member(members, "reason", |v| {
                 name(v).filter(|word| is_search || kind.reasons().contains(&word.as_str()))
             })?,
@@ -280,6 +286,8 @@ impl Selection {
             ("until", json!(self.until)),
             ("died_since", json!(self.died_since)),
             ("died_until", json!(self.died_until)),
+            ("delivered_since", json!(self.delivered_since)),
+            ("delivered_until", json!(self.delivered_until)),
             ("reason", json!(self.reason)),
             ("status", json!(self.status.map(|s| s.to_string()))),
             ("to_source", json!(self.to_source)),
@@ -339,7 +347,10 @@ impl Selection {
     pub(crate) fn depends_on_history(&self) -> bool {
         let has_end =
             self.state.as_ref().is_some_and(|state| state != "unknown") && !self.has_stored_state();
-        has_end || self.status.is_some() || self.reason.is_some()
+        has_end
+            || self.status.is_some()
+            || self.reason.is_some()
+            || self.delivered_period().is_some()
     }
 
     /// The hooks that might match if their outcomes were known. `None` if no filter needs a recorded outcome.
@@ -348,6 +359,7 @@ impl Selection {
         let excludes_finished =
             ends().any(|end| matches!(end, "waiting" | "dead" | "quarantined" | "refused"));
         let needs_outcome = selects_sink
+            || self.delivered_period().is_some()
             || self.status.is_some()
             || ends().any(|end| !matches!(end, "accepted" | "unknown"));
         (needs_outcome && !excludes_finished).then(|| Selection {
@@ -355,6 +367,9 @@ impl Selection {
             outcome: None,
             status: None,
             sink: None,
+            delivered_since: None,
+            delivered_until: None,
+            until: self.until.into_iter().chain(self.delivered_until).min(),
             ..self.clone()
         })
     }
@@ -366,6 +381,11 @@ impl Selection {
             || (self.with_elements && element_id::set_covers(&self.ids, id)))
             && self.since.is_none_or(|since| since <= time_ms)
             && self.until.is_none_or(|until| time_ms <= until)
+    }
+
+    pub(crate) fn delivered_period(&self) -> Option<std::ops::RangeInclusive<u64>> {
+        self.delivered_since.or(self.delivered_until)?;
+        Some(self.delivered_since.unwrap_or(0)..=self.delivered_until.unwrap_or(u64::MAX))
     }
 
     pub(super) fn died_period(&self) -> std::ops::RangeInclusive<u64> {

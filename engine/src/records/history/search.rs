@@ -485,6 +485,10 @@ pub(super) fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
         && selection.has_reason(reason.map_or(&[], |reason| reason.as_bytes()))
         && (selection.has_stored_state() || selection.state.as_deref().is_none_or(has_state))
         && (selection.condition.is_none() || trace.refused.is_none())
+        && selection.delivered_period().is_none_or(|period| {
+            let mut times = trace.delivered_at(selection.sink.as_deref());
+            times.any(|ms| period.contains(&ms))
+        })
         && selection.status.is_none_or(|status| {
             attempts.any(|step| {
                 step.failure

@@ -156,6 +156,14 @@ impl Trace {
         }
     }
 
+    /// The times of the successful deliveries to `sink`, or to any sink.
+    pub(crate) fn delivered_at(&self, sink: Option<&str>) -> impl Iterator<Item = u64> {
+        let delivered = self.events.iter().filter(|step| step.result == "delivered");
+        delivered
+            .filter(move |step| sink.is_none() || step.sink.as_deref() == sink)
+            .map(|step| received_ms(&self.id.0).saturating_add_signed(step.after_ms))
+    }
+
     /// The last event of each sink.
     pub(super) fn last_steps(&self) -> BTreeMap<&str, &Step> {
         let mut last = BTreeMap::<&str, &Step>::new();

@@ -534,3 +534,26 @@ fn a_field_finds_waiting_hooks_whether_or_not_the_archive_has_them() {
     fs::write(&archive, "not a directory").unwrap();
     assert_eq!(listed(&node, "--field order=o1"), both);
 }
+
+#[test]
+fn a_period_of_delivery_includes_the_hooks_that_had_waited() {
+    let sink = Sink::start(200);
+    let node = start(&sink);
+    let early = pay(&node, "a", 0..1);
+    expect(&node, "sink pause --source pay", 0, &[]);
+    let waited = node.post("pay", &json!({ "id": 1, "type": "paid" }));
+    until_archived(&node, &waited);
+    let since = node.get("/v1/status").1["now"].take();
+    expect(&node, "sink resume --source pay", 0, &[]);
+    let new = pay(&node, "a", 2..3).remove(0);
+    let until = json_of(&node, "hook list")["items"][0]["deliveries"][0]["delivered_at"].take();
+    assert!(until.as_u64() >= since.as_u64());
+    let period = format!("--delivered-since {since}");
+    assert_eq!(listed(&node, &period), [new, waited]);
+    assert_eq!(listed(&node, &format!("--delivered-until {since}")), early);
+    let by_receipt = format!("hook resend --since {since} --dry-run");
+    expect(&node, &by_receipt, 0, &["send 1 hook", "1 older hook"]);
+    let job = json_of(&node, &format!("hook resend {period} --yes --wait"));
+    assert_eq!(job["moved"], 2);
+    node.until("the resent hooks", || sink.hits.load(SeqCst) == 5);
+}

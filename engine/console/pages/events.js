@@ -49,14 +49,18 @@ const COLUMNS = [
 /**
  * Erases hooks after confirmation.
  * @param {Context} context
- * @param {HookSummary[]} items
+ * @param {(HookSummary & { state: string })[]} items
  */
 export async function erase(context, items) {
   const consequence =
     "Deliveries to all sinks end, and the node never shows or resends the content again. " +
     "Its bytes remain in the archive, the backups and the intake log until they expire. This cannot be undone.";
   const object = plural(items.length, "hook");
-  if (!(await confirmAction("Erase", object, consequence, "bad"))) return false;
+  const labels = items.map(({ tenant, source, state }) => `${tenant ?? "-"}/${source ?? "-"}, ${words(state)}`);
+  const counts = [...new Set(labels)]
+    .sort()
+    .map((label) => h("li", {}, `${label}: ${plural(labels.filter((other) => other === label).length, "hook")}`));
+  if (!(await confirmAction("Erase", object, [h("ul", {}, counts), h("p", {}, consequence)], "bad"))) return false;
   /** @type {Set<string>} */
   const unanswered = new Set();
   const left = new Set(items.map(({ id }) => id));

@@ -1,6 +1,6 @@
 //! `hook list | tail | erase`: searches and follows the history.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -100,12 +100,12 @@ fn note_start(kept_since: u64) {
     );
 }
 
-/// The hooks that the node selects for an erasure.
+/// The hooks that the node selects for an erasure. Prints their counts.
 fn to_erase(context: &Context<'_>, filter: Filter, key: Option<String>) -> Result<Events, Failure> {
     let query = Query {
         key,
         purpose: Some("erase"),
-        ..filter.into()
+        ..filter.clone().into()
     };
     let found = collect(context, query, ERASE_MAX + 1, None)?.body;
     note_other_writers(&found.other_writers);
@@ -114,6 +114,19 @@ fn to_erase(context: &Context<'_>, filter: Filter, key: Option<String>) -> Resul
         return Err(Failure::Failed(
             "more than 100,000 hooks match; narrow the filter with --since and --until",
         ));
+    }
+    let mut counts = BTreeMap::<_, u64>::new();
+    for hook in &found.items {
+        let cells = (text(&hook.tenant), text(&hook.source), text(&hook.state));
+        *counts.entry(cells).or_default() += 1;
+    }
+    let row = |((tenant, source, state), count): (_, u64)| [tenant, source, state, text(count)];
+    if counts.is_empty() {
+        eprintln!("warning: no hook matches. Names and values are compared exactly");
+        context.warn_if_unknown(&filter.names);
+    } else {
+        let rows = counts.into_iter().map(row);
+        eprintln!("{}\n", table(["TENANT", "SOURCE", "STATE", "HOOKS"], rows));
     }
     Ok(found)
 }

@@ -18,7 +18,7 @@ const DAY_MS: u64 = 86_400_000;
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("sources.*.group_by", &EXPRESSION, "An [expression](expressions.md) for a hook's [group](../guides/groups.md), such as `body.shop.id`. Each sink serves the groups in turn.").live(),
     Key::map("sources.*.index", "Up to four named fields by which `--field` [finds hooks](../guides/events.md#searching).").live(),
-    Key::text("sources.*.index.*", &EXPRESSION, "An [expression](expressions.md) for the field, such as `body.customer.id`. Only a number or a string of up to 256 bytes is indexed.").live(),
+    Key::text("sources.*.index.*", &EXPRESSION, "An [expression](expressions.md) for the field, such as `body.customer.id`, or up to four paths separated by commas. Only a number or a string of up to 256 bytes is indexed.").live(),
     Key::map_or("sources.*.sinks.#.debounce", "quiet_ms", "Delivers only the [newest hook of a burst](../guides/groups.md#debounce). Requires `group_by` and the archive.").live(),
     Key::int("sources.*.sinks.#.debounce.quiet_ms", 1, DAY_MS, Unit::Millis, "A burst ends after this time without a hook of the group.").required().live(),
     Key::int("sources.*.sinks.#.debounce.max_ms", 1, 10 * DAY_MS, Unit::Millis, "A burst ends at the latest this long after its first hook.").or_computed("10 times quiet_ms").live(),
@@ -91,8 +91,11 @@ impl Failures {
 
 impl GroupBy {
     pub(super) fn read(source: &Reader<'_>, key: &str, has_type: bool) -> Option<GroupBy> {
-        let compiled = Expression::compile_key(&source.text_opt(key)?);
-        let expression = compiled
+        GroupBy::compile(source, key, &source.text_opt(key)?, has_type)
+    }
+
+    fn compile(source: &Reader<'_>, key: &str, text: &str, has_type: bool) -> Option<GroupBy> {
+        let expression = Expression::compile_key(text)
             .map_err(|error| source.fault(key, Fault::Rule(error.to_string())))
             .ok()?;
         let lacks_type = !has_type && expression.reads(Variable::Event);
@@ -123,8 +126,24 @@ pub(super) fn read_indexed_fields(source: &Reader<'_>, has_type: bool) -> Vec<(S
         index.names().len() > 4,
         "has more than 4 fields",
     );
-    let field = |name: &String| Some((name.clone(), GroupBy::read(&index, name, has_type)?));
-    index.names().iter().filter_map(field).collect()
+    let mut fields = Vec::new();
+    for name in index.names().iter() {
+        let Some(text) = index.text_opt(name) else {
+            continue;
+        };
+        let mut paths = Vec::from_iter(text.split(',').map(str::trim));
+        // A comma within an expression leaves a bracket or a string open.
+        let is_valid = |path: &&str| Expression::compile_key(path).is_ok();
+        if paths.len() == 1 || !paths.iter().all(is_valid) {
+            paths = vec![text.as_str()];
+        }
+        forbid(&index, name, paths.len() > 4, "has more than 4 paths");
+        for path in paths {
+            let rule = GroupBy::compile(&index, name, path, has_type);
+            fields.extend(rule.map(|rule| (name.clone(), rule)));
+        }
+    }
+    fields
 }
 
 impl SequenceRules {

@@ -98,13 +98,15 @@ impl Round {
                 .filter(|_| !self.selects_only_stored())
                 .map(|own| own.listing_archive(self.lists_archive)),
             exempt,
-            unarchived_since_ms: self.unarchived_since_ms(has_archive),
+            unarchived_since_ms: s.field.as_ref().and(self.unarchived_since_ms(has_archive)),
         }
     }
 
-    /// A search by field names the hooks from this time on whose request is missing. Older ones have expired.
+    /// A search of bodies names the hooks from this time on whose request is missing. Older ones have expired.
     fn unarchived_since_ms(&self, has_archive: bool) -> Option<u64> {
-        self.filter.selection.field.as_ref()?;
+        if self.filter.selection.field.is_none() && self.filter.condition.is_none() {
+            return None;
+        }
         Some(match self.filter.config.archive.retention_days {
             days @ 1.. if has_archive => {
                 self.deadline.system.wall_ms().saturating_sub(days * DAY_MS)
@@ -162,7 +164,7 @@ impl Round {
     }
 
     /// Combines the history of a hook, its outline in the store and its archived line. `None` if it does not match.
-    fn examine(
+    pub(super) fn examine(
         &self,
         mut trace: Trace,
         outline: Option<&Trace>,
@@ -194,7 +196,7 @@ impl Round {
                 Ok(line) => filter.by_request(&mut trace, &line.to_envelope()),
                 Err(_) => Err(Undecided::NoRequest),
             }),
-            (None, None) if is_stored || filter.condition.is_some() => None,
+            (None, None) if is_stored => None,
             (None, None)
                 if self
                     .unarchived_since_ms(has_archive)

@@ -13,6 +13,7 @@ use super::*;
 use crate::records::archive::layout::{DAY_MS, HOUR_MS};
 use crate::records::archive::tests::put;
 use crate::records::index::Extractor;
+use crate::routing::Condition;
 
 /// Each request to a store starts with one of the calls that this counts.
 struct Counting(LocalStore, AtomicUsize);
@@ -41,22 +42,40 @@ impl BackupStore for Counting {
     }
 }
 
-/// The number of hooks with the key `ms`, and the requests that the search made.
-fn find(store: &Counting, index: &Arc<Index>, ms: u64, lists_archive: bool) -> (usize, usize) {
-    let round = Round {
+fn round(config: Arc<Config>, key: Option<String>, condition: Option<&str>) -> Round {
+    Round {
         filter: Arc::new(ContentFilter {
             selection: Arc::default(),
-            condition: None,
-            key: Some(ms.to_string()),
-            config: index.config(),
+            condition: condition.map(|text| Arc::new(Condition::compile(text).unwrap())),
+            key,
+            config,
             key_plans: Mutex::default(),
         }),
         stored: Arc::default(),
         purpose: search::Purpose::List,
-        lists_archive,
+        lists_archive: false,
         before: None,
         count: 20,
         deadline: System::REAL.deadline(Duration::from_secs(3600)),
+    }
+}
+
+#[test]
+fn a_missing_body_is_a_gap_only_until_it_has_expired() {
+    let file = "archive: { retention_days: 7, store: { type: local, root: /unused } }";
+    let round = round(crate::config::for_test(file).into(), None, Some("body.a"));
+    for (days, is_candidate) in [(6, true), (8, false)] {
+        let id = times::first_id(System::REAL.wall_ms() - days * DAY_MS);
+        let found = round.examine(trace::Trace::new(id), None, None, true);
+        assert_eq!(found.is_some(), is_candidate);
+    }
+}
+
+/// The number of hooks with the key `ms`, and the requests that the search made.
+fn find(store: &Counting, index: &Arc<Index>, ms: u64, lists_archive: bool) -> (usize, usize) {
+    let round = Round {
+        lists_archive,
+        ..round(index.config(), Some(ms.to_string()), None)
     };
     let mut reader = Reader::archived(store);
     reader.use_indexes(vec![Arc::clone(index)]);

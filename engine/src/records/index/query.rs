@@ -136,6 +136,14 @@ impl<'a> Query<'a> {
                 .or_insert_with(has_dedupe)
     }
 
+    /// Whether a removed source was indexed with a field as the sources in the file define it, as after a rename.
+    fn has_field(&self, indexed: &IndexedSource, field: Setting<'_>) -> bool {
+        let sources = self.config.sources.iter();
+        let settings = sources.filter_map(|source| self.config.routing(&source.name));
+        let mut versions = settings.flat_map(|now| field.versions(now)).peekable();
+        versions.peek().is_some() && versions.all(|version| indexed.versions.contains(&version))
+    }
+
     /// Whether requests were indexed without the current value of a setting.
     pub(super) fn is_outdated(&self, indexed: &IndexedSource, setting: Setting<'_>) -> bool {
         let [tenant, source] = &indexed.names;
@@ -148,7 +156,7 @@ impl<'a> Query<'a> {
             None => {
                 let lacks_terms = match setting {
                     Setting::Type | Setting::Group => indexed.versions.is_empty(),
-                    Setting::Field(_) => indexed.was_removed,
+                    Setting::Field(_) => indexed.was_removed || !self.has_field(indexed, setting),
                     Setting::Split | Setting::Dedupe => false,
                 };
                 lacks_terms && !self.config.has_source(tenant, source)

@@ -41,6 +41,11 @@ fn pay(node: &Node, customer: &str, numbers: std::ops::Range<u32>) -> Vec<String
     ids
 }
 
+#[track_caller]
+fn erase(node: &Node, filters: &str, code: i32, parts: &[&str]) -> String {
+    expect(node, &format!("hook erase {filters} --yes"), code, parts)
+}
+
 /// The files below `dir` whose names start with `prefix`.
 fn files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -131,12 +136,7 @@ fn archived_hooks_are_found_resent_and_erased_without_their_history() {
     node.until("the resent hooks", || sink.hits.load(SeqCst) == 52);
     // The history now has their attempts, but not their group.
     assert_eq!(listed(&node, "--group b"), other);
-    expect(
-        &node,
-        &format!("hook erase {of_a} --yes"),
-        0,
-        &["Erased 25 hooks"],
-    );
+    erase(&node, of_a, 0, &["Erased 25 hooks"]);
     expect(
         &node,
         "replay start --archive --since 1h --dry-run",
@@ -158,7 +158,7 @@ fn an_erasure_covers_what_was_archived_under_another_node_name() {
         1,
         &["other nodes (first)"],
     );
-    expect(&node, "hook erase --group a --yes", 0, &["Erased 3 hooks"]);
+    erase(&node, "--group a", 0, &["Erased 3 hooks"]);
 }
 
 #[test]
@@ -188,12 +188,7 @@ fn a_command_that_rests_on_an_incomplete_search_fails() {
         );
     }
     assert_eq!(node.get("/v1/replays").1["items"][0]["incomplete"], true);
-    expect(
-        &node,
-        "hook erase --group a --yes",
-        1,
-        &["Erased 1 hook", "may remain"],
-    );
+    erase(&node, "--group a", 1, &["Erased 1 hook", "may remain"]);
 }
 
 #[test]
@@ -215,18 +210,8 @@ fn quarantined_hooks_are_searched_and_erased_but_not_resent() {
         1,
         &["2 skipped"],
     );
-    expect(
-        &node,
-        &format!("hook erase {of_a} --yes"),
-        0,
-        &["Erased 2 hooks"],
-    );
-    expect(
-        &node,
-        "hook erase --source held --key 3 --yes",
-        0,
-        &["Erased 1 hook"],
-    );
+    erase(&node, of_a, 0, &["Erased 2 hooks"]);
+    erase(&node, "--source held --key 3", 0, &["Erased 1 hook"]);
     assert_eq!(node.get("/v1/quarantine").1["total"], 1);
     let left = listed(&node, "--state quarantined --where body.id==4").remove(0);
     expect(
@@ -235,12 +220,7 @@ fn quarantined_hooks_are_searched_and_erased_but_not_resent() {
         0,
         &[],
     );
-    expect(
-        &node,
-        &format!("hook erase {of_a} --yes"),
-        0,
-        &["Erased 0 hooks"],
-    );
+    erase(&node, of_a, 0, &["Erased 0 hooks"]);
 }
 
 /// A real node needs millions of hooks to reach its time limits, so a proxy reports them.
@@ -281,36 +261,18 @@ fn an_archived_hook_of_a_removed_source_is_named_if_its_group_is_unknown() {
     let file = fs::read_to_string(node.file()).unwrap();
     fs::write(node.file(), file.replace("  pay:", "  renamed:")).unwrap();
     replace_host(&mut node, "first");
-    let (erase, tables) = (
-        "hook erase --field order=o0 --yes",
-        node.dir.path().join("archive/.index-v1"),
-    );
-    expect(&node, erase, 1, &[&ids[0], "not configured"]);
+    let tables = node.dir.path().join("archive/.index-v1");
+    erase(&node, "--field order=o0", 1, &[&ids[0], "not configured"]);
     fs::rename(&tables, node.dir.path().join("old-tables")).unwrap();
-    expect(&node, erase, 1, &[&ids[0], "not configured"]);
+    erase(&node, "--field order=o0", 1, &[&ids[0], "not configured"]);
     node.until("a new table", || {
         files(&tables, "")
             .iter()
             .any(|path| path.extension().is_some_and(|own| own == "table"))
     });
-    expect(
-        &node,
-        "hook erase --group a --yes",
-        1,
-        &[&ids[0], "not configured"],
-    );
-    expect(
-        &node,
-        "hook erase --field order=o0 --yes",
-        1,
-        &[&ids[0], "not configured"],
-    );
-    expect(
-        &node,
-        "hook erase --where body.customer=='a' --yes",
-        0,
-        &["Erased 1 hook"],
-    );
+    erase(&node, "--group a", 1, &[&ids[0], "not configured"]);
+    erase(&node, "--field order=o0", 1, &[&ids[0], "not configured"]);
+    erase(&node, "--where body.customer=='a'", 0, &["Erased 1 hook"]);
 }
 
 #[test]
@@ -338,12 +300,7 @@ fn a_whole_batch_is_not_erased_for_its_first_event() {
             &["Erased 0 hooks", "stored whole"],
         );
     }
-    expect(
-        &node,
-        "hook erase --source held --key e3 --yes",
-        0,
-        &["Erased 0 hooks"],
-    );
+    erase(&node, "--source held --key e3", 0, &["Erased 0 hooks"]);
 }
 
 #[test]
@@ -366,9 +323,9 @@ fn a_field_finds_the_hooks_from_before_and_after_it_was_indexed() {
         );
     }
     pay(&node, "a", 0..3);
-    expect(
+    erase(
         &node,
-        "hook erase --field customer=a --yes",
+        "--field customer=a",
         1,
         &["no selected source has the field customer"],
     );
@@ -401,12 +358,7 @@ fn a_field_finds_the_hooks_from_before_and_after_it_was_indexed() {
     }
     expect(&node, "hook resend --field order=7 --yes --wait", 0, &[]);
     node.until("the resent hook", || sink.hits.load(SeqCst) == 11);
-    expect(
-        &node,
-        "hook erase --field customer=a --yes",
-        0,
-        &["Erased 5 hooks"],
-    );
+    erase(&node, "--field customer=a", 0, &["Erased 5 hooks"]);
 
     // Damage shows which objects a search reads.
     older
@@ -419,11 +371,11 @@ fn a_field_finds_the_hooks_from_before_and_after_it_was_indexed() {
 }
 
 #[test]
-fn a_search_by_field_finds_only_the_hooks_of_its_tenant() {
+fn a_field_selects_by_tenant_and_by_each_path_and_an_erasure_shows_its_counts() {
     let sink = Sink::start(200);
     let source = |name: &str| {
         format!(
-            "  {name}: {{ tenant: {name}, verify: none, index: {{ customer: body.customer }}, sinks: [] }}\n"
+            "  {name}: {{ tenant: {name}, verify: none, index: {{ customer: 'body.customer, body.id' }}, sinks: [] }}\n"
         )
     };
     let node = Node::start_as(
@@ -436,6 +388,12 @@ fn a_search_by_field_finds_only_the_hooks_of_its_tenant() {
     assert_eq!(listed(&node, "--tenant one --field customer=a"), ids[..1]);
     pay(&node, "", 0..0);
     assert_eq!(listed(&node, "--tenant two --field customer=a"), ids[1..]);
+    node.post("two", &json!({ "id": "a" }));
+    erase(&node, "--field customer==a", 0, &["no hook matches"]);
+    erase(&node, "--source tow", 0, &["--source tow matches no"]);
+    let text = erase(&node, "--field customer=a", 0, &["Erased 3 hooks"]);
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert!(text.contains("one one skipped 1 two two skipped 2"));
 }
 
 #[test]
@@ -445,12 +403,7 @@ fn an_erasure_by_field_is_incomplete_while_the_archive_is_missing() {
     let ids = pay(&node, "a", 0..1);
     let [archive, moved] = ["archive", "moved"].map(|name| node.dir.path().join(name));
     fs::rename(archive, moved).unwrap();
-    expect(
-        &node,
-        "hook erase --field order=o0 --yes",
-        1,
-        &[&ids[0], "not kept"],
-    );
+    erase(&node, "--field order=o0", 1, &[&ids[0], "not kept"]);
 }
 
 #[test]
@@ -503,12 +456,7 @@ fn a_quarantined_hook_is_named_if_its_field_cannot_be_read() {
         ),
         ("--tenant one --source old --key evt_1", "not configured"),
     ] {
-        expect(
-            &node,
-            &format!("hook erase {filter} --yes"),
-            1,
-            &["Erased 0 hooks", cause],
-        );
+        erase(&node, filter, 1, &["Erased 0 hooks", cause]);
     }
 }
 
@@ -556,4 +504,15 @@ fn a_period_of_delivery_includes_the_hooks_that_had_waited() {
     let job = json_of(&node, &format!("hook resend {period} --yes --wait"));
     assert_eq!(job["moved"], 2);
     node.until("the resent hooks", || sink.hits.load(SeqCst) == 5);
+}
+
+#[test]
+fn an_erasure_is_incomplete_if_a_source_was_renamed_when_it_got_the_field() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink);
+    let ids = pay(&node, "a", 0..1);
+    edit(&node, "  pay:", "  renamed:");
+    edit(&node, "index: {", "index: { customer: body.customer,");
+    replace_host(&mut node, "first");
+    erase(&node, "--field customer=a", 1, &[&ids[0], "not configured"]);
 }

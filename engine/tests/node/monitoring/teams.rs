@@ -55,6 +55,34 @@ fn managed_sources_have_their_own_egress_list() {
     until_history(&node.post("acme/pay", &json!({})), "\"delivered\"");
 }
 
+#[test]
+fn a_tenant_erases_only_its_own_batches_and_selections() {
+    let source = |name| {
+        format!(
+            "  {name}: {{ tenant: {name}, verify: none, split: {{ json: $ }}, sinks: [{{ type: log }}] }}\n"
+        )
+    };
+    let sources = source("acme") + &source("other");
+    let node = Node::start_as(Sink::start(200).address, &[], "", &sources);
+    let batches = ["acme", "other"].map(|source| {
+        expect(&node, &format!("sink pause --source {source}"), 0, &[]);
+        node.post(source, &json!(vec![json!({ "n": 1 }); 101]));
+        let first = node.post(source, &json!([{}, {}, {}]));
+        node.ask(&["hook", "show", &first])["batch_id"].take()
+    });
+    add_credentials(&node);
+    let erase = |body| ask(&node, "acme-admin", "POST /v1/erasures", &body);
+    assert_eq!(erase(json!({ "ids": batches })).1["removed"], 3);
+    assert_eq!(erase(json!({ "tenant": "other" })).0, 403);
+    assert_eq!(erase(json!({ "cursor": batches[0] })).0, 400);
+    assert_eq!(erase(json!({ "ids": batches, "state": "dead" })).0, 400);
+    let step = erase(json!({ "where": "body.n" })).1;
+    let last = erase(json!({ "where": "body.n", "cursor": step["search"]["next"] })).1;
+    assert!(step["removed"] == 100 && last["removed"] == 1, "{last}");
+    assert!(last["search"]["next"].is_null() && last["incomplete"] == false);
+    assert_eq!(get(&node, "root", "/v1/status").1["queue"]["waiting"], 104);
+}
+
 /// Runs a command with the token of a credential, and checks its exit code and output.
 #[track_caller]
 fn expect_as(dir: &std::path::Path, name: &str, line: &str, code: i32, part: &str) {

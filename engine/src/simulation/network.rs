@@ -67,6 +67,17 @@ impl Process {
 
     /// Sends a request as the command line does. Returns the body of a successful response.
     pub(super) async fn command(&self, method: &str, path: &str, body: Value) -> Option<Value> {
+        self.command_as(None, method, path, body).await
+    }
+
+    pub(super) async fn command_as(
+        &self,
+        tenant: Option<&str>,
+        method: &str,
+        path: &str,
+        body: Value,
+    ) -> Option<Value> {
+        let token = super::setup::token(tenant);
         let body = if body.is_null() {
             String::new()
         } else {
@@ -75,6 +86,7 @@ impl Process {
         let request = http::Request::builder()
             .method(method)
             .uri(path)
+            .header("authorization", format!("Bearer {token}"))
             .header("content-type", "application/json")
             .header("x-ankusa-scope", "fleet")
             .body(body.into());

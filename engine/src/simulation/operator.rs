@@ -163,13 +163,17 @@ impl World {
             .command("POST", "/v1/erasures", json!({ "ids": ids }))
             .await
             .unwrap_or_default();
+        self.record_erasure(&response, chosen.into_iter().map(|(id, _)| id));
+    }
+
+    pub(super) fn record_erasure(&self, response: &Value, ids: impl Iterator<Item = HookId>) {
         if response["scope"]["unanswered"] == json!([]) {
             let erasure = Erasure {
                 at_ms: self.now_ms(),
                 answered: response["scope"]["answered"].clone(),
             };
             self.note("erased", &erasure.answered);
-            for (id, _) in chosen {
+            for id in ids {
                 self.ledger
                     .borrow_mut()
                     .erased

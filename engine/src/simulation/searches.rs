@@ -1,4 +1,4 @@
-//! Compares each search that reports no gap with the ledger.
+//! Compares show, find, list, resend and erase with the ledger, unless they report a gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,10 +10,12 @@ use serde_json::{Value, json};
 use super::World;
 use super::ledger::Shape;
 use super::provider::events_in;
+use super::stored::Stage;
 
 /// A number is the index of a source.
 #[derive(Clone, Copy, Debug)]
 enum Filter {
+    All,
     Source(usize),
     Type,
     Where(usize),
@@ -23,6 +25,37 @@ enum Filter {
     Key(usize, usize),
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Operation {
+    Show,
+    Find,
+    List,
+    Resend,
+    Erase,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Check {
+    operation: Operation,
+    filter: Filter,
+    /// The caller is the admin of this tenant, or else of the whole node.
+    tenant: Option<&'static str>,
+}
+
+impl Check {
+    /// The name under which a correct result is counted.
+    fn hit(self) -> &'static str {
+        let (admin, tenant) = match self.operation {
+            Operation::Show => ("show hit", "tenant show hit"),
+            Operation::Find => ("find hit", "tenant find hit"),
+            Operation::List => ("list hit", "tenant list hit"),
+            Operation::Resend => ("resend hit", "tenant resend hit"),
+            Operation::Erase => ("erase hit", "tenant erase hit"),
+        };
+        self.tenant.map_or(admin, |_| tenant)
+    }
+}
+
 /// The result of a search to its end.
 #[derive(Default)]
 struct Found {
@@ -30,6 +63,21 @@ struct Found {
     undecided: BTreeSet<HookId>,
     /// The nodes that have answered for every page.
     nodes: Vec<Value>,
+    /// The hooks that a dry run of the resend has counted.
+    counted: Option<u64>,
+}
+
+impl Found {
+    /// `None` if a node has not answered.
+    fn add_scope(&mut self, response: &Value) -> Option<()> {
+        let answered = response["scope"]["answered"].as_array()?;
+        self.nodes.retain(|node| answered.contains(node));
+        (response["scope"]["unanswered"] == json!([])).then_some(())
+    }
+}
+
+fn as_body(query: &str) -> Value {
+    form_urlencoded::parse(query.as_bytes()).collect()
 }
 
 fn id_of(row: &Value) -> HookId {
@@ -67,6 +115,7 @@ impl World {
         };
         let settings = |at: usize| self.setup.sources[at].settings(&self.setup, Default::default());
         match filter {
+            Filter::All => "since=0".into(),
             Filter::Source(at) => of(at),
             Filter::Field(at) => format!("{}&field=order%3D1", of(at)),
             Filter::Key(at, event) => format!("{}&key={event}", of(at)),
@@ -86,6 +135,7 @@ impl World {
         let ledger = self.ledger.borrow();
         let (event, request) = (&ledger.events[number], ledger.request_of(number));
         match filter {
+            Filter::All => true,
             Filter::Source(at) => request.source == at,
             _ if request.shape == Shape::NotJson => false,
             Filter::Type => event.kind == Some("sent"),
@@ -132,30 +182,96 @@ impl World {
         }
     }
 
-    /// `None` if a page has failed or reported a gap.
-    async fn search_to_end(&self, query: &str) -> Option<Found> {
-        let (process, limit) = (self.pick(&self.serving())?, self.pick(&[3, 100])?);
-        let (mut found, mut cursor) = (Found::default(), String::new());
-        found
-            .nodes
-            .extend(self.hosts.iter().map(|host| json!(host.id)));
+    /// Runs an operation to its end. `None` if it has failed or reported a gap. `kept` are the hooks that exist.
+    async fn run_check(&self, check: Check, kept: BTreeSet<HookId>) -> Option<Found> {
+        let process = self.pick(&self.serving())?;
+        let get = async |path: String| {
+            process
+                .command_as(check.tenant, "GET", &path, Value::Null)
+                .await
+        };
+        let post = async |path: &str, query: &str, more: Value| {
+            let mut body = as_body(query);
+            body.as_object_mut()?.extend(more.as_object()?.clone());
+            process.command_as(check.tenant, "POST", path, body).await
+        };
+        let query = self.search_query(check.filter);
+        let limit = self.pick(&[3, 100])?;
+        let mut found = Found {
+            nodes: self.hosts.iter().map(|host| json!(host.id)).collect(),
+            ..Found::default()
+        };
+        match check.operation {
+            Operation::Show => {
+                for id in kept.into_iter().rev() {
+                    let hook = get(format!("/v1/hooks/{id}/history")).await?;
+                    found.add_scope(&hook)?;
+                    hook["archive_error"].as_null()?;
+                    if hook["found_in"] != json!([]) && hook["state"] != "erased" {
+                        found.listed.push(id);
+                    }
+                }
+            }
+            Operation::Find => {
+                let page = get(format!("/v1/search?{query}")).await?;
+                found
+                    .add_scope(&page)
+                    .filter(|()| page["complete"] == true)?;
+                let ids = BTreeSet::from_iter(page["items"].as_array()?.iter().map(id_of));
+                // It ends at the first place that has the key.
+                if !ids.is_empty() {
+                    found.undecided = kept;
+                }
+                found.listed.extend(ids.into_iter().rev());
+            }
+            Operation::List => {
+                let page =
+                    async |query: String| get(format!("/v1/events?{query}&limit={limit}")).await;
+                self.follow(&query, page, &mut found).await?;
+            }
+            Operation::Resend => {
+                let page =
+                    async |query: String| get(format!("/v1/events?{query}&purpose=resend")).await;
+                self.follow(&query, page, &mut found).await?;
+                let job = json!({ "kind": "events", "dry_run": true });
+                let count = post("/v1/replays", &query, job).await?;
+                found.add_scope(&count)?;
+                // A job leaves out the hooks that are ahead of its node's clock.
+                if count["complete"] == true && !self.setup.choices.has("skew") {
+                    found.counted = Some(count["matched"].as_u64()? + count["skipped"].as_u64()?);
+                }
+            }
+            Operation::Erase => {
+                let step = async |query: String| {
+                    let mut done = post("/v1/erasures", &query, json!({})).await?;
+                    self.record_erasure(
+                        &done,
+                        done["search"]["items"].as_array()?.iter().map(id_of),
+                    );
+                    Some(done["search"].take())
+                };
+                self.follow(&query, step, &mut found).await?;
+            }
+        }
+        Some(found)
+    }
+
+    /// Reads all pages of a search.
+    async fn follow(
+        &self,
+        query: &str,
+        page: impl AsyncFn(String) -> Option<Value>,
+        found: &mut Found,
+    ) -> Option<()> {
+        let mut cursor = String::new();
         loop {
-            let page = process
-                .command(
-                    "GET",
-                    &format!("/v1/events?{query}&limit={limit}{cursor}"),
-                    Value::Null,
-                )
-                .await?;
+            let page = page(format!("{query}{cursor}")).await?;
             if page["damaged"] != 0 {
                 self.violate(format!("a search for {query} reports damage"));
             }
             let undecided = page["undecided"].as_array()?;
             let gaps = [
-                (
-                    page["scope"]["unanswered"] != json!([]),
-                    "search gap: unanswered",
-                ),
+                (found.add_scope(&page).is_none(), "search gap: unanswered"),
                 (page["departed"] != json!([]), "search gap: departed"),
                 (
                     page["other_writers"] != json!([]),
@@ -175,24 +291,21 @@ impl World {
                 .listed
                 .extend(page["items"].as_array()?.iter().map(id_of));
             found.undecided.extend(undecided.iter().map(id_of));
-            found
-                .nodes
-                .retain(|node| page["scope"]["answered"].as_array().unwrap().contains(node));
             match page["next"].as_str() {
                 Some(next) => cursor = format!("&cursor={next}"),
-                None => return Some(found),
+                None => return Some(()),
             }
         }
     }
 
-    /// Runs one search. It must list or name every matching hook that is archived, or is stored on a node that
-    /// answers, and list no other.
-    pub(super) async fn check_search(&self) {
-        if !self.setup.has_history || !self.setup.choices.has("searches") || self.has_failed() {
-            return;
-        }
+    fn draw_check(&self) -> Option<Check> {
         let at = self.below(self.setup.sources.len() as u64) as usize;
-        let mut filters = vec![Filter::Source(at), Filter::Type, Filter::Where(at)];
+        let mut filters = vec![
+            Filter::All,
+            Filter::Source(at),
+            Filter::Type,
+            Filter::Where(at),
+        ];
         filters.extend(
             self.setup.sources[at]
                 .has_groups
@@ -206,18 +319,62 @@ impl World {
                 Vec::from_iter(events.filter(|event| self.is_selected(Filter::Source(at), *event)));
             filters.extend(self.pick(&events).map(|event| Filter::Key(at, event)));
         }
+        use Operation::{Erase, Find, List, Resend, Show};
+        let operation = self.pick(&[Show, Find, List, Resend, Erase])?;
+        filters.retain(|filter| match (operation, filter) {
+            (List, _) | (Show, Filter::All) | (Find, Filter::Key(..)) => true,
+            (Show | Find, _) | (Resend, Filter::Key(..)) => false,
+            (Resend, _) => true,
+            // These would leave the other invariants little to check.
+            (Erase, Filter::All | Filter::Source(_) | Filter::Type) => false,
+            (Erase, _) => self.setup.choices.has("erase"),
+        });
+        Some(Check {
+            operation,
+            filter: self.pick(&filters)?,
+            tenant: self.pick(&[None, Some(source.tenant)])?,
+        })
+    }
+
+    pub(super) async fn check_search(&self) {
+        if !self.setup.has_history || !self.setup.choices.has("searches") || self.has_failed() {
+            return;
+        }
         if self.setup.choices.has("damaged_index") && self.below(2) == 0 {
             self.damage_tables();
         }
-        let filter = self.pick(&filters).unwrap();
-        let (mut kept, mut stored, query) = (
-            self.archived_events(),
-            self.stored_events().await,
-            self.search_query(filter),
-        );
+        for check in (0..3).filter_map(|_| self.draw_check()) {
+            self.compare_search(check).await;
+        }
+    }
+
+    /// An operation must select or name every matching hook of its caller that is archived, or is stored on a node
+    /// that answers, and select no other.
+    async fn compare_search(&self, check: Check) {
+        let query = format!("{check:?}");
+        let mut kept = self.archived_events();
+        let mut stored = self.stored_events().await;
         // A hook whose commit is under way has not been acknowledged.
         stored.retain(|(_, row)| row.is_durable());
-        let Some(found) = self.search_to_end(&query).await else {
+        if check.operation == Operation::Resend {
+            stored.retain(|(_, row)| row.stage != Stage::Quarantined);
+        }
+        let is_match = |event: &usize| {
+            let owner = self.source_of(*event).tenant;
+            self.is_selected(check.filter, *event) && check.tenant.is_none_or(|name| name == owner)
+        };
+        let erased = self.ledger.borrow().erased.clone();
+        let unwanted = Vec::from_iter(self.ledger.borrow().events.iter().map(|e| e.is_unwanted));
+        if check.operation == Operation::Erase {
+            for event in (0..unwanted.len()).filter(is_match) {
+                self.ledger.borrow_mut().events[event].is_unwanted = true;
+            }
+        }
+        let ids = kept
+            .keys()
+            .copied()
+            .chain(stored.iter().map(|(_, row)| row.id));
+        let Some(found) = self.run_check(check, ids.collect()).await else {
             return self.count("search incomplete");
         };
         self.note(
@@ -241,17 +398,18 @@ impl World {
                 "a search for {query} repeats a hook, or is out of order"
             ));
         }
+        let listed = found
+            .listed
+            .iter()
+            .filter(|id| kept.contains_key(id))
+            .count();
+        if found.counted.is_some_and(|count| count < listed as u64) {
+            self.violate(format!("{query} counts fewer than {listed} hooks"));
+        }
         for (id, events) in kept {
-            let (is_unwanted, is_erased) = {
-                let ledger = self.ledger.borrow();
-                (
-                    events.iter().any(|event| ledger.events[*event].is_unwanted),
-                    ledger.erased.contains_key(&id),
-                )
-            };
-            let matching = events
-                .iter()
-                .find(|event| self.is_selected(filter, **event));
+            let is_unwanted = events.iter().any(|event| unwanted[*event]);
+            let is_erased = erased.contains_key(&id);
+            let matching = events.iter().find(|event| is_match(event));
             match (matching, found.listed.contains(&id)) {
                 (Some(event), false) if !is_unwanted && !found.undecided.contains(&id) => {
                     self.violate_for(
@@ -262,11 +420,7 @@ impl World {
                 (_, true) if matching.is_none() || is_erased => self.violate(format!(
                     "a search for {query} lists {id}, which is erased or does not match"
                 )),
-                (_, true) => self.count(match filter {
-                    Filter::Field(_) => "search hit by field",
-                    Filter::Key(..) => "search hit by key",
-                    _ => "search hit",
-                }),
+                (_, true) => self.count(check.hit()),
                 _ => {}
             }
         }

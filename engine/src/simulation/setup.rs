@@ -97,9 +97,15 @@ pub(super) fn to_yaml(file: &Value) -> String {
     Vec::from_iter(members.map(|(key, value)| format!("{key}: {value}\n"))).concat()
 }
 
+/// The token of the admin of a tenant, or of the whole node.
+pub(super) fn token(tenant: Option<&str>) -> String {
+    format!("a-token-of-some-length-{}", tenant.unwrap_or("node"))
+}
+
 /// The settings that every simulated node has.
 pub(super) fn node_settings(at: usize, is_dual: bool, is_shared: bool) -> Value {
     let (id, mode) = (super::NODES[at], if is_dual { "dual" } else { "disk" });
+    let admin_of = |name| json!({ "token": token(Some(name)), "role": "admin", "tenants": [name] });
     let mut file = json!({
         "node": { "name": id, "data_dir": "/unused", "cores": 1, "shutdown_ms": 1000 },
         "http": { "ip": "127.0.0.1", "max_body_bytes": "16 KiB" },
@@ -114,7 +120,11 @@ pub(super) fn node_settings(at: usize, is_dual: bool, is_shared: bool) -> Value 
         },
         "history": { "max_bytes": 0, "max_disk_bytes": 0 },
         "source_store": { "type": "persistent" },
-        "egress": { "allow_http": true, "allow_private": true },
+        "egress": { "allow_http": true, "allow_private": true, "managed_allow": ["127.0.0.1/32"] },
+        "admin": {
+            "token": token(None),
+            "credentials": { "default": admin_of("default"), "globex": admin_of("globex"), "acme": admin_of("acme") },
+        },
         "dispatch": {
             "breaker_open_ms": 500, "breaker_max_open_ms": 500,
             "retry": { "max_ms": 500, "max_attempts": 4095 },

@@ -187,7 +187,7 @@ function scopeOf(job) {
   return [
     ids?.length ? plural(ids.length, "selected hook") : fullName(job) || "All sources",
     ["since", "until", "delivered_since", "delivered_until"].map((key) =>
-      small(!!job.filter[key] && [`${key.replace("_", " ")} `, time(job.filter[key])]),
+      small(!!job.filter[key] && [`${key.replace("_", " ")} `, time(Number(job.filter[key]))]),
     ),
     small([event_type, state, status && `status ${status}`, reason].filter(Boolean).join(", ")),
     small(code(where)),

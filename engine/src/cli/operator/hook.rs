@@ -139,17 +139,12 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Re
                     sink: None,
                     ..request.filter.names.clone()
                 };
-                let (since, until) = (request.filter.since, request.filter.until);
-                let found = search(
-                    context,
-                    key,
-                    Filter {
-                        since,
-                        until,
-                        ..names.into()
-                    },
-                    FOUND_MAX + 1,
-                )?;
+                let filter = Filter {
+                    since: request.filter.since,
+                    until: request.filter.until,
+                    ..names.into()
+                };
+                let found = search(context, key, filter, FOUND_MAX + 1)?;
                 check_found(&found)?;
                 is_complete = found.complete;
                 job.ids = Some(found.items.iter().map(|hook| hook.id.clone()).collect());

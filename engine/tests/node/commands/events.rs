@@ -460,12 +460,7 @@ fn a_search_covers_the_store_and_the_archive_and_feeds_resend_and_erase() {
             fs::remove_dir_all(day).unwrap();
         }
     }
-    let file = fs::read_to_string(node.file()).unwrap();
-    fs::write(
-        node.file(),
-        file.replace("events: [refund]", "events: ['*']"),
-    )
-    .unwrap();
+    crate::reload::edit(&node, "events: [refund]", "events: ['*']");
     start_again(&mut node);
     let off_archive = node.get("/v1/events?archived=false").1;
     assert_eq!(

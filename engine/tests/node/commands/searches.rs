@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::events::{SETTINGS, listed, start_again, until_archived};
 use super::*;
+use crate::reload::edit;
 
 /// `pay` has a composite key, and `held` quarantines everything.
 fn start(sink: &Sink) -> Node {
@@ -41,6 +42,11 @@ fn pay(node: &Node, customer: &str, numbers: std::ops::Range<u32>) -> Vec<String
     ids
 }
 
+fn quarantine(node: &Node, source: &str, body: &serde_json::Value) {
+    let path = format!("/webhooks/{source}");
+    assert_eq!(node.call(node.ingest, "POST", &path, Some(body)).0, 202);
+}
+
 #[track_caller]
 fn erase(node: &Node, filters: &str, code: i32, parts: &[&str]) -> String {
     expect(node, &format!("hook erase {filters} --yes"), code, parts)
@@ -64,12 +70,7 @@ fn replace_host(node: &mut Node, name: &str) {
     ankusa_harness::process::kill(&mut node.child).unwrap();
     fs::remove_dir_all(node.dir.path().join("data")).unwrap();
     assert!(files(&node.dir.path().join("archive"), ".history").is_empty());
-    let file = fs::read_to_string(node.file()).unwrap();
-    fs::write(
-        node.file(),
-        file.replace("name: first", &format!("name: {name}")),
-    )
-    .unwrap();
+    edit(node, "name: first", &format!("name: {name}"));
     start_again(node);
 }
 
@@ -197,11 +198,7 @@ fn quarantined_hooks_are_searched_and_erased_but_not_resent() {
     let node = start(&sink);
     for (id, customer) in [(1, "a"), (2, "a"), (3, "b"), (4, "b")] {
         let body = json!({ "id": id, "customer": customer });
-        assert_eq!(
-            node.call(node.ingest, "POST", "/webhooks/held", Some(&body))
-                .0,
-            202
-        );
+        quarantine(&node, "held", &body);
     }
     let of_a = "--where body.customer=='a'";
     expect(
@@ -238,10 +235,8 @@ fn commands_continue_a_search_that_has_reached_its_time_limit() {
         };
         (status, "content-type: application/json\r\n".into(), body)
     });
-    let file = fs::read_to_string(node.file()).unwrap();
     let [old, new] = [admin, proxy].map(|address| format!("port: {}", address.port()));
-    assert!(file.contains(&old));
-    fs::write(node.file(), file.replace(&old, &new)).unwrap();
+    edit(&node, &old, &new);
     for command in ["find --key urn:evt_0", "list"] {
         let text = expect(
             &node,
@@ -258,8 +253,7 @@ fn an_archived_hook_of_a_removed_source_is_named_if_its_group_is_unknown() {
     let sink = Sink::start(200);
     let mut node = start(&sink);
     let ids = pay(&node, "a", 0..1);
-    let file = fs::read_to_string(node.file()).unwrap();
-    fs::write(node.file(), file.replace("  pay:", "  renamed:")).unwrap();
+    edit(&node, "  pay:", "  renamed:");
     replace_host(&mut node, "first");
     let tables = node.dir.path().join("archive/.index-v1");
     erase(&node, "--field order=o0", 1, &[&ids[0], "not configured"]);
@@ -287,18 +281,10 @@ fn a_whole_batch_is_not_erased_for_its_first_event() {
 ";
     let node = Node::start_as(Sink::start(200).address, &[], SETTINGS, source);
     let body = json!({ "events": [{ "id": "e1", "type": "a" }, { "id": "e2", "type": "b" }] });
-    assert_eq!(
-        node.call(node.ingest, "POST", "/webhooks/held", Some(&body))
-            .0,
-        202
-    );
+    quarantine(&node, "held", &body);
     for filter in ["--type a", "--type b", "--key e1", "--key e2"] {
-        expect(
-            &node,
-            &format!("hook erase --source held {filter} --yes"),
-            1,
-            &["Erased 0 hooks", "stored whole"],
-        );
+        let filter = format!("--source held {filter}");
+        erase(&node, &filter, 1, &["Erased 0 hooks", "stored whole"]);
     }
     erase(&node, "--source held --key e3", 0, &["Erased 0 hooks"]);
 }
@@ -330,17 +316,10 @@ fn a_field_finds_the_hooks_from_before_and_after_it_was_indexed() {
         &["no selected source has the field customer"],
     );
     expect(&node, "hook list --field a", 64, &["NAME=VALUE"]);
-    let file = fs::read_to_string(node.file()).unwrap();
-    let add = |fields: &str| {
-        fs::write(
-            node.file(),
-            file.replace("index: {", &format!("index: {{ {fields},")),
-        )
-        .unwrap()
-    };
-    add("a: path, b: path, c: path, d: path");
+    let four = "a: path, b: path, c: path, d: path";
+    edit(&node, "index: {", &format!("index: {{ {four},"));
     expect(&node, "check-config", 78, &["more than 4 fields"]);
-    add("customer: body.customer");
+    edit(&node, four, "customer: body.customer");
     node.reload();
     let older = files(&node.dir.path().join("archive"), "1");
     pay(&node, "a", 3..5);
@@ -427,19 +406,9 @@ fn a_quarantined_hook_is_named_if_its_field_cannot_be_read() {
     let nested = (0..200).fold(json!(1), |inner, _| json!([inner]));
     let deep = json!({ "nested": nested, "mail": event["mail"] });
     for (name, body) in [("batch", json!([event])), ("deep", deep), ("old", event)] {
-        assert_eq!(
-            node.call(
-                node.ingest,
-                "POST",
-                &format!("/webhooks/{name}"),
-                Some(&body)
-            )
-            .0,
-            202
-        );
+        quarantine(&node, name, &body);
     }
-    let file = fs::read_to_string(node.file()).unwrap();
-    fs::write(node.file(), file.replace("  old:", "  new:")).unwrap();
+    edit(&node, "  old:", "  new:");
     node.reload();
     for (filter, cause) in [
         (

@@ -1,9 +1,8 @@
 //! Combines what each place knows about a hook into one view. The first value of a member wins. Pure.
 
 use ankusa_wal::HookId;
-use serde_json::Value;
 
-use crate::admin::api::{ArchivedHook, Hook, HookHistory, HookRequest, Quarantined, to_value};
+use crate::admin::api::{ArchivedHook, Hook, HookHistory, HookRequest, Quarantined};
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::records::history::trace::Trace;
 
@@ -103,43 +102,5 @@ impl HookHistory {
         self.tenant = self.tenant.take().or(tenant);
         self.source = self.source.take().or(source);
         self.dedupe_key = self.dedupe_key.take().or(dedupe_key);
-    }
-
-    /// The view as JSON. In this response, the order of the members depends on the places that have
-    /// the hook: the store, then the history, then the archive.
-    pub(super) fn to_json(&self) -> Value {
-        let mut json = to_value(self);
-        let deliveries = json["deliveries"].as_array_mut().into_iter().flatten();
-        for (json, _) in deliveries
-            .zip(&self.deliveries)
-            .filter(|(_, d)| d.dead.is_some())
-        {
-            move_to_end(json, &["outcome"]);
-        }
-        if self.shard.is_none() {
-            move_to_end(
-                &mut json,
-                &["deliveries", "events", "history_since", "archive_error"],
-            );
-        }
-        if self.object.is_some() {
-            move_to_end(
-                &mut json,
-                &["method", "target", "content_type", "verification"],
-            );
-            move_to_end(&mut json, &["client", "object", "headers"]);
-        }
-        json
-    }
-}
-
-fn move_to_end(json: &mut Value, names: &[&str]) {
-    for name in names {
-        if let Some(value) = json
-            .as_object_mut()
-            .and_then(|json| json.shift_remove(*name))
-        {
-            json[name] = value;
-        }
     }
 }

@@ -74,9 +74,9 @@ pub(super) async fn show(
             kept_since: view.kept_since,
             ..HookHistory::default()
         };
-        return Ok(reply::ok(&unknown.to_json()));
+        return Ok(reply::ok(&unknown));
     }
-    let mut text = hooks::encode_with_body(&*core.host, &view.to_json(), body).await;
+    let mut text = hooks::encode_with_body(&*core.host, &view, body).await;
     // A body can be large and needs no escapes, so it bypasses the encoder.
     if let Some(body) = archived_body {
         text.pop();

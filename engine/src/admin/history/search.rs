@@ -52,7 +52,7 @@ pub(in crate::admin) async fn search(
                 other => complete &= other.is_ok(),
             }
         }
-        items.push(view.to_json());
+        items.push(view);
     }
     let page = Search {
         items: Vec::new(),

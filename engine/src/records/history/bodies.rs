@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ankusa_wal::{HookId, Host};
 
+use super::search::Purpose;
 use super::{HistoryError, off_core};
 use crate::cores::{Core, ask};
 use crate::jobs::scan::dead_letters::received_ms;
@@ -21,13 +22,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const SLICE_HOOKS: usize = 16;
 /// The cores together copy no further hook after this many bytes.
 const COPY_BYTES: usize = 8 << 20;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Search,
-    /// Leaves out quarantined hooks, which are not verified.
-    Delivery,
-}
 
 /// The results for some hooks.
 pub(super) struct Mapped<T> {
@@ -47,10 +41,9 @@ pub(super) async fn map<T: Send + 'static>(
     deadline: Option<&Deadline>,
     map: impl Fn(HookId, Vec<u8>) -> T + Clone + Send + 'static,
 ) -> Result<Mapped<T>, HistoryError> {
-    let ((stored, done), map_stored) = (
-        stored(core, ids.as_slice().into(), purpose == Purpose::Search).await?,
-        map.clone(),
-    );
+    // A quarantined hook is not verified, and must not be resent.
+    let (stored, done) = stored(core, ids[..].into(), purpose != Purpose::Resend).await?;
+    let map_stored = map.clone();
     ids.truncate(done);
     let mut mapped = Mapped {
         results: HashMap::new(),

@@ -186,6 +186,7 @@ impl Round {
         if (is_described || trace.source.is_some()) && !is_candidate(&filter.selection, &trace) {
             return None;
         }
+        let kept_since = self.unarchived_since_ms(has_archive);
         let verdict = match (
             is_described.then(|| filter.by_history(&trace)).flatten(),
             request,
@@ -196,14 +197,7 @@ impl Round {
                 Ok(line) => filter.by_request(&mut trace, &line.to_envelope()),
                 Err(_) => Err(Undecided::NoRequest),
             }),
-            (None, None) if is_stored => None,
-            (None, None)
-                if self
-                    .unarchived_since_ms(has_archive)
-                    .is_some_and(|ms| ms <= time(trace.id)) =>
-            {
-                None
-            }
+            (None, None) if is_stored || kept_since.is_some_and(|ms| ms <= time(trace.id)) => None,
             (None, None) => return None,
         };
         (!matches!(verdict, Some(Ok(false)))).then_some(Candidate { trace, verdict })

@@ -246,14 +246,11 @@ impl Resend {
                 next = rows.last().map(|row| row.trace.id);
             }
         };
-        let count = fitting(
-            &rows,
-            if page.dry_run {
-                COUNT_BYTES
-            } else {
-                PAGE_BYTES as u64
-            },
-        );
+        let bytes_max = match page.dry_run {
+            true => COUNT_BYTES,
+            false => PAGE_BYTES as u64,
+        };
+        let count = fitting(&rows, bytes_max);
         truncate(&mut rows, count);
         if is_ordered {
             let count = self.in_order(&rows, wanted).await?;
@@ -275,7 +272,7 @@ impl Resend {
             let read = bodies::map(
                 &self.core,
                 ids.clone(),
-                bodies::Purpose::Delivery,
+                Purpose::Resend,
                 Some(deadline),
                 |_, envelope| envelope,
             )

@@ -31,7 +31,8 @@ use crate::shard::Shard;
 /// The limit on the candidates of one round.
 const ROUND_HOOKS: usize = 1000;
 /// The stored hooks that a page lists at first, and in each further pass over the store.
-const STORED_HOOKS: [usize; 2] = if cfg!(test) { [8, 32] } else { [4096, 32_768] };
+const FIRST_PASS: usize = if cfg!(test) { 8 } else { 4096 };
+const LATER_PASS: usize = if cfg!(test) { 32 } else { 32_768 };
 /// A search with larger pages, or of at most this period, lists every hour of the archive.
 const LOOKUP_HOOKS_MAX: usize = 100;
 const LISTED_MS: u64 = 2 * DAY_MS;
@@ -244,19 +245,11 @@ impl Search {
         limit: usize,
         time_limit: Duration,
     ) -> Result<Page, HistoryError> {
-        let filter = Arc::new(ContentFilter {
-            selection: Arc::clone(&self.selection),
-            condition: self.condition.clone(),
-            key: self.key.clone(),
-            config: Arc::clone(&core.config.borrow()),
-            key_plans: Default::default(),
-        });
+        let filter = self.filter(core);
         let mut page = Page::default();
         let mut indexed_from = self.indexed_from(core, limit);
         // IMPORTANT: the store first. A hook that has left it is in the history or the archive by then.
-        let stored = self
-            .stored(core, &filter, before, indexed_from, STORED_HOOKS[0])
-            .await?;
+        let stored = self.stored(core, before, indexed_from, FIRST_PASS).await?;
         let flushed_ms = core.host.wall_ms();
         if !matches!(self.reach, Reach::Archive)
             && let Err(error) = flush(core).await
@@ -277,8 +270,7 @@ impl Search {
             let mut found = self.candidates(core, &round, &mut page).await?;
             let has_archive = page.archive_error.is_none();
             if !has_archive && indexed_from.take().is_some() {
-                let stored = self.stored(core, &round.filter, round.before, None, STORED_HOOKS[0]);
-                round.stored = stored.await?;
+                round.stored = self.stored(core, round.before, None, FIRST_PASS).await?;
                 continue;
             }
             decide(core, &round.filter, &mut found, time_limit, has_archive).await?;
@@ -297,13 +289,7 @@ impl Search {
             (round.before, round.count) = (page.next, (round.count * 4).min(ROUND_HOOKS));
             if page.next == round.stored.floor {
                 round.stored = self
-                    .stored(
-                        core,
-                        &round.filter,
-                        page.next,
-                        indexed_from,
-                        STORED_HOOKS[1],
-                    )
+                    .stored(core, page.next, indexed_from, LATER_PASS)
                     .await?;
             }
         }
@@ -311,13 +297,21 @@ impl Search {
 
     /// Whether a page is one for which the archive is too expensive to list.
     fn is_lookup(&self, limit: usize, now_ms: u64) -> bool {
-        let (since, until) = (
-            self.selection.since.unwrap_or(0),
-            self.selection.until.unwrap_or(now_ms),
-        );
+        let since = self.selection.since.unwrap_or(0);
+        let until = self.selection.until.unwrap_or(now_ms);
         !self.purpose.changes_hooks()
             && limit <= LOOKUP_HOOKS_MAX
             && until.saturating_sub(since) > LISTED_MS
+    }
+
+    fn filter(&self, core: &Core) -> Arc<ContentFilter> {
+        Arc::new(ContentFilter {
+            selection: Arc::clone(&self.selection),
+            condition: self.condition.clone(),
+            key: self.key.clone(),
+            config: Arc::clone(&core.config.borrow()),
+            key_plans: Default::default(),
+        })
     }
 
     fn is_by_value(&self) -> bool {
@@ -358,7 +352,6 @@ impl Search {
     async fn stored(
         &self,
         core: &Rc<Core>,
-        filter: &Arc<ContentFilter>,
         before: Option<HookId>,
         indexed_from: Option<HookId>,
         count: usize,
@@ -368,7 +361,7 @@ impl Search {
         }
         let mut remembered = Vec::new();
         if self.purpose == Purpose::Lookup || self.selection.with_elements {
-            remembered = remembered::list(core, Arc::clone(filter)).await?;
+            remembered = remembered::list(core, self.filter(core)).await?;
         }
         let mut stored = Stored::default();
         // The holder of a whole key makes a pass over the store unnecessary.
@@ -383,7 +376,7 @@ impl Search {
             .await?;
         }
         if self.is_by_value() && (1..=ROUND_HOOKS).contains(&stored.hooks.len()) {
-            drop_mismatches(core, filter, &mut stored).await?;
+            drop_mismatches(core, self.clone(), &mut stored).await?;
         }
         stored.add(remembered);
         Ok(Arc::new(stored))
@@ -660,22 +653,18 @@ async fn live<D: Disk>(
 /// of the archive.
 async fn drop_mismatches(
     core: &Rc<Core>,
-    filter: &ContentFilter,
+    mut search: Search,
     stored: &mut Stored,
 ) -> Result<(), HistoryError> {
-    let by_value = Arc::new(ContentFilter {
-        selection: Arc::new(Selection {
-            field: filter.selection.field.clone(),
-            ..Selection::default()
-        }),
-        condition: None,
-        key: filter.key.clone(),
-        config: Arc::clone(&filter.config),
-        key_plans: Default::default(),
+    search.selection = Arc::new(Selection {
+        field: search.selection.field.clone(),
+        ..Selection::default()
     });
+    search.condition = None;
+    let by_value = search.filter(core);
     let verdict = move |id, envelope: Vec<u8>| by_value.by_request(&mut Trace::new(id), &envelope);
     let ids = stored.hooks.iter().map(|(id, _)| *id).collect();
-    let read = bodies::map(core, ids, bodies::Purpose::Search, None, verdict).await?;
+    let read = bodies::map(core, ids, Purpose::List, None, verdict).await?;
     let may_match = |id: &HookId| !matches!(read.results.get(id), Some(Ok(false)));
     stored.hooks.retain(|(id, _)| may_match(id));
     Ok(())
@@ -693,11 +682,9 @@ async fn decide(
 ) -> Result<(), HistoryError> {
     let open = found.hooks.iter().filter(|hook| hook.verdict.is_none());
     let traces = BTreeMap::from_iter(open.map(|hook| (hook.trace.id, hook.trace.clone())));
-    let (ids, traces, own) = (
-        Vec::from_iter(traces.keys().rev().copied()),
-        Arc::new(traces),
-        Arc::clone(filter),
-    );
+    let ids = Vec::from_iter(traces.keys().rev().copied());
+    let traces = Arc::new(traces);
+    let own = Arc::clone(filter);
     let examine = move |id: HookId, envelope: Vec<u8>| {
         let mut trace = traces[&id].clone();
         let verdict = Some(own.by_request(&mut trace, &envelope));
@@ -707,14 +694,8 @@ async fn decide(
         return Ok(());
     }
     let deadline = core.node.system.deadline(time_limit);
-    let mut mapped = bodies::map(
-        core,
-        ids.clone(),
-        bodies::Purpose::Search,
-        has_archive.then_some(&deadline),
-        examine,
-    )
-    .await?;
+    let deadline = has_archive.then_some(&deadline);
+    let mut mapped = bodies::map(core, ids.clone(), Purpose::List, deadline, examine).await?;
     found.damaged += mapped.damaged;
     if let Some(unread) = ids.get(mapped.done) {
         found.hooks.retain(|hook| hook.trace.id > *unread);

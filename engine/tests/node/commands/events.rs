@@ -37,6 +37,17 @@ pub(super) fn listed(node: &Node, filters: &str) -> Vec<String> {
         .collect()
 }
 
+#[track_caller]
+pub(super) fn resend(node: &Node, options: &str, code: i32, parts: &[&str]) {
+    expect(node, &format!("hook resend {options} --yes"), code, parts);
+}
+
+pub(super) fn until_empty(node: &Node) {
+    node.until("an empty store", || {
+        node.get("/v1/wal").1["wal"]["hooks"] == 0
+    });
+}
+
 pub(super) fn until_archived(node: &Node, id: &str) {
     node.until("the archive", || {
         node.get(&format!("/v1/archive/hooks/{id}")).0 == 200
@@ -118,25 +129,15 @@ fn hooks_are_found_by_every_filter_after_a_restart_a_crash_and_a_host_loss() {
         cursor = format!("&cursor={next}");
     }
     assert_eq!(paged, listed(&node, "--source pay"));
-    expect(
-        &node,
-        "hook list --state refused",
-        0,
-        &["signed", "missing_signature"],
-    );
-    expect(
-        &node,
-        "hook list --where body.customer.x+1",
-        0,
-        &["No match so far", "no result for 4 hooks"],
-    );
-    expect(
-        &node,
-        "hook list --where body.(",
-        64,
-        &["invalid expression"],
-    );
-    expect(&node, "hook list --source pya", 0, &["did you mean pay?"]);
+    let undecided = ["No match so far", "no result for 4 hooks"];
+    for (filters, code, parts) in [
+        ("--state refused", 0, &["signed", "missing_signature"][..]),
+        ("--where body.customer.x+1", 0, &undecided),
+        ("--where body.(", 64, &["invalid expression"]),
+        ("--source pya", 0, &["did you mean pay?"]),
+    ] {
+        expect(&node, &format!("hook list {filters}"), code, parts);
+    }
     assert_eq!(node.get("/v1/events?state=lost").1["key"], "state");
     let preview = node.get(&format!("/v1/hooks/{paid}/preview")).1;
     assert_eq!(
@@ -233,18 +234,8 @@ fn tail_follows_and_resend_sends_each_selected_hook_once() {
         &["Would send 2 hooks and skip 0"],
     );
     expect(&node, "hook resend --type refund", 64, &["--yes"]);
-    expect(
-        &node,
-        "hook resend --type none --yes",
-        1,
-        &["no hook matches"],
-    );
-    expect(
-        &node,
-        "hook resend --where event=='refund' --yes --wait",
-        0,
-        &["done"],
-    );
+    resend(&node, "--type none", 1, &["no hook matches"]);
+    resend(&node, "--where event=='refund' --wait", 0, &["done"]);
     node.until("an empty store", || {
         node.get("/v1/status").1["store"]["hooks"] == 0 && sink.seen.lock().unwrap().len() >= 2
     });
@@ -350,9 +341,7 @@ fn an_erased_hook_is_never_delivered_shown_or_resent() {
     check(&node);
     expect(&node, "sink resume --source pay --sink api", 0, &[]);
     until_state(&node, &kept, "delivered");
-    node.until("an empty store", || {
-        node.get("/v1/status").1["store"]["hooks"] == 0
-    });
+    until_empty(&node);
     let seen = sink.seen.lock().unwrap();
     assert!(
         seen.iter()
@@ -503,9 +492,7 @@ fn an_event_is_resent_by_the_id_that_its_provider_shows() {
     for key in [&wanted, &other] {
         expect(&node, &format!("send --source code --key {key}"), 0, &[]);
     }
-    node.until("an empty store", || {
-        node.get("/v1/status").1["store"]["hooks"] == 0
-    });
+    until_empty(&node);
     expect(
         &node,
         &format!("hook show {wanted}"),
@@ -537,15 +524,8 @@ fn an_event_is_resent_by_the_id_that_its_provider_shows() {
 fn a_node_without_an_archive_says_what_it_cannot_find_or_resend() {
     let node = Node::start(Sink::start(200).address);
     let id = node.post("app", &json!({}));
-    node.until("the delivery", || {
-        node.get("/v1/wal").1["wal"]["hooks"] == 0
-    });
-    expect(
-        &node,
-        &format!("hook resend --id {id} --yes"),
-        1,
-        &["has no archive"],
-    );
+    until_empty(&node);
+    resend(&node, &format!("--id {id}"), 1, &["has no archive"]);
     expect(
         &node,
         "hook list --since 30d",

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use serde_json::json;
 
-use super::events::{SETTINGS, listed, start_again, until_archived};
+use super::events::{SETTINGS, listed, resend, start_again, until_archived, until_empty};
 use super::*;
 use crate::reload::edit;
 
@@ -36,9 +36,7 @@ fn start(sink: &Sink) -> Node {
 fn pay(node: &Node, customer: &str, numbers: std::ops::Range<u32>) -> Vec<String> {
     let event = |n| json!({ "id": format!("urn:evt_{n}"), "type": "paid", "customer": customer, "order": format!("o{n}") });
     let ids = numbers.map(|n| node.post("pay", &event(n))).collect();
-    node.until("an empty store", || {
-        node.get("/v1/wal").1["wal"]["hooks"] == 0
-    });
+    until_empty(node);
     ids
 }
 
@@ -127,7 +125,7 @@ fn archived_hooks_are_found_resent_and_erased_without_their_history() {
     let missing = expect(&node, "hook find --key urn:evt_99", 1, &["no record"]);
     assert!(!missing.contains("incomplete"), "{missing}");
 
-    expect(&node, &format!("hook resend {of_a} --yes --wait"), 0, &[]);
+    resend(&node, &format!("{of_a} --wait"), 0, &[]);
     expect(
         &node,
         "hook resend --source pay --key urn:evt_50 --wait",
@@ -153,12 +151,7 @@ fn an_erasure_covers_what_was_archived_under_another_node_name() {
     pay(&node, "a", 0..3);
     replace_host(&mut node, "second");
     expect(&node, "hook list", 0, &["other nodes (first)"]);
-    expect(
-        &node,
-        "hook resend --group a --yes",
-        1,
-        &["other nodes (first)"],
-    );
+    resend(&node, "--group a", 1, &["other nodes (first)"]);
     erase(&node, "--group a", 0, &["Erased 3 hooks"]);
 }
 
@@ -180,13 +173,8 @@ fn a_command_that_rests_on_an_incomplete_search_fails() {
     );
 
     pay(&node, "a", 1..2);
-    for option in ["--yes", "--yes --wait"] {
-        expect(
-            &node,
-            &format!("hook resend --group a {option}"),
-            1,
-            &["may not have been resent"],
-        );
+    for options in ["--group a", "--group a --wait"] {
+        resend(&node, options, 1, &["may not have been resent"]);
     }
     assert_eq!(node.get("/v1/replays").1["items"][0]["incomplete"], true);
     erase(&node, "--group a", 1, &["Erased 1 hook", "may remain"]);
@@ -201,12 +189,7 @@ fn quarantined_hooks_are_searched_and_erased_but_not_resent() {
         quarantine(&node, "held", &body);
     }
     let of_a = "--where body.customer=='a'";
-    expect(
-        &node,
-        &format!("hook resend {of_a} --yes"),
-        1,
-        &["2 skipped"],
-    );
+    resend(&node, of_a, 1, &["2 skipped"]);
     erase(&node, of_a, 0, &["Erased 2 hooks"]);
     erase(&node, "--source held --key 3", 0, &["Erased 1 hook"]);
     assert_eq!(node.get("/v1/quarantine").1["total"], 1);
@@ -335,7 +318,7 @@ fn a_field_finds_the_hooks_from_before_and_after_it_was_indexed() {
             "{field}"
         );
     }
-    expect(&node, "hook resend --field order=7 --yes --wait", 0, &[]);
+    resend(&node, "--field order=7 --wait", 0, &[]);
     node.until("the resent hook", || sink.hits.load(SeqCst) == 11);
     erase(&node, "--field customer=a", 0, &["Erased 5 hooks"]);
 
@@ -365,7 +348,7 @@ fn a_field_selects_by_tenant_and_by_each_path_and_an_erasure_shows_its_counts() 
     );
     let ids = ["one", "two"].map(|source| node.post(source, &json!({ "customer": "a" })));
     assert_eq!(listed(&node, "--tenant one --field customer=a"), ids[..1]);
-    pay(&node, "", 0..0);
+    until_empty(&node);
     assert_eq!(listed(&node, "--tenant two --field customer=a"), ids[1..]);
     node.post("two", &json!({ "id": "a" }));
     erase(&node, "--field customer==a", 0, &["no hook matches"]);

@@ -239,10 +239,10 @@ async function save(names, settings, revision) {
  * @param {Api["SinkKey"][]} keys
  */
 function fileSourceTrial({ tenant, source, settings, sinks: states }, keys) {
-  const { sinks, dedupe, event_type, group_by, split } = /** @type {Settings & { sinks: Settings[] }} */ (settings);
+  const { sinks, dedupe, event_type, group_by, split } = /** @type {Settings} */ (settings);
   const draft = { name: source, verify: { type: "none" }, dedupe, event_type, group_by, split };
   const expressions = keys.filter(({ key }) => ["events", "when", "transform"].includes(key));
-  const editors = sinks.map(({ events, when, transform }, index) => {
+  const editors = /** @type {Settings[]} */ (sinks).map(({ events, when, transform }, index) => {
     const sink = { type: "log", name: states[index].sink, events, when, transform };
     return new SinkEditor(expressions, sink, null, (own) => trySink({ tenant, source }, draft, own)).element;
   });

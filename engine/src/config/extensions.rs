@@ -73,8 +73,14 @@ impl Config {
 
     /// The node's URL for display, without a trailing slash. Signatures are not checked against it.
     pub(crate) fn public_url(&self) -> Option<String> {
-        let url = self.extensions().public_url.as_ref()?;
-        Some(url.trim_end_matches('/').into())
+        match &self.extensions().public_url {
+            Some(url) => Some(url.trim_end_matches('/').into()),
+            None => Some(format!("https://{}", self.acme_domain()?)),
+        }
+    }
+
+    pub(crate) fn acme_domain(&self) -> Option<&String> {
+        self.extensions().acme.as_ref()?.domains.first()
     }
 
     pub(crate) fn extensions_mut(&mut self) -> &mut Extensions {

@@ -114,7 +114,7 @@ impl Admin {
         Ok(reply::ok(&api::SignIn {
             token,
             valid_ms: kind.lifetime_ms(),
-            domain: None,
+            domain: config.acme_domain().cloned(),
         }))
     }
 }

@@ -168,7 +168,8 @@ export function countCharts(status, names, { report, bars, timeline }) {
   const deliveries = bars ? [countChart(status, names, bars, "deliveries")] : [];
   if (!timeline) return [...deliveries, bars && countChart(status, names, bars, "requests")];
   const { minutes, kept_since, nodes, scope } = timeline;
-  const end = minutes[minutes.length - 1].at;
+  // The clock of another node may be far ahead.
+  const end = (minutes.findLast(({ at }) => at <= status.now + MINUTE_MS) ?? minutes[0]).at;
   const start = Math.min(Math.max(minutes[0].at, report.since), end - MINUTES_MIN * MINUTE_MS);
   const shown = Array.from({ length: (end - start) / MINUTE_MS + 1 }, (_, index) => {
     const since = start + index * MINUTE_MS;

@@ -70,7 +70,9 @@ const COMPACT = new Intl.NumberFormat("en", { notation: "compact" });
  * @param {(value: number) => string} [format] for values that are not counts
  */
 export function barChart(title, bars, note, format) {
-  const max = axisMax(Math.max(2, ...bars.map(({ parts }) => parts.reduce((sum, { count }) => sum + count, 0))));
+  const largest = Math.max(2, ...bars.map(({ parts }) => parts.reduce((sum, { count }) => sum + count, 0)));
+  const unit = (format === duration && [86_400_000, 3_600_000, 60_000].find((ms) => ms <= largest)) || 1;
+  const max = unit * axisMax(largest / unit);
   const [scale, barMs] = [(BOTTOM - TOP) / max, bars[0].until + 1 - bars[0].since];
   /** @param {number} columns */
   const percent = (columns) => `${((100 * columns) / bars.length).toFixed(2)}%`;

@@ -48,11 +48,11 @@ const COLUMNS = [
  * @param {Settings} sink
  * @returns {Promise<Child>}
  */
-export async function trySink(sample, source, sink) {
+export async function trySink(sample, source, sink, advice = 'Name another source in "Try with hooks of".') {
   if (!sample.source) return empty("Enter the name of the source first.");
   /** @type {Api["Events"]} */
   const { items } = await get("events", { ...sample, outcome: "accepted", limit: HOOKS_MAX });
-  if (!items.length) return empty(`${fullName(sample)} has no recent hooks. Send it a test event.`);
+  if (!items.length) return empty(`${fullName(sample)} has no recent hooks. ${advice}`);
   /** @type {Trial[]} */
   const trials = [];
   for (const hook of items) {

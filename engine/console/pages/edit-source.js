@@ -241,10 +241,12 @@ async function save(names, settings, revision) {
 function fileSourceTrial({ tenant, source, settings, sinks: states }, keys) {
   const { sinks, dedupe, event_type, group_by, split } = /** @type {Settings} */ (settings);
   const draft = { name: source, verify: { type: "none" }, dedupe, event_type, group_by, split };
+  /** @param {Settings} sink */
+  const trial = (sink) => trySink({ tenant, source }, draft, sink, "Send it a test event.");
   const expressions = keys.filter(({ key }) => ["events", "when", "transform"].includes(key));
   const editors = /** @type {Settings[]} */ (sinks).map(({ events, when, transform }, index) => {
     const sink = { type: "log", name: states[index].sink, events, when, transform };
-    return new SinkEditor(expressions, sink, null, (own) => trySink({ tenant, source }, draft, own)).element;
+    return new SinkEditor(expressions, sink, null, trial).element;
   });
   const help = "Nothing is sent or saved. To keep a change, copy it into the configuration file and reload.";
   return [heading(`Try a transform on ${fullName({ tenant, source })}`, help), card("Sinks", editors)];

@@ -78,7 +78,7 @@ export async function overview(context) {
         table(sinks.slice(0, SINKS_SHOWN), sinkColumns(context, counts?.report), "No sinks are configured."),
         sinks.length > SINKS_SHOWN && link("sinks", { name: fullName(names) }, `View all ${number(sinks.length)}`),
       ),
-      h("div", { class: "grid pair" }, otherCharts),
+      h("div", { class: "charts" }, otherCharts),
       isOfNode && [
         status.nodes ? nodeCard(status.nodes) : h("div", { class: "grid" }, durability(status)),
         h("div", { class: "grid" }, charts(status.nodes && samples.length ? samples : withCurrent(samples, status))),

@@ -225,7 +225,7 @@ export async function source(context) {
       typeof result === "string" && notice("warn", "The counts are not available.", result),
       counts && [periodChoice("source", context.params), balance(status, names, counts.report)],
       card("Sinks", table(items, sinkColumns(context, counts?.report), "This source has no sinks."), reveal),
-      counts && h("div", { class: "grid pair" }, countCharts(status, names, counts)),
+      counts && h("div", { class: "charts" }, countCharts(status, names, counts)),
       settingsCards(view),
     ];
   });

@@ -87,3 +87,21 @@ impl Config {
         &mut self.delivery.extensions
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{Env, load_bytes};
+
+    #[test]
+    fn the_public_url_defaults_to_the_first_acme_domain() {
+        for (key, expected) in [
+            ("", "https://a.test"),
+            ("public_url: 'http://c/',", "http://c"),
+        ] {
+            let yaml = format!("http: {{ {key} acme: {{ domains: [a.test, b.test] }} }}");
+            let loaded = load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default()).ok();
+            let url = loaded.and_then(|loaded| loaded.config.public_url());
+            assert_eq!(url.as_deref(), Some(expected));
+        }
+    }
+}

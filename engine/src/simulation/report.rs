@@ -189,7 +189,8 @@ impl World {
             let copies =
                 own.replayed + own.taken_over + item.requests.taken_over * self.largest_request();
             let allowed = self.allowed_drops(source, sink, host.filter(|_| is_exact), copies);
-            let least = if is_exact && !has_recovered {
+            // A crash can lower the count of filtered hooks.
+            let least = if is_exact && !has_recovered && report.inexact.is_empty() {
                 filtered_before[at]
             } else {
                 0

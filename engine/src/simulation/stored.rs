@@ -53,7 +53,10 @@ impl Process {
     /// The due rows that the dispatcher has lost track of, or holds in two places.
     pub(super) fn misowned(&self) -> Vec<(HookId, SinkNo)> {
         let mut found = Vec::new();
-        for shard in self.shards().into_iter().filter(|_| self.is_serving()) {
+        // A fenced store applies no outcome.
+        let is_working =
+            |shard: &Rc<Shard<NodeDisk>>| self.is_serving() && !shard.store.is_fenced();
+        for shard in self.shards().into_iter().filter(is_working) {
             let state = shard.store.state();
             for id in state.hooks().flat_map(|slot| state.rows(slot)) {
                 let (row, hook) = (state.row(id), state.hook(state.row(id).slot).unwrap());

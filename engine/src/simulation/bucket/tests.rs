@@ -419,6 +419,9 @@ fn a_dedupe_mismatch_fails_the_report_of_its_day_after_a_month_and_a_restore() {
     const DAY_MS: u64 = 86_400_000;
     with_nodes(1, "1s", |world, _| {
         let day_ms = Handle(0).process().wall_ms() - DAY_MS / 2;
+        // A simulated store has the first format, without rows, until an operator's change.
+        let source = json!({ "name": "s", "verify": { "type": "none" }, "sinks": [http_sink("out", json!({}))] });
+        wait(world.command("POST", "/v1/tenants/acme/sources", source)).unwrap();
         ack(0, 1);
         assert!(post(0, &json!({ "n": 1, "type": "other" })) < 300);
         pass_ms(4_000);

@@ -53,6 +53,7 @@ use crate::platform::metrics::{MetricsConfig, Registry};
 use crate::platform::random;
 use crate::platform::runtime::{CoreHost, run_core};
 use crate::platform::system::System;
+use crate::records::counts;
 use crate::shard::home::HomeKeeper;
 use crate::shard::home::node_state;
 use crate::shard::observe::CoreObserver;
@@ -381,6 +382,16 @@ async fn recover_store(
     let parts = port.shards();
     for part in &parts {
         part.shard.commit.drain().await;
+        let is_removal = |own: &&Healing| {
+            done.is_ok() && own.shard() == part.shard.id && own.unreadable.is_empty()
+        };
+        for seq in healing
+            .iter()
+            .filter(is_removal)
+            .flat_map(|own| own.lost.hooks.keys())
+        {
+            counts::note_restored(&mut part.shard.store.state_mut(), Seq(*seq));
+        }
         if let Err(error) = part.shard.store.close().await {
             tracing::warn!(shard = %part.shard.id, %error, "cannot close the shard cleanly");
         }

@@ -6,7 +6,7 @@ mod sum;
 pub(crate) mod upkeep;
 
 use ankusa_wal::internal::tally;
-use ankusa_wal::{Disk, HookId, Host, State, TableId};
+use ankusa_wal::{Disk, HookId, Host, Seq, State, TableId};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::marks::{Cause, Gap, Marks, RETENTION_HOURS};
@@ -89,6 +89,18 @@ impl Cursor {
         }
         Some(rows)
     }
+}
+
+/// Notes that a hook which a repair removed is stored again, if it is.
+pub(crate) fn note_restored(state: &mut State, seq: Seq) -> Option<()> {
+    let slot = state.slot_of_seq(seq)?;
+    let hour = tally::hour_of(state.hook(slot)?.id);
+    let sinks = Vec::from_iter(state.rows(slot).map(|row| state.row(row).sink));
+    let source = tally::Owner::SourceOf(*sinks.first()?);
+    for owner in sinks.into_iter().map(tally::Owner::Sink).chain([source]) {
+        tally::add(state, owner, hour, sum::RESTORED);
+    }
+    Some(())
 }
 
 /// Adds up the counts of one shard.

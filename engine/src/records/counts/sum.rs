@@ -13,9 +13,12 @@ use crate::delivery::end::End;
 use crate::ingest::counts::{ACKNOWLEDGED, REFUSED};
 use crate::jobs::redrive::Wanted;
 
+/// The hooks or deliveries that a repair removed and then stored again, which counted them again.
+pub(super) const RESTORED: u8 = REFUSED + 1;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
-    by_counter: [u64; REFUSED as usize + 1],
+    by_counter: [u64; RESTORED as usize + 1],
     /// Summed over hours and shards, so that two differences do not cancel out.
     pub(crate) difference: u64,
 }
@@ -51,6 +54,14 @@ impl Counts {
             *own += other;
         }
         self.difference += other.difference;
+    }
+
+    fn cancel_restored(&mut self, is_sink: bool) {
+        let most = self.get(if is_sink { DAMAGED } else { ACCEPTED });
+        let restored = self.get(RESTORED).min(most);
+        for counter in [ACCEPTED, DAMAGED] {
+            self.by_counter[usize::from(counter)] = self.get(counter).saturating_sub(restored);
+        }
     }
 
     fn compare(&self, is_sink: bool) -> u64 {
@@ -117,6 +128,7 @@ impl Sum {
                 if marks.is_complete(hour) {
                     counts.difference = counts.compare(!sink.is_empty());
                 }
+                counts.cancel_restored(!sink.is_empty());
                 if counts.get(DAMAGED) > 0 {
                     self.gaps.insert(Gap {
                         cause: Cause::DataLoss,

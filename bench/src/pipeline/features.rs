@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use serde_json::json;
 
-use super::rig::{Rig, Running, TIMEOUT, source};
+use super::rig::{PROVIDER_SECRET, Rig, Running, SINK_SECRET, Setup, TIMEOUT, source};
 use super::{PipelineArgs, ratio, throughput};
 use crate::child::get;
 use crate::intake::rig::{BROKERS, Brokers};
@@ -29,6 +29,12 @@ pub(super) enum Feature {
     When,
     /// `group_by` on a JSON field, with another group for every hook
     GroupBy,
+    /// A `transform` that adds one member
+    Transform,
+    /// A `when` expression that searches the whole body with a regular expression
+    Matching,
+    /// The log in a directory bucket, the archive, an indexed field, `group_by`, `when` and `sign_as` together
+    Production,
     /// A Kafka sink in place of the HTTP sink; needs --kafka
     KafkaSink,
     /// The same on a topic with one replica, so that one process receives the hooks
@@ -43,35 +49,6 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
     for feature in &args.features {
         let mut setup = rig.setup(feature.to_possible_value().unwrap_or_default().get_name());
         match feature {
-            Feature::Identical => {}
-            Feature::RateLimits => {
-                let limit = json!({ "rate": 1_000_000, "burst": 1_000_000 });
-                setup.config["rate_limits"] = json!({
-                    "default": limit, "sources": { "demo": limit }, "per_ip": limit, "node": limit,
-                });
-            }
-            Feature::NoHistory => setup.config["history"] = json!({ "max_bytes": 0 }),
-            Feature::Archive => {
-                let store = json!({ "type": "local", "root": setup.plan.dir.join("archive") });
-                // A round waits for its last object, so the default interval is too long.
-                setup.config["archive"] =
-                    json!({ "enabled": true, "roll_ms": 1000, "store": store });
-            }
-            Feature::ManagedSources => {
-                setup.config["source_store"] = json!({ "type": "persistent" })
-            }
-            // Without the archive, whose cost is measured separately.
-            Feature::Events => {
-                let source = &mut setup.config["sources"]["demo"];
-                source["on_no_match"] = json!("discard");
-                source["event_type"] = json!({ "json": "id" });
-                setup.sink()["events"] = json!(["invoice.*", "charge.refunded", "*-*"]);
-            }
-            Feature::GroupBy => setup.config["sources"]["demo"]["group_by"] = json!("body.id"),
-            Feature::When => {
-                setup.config["sources"]["demo"]["on_no_match"] = json!("discard");
-                setup.sink()["when"] = json!("body.livemode != false and body.id != 'test'");
-            }
             Feature::KafkaSink | Feature::KafkaSinkUnreplicated => {
                 let settings: &[&str] = match feature {
                     Feature::KafkaSink => &[],
@@ -85,6 +62,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
                 *setup.sink() = json!({ "name": "app", "type": "kafka", "brokers": brokers, "topic": topic.name });
                 topics.push(topic);
             }
+            _ => enable(*feature, &mut setup)?,
         }
         let mut running = rig.node(setup)?;
         if *feature == Feature::ManagedSources {
@@ -118,6 +96,60 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
             "",
             &[own.1 - series],
         ));
+    }
+    Ok(())
+}
+
+/// Sets a feature that needs no broker.
+fn enable(feature: Feature, setup: &mut Setup) -> Result<()> {
+    match feature {
+        Feature::Identical | Feature::KafkaSink | Feature::KafkaSinkUnreplicated => {}
+        Feature::RateLimits => {
+            let limit = json!({ "rate": 1_000_000, "burst": 1_000_000 });
+            setup.config["rate_limits"] = json!({
+                "default": limit, "sources": { "demo": limit }, "per_ip": limit, "node": limit,
+            });
+        }
+        Feature::NoHistory => setup.config["history"] = json!({ "max_bytes": 0 }),
+        Feature::Archive => {
+            let store = json!({ "type": "local", "root": setup.plan.dir.join("archive") });
+            // A round waits for its last object, so the default interval is too long.
+            setup.config["archive"] = json!({ "enabled": true, "roll_ms": 1000, "store": store });
+        }
+        Feature::ManagedSources => setup.config["source_store"] = json!({ "type": "persistent" }),
+        // Without the archive, whose cost is measured separately.
+        Feature::Events => {
+            let source = &mut setup.config["sources"]["demo"];
+            source["on_no_match"] = json!("discard");
+            source["event_type"] = json!({ "json": "id" });
+            setup.sink()["events"] = json!(["invoice.*", "charge.refunded", "*-*"]);
+        }
+        Feature::GroupBy => setup.config["sources"]["demo"]["group_by"] = json!("body.id"),
+        Feature::When => {
+            setup.config["sources"]["demo"]["on_no_match"] = json!("discard");
+            setup.sink()["when"] = json!("body.livemode != false and body.id != 'test'");
+        }
+        Feature::Transform => setup.sink()["transform"] = json!("dict(body, via='hook')"),
+        Feature::Matching => {
+            enable(Feature::When, setup)?;
+            setup.sink()["when"] = json!("raw is not matching('(?i)[s-z]+ ci')");
+        }
+        Feature::Production => {
+            for part in [Feature::Archive, Feature::GroupBy, Feature::When] {
+                enable(part, setup)?;
+            }
+            let root = setup.plan.dir.join("bucket");
+            std::fs::create_dir_all(&root)?;
+            let mode = ("ANKUSA_WAL_TYPE".into(), "dual".into());
+            setup.plan.env.push(mode);
+            setup.config["intake"] = json!({ "type": "bucket", "node_id": "bench" });
+            setup.config["backup"] = json!({
+                "enabled": true, "max_age_ms": "1h", "signing_key": SINK_SECRET, "store": { "type": "local", "root": root },
+            });
+            setup.config["sources"]["demo"]["index"] = json!({ "id": "body.id" });
+            setup.sink()["sign_as"] = json!("provider");
+            setup.sink()["secret"] = json!(PROVIDER_SECRET);
+        }
     }
     Ok(())
 }

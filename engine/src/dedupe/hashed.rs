@@ -1,4 +1,4 @@
-//! Lets a delivery reuse the SHA-256 of a body that its dedupe key ends with.
+//! Lets a delivery reuse the SHA-256 of a body that its dedupe key ends with, and a verified signature.
 
 use std::cell::{Cell, OnceCell};
 
@@ -30,8 +30,14 @@ impl HashedKeys {
         // A long key is replaced by its own hash.
         if last.and_then(KeyPlan::reserved_name) == Some(BODY_SHA256_KEY)
             && !key.as_bytes().starts_with(b"sha256:")
-            && let Some((at, tag)) = locate(id, key.as_bytes())
         {
+            self.insert(id, key.as_bytes());
+        }
+    }
+
+    /// Notes a hook with its dedupe key, or with the `signature_key` of the secret that has verified it.
+    pub(crate) fn insert(&self, id: HookId, key: &[u8]) {
+        if let Some((at, tag)) = locate(id, key) {
             let buckets = self
                 .0
                 .get_or_init(|| vec![Bucket::default(); 1 << BUCKET_BITS].into());
@@ -39,9 +45,13 @@ impl HashedKeys {
         }
     }
 
+    pub(crate) fn contains(&self, id: HookId, key: &[u8]) -> bool {
+        let place = self.0.get().zip(locate(id, key));
+        place.is_some_and(|(buckets, (at, tag))| buckets[at].0.get().contains(&tag))
+    }
+
     pub(crate) fn body_sha256(&self, id: HookId, key: &[u8]) -> Option<[u8; 32]> {
-        let (buckets, (at, tag)) = (self.0.get()?, locate(id, key)?);
-        buckets[at].0.get().contains(&tag).then_some(())?;
+        self.contains(id, key).then_some(())?;
         crate::syntax::decode_hex(key.last_chunk()?)
     }
 }

@@ -128,7 +128,8 @@ impl Direct {
             return Decision::default();
         };
         let pause = || routing::yield_if_due(&*self.host);
-        routing::select(&filters.config, &Request::stored(&hook), pause).await
+        let mut reading = routing::Reading::new(&filters.config, Request::stored(&hook));
+        reading.select(pause).await
     }
 
     /// Returns whether the sink confirmed the hook before the deadline.

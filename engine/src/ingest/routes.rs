@@ -1,17 +1,18 @@
-//! Chooses the sinks of a new or released hook, and records the choice once the hook is committed.
+//! Chooses the group and the sinks of a new or released hook, and records the choice once the hook is committed.
 
 use std::future::pending;
 use std::rc::Rc;
 
-use ankusa_net::server::Request;
 use ankusa_wal::Host;
+use ankusa_wal::hook::Verification;
 use futures_util::FutureExt as _;
 
 use super::item::{IngestItem, Kept};
 use super::pipeline::accept::NewHook;
 use super::sources::Source;
+use crate::config::routing::RoutingConfig;
 use crate::platform::metrics::CoreMetrics;
-use crate::routing::{self, Decision, Filters};
+use crate::routing::{self, Decision, GroupKey, RoutingError};
 
 /// A committed hook that no sink wants.
 pub(crate) struct SkippedHook<'a> {
@@ -29,53 +30,59 @@ pub(crate) struct RouteLog {
     pub(crate) filtered: Box<dyn Fn(ankusa_wal::HookId, ankusa_wal::SinkNo)>,
 }
 
-/// Applies the filters without an allocation. Gives up if the task has to yield first.
-pub(super) fn decide_at_once(
+/// What the source's settings say about a hook. A part is `None` if it does not apply.
+pub(super) struct Route {
+    pub(super) group: Option<Result<GroupKey, RoutingError>>,
+    pub(super) decision: Option<Decision>,
+}
+
+/// Applies `group_by`, and the filters if `has_filters`. Yields when other tasks are due.
+pub(super) async fn route(
     host: &dyn Host,
-    filters: &Filters,
+    config: &RoutingConfig,
+    has_filters: bool,
     hook: &NewHook,
-) -> Option<Decision> {
-    let pause = || async {
+) -> Route {
+    let give_up = || async {
         if host.must_yield() {
             pending::<()>().await;
         }
     };
-    select(filters, hook, pause).now_or_never()
+    if let Some(route) = read(config, has_filters, hook, give_up).now_or_never() {
+        return route;
+    }
+    let pause = || routing::yield_if_due(host);
+    // Boxed, so that its state does not enlarge the future of every other request.
+    Box::pin(read(config, has_filters, hook, pause)).await
 }
 
-/// Applies the filters, and yields when other tasks are due.
-pub(super) async fn decide(host: &dyn Host, filters: &Filters, hook: &NewHook) -> Decision {
-    select(filters, hook, || routing::yield_if_due(host)).await
-}
-
-async fn select<F: Future<Output = ()>>(
-    filters: &Filters,
+async fn read<F: Future<Output = ()>>(
+    config: &RoutingConfig,
+    has_filters: bool,
     hook: &NewHook,
     pause: impl Fn() -> F,
-) -> Decision {
-    let headers = Kept::of(&hook.request, &hook.source).with(hook.tags.as_deref());
-    let select =
-        async |stored: &routing::Request<'_>| routing::select(&filters.config, stored, pause).await;
-    as_stored(&hook.request, &hook.source, &headers, select).await
-}
-
-/// Calls `read` with the request as it will be stored.
-pub(super) async fn as_stored<T>(
-    request: &Request,
-    source: &Source,
-    headers: &Kept<'_>,
-    read: impl AsyncFnOnce(&routing::Request<'_>) -> T,
-) -> T {
-    let head = request.head();
+) -> Route {
+    let source = &hook.source;
+    let headers = Kept::of(&hook.request, source).with(hook.tags.as_deref());
+    let head = hook.request.head();
     let target = source.endpoint.stored_target(head.target());
     let content_type = head.header("content-type").unwrap_or_default();
-    read(&routing::Request::incoming(
-        headers,
-        content_type,
-        &target,
-        &request.body,
-    ))
-    .await
+    let stored = routing::Request::incoming(&headers, content_type, &target, &hook.request.body);
+    let mut reading = routing::Reading::new(config, stored);
+    let group = match config.group_by {
+        None => None,
+        // A forged request must not take the turn or the place of a genuine hook.
+        _ if hook.verification == Verification::Flagged => None,
+        _ if (source.test.as_ref()).is_some_and(|test| test.skips_verification) => None,
+        // `status` reports it as a batch that was stored whole.
+        _ if config.split.is_some() && hook.element().is_none() => None,
+        _ => Some(reading.group(&pause).await),
+    };
+    let decision = match has_filters {
+        true => Some(reading.select(&pause).await),
+        false => None,
+    };
+    Route { group, decision }
 }
 
 impl RouteLog {

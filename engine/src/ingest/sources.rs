@@ -40,6 +40,8 @@ pub struct Source {
     pub sinks: Box<[SinkNo]>,
     /// Whether a sink has `forward: [credentials]`.
     pub(super) stores_credentials: bool,
+    /// The `signature_key` of a sink that has one.
+    pub(super) signature_key: Option<crate::config::Secret>,
     /// Set only in the copy that receives one test hook.
     pub(super) test: Option<super::test_hook::Test>,
     /// Whether its hooks are archived.
@@ -165,6 +167,8 @@ impl SourceTable {
             let endpoint = Endpoint::new(config, source, &certificates);
             let stores_credentials = (endpoint.config.options.request_rules())
                 .any(|(_, rules)| rules.forwards_credentials);
+            let signature_key = (endpoint.config.options.request_rules())
+                .find_map(|(_, rules)| rules.signature_key.clone());
             let previous_key = match &endpoint.config.options.previous_key {
                 Some(previous) => Some(PreviousKey {
                     key: KeyPlan::build(&previous.key).map_err(|e| fault(e.to_string()))?,
@@ -178,6 +182,7 @@ impl SourceTable {
                 name: name.into(),
                 verifier,
                 stores_credentials,
+                signature_key,
                 test: None,
                 archive: config.archive.enabled,
                 filters: Filters::of(config, source),

@@ -1,6 +1,7 @@
 //! Reads a body as JSON, as a form or as text, decompressing gzip.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use super::{Request, RoutingError, Unreadable, form};
 use crate::dedupe::{Chunks, MissingKey};
@@ -11,44 +12,96 @@ use crate::syntax::field_scan::{FieldScan, FieldSet};
 const DECOMPRESSED_BYTES_MAX: usize = 4 << 20;
 const FORM_TYPE: &[u8] = b"application/x-www-form-urlencoded";
 
-/// A body in which the fields of some expressions have been located.
+/// A body that is decoded and scanned at most once, and only as far as its readers need.
 pub(super) struct Body<'a> {
-    /// Decompressed.
+    /// Decompressed, once `decoded` is set.
     raw: Cow<'a, [u8]>,
     content_type: &'a [u8],
+    decoded: Option<Result<(), Unreadable>>,
     /// The JSON in a form's only field.
     payload: Option<Vec<u8>>,
-    /// `None` for a form.
-    scan: Result<Option<FieldScan<'a>>, Unreadable>,
+    scan: FieldScan<'a>,
+    /// Set by [`Body::check`].
+    format: Option<Result<Format, Unreadable>>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Format {
+    Json,
+    Form,
 }
 
 impl<'a> Body<'a> {
-    /// Checks the whole body, so that a filter never skips a hook because of a part of a broken one.
-    pub(super) async fn read<F: Future<Output = ()>>(
-        request: &Request<'a>,
-        fields: &'a FieldSet,
-        pause: &impl Fn() -> F,
-    ) -> Result<Body<'a>, Unreadable> {
-        if request.is_whole_batch {
-            return Err(Unreadable::WholeBatch);
-        }
-        let raw = decompress(request.body, pause).await?;
-        let payload = payload(request, &raw);
-        let scan = match payload.is_none() && is_form(request, &raw) {
-            true if raw.len() > DATA_BYTES_MAX => Err(Unreadable::LargeForm),
-            true => Ok(None),
-            false => {
-                let mut scan = FieldScan::whole(fields);
-                let scanned = finish(&mut scan, payload.as_deref().unwrap_or(&raw), pause).await;
-                scanned.map(|()| Some(scan)).map_err(Unreadable::from)
-            }
-        };
-        Ok(Body {
-            raw,
+    /// `fields` must have every path that will be read.
+    pub(super) fn new(request: &Request<'a>, fields: &'a FieldSet) -> Body<'a> {
+        Body {
+            raw: request.body.into(),
             content_type: request.content_type,
-            payload,
-            scan,
-        })
+            decoded: None,
+            payload: None,
+            scan: FieldScan::whole(fields),
+            format: None,
+        }
+    }
+
+    pub(super) fn set_unreadable(&mut self, why: Unreadable) {
+        self.decoded = Some(Err(why));
+    }
+
+    pub(super) async fn decode<F: Future<Output = ()>>(
+        &mut self,
+        pause: &impl Fn() -> F,
+    ) -> Result<(), Unreadable> {
+        if let Some(decoded) = self.decoded {
+            return decoded;
+        }
+        match decompress(&self.raw, pause).await {
+            Ok(Cow::Borrowed(_)) => {}
+            Ok(Cow::Owned(bytes)) => self.raw = bytes.into(),
+            Err(why) => return *self.decoded.insert(Err(why.into())),
+        }
+        self.payload = payload(self.content_type, &self.raw);
+        *self.decoded.insert(Ok(()))
+    }
+
+    /// Checks the whole body, so that a filter never skips a hook because of a part of a broken one.
+    /// Fails only if it cannot be decoded.
+    pub(super) async fn check<F: Future<Output = ()>>(
+        &mut self,
+        pause: &impl Fn() -> F,
+    ) -> Result<(), Unreadable> {
+        self.decode(pause).await?;
+        let is_form = self.payload.is_none() && is_form(self.content_type, &self.raw);
+        self.format = Some(match is_form {
+            true if self.raw.len() > DATA_BYTES_MAX => Err(Unreadable::LargeForm),
+            true => Ok(Format::Form),
+            false => loop {
+                match self.scan.step(self.payload.as_deref().unwrap_or(&self.raw)) {
+                    Ok(false) => pause().await,
+                    Ok(true) => break Ok(Format::Json),
+                    Err(why) => break Err(MissingKey::from(why).into()),
+                }
+            },
+        });
+        Ok(())
+    }
+
+    /// The position in [`Body::json`] of the first value at `path`. What follows it may be broken.
+    pub(super) async fn first<F: Future<Output = ()>>(
+        &mut self,
+        path: &[String],
+        pause: &impl Fn() -> F,
+    ) -> Result<Range<usize>, Unreadable> {
+        self.decode(pause).await?;
+        let json = self.payload.as_deref().unwrap_or(&self.raw);
+        while !self.scan.step_to(json, path).map_err(MissingKey::from)? {
+            pause().await;
+        }
+        Ok(self.scan.first(path).ok_or(MissingKey::NotFound)?)
+    }
+
+    pub(super) fn json(&self) -> &[u8] {
+        self.payload.as_deref().unwrap_or(&self.raw)
     }
 
     pub(super) fn text(&self, budget: &mut InputBudget) -> Result<Value, EvalError> {
@@ -65,7 +118,8 @@ impl<'a> Body<'a> {
         input: &'p Input,
         budget: &mut InputBudget,
     ) -> Result<(Value, &'p [String]), RoutingError> {
-        let Some(scan) = self.scan.as_ref().map_err(|why| *why)? else {
+        debug_assert!(self.format.is_some(), "the body was not checked");
+        if self.format.transpose()? == Some(Format::Form) {
             let is_index = |name: &String| name.parse::<u32>().is_ok();
             return match input.path.iter().skip(1).all(is_index) {
                 true => Ok((
@@ -74,26 +128,23 @@ impl<'a> Body<'a> {
                 )),
                 false => Err(Unreadable::NestedInForm.into()),
             };
-        };
-        let (text, rest) = self.find(scan, &input.path);
+        }
+        let (text, rest) = self.find(&input.path);
         Ok(match rest.is_empty() || text.starts_with(b"\"") {
             true => (expression::from_json(text, budget)?, rest),
             false => (Value::UNDEFINED, &[]),
         })
     }
 
-    fn find<'p>(&self, scan: &FieldScan<'_>, path: &'p [String]) -> (&[u8], &'p [String]) {
-        let (span, rest) = scan.find(path);
-        (&self.payload.as_deref().unwrap_or(&self.raw)[span], rest)
+    fn find<'p>(&self, path: &'p [String]) -> (&[u8], &'p [String]) {
+        let (span, rest) = self.scan.find(path);
+        (&self.json()[span], rest)
     }
 
     /// Whether `path` looks for a member of an array that has items. PHP writes an empty object as `[]`.
     pub(super) fn has_array_on(&self, path: &[String]) -> bool {
-        let Ok(Some(scan)) = &self.scan else {
-            return false;
-        };
-        match self.find(scan, path) {
-            ([b'[', items @ ..], [name, ..]) => {
+        match self.find(path) {
+            ([b'[', items @ ..], [name, ..]) if self.format == Some(Ok(Format::Json)) => {
                 items.trim_ascii_start() != b"]" && name.parse::<u64>().is_err()
             }
             _ => false,
@@ -102,7 +153,8 @@ impl<'a> Body<'a> {
 
     /// Says how to read `path` if it looks for a member of a string.
     pub(super) fn hint(&self, path: &[String]) -> Option<String> {
-        let (text, rest) = self.find(self.scan.as_ref().ok()?.as_ref()?, path);
+        (self.format == Some(Ok(Format::Json))).then_some(())?;
+        let (text, rest) = self.find(path);
         let text = text.strip_prefix(b"\"")?;
         rest.first().filter(|name| name.parse::<u32>().is_err())?;
         let segment =
@@ -128,17 +180,6 @@ impl<'a> Body<'a> {
     }
 }
 
-pub(super) async fn finish<F: Future<Output = ()>>(
-    scan: &mut FieldScan<'_>,
-    bytes: &[u8],
-    pause: &impl Fn() -> F,
-) -> Result<(), MissingKey> {
-    while !scan.step(bytes)? {
-        pause().await;
-    }
-    Ok(())
-}
-
 pub(super) async fn decompress<'a, F: Future<Output = ()>>(
     body: &'a [u8],
     pause: &impl Fn() -> F,
@@ -158,9 +199,9 @@ pub(super) async fn decompress<'a, F: Future<Output = ()>>(
 }
 
 /// GitHub and Slack can send their JSON as the only field of a form, which is called `payload`.
-pub(super) fn payload(request: &Request<'_>, bytes: &[u8]) -> Option<Vec<u8>> {
+fn payload(content_type: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
     let is_wrapped = bytes.starts_with(b"payload=%7B") && bytes.len() <= DATA_BYTES_MAX;
-    if !is_wrapped || !is_form(request, bytes) || bytes.contains(&b'&') {
+    if !is_wrapped || !is_form(content_type, bytes) || bytes.contains(&b'&') {
         return None;
     }
     let (_, json) = form_urlencoded::parse(bytes).next()?;
@@ -168,9 +209,9 @@ pub(super) fn payload(request: &Request<'_>, bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Many clients declare a form by default, so the content type alone does not show that it is one.
-fn is_form(request: &Request<'_>, bytes: &[u8]) -> bool {
+fn is_form(content_type: &[u8], bytes: &[u8]) -> bool {
     let bytes = &bytes[..bytes.len().min(DATA_BYTES_MAX)];
-    let start = request.content_type.get(..FORM_TYPE.len());
+    let start = content_type.get(..FORM_TYPE.len());
     let is_encoded = |byte: &u8| byte.is_ascii_graphic() && !b"{}<>\"".contains(byte);
     start.is_some_and(|start| start.eq_ignore_ascii_case(FORM_TYPE))
         && bytes.iter().all(is_encoded)

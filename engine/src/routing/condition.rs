@@ -5,7 +5,8 @@ use futures_lite::future::block_on;
 
 use super::body::Body;
 use super::{
-    EventType, Request, RoutingError, SplitError, SplitLimits, Unreadable, never_yield, split,
+    EventType, Reading, Request, RoutingError, SplitError, SplitLimits, Unreadable, never_yield,
+    split,
 };
 use crate::config::delivery::SuccessRule;
 use crate::config::routing::RoutingConfig;
@@ -54,12 +55,8 @@ impl Condition {
         for piece in &pieces {
             let mut element = *hook;
             element.body = &piece.body;
-            let event = block_on(EventType::read(
-                &routing.event_type,
-                &Request::stored(&element),
-                &never_yield,
-            ))
-            .ok();
+            let mut reading = Reading::new(routing, Request::stored(&element));
+            let event = block_on(reading.event_type(never_yield)).ok();
             matches += usize::from(self.is_true(&element, event.as_ref().map(EventType::as_str))?);
         }
         match matches {
@@ -73,11 +70,9 @@ impl Condition {
     /// Blocks.
     fn is_true(&self, hook: &Envelope<'_>, event: Option<&str>) -> Result<bool, RoutingError> {
         let request = Request::stored(hook);
-        let body = (self.expression.reads_body())
-            .then(|| block_on(Body::read(&request, &self.fields, &never_yield)));
-        Ok(request
-            .evaluate(&self.expression, body.as_ref(), event)?
-            .is_true())
+        let mut body = Body::new(&request, &self.fields);
+        let value = request.evaluate(&self.expression, &mut body, event, &never_yield);
+        Ok(block_on(value)?.is_true())
     }
 }
 
@@ -88,12 +83,10 @@ pub(crate) async fn is_success<F: Future<Output = ()>>(
     pause: impl Fn() -> F,
 ) -> Result<bool, RoutingError> {
     let response = Request::response(status, body);
-    let body = match rule.expression.reads_body() {
-        true if is_cut => Some(Err(Unreadable::CutResponse)),
-        true => Some(Body::read(&response, &rule.fields, &pause).await),
-        false => None,
-    };
-    Ok(response
-        .evaluate(&rule.expression, body.as_ref(), None)?
-        .is_true())
+    let mut body = Body::new(&response, &rule.fields);
+    if is_cut {
+        body.set_unreadable(Unreadable::CutResponse);
+    }
+    let value = response.evaluate(&rule.expression, &mut body, None, &pause);
+    Ok(value.await?.is_true())
 }

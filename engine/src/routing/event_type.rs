@@ -2,10 +2,11 @@
 
 use smallvec::SmallVec;
 
-use super::{Request, Unreadable, body};
+use super::body::{self, Body};
+use super::{Request, Unreadable};
 use crate::config::routing::{EVENT_TYPE_BYTES_MAX, TypePart, is_event_type};
 use crate::dedupe::MissingKey;
-use crate::syntax::field_scan::{FieldScan, unescape};
+use crate::syntax::field_scan::unescape;
 pub(crate) use crate::syntax::wildcard::matches;
 use crate::syntax::{FormScan, SCAN_STEP_BYTES, Scalar};
 
@@ -15,9 +16,19 @@ pub(crate) struct EventType(SmallVec<[u8; 48]>);
 
 impl EventType {
     /// Reads the body only as far as the fields.
-    pub(crate) async fn read<F: Future<Output = ()>>(
-        parts: &[TypePart],
-        request: &Request<'_>,
+    pub(crate) fn read<'a, F: Future<Output = ()>>(
+        parts: &'a [TypePart],
+        request: &Request<'a>,
+        pause: &impl Fn() -> F,
+    ) -> impl Future<Output = Result<EventType, Unreadable>> {
+        EventType::read_from(parts, request, None, pause)
+    }
+
+    /// Like [`EventType::read`], and continues the scan of `shared`.
+    pub(super) async fn read_from<'a, F: Future<Output = ()>>(
+        parts: &'a [TypePart],
+        request: &Request<'a>,
+        mut shared: Option<&mut Body<'a>>,
         pause: &impl Fn() -> F,
     ) -> Result<EventType, Unreadable> {
         let mut event = EventType::default();
@@ -26,14 +37,12 @@ impl EventType {
                 TypePart::Header(name) => event.push_header(name, request),
                 _ if request.is_whole_batch => Err(Unreadable::WholeBatch),
                 TypePart::Json(path, fields) => {
-                    let bytes = body::decompress(request.body, pause).await?;
-                    let bytes = body::payload(request, &bytes).map_or(bytes, Into::into);
-                    let mut scan = FieldScan::until_found(fields);
-                    body::finish(&mut scan, &bytes, pause).await?;
-                    match scan.find(path) {
-                        (span, []) => event.push_json(&bytes[span]),
-                        _ => Err(MissingKey::NotFound.into()),
-                    }
+                    let body = match shared.as_deref_mut() {
+                        Some(body) => body,
+                        None => &mut Body::new(request, fields),
+                    };
+                    let span = body.first(path, pause).await;
+                    span.and_then(|span| event.push_json(&body.json()[span]))
                 }
                 TypePart::Form(name) => match form_field(name, request.body, pause).await {
                     Ok(Scalar::Short(value)) => event.push(&value),

@@ -3,16 +3,18 @@
 //! Twelve bits of the group's hash, its *bucket*, are part of the hook's id. The index holds every id, so the
 //! dispatcher can serve the groups in turn after a restart or a rescue without reading a hook.
 
+use std::ops::Range;
+
 use ankusa_wal::HookId;
+use futures_lite::future::block_on;
 use smallvec::SmallVec;
 
-use super::body::Body;
-use super::{EventType, Request, RoutingError, Unreadable, shape};
+use super::{EventType, Reading, RoutingError, Unreadable, never_yield, shape};
 use crate::config::grouping::GroupBy;
-use crate::config::routing::RoutingConfig;
 use crate::dedupe::MissingKey;
 use crate::expression::{EvalError, Variable, is_incomplete};
-use crate::syntax::field_scan::FieldScan;
+use crate::syntax::SCAN_STEP_BYTES;
+use crate::syntax::field_scan::bom_len;
 
 const KEY_BYTES_MAX: usize = 256;
 const BUCKET_MASK: u16 = 0x0FFF;
@@ -48,30 +50,61 @@ pub(crate) fn bucket_of(id: HookId) -> u16 {
     u16::from_be_bytes([id.0[10], id.0[11]]) & BUCKET_MASK
 }
 
-/// The hook's group. It is empty if the source has no `group_by`.
-pub(crate) async fn group<F: Future<Output = ()>>(
-    config: &RoutingConfig,
-    request: &Request<'_>,
-    pause: impl Fn() -> F,
-) -> Result<GroupKey, RoutingError> {
-    match &config.group_by {
-        Some(rule) => evaluate(rule, config, request, pause).await,
-        None => Ok(GroupKey::default()),
+impl Reading<'_> {
+    /// The hook's group. It is empty if the source has no `group_by`.
+    pub(crate) async fn group<F: Future<Output = ()>>(
+        &mut self,
+        pause: impl Fn() -> F,
+    ) -> Result<GroupKey, RoutingError> {
+        match &self.config.group_by {
+            Some(rule) => self.key(rule, pause).await,
+            None => Ok(GroupKey::default()),
+        }
     }
-}
 
-/// The values that a request has for the indexed fields with this name. An error stands for a value that may
-/// exist but cannot be read. Blocks.
-pub(crate) fn field_values(
-    config: &RoutingConfig,
-    name: &str,
-    request: &Request<'_>,
-) -> impl Iterator<Item = Result<GroupKey, RoutingError>> {
-    let value = move |rule| {
-        futures_lite::future::block_on(evaluate(rule, config, request, super::never_yield))
-    };
-    let values = config.fields_named(name).map(value);
-    values.filter(|value| value.as_ref().err().is_none_or(may_hide_value))
+    /// The values of the indexed fields with this name. An error stands for a value that may exist but cannot be
+    /// read. Blocks.
+    pub(crate) fn field_values(&mut self, name: &str) -> Vec<Result<GroupKey, RoutingError>> {
+        let rules = self.config.fields_named(name);
+        let values = rules.map(|rule| block_on(self.key(rule, never_yield)));
+        Vec::from_iter(values.filter(|value| value.as_ref().err().is_none_or(may_hide_value)))
+    }
+
+    async fn key<F: Future<Output = ()>>(
+        &mut self,
+        rule: &GroupBy,
+        pause: impl Fn() -> F,
+    ) -> Result<GroupKey, RoutingError> {
+        let request = self.request.of_source(self.config);
+        // Also with a group from a header: a batch must not be superseded as if it were one event.
+        if request.is_whole_batch {
+            return Err(Unreadable::WholeBatch.into());
+        }
+        if let Some(path) = &rule.path
+            && let Ok(span) = self.body.first(path, &pause).await
+            && std::ptr::eq(self.body.json(), request.body)
+            && let Some(key) = plain_key(request.body, span)
+        {
+            return Ok(key);
+        }
+        let mut event = None;
+        if rule.expression.reads(Variable::Event) {
+            let read = self.event_type(&pause).await;
+            event = Some(read.map_err(RoutingError::EventType)?);
+        }
+        let event = event.as_ref().map(EventType::as_str);
+        let value = request
+            .evaluate(&rule.expression, &mut self.body, event, &pause)
+            .await?;
+        if is_incomplete(&value) {
+            return Err(RoutingError::Undefined);
+        }
+        let text = shape::key(&value)
+            .ok()
+            .filter(|text| text.len() <= KEY_BYTES_MAX);
+        text.map(|text| GroupKey::new(&text))
+            .ok_or(RoutingError::InvalidGroup)
+    }
 }
 
 fn may_hide_value(error: &RoutingError) -> bool {
@@ -88,52 +121,16 @@ fn may_hide_value(error: &RoutingError) -> bool {
     )
 }
 
-async fn evaluate<F: Future<Output = ()>>(
-    rule: &GroupBy,
-    config: &RoutingConfig,
-    request: &Request<'_>,
-    pause: impl Fn() -> F,
-) -> Result<GroupKey, RoutingError> {
-    // Also with a group from a header: a batch must not be superseded as if it were one event.
-    if request.of_source(config).is_whole_batch {
-        return Err(Unreadable::WholeBatch.into());
-    }
-    if let Some(key) = plain_group(rule, request.body) {
-        return Ok(key);
-    }
-    let (mut event, mut body) = (None, None);
-    if rule.expression.reads(Variable::Event) {
-        let read = EventType::read(&config.event_type, request, &pause).await;
-        event = Some(read.map_err(RoutingError::EventType)?);
-    }
-    if rule.expression.reads_body() {
-        body = Some(Body::read(request, &rule.fields, &pause).await);
-    }
-    let event = event.as_ref().map(EventType::as_str);
-    let value = request.evaluate(&rule.expression, body.as_ref(), event)?;
-    if is_incomplete(&value) {
-        return Err(RoutingError::Undefined);
-    }
-    let text = shape::key(&value)
-        .ok()
-        .filter(|text| text.len() <= KEY_BYTES_MAX);
-    text.map(|text| GroupKey::new(&text))
-        .ok_or(RoutingError::InvalidGroup)
-}
-
-/// The group, if it is plain text or an integer at a path near the start of the body. Runs no expression.
-pub(crate) fn plain_group(rule: &GroupBy, body: &[u8]) -> Option<GroupKey> {
-    let (path, mut scan) = (rule.path.as_ref()?, FieldScan::until_found(&rule.fields));
-    scan.step(body).ok()?.then_some(())?;
-    let (span, []) = scan.find(path) else {
-        return None;
-    };
-    let text = match &body[span] {
-        [b'"', text @ .., b'"'] => text,
-        number if number.iter().all(u8::is_ascii_digit) => number,
+/// The key, if it is plain text or an integer near the start of the body. It needs no expression, and the
+/// rest of the body is not checked.
+fn plain_key(body: &[u8], span: Range<usize>) -> Option<GroupKey> {
+    let (text, position) = match &body[span.clone()] {
+        [b'"', text @ .., b'"'] => (text, span.end - 1),
+        number if number.iter().all(u8::is_ascii_digit) => (number, span.start),
         _ => return None,
     };
+    let is_near = position < bom_len(body) + SCAN_STEP_BYTES;
     let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'\\';
-    ((1..=KEY_BYTES_MAX).contains(&text.len()) && text.iter().all(is_plain))
+    (is_near && (1..=KEY_BYTES_MAX).contains(&text.len()) && text.iter().all(is_plain))
         .then(|| GroupKey(SmallVec::from_slice(text)))
 }

@@ -26,14 +26,41 @@ use ankusa_wal::Host;
 pub(crate) use condition::{Condition, is_success};
 pub(crate) use counts::Filters;
 pub(crate) use event_type::{EventType, matches as matches_event_type};
-pub(crate) use group::{GroupKey, bucket_of, field_values, group, plain_group};
+pub(crate) use group::{GroupKey, bucket_of};
 pub(crate) use request::Request;
-pub(crate) use select::{Decision, Skipped, select, skipped_sinks};
+pub(crate) use select::{Decision, Skipped, skipped_sinks};
 pub(crate) use shape::{Shaped, hints, shape};
 pub(crate) use split::{Piece, SplitError, SplitLimits, split};
 
+use crate::config::routing::RoutingConfig;
 use crate::dedupe::MissingKey;
 use crate::expression::EvalError;
+
+/// Applies a source's settings to a hook. The type, the group, the filters and the indexed fields share one
+/// pass over the body.
+pub(crate) struct Reading<'a> {
+    config: &'a RoutingConfig,
+    request: Request<'a>,
+    body: body::Body<'a>,
+}
+
+impl<'a> Reading<'a> {
+    pub(crate) fn new(config: &'a RoutingConfig, request: Request<'a>) -> Reading<'a> {
+        Reading {
+            config,
+            request,
+            body: body::Body::new(&request, &config.fields),
+        }
+    }
+
+    pub(crate) async fn event_type<F: Future<Output = ()>>(
+        &mut self,
+        pause: impl Fn() -> F,
+    ) -> Result<EventType, Unreadable> {
+        let parts = &self.config.event_type;
+        EventType::read_from(parts, &self.request, Some(&mut self.body), &pause).await
+    }
+}
 
 /// Why a filter, a transform or a key has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

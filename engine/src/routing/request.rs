@@ -113,28 +113,30 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Evaluates an expression. `body` must have been read if the expression uses it.
-    pub(super) fn evaluate(
+    /// Evaluates an expression, and reads what it needs of `body`.
+    pub(super) async fn evaluate<F: Future<Output = ()>>(
         &self,
         expression: &Expression,
-        body: Option<&Result<Body<'_>, Unreadable>>,
+        body: &mut Body<'_>,
         event: Option<&str>,
+        pause: &impl Fn() -> F,
     ) -> Result<Value, RoutingError> {
+        let decoded = match self.is_whole_batch {
+            true => Err(Unreadable::WholeBatch),
+            false if expression.reads(Variable::Body) => body.check(pause).await,
+            false if expression.reads(Variable::Raw) => body.decode(pause).await,
+            false => Ok(()),
+        };
+        let body = decoded.map(|()| &*body);
         let mut target = self.target.splitn(2, |byte| *byte == b'?');
         let [path, query] = [target.next(), target.next()].map(Option::unwrap_or_default);
         let read = |input: &Input, budget: &mut InputBudget| -> Result<Value, RoutingError> {
             let (value, rest) = match (input.variable, &input.path[..]) {
-                (Variable::Body, path) => match body {
-                    Some(Ok(body)) if self.is_filtered && body.has_array_on(path) => {
-                        return Ok(crate::expression::error_on_use(&Unreadable::Array));
-                    }
-                    Some(body) => body.as_ref().map_err(|why| *why)?.get(input, budget)?,
-                    None => (Value::UNDEFINED, path),
-                },
-                (Variable::Raw, rest) => match body {
-                    Some(body) => (body.as_ref().map_err(|why| *why)?.text(budget)?, rest),
-                    None => (Value::UNDEFINED, rest),
-                },
+                (Variable::Body, path) if self.is_filtered && body?.has_array_on(path) => {
+                    return Ok(crate::expression::error_on_use(&Unreadable::Array));
+                }
+                (Variable::Body, _) => body?.get(input, budget)?,
+                (Variable::Raw, rest) => (body?.text(budget)?, rest),
                 (Variable::Status, rest) => (Value::from(self.status), rest),
                 (Variable::Headers, [name, ..])
                     if self.is_whole_batch

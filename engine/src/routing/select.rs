@@ -4,9 +4,8 @@ use std::ops::Deref;
 
 use ankusa_wal::Envelope;
 
-use super::body::Body;
 use super::event_type::matches;
-use super::{EventType, Request, RoutingError, Unreadable};
+use super::{EventType, Reading, Request, RoutingError, Unreadable};
 use crate::config::routing::{RoutingConfig, SinkRouting};
 use crate::expression::Variable;
 
@@ -65,43 +64,48 @@ impl Decision {
     }
 }
 
-/// Decides which sinks receive a hook. The type and the body are each read at most once.
-pub(crate) async fn select<F: Future<Output = ()>>(
-    config: &RoutingConfig,
-    request: &Request<'_>,
-    pause: impl Fn() -> F,
-) -> Decision {
-    let request = &request.for_filters(config);
-    let (mut decision, mut body) = (Decision::default(), None);
-    for (index, sink) in config.sinks.iter().enumerate() {
-        let when_reads = |variable| sink.when.as_ref().is_some_and(|when| when.reads(variable));
-        let mut error = None;
-        if !sink.events.is_empty() || when_reads(Variable::Event) {
-            if decision.event.is_none() {
-                decision.event = Some(EventType::read(&config.event_type, request, &pause).await);
+impl Reading<'_> {
+    /// Decides which sinks receive the hook.
+    pub(crate) async fn select<F: Future<Output = ()>>(
+        &mut self,
+        pause: impl Fn() -> F,
+    ) -> Decision {
+        let config = self.config;
+        let request = self.request.for_filters(config);
+        let mut decision = Decision::default();
+        for (index, sink) in config.sinks.iter().enumerate() {
+            let when_reads = |variable| sink.when.as_ref().is_some_and(|when| when.reads(variable));
+            let mut error = None;
+            if !sink.events.is_empty() || when_reads(Variable::Event) {
+                if decision.event.is_none() {
+                    decision.event = Some(match request.is_whole_batch {
+                        true => EventType::read(&config.event_type, &request, &pause).await,
+                        false => self.event_type(&pause).await,
+                    });
+                }
+                if let Some(Err(why)) = decision.event {
+                    error = Some(RoutingError::EventType(why));
+                }
             }
-            if let Some(Err(why)) = decision.event {
-                error = Some(RoutingError::EventType(why));
+            let mut is_wanted = decision.is_listed(sink);
+            let lacks_input = error.is_some() && when_reads(Variable::Event);
+            if let Some(when) = sink.when.as_ref().filter(|_| is_wanted && !lacks_input) {
+                if index > 0 {
+                    pause().await;
+                }
+                let value = request.evaluate(when, &mut self.body, decision.event(), &pause);
+                match value.await {
+                    Ok(value) => is_wanted = value.is_true(),
+                    Err(failure) => error = Some(failure),
+                }
+            }
+            match is_wanted {
+                true => decision.errors.extend(error.map(|error| (index, error))),
+                false => decision.skipped.0 |= 1 << index,
             }
         }
-        let mut is_wanted = decision.is_listed(sink);
-        let lacks_input = error.is_some() && when_reads(Variable::Event);
-        if let Some(when) = sink.when.as_ref().filter(|_| is_wanted && !lacks_input) {
-            if body.is_none() && when.reads_body() {
-                body = Some(Body::read(request, &config.when_fields, &pause).await);
-            }
-            match request.evaluate(when, body.as_ref(), decision.event()) {
-                Ok(value) => is_wanted = value.is_true(),
-                Err(failure) => error = Some(failure),
-            }
-            pause().await;
-        }
-        match is_wanted {
-            true => decision.errors.extend(error.map(|error| (index, error))),
-            false => decision.skipped.0 |= 1 << index,
-        }
+        decision
     }
-    decision
 }
 
 /// The names of the sinks that do not receive a stored hook. For callers whose list of sinks may come
@@ -114,7 +118,9 @@ pub(crate) async fn skipped_sinks<F: Future<Output = ()>>(
     let Some(config) = config else {
         return Vec::new();
     };
-    let decision = select(&config, &Request::stored(hook), pause).await;
+    let decision = Reading::new(&config, Request::stored(hook))
+        .select(pause)
+        .await;
     let sinks = config.sinks.iter().enumerate();
     let skipped = sinks.filter(|(index, _)| decision.skips(*index));
     skipped

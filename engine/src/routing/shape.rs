@@ -34,27 +34,30 @@ pub(crate) async fn shape<F: Future<Output = ()>>(
         let event = EventType::read(&config.event_type, &of_source, &pause).await;
         shaped.event = event.ok();
     }
-    let mut expressions = sink.transform.iter().chain(&sink.key_from);
-    let body = match expressions.any(|expression| expression.reads_body()) {
-        true => Some(Body::read(request, &sink.delivery_fields, &pause).await),
-        false => None,
-    };
+    if sink.transform.is_none() && sink.key_from.is_none() {
+        return shaped;
+    }
+    let mut body = Body::new(request, &sink.delivery_fields);
     let event = shaped.event.as_ref().map(EventType::as_str);
-    let evaluate = |expression: &Expression| {
+    let mut evaluate = async |expression: &Expression| {
         // A transform that picks the fields of an element would send none of the batch's events.
         if of_source.is_whole_batch && expression.body_paths().any(|path| !path.is_empty()) {
             return Err(super::Unreadable::WholeBatch.into());
         }
-        match request.evaluate(expression, body.as_ref(), event)? {
+        let value = request.evaluate(expression, &mut body, event, &pause);
+        match value.await? {
             value if value.is_undefined() => Err(RoutingError::Undefined),
             value => Ok(value),
         }
     };
     if let Some(transform) = &sink.transform {
-        shaped.body = Some(evaluate(transform).and_then(|value| Ok(encode(&value)?)));
+        let value = evaluate(transform).await;
+        shaped.body = Some(value.and_then(|value| Ok(encode(&value)?)));
         pause().await;
     }
-    shaped.key = (sink.key_from.as_ref()).map(|key_from| key(&evaluate(key_from)?));
+    if let Some(key_from) = &sink.key_from {
+        shaped.key = Some(evaluate(key_from).await.and_then(|value| key(&value)));
+    }
     shaped
 }
 
@@ -68,19 +71,14 @@ impl Request<'_> {
         pause: impl Fn() -> F,
     ) -> Result<[Option<Value>; 3], (&'static str, RoutingError)> {
         let request = config.map_or(*self, |config| self.of_source(config));
-        let (mut values, mut body) = ([None, None, None], None);
+        let mut values = [None, None, None];
+        let mut body = Body::new(&request, &rules.fields);
         for (at, expression) in rules.expressions.iter().enumerate() {
             let Some(expression) = expression else {
                 continue;
             };
-            if body.is_none() && expression.reads_body() {
-                body = Some(Body::read(&request, &rules.fields, &pause).await);
-            }
-            values[at] = Some(
-                request
-                    .evaluate(expression, body.as_ref(), event)
-                    .map_err(|error| (EXPRESSION_KEYS[at], error))?,
-            );
+            let value = request.evaluate(expression, &mut body, event, &pause).await;
+            values[at] = Some(value.map_err(|error| (EXPRESSION_KEYS[at], error))?);
             pause().await;
         }
         Ok(values)
@@ -94,10 +92,10 @@ pub(crate) fn hints(sink: &SinkRouting, request: &Request<'_>) -> Vec<String> {
         .flatten();
     let paths = Vec::from_iter(expressions.flat_map(Expression::body_paths));
     let fields = FieldSet::new(paths.iter().copied());
-    let body = block_on(Body::read(request, &fields, &never_yield));
-    let hints = paths
-        .iter()
-        .filter_map(|path| body.as_ref().ok()?.hint(path));
+    let mut body = Body::new(request, &fields);
+    // An unreadable body has no hints.
+    let _ = block_on(body.check(&never_yield));
+    let hints = paths.iter().filter_map(|path| body.hint(path));
     Vec::from_iter(BTreeSet::from_iter(hints))
 }
 

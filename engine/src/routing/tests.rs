@@ -48,7 +48,7 @@ fn request<'a>(content_type: &'a str, body: &'a [u8]) -> Request<'a> {
 /// `match`, `skip`, or the error because of which the sink receives the hook.
 fn verdict(sink: Value, content_type: &str, body: &[u8]) -> String {
     let config = load(&source(json!({ "json": "type" }), sink)).unwrap();
-    let decision = block_on(select(&config, &request(content_type, body), never_yield));
+    let decision = block_on(Reading::new(&config, request(content_type, body)).select(never_yield));
     match (decision.skips(0), decision.error(0)) {
         (true, _) => "skip".into(),
         (false, None) => "match".into(),
@@ -236,12 +236,18 @@ fn expressions_see_the_headers_the_query_and_the_path() {
 
 #[test]
 fn a_field_of_a_large_body_is_read_in_steps() {
-    let config = load(&source(json!("none"), json!({ "when": "body.n == 2" }))).unwrap();
-    let body = json!({ "padding": vec!["x"; 1 << 20], "n": 1 }).to_string();
+    let mut source = source(json!({ "json": "type" }), json!({ "when": "body.n == 2" }));
+    source["group_by"] = "body.n".into();
+    let config = load(&source).unwrap();
+    let body = json!({ "padding": vec!["x"; 1 << 20], "n": 1, "type": "t" }).to_string();
     let pauses = Cell::new(0);
     let pause = || async { pauses.set(pauses.get() + 1) };
-    assert!(block_on(select(&config, &request(JSON, body.as_bytes()), pause)).skips(0));
-    assert!(pauses.get() > 100);
+    let mut reading = Reading::new(&config, request(JSON, body.as_bytes()));
+    assert!(block_on(reading.select(pause)).skips(0));
+    assert!(pauses.take() > 100);
+    assert_eq!(block_on(reading.event_type(pause)).unwrap().as_str(), "t");
+    assert_eq!(block_on(reading.group(pause)).unwrap().as_str(), "1");
+    assert_eq!(pauses.get(), 0, "the body was scanned again");
 }
 
 #[test]
@@ -460,7 +466,7 @@ fn a_key_with_a_missing_part_is_no_key() {
         let expected = expected
             .map(|part| format!("r#{part}"))
             .ok_or(RoutingError::Undefined);
-        let group = block_on(group(&config, &request, never_yield));
+        let group = block_on(Reading::new(&config, request).group(never_yield));
         assert_eq!(group.map(|key| key.as_str().to_owned()), expected, "{part}");
     }
 }

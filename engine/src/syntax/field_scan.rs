@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use smallvec::{SmallVec, smallvec};
 
+use super::skip::Skipper;
 use super::{Absence, DEPTH_MAX, SCAN_STEP_BYTES};
 
 /// The longest number.
@@ -51,6 +52,10 @@ impl FieldSet {
         })
     }
 
+    fn node(&self, path: &[String]) -> Option<usize> {
+        (path.iter()).try_fold(ROOT, |parent, name| self.member(parent, name.as_bytes()))
+    }
+
     fn member(&self, parent: usize, name: &[u8]) -> Option<usize> {
         let mut children = self.0[parent].children.iter().copied();
         children.find(|child| self.0[*child].name.as_bytes() == name)
@@ -77,7 +82,9 @@ pub(crate) struct FieldScan<'a> {
     fields: &'a FieldSet,
     /// Where each node's value is. Empty if the value has not ended, `0..0` if it was not seen.
     spans: SmallVec<[Range<usize>; 8]>,
-    /// The node after whose value the scan ends.
+    /// The first value of each node that is not a container. `0..0` if there was none.
+    firsts: SmallVec<[Range<usize>; 8]>,
+    /// The node after whose value the current step ends.
     last: Option<usize>,
     at: usize,
     expect: Expect,
@@ -90,6 +97,7 @@ pub(crate) struct FieldScan<'a> {
     trail: SmallVec<[(usize, usize); 6]>,
     /// The node of the value that is expected.
     current: Option<usize>,
+    fault: Option<Absence>,
 }
 
 impl<'a> FieldScan<'a> {
@@ -98,6 +106,7 @@ impl<'a> FieldScan<'a> {
         FieldScan {
             fields,
             spans: smallvec![0..0; fields.0.len()],
+            firsts: smallvec![0..0; fields.0.len()],
             last: None,
             at: 0,
             expect: Expect::Value,
@@ -106,20 +115,41 @@ impl<'a> FieldScan<'a> {
             depth: 0,
             trail: SmallVec::new(),
             current: Some(ROOT),
+            fault: None,
         }
     }
 
-    /// A scan that ends at the value of the only path of `fields`.
-    pub(crate) fn until_found(fields: &'a FieldSet) -> FieldScan<'a> {
-        FieldScan {
-            last: Some(fields.0.len() - 1),
-            ..FieldScan::whole(fields)
+    /// Like [`FieldScan::step`], but ends once [`FieldScan::first`] knows `path`. The scan can then be continued.
+    pub(crate) fn step_to(&mut self, body: &[u8], path: &[String]) -> Result<bool, Absence> {
+        let node = self.fields.node(path);
+        debug_assert!(node.is_some(), "the path is not one of the fields");
+        if node.is_some_and(|node| !self.firsts[node].is_empty()) {
+            return Ok(true);
         }
+        self.last = node;
+        let has_ended = self.step(body);
+        self.last = None;
+        has_ended
+    }
+
+    /// The position of the first value at `path` that is not a container, or else of the last container.
+    pub(crate) fn first(&self, path: &[String]) -> Option<Range<usize>> {
+        let first = &self.firsts[self.fields.node(path)?];
+        if !first.is_empty() {
+            return Some(first.clone());
+        }
+        let (span, rest) = self.find(path);
+        rest.is_empty().then_some(span)
     }
 
     /// Scans the next part of `body`, which must be the same in every call. Returns true at the end.
     pub(crate) fn step(&mut self, body: &[u8]) -> Result<bool, Absence> {
-        self.step_marking(body, |_| {})
+        if let Some(fault) = self.fault {
+            return Err(fault);
+        }
+        let has_ended = self.step_marking(body, |_| {});
+        self.fault = has_ended.err();
+        has_ended
     }
 
     /// Like [`FieldScan::step`], and reports the position of each bracket and comma of the container at the last path.
@@ -137,11 +167,9 @@ impl<'a> FieldScan<'a> {
                 mark(at)
             }
         };
-        let mut at = match self.at {
-            0 if body.starts_with(b"\xEF\xBB\xBF") => 3,
-            at => at,
-        };
+        let mut at = self.at.max(bom_len(body));
         let window = &body[..body.len().min(at + SCAN_STEP_BYTES)];
+        let mut skipper = Skipper::new();
         loop {
             if let Some(start) = self.string {
                 if !skip_string(window, &mut at) {
@@ -174,6 +202,13 @@ impl<'a> FieldScan<'a> {
                 (_, Expect::Colon | Expect::CommaOrEnd) => return Err(Absence::Malformed),
                 (b'"', _) => self.string = Some(start),
                 (_, Expect::Name | Expect::NameOrEnd) => return Err(Absence::Malformed),
+                (b'{' | b'[', _)
+                    if self.current.is_none()
+                        && let Some(len) = skipper.container_len(&window[start..], self.depth) =>
+                {
+                    at = start + len;
+                    self.expect = Expect::CommaOrEnd;
+                }
                 (b'{' | b'[', _) => {
                     self.open(byte, start)?;
                     mark(self, start);
@@ -181,7 +216,10 @@ impl<'a> FieldScan<'a> {
                 _ => {
                     at = start + word_len(&body[start..]).ok_or(Absence::Malformed)?;
                     // A number at the end of the input may be truncated.
-                    if self.value(start..at) && at < body.len() {
+                    if at == body.len() && self.depth > 0 {
+                        return Err(Absence::Malformed);
+                    }
+                    if self.value(start..at) {
                         return Ok(true);
                     }
                 }
@@ -233,6 +271,10 @@ impl<'a> FieldScan<'a> {
         let Some(node) = self.current else {
             return false;
         };
+        if self.firsts[node].is_empty() {
+            self.firsts[node] = span.clone();
+        }
+        self.at = span.end;
         self.spans[node] = span;
         self.last == Some(node)
     }
@@ -285,33 +327,43 @@ impl<'a> FieldScan<'a> {
     }
 }
 
-/// Moves `at` past the closing quote of a string. Returns false if `bytes` ends first; `at` is then
-/// where to continue.
-#[inline]
-pub(crate) fn skip_string(bytes: &[u8], at: &mut usize) -> bool {
+/// The length of the byte order mark, or 0.
+pub(crate) fn bom_len(body: &[u8]) -> usize {
+    3 * usize::from(body.starts_with(b"\xEF\xBB\xBF"))
+}
+
+/// The number of bytes before the first quote or backslash.
+#[inline(always)]
+pub(crate) fn plain_len(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
     // Sets the high bit of the first byte of `word` that equals `byte`, and possibly of later ones.
     let marks = |word: u64, byte: u8| {
         let rest = word ^ (ONES * u64::from(byte));
         rest.wrapping_sub(ONES) & !rest & (ONES << 7)
     };
-    loop {
-        if let Some(word) = bytes.get(*at..).and_then(<[u8]>::first_chunk) {
-            let word = u64::from_le_bytes(*word);
-            let found = marks(word, b'"') | marks(word, b'\\');
-            *at += found.trailing_zeros() as usize / 8;
-            if found == 0 {
-                continue;
-            }
+    // Many strings are so short that the call of the vector search would cost more than it saves.
+    if let Some(word) = bytes.first_chunk() {
+        let word = u64::from_le_bytes(*word);
+        let found = marks(word, b'"') | marks(word, b'\\');
+        if found != 0 {
+            return found.trailing_zeros() as usize / 8;
         }
+    }
+    memchr::memchr2(b'"', b'\\', bytes).unwrap_or(bytes.len())
+}
+
+/// Moves `at` past the closing quote of a string. Returns false if `bytes` ends first; `at` is then
+/// where to continue.
+#[inline(always)]
+pub(crate) fn skip_string(bytes: &[u8], at: &mut usize) -> bool {
+    loop {
+        *at += plain_len(bytes.get(*at..).unwrap_or_default());
         match bytes.get(*at) {
             None => return false,
             Some(b'\\') => *at += 2,
-            Some(byte) => {
+            Some(_) => {
                 *at += 1;
-                if *byte == b'"' {
-                    return true;
-                }
+                return true;
             }
         }
     }
@@ -381,14 +433,16 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::syntax::{JsonPath, JsonScan, ScanStep};
 
     fn find(body: &[u8], path: &str, stops: bool) -> Result<Option<Vec<u8>>, Absence> {
         let path: Vec<String> = path.split('.').map(String::from).collect();
         let fields = FieldSet::new([&path[..]]);
-        let mut scan = match stops {
-            true => FieldScan::until_found(&fields),
-            false => FieldScan::whole(&fields),
-        };
+        let mut scan = FieldScan::whole(&fields);
+        while !scan.step_to(body, &path)? {}
+        if stops {
+            return Ok(scan.first(&path).map(|span| body[span].to_vec()));
+        }
         while !scan.step(body)? {}
         let (span, rest) = scan.find(&path);
         Ok(rest.is_empty().then(|| body[span].to_vec()))
@@ -465,6 +519,17 @@ mod tests {
                 let found = found.map(|text| serde_json::from_slice::<Value>(&text).unwrap());
                 prop_assert_eq!(found.as_ref(), expected);
             }
+        }
+
+        /// A scan that gets single bytes can skip nothing.
+        #[test]
+        fn skipping_changes_no_key(value in json(), at: usize, noise in r#"[\]{}",:\\u1 \f]{0,2}"#) {
+            let mut body = format!(r#"{{"x":[{value}],"id":7}}"#);
+            body.insert_str(body.floor_char_boundary(at % body.len()), &noise);
+            let start = || JsonScan::new(JsonPath::parse("id").unwrap());
+            let mut scan = start();
+            let end = body.bytes().map(|byte| scan.feed(&[byte])).find(|step| *step != ScanStep::Pending);
+            prop_assert_eq!(start().feed(body.as_bytes()), end.unwrap_or(ScanStep::Pending));
         }
 
         #[test]

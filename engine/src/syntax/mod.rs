@@ -17,6 +17,7 @@ pub(crate) mod path_search;
 mod path_syntax;
 mod scalar;
 mod scan;
+mod skip;
 pub(crate) mod target;
 pub(crate) mod template;
 pub(crate) mod wildcard;

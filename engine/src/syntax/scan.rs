@@ -11,8 +11,10 @@
 //!
 //! Pure; no input causes a panic.
 
+use super::field_scan::plain_len;
 use super::path::JsonPath;
 use super::scalar::{Scalar, Value};
+use super::skip::Skipper;
 
 /// Bytes scanned between two chances to yield. This takes well under half a millisecond.
 pub const SCAN_STEP_BYTES: usize = 32 * 1024;
@@ -149,11 +151,19 @@ impl JsonScan {
             _ => chunk,
         };
         self.at += chunk.len();
+        let mut skipper = Skipper::new();
         loop {
             rest = &rest[self.plain_run(rest)..];
             let Some((&byte, after)) = rest.split_first() else {
                 return ScanStep::Pending;
             };
+            if matches!((self.step, byte), (Step::Value(false), b'{' | b'['))
+                && let Some(len) = skipper.container_len(rest, self.depth)
+            {
+                rest = &rest[len..];
+                self.step = Step::Next;
+                continue;
+            }
             rest = after;
             match self.take(byte) {
                 Ok(()) => {}
@@ -180,7 +190,7 @@ impl JsonScan {
         let run = |ends: fn(&u8) -> bool| ahead.iter().position(ends).unwrap_or(ahead.len());
         match self.step {
             Step::Text(_, Escape::None) => {
-                let len = run(|b| matches!(b, b'"' | b'\\'));
+                let len = plain_len(ahead);
                 self.unescaped(&ahead[..len]);
                 len
             }

@@ -10,7 +10,6 @@ use crate::config::problem::Fault;
 use crate::config::values::Reader;
 use crate::config::{Config, Cores};
 use crate::expression::{Expression, Variable};
-use crate::syntax::field_scan::FieldSet;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -30,7 +29,6 @@ pub(in crate::config) const KEYS: &[Key] = &[
 #[derive(Debug, PartialEq)]
 pub(crate) struct GroupBy {
     pub(crate) expression: Expression,
-    pub(crate) fields: FieldSet,
     /// Set if the expression is only this path into the body.
     pub(crate) path: Option<Vec<String>>,
     /// Hooks without a group.
@@ -109,7 +107,6 @@ impl GroupBy {
             |path: &&[String]| expression.text().trim() == format!("body.{}", path.join("."));
         let path = expression.body_paths().find(is_all).map(Vec::from);
         Some(GroupBy {
-            fields: FieldSet::new(expression.body_paths()),
             path,
             expression,
             failures: Failures::default(),

@@ -71,8 +71,8 @@ pub(crate) struct RoutingConfig {
     pub(crate) event_type: Vec<TypePart>,
     /// One entry per sink of the source, in the same order.
     pub(crate) sinks: Vec<SinkRouting>,
-    /// The fields of the body that any `when` reads.
-    pub(crate) when_fields: FieldSet,
+    /// The fields of the body that the event type, any `when`, `group_by` or `index` reads.
+    pub(crate) fields: FieldSet,
     pub(crate) split: Option<Split>,
     pub(crate) group_by: Option<GroupBy>,
     /// The names and expressions of `index`.
@@ -147,14 +147,22 @@ impl RoutingConfig {
         let has_type = !event_type.is_empty() || source.values.faulty(&from.path);
         let sinks = (0..list.len()).map(|i| SinkRouting::read(&list.item(i), has_type, has_groups));
         let sinks: Vec<SinkRouting> = sinks.collect();
+        let group_by = GroupBy::read(source, "group_by", has_type);
+        let indexed_fields = super::grouping::read_indexed_fields(source, has_type);
+        let rules = indexed_fields.iter().map(|(_, rule)| rule).chain(&group_by);
         let conditions = sinks.iter().flat_map(|sink| &sink.when);
+        let expressions = conditions.chain(rules.map(|rule| &rule.expression));
+        let of_type = event_type.iter().filter_map(|part| match part {
+            TypePart::Json(path, _) => Some(&path[..]),
+            _ => None,
+        });
         Some(Arc::new(RoutingConfig {
+            fields: FieldSet::new(expressions.flat_map(Expression::body_paths).chain(of_type)),
             event_type,
-            when_fields: FieldSet::new(conditions.flat_map(Expression::body_paths)),
             sinks,
             split,
-            group_by: GroupBy::read(source, "group_by", has_type),
-            indexed_fields: super::grouping::read_indexed_fields(source, has_type),
+            group_by,
+            indexed_fields,
             discards: source.text("on_no_match") == "discard",
         }))
     }

@@ -47,6 +47,8 @@ pub(crate) struct RequestRules {
     pub(crate) header_names: Vec<String>,
     /// The decoded secrets of `sign_as: provider`.
     pub(crate) provider_keys: Option<Vec<Secret>>,
+    /// The hash of the secret, if the sink's signature of an unchanged body is the one that the source verifies.
+    pub(crate) signature_key: Option<Secret>,
     /// The sink has its own `secret`, with values that the source has too.
     pub(crate) repeats_source_secret: bool,
     pub(crate) signed_url: Option<SinkUrl>,
@@ -113,6 +115,13 @@ impl RequestRules {
             }
             keys
         });
+        let signature_key = match (verify, provider_keys.as_deref()) {
+            (VerifyConfig::GitHub { secrets }, Some(keys @ [key])) if secrets[..] == *keys => {
+                let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, key.expose());
+                Some(Secret::new(hash.as_ref().to_vec()))
+            }
+            _ => None,
+        };
         let is_of_source =
             |keys: &Vec<Secret>| keys.iter().all(|key| verify.shared_secrets().contains(key));
         Some(RequestRules {
@@ -134,6 +143,7 @@ impl RequestRules {
             repeats_source_secret: r.has("secret")
                 && provider_keys.as_ref().is_some_and(is_of_source),
             provider_keys,
+            signature_key,
             signed_url: r
                 .text_opt("signed_url")
                 .and_then(|url| text::parse_url(&url).ok()),

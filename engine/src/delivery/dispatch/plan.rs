@@ -82,8 +82,8 @@ pub(crate) struct Parsed<'a> {
     pub(crate) hook: Result<Envelope<'a>, FormatError>,
     /// The number of the attempt that is about to be made.
     pub(crate) attempt: u32,
-    /// Of the body, if it is known already.
-    pub(crate) sha256: Option<[u8; 32]>,
+    /// Says which hashes of the body are known already.
+    pub(crate) hashed: Option<&'a crate::dedupe::HashedKeys>,
 }
 
 impl<'a> Parsed<'a> {
@@ -93,7 +93,7 @@ impl<'a> Parsed<'a> {
             bytes,
             hook,
             attempt: 1,
-            sha256: None,
+            hashed: None,
         }
     }
 }

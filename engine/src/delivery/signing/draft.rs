@@ -83,10 +83,9 @@ impl Draft<'_> {
     pub(crate) fn span(&self, path: &JsonPath) -> Option<Range<usize>> {
         let names = path.names();
         let fields = FieldSet::new([&names[..]]);
-        let mut scan = FieldScan::until_found(&fields);
-        while !scan.step(&self.body).ok()? {}
-        let (span, rest) = scan.find(&names);
-        rest.is_empty().then_some(span)
+        let mut scan = FieldScan::whole(&fields);
+        while !scan.step_to(&self.body, &names).ok()? {}
+        scan.first(&names)
     }
 
     /// Replaces a value and keeps all other bytes. Adding a value encodes the body again.

@@ -49,6 +49,8 @@ impl SignError {
 pub(crate) struct Signer<'a> {
     /// Decoded. Only the first is used, unless the scheme has a list of signatures.
     pub keys: &'a [Secret],
+    /// The HMAC-SHA256 of the body with the only key, if it is known and the scheme signs nothing else.
+    pub body_hmac: Option<[u8; 32]>,
     pub method: &'a str,
     /// The URL to sign, without the query of the draft.
     pub url: &'a str,
@@ -379,18 +381,22 @@ impl Signer<'_> {
                 .split_once(prefix)
                 .and_then(|(_, rest)| rest.split([',', ';', ' ']).next()),
         };
+        let encode = |tag: &[u8]| dialect::encode(scheme, old_signature.unwrap_or_default(), tag);
         for key in keys {
+            if let (Some(tag), Some(HmacHash::Sha256)) = (&self.body_hmac, hash) {
+                debug_assert!(matches!(
+                    (&scheme.signed[..], self.keys),
+                    ([Part::Body], [_])
+                ));
+                entries.push(format!("{prefix}{}", encode(tag)));
+                continue;
+            }
             let mut context = hmac::Context::with_key(&hmac::Key::new(algorithm, key.expose()));
             for part in &scheme.signed {
                 let piece = self.piece(part, scheme, &time, draft).await;
                 self.feed(&piece, |slice| context.update(slice)).await;
             }
-            let encoded = dialect::encode(
-                scheme,
-                old_signature.unwrap_or_default(),
-                context.sign().as_ref(),
-            );
-            entries.push(format!("{prefix}{encoded}"));
+            entries.push(format!("{prefix}{}", encode(context.sign().as_ref())));
         }
         for (at, field) in scheme.signature_from.iter().enumerate() {
             if at == 0 || draft.get(field).is_some() {

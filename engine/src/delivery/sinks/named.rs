@@ -119,6 +119,7 @@ impl NamedSink {
             rewritten = match Box::pin(rewriter.rewrite(
                 [*original, delivery.hook],
                 added.event_type,
+                stored.hashed,
                 Some(&*self.host),
             ))
             .await
@@ -133,7 +134,10 @@ impl NamedSink {
             .hook
             .as_ref()
             .is_ok_and(|hook| std::ptr::eq(hook.body, delivery.hook.body));
-        added.sha256 = stored.sha256.as_ref().filter(|_| is_unchanged);
+        let known = stored.hashed.filter(|_| is_unchanged);
+        let sha256 =
+            known.and_then(|known| known.body_sha256(delivery.hook.id, delivery.hook.dedupe_key?));
+        added.sha256 = sha256.as_ref();
         added.attempt = stored.attempt;
         let outcome = match &self.auth {
             None => self.sink.attempt(&delivery, added, report).await,

@@ -52,7 +52,7 @@ pub(crate) struct Content {
 pub(crate) fn preview(config: &Config, source: &SourceConfig, hook: &Envelope<'_>) -> Preview {
     let (routing, request) = (config.routing(&source.name), Request::stored(hook));
     let decision = routing.map_or_else(Decision::default, |routing| {
-        block_on(routing::select(routing, &request, never_yield))
+        block_on(routing::Reading::new(routing, request).select(never_yield))
     });
     let verdict = |(index, sink): (usize, resolved::Sink<'_>)| match routing
         .filter(|_| decision.skips(index))
@@ -75,9 +75,11 @@ pub(crate) fn preview(config: &Config, source: &SourceConfig, hook: &Envelope<'_
         .find(|(name, _)| *name == crate::syntax::BATCH_ITEM);
     Preview {
         group: grouped.map(|routing| {
-            Ok(block_on(routing::group(routing, &request, never_yield))?
-                .as_str()
-                .into())
+            Ok(
+                block_on(routing::Reading::new(routing, request).group(never_yield))?
+                    .as_str()
+                    .into(),
+            )
         }),
         element: element.map(|(_, item)| String::from_utf8_lossy(item).into()),
         hints: config.resolve(source).sinks().map(hints).collect(),
@@ -114,7 +116,7 @@ fn content(
     );
     let rewritten = rewriter
         .as_ref()
-        .map(|own| block_on(own.rewrite(hooks, added.event_type, None)))
+        .map(|own| block_on(own.rewrite(hooks, added.event_type, None, None)))
         .transpose()?;
     if let Some(request) = &rewritten {
         request.apply(&mut delivery.hook);

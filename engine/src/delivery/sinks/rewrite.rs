@@ -16,6 +16,7 @@ use super::origin::Origin;
 use crate::config::routing::RoutingConfig;
 use crate::config::sink_request::{EXPRESSION_KEYS, RequestRules};
 use crate::config::{REDACTED, Secret, SinkKind, SinkMethod, VerifyConfig, resolved};
+use crate::dedupe::HashedKeys;
 use crate::delivery::signing::{self, Draft, SignError, Signer};
 use crate::expression::{Value, to_json};
 use crate::routing::{Request, RoutingError};
@@ -173,6 +174,7 @@ impl Rewriter {
         &'a self,
         [stored, hook]: [Envelope<'a>; 2],
         event: Option<&str>,
+        hashed: Option<&HashedKeys>,
         host: Option<&dyn Host>,
     ) -> Result<Rewritten<'a>, RewriteError> {
         let (rules, origin) = (&*self.rules, Origin::of(&stored, &self.forward.prefix));
@@ -238,8 +240,10 @@ impl Rewriter {
             .filter(|_| stored.verification == Verification::Verified)
         {
             self.restore(&stored, &received, &mut draft)?;
+            let hashed = hashed.filter(|_| std::ptr::eq(stored.body, &*draft.body));
             let signer = Signer {
                 keys,
+                body_hmac: hashed.and_then(|hashed| self.verified_hmac(&stored, hashed)),
                 method,
                 url: &target::join(&self.signed_url, &path, ""),
                 now_ms: host.map_or(stored.received_at_ms, |host| host.wall_ms()),
@@ -261,6 +265,17 @@ impl Rewriter {
             headers: draft.headers,
             body: draft.body,
         })
+    }
+
+    /// The signature of the stored body, if this shard has verified it with the sink's secret. The stored hook
+    /// alone does not show that, because the secret may have changed.
+    fn verified_hmac(&self, stored: &Envelope<'_>, hashed: &HashedKeys) -> Option<[u8; 32]> {
+        let key = self.rules.signature_key.as_ref()?.expose();
+        hashed.contains(stored.id, key).then_some(())?;
+        let mut headers = stored.headers();
+        let (_, value) =
+            headers.find(|(name, _)| name.eq_ignore_ascii_case(b"x-hub-signature-256"))?;
+        crate::syntax::decode_hex(value.strip_prefix(b"sha256=")?.try_into().ok()?)
     }
 
     /// Whether a parameter is left out although the sink does not choose its own with `query_from`.

@@ -15,12 +15,12 @@ use crate::config::previous_keys::PreviousKey;
 use crate::dedupe::claims::{Claimed, KeyHash};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 use crate::dedupe::{DedupeKey, KeyPlan, dedupe_hash};
+use crate::ingest::answers;
 use crate::ingest::element::{Element, bodies_differ};
 use crate::ingest::item::{Dedupe, HeaderSet, IngestItem};
 use crate::ingest::limits::Limited;
 use crate::ingest::sources::Source;
 use crate::ingest::tags::Tags;
-use crate::ingest::{answers, routes};
 use crate::platform::budget::Lease;
 use crate::routing::Decision;
 use crate::syntax::Lookup;
@@ -46,7 +46,7 @@ impl NewHook {
         self.tags.as_ref()?.single.as_ref()
     }
 
-    pub(super) fn element(&self) -> Option<&Element> {
+    pub(in crate::ingest) fn element(&self) -> Option<&Element> {
         self.tags.as_ref()?.element.as_ref()
     }
 }
@@ -95,7 +95,8 @@ impl<D: Disk> Ingest<D> {
 
     /// Claims the hook's dedupe key and queues it for the commit. Takes its request and tags.
     pub(super) async fn submit(&self, hook: &mut NewHook) -> Result<Submitted, NotStored> {
-        self.assign_group(hook).await;
+        let decision = self.group_and_filter(hook).await;
+        self.note_signature(hook);
         let batch = hook.tags.as_mut().and_then(|tags| tags.admission.take());
         let (source, id, started_us) = (&hook.source, hook.id, hook.started_us);
         // A flagged hook gets no key. Otherwise a forged request could make the genuine one a duplicate.
@@ -106,16 +107,6 @@ impl<D: Disk> Ingest<D> {
                 .await
                 .or_else(|| self.dedupe_released(hook)),
         };
-        // Without a WAL, the acceptor applies the filters, because it has its own list of sinks.
-        let mut decision = None;
-        if let Some((filters, _)) = source.filters.as_ref().zip(self.commit.wal()) {
-            decision = routes::decide_at_once(&*self.host, filters, hook);
-            if decision.is_none() {
-                // Boxed, so that its state does not enlarge the future of every other request.
-                let decide = Box::pin(routes::decide(&*self.host, filters, hook));
-                decision = Some(decide.await);
-            }
-        }
         let claim = match &dedupe {
             None => None,
             Some(dedupe) => match self.claim(source, dedupe, id, started_us).await {
@@ -171,6 +162,19 @@ impl<D: Disk> Ingest<D> {
             queued_us,
             _reservation: queued?,
         })
+    }
+
+    /// Lets a delivery reuse a signature that was just verified for exactly this body.
+    fn note_signature(&self, hook: &NewHook) {
+        if let Some(key) = &hook.source.signature_key
+            && let Some(keys) = self.hashed_keys.get()
+            && hook.verification == Verification::Verified
+            && !hook.is_released
+            && hook.source.test.is_none()
+            && hook.source.split().is_none()
+        {
+            keys.insert(hook.id, key.expose());
+        }
     }
 
     /// Waits for the commit, and records the hook.

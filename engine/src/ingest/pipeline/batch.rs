@@ -162,52 +162,27 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Finds the hook's group, and puts its bucket into the id.
-    pub(super) async fn assign_group(&self, hook: &mut NewHook) {
-        let Some((config, Some(rule))) = hook.source.routing().map(|r| (r, &r.group_by)) else {
-            return;
-        };
-        let tags = hook.tags.get_or_insert_default();
-        let group = match routing::plain_group(rule, &hook.request.body) {
-            // A forged request must not take the turn or the place of a genuine hook.
-            _ if hook.verification == Verification::Flagged => Ok(Default::default()),
-            _ if hook
-                .source
-                .test
-                .as_ref()
-                .is_some_and(|test| test.skips_verification) =>
-            {
-                Ok(Default::default())
+    /// Finds the hook's group, puts its bucket into the id, and applies the filters.
+    pub(super) async fn group_and_filter(&self, hook: &mut NewHook) -> Option<routing::Decision> {
+        // Without a WAL, the acceptor applies the filters, because it has its own list of sinks.
+        let has_filters = hook.source.filters.is_some() && self.commit.wal().is_some();
+        let config =
+            (hook.source.routing()).filter(|config| has_filters || config.group_by.is_some())?;
+        let route = routes::route(&*self.host, config, has_filters, hook).await;
+        if let Some(rule) = &config.group_by {
+            let tags = hook.tags.get_or_insert_default();
+            match route.group.transpose() {
+                Ok(group) => tags.group = group.unwrap_or_default(),
+                Err(error) => {
+                    self.count(AddedMetric::GroupMissing, 1);
+                    rule.failures.add(self.host.wall_ms(), &error);
+                }
             }
-            // `status` reports it as a batch that was stored whole.
-            _ if config.split.is_some() && tags.element.is_none() => Ok(Default::default()),
-            Some(group) => Ok(group),
-            None => {
-                let headers = Kept::of(&hook.request, &hook.source).with(Some(tags));
-                let pause = || routing::yield_if_due(&*self.host);
-                let read = async |stored: &routing::Request<'_>| {
-                    routing::group(config, stored, pause).await
-                };
-                // Boxed, so that its state does not enlarge the future of every other request.
-                Box::pin(routes::as_stored(
-                    &hook.request,
-                    &hook.source,
-                    &headers,
-                    read,
-                ))
-                .await
-            }
-        };
-        match group {
-            Ok(group) => tags.group = group,
-            Err(error) => {
-                self.count(AddedMetric::GroupMissing, 1);
-                rule.failures.add(self.host.wall_ms(), &error);
+            if !hook.is_released {
+                hook.id = tags.group.mark(hook.id);
             }
         }
-        if !hook.is_released {
-            hook.id = tags.group.mark(hook.id);
-        }
+        route.decision
     }
 
     fn count(&self, metric: AddedMetric, by: u64) {

@@ -216,6 +216,7 @@ pub(crate) fn prepare(
         }
     }
     let signer = Signer {
+        body_hmac: None,
         keys: secrets.get(..1).unwrap_or_default(),
         method,
         url: &url,

@@ -16,9 +16,7 @@ use crate::dedupe::KeyPlan;
 use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::by_key::has_part;
 use crate::platform::system::lock;
-use crate::routing::{
-    self, Condition, EventType, Request, RoutingError, matches_event_type, never_yield,
-};
+use crate::routing::{self, Condition, Request, RoutingError, matches_event_type, never_yield};
 use crate::syntax::{BATCH_ID, Lookup};
 
 /// Why it is not known whether a hook matches.
@@ -73,13 +71,9 @@ fn describe(hook: &Envelope<'_>, settings: Option<&RoutingConfig>) -> Trace {
         ..Trace::new(hook.id)
     };
     if let Some(settings) = settings {
-        let request = Request::stored(hook);
-        let event = block_on(EventType::read(
-            &settings.event_type,
-            &request,
-            &never_yield,
-        ));
-        let group = block_on(routing::group(settings, &request, never_yield));
+        let mut reading = routing::Reading::new(settings, Request::stored(hook));
+        let event = block_on(reading.event_type(never_yield));
+        let group = block_on(reading.group(never_yield));
         trace.event_type = event
             .ok()
             .and_then(|event| lossy(event.as_str().as_bytes()));
@@ -93,7 +87,7 @@ fn describe(hook: &Envelope<'_>, settings: Option<&RoutingConfig>) -> Trace {
 /// Whether one of the fields with this name has the value.
 fn has_value(settings: &RoutingConfig, hook: &Envelope<'_>, name: &str, value: &str) -> Verdict {
     let mut verdict = Ok(false);
-    for own in routing::field_values(settings, name, &Request::stored(hook)) {
+    for own in routing::Reading::new(settings, Request::stored(hook)).field_values(name) {
         match own {
             Ok(own) if own.as_str() == value => return Ok(true),
             Ok(_) => {}

@@ -17,7 +17,7 @@ use crate::records::archive::layout::DAY_MS;
 use crate::records::history::Head;
 use crate::records::history::times::time;
 use crate::records::history::trace::id_of;
-use crate::routing::{self, EventType, Request, never_yield};
+use crate::routing::{self, Request, never_yield};
 use crate::syntax::BATCH_ID;
 
 /// Two occurrences of a term share a posting if they are within this many lines and milliseconds.
@@ -210,21 +210,17 @@ impl Extractor {
             self.add_opaque();
         }
         let Some(settings) = settings else { return };
-        let request = Request::stored(hook);
-        if let Ok(event) = block_on(EventType::read(
-            &settings.event_type,
-            &request,
-            &never_yield,
-        )) {
+        let mut reading = routing::Reading::new(&settings, Request::stored(hook));
+        if let Ok(event) = block_on(reading.event_type(never_yield)) {
             self.add_type(event.as_str().as_bytes());
         }
-        for value in routing::field_values(&settings, "*", &request) {
+        for value in reading.field_values("*") {
             match value {
                 Ok(value) => self.add(Kind::Field, value.as_str()),
                 Err(_) => self.add_opaque(),
             }
         }
-        if let Ok(group) = block_on(routing::group(&settings, &request, never_yield)) {
+        if let Ok(group) = block_on(reading.group(never_yield)) {
             self.add(Kind::Group, group.as_str());
         }
     }

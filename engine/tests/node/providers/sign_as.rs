@@ -289,3 +289,39 @@ fn settings_that_cannot_work_are_refused_with_the_reason() {
         assert!(error.to_string().contains(why), "{sink}: {error}");
     }
 }
+
+#[test]
+fn a_verified_signature_is_reused_only_for_the_same_secret_and_body() {
+    use aws_lc_rs::hmac;
+    let sink = Sink::start(200);
+    let source = |secret: &str, paused: bool, transform: Option<&str>| {
+        let mut signed = signed_sink(&sink, "code");
+        signed["secret"] = secret.into();
+        signed["paused"] = paused.into();
+        if let Some(transform) = transform {
+            signed["transform"] = transform.into();
+        }
+        json!({ "provider": "github", "secret": secret, "sinks": [signed] })
+    };
+    let node = Node::start(sink.address);
+    for (secret, transform) in [
+        (SINK_SECRET, None),
+        (SECRET, None),
+        (SINK_SECRET, Some("[body]")),
+    ] {
+        node.config(&format!("  code: {}\n", source(secret, true, transform)));
+        node.reload();
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), b"{}");
+        let head = format!("x-hub-signature-256: sha256={}", hex::encode(tag));
+        let request = format!(
+            "POST /webhooks/code HTTP/1.1\r\nhost: a\r\n{head}\r\ncontent-length: 2\r\n\r\n{{}}"
+        );
+        let mut stream = connect(node.ingest);
+        stream.write_all(request.as_bytes()).unwrap();
+        assert_eq!(read_answer(&mut stream).unwrap().0, 201);
+        let current = source(SINK_SECRET, false, transform);
+        node.config(&format!("  code: {current}\n"));
+        node.reload();
+        assert_eq!(verdict(&delivered(&node, &sink, &current)), "Verified");
+    }
+}

@@ -47,9 +47,8 @@ impl<B: Backlog + 'static> Inner<B> {
         };
         let (mut stored, replay) = (Parsed::new(&bytes), self.replayed.of(seq, start.sink));
         stored.attempt = start.attempt;
+        stored.hashed = Some(&self.hashed_keys);
         let hook = stored.hook.as_ref().ok();
-        stored.sha256 =
-            hook.and_then(|hook| self.hashed_keys.body_sha256(hook.id, hook.dedupe_key?));
         let subject = self.subject(start, &stored);
         let outcome = self
             .deadlines

@@ -387,7 +387,8 @@ impl<B: Backlog + 'static> Inner<B> {
         let (request, pause) = (routing::Request::stored(&hook), || {
             routing::yield_if_due(&*self.host)
         });
-        let key = routing::group(&own.grouping.routing, &request, pause)
+        let key = routing::Reading::new(&own.grouping.routing, request)
+            .group(pause)
             .await
             .ok();
         let key = key.filter(|_| hook.verification != Verification::Flagged);

@@ -1,12 +1,14 @@
 //! Converts between JSON text and the values of expressions. A copied number keeps its digits.
 
 use std::fmt::{self, Write as _};
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
-use minijinja::value::{Object, ObjectRepr, ValueKind};
+use minijinja::value::{DynObject, Enumerator, Object, ObjectRepr, ValueKind};
 
-use super::{DATA_BYTES_MAX, EvalError, InputBudget, Value};
-use crate::syntax::field_scan::{FieldScan, FieldSet, skip_string, unescape, word_len};
+use super::{DATA_BYTES_MAX, EvalError, InputBudget, VALUE_BYTES, Value};
+use crate::syntax::all_bytes;
+use crate::syntax::field_scan::{FieldScan, FieldSet, plain_len, skip_string, unescape, word_len};
 
 /// A number whose text no machine number reproduces, such as `19.90` or an integer beyond 128 bits.
 #[derive(Debug)]
@@ -34,10 +36,51 @@ impl Object for LongNumber {
     }
 }
 
+/// An object or array that is built only if an expression looks inside. Otherwise its text is copied.
+#[derive(Debug, Default)]
+pub(super) struct Subtree {
+    /// What [`to_json`] would write for the built value.
+    json: String,
+    /// What `charge` would take for the contents of the built value, and would return.
+    pub(super) fuel: usize,
+    pub(super) text_bytes: usize,
+    built: OnceLock<Value>,
+}
+
+impl Subtree {
+    fn built(&self) -> Option<&DynObject> {
+        let build = || Reader::new(self.json.as_bytes()).value(&mut InputBudget(usize::MAX));
+        let built = self.built.get_or_init(|| build().unwrap_or_default());
+        debug_assert!(!built.is_undefined(), "a subtree is valid JSON");
+        built.as_object()
+    }
+}
+
+impl Object for Subtree {
+    fn repr(self: &Arc<Self>) -> ObjectRepr {
+        match self.json.starts_with('{') {
+            true => ObjectRepr::Map,
+            false => ObjectRepr::Seq,
+        }
+    }
+
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        self.built()?.get_value(key)
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        self.built().map_or(Enumerator::Empty, DynObject::enumerate)
+    }
+}
+
 /// Builds a value that a `FieldScan` has located. The scan has checked its structure and depth.
 pub(crate) fn from_json(text: &[u8], budget: &mut InputBudget) -> Result<Value, EvalError> {
     budget.take(text.len())?;
-    let mut reader = Reader { text, at: 0 };
+    let mut reader = Reader::new(text);
+    // An expression that reads an array usually reads its items.
+    if text.starts_with(b"{") {
+        reader.copyable = str::from_utf8(text).ok();
+    }
     reader.value(budget)
 }
 
@@ -55,9 +98,22 @@ pub(super) fn parse(text: &[u8]) -> Option<Result<Value, EvalError>> {
 struct Reader<'a> {
     text: &'a [u8],
     at: usize,
+    /// The same text, while inner containers may become a [`Subtree`].
+    copyable: Option<&'a str>,
+    /// Where the names of the open objects are in the subtree that is being copied.
+    names: Vec<Range<usize>>,
 }
 
 impl Reader<'_> {
+    fn new(text: &[u8]) -> Reader<'_> {
+        Reader {
+            text,
+            at: 0,
+            copyable: None,
+            names: Vec::new(),
+        }
+    }
+
     /// Skips white space and separators, and returns the next byte.
     fn peek(&mut self) -> Result<u8, EvalError> {
         loop {
@@ -79,7 +135,16 @@ impl Reader<'_> {
 
     fn value(&mut self, budget: &mut InputBudget) -> Result<Value, EvalError> {
         let (first, start) = (self.peek()?, self.at);
-        self.at += 1;
+        if matches!(first, b'[' | b'{') && start > 0 && self.copyable.is_some() {
+            let mut tree = Subtree::default();
+            let mut left = InputBudget(budget.0);
+            if self.copy(&mut tree, &mut left).is_some() {
+                *budget = left;
+                return Ok(Value::from_object(tree));
+            }
+            self.copyable = None;
+        }
+        self.at = start + 1;
         let value = match first {
             b'[' => {
                 let mut items = Vec::new();
@@ -106,6 +171,65 @@ impl Reader<'_> {
         };
         value.ok_or(EvalError::InvalidInput)
     }
+
+    /// Appends a container. Returns `None` for an error or a repeated name, which [`Reader::value`] handles.
+    fn copy(&mut self, tree: &mut Subtree, budget: &mut InputBudget) -> Option<()> {
+        let is_object = self.text[self.at] == b'{';
+        self.at += 1;
+        tree.json.push(if is_object { '{' } else { '[' });
+        let first_item = tree.json.len();
+        let first_name = self.names.len();
+        while self.has_item(budget).ok()? {
+            if tree.json.len() > first_item {
+                tree.json.push(',');
+            }
+            if is_object {
+                let start = tree.json.len();
+                let bytes = self.copy_scalar(tree, budget)?;
+                tree.fuel += usize::from(bytes >= VALUE_BYTES);
+                self.names.push(start..tree.json.len());
+                tree.json.push(':');
+            }
+            match self.peek().ok()? {
+                b'[' | b'{' => self.copy(tree, budget)?,
+                _ => self.copy_scalar(tree, budget).map(drop)?,
+            }
+            tree.fuel += 1;
+        }
+        tree.json.push(if is_object { '}' } else { ']' });
+        let key = |name: &Range<usize>| (name.len(), &tree.json.as_bytes()[name.clone()]);
+        let names = &mut self.names[first_name..];
+        names.sort_unstable_by_key(key);
+        let is_unique = names.windows(2).all(|pair| key(&pair[0]) != key(&pair[1]));
+        self.names.truncate(first_name);
+        is_unique.then_some(())
+    }
+
+    /// Appends any other value, and returns its [`text_len`].
+    fn copy_scalar(&mut self, tree: &mut Subtree, budget: &mut InputBudget) -> Option<usize> {
+        let rest = &self.copyable?[self.at..];
+        let bytes = if let [b'"', after @ ..] = rest.as_bytes()
+            && let (text, [b'"', ..]) = after.split_at(plain_len(after))
+            && all_bytes(text, |byte| byte >= b' ')
+        {
+            tree.json.push_str(&rest[..text.len() + 2]);
+            self.at += text.len() + 2;
+            text.len()
+        } else {
+            let value = self.value(budget).ok()?;
+            write(&value, &mut tree.json).ok()?;
+            text_len(&value)
+        };
+        tree.fuel += bytes / VALUE_BYTES;
+        tree.text_bytes += bytes;
+        Some(bytes)
+    }
+}
+
+/// The length of a string or a long number, and 0 for other values.
+pub(super) fn text_len(value: &Value) -> usize {
+    let long_number = || Some(value.downcast_object_ref::<LongNumber>()?.0.as_str());
+    value.as_str().or_else(long_number).map_or(0, str::len)
 }
 
 fn word(text: &str) -> Option<Value> {
@@ -153,6 +277,7 @@ fn write(value: &Value, out: &mut String) -> Result<(), EvalError> {
         ValueKind::Number | ValueKind::Plain => {
             let _ = write!(out, "{value}");
         }
+        _ if let Some(tree) = value.downcast_object_ref::<Subtree>() => out.push_str(&tree.json),
         ValueKind::Map => {
             let members = value.as_object().and_then(|map| map.try_iter_pairs());
             out.push('{');

@@ -12,7 +12,7 @@ use minijinja::value::{Kwargs, Rest, ValueKind, ValueOrKwargs};
 use minijinja::{Environment, Error, ErrorKind, State, UndefinedBehavior};
 use minijinja::{filters, functions, tests};
 
-use super::json::LongNumber;
+use super::json::{LongNumber, Subtree, text_len};
 use super::{FUEL, VALUE_BYTES, Value, convert, format, key, pattern, program};
 
 /// What a call is charged in addition to the full size of its arguments and its result.
@@ -320,13 +320,15 @@ fn call(
 /// Charges for a value and everything in it, and returns the bytes of text in it. Stops when the
 /// fuel runs out, however often a list refers to the same data.
 pub(super) fn charge(state: &State, value: &Value) -> Result<usize, Error> {
-    let long_number = || Some(value.downcast_object_ref::<LongNumber>()?.0.as_str());
-    let mut bytes = value.as_str().or_else(long_number).map_or(0, str::len);
+    let mut bytes = text_len(value);
     state.consume_fuel((1 + bytes / VALUE_BYTES) as u64)?;
     let Some(object) = value.as_object() else {
         return Ok(bytes);
     };
-    if value.kind() == ValueKind::Map {
+    if let Some(tree) = object.downcast_ref::<Subtree>() {
+        state.consume_fuel(tree.fuel as u64)?;
+        bytes = tree.text_bytes;
+    } else if value.kind() == ValueKind::Map {
         for (key, item) in object.try_iter_pairs().into_iter().flatten() {
             bytes += match key.as_str() {
                 Some(name) if name.len() < VALUE_BYTES => name.len(),

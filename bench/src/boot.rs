@@ -15,7 +15,7 @@ use crate::args::{BenchArgs, NodeArgs};
 use crate::child::NodePlan;
 use crate::hostfacts;
 use crate::ingest::{READY_PATIENCE, fill_count};
-use crate::report::{Figure, Report, number, text};
+use crate::report::{Report, number, text};
 
 pub(crate) const BOOT_PATIENCE: Duration = Duration::from_secs(300);
 
@@ -87,8 +87,8 @@ pub fn run(args: &BootArgs) -> anyhow::Result<()> {
             bail!("the node did not shut down cleanly");
         }
     }
-    report.figure(Figure::new("boot with a checkpoint", "s", &with));
-    report.figure(Figure::new("boot without one", "s", &without));
+    report.add("boot with a checkpoint", "s", &with);
+    report.add("boot without one", "s", &without);
     args.node.clean();
     report.finish(&bench.out_dir("boot"))?;
     Ok(())

@@ -71,7 +71,7 @@ pub fn run(args: &CeilingArgs) -> anyhow::Result<()> {
         report.figure(figure);
     }
     report.throughput("responder", points);
-    report.figure(Figure::new("idle share of the machine", "", &idles));
+    report.add("idle share of the machine", "", &idles);
     report.finish(&bench.out_dir("ceiling"))?;
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::args::{BenchArgs, NodeArgs, parse_duration};
 use crate::child::SinkPlan;
 use crate::hostfacts;
 use crate::ingest::{READY_PATIENCE as TIMEOUT, fill_count};
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ConcurrencyArgs {
@@ -89,16 +89,8 @@ pub(crate) fn run(args: &ConcurrencyArgs) -> anyhow::Result<()> {
     for limit in &args.limits {
         let rounds = (0..args.bench.rounds).map(|_| round(args, limit));
         let (used, response): (Vec<f64>, Vec<f64>) = rounds.collect::<anyhow::Result<_>>()?;
-        report.figure(Figure::new(
-            format!("{limit}: share of the capacity"),
-            "",
-            &used,
-        ));
-        report.figure(Figure::new(
-            format!("{limit}: response time over idle"),
-            "",
-            &response,
-        ));
+        report.add(format!("{limit}: share of the capacity"), "", &used);
+        report.add(format!("{limit}: response time over idle"), "", &response);
     }
     report.finish(&args.bench.out_dir("concurrency"))?;
     Ok(())

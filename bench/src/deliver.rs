@@ -15,7 +15,7 @@ use crate::child::SinkPlan;
 use crate::hostfacts;
 use crate::ingest::{READY_PATIENCE, await_distinct, fill_count, node_subject};
 use crate::load::{self, Pace, Probe};
-use crate::report::{Figure, Report, load_row, number};
+use crate::report::{Report, load_row, number};
 use crate::sink::Sink;
 
 /// Options of `deliver`.
@@ -118,11 +118,11 @@ pub fn bench(args: &DeliverArgs) -> anyhow::Result<Report> {
         idles.push(idle);
         stop(node)?;
     }
-    report.figure(Figure::new("delivered", "1/s", &drained));
-    report.figure(Figure::new("acked meanwhile", "1/s", &acked));
+    report.add("delivered", "1/s", &drained);
+    report.add("acked meanwhile", "1/s", &acked);
     let p99 = load::pooled_us(&latencies, 99.0);
-    report.figure(Figure::new("ack p99 meanwhile", "us", &[p99]));
-    report.figure(Figure::new("idle share of the machine", "", &idles));
+    report.add("ack p99 meanwhile", "us", &[p99]);
+    report.add("idle share of the machine", "", &idles);
     args.node.clean();
     Ok(report)
 }

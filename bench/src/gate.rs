@@ -11,7 +11,7 @@ use crate::device::Sync;
 use crate::ingest::{self, IngestArgs};
 use crate::intake::{self, IntakeArgs, Part};
 use crate::lone::{self, LoneArgs};
-use crate::report::{Figure, Report};
+use crate::report::{Figure, Goal, Report};
 use crate::wal::{self, WalArgs};
 
 /// Options of `gate`.
@@ -50,62 +50,29 @@ pub struct GateArgs {
     pub dual_ratio: f64,
 }
 
-/// One threshold and the measured value.
-struct Check {
-    name: String,
-    got: f64,
-    bound: f64,
-    at_least: bool,
-}
-
-impl Check {
-    fn holds(&self) -> bool {
-        if self.at_least {
-            self.got >= self.bound
-        } else {
-            self.got <= self.bound
-        }
-    }
-}
-
 /// Runs the command.
 pub fn run(args: &GateArgs) -> anyhow::Result<()> {
     let out = args.bench.out_dir("gate");
     let mut checks = Vec::new();
+    let mut check = |report: &Report, name, bound, at_least| {
+        check_all(&mut checks, report, name, bound, at_least);
+    };
     if args.wal_ratio > 0.0 {
         let report = wal::bench(&wal_args(args))?;
         report.finish(&out.join("wal"))?;
-        check_all(&mut checks, &report, "ratio at ", args.wal_ratio, true);
+        check(&report, "ratio at ", args.wal_ratio, true);
     }
     if args.ingest_ratio > 0.0 || args.tail > 0.0 || args.acked > 0.0 {
         let report = ingest::bench(&ingest_args(args, 1024))?;
         report.finish(&out.join("ingest"))?;
-        check_all(
-            &mut checks,
-            &report,
-            "ratio to http at 256",
-            args.ingest_ratio,
-            true,
-        );
-        check_all(
-            &mut checks,
-            &report,
-            "ack p99 over p50 at 256",
-            args.tail,
-            false,
-        );
-        check_all(&mut checks, &report, "acked at 256", args.acked, true);
+        check(&report, "ratio to http at 256", args.ingest_ratio, true);
+        check(&report, "ack p99 over p50 at 256", args.tail, false);
+        check(&report, "acked at 256", args.acked, true);
     }
     if args.ingest_ratio_10k > 0.0 {
         let report = ingest::bench(&ingest_args(args, 10_000))?;
         report.finish(&out.join("ingest-10k"))?;
-        check_all(
-            &mut checks,
-            &report,
-            "ratio to http at 256",
-            args.ingest_ratio_10k,
-            true,
-        );
+        check(&report, "ratio to http at 256", args.ingest_ratio_10k, true);
     }
     if args.lone > 0.0 {
         let report = lone::bench(&LoneArgs {
@@ -114,32 +81,19 @@ pub fn run(args: &GateArgs) -> anyhow::Result<()> {
             body: 1024,
         })?;
         report.finish(&out.join("lone"))?;
-        check_all(
-            &mut checks,
-            &report,
-            "ack p50 over device sync p50",
-            args.lone,
-            false,
-        );
+        check(&report, "ack p50 over device sync p50", args.lone, false);
     }
     if args.dual_over > 0.0 || args.dual_ratio > 0.0 {
         let (report, ended) = intake::bench(&intake_args(args))?;
         report.finish(&out.join("intake"))?;
         ended?;
-        check_all(
-            &mut checks,
+        check(
             &report,
             "plain: dual ack p50 over the longer half",
             args.dual_over,
             false,
         );
-        check_all(
-            &mut checks,
-            &report,
-            "dual at 512: over disk",
-            args.dual_ratio,
-            true,
-        );
+        check(&report, "dual at 512: over disk", args.dual_ratio, true);
     }
     verdict(&checks)
 }
@@ -183,7 +137,7 @@ fn wal_args(args: &GateArgs) -> WalArgs {
 }
 
 /// Adds a check for every figure whose name starts with `name`, unless `bound` is 0.
-fn check_all(checks: &mut Vec<Check>, report: &Report, name: &str, bound: f64, at_least: bool) {
+fn check_all(checks: &mut Vec<Goal>, report: &Report, name: &str, bound: f64, at_least: bool) {
     if bound == 0.0 {
         return;
     }
@@ -194,7 +148,7 @@ fn check_all(checks: &mut Vec<Check>, report: &Report, name: &str, bound: f64, a
         .collect();
     if found.is_empty() {
         // A missing figure must fail the check.
-        checks.push(Check {
+        checks.push(Goal {
             name: format!("{name} (absent)"),
             got: f64::NAN,
             bound,
@@ -202,7 +156,7 @@ fn check_all(checks: &mut Vec<Check>, report: &Report, name: &str, bound: f64, a
         });
     }
     for figure in found {
-        checks.push(Check {
+        checks.push(Goal {
             name: figure.name.clone(),
             got: figure.median,
             bound,
@@ -211,18 +165,12 @@ fn check_all(checks: &mut Vec<Check>, report: &Report, name: &str, bound: f64, a
     }
 }
 
-fn verdict(checks: &[Check]) -> anyhow::Result<()> {
+fn verdict(checks: &[Goal]) -> anyhow::Result<()> {
     let mut failed = 0;
     for check in checks {
-        let (word, sign) = (
-            if check.holds() { "passed" } else { "FAILED" },
-            if check.at_least { ">=" } else { "<=" },
-        );
+        let word = if check.holds() { "passed" } else { "FAILED" };
         failed += usize::from(!check.holds());
-        println!(
-            "{word}  {}: {:.3} {sign} {:.3}",
-            check.name, check.got, check.bound
-        );
+        println!("{word}  {check}");
     }
     if checks.is_empty() {
         bail!("every check was skipped");
@@ -237,8 +185,8 @@ fn verdict(checks: &[Check]) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    fn check(got: f64, bound: f64, at_least: bool) -> Check {
-        Check {
+    fn check(got: f64, bound: f64, at_least: bool) -> Goal {
+        Goal {
             name: "x".to_owned(),
             got,
             bound,

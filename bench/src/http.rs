@@ -91,17 +91,17 @@ pub fn run(args: &HttpArgs) -> anyhow::Result<()> {
                 None => lines.push((subject.name.clone(), vec![point])),
             }
             report.figure(figure);
-            report.figure(Figure::new(
+            report.add(
                 format!("{} at {connections}, server CPU", subject.name),
                 "us/request",
                 cpu,
-            ));
+            );
         }
     }
     for (name, points) in lines {
         report.throughput(&name, points);
     }
-    report.figure(Figure::new("idle share of the machine", "", &idles));
+    report.add("idle share of the machine", "", &idles);
     report.finish(&bench.out_dir("http"))?;
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::device::{self, DevicePlan, Sync};
 use crate::hostfacts;
 use crate::ingest::{READY_PATIENCE, node_subject};
 use crate::measure::measure;
-use crate::report::{Figure, Report, number, text};
+use crate::report::{Report, number, text};
 
 const BLOCK_BYTES: usize = 4096;
 
@@ -82,10 +82,10 @@ pub fn bench(args: &LoneArgs) -> anyhow::Result<Report> {
         idles.push(acked.idle);
     }
     node.stop(Duration::from_secs(60));
-    report.figure(Figure::new("device sync p50", "us", &device_p50));
-    report.figure(Figure::new("ack p50", "us", &ack_p50));
-    report.figure(Figure::new("ack p50 over device sync p50", "us", &over));
-    report.figure(Figure::new("idle share of the machine", "", &idles));
+    report.add("device sync p50", "us", &device_p50);
+    report.add("ack p50", "us", &ack_p50);
+    report.add("ack p50 over device sync p50", "us", &over);
+    report.add("idle share of the machine", "", &idles);
     args.node.clean();
     Ok(report)
 }

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use crate::args::{BenchArgs, NodeArgs};
 use crate::child::{Node, NodePlan};
 use crate::hostfacts;
-use crate::ingest::READY_PATIENCE;
-use crate::load::{self, LoadPlan, NoProbe, Stop};
-use crate::report::{Figure, Report, text};
+use crate::ingest::{READY_PATIENCE, filling};
+use crate::load::{self, NoProbe, Stop};
+use crate::report::{Report, text};
 
 const KEY_HEADER: &str = "X-Event-Id";
 const STEPS: u64 = 8;
@@ -62,7 +62,7 @@ pub fn run(args: &MemoryArgs) -> anyhow::Result<()> {
         ("resident, a hook with key", &keyed),
         ("resident, the key alone", &key),
     ] {
-        report.figure(Figure::new(name, "bytes", slopes));
+        report.add(name, "bytes", slopes);
     }
     args.node.clean();
     report.finish(&args.bench.out_dir("memory"))?;
@@ -102,11 +102,7 @@ fn slope(
 }
 
 fn take(node: &Node, args: &MemoryArgs, keyed: bool, hooks: u64) -> anyhow::Result<()> {
-    let mut plan = LoadPlan::new(node.ingest, "/webhooks/demo");
-    plan.connections = 256;
-    plan.body.sizes = vec![args.body];
-    plan.warmup = Duration::ZERO;
-    plan.core = Some(args.bench.load_core);
+    let mut plan = filling(node, args.bench.load_core, args.body);
     plan.stop = Stop::Count(hooks);
     plan.key_header = keyed.then(|| KEY_HEADER.to_owned());
     let result = load::run(&plan, &mut NoProbe)?;

@@ -4,18 +4,15 @@
 //! own limit, so that no benchmark mistakes that for the node's. It runs as a child process on one pinned
 //! core.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
-use crate::sys::{Epoll, Interest};
-
-const LISTENER: u64 = u64::MAX;
 const ANSWER: &[u8] =
     b"HTTP/1.1 201 Created\r\nContent-Type: application/json\r\nContent-Length: 65\r\n\r\n\
     {\"status\":\"accepted\",\"id\":\"00000000-0000-7000-8000-000000000000\"}";
 
+#[derive(Default)]
 struct Peer {
-    stream: TcpStream,
     /// The head so far, while it is incomplete.
     head: Vec<u8>,
     /// Body bytes still to come.
@@ -31,56 +28,18 @@ pub fn serve() -> io::Result<()> {
 
 /// Serves forever on `listener`.
 pub fn serve_on(listener: TcpListener) -> io::Result<()> {
-    listener.set_nonblocking(true)?;
-    let mut epoll = Epoll::new(512)?;
-    epoll.add(&listener, LISTENER, Interest::Read)?;
-    let mut peers: Vec<Option<Peer>> = Vec::new();
-    let mut scratch = vec![0u8; 256 << 10];
-    loop {
-        let count = epoll.wait(None)?;
-        for at in 0..count {
-            let token = epoll.ready(at).token;
-            if token == LISTENER {
-                while let Ok((stream, _)) = listener.accept() {
-                    stream.set_nonblocking(true)?;
-                    stream.set_nodelay(true)?;
-                    epoll.add(&stream, peers.len() as u64, Interest::Read)?;
-                    peers.push(Some(Peer {
-                        stream,
-                        head: Vec::new(),
-                        body_missing: 0,
-                    }));
-                }
-                continue;
-            }
-            let Some(slot) = peers.get_mut(token as usize) else {
-                continue;
-            };
-            let keep = slot
-                .as_mut()
-                .is_some_and(|peer| peer.on_readable(&mut scratch));
-            if !keep {
-                *slot = None;
-            }
-        }
-    }
+    crate::sys::serve(&listener, None, Peer::on_input)
 }
 
 impl Peer {
-    /// Reads and answers requests. Returns false if the connection has ended.
-    fn on_readable(&mut self, scratch: &mut [u8]) -> bool {
-        let n = match self.stream.read(scratch) {
-            Ok(0) => return false,
-            Ok(n) => n,
-            Err(e) => return e.kind() == io::ErrorKind::WouldBlock,
-        };
-        let mut rest = &scratch[..n];
+    /// Answers requests. Returns false if the connection has ended.
+    fn on_input(&mut self, mut stream: &TcpStream, mut rest: &[u8]) -> bool {
         while !rest.is_empty() {
             if self.body_missing > 0 {
                 let taken = self.body_missing.min(rest.len());
                 self.body_missing -= taken;
                 rest = &rest[taken..];
-                if self.body_missing == 0 && self.stream.write_all(ANSWER).is_err() {
+                if self.body_missing == 0 && stream.write_all(ANSWER).is_err() {
                     return false;
                 }
                 continue;
@@ -100,7 +59,7 @@ impl Peer {
             let body_bytes = content_length(&head[..end]);
             let here = (head.len() - end - 4).min(body_bytes);
             self.body_missing = body_bytes - here;
-            if self.body_missing == 0 && self.stream.write_all(ANSWER).is_err() {
+            if self.body_missing == 0 && stream.write_all(ANSWER).is_err() {
                 return false;
             }
             let used = end + 4 + here;

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::args::{parse_duration, parse_size};
 use crate::hostfacts;
 use crate::load::{self, LoadPlan, LoadResult, NoProbe, Pace, Scheme, Stop};
-use crate::report::{self, Figure, Report};
+use crate::report::{self, Report};
 
 /// Options of `load`.
 #[derive(Args, Clone, Debug)]
@@ -185,21 +185,17 @@ fn fill(report: &mut Report, connections: usize, result: &LoadResult, idle: f64)
     if !result.refused.is_empty() {
         report.latencies("refused", &result.refused);
     }
-    report.figure(Figure::new("acked", "1/s", &[result.rate()]));
+    report.add("acked", "1/s", &[result.rate()]);
     for percentile in [50.0, 90.0, 99.0, 99.9, 99.99] {
-        report.figure(Figure::new(
+        report.add(
             format!("p{percentile}"),
             "us",
             &[result.acked_us(percentile)],
-        ));
+        );
     }
-    report.figure(Figure::new(
-        "max",
-        "us",
-        &[result.acked.max() as f64 / 1000.0],
-    ));
-    report.figure(Figure::new("idle share of the machine", "", &[idle]));
-    report.figure(Figure::new("generator busy", "", &[result.generator_busy]));
+    report.add("max", "us", &[result.acked.max() as f64 / 1000.0]);
+    report.add("idle share of the machine", "", &[idle]);
+    report.add("generator busy", "", &[result.generator_busy]);
     let outcomes: Vec<_> = result
         .outcomes
         .iter()

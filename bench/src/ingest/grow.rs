@@ -73,7 +73,7 @@ pub fn fill_count(
     Ok(())
 }
 
-fn filling(node: &Node, load_core: usize, body_bytes: usize) -> LoadPlan {
+pub(crate) fn filling(node: &Node, load_core: usize, body_bytes: usize) -> LoadPlan {
     let mut plan = LoadPlan::new(node.ingest, "/webhooks/demo");
     plan.connections = 256;
     plan.body.sizes = vec![body_bytes];

@@ -22,6 +22,7 @@ use crate::measure::{Measured, Subject, device_of, measure, pooled_p99_us};
 use crate::report::{Figure, Report, number};
 use crate::sink::Sink;
 
+pub(crate) use grow::filling;
 pub use grow::{await_distinct, fill_count, grow, slot_files};
 
 /// How long a node may take to become ready.
@@ -274,5 +275,5 @@ fn summarise(report: &mut Report, connections: &[usize], cells: &[Cell]) {
         "idle_rounds",
         json!(idles.iter().map(|i| number(*i)).collect::<Vec<_>>()),
     );
-    report.figure(Figure::new("idle share of the machine", "", &idles));
+    report.add("idle share of the machine", "", &idles);
 }

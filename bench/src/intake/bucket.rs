@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
-use super::goals::Goals;
 use super::rig::{BROKERS, Brokers};
 use crate::args::{BenchArgs, NodeArgs, fresh_dir, parse_duration};
 use crate::boot::BOOT_PATIENCE;
@@ -66,7 +65,6 @@ struct Run<'a> {
     /// MinIO's directory of the bucket, which has one entry for each object.
     objects: PathBuf,
     report: Report,
-    goals: Goals,
 }
 
 /// Sends one PUT for each URL of a curl pattern over one connection. Returns their median time in ms.
@@ -182,13 +180,9 @@ impl Run<'_> {
         }
         let (idle, ()) = self.writes_per_s(|| std::thread::sleep(self.args.bench.duration * 2))?;
         [bucket, disk].into_iter().for_each(Node::kill);
+        self.report.add("plain PUT p50", "ms", &plain);
         self.report
-            .figure(Figure::new("plain PUT p50", "ms", &plain));
-        self.report.figure(Figure::new(
-            "CPU time per hook in disk mode",
-            "us",
-            &disk_cpu,
-        ));
+            .add("CPU time per hook in disk mode", "us", &disk_cpu);
         for (name, unit, values, base_name, base, bound) in [
             (
                 "ack p50 of a lone hook".to_owned(),
@@ -215,9 +209,8 @@ impl Run<'_> {
                 1.25,
             ),
         ] {
-            self.report.figure(Figure::new(name.clone(), unit, values));
-            self.goals.at_most(
-                &mut self.report,
+            self.report.add(name.clone(), unit, values);
+            self.report.at_most(
                 Figure::new(
                     format!("{name}, over {base_name}"),
                     "",
@@ -226,16 +219,12 @@ impl Run<'_> {
                 bound,
             );
         }
-        self.goals.at_most(
-            &mut self.report,
+        self.report.at_most(
             Figure::new(format!("log writes at {high} hooks/s"), "1/s", &writes),
             10.0,
         );
-        self.goals.at_most(
-            &mut self.report,
-            Figure::new("log writes when idle", "1/s", &[idle]),
-            0.0,
-        );
+        self.report
+            .at_most(Figure::new("log writes when idle", "1/s", &[idle]), 0.0);
         Ok(())
     }
 
@@ -278,16 +267,13 @@ impl Run<'_> {
                 rates.push(hooks as f64 / node.boot.as_secs_f64());
                 peaks.push(node.peak_bytes() as f64 / f64::from(1 << 20));
             }
-            self.report.figure(Figure::new(
-                format!("{id}: replay of {hooks} hooks"),
-                "1/s",
-                &rates,
-            ));
-            self.report.figure(Figure::new(
+            self.report
+                .add(format!("{id}: replay of {hooks} hooks"), "1/s", &rates);
+            self.report.add(
                 format!("{id}: peak memory for {hooks} hooks"),
                 "MiB",
                 &peaks,
-            ));
+            );
         }
         node.kill();
         Ok(rates)
@@ -309,8 +295,7 @@ impl Run<'_> {
                 topic.name
             ),
         )?;
-        self.goals.at_least(
-            &mut self.report,
+        self.report.at_least(
             Figure::new("replay rate, over Kafka's", "", &ratios(&rates, &kafka)),
             0.5,
         );
@@ -336,10 +321,9 @@ fn run_in(args: &BucketArgs, dir: &Path) -> Result<()> {
         endpoint: format!("http://{front}"),
         objects: dir.join("data/bench"),
         report: Report::new("bucket", hostfacts::gather(Some(&args.node.data)), settings),
-        goals: Goals::default(),
     };
     let ended = run.all(brokers.as_ref());
-    run.goals.tell(&mut run.report);
+    run.report.finish_goals();
     run.report.finish(&args.bench.out_dir("bucket"))?;
     ended
 }

@@ -13,7 +13,6 @@ use ankusa_harness::{http, node, poll};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
-use super::goals::Goals;
 use crate::args::{NodeArgs, fresh_dir};
 use crate::child::Child;
 use crate::hostfacts;
@@ -243,7 +242,7 @@ fn add_delete_markers(store: SocketAddr, data: &Path, count: u64) -> Result<()> 
     Ok(())
 }
 
-fn measure(args: &FaultArgs, dir: &Path, report: &mut Report, goals: &mut Goals) -> Result<()> {
+fn measure(args: &FaultArgs, dir: &Path, report: &mut Report) -> Result<()> {
     let store = free_address()?;
     let _minio = minio::start(&args.minio, dir, store, 0)?;
     // Object Lock implies versioning.
@@ -261,12 +260,11 @@ fn measure(args: &FaultArgs, dir: &Path, report: &mut Report, goals: &mut Goals)
             &[refusals.len() as f64],
         );
         if matches!(fault, Fault::Stall { .. } | Fault::LargeHookOnSlowLink) {
-            goals.at_most(report, refused, 0.0);
+            report.at_most(refused, 0.0);
         } else {
             report.figure(refused);
             let last = refusals.into_iter().fold(0.0, f64::max);
-            goals.at_most(
-                report,
+            report.at_most(
                 Figure::new(format!("{name}: 503 after its end"), "s", &[last]),
                 5.0,
             );
@@ -283,9 +281,8 @@ fn measure(args: &FaultArgs, dir: &Path, report: &mut Report, goals: &mut Goals)
         ratios.push(time / fresh.start_seconds()?);
     }
     let name = format!("start with {} delete markers", args.markers);
-    report.figure(Figure::new(name.clone(), "s", &times));
-    goals.at_most(
-        report,
+    report.add(name.clone(), "s", &times);
+    report.at_most(
         Figure::new(format!("{name}, over a start with none"), "", &ratios),
         2.0,
     );
@@ -303,11 +300,10 @@ pub(crate) fn run(args: &FaultArgs) -> Result<()> {
         hostfacts::gather(Some(&args.node.data)),
         settings,
     );
-    let mut goals = Goals::default();
-    let ended = measure(args, &dir, &mut report, &mut goals);
+    let ended = measure(args, &dir, &mut report);
     args.node.clean();
     fs::remove_dir_all(dir)?;
-    goals.tell(&mut report);
+    report.finish_goals();
     report.finish(
         &args
             .out

@@ -4,11 +4,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::goals::Goals;
 use super::rig::{Brokers, Compared, Rig, Setup};
 use super::{IntakeArgs, ms};
 use crate::load::Pace;
-use crate::measure::{Subject, pooled_p99_us};
+use crate::measure::pooled_p99_us;
 use crate::report::{Figure, Report};
 
 /// The most that an ack may add to the slower half, in microseconds.
@@ -30,8 +29,6 @@ pub fn run(
     args: &IntakeArgs,
     brokers: Option<&Brokers>,
     report: &mut Report,
-    goals: &mut Goals,
-    idles: &mut Vec<f64>,
 ) -> anyhow::Result<()> {
     let stalled = args.stalled_ankusa.as_deref();
     let mut cells = vec![
@@ -64,14 +61,7 @@ pub fn run(
         }
     }
     for cell in &cells {
-        measure(
-            args,
-            cell,
-            brokers.filter(|_| cell.with_brokers),
-            report,
-            goals,
-            idles,
-        )?;
+        measure(args, cell, brokers.filter(|_| cell.with_brokers), report)?;
     }
     Ok(())
 }
@@ -81,8 +71,6 @@ fn measure(
     cell: &Cell<'_>,
     brokers: Option<&Brokers>,
     report: &mut Report,
-    goals: &mut Goals,
-    idles: &mut Vec<f64>,
 ) -> anyhow::Result<()> {
     let bench = &args.bench;
     let seconds = (bench.duration + bench.warmup).as_secs_f64() * f64::from(bench.rounds);
@@ -101,41 +89,23 @@ fn measure(
             },
         },
     )?;
-    let mut rounds: Vec<Vec<Compared>> = rig.subjects.iter().map(|_| Vec::new()).collect();
-    for number_of in 1..=bench.rounds as usize {
-        let round = bench.round(number_of, CONNECTIONS, args.body);
-        let plan = |subject: &Subject| {
-            let mut plan = subject.plan(&round);
-            plan.pace = Pace::Open {
-                rate: args.rate,
-                ramp: bench.warmup / 2,
-            };
-            plan
-        };
-        let compared = rig.round(cell.name, &round, &plan, report)?;
-        for (all, one) in rounds.iter_mut().zip(compared) {
-            all.push(one);
-        }
-    }
-    summarise(cell, &rig, &rounds, report, goals, idles);
+    let pace = Pace::Open {
+        rate: args.rate,
+        ramp: bench.warmup / 2,
+    };
+    let rounds = rig.rounds(cell.name, args, CONNECTIONS, pace, report)?;
+    summarise(cell, &rig, &rounds, report);
     rig.end();
     Ok(())
 }
 
-fn summarise(
-    cell: &Cell<'_>,
-    rig: &Rig<'_>,
-    rounds: &[Vec<Compared>],
-    report: &mut Report,
-    goals: &mut Goals,
-    idles: &mut Vec<f64>,
-) {
+fn summarise(cell: &Cell<'_>, rig: &Rig<'_>, rounds: &[Vec<Compared>], report: &mut Report) {
     let p50 = |compared: &Compared| compared.measured.load.acked_us(50.0);
     let disk: Vec<f64> = rounds[0].iter().map(p50).collect();
     for (running, rounds) in rig.subjects.iter().zip(rounds) {
         let what = format!("{}: {}", cell.name, running.name);
         let mut add = |name: &str, unit: &'static str, values: &[f64]| {
-            report.figure(Figure::new(format!("{what} {name}"), unit, values));
+            report.add(format!("{what} {name}"), unit, values);
         };
         let of = |pick: &dyn Fn(&Compared) -> f64| rounds.iter().map(pick).collect::<Vec<f64>>();
         add("ack p50", "us", &of(&p50));
@@ -151,16 +121,12 @@ fn summarise(
         if rounds.iter().any(|c| c.measured.load.unsent > 0) {
             report.warn(format!("{what}: some hooks could not be sent in time"));
         }
-        idles.extend(rounds.iter().map(|c| c.measured.idle));
+        report.idles.extend(rounds.iter().map(|c| c.measured.idle));
         let confirms: Vec<f64> = rounds.iter().filter_map(|c| c.confirm_us).collect();
         if confirms.len() < rounds.len() {
             continue;
         }
-        report.figure(Figure::new(
-            format!("{what} confirm on the core"),
-            "us",
-            &confirms,
-        ));
+        report.add(format!("{what} confirm on the core"), "us", &confirms);
         let over: Vec<f64> = rounds
             .iter()
             .zip(&confirms)
@@ -168,7 +134,7 @@ fn summarise(
             .map(|((dual, confirm), disk)| p50(dual) - confirm.max(*disk))
             .collect();
         let name = format!("{what} ack p50 over the longer half");
-        goals.at_most(report, Figure::new(name, "us", &over), OVER_US_MAX);
+        report.at_most(Figure::new(name, "us", &over), OVER_US_MAX);
     }
     let confirm_us = ms(cell.confirm) * 1e3;
     if let Some(dual) = rounds.get(1) {
@@ -178,6 +144,6 @@ fn summarise(
             .map(|(dual, disk)| p50(dual) - disk.max(confirm_us))
             .collect();
         let name = format!("{}: dual ack p50 over the confirm as set", cell.name);
-        report.figure(Figure::new(name, "us", &over));
+        report.add(name, "us", &over);
     }
 }

@@ -15,7 +15,6 @@ mod adapter;
 pub(crate) mod bucket;
 pub(crate) mod bucket_faults;
 mod confirm;
-mod goals;
 mod latency;
 mod producer;
 mod replay;
@@ -30,9 +29,8 @@ use serde_json::json;
 
 use crate::args::{BenchArgs, NodeArgs, parse_duration, parse_size};
 use crate::hostfacts;
-use crate::report::{Figure, Report, number};
+use crate::report::{Report, number};
 
-use goals::Goals;
 use rig::Brokers;
 
 /// A part of the bench.
@@ -146,14 +144,14 @@ pub fn bench(args: &IntakeArgs) -> anyhow::Result<(Report, anyhow::Result<()>)> 
     });
     let mut report = Report::new("intake", host, settings);
     let brokers = args.kafka.as_deref().map(Brokers::new).transpose()?;
-    let (mut goals, mut idles) = (Goals::default(), Vec::new());
-    let ended = parts(args, brokers.as_ref(), &mut report, &mut goals, &mut idles);
+    let ended = parts(args, brokers.as_ref(), &mut report);
+    let idles = std::mem::take(&mut report.idles);
     report.extra(
         "idle_rounds",
         json!(idles.iter().map(|i| number(*i)).collect::<Vec<_>>()),
     );
-    report.figure(Figure::new("idle share of the machine", "", &idles));
-    goals.tell(&mut report);
+    report.add("idle share of the machine", "", &idles);
+    report.finish_goals();
     args.node.clean();
     // Keep the partial results, because they may have taken half an hour to measure.
     if let Err(error) = &ended {
@@ -162,26 +160,18 @@ pub fn bench(args: &IntakeArgs) -> anyhow::Result<(Report, anyhow::Result<()>)> 
     Ok((report, ended))
 }
 
-fn parts(
-    args: &IntakeArgs,
-    brokers: Option<&Brokers>,
-    report: &mut Report,
-    goals: &mut Goals,
-    idles: &mut Vec<f64>,
-) -> anyhow::Result<()> {
+fn parts(args: &IntakeArgs, brokers: Option<&Brokers>, report: &mut Report) -> anyhow::Result<()> {
     if args.has(Part::Latency) {
-        latency::run(args, brokers, report, goals, idles)?;
+        latency::run(args, brokers, report)?;
     }
     if args.has(Part::Throughput) {
-        throughput::run(args, brokers, report, goals, idles)?;
+        throughput::run(args, brokers, report)?;
     }
     if args.has(Part::Replay) {
-        replay::run(args, brokers, report, goals, idles)?;
+        replay::run(args, brokers, report)?;
     }
     match brokers {
-        Some(brokers) if args.has(Part::Producer) => {
-            producer::run(args, brokers, report, goals, idles)
-        }
+        Some(brokers) if args.has(Part::Producer) => producer::run(args, brokers, report),
         _ if args.parts.contains(&Part::Producer) => {
             anyhow::bail!("the part `producer` needs --kafka")
         }

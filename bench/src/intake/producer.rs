@@ -9,7 +9,6 @@ use std::time::Instant;
 use anyhow::Context as _;
 use serde_json::json;
 
-use super::goals::Goals;
 use super::rig::{Brokers, Topic};
 use super::{IntakeArgs, adapter};
 use crate::hostfacts::busy_mark;
@@ -18,13 +17,7 @@ use crate::report::{Figure, Report, number, text};
 const RATIO_MIN: f64 = 1.0;
 
 /// Runs the part.
-pub fn run(
-    args: &IntakeArgs,
-    brokers: &Brokers,
-    report: &mut Report,
-    goals: &mut Goals,
-    idles: &mut Vec<f64>,
-) -> anyhow::Result<()> {
+pub fn run(args: &IntakeArgs, brokers: &Brokers, report: &mut Report) -> anyhow::Result<()> {
     for &bytes in &args.records {
         let records = (args.volume / bytes.max(1)).max(1000) as u64;
         let warmup = records / 4;
@@ -47,7 +40,7 @@ pub fn run(
                     ("window_s", number(begun.elapsed().as_secs_f64())),
                     ("idle", number(idle)),
                 ]);
-                idles.push(idle);
+                report.idles.push(idle);
                 rates.push(rate);
                 Ok(())
             };
@@ -67,12 +60,12 @@ pub fn run(
             ours.iter().zip(tool).map(|(o, t)| o / t.max(1.0)).collect()
         };
         let name = |what: &str| format!("{what} at {bytes} bytes");
-        report.figure(Figure::new(name("producer tool"), "1/s", &tool));
-        report.figure(Figure::new(name("adapter"), "1/s", &ours));
+        report.add(name("producer tool"), "1/s", &tool);
+        report.add(name("adapter"), "1/s", &ours);
         let ratio = Figure::new(name("adapter over producer tool"), "", &over(&tool));
-        goals.at_least(report, ratio, RATIO_MIN);
+        report.at_least(ratio, RATIO_MIN);
         let name = format!("the same at {as_long} bytes with key and headers, both");
-        report.figure(Figure::new(name, "", &over(&longer)));
+        report.add(name, "", &over(&longer));
     }
     Ok(())
 }

@@ -10,7 +10,6 @@ use anyhow::{Context as _, bail};
 use serde_json::json;
 
 use super::IntakeArgs;
-use super::goals::Goals;
 use super::rig::{BROKERS, Brokers};
 use crate::args::fresh_dir;
 use crate::boot::BOOT_PATIENCE;
@@ -26,26 +25,24 @@ pub fn run(
     args: &IntakeArgs,
     brokers: Option<&Brokers>,
     report: &mut Report,
-    goals: &mut Goals,
-    idles: &mut Vec<f64>,
 ) -> anyhow::Result<()> {
     let dir = args.log_dir.join("ankusa-bench-replay");
     let files = IntakePlan::Memory {
         dir: fresh_dir(&dir)?.join("log"),
     };
     files.confirm_after(Duration::ZERO)?;
-    let rates = rates_of(args, "replay from files", files, report, idles);
+    let rates = rates_of(args, "replay from files", files, report);
     let _ = std::fs::remove_dir_all(&dir);
     let name = "records replayed from files by a boot on an empty disk";
-    goals.at_least(report, Figure::new(name, "1/s", &rates?), RATE_MIN);
+    report.at_least(Figure::new(name, "1/s", &rates?), RATE_MIN);
     if let Some(brokers) = brokers {
         let topic = brokers.topic("replay", 1)?;
         let kafka = IntakePlan::Kafka {
             brokers: BROKERS.to_owned(),
             topic: topic.name.clone(),
         };
-        let rates = rates_of(args, "replay from brokers", kafka, report, idles)?;
-        report.figure(Figure::new("the same from brokers", "1/s", &rates));
+        let rates = rates_of(args, "replay from brokers", kafka, report)?;
+        report.add("the same from brokers", "1/s", &rates);
     }
     Ok(())
 }
@@ -55,7 +52,6 @@ fn rates_of(
     subject: &str,
     log: IntakePlan,
     report: &mut Report,
-    idles: &mut Vec<f64>,
 ) -> anyhow::Result<Vec<f64>> {
     let (bench, hooks) = (&args.bench, args.replayed);
     let mut plan = args.node.plan(bench.server_core)?;
@@ -79,7 +75,7 @@ fn rates_of(
             bail!("{subject}: recovered {found:?} hooks, expected {hooks}");
         }
         rates.push(hooks as f64 / took);
-        idles.push(idle);
+        report.idles.push(idle);
         report.row(vec![
             ("subject", text(subject)),
             ("round", json!(round)),

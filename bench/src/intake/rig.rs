@@ -12,7 +12,7 @@ use super::confirm::ConfirmMark;
 use crate::args::fresh_dir;
 use crate::child::{IntakePlan, Node, NodePlan, get};
 use crate::ingest::{READY_PATIENCE, grow, node_subject};
-use crate::load::LoadPlan;
+use crate::load::Pace;
 use crate::measure::{Measured, Round, Subject, measure};
 use crate::report::{Report, Row, number};
 
@@ -191,29 +191,35 @@ impl<'a> Rig<'a> {
         })
     }
 
-    /// Measures one round of each node in turn, and adds its row and latencies to the report under `part`.
-    pub fn round(
+    /// Measures every node in each round, and returns the rounds of each node.
+    pub fn rounds(
         &self,
         part: &str,
-        round: &Round,
-        plan: &dyn Fn(&Subject) -> LoadPlan,
+        args: &IntakeArgs,
+        connections: usize,
+        pace: Pace,
         report: &mut Report,
-    ) -> anyhow::Result<Vec<Compared>> {
-        let mut rounds = Vec::new();
-        for running in &self.subjects {
-            let before = running.confirms();
-            let measured = measure(&running.subject, &plan(&running.subject))?;
-            let confirm_us = running.confirms().middle_us_since(&before);
-            let name = format!("{part} {}", running.name);
-            report.row(row(&name, round, &measured, confirm_us));
-            report.latencies(&name, &measured.load.acked);
-            judge(&name, &measured, report)?;
-            rounds.push(Compared {
-                measured,
-                confirm_us,
-            });
+    ) -> anyhow::Result<Vec<Vec<Compared>>> {
+        let mut all = Vec::from_iter(self.subjects.iter().map(|_| Vec::new()));
+        for number in 1..=args.bench.rounds as usize {
+            let round = args.bench.round(number, connections, args.body);
+            for (running, rounds) in self.subjects.iter().zip(&mut all) {
+                let before = running.confirms();
+                let mut plan = running.subject.plan(&round);
+                plan.pace = pace;
+                let measured = measure(&running.subject, &plan)?;
+                let confirm_us = running.confirms().middle_us_since(&before);
+                let name = format!("{part} {}", running.name);
+                report.row(row(&name, &round, &measured, confirm_us));
+                report.latencies(&name, &measured.load.acked);
+                judge(&name, &measured, report)?;
+                rounds.push(Compared {
+                    measured,
+                    confirm_us,
+                });
+            }
         }
-        Ok(rounds)
+        Ok(all)
     }
 
     /// Kills the nodes. A clean stop would write a final backup of all undelivered hooks.

@@ -2,9 +2,9 @@
 //! the reactor thread and on all threads.
 
 use super::IntakeArgs;
-use super::goals::Goals;
 use super::rig::{Brokers, Compared, Rig, Setup};
-use crate::measure::{Subject, pooled_p99_us};
+use crate::load::Pace;
+use crate::measure::pooled_p99_us;
 use crate::report::{Figure, Report};
 
 /// The goals for the ratio of `dual` to `disk`: when CPU-bound, and (below) when bound by the disk or log.
@@ -21,8 +21,6 @@ pub fn run(
     args: &IntakeArgs,
     brokers: Option<&Brokers>,
     report: &mut Report,
-    goals: &mut Goals,
-    idles: &mut Vec<f64>,
 ) -> anyhow::Result<()> {
     let bench = &args.bench;
     let seconds = (bench.duration + bench.warmup).as_secs_f64()
@@ -42,29 +40,17 @@ pub fn run(
     let names: Vec<&'static str> = rig.subjects.iter().map(|s| s.name).collect();
     let mut lines: Vec<Vec<(f64, f64)>> = names.iter().map(|_| Vec::new()).collect();
     for &connections in &args.connections {
-        let mut rounds: Vec<Vec<Compared>> = names.iter().map(|_| Vec::new()).collect();
-        for number_of in 1..=bench.rounds as usize {
-            let round = bench.round(number_of, connections, args.body);
-            let plan = |subject: &Subject| subject.plan(&round);
-            let compared = rig.round(&format!("load {connections}"), &round, &plan, report)?;
-            for (all, one) in rounds.iter_mut().zip(compared) {
-                all.push(one);
-            }
-        }
+        let part = format!("load {connections}");
+        let rounds = rig.rounds(&part, args, connections, Pace::Closed, report)?;
         for (at, name) in names.iter().enumerate() {
             let what = format!("{name} at {connections}");
             let median = one(&what, &rounds[at], report);
             lines[at].push((connections as f64, median));
-            idles.extend(rounds[at].iter().map(|c| c.measured.idle));
+            report
+                .idles
+                .extend(rounds[at].iter().map(|c| c.measured.idle));
             if at > 0 {
-                against_disk(
-                    &what,
-                    *name == "dual",
-                    &rounds[0],
-                    &rounds[at],
-                    report,
-                    goals,
-                );
+                against_disk(&what, *name == "dual", &rounds[0], &rounds[at], report);
             }
         }
     }
@@ -98,7 +84,7 @@ fn one(what: &str, rounds: &[Compared], report: &mut Report) -> f64 {
         });
     }
     let p99 = pooled_p99_us(rounds.iter().map(|c| &c.measured));
-    report.figure(Figure::new(format!("{what}: ack p99"), "us", &[p99]));
+    report.add(format!("{what}: ack p99"), "us", &[p99]);
     rate
 }
 
@@ -109,7 +95,6 @@ fn against_disk(
     disk: &[Compared],
     dual: &[Compared],
     report: &mut Report,
-    goals: &mut Goals,
 ) {
     let within = |pick: &dyn Fn(&Compared, &Compared) -> f64| {
         let pairs = dual.iter().zip(disk);
@@ -136,14 +121,14 @@ fn against_disk(
             true => RATIO_CORE,
             false => RATIO_DEVICE,
         };
-        goals.at_least(report, ratio, goal);
-        goals.at_most(report, core, CORE_US_MAX);
+        report.at_least(ratio, goal);
+        report.at_most(core, CORE_US_MAX);
         // No goal for all threads, because the test log's thread is not part of a production node.
         report.figure(threads);
     } else {
         // No goal for the ratio, because the brokers compete for this machine's CPUs.
         report.figure(ratio);
-        goals.at_most(report, core, CORE_US_MAX);
-        goals.at_most(report, threads, THREADS_US_MAX);
+        report.at_most(core, CORE_US_MAX);
+        report.at_most(threads, THREADS_US_MAX);
     }
 }

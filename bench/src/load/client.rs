@@ -27,10 +27,7 @@ const GRACE_MAX: Duration = Duration::from_secs(10);
 pub fn run(plan: &LoadPlan, probe: &mut dyn Probe) -> Result<LoadResult, LoadError> {
     plan.validate().map_err(LoadError::Plan)?;
     let pinned = plan.core.map(sys::Pinned::to_core).transpose();
-    let _pinned = pinned.map_err(|source| LoadError::Io {
-        what: "pinning the load thread",
-        source,
-    })?;
+    let _pinned = pinned.map_err(io_error("pinning the load thread"))?;
     sys::precise_timers();
     let mut client = Client::new(plan)?;
     client.connect_all()?;
@@ -63,20 +60,14 @@ struct Client<'p> {
 impl<'p> Client<'p> {
     fn new(plan: &'p LoadPlan) -> Result<Client<'p>, LoadError> {
         let ledger = match &plan.ledger {
-            Some(path) => Some(Ledger::create(path).map_err(|source| LoadError::Io {
-                what: "creating the ledger",
-                source,
-            })?),
+            Some(path) => Some(Ledger::create(path).map_err(io_error("creating the ledger"))?),
             None => None,
         };
         let now = Instant::now();
         Ok(Client {
             plan,
             factory: RequestFactory::new(plan, ledger.is_some()).map_err(LoadError::Plan)?,
-            epoll: Epoll::new(512).map_err(|source| LoadError::Io {
-                what: "creating the poller",
-                source,
-            })?,
+            epoll: Epoll::new(512).map_err(io_error("creating the poller"))?,
             connections: (0..plan.connections).map(|_| Connection::new()).collect(),
             idle: VecDeque::with_capacity(plan.connections),
             in_flight_count: 0,
@@ -159,10 +150,7 @@ impl<'p> Client<'p> {
             let count = self
                 .epoll
                 .wait(Some(timeout))
-                .map_err(|source| LoadError::Io {
-                    what: "waiting for input",
-                    source,
-                })?;
+                .map_err(io_error("waiting for input"))?;
             for at in 0..count {
                 let ready = self.epoll.ready(at);
                 let index = ready.token as usize;
@@ -301,10 +289,7 @@ impl<'p> Client<'p> {
                 Some(stream) => self
                     .epoll
                     .modify(stream, index as u64, Interest::Read)
-                    .map_err(|source| LoadError::Io {
-                        what: "changing the poller",
-                        source,
-                    }),
+                    .map_err(io_error("changing the poller")),
                 None => Ok(()),
             },
             Err(_) => self.lost(index, "reset"),
@@ -411,10 +396,7 @@ impl<'p> Client<'p> {
                     sent_unix_us: request.sent_unix_us,
                     latency_us: latency.as_micros() as u64,
                 })
-                .map_err(|source| LoadError::Io {
-                    what: "writing the ledger",
-                    source,
-                })?;
+                .map_err(io_error("writing the ledger"))?;
         }
         Ok(())
     }
@@ -473,10 +455,7 @@ impl<'p> Client<'p> {
             }
         }
         if let Some(ledger) = &mut self.ledger {
-            ledger.flush().map_err(|source| LoadError::Io {
-                what: "writing the ledger",
-                source,
-            })?;
+            ledger.flush().map_err(io_error("writing the ledger"))?;
         }
         Ok(())
     }
@@ -498,11 +477,12 @@ impl<'p> Client<'p> {
             }
         }
         if let Some(ledger) = &mut self.ledger {
-            ledger.flush().map_err(|source| LoadError::Io {
-                what: "writing the ledger",
-                source,
-            })?;
+            ledger.flush().map_err(io_error("writing the ledger"))?;
         }
         Ok(())
     }
+}
+
+fn io_error(what: &'static str) -> impl FnOnce(std::io::Error) -> LoadError {
+    move |source| LoadError::Io { what, source }
 }

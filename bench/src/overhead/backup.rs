@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{OverheadArgs, STEADY, round, summarize};
 use crate::child::{Node, NodePlan};
 use crate::load::{self, LoadPlan, NoProbe, Stop};
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 const TIMEOUT: Duration = Duration::from_secs(900);
 const BACKLOG_BODY_BYTES: usize = 64 << 10;
@@ -75,11 +75,7 @@ fn memory(report: &mut Report, mut plan: NodePlan) -> Result<()> {
     node.kill();
     let mut add = |name: &str, node: &Node| {
         let extra = (node.peak_bytes() as f64 - plain as f64) / f64::from(1 << 20);
-        report.figure(Figure::new(
-            format!("extra peak memory, {name}"),
-            "MiB",
-            &[extra],
-        ));
+        report.add(format!("extra peak memory, {name}"), "MiB", &[extra]);
     };
 
     set(&mut plan, "BACKUP_ENABLED", "true");

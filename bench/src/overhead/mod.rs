@@ -18,7 +18,7 @@ use crate::hostfacts;
 use crate::ingest::{READY_PATIENCE, node_subject};
 use crate::load::Pace;
 use crate::measure::{Measured, measure, pooled_p99_us};
-use crate::report::{Figure, Report, Summary};
+use crate::report::{Report, Summary};
 use crate::sys::Pinned;
 
 const BODY_BYTES: usize = 1024;
@@ -107,7 +107,7 @@ pub(crate) fn run(args: &OverheadArgs) -> Result<()> {
                 let pings: Result<Vec<f64>> = (0..args.bench.rounds)
                     .map(|_| ping_us(valkey.address, pause))
                     .collect();
-                report.figure(Figure::new(format!("Valkey PING p50{name}"), "us", &pings?));
+                report.add(format!("Valkey PING p50{name}"), "us", &pings?);
             }
         }
         Change::Backup { backlog } => backup::bench(args, &mut report, with, *backlog)?,
@@ -193,11 +193,7 @@ fn summarize(
                 pairs.iter().map(|[a, b]| value(b) - value(a)).collect(),
             ),
         ] {
-            report.figure(Figure::new(
-                format!("{name} at {connections}, {label}"),
-                unit,
-                &rounds,
-            ));
+            report.add(format!("{name} at {connections}, {label}"), unit, &rounds);
         }
     };
     add("acked", "1/s", |m| m.load.rate());
@@ -211,7 +207,7 @@ fn summarize(
         ("difference", "us", with - without),
     ] {
         let name = format!("ack p99 at {connections}, {label}");
-        report.figure(Figure::new(name, unit, &[value]));
+        report.add(name, unit, &[value]);
     }
 }
 

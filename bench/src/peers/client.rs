@@ -33,10 +33,14 @@ pub(crate) enum Parsed {
 /// How to write durably to a peer.
 pub(crate) trait Protocol {
     /// The handshake that a new connection sends.
-    fn greet(&self, connection: usize) -> Vec<u8>;
+    fn greet(&self, _connection: usize) -> Vec<u8> {
+        Vec::new()
+    }
 
     /// Parses the response to the handshake.
-    fn greeted(&self, input: &[u8]) -> Parsed;
+    fn greeted(&self, _input: &[u8]) -> Parsed {
+        Parsed::Whole(0)
+    }
 
     /// Appends the request that writes record `number` of `bytes` bytes.
     fn request(&self, connection: usize, number: u64, bytes: usize, out: &mut Vec<u8>);

@@ -31,7 +31,7 @@ use crate::hostfacts::{self, busy_mark};
 use crate::ingest::{READY_PATIENCE, grow};
 use crate::load::{LoadResult, pooled_us};
 use crate::measure::{device_of, flushes};
-use crate::report::{Figure, Report, load_row, number};
+use crate::report::{Report, load_row, number};
 
 use client::Protocol;
 use server::Server;
@@ -150,7 +150,7 @@ pub fn bench(args: &PeersArgs) -> anyhow::Result<Report> {
         }
         summarise(&mut report, connections, &subjects, &cells);
     }
-    report.figure(Figure::new("idle share of the machine", "", &idles));
+    report.add("idle share of the machine", "", &idles);
     node.stop(Duration::from_secs(60));
     for peer in &mut peers {
         peer.server.stop();
@@ -192,11 +192,7 @@ fn summarise(
             cell.rounds.iter().map(pick).collect()
         };
         let mut add = |what: &str, unit: &'static str, rounds: &[f64]| {
-            report.figure(Figure::new(
-                format!("{name} {what} at {connections}"),
-                unit,
-                rounds,
-            ));
+            report.add(format!("{name} {what} at {connections}"), unit, rounds);
         };
         add("durable writes", "1/s", &all(&|r| r.rate()));
         add("p50", "us", &all(&|r| r.acked_us(50.0)));

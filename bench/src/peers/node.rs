@@ -19,14 +19,6 @@ impl Http {
 }
 
 impl Protocol for Http {
-    fn greet(&self, _connection: usize) -> Vec<u8> {
-        Vec::new()
-    }
-
-    fn greeted(&self, _input: &[u8]) -> Parsed {
-        Parsed::Whole(0)
-    }
-
     fn request(&self, _connection: usize, number: u64, bytes: usize, out: &mut Vec<u8>) {
         let mut record = Vec::with_capacity(bytes);
         body(number, bytes, &mut record);

@@ -41,14 +41,6 @@ pub(crate) fn start(program: &Path, dir: &Path, core: usize) -> anyhow::Result<P
 struct Resp;
 
 impl Protocol for Resp {
-    fn greet(&self, _connection: usize) -> Vec<u8> {
-        Vec::new()
-    }
-
-    fn greeted(&self, _input: &[u8]) -> Parsed {
-        Parsed::Whole(0)
-    }
-
     fn request(&self, _connection: usize, number: u64, bytes: usize, out: &mut Vec<u8>) {
         let mut record = Vec::with_capacity(bytes);
         body(number, bytes, &mut record);

@@ -12,7 +12,7 @@ use super::rig::{PROVIDER_SECRET, Rig, TIMEOUT, source, wait_for};
 use super::{features, groups};
 use crate::child::Node;
 use crate::load::{Scheme, sign::Signer};
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 /// The probe continues this long after a response, because the node may finish the work later.
 const SHORT: Duration = Duration::from_millis(200);
@@ -110,11 +110,7 @@ impl Probe<'_> {
 
     fn summarize(self, report: &mut Report, label: &str) {
         for (name, waits) in self.waits {
-            report.figure(Figure::new(
-                format!("{label}, longest stall: {name}"),
-                "ms",
-                &waits,
-            ));
+            report.add(format!("{label}, longest stall: {name}"), "ms", &waits);
         }
     }
 }
@@ -158,11 +154,7 @@ pub(super) fn backlog(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<
         sent.push(probe.during("backup", || back_up(node))?);
     }
     probe.summarize(report, &format!("{hooks} hooks"));
-    report.figure(Figure::new(
-        "sent by a backup without new hooks",
-        "MB",
-        &sent,
-    ));
+    report.add("sent by a backup without new hooks", "MB", &sent);
     Ok(())
 }
 

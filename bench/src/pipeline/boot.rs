@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use super::ratio;
 use super::rig::{Rig, Setup, TIMEOUT};
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> {
     let setups: Vec<Setup> = rig.setups().into_iter().map(Setup::paused).collect();
@@ -45,8 +45,8 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> 
     }
     for (index, (setup, (seconds, resident))) in setups.iter().zip(&all).enumerate() {
         let name = format!("boot with {hooks} hooks, {}", setup.name);
-        report.figure(Figure::new(format!("{name}: ready after"), "s", seconds));
-        report.figure(Figure::new(format!("{name}: resident"), "MiB", resident));
+        report.add(format!("{name}: ready after"), "s", seconds);
+        report.add(format!("{name}: resident"), "MiB", resident);
         if index > 0 {
             report.figure(ratio(
                 format!("boot, ankusa over {}", setup.name),

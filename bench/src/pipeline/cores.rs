@@ -64,11 +64,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
                 }
             }
             for (kind, values) in ["commit syncs", "all WAL syncs"].iter().zip(&per_hook) {
-                report.figure(Figure::new(
-                    format!("{name}: {kind} per hook at {rate}/s"),
-                    "",
-                    values,
-                ));
+                report.add(format!("{name}: {kind} per hook at {rate}/s"), "", values);
             }
         }
         report.figure(memory("after the load")?);

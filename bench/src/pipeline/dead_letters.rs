@@ -8,7 +8,7 @@ use super::latency::Series;
 use super::rig::{Rig, at_rate, check, wait_for};
 use crate::child::get;
 use crate::measure::Subject;
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 /// The second filter matches nothing, which is the most expensive case.
 const PAGES: [&str; 2] = [
@@ -70,7 +70,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> 
     }
     let label = format!("{hooks} dead letters,");
     for (path, times) in PAGES.iter().zip(&pages_ms) {
-        report.figure(Figure::new(format!("{label} GET {path}"), "ms", times));
+        report.add(format!("{label} GET {path}"), "ms", times);
     }
     alone.summarize(report, &label);
     listing.summarize(report, &label);

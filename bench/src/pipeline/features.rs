@@ -9,7 +9,7 @@ use super::rig::{PROVIDER_SECRET, Rig, Running, SINK_SECRET, Setup, TIMEOUT, sou
 use super::{PipelineArgs, ratio, throughput};
 use crate::child::get;
 use crate::intake::rig::{BROKERS, Brokers};
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Feature {
@@ -69,7 +69,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
             let start = std::time::Instant::now();
             create_sources(rig, &mut running, args.sources)?;
             let name = format!("features, creating {} sources", args.sources);
-            report.figure(Figure::new(name, "s", &[start.elapsed().as_secs_f64()]));
+            report.add(name, "s", &[start.elapsed().as_secs_f64()]);
         }
         subjects.push(running);
     }
@@ -81,21 +81,9 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
         let own = footprint(running)?;
         report.figure(ratio(name("rate over ankusa"), &rounds.rate, &all[0].rate));
         report.figure(ratio(name("CPU over ankusa"), own_cpu, &cpu[0]));
-        report.figure(Figure::new(
-            name("idle after the last delivery"),
-            "s",
-            &rounds.settle_s,
-        ));
-        report.figure(Figure::new(
-            name("extra peak memory"),
-            "MiB",
-            &[own.0 - peak],
-        ));
-        report.figure(Figure::new(
-            name("extra metric series"),
-            "",
-            &[own.1 - series],
-        ));
+        report.add(name("idle after the last delivery"), "s", &rounds.settle_s);
+        report.add(name("extra peak memory"), "MiB", &[own.0 - peak]);
+        report.add(name("extra metric series"), "", &[own.1 - series]);
     }
     Ok(())
 }

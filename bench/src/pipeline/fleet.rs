@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::latency::Series;
 use super::rig::{self, Rig, Setup, TIMEOUT, at_rate, check};
 use super::{ratio, throughput};
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 const MIB: f64 = (1 << 20) as f64;
 
@@ -104,27 +104,19 @@ fn rescue(rig: &Rig<'_>, report: &mut Report, store: &Path, hooks: u64) -> Resul
         }
     }
     let label = format!("rescue of {hooks} hooks,");
-    report.figure(Figure::new(
+    report.add(
         format!("{label} duration"),
         "s",
         &[start.elapsed().as_secs_f64()],
-    ));
+    );
     let extra = node.peak_bytes().saturating_sub(before) as f64 / MIB;
-    report.figure(Figure::new(
-        format!("{label} extra peak memory"),
-        "MiB",
-        &[extra],
-    ));
+    report.add(format!("{label} extra peak memory"), "MiB", &[extra]);
     series
         .iter()
         .for_each(|series| series.summarize(report, &label));
     let by_round = series.each_ref().map(|series| series.ms(99.0));
     for (series, p99) in series.iter().zip(&by_round) {
-        report.figure(Figure::new(
-            format!("{label} {}: p99 by round", series.name),
-            "ms",
-            p99,
-        ));
+        report.add(format!("{label} {}: p99 by round", series.name), "ms", p99);
     }
     let [alone, during] = series.map(|series| [series.pooled_ms(99.0)]);
     report.figure(ratio(

@@ -12,7 +12,7 @@ use super::ratio;
 use super::rig::{PROVIDER_SECRET, Rig, Running, Setup, TIMEOUT, fill, wait_for};
 use crate::load::{Scheme, sign::Signer};
 use crate::measure::Round;
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 const ELEMENTS: usize = 1000;
 const ELEMENT_BYTES: usize = 300;
@@ -42,11 +42,11 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> 
         let first = resident(hooks.div_ceil(4))?;
         anyhow::Ok((resident(hooks)? - first) / hooks as f64)
     });
-    report.figure(Figure::new(
+    report.add(
         "group_by: extra memory per waiting hook",
         "bytes",
         &[grouped? - plain?],
-    ));
+    );
     Ok(())
 }
 
@@ -142,12 +142,8 @@ fn batches(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
             })
         })?);
     }
-    report.figure(Figure::new(
-        "events acked as single requests",
-        "1/s",
-        &singles,
-    ));
-    report.figure(Figure::new("events acked in batches", "1/s", &elements));
+    report.add("events acked as single requests", "1/s", &singles);
+    report.add("events acked in batches", "1/s", &elements);
     report.figure(ratio(
         "batches over single requests".into(),
         &elements,
@@ -176,10 +172,10 @@ fn quiet_group(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
         wait_for("the quiet group", || Ok(http::get(admin, &path)?.0 == 404))?;
         waits_ms.push(began.elapsed().as_secs_f64() * 1e3);
     }
-    report.figure(Figure::new(
+    report.add(
         format!("delivery behind {EVENTS} hooks of another group"),
         "ms",
         &waits_ms,
-    ));
+    );
     Ok(())
 }

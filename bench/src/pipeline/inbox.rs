@@ -15,7 +15,7 @@ use super::ratio;
 use super::rig::{Rig, TIMEOUT, fill};
 use crate::child::Node;
 use crate::peers::postgres;
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 const TABLE: &str = include_str!("../../../docs/examples/inbox.sql");
 /// The largest batch of the sink.
@@ -75,8 +75,8 @@ async fn measure(
         running.settle()?;
         of_client.push(insert_again(&client, hooks).await?);
     }
-    report.figure(Figure::new("postgres sink", "1/s", &of_sink));
-    report.figure(Figure::new("plain client", "1/s", &of_client));
+    report.add("postgres sink", "1/s", &of_sink);
+    report.add("plain client", "1/s", &of_client);
     report.figure(ratio(
         "postgres sink over plain client".into(),
         &of_sink,

@@ -11,7 +11,7 @@ use super::rig::{Rig, Setup, at_rate, check};
 use crate::device::{self, DevicePlan};
 use crate::load::pooled_us;
 use crate::measure::{Round, Subject};
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 /// The latencies of one subject at one rate, by round.
 pub(super) struct Series {
@@ -54,13 +54,9 @@ impl Series {
 
     pub(super) fn summarize(&self, report: &mut Report, label: &str) {
         let name = self.title(label);
-        report.figure(Figure::new(format!("{name}: p50"), "ms", &self.ms(50.0)));
+        report.add(format!("{name}: p50"), "ms", &self.ms(50.0));
         let (p50, p99) = ([self.pooled_ms(50.0)], [self.pooled_ms(99.0)]);
-        report.figure(Figure::new(
-            format!("{name}: p99 of all rounds"),
-            "ms",
-            &p99,
-        ));
+        report.add(format!("{name}: p99 of all rounds"), "ms", &p99);
         report.figure(ratio(format!("{name}: p99 over p50"), &p99, &p50));
         self.rounds
             .iter()

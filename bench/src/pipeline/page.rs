@@ -125,11 +125,7 @@ fn by_cores(rig: &Rig<'_>, report: &mut Report) -> Result<Vec<(f64, f64)>> {
             rig::drain(running.node()?)?;
             rates.push(hooks as f64 / start.elapsed().as_secs_f64());
         }
-        report.figure(Figure::new(
-            format!("cores {count}: delivered"),
-            "1/s",
-            &rates,
-        ));
+        report.add(format!("cores {count}: delivered"), "1/s", &rates);
         points.push((count as f64, Summary::of(&rates).median));
     }
     Ok(points)

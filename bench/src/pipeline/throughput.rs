@@ -9,7 +9,7 @@ use super::ratio;
 use super::rig::{Rig, Running, check, closed_loop, drain, fill, wait_for};
 use crate::child::cpu_time;
 use crate::measure::{Measured, Round, measure};
-use crate::report::{Figure, Report, number};
+use crate::report::{Report, number};
 
 /// Hooks per subject in [`cpu_together`], for each second of `--duration`.
 const TOGETHER_HOOKS_PER_S: f64 = 10_000.0;
@@ -86,16 +86,8 @@ pub(super) fn alternate(
     }
     for (running, rounds) in subjects.iter().zip(&all) {
         let name = format!("{label}, {}", running.subject.name);
-        report.figure(Figure::new(
-            format!("{name}: delivered"),
-            "1/s",
-            &rounds.rate,
-        ));
-        report.figure(Figure::new(
-            format!("{name}: CPU"),
-            "us/hook",
-            &rounds.cpu_us,
-        ));
+        report.add(format!("{name}: delivered"), "1/s", &rounds.rate);
+        report.add(format!("{name}: CPU"), "us/hook", &rounds.cpu_us);
     }
     Ok(all)
 }

@@ -4,9 +4,11 @@
 //! spread, the host description and the settings. A p99 is one value, from the requests of all rounds together.
 
 mod columns;
+mod goal;
 mod summary;
 mod write;
 
 pub use columns::{Row, Value, load_row, number, text};
+pub(crate) use goal::Goal;
 pub use summary::{Figure, Summary};
 pub use write::{Report, ReportError, default_out};

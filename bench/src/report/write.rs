@@ -9,6 +9,7 @@ use hdrhistogram::Histogram;
 use serde_json::json;
 
 use super::columns::{Row, Value};
+use super::goal::Goal;
 use super::summary::Figure;
 use crate::hostfacts::HostFacts;
 use crate::plot;
@@ -21,6 +22,9 @@ pub struct Report {
     warnings: Vec<String>,
     rows: Vec<Row>,
     figures: Vec<Figure>,
+    goals: Vec<Goal>,
+    /// The idle share of the machine in each round.
+    pub(crate) idles: Vec<f64>,
     curves: Vec<(String, Histogram<u64>)>,
     throughput: Vec<(String, Vec<(f64, f64)>)>,
     extra: serde_json::Map<String, Value>,
@@ -63,6 +67,8 @@ impl Report {
             warnings,
             rows: Vec::new(),
             figures: Vec::new(),
+            goals: Vec::new(),
+            idles: Vec::new(),
             curves: Vec::new(),
             throughput: Vec::new(),
             extra: serde_json::Map::new(),
@@ -77,6 +83,39 @@ impl Report {
     /// Adds a figure.
     pub fn figure(&mut self, figure: Figure) {
         self.figures.push(figure);
+    }
+
+    /// Adds the figure of these rounds.
+    pub(crate) fn add(&mut self, name: impl Into<String>, unit: &'static str, rounds: &[f64]) {
+        self.figure(Figure::new(name, unit, rounds));
+    }
+
+    /// Adds a figure, with the goal that its median is at least `bound`.
+    pub(crate) fn at_least(&mut self, figure: Figure, bound: f64) {
+        self.goal(figure, bound, true);
+    }
+
+    pub(crate) fn at_most(&mut self, figure: Figure, bound: f64) {
+        self.goal(figure, bound, false);
+    }
+
+    fn goal(&mut self, figure: Figure, bound: f64, at_least: bool) {
+        self.goals.push(Goal {
+            name: figure.name.clone(),
+            got: figure.median,
+            bound,
+            at_least,
+        });
+        self.figure(figure);
+    }
+
+    /// Prints the goals and adds them to `report.json`.
+    pub(crate) fn finish_goals(&mut self) {
+        for goal in &self.goals {
+            let word = if goal.holds() { "reached" } else { "MISSED " };
+            println!("{word}  {goal}");
+        }
+        self.extra("goals", self.goals.iter().map(Goal::json).collect());
     }
 
     /// Adds a warning, unless the report already has it.

@@ -37,17 +37,6 @@ pub(super) fn read_head(bytes: &[u8]) -> Result<Option<Head>, ()> {
         bytes: head_bytes,
         body_bytes,
         id: value("x-ankusa-id").and_then(|v| u128::from_str_radix(&v.replace('-', ""), 16).ok()),
-        sha256: value("x-ankusa-body-sha256").and_then(digest),
+        sha256: value("x-ankusa-body-sha256").and_then(|v| hex::FromHex::from_hex(v).ok()),
     }))
-}
-
-fn digest(hex: &str) -> Option<[u8; 32]> {
-    let mut out = [0u8; 32];
-    if hex.len() != 64 || !hex.is_ascii() {
-        return None;
-    }
-    for (i, slot) in out.iter_mut().enumerate() {
-        *slot = u8::from_str_radix(&hex[2 * i..2 * i + 2], 16).ok()?;
-    }
-    Some(out)
 }

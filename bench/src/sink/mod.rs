@@ -8,18 +8,16 @@
 mod head;
 
 use std::collections::HashSet;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use crate::load::sha256;
-use crate::sys::{self, Epoll, Interest};
+use crate::sys;
 use head::{Head, read_head};
 
-const LISTENER: u64 = u64::MAX;
 const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 const BODY_BYTES_MAX: usize = 64 << 20;
 
@@ -53,14 +51,21 @@ impl Sink {
         let address = listener.local_addr()?;
         let counts = Arc::new(SinkCounts::default());
         let stop = Arc::new(AtomicBool::new(false));
-        let mut server = Server::new(listener, Arc::clone(&counts), Arc::clone(&stop))?;
+        let stopped = Arc::clone(&stop);
+        let mut server = Server {
+            ids: HashSet::new(),
+            counts: Arc::clone(&counts),
+        };
         let thread = std::thread::Builder::new()
             .name("sink".to_owned())
             .spawn(move || {
                 if let Some(core) = core {
                     let _ = sys::pin_to_core(core);
                 }
-                if let Err(e) = server.serve() {
+                let served = sys::serve(&listener, Some(&stopped), |held, stream, input| {
+                    server.on_input(held, stream, input)
+                });
+                if let Err(e) = served {
                     eprintln!("ankusa-bench: the sink stopped: {e}");
                 }
             })?;
@@ -98,89 +103,18 @@ impl Drop for Sink {
 }
 
 struct Server {
-    listener: TcpListener,
-    epoll: Epoll,
-    peers: Vec<Option<Peer>>,
     ids: HashSet<u128>,
     counts: Arc<SinkCounts>,
-    stop: Arc<AtomicBool>,
-}
-
-#[derive(Debug)]
-struct Peer {
-    stream: TcpStream,
-    input: Vec<u8>,
 }
 
 impl Server {
-    fn new(
-        listener: TcpListener,
-        counts: Arc<SinkCounts>,
-        stop: Arc<AtomicBool>,
-    ) -> io::Result<Server> {
-        listener.set_nonblocking(true)?;
-        let epoll = Epoll::new(256)?;
-        epoll.add(&listener, LISTENER, Interest::Read)?;
-        Ok(Server {
-            listener,
-            epoll,
-            peers: Vec::new(),
-            ids: HashSet::new(),
-            counts,
-            stop,
-        })
-    }
-
-    fn serve(&mut self) -> io::Result<()> {
-        let mut scratch = vec![0u8; 256 << 10];
-        while !self.stop.load(Ordering::Relaxed) {
-            let count = self.epoll.wait(Some(Duration::from_millis(100)))?;
-            for at in 0..count {
-                let token = self.epoll.ready(at).token;
-                if token == LISTENER {
-                    self.accept()?;
-                } else if !self.on_readable(token as usize, &mut scratch) {
-                    self.peers[token as usize] = None;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn accept(&mut self) -> io::Result<()> {
-        while let Ok((stream, _)) = self.listener.accept() {
-            stream.set_nonblocking(true)?;
-            stream.set_nodelay(true)?;
-            let free = self.peers.iter().position(Option::is_none);
-            let at = free.unwrap_or(self.peers.len());
-            self.epoll.add(&stream, at as u64, Interest::Read)?;
-            let peer = Some(Peer {
-                stream,
-                input: Vec::new(),
-            });
-            match free {
-                Some(at) => self.peers[at] = peer,
-                None => self.peers.push(peer),
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads and answers deliveries. Returns false if the connection has ended.
-    fn on_readable(&mut self, index: usize, scratch: &mut [u8]) -> bool {
-        let Some(Some(peer)) = self.peers.get_mut(index) else {
-            return true;
-        };
-        let n = match peer.stream.read(scratch) {
-            Ok(0) => return false,
-            Ok(n) => n,
-            Err(e) => return e.kind() == io::ErrorKind::WouldBlock,
-        };
-        let own = !peer.input.is_empty();
+    /// Answers deliveries, and keeps an incomplete one in `held`. Returns false if the connection has ended.
+    fn on_input(&mut self, held: &mut Vec<u8>, mut stream: &TcpStream, input: &[u8]) -> bool {
+        let own = !held.is_empty();
         if own {
-            peer.input.extend_from_slice(&scratch[..n]);
+            held.extend_from_slice(input);
         }
-        let bytes = if own { &peer.input[..] } else { &scratch[..n] };
+        let bytes = if own { &held[..] } else { input };
         let mut used = 0;
         loop {
             let rest = &bytes[used..];
@@ -197,15 +131,15 @@ impl Server {
                 break;
             }
             count(&self.counts, &mut self.ids, &head, &rest[head.bytes..end]);
-            if peer.stream.write_all(ANSWER).is_err() {
+            if stream.write_all(ANSWER).is_err() {
                 return false;
             }
             used += end;
         }
         if own {
-            peer.input.drain(..used);
+            held.drain(..used);
         } else {
-            peer.input.extend_from_slice(&scratch[used..n]);
+            held.extend_from_slice(&input[used..]);
         }
         true
     }
@@ -227,6 +161,8 @@ fn count(counts: &SinkCounts, ids: &mut HashSet<u128>, head: &Head, body: &[u8])
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use std::io::Read;
+
     use super::*;
 
     fn deliver(stream: &mut TcpStream, id: u8, body: &[u8], digest: [u8; 32]) {

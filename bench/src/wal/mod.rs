@@ -18,7 +18,7 @@ use serde_json::json;
 use crate::args::{BenchArgs, fresh_dir};
 use crate::device::{self, DevicePlan, DeviceResult, Sync};
 use crate::hostfacts;
-use crate::report::{Figure, Report, number, text};
+use crate::report::{Report, number, text};
 use store::StoreLoop;
 
 const BLOCK_BYTES: usize = 4096;
@@ -96,7 +96,7 @@ pub fn bench(args: &WalArgs) -> anyhow::Result<Report> {
         summarise(&mut report, &rounds, group);
     }
     let idles: Vec<f64> = rounds.iter().map(|r| r.idle).collect();
-    report.figure(Figure::new("idle share of the machine", "", &idles));
+    report.add("idle share of the machine", "", &idles);
     if !args.keep {
         let _ = std::fs::remove_dir_all(&args.data);
     }
@@ -212,11 +212,11 @@ fn summarise(report: &mut Report, rounds: &[WalRound], group: usize) {
         .iter()
         .map(|r| r.result.rate * r.written_bytes as f64 / 1e6)
         .collect();
-    report.figure(Figure::new(name("store"), "groups/s", &rates(&store)));
-    report.figure(Figure::new(name("device"), "writes/s", &rates(&device)));
-    report.figure(Figure::new(name("ratio"), "", &ratios));
-    report.figure(Figure::new(name("store p50"), "us", &p50s));
-    report.figure(Figure::new(name("store written"), "MB/s", &bytes));
+    report.add(name("store"), "groups/s", &rates(&store));
+    report.add(name("device"), "writes/s", &rates(&device));
+    report.add(name("ratio"), "", &ratios);
+    report.add(name("store p50"), "us", &p50s);
+    report.add(name("store written"), "MB/s", &bytes);
     if device.iter().any(|r| r.result.flushes > 0.0)
         && store.iter().any(|r| r.result.flushes <= 0.0)
     {

@@ -16,7 +16,7 @@ use super::latency::Series;
 use super::rig::{self, Rig, Running, TIMEOUT, at_rate, check};
 use super::{ratio, throughput};
 use crate::child::cpu_time;
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 /// Queries of each kind in one round.
 const QUERIES: u64 = 5;
@@ -87,11 +87,7 @@ fn cost(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
     let delivered = get(node.admin, "/v1/status")?["counters"]["delivered"].as_f64();
     let per_hook =
         disk_bytes(&dir)? as f64 / delivered.context("the node reports no deliveries")?;
-    report.figure(Figure::new(
-        "history, disk per delivered hook",
-        "B",
-        &[per_hook],
-    ));
+    report.add("history, disk per delivered hook", "B", &[per_hook]);
     Ok(())
 }
 
@@ -135,11 +131,11 @@ fn queries(rig: &Rig<'_>, report: &mut Report, count: u64) -> Result<()> {
     }
     for (kind, name) in KINDS.iter().enumerate() {
         for ((running, _), times_ms) in subjects.iter().zip(&times_ms) {
-            report.figure(Figure::new(
+            report.add(
                 format!("history of {}, {name}", running.subject.name),
                 "ms",
                 &times_ms[kind],
-            ));
+            );
         }
         report.figure(ratio(
             format!("history, {name}: large over small"),
@@ -149,11 +145,11 @@ fn queries(rig: &Rig<'_>, report: &mut Report, count: u64) -> Result<()> {
     }
     let [small, large] =
         [subjects[0].0.node()?, subjects[1].0.node()?].map(|node| node.peak_bytes() as f64 / MIB);
-    report.figure(Figure::new(
+    report.add(
         "history, peak memory: large minus small",
         "MiB",
         &[large - small],
-    ));
+    );
     report.figure(ratio(
         "history, peak memory: large over small".into(),
         &[large],
@@ -224,10 +220,10 @@ fn body_search(rig: &Rig<'_>, report: &mut Report, count: u64) -> Result<()> {
         &searching.ms(99.0),
         &alone.ms(99.0),
     ));
-    report.figure(Figure::new(
+    report.add(
         format!("{label} CPU share of the node during the search"),
         "",
         &busy,
-    ));
+    );
     Ok(())
 }

@@ -19,7 +19,7 @@ use super::ratio;
 use super::rig::{Rig, SINK_SECRET, TIMEOUT, drain, fill};
 use crate::child::Node;
 use crate::peers::server::{Server, free_address, make};
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 const RECEIVERS: usize = 8;
 /// Rounds that are not reported, in which the JVM compiles.
@@ -75,12 +75,8 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64, jars: &Path) -
         theirs.push(receive_all(other, hooks, core)?.0);
     }
     let (ours, theirs) = (&ours[WARMUP_ROUNDS..], &theirs[WARMUP_ROUNDS..]);
-    report.figure(Figure::new("pull: received and deleted", "1/s", ours));
-    report.figure(Figure::new(
-        "ElasticMQ: received and deleted",
-        "1/s",
-        theirs,
-    ));
+    report.add("pull: received and deleted", "1/s", ours);
+    report.add("ElasticMQ: received and deleted", "1/s", theirs);
     report.figure(ratio("pull over ElasticMQ".into(), ours, theirs));
     Ok(())
 }
@@ -142,7 +138,7 @@ fn long_polls(report: &mut Report, node: &Node, queue: Queue, body_bytes: usize)
         }
         client.delete(&messages)?;
     }
-    report.figure(Figure::new("long poll, after the request", "ms", &times[0]));
-    report.figure(Figure::new("long poll, after the ack", "ms", &times[1]));
+    report.add("long poll, after the request", "ms", &times[0]);
+    report.add("long poll, after the ack", "ms", &times[1]);
     Ok(())
 }

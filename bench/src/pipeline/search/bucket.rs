@@ -18,7 +18,7 @@ use crate::peers::server::{free_address, make};
 use crate::pipeline::PipelineArgs;
 use crate::pipeline::history::fill::{HOUR_MS, hour_dir, key, mix, object, sha256};
 use crate::pipeline::rig::Rig;
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 const HOURS: u64 = 30 * 24;
 
@@ -127,11 +127,11 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
             search(running.node()?, &find(first + round), hooks)?;
             requests.push(count.load(SeqCst) as f64);
         }
-        report.figure(Figure::new(
+        report.add(
             format!("search, requests to MinIO over 30 days: {name} event ID"),
             "",
             &requests,
-        ));
+        );
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use super::{wait_for_index, with_archive};
 use crate::child::named_threads_time;
 use crate::pipeline::ratio;
 use crate::pipeline::rig::{self, PROVIDER_SECRET, Rig};
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 /// The hooks of a round, for each second of `--duration`.
 const HOOKS_PER_S: f64 = 40_000.0;
@@ -49,11 +49,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
         added.push(used[0].0 - used[1].0);
         total.push(used[0].1);
     }
-    report.figure(Figure::new(
-        "search, CPU of the index per delivered hook",
-        "µs",
-        &added,
-    ));
+    report.add("search, CPU of the index per delivered hook", "µs", &added);
     report.figure(ratio(
         "search, CPU of the index over that of the node".into(),
         &added,

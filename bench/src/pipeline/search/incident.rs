@@ -34,7 +34,7 @@ pub(in crate::pipeline) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -
     grow(&running, "failing", first..first + hooks / 2, spacing)?;
     let waiting = measure(hooks / 2)?;
     for (at, (name, ms)) in none.iter().enumerate() {
-        report.figure(Figure::new(format!("incident, none: {name}"), "ms", ms));
+        report.add(format!("incident, none: {name}"), "ms", ms);
         for (stored, times) in [("dead", &dead), ("waiting", &waiting)] {
             let name = format!("incident, {stored} over none: {name}");
             report.figure(ratio(name, &times[at].1, ms));

@@ -18,7 +18,7 @@ use super::history::{MIB, disk_bytes, get};
 use super::rig::{self, Rig, Running, Setup, TIMEOUT, wait_for};
 use super::{PipelineArgs, ratio};
 use crate::child::{Node, named_threads_time};
-use crate::report::{Figure, Report};
+use crate::report::Report;
 
 const BATCH_HOOKS: u64 = 100;
 const SENDERS: u64 = 8;
@@ -235,11 +235,7 @@ fn lookups(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> {
         }
         let times = time_queries(rig, node, all_queries)?;
         let mut add = |name: &str, unit: &'static str, values: &[f64]| {
-            report.figure(Figure::new(
-                format!("search, {count} hooks: {name}"),
-                unit,
-                values,
-            ));
+            report.add(format!("search, {count} hooks: {name}"), unit, values);
         };
         times.iter().for_each(|(name, ms)| add(name, "ms", ms));
         for (name, store) in [("history", "data/history"), ("archive", "archive")] {

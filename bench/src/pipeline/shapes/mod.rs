@@ -15,7 +15,7 @@ use super::nginx::Nginx;
 use super::ratio;
 use super::rig::{Rig, wait_for};
 use crate::child::thread_times;
-use crate::report::{Figure, Report};
+use crate::report::Report;
 use traffic::Traffic;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -118,7 +118,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, shape: Shape) -> Result<()
     for (at, (what, unit)) in COLUMNS.into_iter().enumerate() {
         let title = |name: &str| format!("{}, {name}: {what}", label.get_name());
         for (index, (name, ..)) in subjects.iter().enumerate() {
-            report.figure(Figure::new(title(name), unit, &columns[index][at]));
+            report.add(title(name), unit, &columns[index][at]);
             if index > 0 {
                 report.figure(ratio(
                     title(&format!("ankusa over {name}")),

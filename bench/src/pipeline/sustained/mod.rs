@@ -17,7 +17,7 @@ use crate::child::cpu_time;
 use crate::intake::rig::{BROKERS, Brokers};
 use crate::load::{self, LoadPlan, LoadResult, Pace, Probe, Stop};
 use crate::measure::Round;
-use crate::report::{Figure, Report, Summary, load_row, number};
+use crate::report::{Report, Summary, load_row, number};
 
 use search::Length;
 
@@ -175,7 +175,7 @@ fn summarize(report: &mut Report, name: &str, held: &Trial) {
         ("largest backlog", "ms of load", backlog_ms),
         ("CPU", "cores", held.cpu),
     ] {
-        report.figure(Figure::new(format!("{name}: {what}"), unit, &[value]));
+        report.add(format!("{name}: {what}"), unit, &[value]);
     }
     report.latencies(name, &held.load.acked);
     if held.cpu < 0.8 {

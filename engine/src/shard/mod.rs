@@ -12,7 +12,7 @@ pub(crate) mod mismatches;
 pub mod observe;
 mod sink_names;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::cell::RefCell;
 use std::io::ErrorKind;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod ahead;
+pub(crate) mod fixture;
 mod new_slot;
 mod node_limits;
 mod own_groups;
@@ -21,40 +22,7 @@ use super::*;
 use crate::commit::group::{Item, Remains, Verdict};
 use crate::delivery::dispatch::{Attempt, Plan, RetryPolicy, Target};
 use crate::platform::metrics::{MetricsConfig, Registry};
-
-/// A sink that records the hooks that it receives.
-#[derive(Default)]
-struct Given(RefCell<Vec<HookId>>);
-
-impl Target for Given {
-    fn deliver<'a>(
-        &'a self,
-        envelope: &'a [u8],
-        _replay: Option<crate::delivery::ReplayId>,
-    ) -> Attempt<'a> {
-        Box::pin(async move {
-            self.0
-                .borrow_mut()
-                .push(Envelope::parse(envelope).unwrap().id);
-            crate::delivery::dispatch::Outcome::Delivered
-        })
-    }
-}
-
-struct OneSink(Rc<Given>, crate::platform::metrics::SinkLabel);
-
-impl SinkTable for OneSink {
-    fn plan(&self, _name: &SinkName) -> Option<Plan> {
-        Some(Plan {
-            target: Rc::clone(&self.0) as Rc<dyn Target>,
-            concurrency: 8,
-            retry: RetryPolicy::default(),
-            timeout_ms: 1_000,
-            paused: false,
-            label: self.1,
-        })
-    }
-}
+use fixture::{Given, OneSink};
 
 struct Rig {
     world: SimWorld,
@@ -75,39 +43,11 @@ fn rig_of(world: SimWorld, disk: SimDisk, segment_bytes: u64) -> Rig {
 
 fn rig_among(shards_on_disk: u32, world: SimWorld, disk: SimDisk, segment_bytes: u64) -> Rig {
     let host = world.host();
-    let registry = Registry::new(MetricsConfig {
-        cores: 1,
-        ..MetricsConfig::default()
-    });
-    let config = Config::tryout();
-    let observer = CoreObserver::new(&registry, 0, &config).unwrap();
     let given = Rc::new(Given::default());
-    let store = StoreConfig {
-        store_uuid: [5; 16],
-        segment_bytes,
-        shards_on_disk,
-        group_bytes_max: 32 << 10,
-        min_free_bytes: 0,
-        ..StoreConfig::default()
-    };
-    let parts = ShardParts {
-        disk: disk.clone(),
-        host: Rc::clone(&host) as Rc<dyn Host>,
-        store,
-        queue: QueueLimits {
-            records_max: 100,
-            bytes_max: 1 << 20,
-            deadline_us: 15_000_000,
-        },
-        group: GroupLimits {
-            bytes_max: 32 << 10,
-            records_max: 64,
-        },
-        deliveries: Limits::default(),
-        sinks: Rc::new(OneSink(Rc::clone(&given), registry.sink("x"))),
-        observer,
-        log: None,
-    };
+    let registry = fixture::one_core();
+    let mut parts = fixture::parts(&host, &disk, &given, &registry, &Config::tryout());
+    parts.store.segment_bytes = segment_bytes;
+    parts.store.shards_on_disk = shards_on_disk;
     let shard = world.block_on(Shard::open(parts)).unwrap().unwrap();
     let sink = shard.sink_no(b"t", b"s", b"out").unwrap();
     shard.dispatch.start();
@@ -137,26 +77,7 @@ struct Post {
 
 impl Item for Post {
     fn draft(&self, f: &mut dyn FnMut(&HookDraft<'_>)) {
-        let headers: [(&[u8], &[u8]); 0] = [];
-        f(&HookDraft {
-            id: self.id,
-            received_at_ms: 1,
-            tenant: b"t",
-            source: b"s",
-            method: b"POST",
-            target: b"/",
-            headers: &headers,
-            content_type: b"",
-            body: &self.body,
-            dedupe_key: None,
-            dedupe_ttl_s: 0,
-            verification: Verification::None,
-            client: ([127, 0, 0, 1], 1).into(),
-            extra: HookExtra {
-                sinks: &[self.sink],
-                ..HookExtra::default()
-            },
-        });
+        f(&fixture::draft(self.id, &self.body, &[self.sink]));
     }
     fn record_bytes(&self) -> usize {
         500 + self.body.len()
@@ -203,19 +124,7 @@ impl Rig {
 
     /// Injects these faults into the next file syncs, in order.
     fn syncs_meet(&self, faults: &[Fault]) {
-        let done = self
-            .disk
-            .log()
-            .iter()
-            .filter(|op| op.kind == OpKind::SyncData)
-            .count() as u64;
-        let plan = faults
-            .iter()
-            .enumerate()
-            .fold(FaultPlan::none(), |plan, (at, fault)| {
-                plan.nth(OpKind::SyncData, done + at as u64, *fault)
-            });
-        self.disk.set_faults(plan);
+        fixture::syncs_meet(&self.disk, faults);
     }
 
     fn run_ms(&self, ms: u64) {

@@ -18,71 +18,53 @@ fn ticket(number: u64) -> Ticket {
     Ticket { core: 0, number }
 }
 
+/// Request `n` claims the first key.
+fn claim(claims: &mut Claims, n: u8, now_s: u32) -> Option<Answer> {
+    claims.claim(key(1), id(n), ticket(n.into()), now_s)
+}
+
+fn reply(n: u8, answer: Answer) -> Reply {
+    Reply {
+        to: ticket(n.into()),
+        id: id(n),
+        answer,
+    }
+}
+
 #[test]
 fn two_equal_keys_at_once_give_one_grant_and_the_second_hears_the_first_id() {
     let mut claims = Claims::new(10);
     let mut out = Vec::new();
-    assert_eq!(
-        claims.claim(key(1), id(1), ticket(1), 0),
-        Some(Answer::Granted)
-    );
-    assert_eq!(claims.claim(key(1), id(2), ticket(2), 0), None);
+    assert_eq!(claim(&mut claims, 1, 0), Some(Answer::Granted));
+    assert_eq!(claim(&mut claims, 2, 0), None);
     assert!(claims.promote(key(1), id(1), 100, 0, &mut out));
-    assert_eq!(
-        out,
-        [Reply {
-            to: ticket(2),
-            id: id(2),
-            answer: Answer::Duplicate(id(1))
-        }]
-    );
-    assert_eq!(
-        claims.claim(key(1), id(3), ticket(3), 99),
-        Some(Answer::Duplicate(id(1)))
-    );
-    assert_eq!(
-        claims.claim(key(1), id(4), ticket(4), 100),
-        Some(Answer::Granted),
-        "expired"
-    );
+    assert_eq!(out, [reply(2, Answer::Duplicate(id(1)))]);
+    assert_eq!(claim(&mut claims, 3, 99), Some(Answer::Duplicate(id(1))));
+    assert_eq!(claim(&mut claims, 4, 100), Some(Answer::Granted), "expired");
 }
 
 #[test]
 fn a_release_hands_the_key_to_the_first_waiter_and_the_rest_go_on_waiting() {
     let mut claims = Claims::new(10);
     let mut out = Vec::new();
-    claims.claim(key(1), id(1), ticket(1), 0);
-    claims.claim(key(1), id(2), ticket(2), 0);
-    claims.claim(key(1), id(3), ticket(3), 0);
+    claim(&mut claims, 1, 0);
+    claim(&mut claims, 2, 0);
+    claim(&mut claims, 3, 0);
     claims.release(key(1), id(1), &mut out);
-    assert_eq!(
-        out,
-        [Reply {
-            to: ticket(2),
-            id: id(2),
-            answer: Answer::Granted
-        }]
-    );
+    assert_eq!(out, [reply(2, Answer::Granted)]);
     out.clear();
     claims.release(key(1), id(1), &mut out);
     assert!(out.is_empty(), "only the holder releases");
     claims.promote(key(1), id(2), 50, 0, &mut out);
-    assert_eq!(
-        out,
-        [Reply {
-            to: ticket(3),
-            id: id(3),
-            answer: Answer::Duplicate(id(2))
-        }]
-    );
+    assert_eq!(out, [reply(3, Answer::Duplicate(id(2)))]);
 }
 
 #[test]
 fn a_cancelled_waiter_is_never_granted() {
     let mut claims = Claims::new(10);
     let mut out = Vec::new();
-    claims.claim(key(1), id(1), ticket(1), 0);
-    claims.claim(key(1), id(2), ticket(2), 0);
+    claim(&mut claims, 1, 0);
+    claim(&mut claims, 2, 0);
     claims.cancel(key(1), ticket(2));
     claims.release(key(1), id(1), &mut out);
     assert!(out.is_empty());
@@ -93,36 +75,23 @@ fn a_cancelled_waiter_is_never_granted() {
 fn a_carried_claim_answers_waiters_and_newcomers_and_is_never_a_duplicate() {
     let mut claims = Claims::new(10);
     let mut out = Vec::new();
-    claims.claim(key(1), id(1), ticket(1), 0);
-    claims.claim(key(1), id(2), ticket(2), 0);
+    claim(&mut claims, 1, 0);
+    claim(&mut claims, 2, 0);
     claims.carry(key(1), id(1), &mut out);
-    assert_eq!(
-        out,
-        [Reply {
-            to: ticket(2),
-            id: id(2),
-            answer: Answer::Carried
-        }]
-    );
-    assert_eq!(
-        claims.claim(key(1), id(3), ticket(3), 0),
-        Some(Answer::Carried)
-    );
+    assert_eq!(out, [reply(2, Answer::Carried)]);
+    assert_eq!(claim(&mut claims, 3, 0), Some(Answer::Carried));
     out.clear();
     assert!(claims.promote(key(1), id(1), 9, 0, &mut out));
-    assert_eq!(
-        claims.claim(key(1), id(4), ticket(4), 0),
-        Some(Answer::Duplicate(id(1)))
-    );
+    assert_eq!(claim(&mut claims, 4, 0), Some(Answer::Duplicate(id(1))));
 }
 
 #[test]
 fn a_late_promotion_never_overwrites_another_holder() {
     let mut claims = Claims::new(10);
     let mut out = Vec::new();
-    claims.claim(key(1), id(1), ticket(1), 0);
+    claim(&mut claims, 1, 0);
     claims.release(key(1), id(1), &mut out);
-    claims.claim(key(1), id(2), ticket(2), 0);
+    claim(&mut claims, 2, 0);
     assert!(
         !claims.promote(key(1), id(1), 9, 0, &mut out),
         "pending under another id"
@@ -132,10 +101,7 @@ fn a_late_promotion_never_overwrites_another_holder() {
         !claims.promote(key(1), id(1), 9, 0, &mut out),
         "promoted under another id"
     );
-    assert_eq!(
-        claims.claim(key(1), id(3), ticket(3), 0),
-        Some(Answer::Duplicate(id(2)))
-    );
+    assert_eq!(claim(&mut claims, 3, 0), Some(Answer::Duplicate(id(2))));
 }
 
 #[test]
@@ -414,22 +380,16 @@ fn rows_that_expire_behind_one_that_lives_long_give_their_memory_back() {
 fn a_claim_given_up_frees_its_key_pending_or_promoted_and_no_other_hooks() {
     let mut claims = Claims::new(10);
     let mut out = Vec::new();
-    claims.claim(key(1), id(1), ticket(1), 0);
+    claim(&mut claims, 1, 0);
     claims.give_up(key(1), id(2), 0, &mut out);
     assert_eq!(claims.pending_count(), 1, "another's");
     claims.give_up(key(1), id(1), 0, &mut out);
     assert_eq!(claims.pending_count(), 0);
     claims.restore(key(1), id(1), 100, 0);
     claims.give_up(key(1), id(2), 0, &mut out);
-    assert_eq!(
-        claims.claim(key(1), id(3), ticket(3), 0),
-        Some(Answer::Duplicate(id(1)))
-    );
+    assert_eq!(claim(&mut claims, 3, 0), Some(Answer::Duplicate(id(1))));
     claims.give_up(key(1), id(1), 0, &mut out);
-    assert_eq!(
-        claims.claim(key(1), id(3), ticket(3), 0),
-        Some(Answer::Granted)
-    );
+    assert_eq!(claim(&mut claims, 3, 0), Some(Answer::Granted));
 }
 
 /// A hook that the intake log rejected permanently gave up its key, and the retry was acknowledged under a
@@ -442,10 +402,7 @@ fn a_hook_given_up_at_a_boot_does_not_take_the_key_of_its_successor_with_it() {
             claims.restore(key(1), id(n), 100, 0);
         }
         claims.give_up(key(1), id(1), 0, &mut Vec::new());
-        assert_eq!(
-            claims.claim(key(1), id(3), ticket(3), 0),
-            Some(Answer::Duplicate(id(2)))
-        );
+        assert_eq!(claim(&mut claims, 3, 0), Some(Answer::Duplicate(id(2))));
     }
 }
 

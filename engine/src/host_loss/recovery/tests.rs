@@ -17,12 +17,13 @@ use ankusa_wal::disk::blocking::{BlockingDisk, block_on};
 use ankusa_wal::format::envelope;
 use ankusa_wal::open::read_only;
 use ankusa_wal::sim::SimWorld;
-use ankusa_wal::{HookDraft, HookExtra, HookId, Host, Seq, ShardId, Verification};
+use ankusa_wal::{HookDraft, HookId, Host, Seq, ShardId};
 
 use crate::commit::log::Adapter;
 use crate::config::{Config, Env, IntakeConfig, IntakeType, JetstreamConfig, KafkaConfig, load};
 use crate::operations::offline::{Request, recover_from};
 use crate::platform::exit::Exit;
+use crate::shard::tests::fixture;
 
 const NODE: &str = "node-a";
 const PARTITIONS: u32 = 8;
@@ -104,20 +105,10 @@ sources:
             let body = vec![seq as u8; 3000];
             let id = id_of(seq);
             let draft = HookDraft {
-                id,
                 received_at_ms: 1_767_225_600_000,
                 tenant: b"default",
                 source: b"github",
-                method: b"POST",
-                target: b"/",
-                headers: &[],
-                content_type: b"",
-                body: &body,
-                dedupe_key: None,
-                dedupe_ttl_s: 0,
-                verification: Verification::None,
-                client: ([127, 0, 0, 1], 1).into(),
-                extra: HookExtra::default(),
+                ..fixture::draft(id, &body, &[])
             };
             let mut value = vec![0; envelope::encoded_len(&draft)];
             envelope::encode(&draft, Seq(seq), &mut value);

@@ -12,23 +12,8 @@ fn envelope(n: u8, seq: Seq) -> Vec<u8> {
 }
 
 fn envelope_of(n: u8, seq: Seq, body_bytes: usize) -> Vec<u8> {
-    let headers: [(&[u8], &[u8]); 0] = [];
-    let draft = HookDraft {
-        id: HookId([n; 16]),
-        received_at_ms: 1,
-        tenant: b"t",
-        source: b"s",
-        method: b"POST",
-        target: b"/",
-        headers: &headers,
-        content_type: b"",
-        body: &vec![7; body_bytes],
-        dedupe_key: None,
-        dedupe_ttl_s: 0,
-        verification: Verification::None,
-        client: ([127, 0, 0, 1], 1).into(),
-        extra: HookExtra::default(),
-    };
+    let body = vec![7; body_bytes];
+    let draft = fixture::draft(HookId([n; 16]), &body, &[]);
     let mut bytes = vec![0; ankusa_wal::format::envelope::encoded_len(&draft)];
     ankusa_wal::format::envelope::encode(&draft, seq, &mut bytes);
     bytes

@@ -8,23 +8,20 @@ use std::time::Duration;
 
 use ankusa_intake::Class;
 use ankusa_net::server::{Handler, HeadDecision, Request};
-use ankusa_wal::disk::sim::{Fate, Fault, FaultPlan, OpKind, SimDisk, SimDiskConfig};
+use ankusa_wal::disk::sim::{Fate, Fault, SimDisk, SimDiskConfig};
 use ankusa_wal::sim::{SimHost, SimWorld};
-use ankusa_wal::{Envelope, HookId, Host, SinkName, StoreConfig, TaskClass};
+use ankusa_wal::{HookId, Host, TaskClass};
 
 use super::script::{Mode, Script, ScriptPublisher};
 use crate::commit::dual::core_log::CoreLogParts;
 use crate::commit::dual::{CoreLog, DualSettings, NodeLog, ShardLog};
-use crate::commit::group::QueueLimits;
-use crate::commit::group::driver::GroupLimits;
 use crate::config::{Config, Env, load};
 use crate::dedupe::claims::{ClaimRouter, ClaimStore};
 use crate::dedupe::fleet::testing::Member;
-use crate::delivery::dispatch::{Attempt, Limits, Plan, RetryPolicy, SinkTable, Target};
 use crate::ingest::{Ingest, IngestLimits, IngestParts, Observer, Readiness, SourceTable};
-use crate::platform::metrics::{CoreMetrics, MetricsConfig, Registry, SinkLabel};
-use crate::shard::observe::CoreObserver;
-use crate::shard::{Shard, ShardParts};
+use crate::platform::metrics::{CoreMetrics, MetricsConfig, Registry};
+use crate::shard::Shard;
+use crate::shard::tests::fixture::{self, Given};
 
 const CONFIG: &str = "\
 http: { ip: 127.0.0.1 }
@@ -63,37 +60,6 @@ pub fn settings() -> DualSettings {
         pending_max_bytes: 64 << 20,
         max_record_bytes: 16 << 10,
         group_bytes_max: 32 << 10,
-    }
-}
-
-/// A sink that records the ids of delivered hooks.
-#[derive(Default)]
-pub struct Given(pub RefCell<Vec<HookId>>);
-
-impl Target for Given {
-    fn deliver<'a>(
-        &'a self,
-        envelope: &'a [u8],
-        _: Option<crate::delivery::ReplayId>,
-    ) -> Attempt<'a> {
-        let id = Envelope::parse(envelope).unwrap().id;
-        self.0.borrow_mut().push(id);
-        Box::pin(async { crate::delivery::dispatch::Outcome::Delivered })
-    }
-}
-
-struct OneSink(Rc<Given>, SinkLabel);
-
-impl SinkTable for OneSink {
-    fn plan(&self, _name: &SinkName) -> Option<Plan> {
-        Some(Plan {
-            target: Rc::clone(&self.0) as Rc<dyn Target>,
-            concurrency: 8,
-            retry: RetryPolicy::default(),
-            timeout_ms: 1_000,
-            paused: false,
-            label: self.1,
-        })
     }
 }
 
@@ -218,9 +184,10 @@ impl Rig {
             with_intake: true,
             ..MetricsConfig::default()
         });
-        let observer = CoreObserver::new(&registry, 0, config()).unwrap();
-        let metrics = Rc::clone(&observer.metrics);
         let given = Rc::new(Given::default());
+        let mut parts = fixture::parts(&host, &disk, &given, &registry, config());
+        let observer = Rc::clone(&parts.observer);
+        let metrics = Rc::clone(&observer.metrics);
         let desk = Rc::new(ClaimRouter::new(
             0,
             1,
@@ -241,31 +208,10 @@ impl Rig {
             metrics: Rc::clone(&observer.metrics),
         });
         core.start();
-        let parts = ShardParts {
-            disk: disk.clone(),
-            host: Rc::clone(&host_dyn),
-            store: StoreConfig {
-                store_uuid: [5; 16],
-                hash_key: HASH_KEY,
-                segment_bytes: 256 << 10,
-                group_bytes_max: 32 << 10,
-                min_free_bytes: 0,
-                ..StoreConfig::default()
-            },
-            queue: QueueLimits {
-                records_max: 1000,
-                bytes_max: 8 << 20,
-                deadline_us: 15_000_000,
-            },
-            group: GroupLimits {
-                bytes_max: 32 << 10,
-                records_max: 64,
-            },
-            deliveries: Limits::default(),
-            sinks: Rc::new(OneSink(Rc::clone(&given), registry.sink("x"))),
-            observer: Rc::clone(&observer),
-            log: is_dual.then(|| Rc::clone(&core)),
-        };
+        parts.store.hash_key = HASH_KEY;
+        parts.queue.records_max = 1000;
+        parts.queue.bytes_max = 8 << 20;
+        parts.log = is_dual.then(|| Rc::clone(&core));
         let shard = Rc::new(world.block_on(Shard::open(parts)).unwrap().unwrap());
         let restored = shard.restore_claims(&desk, host.steady_ms() / 1000, || async {});
         world.block_on(restored).unwrap().unwrap();
@@ -412,15 +358,7 @@ impl Rig {
 
     /// Injects these faults into the next file syncs, one per sync.
     pub fn syncs_meet(&self, faults: &[Fault]) {
-        let log = self.disk.log();
-        let done = log.iter().filter(|op| op.kind == OpKind::SyncData).count() as u64;
-        let plan = faults
-            .iter()
-            .enumerate()
-            .fold(FaultPlan::none(), |plan, (at, fault)| {
-                plan.nth(OpKind::SyncData, done + at as u64, *fault)
-            });
-        self.disk.set_faults(plan);
+        fixture::syncs_meet(&self.disk, faults);
     }
 
     /// Fails the next sync, which fences its group.

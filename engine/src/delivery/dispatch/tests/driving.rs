@@ -15,7 +15,8 @@ use super::super::{
 };
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::Cause;
-use crate::platform::metrics::{CoreMetrics, MetricsConfig, Registry};
+use crate::platform::metrics::{CoreMetrics, Registry};
+use crate::shard::tests::fixture;
 
 #[derive(Default)]
 struct Shelf {
@@ -258,10 +259,7 @@ fn not_started(seed: u64, sinks: usize, fill: impl FnOnce(&FakeBacklog, u64)) ->
             })
         })
         .collect();
-    let registry = Registry::new(MetricsConfig {
-        cores: 1,
-        ..MetricsConfig::default()
-    });
+    let registry = fixture::one_core();
     let metrics = Rc::new(registry.core(0).unwrap());
     let table = Rc::new(Sinks(sinks.iter().cloned().map(Some).collect()));
     let dispatch = Dispatch::new(

@@ -9,15 +9,14 @@ use std::time::Duration;
 use ankusa_wal::disk::sim::{CrashMode, SimDisk, SimDiskConfig, SimImage};
 use ankusa_wal::sim::{SimHost, SimWorld};
 use ankusa_wal::{
-    Envelope, HookDraft, HookExtra, HookId, Host, Seq, SinkName, SinkNo, Store, StoreConfig,
-    TaskClass, Verification,
+    Envelope, HookDraft, HookId, Host, Seq, SinkName, SinkNo, Store, StoreConfig, TaskClass,
 };
 
 use super::super::{
     Attempt, Dispatch, Limits, Outcome, Plan, RetryPolicy, SinkTable, StoreBacklog, Target,
 };
 use crate::delivery::dispatch::Cause;
-use crate::platform::metrics::{MetricsConfig, Registry};
+use crate::shard::tests::fixture;
 
 /// The delivery count of each hook, by the last byte of its id. It survives restarts.
 type Ledger = Rc<RefCell<BTreeMap<u8, u32>>>;
@@ -99,10 +98,7 @@ fn open(seed: u64, image: Option<&SimImage>, ledger: &Ledger) -> Shard {
     if let Some(new) = new {
         store.enqueue(new);
     }
-    let registry = Registry::new(MetricsConfig {
-        cores: 1,
-        ..MetricsConfig::default()
-    });
+    let registry = fixture::one_core();
     let flaky = Rc::new(Flaky {
         world: world.clone(),
         ledger: Rc::clone(ledger),
@@ -183,25 +179,7 @@ impl Shard {
 fn draft<'a>(number: u8, body: &'a [u8], sinks: &'a [SinkNo]) -> HookDraft<'a> {
     let mut id = [0; 16];
     id[15] = number;
-    HookDraft {
-        id: HookId(id),
-        received_at_ms: 1,
-        tenant: b"t",
-        source: b"s",
-        method: b"POST",
-        target: b"/",
-        headers: &[] as &[(&[u8], &[u8]); 0],
-        content_type: b"",
-        body,
-        dedupe_key: None,
-        dedupe_ttl_s: 0,
-        verification: Verification::None,
-        client: ([127, 0, 0, 1], 1).into(),
-        extra: HookExtra {
-            sinks,
-            ..HookExtra::default()
-        },
-    }
+    fixture::draft(HookId(id), body, sinks)
 }
 
 #[test]

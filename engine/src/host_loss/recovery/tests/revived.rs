@@ -1,6 +1,6 @@
 //! Tests of a hook whose source was unknown during recovery and is configured again.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -9,61 +9,18 @@ use ankusa_recovery::{Batch, CurrentSource, CurrentSources};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::{Fault, FaultPlan, OpKind, SimDisk, SimDiskConfig};
 use ankusa_wal::format::envelope;
-use ankusa_wal::sim::{SimHost, SimWorld};
+use ankusa_wal::sim::SimWorld;
 use ankusa_wal::state::RowState;
-use ankusa_wal::{
-    DedupeRow, Envelope, HookDraft, HookExtra, HookId, Host, Seq, SinkName, SinkNo, StoreConfig,
-    Verification,
-};
+use ankusa_wal::{DedupeRow, HookDraft, HookId, Host, Seq, SinkNo};
 
-use crate::commit::group::QueueLimits;
-use crate::commit::group::driver::GroupLimits;
 use crate::config::Config;
-use crate::delivery::dispatch::{
-    Attempt, DeadReason, Limits, Outcome, Plan, RetryPolicy, SinkTable, Target,
-};
+use crate::delivery::dispatch::DeadReason;
 use crate::host_loss::recovery::{Part, ShardRecovery};
-use crate::jobs::NO_SOURCE;
 use crate::jobs::revive::Reviver;
-use crate::platform::metrics::{MetricsConfig, Registry, SinkLabel};
-use crate::shard::observe::CoreObserver;
-use crate::shard::{Shard, ShardParts};
+use crate::shard::Shard;
+use crate::shard::tests::fixture::{self, Given};
 
 const ID: HookId = HookId([9; 16]);
-
-#[derive(Default)]
-struct Given(RefCell<Vec<(HookId, Vec<u8>)>>);
-
-impl Target for Given {
-    fn deliver<'a>(
-        &'a self,
-        envelope: &'a [u8],
-        _: Option<crate::delivery::ReplayId>,
-    ) -> Attempt<'a> {
-        Box::pin(async move {
-            let envelope = Envelope::parse(envelope).unwrap();
-            let given = (envelope.id, envelope.body.to_vec());
-            self.0.borrow_mut().push(given);
-            Outcome::Delivered
-        })
-    }
-}
-
-/// A sink table that has every sink except the placeholder for an unknown source.
-struct Sinks(Rc<Given>, SinkLabel);
-
-impl SinkTable for Sinks {
-    fn plan(&self, name: &SinkName) -> Option<Plan> {
-        (*name.name != *NO_SOURCE).then(|| Plan {
-            target: Rc::clone(&self.0) as Rc<dyn Target>,
-            concurrency: 8,
-            retry: RetryPolicy::default(),
-            timeout_ms: 1_000,
-            paused: false,
-            label: self.1,
-        })
-    }
-}
 
 /// No source is configured.
 struct Nothing;
@@ -84,60 +41,12 @@ impl CurrentSources for Nothing {
     fn remember(&self, _rows: &[DedupeRow]) {}
 }
 
-fn open(
-    world: &SimWorld,
-    host: &Rc<SimHost>,
-    disk: &SimDisk,
-    given: &Rc<Given>,
-) -> Rc<Shard<SimDisk>> {
-    let registry = Registry::new(MetricsConfig {
-        cores: 1,
-        ..MetricsConfig::default()
-    });
-    let observer = CoreObserver::new(&registry, 0, &Config::tryout()).unwrap();
-    let parts = ShardParts {
-        disk: disk.clone(),
-        host: Rc::clone(host) as Rc<dyn Host>,
-        store: StoreConfig {
-            store_uuid: [5; 16],
-            segment_bytes: 256 << 10,
-            group_bytes_max: 32 << 10,
-            min_free_bytes: 0,
-            ..StoreConfig::default()
-        },
-        queue: QueueLimits {
-            records_max: 100,
-            bytes_max: 1 << 20,
-            deadline_us: 15_000_000,
-        },
-        group: GroupLimits {
-            bytes_max: 32 << 10,
-            records_max: 64,
-        },
-        deliveries: Limits::default(),
-        sinks: Rc::new(Sinks(Rc::clone(given), registry.sink("x"))),
-        observer,
-        log: None,
-    };
-    Rc::new(world.block_on(Shard::open(parts)).unwrap().unwrap())
-}
-
 fn record(seq: u64, body: &[u8]) -> Replayed {
     let draft = HookDraft {
-        id: ID,
         received_at_ms: 1_767_225_600_000,
         tenant: b"acme",
         source: b"gone",
-        method: b"POST",
-        target: b"/",
-        headers: &[],
-        content_type: b"",
-        body,
-        dedupe_key: None,
-        dedupe_ttl_s: 0,
-        verification: Verification::None,
-        client: ([127, 0, 0, 1], 1).into(),
-        extra: HookExtra::default(),
+        ..fixture::draft(ID, body, &[])
     };
     let mut value = vec![0; envelope::encoded_len(&draft)];
     envelope::encode(&draft, Seq(seq), &mut value);
@@ -168,7 +77,9 @@ impl Rig {
         let host = world.host();
         let given = Rc::new(Given::default());
         let disk = SimDisk::new(&world, SimDiskConfig::new(1));
-        let shard = open(&world, &host, &disk, &given);
+        let registry = fixture::one_core();
+        let parts = fixture::parts(&host, &disk, &given, &registry, &Config::tryout());
+        let shard = Rc::new(world.block_on(Shard::open(parts)).unwrap().unwrap());
         let part = Part {
             origin: StoreOrigin::Existing,
             give_up: false,
@@ -222,10 +133,9 @@ impl Rig {
     }
 
     fn is_delivered_once(&self, body: &[u8]) {
-        let given = self.given.0.borrow();
-        let ids: Vec<HookId> = given.iter().map(|(id, _)| *id).collect();
+        let ids = self.given.0.borrow().clone();
         assert_eq!(ids, [ID]);
-        assert!(given[0].1 == body, "as it was received");
+        assert!(self.given.1.borrow()[0] == body, "as it was received");
         let state = self.shard.store.state();
         assert_eq!(state.live_hooks(), 0);
         assert!(state.finished().contains(Seq(5)));

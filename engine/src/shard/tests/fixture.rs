@@ -1,0 +1,110 @@
+//! The parts of a shard on a simulated disk, for the unit tests of all modules.
+
+use super::*;
+use crate::delivery::ReplayId;
+
+/// A sink that records the ids and the bodies that it receives.
+#[derive(Default)]
+pub(crate) struct Given(pub RefCell<Vec<HookId>>, pub RefCell<Vec<Vec<u8>>>);
+
+impl Target for Given {
+    fn deliver<'a>(&'a self, envelope: &'a [u8], _: Option<ReplayId>) -> Attempt<'a> {
+        Box::pin(async move {
+            let hook = Envelope::parse(envelope).unwrap();
+            self.0.borrow_mut().push(hook.id);
+            self.1.borrow_mut().push(hook.body.to_vec());
+            crate::delivery::dispatch::Outcome::Delivered
+        })
+    }
+}
+
+/// Has every sink except the placeholder for an unknown source.
+pub(super) struct OneSink(pub Rc<Given>, pub crate::platform::metrics::SinkLabel);
+
+impl SinkTable for OneSink {
+    fn plan(&self, name: &SinkName) -> Option<Plan> {
+        (*name.name != *crate::jobs::NO_SOURCE).then(|| Plan {
+            target: Rc::clone(&self.0) as Rc<dyn Target>,
+            concurrency: 8,
+            retry: RetryPolicy::default(),
+            timeout_ms: 1_000,
+            paused: false,
+            label: self.1,
+        })
+    }
+}
+
+pub(crate) fn one_core() -> Arc<Registry> {
+    Registry::new(MetricsConfig {
+        cores: 1,
+        ..MetricsConfig::default()
+    })
+}
+
+/// A shard in `disk` mode that delivers to `given`.
+pub(crate) fn parts(
+    host: &Rc<SimHost>,
+    disk: &SimDisk,
+    given: &Rc<Given>,
+    registry: &Arc<Registry>,
+    config: &Config,
+) -> ShardParts<SimDisk> {
+    ShardParts {
+        disk: disk.clone(),
+        host: Rc::clone(host) as Rc<dyn Host>,
+        store: StoreConfig {
+            store_uuid: [5; 16],
+            segment_bytes: 256 << 10,
+            group_bytes_max: 32 << 10,
+            min_free_bytes: 0,
+            ..StoreConfig::default()
+        },
+        queue: QueueLimits {
+            records_max: 100,
+            bytes_max: 1 << 20,
+            deadline_us: 15_000_000,
+        },
+        group: GroupLimits {
+            bytes_max: 32 << 10,
+            records_max: 64,
+        },
+        deliveries: Limits::default(),
+        observer: CoreObserver::new(registry, 0, config).unwrap(),
+        sinks: Rc::new(OneSink(Rc::clone(given), registry.sink("x"))),
+        log: None,
+    }
+}
+
+/// Applies these faults to the next syncs.
+pub(crate) fn syncs_meet(disk: &SimDisk, faults: &[Fault]) {
+    let log = disk.log();
+    let done = log.iter().filter(|op| op.kind == OpKind::SyncData).count();
+    let mut plan = FaultPlan::none();
+    for (at, fault) in faults.iter().enumerate() {
+        plan = plan.nth(OpKind::SyncData, (done + at) as u64, *fault);
+    }
+    disk.set_faults(plan);
+}
+
+/// A hook of the source `t/s`.
+pub(crate) fn draft<'a>(id: HookId, body: &'a [u8], sinks: &'a [SinkNo]) -> HookDraft<'a> {
+    HookDraft {
+        id,
+        received_at_ms: 1,
+        tenant: b"t",
+        source: b"s",
+        method: b"POST",
+        target: b"/",
+        headers: &[],
+        content_type: b"",
+        body,
+        dedupe_key: None,
+        dedupe_ttl_s: 0,
+        verification: Verification::None,
+        client: ([127, 0, 0, 1], 1).into(),
+        extra: HookExtra {
+            sinks,
+            ..HookExtra::default()
+        },
+    }
+}

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use crate::client::post;
 use crate::dual::admin;
 use crate::ledger::{Answer, Ledger, body};
-use crate::node::{Node, NodePlan, log_tail};
+use crate::node::{Node, NodePlan};
 use crate::oracle::{Verdict, judge};
 use crate::sink::Sink;
 
@@ -38,23 +38,18 @@ pub fn run(plan: &CoresPlan) -> Result<Verdict> {
     let ledger = Ledger::default();
     let mut number = 1;
     let mut known: Vec<(u64, String)> = Vec::new();
+    let with_cores = |cores| NodePlan {
+        binary: plan.binary.clone(),
+        dir: plan.dir.clone(),
+        sink: sink.address(),
+        cores,
+        segment_bytes: 2 << 20,
+        keyed_paused: false,
+        more: String::new(),
+    };
     for (boot, cores) in BOOTS.iter().enumerate() {
-        let node_plan = NodePlan {
-            binary: plan.binary.clone(),
-            dir: plan.dir.clone(),
-            sink: sink.address(),
-            cores: *cores,
-            segment_bytes: 2 << 20,
-            keyed_paused: false,
-            more: String::new(),
-        };
-        let mut node = node_plan.start(&[])?;
-        if !node.wait_ready()? {
-            bail!(
-                "{cores} cores: the node did not start:\n{}",
-                log_tail(&node_plan.log_file())
-            );
-        }
+        let node_plan = with_cores(*cores);
+        let mut node = node_plan.start_ready(&[])?;
         for (number, id) in &known {
             let answer = one(&node, &ledger, *number)?;
             if answer.id.as_deref() != Some(id.as_str()) || !answer.duplicate {
@@ -72,26 +67,11 @@ pub fn run(plan: &CoresPlan) -> Result<Verdict> {
         are_at_work(&node_plan)?;
         if boot % 2 == 0 {
             node.kill()?;
-        } else if !node.stop()? {
-            bail!(
-                "{cores} cores: unclean shutdown:\n{}",
-                log_tail(&node_plan.log_file())
-            );
+        } else {
+            node.stop_cleanly()?;
         }
     }
-    let last = NodePlan {
-        binary: plan.binary.clone(),
-        dir: plan.dir.clone(),
-        sink: sink.address(),
-        cores: 2,
-        segment_bytes: 2 << 20,
-        keyed_paused: false,
-        more: String::new(),
-    };
-    let mut node = last.start(&[])?;
-    if !node.wait_ready()? {
-        bail!("the node did not start:\n{}", log_tail(&last.log_file()));
-    }
+    let mut node = with_cores(2).start_ready(&[])?;
     let end = Instant::now() + Duration::from_secs(20);
     let allowed = BOOTS.len() * known.len();
     loop {

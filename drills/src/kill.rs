@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 
 use crate::again::ask_again;
 use crate::client::{Load, LoadPlan};
@@ -178,16 +178,10 @@ impl Run<'_> {
             .iter()
             .map(|name| ("ANKUSA_MUTATION", name.as_str()))
             .collect();
-        let mut node = self.node.start(&env)?;
-        if !node.wait_ready()? {
-            bail!(
-                "the node did not start:\n{}",
-                log_tail(&self.node.log_file())
-            );
-        }
+        let mut node = self.node.start_ready(&env)?;
         let target = self.ledger.acked_count() + self.plan.acked_per_kill;
         let load = self.load(node.address());
-        wait_acked(&self.ledger, target, || node.has_ended())
+        node.wait_acked(&self.ledger, target, Duration::from_secs(120))
             .with_context(|| log_tail(&self.node.log_file()))?;
         std::thread::sleep(Duration::from_micros(self.rng.range(0, 100_000)));
         node.kill()?;
@@ -266,37 +260,13 @@ fn wait_died(node: &mut Node, timeout: Duration) -> Result<bool> {
     Ok(false)
 }
 
-fn wait_acked(
-    ledger: &Ledger,
-    target: usize,
-    mut ended: impl FnMut() -> Result<bool>,
-) -> Result<()> {
-    let end = Instant::now() + Duration::from_secs(120);
-    while ledger.acked_count() < target {
-        if ended()? {
-            bail!("the node exited unexpectedly");
-        }
-        if Instant::now() > end {
-            bail!("only {} of {target} hooks were acked", ledger.acked_count());
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    Ok(())
-}
-
 /// Starts the node a last time, waits for all deliveries, stops it cleanly, and returns the verdict.
 fn settle(node_plan: &NodePlan, ledger: &Ledger, sink: &Sink, allowed: usize) -> Result<Verdict> {
     let node_plan = &NodePlan {
         keyed_paused: false,
         ..node_plan.clone()
     };
-    let mut node = node_plan.start(&[])?;
-    if !node.wait_ready()? {
-        bail!(
-            "the node did not start:\n{}",
-            log_tail(&node_plan.log_file())
-        );
-    }
+    let mut node = node_plan.start_ready(&[])?;
     let asked = ask_again(node.address(), &ledger.rows());
     let (mut last, mut since) = (sink.count(), Instant::now());
     while since.elapsed() < STANDSTILL {
@@ -310,9 +280,7 @@ fn settle(node_plan: &NodePlan, ledger: &Ledger, sink: &Sink, allowed: usize) ->
             break;
         }
     }
-    if !node.stop()? {
-        bail!("unclean shutdown:\n{}", log_tail(&node_plan.log_file()));
-    }
+    node.stop_cleanly()?;
     let (rows, delivered) = (ledger.rows(), sink.delivered());
     let mut verdict = judge(&rows, &delivered, allowed);
     verdict.add(asked);

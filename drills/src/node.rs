@@ -13,6 +13,7 @@ pub use ankusa_harness::process::end_with_parent as end_with_us;
 use ankusa_harness::{free_address, process};
 use anyhow::{Context, Result, anyhow, bail};
 
+use crate::ledger::Ledger;
 use crate::power::host::Interrupt;
 
 /// The timeout of a startup or a clean stop.
@@ -89,6 +90,13 @@ impl NodePlan {
             admin: SocketAddr::from(([127, 0, 0, 1], admin)),
             log_file: self.log_file(),
         })
+    }
+
+    /// Starts the node, and waits until it is ready.
+    pub(crate) fn start_ready(&self, env: &[(&str, &str)]) -> Result<Node> {
+        let mut node = self.start(env)?;
+        crate::dual::until_ready(&mut node, self)?;
+        Ok(node)
     }
 
     /// The data directory.
@@ -195,6 +203,33 @@ impl Node {
             Some(status) if status.signal() == Some(libc::SIGKILL) => Ok(true),
             Some(status) => bail!("the node exited unexpectedly: {status}"),
         }
+    }
+
+    /// Waits until the ledger has `target` acked hooks. Fails if the node exits.
+    pub(crate) fn wait_acked(
+        &mut self,
+        ledger: &Ledger,
+        target: usize,
+        timeout: Duration,
+    ) -> Result<()> {
+        let end = std::time::Instant::now() + timeout;
+        while ledger.acked_count() < target {
+            if self.has_ended()? {
+                bail!("the node exited:\n{}", log_tail(&self.log_file));
+            }
+            if std::time::Instant::now() > end {
+                bail!("only {} of {target} hooks were acked", ledger.acked_count());
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn stop_cleanly(&mut self) -> Result<()> {
+        if !self.stop()? {
+            bail!("unclean shutdown:\n{}", log_tail(&self.log_file));
+        }
+        Ok(())
     }
 
     /// Sends SIGTERM, without waiting.

@@ -57,6 +57,12 @@ pub struct Verdict {
 }
 
 impl Verdict {
+    pub(crate) fn print_examples(&self, prefix: &str) {
+        for example in &self.examples {
+            println!("{prefix}{example}");
+        }
+    }
+
     /// Whether every guarantee was kept.
     pub fn holds(&self) -> bool {
         self.missing == 0

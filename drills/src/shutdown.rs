@@ -9,30 +9,22 @@
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
 use crate::again::ask_again;
-use crate::client::{Load, LoadPlan};
-use crate::dual::{DUAL, came_back, dual_node, log_dir, remove};
-use crate::ledger::Ledger;
-use crate::node::{Node, NodePlan, log_tail};
+use crate::dm::bench::Bench as Setup;
+use crate::dual::{came_back, log_dir, remove};
 use crate::oracle::{AGAIN, Verdict, judge};
 use crate::power::check::Image;
-use crate::power::host::{FsKind, Interrupt, LoopDevice, Mounted, Needs, make_fs};
+use crate::power::host::{FsKind, Interrupt, LoopDevice, Needs};
 use crate::power::pages::Pages;
 use crate::rng::Rng;
-use crate::sink::Sink;
 
 /// The device size. XFS needs at least 300 MB.
 const DEVICE_BYTES: u64 = 512 << 20;
-/// The minimum segment size, so that slots and checkpoints are created constantly.
-const SEGMENT_BYTES: u64 = 1 << 20;
 const BODY_BYTES: usize = 2000;
-const CONNECTIONS: usize = 32;
 /// After this long without a delivery, undelivered hooks count as missing.
 const STANDSTILL: Duration = Duration::from_secs(5);
 /// Delivery counts as finished after this long without one. Waiting lets redeliveries be counted.
@@ -219,17 +211,9 @@ impl std::fmt::Display for Report {
 /// A file system on a loop device backed by memory, with a client and a sink. The fields must be dropped in
 /// the order of their declaration.
 struct Bench {
-    mounted: Option<Mounted>,
-    loop_device: LoopDevice,
+    setup: Setup,
+    _loop_device: LoopDevice,
     _image: Image,
-    fs: FsKind,
-    mutation: Option<&'static str>,
-    dual: bool,
-    node_plan: NodePlan,
-    ledger: Ledger,
-    numbers: Arc<AtomicU64>,
-    sink: Sink,
-    interrupt: Interrupt,
 }
 
 impl Bench {
@@ -244,92 +228,46 @@ impl Bench {
         let mut image = Image::new(&format!("shutdown-{}", fs.name()))?;
         image.fill(&Pages::new(DEVICE_BYTES))?;
         let loop_device = LoopDevice::attach(image.path(), false)?;
-        make_fs(fs, loop_device.path())?;
-        let sink = Sink::start()?;
-        let mut node_plan = NodePlan {
-            binary: plan.binary.canonicalize()?,
-            dir: dir.join(format!("{}-{part}", fs.name())),
-            sink: sink.address(),
-            cores: 1,
-            segment_bytes: SEGMENT_BYTES,
-            keyed_paused: true,
-            more: String::new(),
-        };
-        if plan.dual {
-            node_plan = dual_node(node_plan);
-        }
-        let mounted = Mounted::mount(fs, loop_device.path(), &node_plan.data_dir())?;
+        let binary = plan.binary.canonicalize()?;
+        let dir = dir.join(format!("{}-{part}", fs.name()));
+        let device = (loop_device.path(), fs);
+        let mut setup = Setup::new(&binary, &dir, device, mutation, plan.dual, interrupt)?;
+        setup.body_bytes = BODY_BYTES;
+        setup.mount()?;
         Ok(Bench {
-            mounted: Some(mounted),
-            loop_device,
+            setup,
+            _loop_device: loop_device,
             _image: image,
-            fs,
-            mutation,
-            dual: plan.dual,
-            node_plan,
-            ledger: Ledger::default(),
-            numbers: Arc::new(AtomicU64::new(1)),
-            sink,
-            interrupt: interrupt.clone(),
         })
-    }
-
-    fn start(&self, keyed_paused: bool) -> Result<Node> {
-        let env: Vec<(&str, &str)> = self
-            .mutation
-            .iter()
-            .map(|name| ("ANKUSA_MUTATION", *name))
-            .chain(self.dual.then_some(DUAL))
-            .collect();
-        let plan = NodePlan {
-            keyed_paused,
-            ..self.node_plan.clone()
-        };
-        let mut node = plan.start(&env)?;
-        if !node.wait_ready()? {
-            bail!("the node did not start:\n{}", self.log());
-        }
-        Ok(node)
-    }
-
-    fn log(&self) -> String {
-        log_tail(&self.node_plan.log_file())
     }
 
     /// Applies load, shuts the file system down, remounts it, and restarts the node to deliver everything.
     fn cycle(&mut self, acked: usize, how: How, rng: &mut Rng, report: &mut Report) -> Result<()> {
-        let mut node = self.start(true)?;
-        let plan = LoadPlan {
-            address: node.address(),
-            connections: CONNECTIONS,
-            body_bytes: BODY_BYTES,
-            keyed_every: 2,
-        };
-        let load = Load::start(plan, self.ledger.clone(), Arc::clone(&self.numbers));
-        let ended = self.hurt(&mut node, acked, how, rng, report);
-        node.kill()?;
-        let delivered = self.sink.count();
-        load.stop();
-        report.again += AGAIN + delivered - ended?;
+        let setup = &mut self.setup;
+        setup.start(true)?;
+        setup.load(2)?;
+        let delivered = hurt(setup, acked, how, rng, report)?;
+        setup.take_node()?.kill()?;
+        report.again += AGAIN + setup.sink.count() - delivered;
         report.cycles += 1;
-        self.mounted = None;
-        let mounted = Mounted::mount(self.fs, self.loop_device.path(), &self.node_plan.data_dir())?;
-        self.mounted = Some(mounted);
-        if self.dual && self.mutation.is_some() {
-            remove(&log_dir(&self.node_plan))?;
+        setup.die()?;
+        setup.mount()?;
+        if setup.dual && setup.mutation.is_some() {
+            remove(&log_dir(&setup.plan))?;
         }
-        let mut node = self.start(false)?;
-        let asked = ask_again(node.address(), &self.ledger.rows());
-        self.drain()?;
-        if self.dual {
-            report.came_back += came_back(&self.node_plan)?;
+        setup.start(false)?;
+        let mut node = setup.take_node()?;
+        let asked = ask_again(node.address(), &setup.ledger.rows());
+        drain(setup)?;
+        if setup.dual {
+            report.came_back += came_back(&setup.plan)?;
         }
         if !node.stop()? {
             report
                 .faults
-                .push(format!("unclean shutdown: {}", self.log()));
+                .push(format!("unclean shutdown: {}", setup.log()));
         }
-        report.verdict = judge(&self.ledger.rows(), &self.sink.delivered(), report.again);
+        report.verdict = judge(&setup.ledger.rows(), &setup.sink.delivered(), report.again);
         report.verdict.add(asked);
         if !report.verdict.holds() {
             let what = format!(
@@ -343,77 +281,62 @@ impl Bench {
         }
         Ok(())
     }
+}
 
-    /// Shuts the file system down under load. Returns the number of deliveries before the shutdown.
-    fn hurt(
-        &self,
-        node: &mut Node,
-        acked: usize,
-        how: How,
-        rng: &mut Rng,
-        report: &mut Report,
-    ) -> Result<usize> {
-        let target = self.ledger.acked_count() + acked;
-        self.wait("enough hooks are acked", Duration::from_secs(120), || {
-            Ok(self.ledger.acked_count() >= target)
-        })?;
-        std::thread::sleep(Duration::from_micros(rng.range(0, 50_000)));
-        let mounted = self.mounted.as_ref().context("not mounted")?;
-        let delivered = self.sink.count();
-        shut_down(mounted.dir(), how)?;
-        self.wait("the node reports the fault", WAIT_TIMEOUT, || {
-            Ok(node.tells_trouble())
-        })?;
-        std::thread::sleep(SETTLING);
-        let before = self.ledger.acked_count();
-        std::thread::sleep(SETTLING);
-        let after = self.ledger.acked_count();
-        if node.has_ended()? {
-            report
-                .faults
-                .push(format!("the node exited: {}", self.log()));
-        } else if after > before {
-            report
-                .faults
-                .push(format!("{} acks after the shutdown", after - before));
-        } else if node.is_ready() {
-            report
-                .faults
-                .push("ready again although the file system is shut down".into());
-        } else {
-            report.told += 1;
-        }
-        Ok(delivered)
+/// Shuts the file system down under load. Returns the number of deliveries before the shutdown.
+fn hurt(
+    setup: &mut Setup,
+    acked: usize,
+    how: How,
+    rng: &mut Rng,
+    report: &mut Report,
+) -> Result<usize> {
+    setup.wait_timeout = Duration::from_secs(120);
+    setup.wait_acked(acked, || Ok(()))?;
+    std::thread::sleep(Duration::from_micros(rng.range(0, 50_000)));
+    let delivered = setup.sink.count();
+    shut_down(&setup.plan.data_dir(), how)?;
+    setup.wait_timeout = WAIT_TIMEOUT;
+    setup.wait("the node reports the fault", || {
+        Ok(setup.node()?.tells_trouble())
+    })?;
+    std::thread::sleep(SETTLING);
+    let before = setup.ledger.acked_count();
+    std::thread::sleep(SETTLING);
+    let after = setup.ledger.acked_count();
+    if setup.has_ended()? {
+        report
+            .faults
+            .push(format!("the node exited: {}", setup.log()));
+    } else if after > before {
+        report
+            .faults
+            .push(format!("{} acks after the shutdown", after - before));
+    } else if setup.node()?.is_ready() {
+        report
+            .faults
+            .push("ready again although the file system is shut down".into());
+    } else {
+        report.told += 1;
     }
+    Ok(delivered)
+}
 
-    fn wait(&self, what: &str, most: Duration, is_so: impl Fn() -> Result<bool>) -> Result<()> {
-        let end = Instant::now() + most;
-        while !is_so()? {
-            self.interrupt.check()?;
-            if Instant::now() > end {
-                bail!("timed out waiting until {what} ({most:?})\n{}", self.log());
-            }
-            std::thread::sleep(Duration::from_millis(5));
+/// Waits until all acked hooks are delivered and the sink is idle, or until deliveries stall.
+fn drain(setup: &Setup) -> Result<()> {
+    let (mut seen, mut since) = (setup.sink.count(), Instant::now());
+    let rows = setup.ledger.rows();
+    while since.elapsed() < STANDSTILL {
+        setup.interrupt.check()?;
+        std::thread::sleep(QUIET);
+        let now = setup.sink.count();
+        if now != seen {
+            (seen, since) = (now, Instant::now());
+        } else if judge(&rows, &setup.sink.delivered(), usize::MAX).missing == 0 {
+            return Ok(());
         }
-        Ok(())
     }
-
-    /// Waits until all acked hooks are delivered and the sink is idle, or until deliveries stall.
-    fn drain(&self) -> Result<()> {
-        let (mut seen, mut since) = (self.sink.count(), Instant::now());
-        let rows = self.ledger.rows();
-        while since.elapsed() < STANDSTILL {
-            self.interrupt.check()?;
-            std::thread::sleep(QUIET);
-            let now = self.sink.count();
-            if now != seen {
-                (seen, since) = (now, Instant::now());
-            } else if judge(&rows, &self.sink.delivered(), usize::MAX).missing == 0 {
-                return Ok(());
-            }
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 fn shut_down(dir: &Path, how: How) -> Result<()> {

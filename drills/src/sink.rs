@@ -56,30 +56,25 @@ impl Sink {
         self.server.address()
     }
 
-    /// Deliveries so far.
-    pub fn count(&self) -> usize {
+    fn records(&self) -> std::sync::MutexGuard<'_, Vec<Delivered>> {
         self.delivered
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .len()
+    }
+
+    /// Deliveries so far.
+    pub fn count(&self) -> usize {
+        self.records().len()
     }
 
     /// A copy of all deliveries.
     pub fn delivered(&self) -> Vec<Delivered> {
-        self.delivered
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.records().clone()
     }
 
     /// Returns all deliveries and forgets them.
     pub(crate) fn take(&self) -> Vec<Delivered> {
-        std::mem::take(
-            &mut self
-                .delivered
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        std::mem::take(&mut self.records())
     }
 
     /// Stops accepting connections.

@@ -193,9 +193,7 @@ fn print(fs: FsKind, report: &CaseReport) {
     println!("disk: {fs}: {report}");
     for (when, verdict) in &report.verdicts {
         println!("disk: {fs}:   {when}: {verdict}");
-        for example in &verdict.examples {
-            println!("disk: {fs}:     {example}");
-        }
+        verdict.print_examples(&format!("disk: {fs}:     "));
     }
     for fault in &report.faults {
         println!("disk: {fs}:   FAILED: {fault}");

@@ -1,4 +1,4 @@
-//! A client, a sink and a node whose data directory is on a device-mapper device.
+//! A client, a sink and a node whose data directory is on a block device of its own.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(super) const CONNECTIONS: usize = 32;
 /// After this long without a delivery, undelivered hooks count as missing. It exceeds the retry delay of an
 /// attempt that failed on a slow guest.
 const STANDSTILL: Duration = Duration::from_secs(60);
-/// The timeout of every wait. It allows for a guest without hardware acceleration.
+/// The default timeout of a wait. It allows for a guest without hardware acceleration.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The test setup. Dropping it first kills the node and unmounts the file system.
@@ -34,15 +34,17 @@ pub struct Bench {
     mounted: Option<Mounted>,
     device: PathBuf,
     fs: FsKind,
-    mutation: Option<&'static str>,
-    plan: NodePlan,
+    pub mutation: Option<&'static str>,
+    pub plan: NodePlan,
     /// The client's requests and responses.
     pub ledger: Ledger,
     numbers: Arc<AtomicU64>,
-    sink: Sink,
-    interrupt: Interrupt,
+    pub sink: Sink,
+    pub interrupt: Interrupt,
+    pub body_bytes: usize,
+    pub wait_timeout: Duration,
     crashes: usize,
-    dual: bool,
+    pub dual: bool,
     /// Hooks recovered from the intake log at startup.
     pub came_back: u64,
 }
@@ -83,6 +85,8 @@ impl Bench {
             numbers: Arc::new(AtomicU64::new(1)),
             sink,
             interrupt: interrupt.clone(),
+            body_bytes: BODY_BYTES,
+            wait_timeout: WAIT_TIMEOUT,
             crashes: 0,
             dual,
             came_back: 0,
@@ -134,11 +138,7 @@ impl Bench {
             keyed_paused,
             ..self.plan.clone()
         };
-        let mut node = plan.start(&env)?;
-        if !node.wait_ready()? {
-            bail!("the node did not start:\n{}", self.log());
-        }
-        self.node = Some(node);
+        self.node = Some(plan.start_ready(&env)?);
         Ok(())
     }
 
@@ -147,7 +147,7 @@ impl Bench {
         let plan = LoadPlan {
             address: self.node()?.address(),
             connections: CONNECTIONS,
-            body_bytes: BODY_BYTES,
+            body_bytes: self.body_bytes,
             keyed_every,
         };
         let load = Load::start(plan, self.ledger.clone(), Arc::clone(&self.numbers));
@@ -158,6 +158,11 @@ impl Bench {
     /// The node.
     pub fn node(&self) -> Result<&Node> {
         self.node.as_ref().context("no node")
+    }
+
+    /// Takes the node, in order to end it.
+    pub fn take_node(&mut self) -> Result<Node> {
+        self.node.take().context("no node")
     }
 
     /// Whether the node has exited.
@@ -189,14 +194,12 @@ impl Bench {
 
     /// Waits until `is_so` returns true.
     pub fn wait(&self, what: &str, mut is_so: impl FnMut() -> Result<bool>) -> Result<()> {
-        let end = Instant::now() + WAIT_TIMEOUT;
+        let most = self.wait_timeout;
+        let end = Instant::now() + most;
         while !is_so()? {
             self.interrupt.check()?;
             if Instant::now() > end {
-                bail!(
-                    "timed out waiting until {what} ({WAIT_TIMEOUT:?})\n{}",
-                    self.log()
-                );
+                bail!("timed out waiting until {what} ({most:?})\n{}", self.log());
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -224,11 +227,7 @@ impl Bench {
         if self.dual {
             self.came_back += came_back(&self.plan)?;
         }
-        if let Some(mut node) = self.node.take()
-            && !node.stop()?
-        {
-            bail!("unclean shutdown:\n{}", self.log());
-        }
+        self.take_node()?.stop_cleanly()?;
         let allowed = self.crashes * AGAIN;
         let mut verdict = judge(&rows, &self.sink.delivered(), allowed);
         if verdict.missing > 0 {

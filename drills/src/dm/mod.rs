@@ -8,7 +8,7 @@
 //! If the host has device-mapper, the drill uses loop devices, or named devices after a confirmation.
 //! Otherwise, or with `--guest`, it runs under a Debian kernel in QEMU ([`guest`]).
 
-mod bench;
+pub(crate) mod bench;
 pub mod guest;
 pub mod log;
 mod pack;
@@ -391,9 +391,7 @@ impl Drill<'_> {
         let holds = verdict.holds();
         let word = if holds { "passed" } else { "FAILED" };
         println!("power-dm: {}: {what}: {verdict} {word}", fs.name());
-        for example in &verdict.examples {
-            println!("power-dm: {}:   {example}", fs.name());
-        }
+        verdict.print_examples(&format!("power-dm: {}:   ", fs.name()));
         holds
     }
 

@@ -264,8 +264,7 @@ impl Drill {
             ),
         };
         let (ledger, numbers) = (Ledger::default(), Arc::new(AtomicU64::new(1)));
-        let mut node = node_plan.start(&[DUAL, ("ANKUSA_MUTATION", mutation)])?;
-        until_ready(&mut node, &node_plan)?;
+        let node = node_plan.start_ready(&[DUAL, ("ANKUSA_MUTATION", mutation)])?;
         let mut drill = Drill {
             plan: plan.clone(),
             prober: Prober::start(node.address(), ledger.clone(), Arc::clone(&numbers)),
@@ -469,14 +468,11 @@ impl Drill {
             keyed_paused: false,
             ..self.node_plan
         };
-        let mut node = plan.start(&[DUAL])?;
-        until_ready(&mut node, &plan)?;
+        let mut node = plan.start_ready(&[DUAL])?;
         let verdict = kill::delivered(&self.ledger, sink, self.allowed);
         let is_clean = node.stop()? && is_clean;
         println!("broker: {verdict}");
-        for example in &verdict.examples {
-            println!("broker:   {example}");
-        }
+        verdict.print_examples("broker:   ");
         Ok(verdict.holds() && is_clean)
     }
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use super::{DUAL, IN_FILES, acked_ids, command, records, remove, send_again, until_ready};
+use super::{DUAL, IN_FILES, acked_ids, command, records, remove, send_again};
 use crate::client::{Load, LoadPlan};
 use crate::ledger::Ledger;
 use crate::node::{Node, NodePlan, log_tail};
@@ -98,33 +98,10 @@ struct Run<'a> {
     anew: u64,
 }
 
-fn node_plan(plan: &DualPlan, sink: &Sink) -> NodePlan {
-    NodePlan {
-        binary: plan.binary.clone(),
-        dir: plan.dir.clone(),
-        sink: sink.address(),
-        cores: plan.cores,
-        segment_bytes: 1 << 20,
-        keyed_paused: true,
-        more: IN_FILES.into(),
-    }
-}
-
 /// Runs the drill.
 pub fn run(plan: &DualPlan) -> Result<DualReport> {
     let sink = Sink::start()?;
-    let mut run = Run {
-        plan,
-        node: node_plan(plan, &sink),
-        ledger: Ledger::default(),
-        numbers: Arc::new(AtomicU64::new(1)),
-        rng: Rng::new(plan.seed),
-        report: DualReport::default(),
-        backed_up: None,
-        allowed: 0,
-        before: BTreeSet::new(),
-        anew: 0,
-    };
+    let mut run = Run::new(plan, &sink);
     for round in 1..=plan.kills {
         run.round(round).with_context(|| format!("round {round}"))?;
         run.named_points(round, plan.kills)
@@ -144,6 +121,29 @@ pub fn run(plan: &DualPlan) -> Result<DualReport> {
 }
 
 impl Run<'_> {
+    fn new<'a>(plan: &'a DualPlan, sink: &Sink) -> Run<'a> {
+        Run {
+            plan,
+            node: NodePlan {
+                binary: plan.binary.clone(),
+                dir: plan.dir.clone(),
+                sink: sink.address(),
+                cores: plan.cores,
+                segment_bytes: 1 << 20,
+                keyed_paused: true,
+                more: IN_FILES.into(),
+            },
+            ledger: Ledger::default(),
+            numbers: Arc::new(AtomicU64::new(1)),
+            rng: Rng::new(plan.seed),
+            report: DualReport::default(),
+            backed_up: None,
+            allowed: 0,
+            before: BTreeSet::new(),
+            anew: 0,
+        }
+    }
+
     fn number(&self) -> u64 {
         self.numbers.load(Ordering::Relaxed)
     }
@@ -168,8 +168,7 @@ impl Run<'_> {
 
     fn round(&mut self, round: u32) -> Result<()> {
         let began = self.number();
-        let mut node = self.node.start(&[DUAL])?;
-        until_ready(&mut node, &self.node)?;
+        let mut node = self.node.start_ready(&[DUAL])?;
         self.report.again += send_again(&self.ledger, node.address(), BODY_BYTES)?;
         let weather = self.weather();
         self.log_does(&weather)?;
@@ -214,18 +213,7 @@ impl Run<'_> {
     }
 
     fn until_acked(&self, more: usize, node: &mut Node) -> Result<()> {
-        let (target, end) = (self.ledger.acked_count() + more, Instant::now() + WAIT);
-        while self.ledger.acked_count() < target {
-            if node.has_ended()? {
-                bail!("the node exited:\n{}", log_tail(&self.node.log_file()));
-            }
-            if Instant::now() > end {
-                let acked = self.ledger.acked_count();
-                bail!("only {acked} of {target} hooks were acked");
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        Ok(())
+        node.wait_acked(&self.ledger, self.ledger.acked_count() + more, WAIT)
     }
 
     /// Deletes the data directory. Losses alternate: either the backups are deleted too and the log must have
@@ -285,12 +273,8 @@ impl Run<'_> {
     /// Starts the node once more with the sink paused. Hooks that wait for that sink must be in the new log
     /// when startup ends. Hooks that startup delivers before it has read the log need not be.
     fn publish_again(&mut self) -> Result<()> {
-        let mut node = self.node.start(&[DUAL])?;
-        until_ready(&mut node, &self.node)?;
-        if !node.stop()? {
-            bail!("unclean shutdown:\n{}", log_tail(&self.node.log_file()));
-        }
-        Ok(())
+        let mut node = self.node.start_ready(&[DUAL])?;
+        node.stop_cleanly()
     }
 
     /// Starts the node with no sink paused, waits for all deliveries, records the verdict and stops it.
@@ -299,14 +283,10 @@ impl Run<'_> {
             keyed_paused: false,
             ..self.node.clone()
         };
-        let mut node = plan.start(&[DUAL])?;
-        until_ready(&mut node, &plan)?;
+        let mut node = plan.start_ready(&[DUAL])?;
         self.report.again += send_again(&self.ledger, node.address(), BODY_BYTES)?;
         self.report.verdict = delivered(&self.ledger, sink, self.allowed as usize);
-        if !node.stop()? {
-            bail!("unclean shutdown:\n{}", log_tail(&plan.log_file()));
-        }
-        Ok(())
+        node.stop_cleanly()
     }
 }
 
@@ -346,7 +326,6 @@ pub enum Control {
 /// are missing afterwards.
 pub fn control(plan: &DualPlan, control: Control) -> Result<Verdict> {
     let sink = Sink::start()?;
-    let node_plan = node_plan(plan, &sink);
     let mode = match control {
         Control::Disk => (DUAL.0, "disk"),
         Control::AckBeforeConfirm | Control::Kept => DUAL,
@@ -355,20 +334,9 @@ pub fn control(plan: &DualPlan, control: Control) -> Result<Verdict> {
         Control::AckBeforeConfirm => ("ANKUSA_MUTATION", "ack_before_confirm"),
         Control::Disk | Control::Kept => ("ANKUSA_MUTATION", ""),
     };
-    let run = Run {
-        plan,
-        node: node_plan.clone(),
-        ledger: Ledger::default(),
-        numbers: Arc::new(AtomicU64::new(1)),
-        rng: Rng::new(plan.seed),
-        report: DualReport::default(),
-        backed_up: None,
-        allowed: 0,
-        before: BTreeSet::new(),
-        anew: 0,
-    };
-    let mut node = node_plan.start(&[mode, mutation])?;
-    until_ready(&mut node, &node_plan)?;
+    let run = Run::new(plan, &sink);
+    let node_plan = run.node.clone();
+    let mut node = node_plan.start_ready(&[mode, mutation])?;
     run.log_does("silent")?;
     std::thread::sleep(Duration::from_millis(200));
     let load = run.load(&node);
@@ -383,8 +351,7 @@ pub fn control(plan: &DualPlan, control: Control) -> Result<Verdict> {
         keyed_paused: false,
         ..node_plan
     };
-    let mut node = after.start(&[mode])?;
-    until_ready(&mut node, &after)?;
+    let mut node = after.start_ready(&[mode])?;
     let verdict = delivered(&run.ledger, &sink, usize::MAX);
     node.stop()?;
     sink.stop();

@@ -1,13 +1,13 @@
 //! Sends one hook at a time, and records the time, status and latency of each response.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::ledger::{Answer, Ledger, MARK, body, content_type, mark};
+use crate::client::{Connection, post};
+use crate::ledger::{Ledger, body};
 
 /// The pause between hooks.
 const PACE: Duration = Duration::from_millis(15);
@@ -102,7 +102,7 @@ impl Drop for Prober {
 }
 
 fn probe(
-    connection: &mut Option<BufReader<TcpStream>>,
+    connection: &mut Option<Connection>,
     to: SocketAddr,
     ledger: &Ledger,
     numbers: &AtomicU64,
@@ -112,16 +112,16 @@ fn probe(
     let body = body(number, 600);
     ledger.sending(number, &body, None);
     let sent = Instant::now();
-    let answer = ask(connection, to, number, &body);
+    let answer = post(connection, to, None, &body);
     let took = sent.elapsed();
     match answer {
-        Ok((answer, retry_after)) => {
+        Ok(answer) => {
             let sample = Sample {
                 sent,
                 took,
                 status: answer.status,
                 word: answer.error.clone(),
-                retry_after,
+                retry_after: answer.retry_after.is_some(),
             };
             ledger.ended(number, Some(answer));
             let mut samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
@@ -132,59 +132,4 @@ fn probe(
             ledger.ended(number, None);
         }
     }
-}
-
-fn ask(
-    connection: &mut Option<BufReader<TcpStream>>,
-    to: SocketAddr,
-    number: u64,
-    body: &[u8],
-) -> std::io::Result<(Answer, bool)> {
-    let reader = match connection {
-        Some(reader) => reader,
-        None => {
-            let stream = TcpStream::connect_timeout(&to, Duration::from_secs(2))?;
-            stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(Duration::from_secs(20)))?;
-            connection.insert(BufReader::new(stream))
-        }
-    };
-    let head = format!(
-        "POST /webhooks/drill HTTP/1.1\r\nHost: drill\r\nContent-Type: {}\r\n{MARK}: {}\r\n\
-         Content-Length: {}\r\n\r\n",
-        content_type(number),
-        mark(number),
-        body.len()
-    );
-    let stream = reader.get_mut();
-    stream.write_all(&[head.as_bytes(), body].concat())?;
-    let (mut line, mut length, mut retry_after) = (String::new(), 0usize, false);
-    if reader.read_line(&mut line)? == 0 {
-        return Err(std::io::ErrorKind::UnexpectedEof.into());
-    }
-    let status = line.split(' ').nth(1).and_then(|s| s.parse().ok());
-    loop {
-        line.clear();
-        reader.read_line(&mut line)?;
-        let Some((name, value)) = line.trim_end().split_once(':') else {
-            break;
-        };
-        match name.to_ascii_lowercase().as_str() {
-            "content-length" => length = value.trim().parse().unwrap_or(0),
-            "retry-after" => retry_after = true,
-            _ => {}
-        }
-    }
-    let mut bytes = vec![0; length];
-    reader.read_exact(&mut bytes)?;
-    let json: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    let text = |name: &str| json[name].as_str().map(str::to_owned);
-    let answer = Answer {
-        status: status.unwrap_or(0),
-        id: text("id"),
-        duplicate: json["duplicate"] == true,
-        error: text("error"),
-        retry_after: retry_after.then(String::new),
-    };
-    Ok((answer, retry_after))
 }

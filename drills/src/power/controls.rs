@@ -58,14 +58,7 @@ pub(super) fn control(plan: &PowerPlan, rig_plan: &RigPlan) -> Result<bool> {
     while !caught && cuts < CONTROL_CUTS {
         rig.start_load()?;
         rig.wait_acked(plan.acked.min(200))?;
-        let order = CutOrder {
-            kind: CutKind::None,
-            moment: Moment::FlushEnding,
-            seed: rng.draw(),
-            groups_min: 1,
-            not_after: Instant::now() + Duration::from_secs(1),
-        };
-        let cut = rig.cut(order, false)?;
+        let cut = cut_once(&mut rig, rng.draw())?;
         rig.stop_load();
         let verdict = checker.boot(&rig, &cut)?;
         cuts += 1;

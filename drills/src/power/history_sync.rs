@@ -92,9 +92,7 @@ fn run(plan: &RigPlan, route: Route, name: &str) -> Result<bool> {
         if verdict.holds() { "passed" } else { "FAILED" },
         started.elapsed()
     );
-    for example in &verdict.examples {
-        println!("power-fuse:   {example}");
-    }
+    verdict.print_examples("power-fuse:   ");
     Ok(verdict.holds())
 }
 

@@ -315,9 +315,7 @@ fn cuts(plan: &PowerPlan, rig_plan: &RigPlan, rng: &mut Rng) -> Result<bool> {
                 "power-fuse: {fs}: cut {number} ({}): {verdict}",
                 kind.name()
             );
-            for example in &verdict.examples {
-                println!("power-fuse:   {example}");
-            }
+            verdict.print_examples("power-fuse:   ");
         }
         let tally = tallies.entry(kind).or_default();
         tally.cuts += 1;
@@ -389,9 +387,7 @@ fn print_fault(fs: &str, report: &faults::FaultReport) {
     );
     for verdict in &report.verdicts {
         println!("power-fuse: {fs}:   {verdict}");
-        for example in &verdict.examples {
-            println!("power-fuse:     {example}");
-        }
+        verdict.print_examples("power-fuse:     ");
     }
 }
 
@@ -479,9 +475,7 @@ fn booted(rig_plan: &RigPlan, rig: &Rig, sample: Vec<Point>) -> Result<bool> {
         if !verdict.holds() {
             bad += 1;
             println!("power-fuse: {fs}: history, {name}: {verdict}");
-            for example in &verdict.examples {
-                println!("power-fuse:   {example}");
-            }
+            verdict.print_examples("power-fuse:   ");
         }
         last = verdict;
     }

@@ -277,12 +277,7 @@ impl Rig {
             )
             .chain(self.plan.dual.then_some(DUAL))
             .collect();
-        let plan = self.node_plan();
-        let mut node = plan.start(&env)?;
-        if !node.wait_ready()? {
-            bail!("the node did not start:\n{}", log_tail(&plan.log_file()));
-        }
-        self.node = Some(node);
+        self.node = Some(self.node_plan().start_ready(&env)?);
         Ok(())
     }
 

@@ -25,9 +25,7 @@ pub(super) fn check(plan: &RigPlan) -> Result<bool> {
         plan.fs.name(),
         started.elapsed()
     );
-    for example in &verdict.examples {
-        println!("power-fuse:   {example}");
-    }
+    verdict.print_examples("power-fuse:   ");
     Ok(flushed == HOOKS && verdict.holds())
 }
 

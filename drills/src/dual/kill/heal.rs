@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use ankusa_wal::HookId;
 use anyhow::{Context, Result, bail};
 
-use super::super::{DUAL, command, until_ready};
+use super::super::{DUAL, command};
 use super::Run;
 
 /// The hooks to ack after the startup checkpoint.
@@ -18,8 +18,7 @@ impl Run<'_> {
     /// Kills the node, corrupts an acked hook, and lets `ankusa recover` die at `failpoint`. Another
     /// `recover` must finish the repair, or the next startup if the shard already opens.
     pub(super) fn heal_dies(&mut self, failpoint: &str) -> Result<bool> {
-        let mut node = self.node.start(&[DUAL])?;
-        until_ready(&mut node, &self.node)?;
+        let mut node = self.node.start_ready(&[DUAL])?;
         command(&self.node, &["backup", "now"])?;
         let began = self.number();
         let load = self.load(&node);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use super::super::points::{DualPoint, POINTS, Way};
-use super::super::{DUAL, command, remove, until_ready};
+use super::super::{DUAL, command, remove};
 use super::{AGAIN_PER_KILL, Run};
 use crate::node::{Node, log_tail};
 
@@ -142,8 +142,7 @@ impl Run<'_> {
 
     /// Takes a backup, acks more hooks, and loses the host.
     fn lose_with_backup(&mut self) -> Result<()> {
-        let mut node = self.node.start(&[DUAL])?;
-        until_ready(&mut node, &self.node)?;
+        let mut node = self.node.start_ready(&[DUAL])?;
         let load = self.load(&node);
         self.until_acked(SOME, &mut node)?;
         let number = self.number();

@@ -173,8 +173,7 @@ impl Soak {
         };
         fs::create_dir(dir.join("objects"))?;
         link_archive(dir, "objects")?;
-        let mut node = plan.start(&[])?;
-        until_ready(&mut node, &plan)?;
+        let node = plan.start_ready(&[])?;
         Ok(Soak {
             plan,
             node,

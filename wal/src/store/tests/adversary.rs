@@ -5,18 +5,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::disk::sim::{Fault, FaultPlan, OpKind, SimDisk, SimDiskConfig, SimImage};
-use crate::{Delivery, DeliveryState, Outcome, Record, Seq, SinkName, SinkNo, Store};
-
-fn delivery(seq: Seq, sink: SinkNo) -> Record {
-    Record::Delivery(Delivery {
-        seq,
-        sink,
-        attempts: 1,
-        due_ms: 0,
-        state: DeliveryState::Delivered,
-        reason: 0,
-    })
-}
+use crate::{Outcome, Record, SinkName, SinkNo, Store};
 
 /// Runs the future, and panics if it takes more than a minute of virtual time.
 fn within<T>(rig: &Rig, what: &str, future: impl Future<Output = T>) -> T {
@@ -25,7 +14,7 @@ fn within<T>(rig: &Rig, what: &str, future: impl Future<Output = T>) -> T {
         limit.await;
         None
     });
-    let answer = rig.world.block_on(either).unwrap();
+    let answer = rig.run(either);
     answer.unwrap_or_else(|| panic!("{what}: never ends"))
 }
 
@@ -43,7 +32,7 @@ async fn fill(store: &Store<SimDisk>, from: u64, count: u64) -> Ledger {
 async fn deliver_all(store: &Store<SimDisk>, ledger: Ledger) {
     for (seq, _) in ledger.0.into_values() {
         for sink in [SinkNo(3), SinkNo(9)] {
-            store.enqueue(delivery(seq, sink));
+            store.enqueue(success(seq, sink));
         }
     }
     while store.queued() > 0 {
@@ -51,8 +40,7 @@ async fn deliver_all(store: &Store<SimDisk>, ledger: Ledger) {
         let Some(group) = store.try_begin() else {
             continue;
         };
-        store.submit(group);
-        next_settled(store).await;
+        commit_group(store, group).await;
     }
 }
 
@@ -70,14 +58,12 @@ pub(super) fn on_demand() -> crate::StoreConfig {
 /// image and the name of the newer checkpoint.
 pub(super) fn older_checkpoint_needs_more(is_reopened: bool) -> (Ledger, SimImage, String) {
     let mut rig = open_image(31, None, SimDiskConfig::new(31), on_demand()).unwrap();
-    rig.world
-        .block_on(async {
-            let first = fill(&rig.store, 0, 30).await;
-            rig.store.checkpoint().await.unwrap();
-            deliver_all(&rig.store, first).await;
-            rig.store.checkpoint().await.unwrap();
-        })
-        .unwrap();
+    rig.run(async {
+        let first = fill(&rig.store, 0, 30).await;
+        rig.store.checkpoint().await.unwrap();
+        deliver_all(&rig.store, first).await;
+        rig.store.checkpoint().await.unwrap();
+    });
     let names = as_seen(&rig).names();
     let newest = names.iter().filter(|name| name.ends_with(".ckpt")).max();
     let newest = newest.unwrap().clone();
@@ -116,19 +102,17 @@ fn a_checkpoint_taken_while_fenced_does_not_ask_for_the_segment_that_is_abandone
             .nth(OpKind::Write, writes, Fault::EIO)
             .nth(OpKind::Write, writes + 1, Fault::Hang),
     );
-    rig.world
-        .block_on(async {
-            submit(&rig.store, 0..1, 100).await;
-            submit(&rig.store, 1..2, 100).await;
-            for _ in 0..2 {
-                assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
-            }
-            rig.store.checkpoint().await.unwrap();
-            rig.disk.release_hangs();
-            ready(&rig.store).await;
-        })
-        .unwrap();
-    let ledger = rig.world.block_on(fill(&rig.store, 10, 20)).unwrap();
+    rig.run(async {
+        submit(&rig.store, 0..1, 100).await;
+        submit(&rig.store, 1..2, 100).await;
+        for _ in 0..2 {
+            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
+        }
+        rig.store.checkpoint().await.unwrap();
+        rig.disk.release_hangs();
+        ready(&rig.store).await;
+    });
+    let ledger = rig.run(fill(&rig.store, 10, 20));
     rig.world.run_for(Duration::from_secs(5));
     let again = reopen(&as_seen(&rig)).unwrap_or_else(|error| panic!("refused: {error}"));
     ledger.check(&again, "after the fence");
@@ -137,21 +121,19 @@ fn a_checkpoint_taken_while_fenced_does_not_ask_for_the_segment_that_is_abandone
 #[test]
 fn a_lost_header_is_told_also_when_a_fence_and_a_crash_left_an_empty_segment_behind() {
     let rig = fresh(39);
-    rig.world.block_on(fill(&rig.store, 0, 1)).unwrap();
+    rig.run(fill(&rig.store, 0, 1));
     rig.world.run_for(Duration::from_secs(2));
     let syncs = done_of(&rig.disk, OpKind::SyncData);
     let failing = FaultPlan::none().nth_during(OpKind::SyncData, syncs..syncs + 2, Fault::EIO);
     rig.disk.set_faults(failing);
-    rig.world
-        .block_on(async {
-            submit(&rig.store, 5..6, 100).await;
-            submit(&rig.store, 6..7, 100).await;
-            for _ in 0..2 {
-                assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
-            }
-            ready(&rig.store).await;
-        })
-        .unwrap();
+    rig.run(async {
+        submit(&rig.store, 5..6, 100).await;
+        submit(&rig.store, 6..7, 100).await;
+        for _ in 0..2 {
+            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
+        }
+        ready(&rig.store).await;
+    });
     let last_given = |store: &Store<_>| store.inner.writer.borrow().pipeline.applied();
     let given = last_given(&rig.store);
     let again = reopen(&as_seen(&rig)).unwrap();
@@ -161,7 +143,7 @@ fn a_lost_header_is_told_also_when_a_fence_and_a_crash_left_an_empty_segment_beh
     );
     // The applied LSN must not be a skipped one. Startup waits for it to become durable, and would hang.
     assert_eq!(again.store.applied_lsn(), again.store.durable_lsn());
-    again.world.block_on(fill(&again.store, 10, 2)).unwrap();
+    again.run(fill(&again.store, 10, 2));
     let mut image = as_seen(&again);
     let number = |name: &String| {
         let header = crate::format::segment::SegmentHeader::decode(&image.read(name).unwrap());
@@ -178,18 +160,14 @@ fn a_lost_header_is_told_also_when_a_fence_and_a_crash_left_an_empty_segment_beh
 #[test]
 fn a_clean_stop_right_after_a_fence_is_clean() {
     let rig = fresh(34);
-    let ledger = rig.world.block_on(fill(&rig.store, 0, 2)).unwrap();
+    let ledger = rig.run(fill(&rig.store, 0, 2));
     rig.world.run_for(Duration::from_secs(2));
-    let syncs = done_of(&rig.disk, OpKind::SyncData);
-    rig.disk
-        .set_faults(FaultPlan::none().nth(OpKind::SyncData, syncs, Fault::EIO));
-    rig.world
-        .block_on(async {
-            assert_eq!(put(&rig.store, 5..6, 100).await.1, Outcome::Fenced);
-            ready(&rig.store).await;
-            rig.store.close().await.unwrap();
-        })
-        .unwrap();
+    rig.fail_next(OpKind::SyncData, Fault::EIO);
+    rig.run(async {
+        assert_eq!(put(&rig.store, 5..6, 100).await.1, Outcome::Fenced);
+        ready(&rig.store).await;
+        rig.store.close().await.unwrap();
+    });
     let again = reopen(&as_seen(&rig)).unwrap();
     ledger.check(&again, "closed");
     assert!(again.report.checkpoint.is_some());
@@ -199,7 +177,7 @@ fn a_clean_stop_right_after_a_fence_is_clean() {
 fn a_checkpoint_dropped_at_any_point_does_not_stop_the_next() {
     for polls in 1..60 {
         let rig = fresh(35);
-        let ledger = rig.world.block_on(fill(&rig.store, 0, 3)).unwrap();
+        let ledger = rig.run(fill(&rig.store, 0, 3));
         let store = rig.store.clone();
         let mut first = Some(Box::pin(async move { store.checkpoint().await }));
         let mut left = polls;
@@ -217,14 +195,14 @@ fn a_checkpoint_dropped_at_any_point_does_not_stop_the_next() {
             }
             std::task::Poll::Pending
         });
-        let is_dropped = rig.world.block_on(dropped).unwrap();
+        let is_dropped = rig.run(dropped);
         let what = format!("dropped after {polls} polls");
         within(&rig, &what, rig.store.checkpoint()).unwrap();
         let again = reopen(&as_seen(&rig)).unwrap();
         ledger.check(&again, "after a dropped checkpoint");
         let (mut rows, brought) = again.store.take_boot_dedupe().unwrap();
         assert!(brought.is_empty());
-        let rows = again.world.block_on(rows.next_block(0)).unwrap();
+        let rows = again.run(rows.next_block(0));
         assert_eq!(rows.unwrap().unwrap().len(), 3, "after {polls} polls");
         if !is_dropped {
             return;
@@ -237,7 +215,7 @@ fn a_checkpoint_dropped_at_any_point_does_not_stop_the_next() {
 fn a_slot_that_is_too_short_stops_nothing() {
     for length in [0, 4096, 5000] {
         let rig = fresh(36);
-        let mut ledger = rig.world.block_on(fill(&rig.store, 0, 2)).unwrap();
+        let mut ledger = rig.run(fill(&rig.store, 0, 2));
         rig.world.run_for(Duration::from_secs(2));
         let mut image = as_seen(&rig);
         assert!(image.truncate("slot-0001.wal", length));
@@ -267,10 +245,7 @@ fn a_hook_larger_than_a_group_goes_out_beside_queued_records() {
         for no in 0..200 {
             rig.store.enqueue(Record::AuditTrim(no));
         }
-        let (hooks, outcome) = rig
-            .world
-            .block_on(put(&rig.store, at..at + 1, 300_000))
-            .unwrap();
+        let (hooks, outcome) = rig.run(put(&rig.store, at..at + 1, 300_000));
         assert_eq!(outcome, Outcome::Durable);
         ledger.add(&hooks, 300_000);
     }
@@ -298,22 +273,17 @@ fn the_name_of_a_sink_never_comes_after_a_hook_that_uses_it() {
         rig.store.enqueue(name(number));
     }
     rig.world.run_for(Duration::from_secs(2));
-    let syncs = done_of(&rig.disk, OpKind::SyncData);
-    rig.disk
-        .set_faults(FaultPlan::none().nth(OpKind::SyncData, syncs, Fault::EIO));
-    rig.world
-        .block_on(async {
-            // The names must be in the first group, and again in the group after the fence.
-            for outcome in [Outcome::Fenced, Outcome::Durable] {
-                ready(&rig.store).await;
-                let group = rig.store.try_begin_sized(400).unwrap();
-                let names = group.others.iter();
-                let names = names.filter(|record| matches!(record, Record::SinkName(_)));
-                assert_eq!(names.count(), 100);
-                assert!(group.fits(400));
-                rig.store.submit(group);
-                assert_eq!(next_settled(&rig.store).await.outcome, outcome);
-            }
-        })
-        .unwrap();
+    rig.fail_next(OpKind::SyncData, Fault::EIO);
+    rig.run(async {
+        // The names must be in the first group, and again in the group after the fence.
+        for outcome in [Outcome::Fenced, Outcome::Durable] {
+            ready(&rig.store).await;
+            let group = rig.store.try_begin_sized(400).unwrap();
+            let names = group.others.iter();
+            let names = names.filter(|record| matches!(record, Record::SinkName(_)));
+            assert_eq!(names.count(), 100);
+            assert!(group.fits(400));
+            assert_eq!(commit_group(&rig.store, group).await, outcome);
+        }
+    });
 }

@@ -7,18 +7,11 @@ use std::time::Duration;
 use super::*;
 use crate::disk::sim::{CrashMode, Fault, FaultPlan, OpKind, SimDisk, SimDiskConfig};
 use crate::sim::SimWorld;
-use crate::{Delivery, DeliveryState, Outcome, Record, Seq, SinkNo, Store};
+use crate::{Outcome, Record, Seq, SinkNo, Store};
 
 fn delivered(store: &Store<SimDisk>, seq: Seq) {
     for sink in [SinkNo(3), SinkNo(9)] {
-        store.enqueue(Record::Delivery(Delivery {
-            seq,
-            sink,
-            attempts: 1,
-            due_ms: 0,
-            state: DeliveryState::Delivered,
-            reason: 0,
-        }));
+        store.enqueue(success(seq, sink));
     }
 }
 
@@ -57,7 +50,7 @@ fn slots_are_used_again_once_two_checkpoints_need_them_no_more() {
         }
     };
     for at in 0..12 {
-        rig.world.block_on(turn(at * 100)).unwrap();
+        rig.run(turn(at * 100));
         rig.world.run_for(Duration::from_secs(2));
     }
     let stats = rig.store.stats();
@@ -77,7 +70,7 @@ fn slots_are_used_again_once_two_checkpoints_need_them_no_more() {
 #[test]
 fn what_is_dead_and_what_was_written_for_it_is_told() {
     let rig = fresh(12);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..4, 3000)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..4, 3000));
     let before = rig.store.stats();
     assert!(
         (4 * 3000..4 * 3600).contains(&before.hook_bytes),
@@ -88,8 +81,8 @@ fn what_is_dead_and_what_was_written_for_it_is_told() {
         delivered(&rig.store, *seq);
     }
     // The queued delivery results are written with this group.
-    rig.world.block_on(put(&rig.store, 4..5, 3000)).unwrap();
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(put(&rig.store, 4..5, 3000));
+    rig.run(rig.store.checkpoint()).unwrap();
     let after = rig.store.stats();
     assert!(
         after.dead_bytes >= before.dead_bytes + 3 * 3000,
@@ -103,15 +96,13 @@ fn what_is_dead_and_what_was_written_for_it_is_told() {
 fn a_damaged_newest_checkpoint_is_passed_over_for_the_older() {
     let rig = fresh(2);
     let ledger = RefCell::new(Ledger::default());
-    rig.world
-        .block_on(async {
-            churn(&rig.store, &ledger, 0..15).await;
-            rig.store.checkpoint().await.unwrap();
-            churn(&rig.store, &ledger, 15..30).await;
-            rig.store.checkpoint().await.unwrap();
-            churn(&rig.store, &ledger, 30..40).await;
-        })
-        .unwrap();
+    rig.run(async {
+        churn(&rig.store, &ledger, 0..15).await;
+        rig.store.checkpoint().await.unwrap();
+        churn(&rig.store, &ledger, 15..30).await;
+        rig.store.checkpoint().await.unwrap();
+        churn(&rig.store, &ledger, 30..40).await;
+    });
     let image = as_seen(&rig);
     let mut names: Vec<String> = image.names();
     names.retain(|name| name.ends_with(".ckpt"));
@@ -125,11 +116,7 @@ fn a_damaged_newest_checkpoint_is_passed_over_for_the_older() {
     assert_eq!(older.report.checkpoints_bad, 1);
     assert!(older.report.frames_scanned > both.report.frames_scanned);
     ledger.borrow().check(&older, "older");
-    older
-        .world
-        .block_on(older.store.checkpoint())
-        .unwrap()
-        .unwrap();
+    older.run(older.store.checkpoint()).unwrap();
     let kept = as_seen(&older).names();
     assert!(
         !kept.contains(&names[1]),
@@ -145,16 +132,13 @@ fn a_damaged_newest_checkpoint_is_passed_over_for_the_older() {
 #[test]
 fn finished_hooks_stay_finished_and_rows_keep_their_state() {
     let rig = fresh(3);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..3, 100)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..3, 100));
     delivered(&rig.store, hooks[0].0);
-    rig.world
-        .block_on(async {
-            let group = rig.store.try_begin().unwrap();
-            rig.store.submit(group);
-            next_settled(&rig.store).await;
-            rig.store.close().await.unwrap();
-        })
-        .unwrap();
+    rig.run(async {
+        let group = rig.store.try_begin().unwrap();
+        commit_group(&rig.store, group).await;
+        rig.store.close().await.unwrap();
+    });
     let again = reopen(&as_seen(&rig)).unwrap();
     assert_eq!(again.report.live_hooks, 2);
     assert!(again.store.state().finished().contains(hooks[0].0));
@@ -166,12 +150,10 @@ fn finished_hooks_stay_finished_and_rows_keep_their_state() {
 fn a_segment_that_the_checkpoint_needs_and_that_is_gone_is_damage() {
     let rig = fresh(4);
     let ledger = RefCell::new(Ledger::default());
-    rig.world
-        .block_on(async {
-            churn(&rig.store, &ledger, 0..60).await;
-            rig.store.checkpoint().await.unwrap();
-        })
-        .unwrap();
+    rig.run(async {
+        churn(&rig.store, &ledger, 0..60).await;
+        rig.store.checkpoint().await.unwrap();
+    });
     // Let any new slot be completed, because a missing slot is detected only once it is listed.
     rig.world.run_for(Duration::from_secs(1));
     let image = as_seen(&rig);
@@ -204,14 +186,12 @@ fn a_power_cut_at_any_flush_of_checkpoints_and_reuse_loses_nothing_live() {
         }
     });
     let rig = open_on(world, disk, config()).unwrap();
-    rig.world
-        .block_on(async {
-            for at in 0..3 {
-                churn(&rig.store, &ledger, at * 20..at * 20 + 20).await;
-                rig.store.checkpoint().await.unwrap();
-            }
-        })
-        .unwrap();
+    rig.run(async {
+        for at in 0..3 {
+            churn(&rig.store, &ledger, at * 20..at * 20 + 20).await;
+            rig.store.checkpoint().await.unwrap();
+        }
+    });
     let cuts = cuts.take();
     assert!(cuts.len() > 40);
     for (at, (snapshot, ledger)) in cuts.iter().enumerate() {
@@ -233,9 +213,7 @@ fn a_power_cut_at_any_flush_of_checkpoints_and_reuse_loses_nothing_live() {
 fn a_group_fenced_during_a_checkpoint_spoils_it() {
     let rig = fresh(6);
     let ledger = RefCell::new(Ledger::default());
-    rig.world
-        .block_on(churn(&rig.store, &ledger, 0..5))
-        .unwrap();
+    rig.run(churn(&rig.store, &ledger, 0..5));
     // Wait for the spare slot and the idle frame, so that they cause no further syncs.
     rig.world.run_for(Duration::from_secs(2));
     let of = |kind| done_of(&rig.disk, kind);
@@ -246,17 +224,15 @@ fn a_group_fenced_during_a_checkpoint_spoils_it() {
             .nth(OpKind::SyncData, of(OpKind::SyncData) + 2, Fault::EIO)
             .nth(OpKind::Write, of(OpKind::Write), Fault::Delay(50_000)),
     );
-    rig.world
-        .block_on(async {
-            submit(&rig.store, 100..101, 100).await;
-            let result = rig.store.checkpoint().await;
-            let is_fenced = matches!(result, Err(crate::CheckpointError::Fenced));
-            assert!(is_fenced, "{result:?}");
-            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
-            ready(&rig.store).await;
-            rig.store.checkpoint().await.unwrap();
-        })
-        .unwrap();
+    rig.run(async {
+        submit(&rig.store, 100..101, 100).await;
+        let result = rig.store.checkpoint().await;
+        let is_fenced = matches!(result, Err(crate::CheckpointError::Fenced));
+        assert!(is_fenced, "{result:?}");
+        assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
+        ready(&rig.store).await;
+        rig.store.checkpoint().await.unwrap();
+    });
     let again = reopen(&as_seen(&rig)).unwrap();
     ledger.borrow().check(&again, "after a spoilt checkpoint");
 }
@@ -272,16 +248,14 @@ fn a_segment_given_up_while_the_dedupe_rows_are_written_spoils_the_checkpoint() 
     };
     let rig = open_image(9, None, SimDiskConfig::new(9), config).unwrap();
     let mut ledger = Ledger::default();
-    let hooks = rig.world.block_on(put(&rig.store, 0..3, 9000)).unwrap().0;
+    let hooks = rig.run(put(&rig.store, 0..3, 9000)).0;
     ledger.add(&hooks, 9000);
     rig.world.run_for(Duration::from_secs(2));
     let next = |kind| done_of(&rig.disk, kind);
     let held = FaultPlan::none().nth(OpKind::Write, next(OpKind::Write), Fault::Hang);
     rig.disk.set_faults(held);
     let before = rig.store.segments().len();
-    rig.world
-        .block_on(submit(&rig.store, 100..101, 31_000))
-        .unwrap();
+    rig.run(submit(&rig.store, 100..101, 31_000));
     assert_eq!(rig.store.segments().len(), before + 1, "a new segment");
     let result = Rc::new(RefCell::new(None));
     let (store, taken) = (rig.store.clone(), Rc::clone(&result));
@@ -300,8 +274,8 @@ fn a_segment_given_up_while_the_dedupe_rows_are_written_spoils_the_checkpoint() 
     let result = result.take();
     let is_fenced = matches!(result, Some(Err(crate::CheckpointError::Fenced)));
     assert!(is_fenced, "{result:?}");
-    rig.world.block_on(ready(&rig.store)).unwrap();
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(ready(&rig.store));
+    rig.run(rig.store.checkpoint()).unwrap();
     ledger.check(&reopen(&as_seen(&rig)).unwrap(), "reopened");
 }
 
@@ -312,8 +286,8 @@ fn dedupe_rows_that_were_removed_and_are_still_listed_stop_no_checkpoint() {
     let is_generation = |name: &String| name.ends_with(".dedupe");
     let past_expiry = Duration::from_secs(120);
     let rig = fresh(8);
-    rig.world.block_on(put(&rig.store, 0..3, 100)).unwrap();
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(put(&rig.store, 0..3, 100));
+    rig.run(rig.store.checkpoint()).unwrap();
     assert!(as_seen(&rig).names().iter().any(is_generation));
 
     let rig = reopen(&as_seen(&rig)).unwrap();
@@ -321,13 +295,13 @@ fn dedupe_rows_that_were_removed_and_are_still_listed_stop_no_checkpoint() {
     let next = done_of(&rig.disk, OpKind::Rename);
     let never_named = FaultPlan::none().nth(OpKind::Rename, next, Fault::EIO);
     rig.disk.set_faults(never_named);
-    let unnamed = rig.world.block_on(rig.store.checkpoint()).unwrap();
+    let unnamed = rig.run(rig.store.checkpoint());
     assert!(unnamed.is_err());
     assert!(!as_seen(&rig).names().iter().any(is_generation));
 
     let rig = reopen(&as_seen(&rig)).unwrap();
     rig.world.run_for(past_expiry);
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(rig.store.checkpoint()).unwrap();
 }
 
 /// Without a prompt retry, the next startup would have to read twice the usual amount of WAL.
@@ -344,7 +318,7 @@ fn a_checkpoint_that_was_due_and_failed_is_taken_again_soon() {
     rig.disk.set_faults(never_named);
     for number in 0..5 {
         let hook = put(&rig.store, number..number + 1, 5_000);
-        rig.world.block_on(hook).unwrap();
+        rig.run(hook);
     }
     let has_checkpoint = || {
         as_seen(&rig)
@@ -383,11 +357,10 @@ fn the_disk_holds_no_more_dedupe_rows_than_it_may_and_none_is_missed_after_a_kil
                     expires_at_s: 1 << 31,
                 }));
             }
-            rig.store.submit(group);
-            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Durable);
+            assert_eq!(commit_group(&rig.store, group).await, Outcome::Durable);
             rig.store.checkpoint().await.unwrap();
         };
-        rig.world.block_on(add).unwrap();
+        rig.run(add);
         let image = as_seen(&rig);
         let again = open_image(1, Some(&image), SimDiskConfig::new(1), config.clone()).unwrap();
         let (mut rows, newest) = again.store.take_boot_dedupe().unwrap();
@@ -397,7 +370,7 @@ fn the_disk_holds_no_more_dedupe_rows_than_it_may_and_none_is_missed_after_a_kil
                 count += block.unwrap().len() as u64;
             }
         };
-        again.world.block_on(read).unwrap();
+        again.run(read);
         let written = (turn + 1) * 900;
         assert!(count >= KEEP.min(written) && count < 3 * KEEP, "{count}");
         assert!(again.store.stats().dedupe_bytes >= count * 44);
@@ -425,7 +398,7 @@ fn a_large_hook_is_relocated_in_steps_and_a_stop_in_between_is_clean() {
         // Only the first hook of the first segment stays live.
         for number in 0..3 {
             let put = put(&rig.store, number..number + 1, LARGE);
-            let hooks = rig.world.block_on(put).unwrap().0;
+            let hooks = rig.run(put).0;
             match number {
                 0 => ledger.add(&hooks, LARGE),
                 _ => delivered(&rig.store, hooks[0].0),
@@ -434,13 +407,13 @@ fn a_large_hook_is_relocated_in_steps_and_a_stop_in_between_is_clean() {
         let first = ledger.0[&0].0;
         let segment = || rig.store.state().location(first).unwrap().segment;
         let before = segment();
-        rig.world.block_on(put(&rig.store, 3..4, 10)).unwrap();
+        rig.run(put(&rig.store, 3..4, 10));
         let is_open = || rig.store.inner.writer.borrow().is_building;
         let is_over = || rig.world.now_us() > 60_000_000;
         rig.world.run_until(|| is_open() || is_over()).unwrap();
         assert!(is_open(), "in one slice, or not at all");
         if is_stopped {
-            rig.world.block_on(rig.store.close()).unwrap().unwrap();
+            rig.run(rig.store.close()).unwrap();
         } else {
             rig.world.run_for(Duration::from_secs(10));
             assert_ne!(segment(), before);
@@ -463,9 +436,7 @@ fn a_few_stragglers_hold_no_segment() {
     let ledger = RefCell::new(Ledger::default());
     let mut first = None;
     for at in 0..14u64 {
-        rig.world
-            .block_on(churn(&rig.store, &ledger, at * 40..at * 40 + 40))
-            .unwrap();
+        rig.run(churn(&rig.store, &ledger, at * 40..at * 40 + 40));
         first = first.or(ledger.borrow().0.get(&0).map(|(seq, _)| *seq));
         rig.world.run_for(Duration::from_secs(5));
     }

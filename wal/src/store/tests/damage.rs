@@ -26,7 +26,7 @@ fn case(groups: u64) -> Case {
     let mut ledgers = Vec::new();
     for group in 0..groups {
         let numbers = group * 2..group * 2 + 2;
-        let (hooks, outcome) = rig.world.block_on(put(&rig.store, numbers, BODY)).unwrap();
+        let (hooks, outcome) = rig.run(put(&rig.store, numbers, BODY));
         assert_eq!(outcome, Outcome::Durable);
         let mut ledger = Ledger::default();
         ledger.add(&hooks, BODY);
@@ -173,16 +173,14 @@ fn a_flip_in_the_segment_header_is_damage_once_a_frame_behind_it_claims() {
 pub(super) fn a_torn_group_followed_by_a_whole_one_is_an_ordinary_power_cut() {
     let rig = fresh(10);
     let mut ledger = Ledger::default();
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, BODY)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, BODY));
     ledger.add(&hooks, BODY);
-    rig.world
-        .block_on(async {
-            submit(&rig.store, 2..3, BODY).await;
-            submit(&rig.store, 3..4, BODY).await;
-            next_settled(&rig.store).await;
-            next_settled(&rig.store).await;
-        })
-        .unwrap();
+    rig.run(async {
+        submit(&rig.store, 2..3, BODY).await;
+        submit(&rig.store, 3..4, BODY).await;
+        next_settled(&rig.store).await;
+        next_settled(&rig.store).await;
+    });
     let mut image = as_seen(&rig);
     // Groups 2 and 3 both record only group 1 as durable.
     image.overwrite(SLOT, 2 * BLOCK_BYTES as u64 + 100, &[0xff; 64]);
@@ -231,9 +229,7 @@ pub(super) fn a_zeroed_swapped_or_repeated_block_at_or_below_the_claim_refuses()
 fn a_segment_that_is_absent_renamed_copied_or_of_another_store_is_named() {
     let rig = fresh(11);
     for at in 0..40 {
-        rig.world
-            .block_on(put(&rig.store, at..at + 1, 6000))
-            .unwrap();
+        rig.run(put(&rig.store, at..at + 1, 6000));
     }
     let image = as_seen(&rig);
     let mut missing = image.clone();
@@ -305,9 +301,7 @@ fn bytes_behind_the_tail_that_only_look_like_a_frame_claim_nothing() {
 fn a_slot_that_is_gone_is_missed_whatever_was_in_it() {
     let rig = fresh(12);
     for at in 0..40 {
-        rig.world
-            .block_on(put(&rig.store, at..at + 1, 6000))
-            .unwrap();
+        rig.run(put(&rig.store, at..at + 1, 6000));
     }
     // Let any new slot be completed, because a missing slot is detected only once it is listed.
     rig.world.run_for(std::time::Duration::from_secs(1));

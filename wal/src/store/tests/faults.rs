@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::*;
 use crate::disk::Disk;
 use crate::disk::sim::{
-    CrashMode, Fate, Fault, FaultPlan, FlushEdge, OpKind, OpRecord, SimDisk, SimDiskConfig,
-    SimImage, SimSnapshot,
+    CrashMode, Fate, Fault, FaultPlan, FlushEdge, OpKind, SimDisk, SimDiskConfig, SimImage,
+    SimSnapshot,
 };
 use crate::sim::SimWorld;
 use crate::{OpenError, Outcome, Store};
@@ -109,7 +109,7 @@ fn an_outage_of_the_disk_is_fenced_and_left_by_itself() {
 fn a_failed_sync_fences_only_what_is_above_the_mark_and_the_store_goes_on() {
     let rig = fresh(3);
     let mut ledger = Ledger::default();
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, 300)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, 300));
     ledger.add(&hooks, 300);
     rig.world.run_for(Duration::from_secs(2));
     let syncs = rig
@@ -124,20 +124,17 @@ fn a_failed_sync_fences_only_what_is_above_the_mark_and_the_store_goes_on() {
         syncs,
         Fault::Error(libc::EIO, Fate::Lost),
     ));
-    let fenced = rig
-        .world
-        .block_on(async {
-            let mut hooks = submit(&rig.store, 2..3, 300).await;
-            hooks.extend(submit(&rig.store, 3..4, 300).await);
-            let outcomes = [
-                next_settled(&rig.store).await,
-                next_settled(&rig.store).await,
-            ];
-            assert_eq!(outcomes.map(|s| s.outcome), [Outcome::Fenced; 2]);
-            assert_eq!(outcomes.map(|s| s.lsn.0), [3, 4]);
-            hooks
-        })
-        .unwrap();
+    let fenced = rig.run(async {
+        let mut hooks = submit(&rig.store, 2..3, 300).await;
+        hooks.extend(submit(&rig.store, 3..4, 300).await);
+        let outcomes = [
+            next_settled(&rig.store).await,
+            next_settled(&rig.store).await,
+        ];
+        assert_eq!(outcomes.map(|s| s.outcome), [Outcome::Fenced; 2]);
+        assert_eq!(outcomes.map(|s| s.lsn.0), [3, 4]);
+        hooks
+    });
     let ops_when_fenced = rig.disk.log().len();
     assert_eq!(rig.store.durable_lsn().0, 2);
     assert_eq!(
@@ -149,7 +146,7 @@ fn a_failed_sync_fences_only_what_is_above_the_mark_and_the_store_goes_on() {
         assert!(rig.store.state().location(*seq).is_none());
     }
     ledger.check(&rig, "fenced");
-    let (hooks, outcome) = rig.world.block_on(put(&rig.store, 4..5, 300)).unwrap();
+    let (hooks, outcome) = rig.run(put(&rig.store, 4..5, 300));
     assert_eq!(outcome, Outcome::Durable);
     assert!(hooks[0].0 > fenced[1].0, "a seq is never reused");
     ledger.add(&hooks, 300);
@@ -177,13 +174,10 @@ fn a_failed_sync_fences_only_what_is_above_the_mark_and_the_store_goes_on() {
 #[test]
 fn a_file_whose_sync_failed_is_opened_anew_before_it_is_written_again() {
     let rig = fresh(9);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, 300)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, 300));
     rig.world.run_for(Duration::from_secs(2));
-    let is_sync = |op: &OpRecord| op.kind == OpKind::SyncData;
-    let syncs = rig.disk.log().iter().filter(|op| is_sync(op)).count() as u64;
-    rig.disk
-        .set_faults(FaultPlan::none().nth(OpKind::SyncData, syncs, Fault::EIO));
-    let (_, outcome) = rig.world.block_on(put(&rig.store, 2..3, 300)).unwrap();
+    rig.fail_next(OpKind::SyncData, Fault::EIO);
+    let (_, outcome) = rig.run(put(&rig.store, 2..3, 300));
     assert_eq!(outcome, Outcome::Fenced);
     // Finish only these hooks, so that the failed slot is the only one that can be reused.
     rig.store.enqueue(crate::Record::Finished {
@@ -193,12 +187,14 @@ fn a_file_whose_sync_failed_is_opened_anew_before_it_is_written_again() {
     let mut next = None;
     for round in 0..60 {
         let put = put(&rig.store, 10 + round..11 + round, 5000);
-        rig.world.block_on(put).unwrap();
+        rig.run(put);
         if round % 10 == 9 {
-            rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+            rig.run(rig.store.checkpoint()).unwrap();
         }
         let log = rig.disk.log();
-        let failed = log.iter().position(|op| is_sync(op) && op.fault.is_some());
+        let failed = log
+            .iter()
+            .position(|op| op.kind == OpKind::SyncData && op.fault.is_some());
         let (before, after) = log.split_at(failed.unwrap() + 1);
         let name = &before.last().unwrap().name;
         let mut uses = after.iter().filter(|op| op.name == *name);
@@ -222,53 +218,39 @@ fn records_of_a_fenced_group_are_written_again_and_an_offset_is_put_back() {
             hold: None,
         })
     };
-    rig.world
-        .block_on(async {
-            let mut group = rig.store.try_begin().unwrap();
-            group.record(offset(5));
-            rig.store.submit(group);
-            next_settled(&rig.store).await;
-        })
-        .unwrap();
+    rig.run(async {
+        let mut group = rig.store.try_begin().unwrap();
+        group.record(offset(5));
+        commit_group(&rig.store, group).await;
+    });
     rig.world.run_for(Duration::from_secs(2));
-    let syncs = rig
-        .disk
-        .log()
-        .iter()
-        .filter(|op| op.kind == OpKind::SyncData)
-        .count() as u64;
-    rig.disk
-        .set_faults(FaultPlan::none().nth(OpKind::SyncData, syncs, Fault::EIO));
-    rig.world
-        .block_on(async {
-            rig.store.enqueue(Record::AuditTrim(7));
-            let mut group = rig.store.try_begin().unwrap();
-            assert_eq!(group.records(), 1, "the queue rides in the next group");
-            group.record(offset(9));
-            rig.store.submit(group);
-            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
-            assert_eq!(
-                rig.store.queued(),
-                1,
-                "the trim waits again, the offset does not"
-            );
-            assert_eq!(rig.store.state().meta().offset.offset, Some(LogOffset(5)));
-            ready(&rig.store).await;
-            let group = rig.store.try_begin().unwrap();
-            assert_eq!(group.records(), 1);
-            drop(group);
-            assert_eq!(
-                rig.store.queued(),
-                1,
-                "a group that is dropped gives it back"
-            );
-            ready(&rig.store).await;
-            let group = rig.store.try_begin().unwrap();
-            rig.store.submit(group);
-            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Durable);
-            assert_eq!(rig.store.queued(), 0);
-        })
-        .unwrap();
+    rig.fail_next(OpKind::SyncData, Fault::EIO);
+    rig.run(async {
+        rig.store.enqueue(Record::AuditTrim(7));
+        let mut group = rig.store.try_begin().unwrap();
+        assert_eq!(group.records(), 1, "the queue rides in the next group");
+        group.record(offset(9));
+        assert_eq!(commit_group(&rig.store, group).await, Outcome::Fenced);
+        assert_eq!(
+            rig.store.queued(),
+            1,
+            "the trim waits again, the offset does not"
+        );
+        assert_eq!(rig.store.state().meta().offset.offset, Some(LogOffset(5)));
+        ready(&rig.store).await;
+        let group = rig.store.try_begin().unwrap();
+        assert_eq!(group.records(), 1);
+        drop(group);
+        assert_eq!(
+            rig.store.queued(),
+            1,
+            "a group that is dropped gives it back"
+        );
+        ready(&rig.store).await;
+        let group = rig.store.try_begin().unwrap();
+        assert_eq!(commit_group(&rig.store, group).await, Outcome::Durable);
+        assert_eq!(rig.store.queued(), 0);
+    });
 }
 
 #[test]
@@ -283,14 +265,14 @@ fn a_hang_refuses_but_fails_nothing_until_the_disk_answers() {
         .count() as u64;
     rig.disk
         .set_faults(FaultPlan::none().nth(OpKind::SyncData, syncs, Fault::Hang));
-    rig.world.block_on(submit(&rig.store, 0..1, 100)).unwrap();
+    rig.run(submit(&rig.store, 0..1, 100));
     rig.world.run_for(Duration::from_secs(1));
     assert_eq!(rig.store.admit(), Ok(()));
     rig.world.run_for(Duration::from_secs(2));
     assert_eq!(rig.store.admit(), Err(crate::Refusal::Stalled));
     assert!(rig.store.stats().stalled_ms >= 2000);
     rig.disk.release_hangs();
-    let settled = rig.world.block_on(next_settled(&rig.store)).unwrap();
+    let settled = rig.run(next_settled(&rig.store));
     assert_eq!(settled.outcome, Outcome::Durable);
     assert_eq!(rig.store.admit(), Ok(()));
 }
@@ -311,7 +293,7 @@ fn a_full_disk_is_refused_before_a_group_fails() {
         }
         assert!(number < 100, "never refused");
         let put = put(&rig.store, number..number + 1, 3000);
-        let (hooks, outcome) = rig.world.block_on(put).unwrap();
+        let (hooks, outcome) = rig.run(put);
         assert_eq!(outcome, Outcome::Durable);
         ledger.add(&hooks, 3000);
         number += 1;
@@ -319,14 +301,11 @@ fn a_full_disk_is_refused_before_a_group_fails() {
     assert_eq!(rig.store.admit(), Err(crate::Refusal::Full));
     assert_eq!(rig.store.stats().fences, 0);
     // Records that free space can still be written.
-    rig.world
-        .block_on(async {
-            rig.store.enqueue(crate::Record::AuditTrim(1));
-            let group = rig.store.try_begin().unwrap();
-            rig.store.submit(group);
-            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Durable);
-        })
-        .unwrap();
+    rig.run(async {
+        rig.store.enqueue(crate::Record::AuditTrim(1));
+        let group = rig.store.try_begin().unwrap();
+        assert_eq!(commit_group(&rig.store, group).await, Outcome::Durable);
+    });
     ledger.check(&rig, "full");
     rig.disk.set_capacity(1 << 30);
     rig.world.run_for(Duration::from_secs(3));
@@ -344,9 +323,7 @@ fn flushes(seed: u64, rounds: u64) -> Vec<(SimSnapshot, Ledger)> {
         seen.borrow_mut().push((snapshot, acked.borrow().clone()));
     });
     let rig = open_on(world, disk, config()).unwrap();
-    rig.world
-        .block_on(history(&rig.store, &ledger, rounds))
-        .unwrap();
+    rig.run(history(&rig.store, &ledger, rounds));
     rig.world.run_for(Duration::from_millis(500));
     cuts.take()
 }
@@ -371,18 +348,16 @@ fn a_power_cut_or_failure_during_the_open_never_shortens_the_log() {
     // Leave two groups that are not recorded as durable, so that the open rewrites them.
     let rig = fresh(7);
     let mut ledger = Ledger::default();
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, 3000)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, 3000));
     ledger.add(&hooks, 3000);
-    rig.world
-        .block_on(async {
-            let first = submit(&rig.store, 2..4, 3000).await;
-            let second = submit(&rig.store, 4..6, 3000).await;
-            next_settled(&rig.store).await;
-            next_settled(&rig.store).await;
-            ledger.add(&first, 3000);
-            ledger.add(&second, 3000);
-        })
-        .unwrap();
+    rig.run(async {
+        let first = submit(&rig.store, 2..4, 3000).await;
+        let second = submit(&rig.store, 4..6, 3000).await;
+        next_settled(&rig.store).await;
+        next_settled(&rig.store).await;
+        ledger.add(&first, 3000);
+        ledger.add(&second, 3000);
+    });
     let image = as_seen(&rig);
     // Cut the power at each flush of the open, and again at each flush of the following open.
     let cuts_of = |image: &SimImage, seed: u64| {
@@ -428,7 +403,7 @@ fn a_power_cut_or_failure_during_the_open_never_shortens_the_log() {
 fn opening_again_and_again_uses_no_more_slots() {
     let rig = fresh(8);
     let mut ledger = Ledger::default();
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, 300)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, 300));
     ledger.add(&hooks, 300);
     let mut image = as_seen(&rig);
     for at in 0..12 {

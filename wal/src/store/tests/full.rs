@@ -13,19 +13,12 @@ use crate::disk::sim::{
 use crate::format::segment::SegmentHeader;
 use crate::ids::SEQ_LEAP;
 use crate::sim::SimWorld;
-use crate::{Delivery, DeliveryState, Outcome, Record, Refusal, Seq, SinkNo, Store, StoreConfig};
+use crate::{Outcome, Record, Refusal, Seq, SinkNo, Store, StoreConfig};
 
 pub(super) const SEGMENT: u64 = 64 << 10;
 
 fn outcome(seq: Seq, sink: u16) -> Record {
-    Record::Delivery(Delivery {
-        seq,
-        sink: SinkNo(sink),
-        attempts: 1,
-        due_ms: 0,
-        state: DeliveryState::Delivered,
-        reason: 0,
-    })
+    success(seq, SinkNo(sink))
 }
 
 /// Writes the delivery results of the hooks, as a shard's commit task does. Each group must become durable.
@@ -34,14 +27,8 @@ async fn deliver(store: &Store<SimDisk>, hooks: &[(Seq, u64)]) {
         assert!(store.enqueue(outcome(*seq, 3)) && store.enqueue(outcome(*seq, 9)));
     }
     while store.queued() > 0 {
-        let group = loop {
-            match store.try_begin() {
-                Some(group) => break group,
-                None => ready(store).await,
-            }
-        };
-        store.submit(group);
-        assert_eq!(next_settled(store).await.outcome, Outcome::Durable);
+        let group = begin_group(store, 0).await;
+        assert_eq!(commit_group(store, group).await, Outcome::Durable);
     }
 }
 
@@ -73,7 +60,7 @@ pub(super) fn fill(rig: &Rig, from: u64) -> Vec<(Seq, u64)> {
             }
         }
         let put = put(&rig.store, number..number + 1, 3_000);
-        let (hooks, outcome) = rig.world.block_on(put).unwrap();
+        let (hooks, outcome) = rig.run(put);
         assert_eq!(outcome, Outcome::Durable);
         acked.extend(hooks);
     }
@@ -157,7 +144,7 @@ fn an_emptied_shard_takes_hooks_again_on_a_disk_that_others_filled() {
     };
     let rig = open_image(6, None, disk_of(13 * SEGMENT), config.clone()).unwrap();
     let acked = fill(&rig, 0);
-    let listed = rig.world.block_on(rig.disk.list()).unwrap().unwrap();
+    let listed = rig.run(rig.disk.list()).unwrap();
     let used: u64 = listed.iter().map(|entry| entry.bytes).sum();
     rig.disk.set_capacity(used + (160 << 10));
     rig.world.run_for(Duration::from_secs(2));
@@ -266,13 +253,13 @@ fn opens_again_and_again_without_room(taken: Taken, is_clean: bool) {
     let mut acked = Vec::new();
     for number in 0..30 {
         let put = put(&rig.store, number..number + 1, 3_000);
-        let (hooks, outcome) = rig.world.block_on(put).unwrap();
+        let (hooks, outcome) = rig.run(put);
         assert_eq!(outcome, Outcome::Durable);
         acked.extend(hooks);
     }
     rig.world.run_for(Duration::from_secs(2));
     if is_clean {
-        rig.world.block_on(rig.store.close()).unwrap().unwrap();
+        rig.run(rig.store.close()).unwrap();
     }
     ledger.add(&acked, 3_000);
     let mut image = as_seen(&rig);
@@ -318,7 +305,7 @@ fn opens_again_and_again_without_room(taken: Taken, is_clean: bool) {
         "{taken:?}, clean {is_clean}: room again"
     );
     let put = put(&rig.store, 100..101, 3_000);
-    assert_eq!(rig.world.block_on(put).unwrap().1, Outcome::Durable);
+    assert_eq!(rig.run(put).1, Outcome::Durable);
 }
 
 #[test]
@@ -363,7 +350,7 @@ fn a_store_without_a_free_inode_empties_by_deliveries_alone() {
         if let Some(hooks) = taken_after {
             for number in 0..hooks {
                 let put = put(&rig.store, number..number + 1, 3_000);
-                acked.extend(rig.world.block_on(put).unwrap().0);
+                acked.extend(rig.run(put).0);
                 rig.world.run_for(Duration::from_secs(1));
             }
             let names = as_seen(&rig).names().len();
@@ -380,7 +367,7 @@ fn a_store_without_a_free_inode_empties_by_deliveries_alone() {
             assert_eq!(rig.store.admit(), Ok(()), "{what}, turn {turn}: room again");
             acked.clear();
         }
-        rig.world.block_on(rig.store.close()).unwrap().unwrap();
+        rig.run(rig.store.close()).unwrap();
         assert_eq!(rig.store.stats().fences, 0, "{what}");
     }
 }
@@ -391,10 +378,10 @@ fn an_open_that_moves_the_last_segment_leaps_and_claims_what_it_moved() {
     // These hooks stay live, so that an open cannot reuse their segments.
     for number in 10..40 {
         let put = put(&rig.store, number..number + 1, 3_000);
-        rig.world.block_on(put).unwrap();
+        rig.run(put);
     }
     rig.world.run_for(Duration::from_secs(2));
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, 900)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, 900));
     let (mut image, mut next_seq, mut moves) = (as_seen(&rig), rig.store.next_seq(), 0);
     for turn in 0..6 {
         let what = format!("open {turn}");
@@ -427,11 +414,11 @@ fn slots_after(lives: u64, is_clean: bool) -> usize {
         let rig = open_image(life, image.as_ref(), disk_of(1 << 30), config()).unwrap();
         rig.world.run_for(Duration::from_secs(2));
         let put = put(&rig.store, life * 10..life * 10 + 3, 300);
-        let (hooks, _) = rig.world.block_on(put).unwrap();
+        let (hooks, _) = rig.run(put);
         delivered(&rig, &hooks);
         rig.world.run_for(Duration::from_secs(2));
         if is_clean {
-            rig.world.block_on(rig.store.close()).unwrap().unwrap();
+            rig.run(rig.store.close()).unwrap();
         }
         image = Some(as_seen(&rig));
     }
@@ -459,7 +446,7 @@ fn a_fence_on_a_full_disk_ends_when_the_disk_is_well_again() {
         let plan = FaultPlan::none().during(from..u64::MAX, Fault::EIO);
         rig.disk.set_faults(plan);
         let put = put(&rig.store, 5_000..5_001, 500);
-        assert_eq!(rig.world.block_on(put).unwrap().1, Outcome::Fenced);
+        assert_eq!(rig.run(put).1, Outcome::Fenced);
         rig.world.run_for(Duration::from_secs(3));
         rig.disk.set_faults(FaultPlan::none());
         rig.world.run_for(Duration::from_secs(60));

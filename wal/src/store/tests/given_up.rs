@@ -49,11 +49,11 @@ fn written() -> Written {
     let mut middles = Vec::new();
     for group in 0..24 {
         if group == CHECKPOINT {
-            rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+            rig.run(rig.store.checkpoint()).unwrap();
         }
         let bytes = if group % 5 == 0 { 3000 } else { 300 };
         let numbers = group * GROUP..(group + 1) * GROUP;
-        let (hooks, outcome) = rig.world.block_on(put(&rig.store, numbers, bytes)).unwrap();
+        let (hooks, outcome) = rig.run(put(&rig.store, numbers, bytes));
         assert_eq!(outcome, Outcome::Durable);
         live.add(&hooks, bytes);
         middles.push(hooks[1]);
@@ -68,7 +68,7 @@ fn written() -> Written {
             live.0.remove(&number);
         }
     }
-    rig.world.block_on(put(&rig.store, 900..901, 10)).unwrap();
+    rig.run(put(&rig.store, 900..901, 10));
     let seqs = live.0.values().map(|(seq, _)| *seq).collect();
     Written {
         image: as_seen(&rig),
@@ -121,7 +121,7 @@ fn named(report: &RepairReport) -> BTreeSet<Seq> {
 fn is_free(rig: &Rig, number: u64) -> bool {
     let (mut rows, newest) = rig.store.take_boot_dedupe().unwrap();
     let mut all = Vec::new();
-    while let Some(block) = rig.world.block_on(rows.next_block(0)).unwrap() {
+    while let Some(block) = rig.run(rows.next_block(0)) {
         all.extend(block.unwrap());
     }
     all.extend(newest);
@@ -204,8 +204,8 @@ fn a_flipped_bit_in_a_live_hook_below_the_checkpoint_is_named_and_that_hook_alon
     assert!(is_free(&rig, NEAR));
     let rig = reopen(&after).unwrap();
     assert!(!is_free(&rig, NEAR + 2));
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(rig.store.checkpoint()).unwrap();
+    rig.run(rig.store.checkpoint()).unwrap();
     let later = reopen(&as_seen(&rig)).unwrap();
     assert!(is_free(&later, NEAR));
     let later = reopen(&as_seen(&rig)).unwrap();
@@ -226,12 +226,7 @@ fn a_hook_that_was_given_up_can_be_written_again_under_its_seq() {
     let (file, offset) = place(&written, NEAR);
     let seq = written.live.0[&NEAR].0;
     let whole = reopen(&written.image).unwrap();
-    let envelope = whole
-        .world
-        .block_on(whole.store.read(seq))
-        .unwrap()
-        .unwrap()
-        .to_vec();
+    let envelope = whole.run(whole.store.read(seq)).unwrap().to_vec();
     let mut bad = written.image.clone();
     bad.flip(&file, offset + 150, 1);
     let (_, after) = repaired(&bad);
@@ -244,10 +239,9 @@ fn a_hook_that_was_given_up_can_be_written_again_under_its_seq() {
             ..crate::HookExtra::default()
         };
         group.hook_again(seq, &envelope, &extra);
-        store.submit(group);
-        next_settled(&store).await.outcome
+        commit_group(&store, group).await
     };
-    assert_eq!(rig.world.block_on(work).unwrap(), Outcome::Durable);
+    assert_eq!(rig.run(work), Outcome::Durable);
     let again = reopen(&as_seen(&rig)).unwrap();
     written.live.check(&again, "as a recovery does");
 }
@@ -389,7 +383,7 @@ fn a_hook_that_cannot_be_read_holds_up_no_other_relocation_and_is_tried_once_a_m
     for seq in others {
         deliver(&rig, seq);
     }
-    rig.world.block_on(put(&rig.store, 950..951, 10)).unwrap();
+    rig.run(put(&rig.store, 950..951, 10));
     let reads = || {
         rig.disk
             .log()

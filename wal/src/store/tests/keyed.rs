@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::*;
-use crate::disk::sim::{Fault, FaultPlan, OpKind, SimDisk};
+use crate::disk::sim::{Fault, OpKind, SimDisk};
 use crate::format::envelope;
 use crate::state::Holds;
 use crate::{Envelope, HookId, KeyedRow, Outcome, Record, Store, TableId, TaskClass, TrailRow};
@@ -39,11 +39,7 @@ fn observe(rig: &Rig) -> Model {
     }
     drop(state);
     for hook in held {
-        let stored = rig
-            .world
-            .block_on(rig.store.read(hook.seq))
-            .unwrap()
-            .unwrap();
+        let stored = rig.run(rig.store.read(hook.seq)).unwrap();
         let body = body_of(hook.id.0[15].into(), BODY_BYTES);
         assert_eq!(Envelope::parse(&stored).unwrap().body, body);
     }
@@ -52,12 +48,7 @@ fn observe(rig: &Rig) -> Model {
 
 /// Submits group `n` and returns the model as it is once that group is durable.
 async fn step(store: &Store<SimDisk>, n: u64, mut model: Model) -> Model {
-    let mut group = loop {
-        match store.try_begin_sized(8192) {
-            Some(group) => break group,
-            None => ready(store).await,
-        }
-    };
+    let mut group = begin_group(store, 8192).await;
     let (seq, body) = (store.next_seq(), body_of(n, BODY_BYTES));
     let mut bytes = vec![0; envelope::encoded_len(&draft(n, &body))];
     envelope::encode(&draft(n, &body), seq, &mut bytes);
@@ -113,8 +104,8 @@ fn a_power_cut_leaves_each_group_applied_completely_or_not_at_all() {
                 host.spawn(TaskClass::Maintenance, Box::pin(checkpoint));
             }
             let next = step(&rig.store, n, models[acked.get()].clone());
-            models.push(rig.world.block_on(next).unwrap());
-            rig.world.block_on(next_settled(&rig.store)).unwrap();
+            models.push(rig.run(next));
+            rig.run(next_settled(&rig.store));
             acked.set(acked.get() + 1);
         }
         rig.world.run_for(Duration::from_secs(10));
@@ -140,15 +131,10 @@ fn a_fenced_group_changes_no_row_and_releases_no_hook() {
         rig.world.run_for(Duration::from_secs(5));
         let fails = n % 4 == 0;
         if fails {
-            let syncs = done_of(&rig.disk, OpKind::SyncData);
-            rig.disk
-                .set_faults(FaultPlan::none().nth(OpKind::SyncData, syncs, Fault::EIO));
+            rig.fail_next(OpKind::SyncData, Fault::EIO);
         }
-        let next = rig
-            .world
-            .block_on(step(&rig.store, n, model.clone()))
-            .unwrap();
-        let settled = rig.world.block_on(next_settled(&rig.store)).unwrap();
+        let next = rig.run(step(&rig.store, n, model.clone()));
+        let settled = rig.run(next_settled(&rig.store));
         assert_eq!(settled.outcome == Outcome::Fenced, fails);
         if !fails {
             model = next;

@@ -42,7 +42,7 @@ fn the_mark_of_an_unused_shard_goes_with_its_first_open_wherever_that_dies() {
 fn a_hook_acked_is_there_after_the_store_is_opened_again() {
     let rig = fresh(1);
     assert!(rig.report.fresh);
-    let (hooks, outcome) = rig.world.block_on(put(&rig.store, 0..3, 500)).unwrap();
+    let (hooks, outcome) = rig.run(put(&rig.store, 0..3, 500));
     assert_eq!(outcome, Outcome::Durable);
     assert_eq!(hooks[0].0.0, 1);
     let mut ledger = Ledger::default();
@@ -67,8 +67,8 @@ fn the_envelope_says_what_the_draft_said() {
     let seq = group.hook(&draft(5, &body));
     let from_group = group.envelope_of(seq).unwrap().to_vec();
     rig.store.submit(group);
-    rig.world.block_on(next_settled(&rig.store)).unwrap();
-    let read = rig.world.block_on(rig.store.read(seq)).unwrap().unwrap();
+    rig.run(next_settled(&rig.store));
+    let read = rig.run(rig.store.read(seq)).unwrap();
     assert_eq!(&*read, &from_group[..]);
     let envelope = Envelope::parse(&read).unwrap();
     assert_eq!(envelope.tenant, b"acme");
@@ -86,7 +86,7 @@ fn the_envelope_says_what_the_draft_said() {
 #[test]
 fn an_idle_shard_claims_its_last_group_with_one_empty_frame() {
     let rig = fresh(2);
-    rig.world.block_on(put(&rig.store, 0..1, 100)).unwrap();
+    rig.run(put(&rig.store, 0..1, 100));
     rig.world.run_for(Duration::from_secs(5));
     assert_eq!(rig.store.stats().groups, 2, "one group and one claim");
     let again = reopen(&as_seen(&rig)).unwrap();
@@ -104,10 +104,7 @@ fn many_segments_are_followed_by_their_cuts() {
         let rig = open_image(3, None, SimDiskConfig::new(3), config).unwrap();
         let mut ledger = Ledger::default();
         for at in 0..60 {
-            let (hooks, outcome) = rig
-                .world
-                .block_on(put(&rig.store, at * 3..at * 3 + 3, 2000))
-                .unwrap();
+            let (hooks, outcome) = rig.run(put(&rig.store, at * 3..at * 3 + 3, 2000));
             assert_eq!(outcome, Outcome::Durable);
             ledger.add(&hooks, 2000);
         }
@@ -121,9 +118,9 @@ fn many_segments_are_followed_by_their_cuts() {
 #[test]
 fn a_clean_stop_leaves_nothing_to_write_again() {
     let rig = fresh(4);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, 100)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, 100));
     rig.store.enqueue(crate::Record::AuditTrim(3));
-    rig.world.block_on(rig.store.close()).unwrap().unwrap();
+    rig.run(rig.store.close()).unwrap();
     assert_eq!(rig.store.admit(), Err(Refusal::Closed));
     let again = reopen(&as_seen(&rig)).unwrap();
     assert!(again.report.durable_claimed.0 >= 2);
@@ -139,7 +136,7 @@ fn a_record_larger_than_a_group_is_a_group_of_its_own() {
         ..config()
     };
     let rig = open_image(5, None, SimDiskConfig::new(5), config).unwrap();
-    let (hooks, outcome) = rig.world.block_on(put(&rig.store, 0..1, 3 << 20)).unwrap();
+    let (hooks, outcome) = rig.run(put(&rig.store, 0..1, 3 << 20));
     assert_eq!(outcome, Outcome::Durable);
     let mut ledger = Ledger::default();
     ledger.add(&hooks, 3 << 20);
@@ -151,18 +148,16 @@ fn a_record_larger_than_a_group_is_a_group_of_its_own() {
 #[test]
 fn two_groups_are_in_flight_and_a_third_waits() {
     let rig = fresh(6);
-    rig.world
-        .block_on(async {
-            submit(&rig.store, 0..1, 100).await;
-            submit(&rig.store, 1..2, 100).await;
-            assert!(rig.store.try_begin().is_none());
-            let first = next_settled(&rig.store).await;
-            let second = next_settled(&rig.store).await;
-            assert_eq!((first.lsn.0, second.lsn.0), (1, 2));
-            ready(&rig.store).await;
-            assert!(rig.store.try_begin().is_some());
-        })
-        .unwrap();
+    rig.run(async {
+        submit(&rig.store, 0..1, 100).await;
+        submit(&rig.store, 1..2, 100).await;
+        assert!(rig.store.try_begin().is_none());
+        let first = next_settled(&rig.store).await;
+        let second = next_settled(&rig.store).await;
+        assert_eq!((first.lsn.0, second.lsn.0), (1, 2));
+        ready(&rig.store).await;
+        assert!(rig.store.try_begin().is_some());
+    });
 }
 
 /// Queued delivery results are added to a group first. They must leave space for a hook that is larger than a
@@ -170,26 +165,18 @@ fn two_groups_are_in_flight_and_a_third_waits() {
 #[test]
 fn a_hook_larger_than_a_group_finds_room_whatever_is_queued() {
     let rig = fresh(7);
-    rig.world
-        .block_on(async {
-            for sink in 0..500 {
-                rig.store.enqueue(crate::Record::Delivery(crate::Delivery {
-                    seq: crate::Seq(1),
-                    sink: crate::SinkNo(sink),
-                    attempts: 1,
-                    due_ms: 0,
-                    state: crate::DeliveryState::Delivered,
-                    reason: 0,
-                }));
-            }
-            let large = 40 << 10;
-            let group = rig.store.try_begin_with(large, large).unwrap();
-            assert!(group.records() == 0 && group.fits(large));
-            drop(group);
-            let small = rig.store.try_begin_with(1_000, 1_000).unwrap();
-            assert!(small.records() > 0 && small.fits(1_000));
-        })
-        .unwrap();
+    rig.run(async {
+        for sink in 0..500 {
+            rig.store
+                .enqueue(success(crate::Seq(1), crate::SinkNo(sink)));
+        }
+        let large = 40 << 10;
+        let group = rig.store.try_begin_with(large, large).unwrap();
+        assert!(group.records() == 0 && group.fits(large));
+        drop(group);
+        let small = rig.store.try_begin_with(1_000, 1_000).unwrap();
+        assert!(small.records() > 0 && small.fits(1_000));
+    });
 }
 
 /// A process can crash between renaming a new slot and syncing the directory. The next open must sync the
@@ -204,7 +191,7 @@ fn a_slot_whose_name_was_not_synced_holds_nothing_before_it_is() {
         world.crash();
         disk.set_faults(FaultPlan::none());
         let rig = open_on(world, disk, config()).unwrap();
-        let (hooks, outcome) = rig.world.block_on(put(&rig.store, 0..3, 100)).unwrap();
+        let (hooks, outcome) = rig.run(put(&rig.store, 0..3, 100));
         assert_eq!(outcome, Outcome::Durable);
         let again = reopen(&rig.disk.snapshot().image(&CrashMode::NOTHING)).unwrap();
         let mut ledger = Ledger::default();
@@ -226,7 +213,7 @@ fn an_open_takes_no_more_memory_for_a_log_ten_times_as_long() {
         let rig = open_image(1, None, SimDiskConfig::new(1), config.clone()).unwrap();
         for number in 0..megabytes * 36 {
             let put = put(&rig.store, number..number + 1, 29_000);
-            assert_eq!(rig.world.block_on(put).unwrap().1, Outcome::Durable);
+            assert_eq!(rig.run(put).1, Outcome::Durable);
         }
         let image = as_seen(&rig);
         let open = || open_image(1, Some(&image), SimDiskConfig::new(1), config.clone());

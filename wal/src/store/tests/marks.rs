@@ -19,7 +19,7 @@ fn keys(rig: &Rig) -> BTreeSet<[u8; 16]> {
             found.extend(block.unwrap().iter().map(|row| row.hash));
         }
     };
-    rig.world.block_on(run).unwrap();
+    rig.run(run);
     found
 }
 
@@ -46,24 +46,20 @@ fn marks_of_groups_undone_together_are_what_they_were_before_the_first_of_them()
         }
         rig.store.submit(group);
     };
-    rig.world
-        .block_on(async {
-            submit(5).await;
-            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Durable);
-        })
-        .unwrap();
+    rig.run(async {
+        submit(5).await;
+        assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Durable);
+    });
     let syncs = done_of(&rig.disk, OpKind::SyncData);
     let failing = FaultPlan::none().nth_during(OpKind::SyncData, syncs..syncs + 2, Fault::EIO);
     rig.disk.set_faults(failing);
-    rig.world
-        .block_on(async {
-            submit(10).await;
-            submit(20).await;
-            for _ in 0..2 {
-                assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
-            }
-        })
-        .unwrap();
+    rig.run(async {
+        submit(10).await;
+        submit(20).await;
+        for _ in 0..2 {
+            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
+        }
+    });
     let state = rig.store.state();
     assert_eq!(state.meta().offset.offset, Some(LogOffset(6)));
     assert_eq!(state.meta().watermark.seq, Seq(6));
@@ -76,12 +72,7 @@ fn hooks_that_a_watermark_passed_go_in_steps_whatever_comes_between() {
     for is_fenced in [false, true] {
         let rig = fresh(52);
         let submit = async |fill: &dyn Fn(&mut GroupBuilder<SimDisk>)| {
-            let mut group = loop {
-                match rig.store.try_begin() {
-                    Some(group) => break group,
-                    None => ready(&rig.store).await,
-                }
-            };
+            let mut group = begin_group(&rig.store, 0).await;
             fill(&mut group);
             rig.store.submit(group);
             let live = rig.store.state().live_hooks();
@@ -99,7 +90,7 @@ fn hooks_that_a_watermark_passed_go_in_steps_whatever_comes_between() {
             let hook = |group: &mut GroupBuilder<SimDisk>| {
                 group.hook(&draft);
             };
-            let put = rig.world.block_on(submit(&hook)).unwrap();
+            let put = rig.run(submit(&hook));
             assert_eq!(put, (number + 1, Outcome::Durable));
         }
         let mark = Record::Watermark(Watermark {
@@ -115,14 +106,14 @@ fn hooks_that_a_watermark_passed_go_in_steps_whatever_comes_between() {
             let failing = FaultPlan::none().nth(OpKind::SyncData, sync, Fault::EIO);
             rig.disk.set_faults(failing);
             assert_eq!(confirm().unwrap().1, Outcome::Fenced);
-            rig.world.block_on(ready(&rig.store)).unwrap();
+            rig.run(ready(&rig.store));
             let again = reopen(&as_seen(&rig)).unwrap();
             assert_eq!(again.report.live_hooks, HOOKS, "nothing is confirmed");
         }
         let (live, outcome) = confirm().unwrap();
         assert_eq!(outcome, Outcome::Durable);
         assert!(is_fenced || live > 0, "all in one slice");
-        rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+        rig.run(rig.store.checkpoint()).unwrap();
         let again = reopen(&as_seen(&rig)).unwrap();
         assert_eq!(again.report.live_hooks, 0);
         rig.world.run_for(Duration::from_secs(1));
@@ -133,7 +124,7 @@ fn hooks_that_a_watermark_passed_go_in_steps_whatever_comes_between() {
 #[test]
 fn what_an_open_wrote_again_is_claimed_soon_though_nothing_follows_it() {
     let rig = fresh(52);
-    rig.world.block_on(put(&rig.store, 0..2, 900)).unwrap();
+    rig.run(put(&rig.store, 0..2, 900));
     let again = reopen(&as_seen(&rig)).unwrap();
     assert_eq!(again.report.frames_rewritten, 1);
     again.world.run_for(Duration::from_secs(5));
@@ -153,7 +144,7 @@ fn what_an_open_wrote_again_is_claimed_soon_though_nothing_follows_it() {
 #[test]
 fn damage_to_a_group_that_only_a_checkpoint_knows_to_be_durable_is_no_torn_tail() {
     let rig = fresh(53);
-    rig.world.block_on(put(&rig.store, 0..1, 100)).unwrap();
+    rig.run(put(&rig.store, 0..1, 100));
     rig.world.run_for(Duration::from_secs(2));
     let slow = FaultPlan::none().nth(
         OpKind::Write,
@@ -161,16 +152,13 @@ fn damage_to_a_group_that_only_a_checkpoint_knows_to_be_durable_is_no_torn_tail(
         Fault::Delay(50_000),
     );
     rig.disk.set_faults(slow);
-    let hooks = rig
-        .world
-        .block_on(async {
-            let hooks = submit(&rig.store, 1..2, 900).await;
-            // The checkpoint starts below the group's LSN, and completes once the group is durable.
-            rig.store.checkpoint().await.unwrap();
-            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Durable);
-            hooks
-        })
-        .unwrap();
+    let hooks = rig.run(async {
+        let hooks = submit(&rig.store, 1..2, 900).await;
+        // The checkpoint starts below the group's LSN, and completes once the group is durable.
+        rig.store.checkpoint().await.unwrap();
+        assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Durable);
+        hooks
+    });
     let at = rig.store.state().location(hooks[0].0).unwrap();
     let mut image = as_seen(&rig);
     assert_eq!(reopen(&image).unwrap().report.live_hooks, 2);
@@ -185,31 +173,31 @@ fn damage_to_a_group_that_only_a_checkpoint_knows_to_be_durable_is_no_torn_tail(
 #[test]
 fn a_checkpoint_whose_dedupe_keys_cannot_be_written_is_none_and_no_key_is_lost() {
     let rig = fresh(54);
-    rig.world.block_on(put(&rig.store, 0..3, 100)).unwrap();
+    rig.run(put(&rig.store, 0..3, 100));
     rig.world.run_for(Duration::from_secs(2));
     let lost = Fault::Error(libc::EIO, Fate::Lost);
     let syncs = done_of(&rig.disk, OpKind::SyncData);
     rig.disk
         .set_faults(FaultPlan::none().nth(OpKind::SyncData, syncs, lost));
-    let taken = rig.world.block_on(rig.store.checkpoint()).unwrap();
+    let taken = rig.run(rig.store.checkpoint());
     assert!(
         matches!(taken, Err(CheckpointError::Io { .. })),
         "{taken:?}"
     );
     let all: BTreeSet<_> = (0..3).map(|number| [number; 16]).collect();
     assert_eq!(keys(&reopen(&as_seen(&rig)).unwrap()), all);
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(rig.store.checkpoint()).unwrap();
     assert_eq!(keys(&reopen(&as_seen(&rig)).unwrap()), all);
 }
 
 #[test]
 fn a_wall_clock_that_runs_ahead_takes_no_dedupe_key_with_it() {
     let rig = fresh(55);
-    rig.world.block_on(put(&rig.store, 0..3, 100)).unwrap();
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(put(&rig.store, 0..3, 100));
+    rig.run(rig.store.checkpoint()).unwrap();
     let rig = reopen(&as_seen(&rig)).unwrap();
     rig.world.shift_wall_ms(86_400_000);
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(rig.store.checkpoint()).unwrap();
     rig.world.shift_wall_ms(0);
     assert_eq!(keys(&reopen(&as_seen(&rig)).unwrap()).len(), 3);
 }

@@ -97,10 +97,7 @@ fn an_ack_outlives_a_power_cut() {
     rig.world.run_for(Duration::from_secs(2));
     let mut ledger = Ledger::default();
     for at in 0..3 {
-        let (hooks, outcome) = rig
-            .world
-            .block_on(put(&rig.store, at..at + 1, 900))
-            .unwrap();
+        let (hooks, outcome) = rig.run(put(&rig.store, at..at + 1, 900));
         assert_eq!(outcome, Outcome::Durable);
         ledger.add(&hooks, 900);
         check_cut(&ledger, &rig.disk, "right after an ack");
@@ -121,44 +118,35 @@ fn two_groups_in_flight_have_a_flush_each() {
         ledger.add(&hooks.unwrap(), 300);
         rig.world.run_for(Duration::from_millis(10));
     }
-    rig.world
-        .block_on(async {
-            for _ in 0..2 {
-                assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Durable);
-            }
-        })
-        .unwrap();
+    rig.run(async {
+        for _ in 0..2 {
+            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Durable);
+        }
+    });
     check_cut(&ledger, &rig.disk, "right after two acks");
 }
 
 fn a_copy_that_was_fenced_is_not_where_its_hook_is_read() {
     let rig = fresh(49);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..1, 300)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..1, 300));
     let mut ledger = Ledger::default();
     ledger.add(&hooks, 300);
     rig.world.run_for(Duration::from_secs(2));
-    let writes = rig.disk.log();
-    let writes = writes.iter().filter(|op| op.kind == OpKind::Write).count();
-    let lost = Fault::Error(libc::EIO, Fate::Lost);
-    rig.disk
-        .set_faults(FaultPlan::none().nth(OpKind::Write, writes as u64, lost));
+    rig.fail_next(OpKind::Write, Fault::Error(libc::EIO, Fate::Lost));
     let seq = hooks[0].0;
-    rig.world
-        .block_on(async {
-            let envelope = rig.store.read(seq).await.unwrap();
-            let extra = HookExtra {
-                sinks: &[SinkNo(3), SinkNo(9)],
-                dedupe_hash: None,
-                archive: false,
-                log: false,
-            };
-            let mut group = rig.store.try_begin().unwrap();
-            group.hook_again(seq, &envelope, &extra);
-            rig.store.submit(group);
-            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
-            ready(&rig.store).await;
-        })
-        .unwrap();
+    rig.run(async {
+        let envelope = rig.store.read(seq).await.unwrap();
+        let extra = HookExtra {
+            sinks: &[SinkNo(3), SinkNo(9)],
+            dedupe_hash: None,
+            archive: false,
+            log: false,
+        };
+        let mut group = rig.store.try_begin().unwrap();
+        group.hook_again(seq, &envelope, &extra);
+        assert_eq!(commit_group(&rig.store, group).await, Outcome::Fenced);
+        ready(&rig.store).await;
+    });
     ledger.check(&rig, "its copy never became durable");
 }
 
@@ -171,18 +159,16 @@ fn a_fence_leaves_the_group_acked_last() {
     let both = syncs + 1..syncs + 3;
     rig.disk
         .set_faults(FaultPlan::none().nth_during(OpKind::SyncData, both, Fault::EIO));
-    rig.world
-        .block_on(async {
-            let (hooks, outcome) = put(&rig.store, 0..2, 300).await;
-            assert_eq!(outcome, Outcome::Durable);
-            ledger.add(&hooks, 300);
-            submit(&rig.store, 2..3, 300).await;
-            submit(&rig.store, 3..4, 300).await;
-            for _ in 0..2 {
-                assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
-            }
-        })
-        .unwrap();
+    rig.run(async {
+        let (hooks, outcome) = put(&rig.store, 0..2, 300).await;
+        assert_eq!(outcome, Outcome::Durable);
+        ledger.add(&hooks, 300);
+        submit(&rig.store, 2..3, 300).await;
+        submit(&rig.store, 3..4, 300).await;
+        for _ in 0..2 {
+            assert_eq!(next_settled(&rig.store).await.outcome, Outcome::Fenced);
+        }
+    });
     ledger.check(&rig, "fenced");
     assert_eq!(rig.store.state().live_hooks(), 2);
 }
@@ -193,7 +179,7 @@ fn a_failed_sync_is_final() {
     let lost = Fault::Error(libc::EIO, Fate::Lost);
     rig.disk
         .set_faults(FaultPlan::none().nth(OpKind::SyncData, syncs(&rig.disk), lost));
-    let (hooks, outcome) = rig.world.block_on(put(&rig.store, 0..1, 900)).unwrap();
+    let (hooks, outcome) = rig.run(put(&rig.store, 0..1, 900));
     let mut ledger = Ledger::default();
     if outcome == Outcome::Durable {
         ledger.add(&hooks, 900);
@@ -203,7 +189,7 @@ fn a_failed_sync_is_final() {
 
 fn a_flip_in_a_hook_never_passes() {
     let rig = fresh(44);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..1, 900)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..1, 900));
     let mut ledger = Ledger::default();
     ledger.add(&hooks, 900);
     let mut image = as_seen(&rig);
@@ -245,10 +231,10 @@ fn the_older_checkpoint_can_be_opened() {
 
 fn a_named_checkpoint_is_whole() {
     let rig = fresh(46);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, 300)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, 300));
     let mut ledger = Ledger::default();
     ledger.add(&hooks, 300);
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(rig.store.checkpoint()).unwrap();
     let again = check_cut(&ledger, &rig.disk, "after a checkpoint");
     assert_eq!(again.report.checkpoints_bad, 0);
     assert!(again.report.checkpoint.is_some());
@@ -256,25 +242,25 @@ fn a_named_checkpoint_is_whole() {
 
 fn the_name_of_a_checkpoint_outlives_a_power_cut() {
     let rig = fresh(50);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, 300)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, 300));
     let mut ledger = Ledger::default();
     ledger.add(&hooks, 300);
     // Let other work finish, so that only the checkpoint syncs the directory.
     rig.world.run_for(Duration::from_secs(2));
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(rig.store.checkpoint()).unwrap();
     let again = check_cut(&ledger, &rig.disk, "right after a checkpoint");
     assert!(again.report.checkpoint.is_some());
 }
 
 fn a_named_checkpoint_saw_only_what_is_durable() {
     let rig = fresh(47);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, 300)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, 300));
     let mut ledger = Ledger::default();
     ledger.add(&hooks, 300);
     rig.world.run_for(Duration::from_secs(2));
     rig.disk
         .set_faults(FaultPlan::none().nth(OpKind::SyncData, syncs(&rig.disk), Fault::Hang));
-    rig.world.block_on(submit(&rig.store, 2..3, 300)).unwrap();
+    rig.run(submit(&rig.store, 2..3, 300));
     rig.world.run_for(Duration::from_millis(50));
     let store = rig.store.clone();
     rig.world.spawn(async move {

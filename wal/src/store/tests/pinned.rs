@@ -26,14 +26,14 @@ fn a_backup_that_hangs_holds_only_what_it_copies() {
     let turn = |from: u64| {
         for number in from..from + 40 {
             let put = put(&rig.store, number..number + 1, 3_000);
-            let hooks = rig.world.block_on(put).unwrap().0;
+            let hooks = rig.run(put).0;
             delivered(&rig, &hooks);
         }
         rig.world.run_for(Duration::from_secs(2));
         rig.store.stats().slots
     };
     turn(0);
-    let taken = rig.world.block_on(rig.store.backup_source()).unwrap();
+    let taken = rig.run(rig.store.backup_source());
     let (source, _pin) = taken.unwrap();
     assert!(!source.segments.is_empty());
     let before = copied(&rig, &source);
@@ -65,7 +65,7 @@ fn begun_in(rig: &Rig, seconds: u64) -> u64 {
 #[test]
 fn a_full_store_takes_no_checkpoints_for_what_a_backup_holds() {
     let (rig, acked) = full();
-    let taken = rig.world.block_on(rig.store.backup_source()).unwrap();
+    let taken = rig.run(rig.store.backup_source());
     let (_, pin) = taken.unwrap();
     for hooks in acked.chunks(4) {
         delivered(&rig, hooks);

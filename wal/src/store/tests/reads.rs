@@ -23,7 +23,7 @@ fn dedupe(rig: &Rig) -> (BTreeMap<[u8; 16], HookId>, bool) {
             }
         }
     };
-    rig.world.block_on(run).unwrap();
+    rig.run(run);
     found.extend(newest.iter().map(|row| (row.hash, row.id)));
     (found, is_told)
 }
@@ -37,9 +37,7 @@ fn a_blank_slot_is_not_read_to_its_end_and_one_with_frames_behind_a_lost_header_
     let rig = open_image(1, None, SimDiskConfig::new(1), large.clone()).unwrap();
     rig.world.run_for(Duration::from_secs(2));
     for number in 0..3 {
-        rig.world
-            .block_on(put(&rig.store, number..number + 1, 100))
-            .unwrap();
+        rig.run(put(&rig.store, number..number + 1, 100));
     }
     let image = as_seen(&rig);
     assert_eq!(
@@ -69,9 +67,9 @@ fn dedupe_rows_that_cannot_be_read_are_given_up_by_a_repair_and_nothing_else() {
     let mut ledger = Ledger::default();
     for number in 0..6 {
         let put = put(&rig.store, number..number + 1, 100);
-        ledger.add(&rig.world.block_on(put).unwrap().0, 100);
+        ledger.add(&rig.run(put).0, 100);
     }
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(rig.store.checkpoint()).unwrap();
     let image = as_seen(&rig);
     let is_generation = |name: &String| name.ends_with(".dedupe");
     let name = image.names().into_iter().find(is_generation).unwrap();
@@ -115,5 +113,5 @@ fn dedupe_rows_that_cannot_be_read_are_given_up_by_a_repair_and_nothing_else() {
     assert!(dedupe(&rig).1, "and the boot says so again");
     // The checkpoint still lists the removed generation, whose expiry must not fail the next checkpoint.
     rig.world.run_for(Duration::from_secs(120));
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(rig.store.checkpoint()).unwrap();
 }

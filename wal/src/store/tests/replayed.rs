@@ -11,28 +11,19 @@ use crate::{HookExtra, Host, Outcome, Record, Seq, SinkNo};
 /// them.
 fn with_fenced_group() -> (Rig, Seq, Vec<u8>) {
     let rig = fresh(3);
-    let (kept, outcome) = rig.world.block_on(put(&rig.store, 0..1, 100)).unwrap();
+    let (kept, outcome) = rig.run(put(&rig.store, 0..1, 100));
     assert_eq!(outcome, Outcome::Durable);
     let ops = rig.disk.ops();
     let plan = FaultPlan::none().during(ops..ops + 64, Fault::EIO);
     rig.disk.set_faults(plan);
     let (store, body) = (rig.store.clone(), body_of(1, 100));
-    let (seq, envelope) = rig
-        .world
-        .block_on(async move {
-            let mut group = loop {
-                match store.try_begin_sized(1000) {
-                    Some(group) => break group,
-                    None => ready(&store).await,
-                }
-            };
-            let seq = group.hook(&draft(1, &body));
-            let envelope = group.envelope_of(seq).unwrap().to_vec();
-            store.submit(group);
-            assert_eq!(next_settled(&store).await.outcome, Outcome::Fenced);
-            (seq, envelope)
-        })
-        .unwrap();
+    let (seq, envelope) = rig.run(async move {
+        let mut group = begin_group(&store, 1000).await;
+        let seq = group.hook(&draft(1, &body));
+        let envelope = group.envelope_of(seq).unwrap().to_vec();
+        assert_eq!(commit_group(&store, group).await, Outcome::Fenced);
+        (seq, envelope)
+    });
     rig.disk.set_faults(FaultPlan::none());
     assert!(kept[0].0 < seq);
     (rig, seq, envelope)
@@ -42,19 +33,13 @@ fn with_fenced_group() -> (Rig, Seq, Vec<u8>) {
 fn again(rig: &Rig, seq: Seq, envelope: Vec<u8>) {
     let store = rig.store.clone();
     let outcome = rig.world.block_on(async move {
-        let mut group = loop {
-            match store.try_begin_sized(1000) {
-                Some(group) => break group,
-                None => ready(&store).await,
-            }
-        };
+        let mut group = begin_group(&store, 1000).await;
         let extra = HookExtra {
             sinks: &[SinkNo(3)],
             ..HookExtra::default()
         };
         group.hook_again(seq, &envelope, &extra);
-        store.submit(group);
-        next_settled(&store).await.outcome
+        commit_group(&store, group).await
     });
     assert_eq!(outcome.unwrap(), Outcome::Durable);
 }
@@ -75,10 +60,10 @@ fn seqs_of_a_fenced_group_and_of_a_leap_are_not_finished_and_can_be_written_afte
         }
     }
     again(&rig, seq, envelope.clone());
-    let read = rig.world.block_on(rig.store.read(seq)).unwrap().unwrap();
+    let read = rig.run(rig.store.read(seq)).unwrap();
     assert_eq!(&*read, &envelope[..]);
     // The hook must survive a checkpoint and another crash.
-    rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+    rig.run(rig.store.checkpoint()).unwrap();
     let rig = reopen(&as_seen(&rig)).unwrap();
     assert!(rig.store.state().location(seq).is_some());
 }
@@ -86,10 +71,10 @@ fn seqs_of_a_fenced_group_and_of_a_leap_are_not_finished_and_can_be_written_afte
 #[test]
 fn finished_and_dropped_hook_does_not_come_back_whatever_lies_in_between() {
     let rig = fresh(4);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..2, 100)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..2, 100));
     let (seq, envelope) = {
         let seq = hooks[0].0;
-        let read = rig.world.block_on(rig.store.read(seq)).unwrap().unwrap();
+        let read = rig.run(rig.store.read(seq)).unwrap();
         (seq, read.to_vec())
     };
     let gone = Record::Finished {
@@ -97,10 +82,10 @@ fn finished_and_dropped_hook_does_not_come_back_whatever_lies_in_between() {
         last: seq,
     };
     assert!(rig.store.enqueue(gone));
-    rig.world.block_on(put(&rig.store, 2..3, 100)).unwrap();
+    rig.run(put(&rig.store, 2..3, 100));
     for with_checkpoint in [false, true] {
         if with_checkpoint {
-            rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+            rig.run(rig.store.checkpoint()).unwrap();
         }
         let rig = reopen(&as_seen(&rig)).unwrap();
         assert!(rig.store.state().finished().contains(seq));
@@ -119,7 +104,7 @@ fn finished_seqs_are_told_apart_by_the_incarnation_that_handed_them_out() {
         };
         rig.store.enqueue(Record::Incarnation(row));
     }
-    rig.world.block_on(put(&rig.store, 0..1, 100)).unwrap();
+    rig.run(put(&rig.store, 0..1, 100));
     let rig = reopen(&as_seen(&rig)).unwrap();
     let state = rig.store.state();
     let of = |seq| state.meta().incarnation_of(Seq(seq));
@@ -134,7 +119,7 @@ fn next_seq_record_raises_what_is_handed_out_at_once_and_after_an_open() {
     let rig = fresh(6);
     let far = Seq(9 << 30);
     rig.store.enqueue(Record::NextSeq(far));
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..1, 100)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..1, 100));
     assert!(hooks[0].0 >= far, "{}", hooks[0].0);
     let rig = reopen(&as_seen(&rig)).unwrap();
     assert!(rig.report.next_seq.0 > far.0 + SEQ_LEAP);
@@ -143,8 +128,8 @@ fn next_seq_record_raises_what_is_handed_out_at_once_and_after_an_open() {
 #[test]
 fn reading_only_writes_nothing_and_sees_what_an_open_sees() {
     let rig = fresh(7);
-    rig.world.block_on(put(&rig.store, 0..3, 100)).unwrap();
-    rig.world.block_on(put(&rig.store, 3..4, 9000)).unwrap();
+    rig.run(put(&rig.store, 0..3, 100));
+    rig.run(put(&rig.store, 3..4, 9000));
     let image = as_seen(&rig);
     let world = crate::sim::SimWorld::new(1);
     let disk = crate::disk::sim::SimDisk::with_image(&world, SimDiskConfig::new(1), &image);
@@ -163,9 +148,9 @@ fn reading_only_writes_nothing_and_sees_what_an_open_sees() {
 #[test]
 fn a_second_record_of_a_live_hook_keeps_its_rows() {
     let rig = fresh(8);
-    let (hooks, _) = rig.world.block_on(put(&rig.store, 0..1, 100)).unwrap();
+    let (hooks, _) = rig.run(put(&rig.store, 0..1, 100));
     let seq = hooks[0].0;
-    let envelope = rig.world.block_on(rig.store.read(seq)).unwrap().unwrap();
+    let envelope = rig.run(rig.store.read(seq)).unwrap();
     let envelope = envelope.to_vec();
     again(&rig, seq, envelope);
     let state = rig.store.state();
@@ -187,7 +172,7 @@ fn a_store_that_was_fenced_is_sound_to_verify_before_and_after_the_next_open() {
         assert!(report.is_sound(), "opened {opened} times: {report}");
         let again = reopen(&image).unwrap();
         if opened == 1 {
-            again.world.block_on(put(&again.store, 5..6, 100)).unwrap();
+            again.run(put(&again.store, 5..6, 100));
         }
         image = as_seen(&again);
     }

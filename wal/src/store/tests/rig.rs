@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 
-use crate::disk::sim::{OpKind, SimDisk, SimDiskConfig, SimImage};
+use crate::disk::sim::{Fault, FaultPlan, OpKind, SimDisk, SimDiskConfig, SimImage};
 use crate::sim::SimWorld;
 use crate::{
-    Envelope, HookDraft, HookExtra, HookId, OpenError, OpenReport, Outcome, Seq, Settled, SinkNo,
-    Store, StoreConfig, Verification,
+    Delivery, DeliveryState, Envelope, GroupBuilder, HookDraft, HookExtra, HookId, OpenError,
+    OpenReport, Outcome, Record, Seq, Settled, SinkNo, Store, StoreConfig, Verification,
 };
 
 pub(crate) const UUID: [u8; 16] = *b"store-of-a-test!";
@@ -43,6 +43,20 @@ pub(crate) struct Rig {
     pub(crate) store: Store<SimDisk>,
     pub(crate) report: OpenReport,
     _process: KillOnDrop,
+}
+
+impl Rig {
+    /// Runs the world until the future has ended.
+    #[track_caller]
+    pub(crate) fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        self.world.block_on(future).unwrap()
+    }
+
+    /// Gives the next operation of this kind a fault.
+    pub(crate) fn fail_next(&self, kind: OpKind, fault: Fault) {
+        let plan = FaultPlan::none().nth(kind, done_of(&self.disk, kind), fault);
+        self.disk.set_faults(plan);
+    }
 }
 
 /// Kills the store's tasks when dropped. They and their world refer to each other, and would otherwise leak.
@@ -103,6 +117,21 @@ pub(crate) async fn next_settled(store: &Store<SimDisk>) -> Settled {
     poll_fn(|cx| store.poll_settled(cx)).await
 }
 
+/// Waits until a group of `planned` bytes can begin.
+pub(crate) async fn begin_group(store: &Store<SimDisk>, planned: usize) -> GroupBuilder<SimDisk> {
+    loop {
+        match store.try_begin_sized(planned) {
+            Some(group) => return group,
+            None => ready(store).await,
+        }
+    }
+}
+
+pub(crate) async fn commit_group(store: &Store<SimDisk>, group: GroupBuilder<SimDisk>) -> Outcome {
+    store.submit(group);
+    next_settled(store).await.outcome
+}
+
 /// Submits one group with hooks `numbers`, each with a body of `bytes`.
 pub(crate) async fn submit(
     store: &Store<SimDisk>,
@@ -110,12 +139,7 @@ pub(crate) async fn submit(
     bytes: usize,
 ) -> Vec<(Seq, u64)> {
     let planned = numbers.clone().count() * (bytes + 300);
-    let mut group = loop {
-        match store.try_begin_sized(planned) {
-            Some(group) => break group,
-            None => ready(store).await,
-        }
-    };
+    let mut group = begin_group(store, planned).await;
     let mut out = Vec::new();
     for number in numbers {
         let body = body_of(number, bytes);
@@ -149,6 +173,18 @@ pub(crate) fn draft(number: u64, body: &[u8]) -> HookDraft<'_> {
     }
 }
 
+/// The record of a delivery that succeeded at its first attempt.
+pub(crate) fn success(seq: Seq, sink: SinkNo) -> Record {
+    Record::Delivery(Delivery {
+        seq,
+        sink,
+        attempts: 1,
+        due_ms: 0,
+        state: DeliveryState::Delivered,
+        reason: 0,
+    })
+}
+
 /// Submits one group and waits for its outcome.
 pub(crate) async fn put(
     store: &Store<SimDisk>,
@@ -174,7 +210,7 @@ impl Ledger {
     /// Checks that every acked hook can be read and is unchanged.
     pub(crate) fn check(&self, rig: &Rig, what: &str) {
         for (number, (seq, bytes)) in &self.0 {
-            let read = rig.world.block_on(rig.store.read(*seq)).unwrap();
+            let read = rig.run(rig.store.read(*seq));
             let read = read.unwrap_or_else(|error| panic!("{what}: acked hook {number}: {error}"));
             let envelope = Envelope::parse(&read).unwrap();
             assert_eq!(envelope.seq, *seq, "{what}");

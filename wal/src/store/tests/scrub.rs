@@ -21,17 +21,17 @@ fn with_erased() -> (Rig, Ledger) {
     for number in 0..28 {
         if number > 15 && ![22, 27].contains(&number) {
             let put = put(&rig.store, number..number + 1, HOOK_BYTES);
-            ledger.add(&rig.world.block_on(put).unwrap().0, HOOK_BYTES);
+            ledger.add(&rig.run(put).0, HOOK_BYTES);
             continue;
         }
         rig.world.run_for(Duration::from_millis(50));
         let mut group = rig.store.try_begin_sized(HOOK_BYTES + 300).unwrap();
         let seq = group.hook(&draft(ERASED, &[SECRET; HOOK_BYTES]));
         rig.store.submit(group);
-        rig.world.block_on(next_settled(&rig.store)).unwrap();
+        rig.run(next_settled(&rig.store));
         delivered(&rig, &[(seq, ERASED)]);
         if number >= 14 {
-            rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+            rig.run(rig.store.checkpoint()).unwrap();
         }
     }
     assert!(files_with_secret(&as_seen(&rig)) >= 4);
@@ -52,11 +52,7 @@ fn files_with_secret(image: &SimImage) -> usize {
 /// Scrubs with up to `retries` errors, and checks what a power cut would then leave.
 fn scrub(rig: &Rig, ledger: &Ledger, mut retries: u32, what: &str) {
     let mut scrub = Scrub::new(rig.store.clone());
-    while let Err(error) = rig
-        .world
-        .block_on(scrub.run(&|id| id == id_of(ERASED)))
-        .unwrap()
-    {
+    while let Err(error) = rig.run(scrub.run(&|id| id == id_of(ERASED))) {
         assert!(retries > 0, "{what}: {error}");
         retries -= 1;
         rig.world.run_for(Duration::from_secs(2));
@@ -98,7 +94,7 @@ fn a_scrub_continues_after_an_error_in_any_step() {
 #[test]
 fn a_scrub_waits_for_a_backup_and_moves_no_hook_of_a_clean_segment() {
     let (rig, ledger) = with_erased();
-    let backup = rig.world.block_on(rig.store.backup_source()).unwrap();
+    let backup = rig.run(rig.store.backup_source());
     let result = rig
         .world
         .block_on(Scrub::new(rig.store.clone()).run(&|_| true));

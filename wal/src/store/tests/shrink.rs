@@ -22,18 +22,13 @@ const SHRINK_TIME: Duration = Duration::from_secs(100);
 /// A store with a backlog of ten segments. The ledger has one more hook, from the middle of it.
 fn with_backlog() -> (Rig, Vec<(Seq, u64)>, Ledger) {
     let rig = fresh(3);
-    let put = |n| {
-        rig.world
-            .block_on(put(&rig.store, n..n + 1, HOOK_BYTES))
-            .unwrap()
-            .0
-    };
+    let put = |n| rig.run(put(&rig.store, n..n + 1, HOOK_BYTES)).0;
     let mut hooks: Vec<_> = (0..30).flat_map(put).collect();
     let mut ledger = Ledger::default();
     ledger.add(&[hooks.remove(25)], HOOK_BYTES);
     // Both checkpoints list every slot, as those of release 0.4.0 always do.
     for _ in 0..2 {
-        rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+        rig.run(rig.store.checkpoint()).unwrap();
     }
     assert!(rig.store.stats().slots >= 11);
     (rig, hooks, ledger)
@@ -107,10 +102,7 @@ fn deletion_continues_after_an_error_in_any_step() {
         );
         // New slots take the numbers of the deleted ones.
         for n in 100..116 {
-            let (hooks, _) = rig
-                .world
-                .block_on(put(&rig.store, n..n + 1, HOOK_BYTES))
-                .unwrap();
+            let (hooks, _) = rig.run(put(&rig.store, n..n + 1, HOOK_BYTES));
             ledger.add(&hooks, HOOK_BYTES);
         }
         ledger.check(&reopen(&as_seen(&rig)).unwrap(), &what);
@@ -130,11 +122,7 @@ fn a_store_that_restarts_with_unused_slots_deletes_them() {
 #[test]
 fn segments_pinned_by_a_backup_are_deleted_only_after_it() {
     let (rig, hooks, _) = with_backlog();
-    let (source, pin) = rig
-        .world
-        .block_on(rig.store.backup_source())
-        .unwrap()
-        .unwrap();
+    let (source, pin) = rig.run(rig.store.backup_source()).unwrap();
     let before = copied(&rig, &source);
     delivered(&rig, &hooks);
     rig.world.run_for(SHRINK_TIME);
@@ -161,10 +149,7 @@ fn a_disk_without_a_free_byte_gets_its_space_back_within_seconds() {
 fn steady_traffic_reuses_slots_instead_of_deleting_them() {
     let rig = fresh(4);
     for n in 0..400 {
-        let (hooks, _) = rig
-            .world
-            .block_on(put(&rig.store, n..n + 1, HOOK_BYTES))
-            .unwrap();
+        let (hooks, _) = rig.run(put(&rig.store, n..n + 1, HOOK_BYTES));
         delivered(&rig, &hooks);
         rig.world.run_for(Duration::from_millis(500));
     }

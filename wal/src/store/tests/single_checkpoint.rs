@@ -36,14 +36,14 @@ fn the_log_stands_in_for_the_only_checkpoint() {
     let rig = fresh(14);
     let ledger = RefCell::new(Ledger::default());
     let first = churn(&rig.store, &ledger, 0..60);
-    rig.world.block_on(first).unwrap();
-    rig.world.block_on(rig.store.close()).unwrap().unwrap();
+    rig.run(first);
+    rig.run(rig.store.close()).unwrap();
     let rig = reopen(&as_seen(&rig)).unwrap();
     assert!(rig.report.segments_scanned <= 1, "{:?}", rig.report);
     let segments = rig.store.segments().len();
     rig.world.run_for(Duration::from_secs(2));
     let more = churn(&rig.store, &ledger, 100..150);
-    rig.world.block_on(more).unwrap();
+    rig.run(more);
     assert!(rig.store.segments().len() > segments + 1);
     let mut image = as_seen(&rig);
     let only = checkpoints(&image);
@@ -63,12 +63,12 @@ fn the_log_that_stands_in_gives_way_to_an_open_that_needs_a_slot() {
     let mut from = 0;
     let mut churn_on = |count: u64| {
         let more = churn(&rig.store, &ledger, from..from + count);
-        rig.world.block_on(more).unwrap();
+        rig.run(more);
         from += count;
     };
     churn_on(60);
     for _ in 0..2 {
-        rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+        rig.run(rig.store.checkpoint()).unwrap();
     }
     // Write until every blank slot has a segment, but do not overwrite an old one.
     while headers(&as_seen(&rig)).contains(&None) {

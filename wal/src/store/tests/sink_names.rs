@@ -26,15 +26,12 @@ fn a_number_is_reused_only_without_rows_and_after_both_checkpoints() {
             .unwrap();
     }
     // The hook has rows for the sinks 3 and 9.
-    rig.world.block_on(put(&rig.store, 0..1, 100)).unwrap();
+    rig.run(put(&rig.store, 0..1, 100));
     for sink in [3, 5, 7] {
         free_sink_name(&mut rig.store.state_mut(), SinkNo(sink));
     }
     assert_eq!(number(&rig, "new"), None);
-    rig.world
-        .block_on(reuse_sink_numbers(&rig.store, async {}))
-        .unwrap()
-        .unwrap();
+    rig.run(reuse_sink_numbers(&rig.store, async {})).unwrap();
     assert_eq!(number(&rig, "new"), Some(SinkNo(5)));
     delivered(&rig, &[]);
     let rig = reopen(&as_seen(&rig)).unwrap();

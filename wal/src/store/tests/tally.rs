@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::*;
-use crate::disk::sim::{Fault, FaultPlan, OpKind};
+use crate::disk::sim::{Fault, OpKind};
 use crate::state::tally::{self, ACCEPTED, CALLER, ENDED, HOUR_MS, Owner, WAITING};
 use crate::{Delivery, DeliveryState, HookId, Host, Outcome, Record, Seq, SinkNo, TaskClass};
 
@@ -45,12 +45,7 @@ fn with_sink(seed: u64) -> Rig {
 /// Writes a group with one hook of `hour`. Returns its seq if it became durable.
 fn put_at(rig: &Rig, number: u64, hour: u32) -> Option<Seq> {
     let write = async {
-        let mut group = loop {
-            match rig.store.try_begin_sized(2048) {
-                Some(group) => break group,
-                None => ready(&rig.store).await,
-            }
-        };
+        let mut group = begin_group(&rig.store, 2048).await;
         let mut hook = draft(number, b"{}");
         hook.id = HookId(
             (u128::from(u64::from(hour) * HOUR_MS) << 80 | u128::from(number)).to_be_bytes(),
@@ -60,7 +55,7 @@ fn put_at(rig: &Rig, number: u64, hour: u32) -> Option<Seq> {
         rig.store.submit(group);
         (next_settled(&rig.store).await.outcome == Outcome::Durable).then_some(seq)
     };
-    rig.world.block_on(write).unwrap()
+    rig.run(write)
 }
 
 #[test]
@@ -103,9 +98,7 @@ fn derived_counts_are_exact_after_fences_checkpoints_and_a_crash() {
                 add(SINK, hour, WAITING, -1);
             }
             if number % 13 == 12 {
-                let syncs = done_of(&rig.disk, OpKind::SyncData);
-                rig.disk
-                    .set_faults(FaultPlan::none().nth(OpKind::SyncData, syncs, Fault::EIO));
+                rig.fail_next(OpKind::SyncData, Fault::EIO);
             }
             let hour = HOUR + (host.random() % 5) as u32;
             let Some(seq) = put_at(&rig, number, hour) else {

@@ -7,7 +7,7 @@ use crate::disk::sim::{SimDisk, SimDiskConfig, SimImage};
 use crate::offline::judge::Expect;
 use crate::offline::{RepairPlan, VerifyReport, repair, verify};
 use crate::sim::SimWorld;
-use crate::{Delivery, DeliveryState, OpenError, Record, Seq, SinkNo};
+use crate::{OpenError, Seq, SinkNo};
 
 /// Writes several segments, two checkpoints, and a last group that is not yet recorded as durable.
 fn written() -> (SimImage, Ledger) {
@@ -15,26 +15,19 @@ fn written() -> (SimImage, Ledger) {
     let mut live = Ledger::default();
     for number in 0..30 {
         if number == 10 || number == 24 {
-            rig.world.block_on(rig.store.checkpoint()).unwrap().unwrap();
+            rig.run(rig.store.checkpoint()).unwrap();
         }
         let put = put(&rig.store, number..number + 1, 5000);
-        let hooks = rig.world.block_on(put).unwrap().0;
+        let hooks = rig.run(put).0;
         if number % 3 == 0 {
             live.add(&hooks, 5000);
             continue;
         }
         for sink in [SinkNo(3), SinkNo(9)] {
-            rig.store.enqueue(Record::Delivery(Delivery {
-                seq: hooks[0].0,
-                sink,
-                attempts: 1,
-                due_ms: 0,
-                state: DeliveryState::Delivered,
-                reason: 0,
-            }));
+            rig.store.enqueue(success(hooks[0].0, sink));
         }
     }
-    let last = rig.world.block_on(put(&rig.store, 30..31, 9000)).unwrap().0;
+    let last = rig.run(put(&rig.store, 30..31, 9000)).0;
     live.add(&last, 9000);
     let image = as_seen(&rig);
     let kept = verified_image(&image).judgement.kept;

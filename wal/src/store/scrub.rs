@@ -147,7 +147,9 @@ impl<D: Disk> Scrub<D> {
         inner.maintenance.borrow_mut().is_relocating = true;
         inner.run_relocation(segment).await;
         let copied = self.store.applied_lsn();
-        self.wait(|| self.store.durable_lsn() >= copied).await
+        // A fence lowers the applied LSN.
+        let is_settled = || self.store.durable_lsn() >= copied.min(self.store.applied_lsn());
+        self.wait(is_settled).await
     }
 
     /// Overwrites unused slots until all that remain hold a segment.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::full::delivered;
 use super::shrink::check;
 use super::*;
-use crate::disk::sim::{CrashMode, Fault, FaultPlan, SimImage};
+use crate::disk::sim::{CrashMode, Fault, FaultPlan, SimImage, WriteFate};
 use crate::store::scrub::{Scrub, ScrubError};
 
 const HOOK_BYTES: usize = 9_000;
@@ -71,7 +71,10 @@ fn a_power_cut_at_any_flush_keeps_the_other_hooks_and_the_next_scrub_completes()
     scrub(&rig, &ledger, 0, "no cut");
     assert!(cuts.borrow().len() > 20);
     for (at, cut) in cuts.take().iter().enumerate() {
-        for mode in cut.modes(at as u64, 2) {
+        let mut modes = cut.modes(at as u64, 2);
+        // A header or an empty frame has data only in its first sector.
+        modes.retain(|mode| !matches!(mode.writes, WriteFate::Mask(2..254)));
+        for mode in modes {
             let what = format!("flush {at}, {mode:?}");
             check(cut.image(&mode), &ledger, &what);
             scrub(&reopen(&cut.image(&mode)).unwrap(), &ledger, 1, &what);

@@ -54,7 +54,7 @@ const COLUMNS = [
 export async function erase(context, items) {
   const consequence =
     "Deliveries to all sinks end, and the node never shows or resends the content again. " +
-    "Its bytes remain in the archive, the backups and the intake log until they expire. This cannot be undone.";
+    "Its bytes remain in the archive and on brokers until they expire. This cannot be undone.";
   const object = plural(items.length, "hook");
   const labels = items.map(({ tenant, source, state }) => `${tenant ?? "-"}/${source ?? "-"}, ${words(state)}`);
   const counts = [...new Set(labels)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ankusa_wal::HookId;
+use ankusa_wal::{HookId, Host};
 use serde_json::{Map, Value, json};
 
 use super::access::Principal;
@@ -15,6 +15,7 @@ use super::invalid::invalid_because;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::fleet::erasures::{self, Incomplete};
+use crate::fleet::{erased_bytes, erased_copies};
 use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::element_id;
@@ -98,6 +99,13 @@ pub(super) async fn erase(
         response.removed += removed;
         response.marked = erased.has_markers;
         response.debounced.extend(debounced.iter().map(describe));
+    }
+    if let Some(newest) = ids.last() {
+        let deadline_ms = erased_bytes::deadline_ms(&core.config.borrow());
+        response.cleared_by = Some(core.host.wall_ms() + deadline_ms);
+        response.expires_at =
+            erased_copies::archive_expiry_ms(core, *newest).max(response.cleared_by);
+        response.kept_by = erased_copies::kept_by(core);
     }
     Ok(reply::ok(&response))
 }

@@ -11,6 +11,7 @@
 pub(crate) mod backfill;
 pub(crate) mod counts;
 pub(crate) mod erased_bytes;
+pub(crate) mod erased_copies;
 pub(crate) mod erasures;
 pub(crate) mod inspect;
 mod keys;

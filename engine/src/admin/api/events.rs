@@ -86,6 +86,12 @@ responses! {
         pub removed: u64,
         /// Whether the archive has a marker for each id. False if there is no archive.
         pub marked: bool,
+        /// When the WAL, the backups and an intake log in `backup.store` are due to have lost the bytes.
+        pub cleared_by: Option<u64>,
+        /// When the last copy expires, apart from those in `kept_by`.
+        pub expires_at: Option<u64>,
+        /// The settings and stores that may keep a copy for longer. The wording can change.
+        pub kept_by: Vec<String>,
         /// The erased deliveries to sinks with `debounce`. Nothing is delivered for the hooks that they superseded.
         pub debounced: Vec<DebouncedDelivery>,
         /// A search could not examine every hook, so matching hooks or elements of a batch may remain.

@@ -170,11 +170,15 @@ pub(super) fn erase(
     let (mut json, mut erased, mut removed) = (json!({ "marked": false }), Vec::new(), 0);
     let (mut progress, total) = (Progress::new("erasing"), ids.len() as u64);
     let mut debounced = Vec::new();
+    let mut expiry = String::new();
+    // The last response then has the latest expiry.
+    ids.sort();
     for ids in ids.chunks(ERASE_BATCH) {
         progress.show(erased.len() as u64, total);
         let request = json!({ "ids": ids, "batches": batches });
         let done = context.call::<Erasure>("POST", "/v1/erasures", request)?;
         is_complete &= !done.incomplete;
+        expiry = describe_expiry(&done).unwrap_or(expiry);
         erased.extend(done.body.ids);
         debounced.extend(done.body.debounced);
         (json, removed) = (done.json, removed + done.body.removed);
@@ -186,7 +190,7 @@ pub(super) fn erase(
         ""
     };
     let summary = format!(
-        "Erased {}. Removed from the store: {removed}.{marked}",
+        "Erased {}. Removed from the store: {removed}.{marked}{expiry}",
         counted(erased.len() as u64, "hook")
     );
     let known = BTreeSet::from_iter(&erased);
@@ -195,11 +199,6 @@ pub(super) fn erase(
     json["debounced"] = json!(debounced);
     json["incomplete"] = (!is_complete || scope::is_partial()).into();
     context.print(args.format, &json, summary)?;
-    if json["ids"][0].is_string() {
-        eprintln!(
-            "note: an erased hook is never shown or delivered again. Its bytes stay in the WAL, backups and archive until those expire"
-        );
-    }
     super::stranded::warn(context, &debounced);
     match is_complete {
         _ if has_unknown => Err(Failure::Failed(
@@ -210,6 +209,19 @@ pub(super) fn erase(
             "the search was incomplete, so other matching hooks may remain",
         )),
     }
+}
+
+/// `None` if nothing was erased, or the node is of a release that overwrites nothing.
+fn describe_expiry(erasure: &Erasure) -> Option<String> {
+    let cleared = date(erasure.cleared_by?);
+    let expires = date(erasure.expires_at?);
+    let last = match erasure.kept_by.join("; ").as_str() {
+        "" => format!("The last copy expires by {expires}."),
+        places => format!("After {expires}, a copy may be kept by: {}.", text(places)),
+    };
+    Some(format!(
+        "\nThe bytes leave the WAL and any backups by {cleared}.\n{last}"
+    ))
 }
 
 /// The id, time, source, type, state, result and key.

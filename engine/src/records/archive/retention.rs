@@ -14,7 +14,7 @@ use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 use crate::platform::system::System;
 
-const INTERVAL: Duration = Duration::from_secs(600);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(600);
 /// Rounds between two that list all old hours again, for objects that were written late.
 const FULL_ROUND: u64 = 144;
 

@@ -1,0 +1,48 @@
+//! Tells when the last copy of an erased body expires, or what keeps it.
+
+use ankusa_wal::HookId;
+
+use super::registry::NodeState;
+use crate::cores::Core;
+use crate::jobs::scan::dead_letters::received_ms;
+use crate::records::archive::layout::{DAY_MS, HOUR_MS};
+use crate::records::archive::{Archive, retention};
+
+/// When the archive deletes the object that may have this hook.
+pub(crate) fn archive_expiry_ms(core: &Core, id: HookId) -> Option<u64> {
+    let archive = &core.config.borrow().archive;
+    let hour_end_ms = (received_ms(&id.0) / HOUR_MS + 1) * HOUR_MS;
+    let kept_ms = archive.retention_days * DAY_MS + retention::INTERVAL.as_millis() as u64;
+    (archive.store.is_some() && archive.retention_days > 0).then_some(hour_end_ms + kept_ms)
+}
+
+/// The settings and stores that can keep a copy for a time that the node does not limit. Sends no request.
+pub(crate) fn kept_by(core: &Core) -> Vec<String> {
+    let mut found = Vec::new();
+    if let Some(store) = core.node.services.get().and_then(Archive::store) {
+        if core.config.borrow().archive.retention_days == 0 {
+            found.push("the archive, for ever, because archive.retention_days is 0".into());
+        }
+        if store.get().keeps_versions() {
+            found.push("the versioning of archive.store".into());
+        }
+    }
+    if let Some(intake) = &core.intake
+        && intake.adapter.bucket().is_none()
+    {
+        found.push("the intake log, until the brokers' retention ends".into());
+    }
+    if let Some(fleet) = super::get(core) {
+        for store in &fleet.place().stores.list {
+            if store.objects.keeps_versions() {
+                found.push(format!("the versioning of {}", store.role.key()));
+            }
+        }
+        let view = fleet.registry.view();
+        let mut others = view.iter().filter(|(id, _)| **id != fleet.id);
+        if others.any(|(_, node)| node.state() != NodeState::Live) {
+            found.push("the disks and backups of absent nodes, until you delete them".into());
+        }
+    }
+    found
+}

@@ -18,9 +18,9 @@ fn start_on(node: &mut Node, socket: &TcpListener, cores: &str) {
     command
         .args(["-c", script, env!("CARGO_BIN_EXE_ankusa")])
         .current_dir(node.dir.path())
-        .env("ANKUSA_NODE_CORES", cores)
-        .stdin(OwnedFd::from(socket.try_clone().unwrap()));
+        .env("ANKUSA_NODE_CORES", cores);
     process::log_to(&mut command, &node.dir.path().join("log")).unwrap();
+    command.stdin(OwnedFd::from(socket.try_clone().unwrap()));
     node.child = command.spawn().unwrap();
     node.until("ready", || node.get("/ready").0 == 200);
 }

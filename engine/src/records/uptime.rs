@@ -84,9 +84,10 @@ pub(crate) fn start(
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!(%error, "cannot read {}; it is replaced", file.display());
         }
+        let sealed_ms = super::history::last_seal_ms(data_dir);
         State {
             trusted: TrustedTime {
-                now_ms: backup_ms.unwrap_or(node.system.wall_ms()),
+                now_ms: backup_ms.unwrap_or(node.system.wall_ms()).max(sealed_ms),
                 doubted_ms: None,
             },
             served: backup_ms.map(|at_ms| (at_ms, Cause::Restore)),

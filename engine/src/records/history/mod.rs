@@ -188,6 +188,13 @@ pub(crate) fn start(
     Ok(Some(Arc::new(history)))
 }
 
+/// The time of the newest seal in a data directory, or 0. Blocking.
+pub(super) fn last_seal_ms(data_dir: &std::path::Path) -> u64 {
+    let entries = seal::list(&LocalStore(data_dir.join(DIR)), "", &(0..=u64::MAX));
+    let newest = entries.unwrap_or_default().pop();
+    newest.map_or(0, |entry| entry.sealed().0)
+}
+
 fn of(core: &Core) -> Option<&Arc<History>> {
     core.service()
 }

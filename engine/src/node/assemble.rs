@@ -119,13 +119,8 @@ pub(super) fn run(mut r: Resources<'_>) -> Exit {
         };
         let (node, listener, dedupe) = (Arc::clone(&state), listener.clone(), r.dedupe.clone());
         let main = move || run_core::run_on(start, node, listener, dedupe);
-        if let Err(why) = runtime::start_core(
-            &state.system,
-            state.backend,
-            &format!("core-{index}"),
-            cpu,
-            main,
-        ) {
+        let name = format!("core-{index}");
+        if let Err(why) = runtime::start_core(&state.system, state.backend, &name, cpu, main) {
             return fail(&why);
         }
     }

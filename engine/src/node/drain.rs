@@ -26,12 +26,7 @@ impl Node<'_> {
         );
         let end = self.state.system.now() + period;
         while let Some(left) = end.checked_duration_since(self.state.system.now()) {
-            self.watchdog.ping_if_due(&self.beats);
-            match self
-                .state
-                .system
-                .recv_timeout(&self.inbox, left.min(self.watchdog.tick()))
-            {
+            match self.receive(left) {
                 // It also ends a retirement.
                 Ok(event @ Event::Signal(signal)) if signals::stops(signal) => {
                     return self.held.push_back(event);

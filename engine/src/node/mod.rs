@@ -147,15 +147,16 @@ fn format(format: LogFormat) -> LineFormat {
 }
 
 /// Runs a node until a signal stops it.
-pub fn serve(mut config: Config, log: &Log) -> Exit {
-    if let Err(error) = tryout::check(&config) {
-        return fail(&error.to_string());
-    }
+pub fn serve(config: Config, log: &Log) -> Exit {
+    start_and_run(config, log).unwrap_or_else(|error| fail(&error.to_string()))
+}
+
+fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::error::Error>> {
+    tryout::check(&config)?;
     boot::fit_to_host(&mut config);
     let (events, inbox) = channel();
-    if let Err(error) = signals::watch(events.clone()) {
-        return fail(&format!("cannot install signal handlers: {error}"));
-    }
+    signals::watch(events.clone())
+        .map_err(|error| format!("cannot install signal handlers: {error}"))?;
     let reloads = Requests::default();
     if let Err(error) = reload_socket::listen(&config.origin, reloads.clone(), events.clone()) {
         tracing::warn!(
@@ -163,45 +164,31 @@ pub fn serve(mut config: Config, log: &Log) -> Exit {
         );
     }
     // Without enough memory, a thread would fail first, with an error that names no limit.
-    if let Err(why) = runtime::check_memory_beside("a core", SERVICE_STACK_BYTES) {
-        return fail(&why);
-    }
+    runtime::check_memory_beside("a core", SERVICE_STACK_BYTES)?;
     let open_max = descriptors::raise();
-    let backend = match config.probe_backend() {
-        Ok(choice) => {
-            tracing::info!("{choice}");
-            choice.backend()
-        }
-        Err(error) => return fail(&error.to_string()),
-    };
+    let choice = config.probe_backend()?;
+    tracing::info!("{choice}");
+    let backend = choice.backend();
     if let Some(notice) = crate::platform::build::notice() {
         tracing::warn!("{notice}");
     }
     let health = serde_json::json!({"status": "ok", "instance": config.node.name});
     let health_body: &'static str = health.to_string().leak();
     // IMPORTANT: before any slow step, so that a liveness probe does not kill a restore or recovery.
-    let (port, certificate) = match IngestPort::open(&config, backend, health_body) {
-        Ok(opened) => opened,
-        Err(error) => return fail(&error.to_string()),
-    };
+    let (port, certificate) = IngestPort::open(&config, backend, health_body)?;
     let was_empty = crate::host_loss::backup::restore::is_needed(&config);
     if let std::ops::ControlFlow::Break(exit) = restore::if_empty(&System::REAL, &config, &inbox) {
-        return exit;
+        return Ok(exit);
     }
-    if let Err(error) = lost_periods::record_abandoned_shards(&config.node.data_dir) {
-        return fail(&error.to_string());
-    }
+    lost_periods::record_abandoned_shards(&config.node.data_dir)?;
     let is_new = !config.node.data_dir.join("store.json").exists();
-    let prepared = match boot::prepare(&config) {
-        Ok(prepared) => prepared,
-        Err(why) => return fail(&config.in_commands(&why)),
-    };
+    let prepared = boot::prepare(&config).map_err(|why| config.in_commands(&why))?;
     let (home, cpus) = (HomeKeeper::new(prepared.home), prepared.cpus);
     let config = Arc::new(config);
     let cores = cpus.len();
     let shards = usize::from(home.facts().shards);
     if let Some(why) = host_limits::too_few_files(open_max, cores) {
-        return fail(&why);
+        return Err(why.into());
     }
     let shares = descriptors::share_out(open_max, &config, cores, shards);
     if let Some(text) = descriptors::shortage(open_max, &config, shares) {
@@ -209,11 +196,7 @@ pub fn serve(mut config: Config, log: &Log) -> Exit {
     }
     // Keep client threads off the cores' CPUs if possible. Threads created later inherit this affinity.
     let spared = cpus::spared(&cpus::allowed(), &cpus);
-    let opened = cpus::within(&spared, || Intake::open(&config, cores));
-    let intake = match opened {
-        Ok(intake) => intake,
-        Err(why) => return fail(&why),
-    };
+    let intake = cpus::within(&spared, || Intake::open(&config, cores))?;
     // In `dual` mode, the durability guarantee is logged later, after the intake log is verified.
     if !config.has_wal() {
         tracing::info!("no WAL. A 2xx means: every sink has confirmed the hook.");
@@ -233,46 +216,29 @@ pub fn serve(mut config: Config, log: &Log) -> Exit {
     let data_dir = &config.node.data_dir;
     let backup = was_empty.then(|| LostPeriods::read(data_dir).restored_from);
     let backup_ms = backup.flatten().map(|(_, at_ms)| at_ms);
-    if let Err(error) = uptime::start(&mut state, data_dir, backup_ms, port.restart_hold) {
-        return fail(&format!("cannot start the uptime thread: {error}"));
-    }
-    if let Err(error) = crate::health::memory::start(&mut state, &config, &registry) {
-        return fail(&format!(
-            "cannot start the thread that watches the memory: {error}"
-        ));
-    }
-    match certificate::watch_optional("admin.tls", config.sharing().admin_tls.as_ref()) {
-        Ok(Some(identity)) => drop(state.services.insert(identity)),
-        Ok(None) => {}
-        Err(error) => return fail(&format!("admin.tls: {error}")),
+    uptime::start(&mut state, data_dir, backup_ms, port.restart_hold)
+        .map_err(|error| format!("cannot start the uptime thread: {error}"))?;
+    crate::health::memory::start(&mut state, &config, &registry)
+        .map_err(|error| format!("cannot start the thread that watches the memory: {error}"))?;
+    let admin_tls = certificate::watch_optional("admin.tls", config.sharing().admin_tls.as_ref());
+    if let Some(identity) = admin_tls.map_err(|error| format!("admin.tls: {error}"))? {
+        state.services.insert(identity);
     }
     if let Some(renewal) = certificate.as_ref().and_then(|c| c.renewal.as_ref()) {
         state.services.insert(renewal.problem.clone());
     }
-    if let Some(Err(error)) = certificate.map(|c| c.watch("http.tls", Some(Arc::clone(&registry))))
-    {
-        return fail(&format!(
-            "cannot start the certificate reload thread: {error}"
-        ));
+    if let Some(certificate) = certificate {
+        let watched = certificate.watch("http.tls", Some(Arc::clone(&registry)));
+        watched.map_err(|error| format!("cannot start the certificate reload thread: {error}"))?;
     }
     let start_fleet = || start_dedupe(&state.system, &config, &home, &registry);
-    let fleet = match cpus::within(&spared, start_fleet) {
-        Ok(fleet) => fleet,
-        Err(error) => return fail(&format!("cannot start fleet dedupe: {error}")),
-    };
-    let resolver = match ResolverThreads::start() {
-        Ok(resolver) => resolver,
-        Err(error) => {
-            return fail(&format!("cannot start the DNS resolver threads: {error}"));
-        }
-    };
-    let tls = match TlsClient::load(None) {
-        Ok(tls) => Some(tls),
-        Err(error) => {
-            tracing::warn!("sinks over https will fail: {error}");
-            None
-        }
-    };
+    let fleet = cpus::within(&spared, start_fleet)
+        .map_err(|error| format!("cannot start fleet dedupe: {error}"))?;
+    let resolver = ResolverThreads::start()
+        .map_err(|error| format!("cannot start the DNS resolver threads: {error}"))?;
+    let tls = TlsClient::load(None)
+        .inspect_err(|error| tracing::warn!("sinks over https will fail: {error}"))
+        .ok();
     let outside = Outside {
         shares,
         resolver,
@@ -284,15 +250,9 @@ pub fn serve(mut config: Config, log: &Log) -> Exit {
             let identity = certificate::watch_optional("pull.tls", settings.tls.as_ref())?;
             pull::Port::open(&settings, &config, &outside, identity)
         };
-        match cpus::within(&spared, open) {
-            Ok(port) => drop(state.services.insert(port)),
-            Err(error) => {
-                return fail(&format!(
-                    "cannot open the pull port {}: {error}",
-                    settings.address
-                ));
-            }
-        }
+        let port = cpus::within(&spared, open)
+            .map_err(|error| format!("cannot open the pull port {}: {error}", settings.address))?;
+        state.services.insert(port);
     }
     // Under a CPU quota the host is shared, and every node would pin itself to the same first CPUs.
     let is_pinned = config.node.cores != Cores::All || cores == cpus::allowed().len();
@@ -323,7 +283,7 @@ pub fn serve(mut config: Config, log: &Log) -> Exit {
     if let Some(fleet) = fleet {
         fleet.stop();
     }
-    exit
+    Ok(exit)
 }
 
 /// Reports the hooks that may be lost, and starts fleet dedupe if it is configured.
@@ -481,20 +441,22 @@ impl Node<'_> {
                 // timeout.
                 systemd::extend_timeout(self.watchdog.tick() * 4);
             }
-            self.watchdog.ping_if_due(&self.beats);
             if self.state.system.simulator().is_none() {
                 process::sample(&self.registry);
             }
-            match self
-                .state
-                .system
-                .recv_timeout(&self.inbox, self.watchdog.tick())
-            {
+            match self.receive(Duration::MAX) {
                 Ok(event) => return Some(event),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return None,
             }
         }
+    }
+
+    /// Pings the watchdog, and waits for an event until `timeout` or the next ping.
+    fn receive(&mut self, timeout: Duration) -> Result<Event, RecvTimeoutError> {
+        self.watchdog.ping_if_due(&self.beats);
+        let timeout = timeout.min(self.watchdog.tick());
+        self.state.system.recv_timeout(&self.inbox, timeout)
     }
 
     fn call(&self, core: usize, call: impl FnOnce(&Rc<crate::cores::Core>) + Send + 'static) {
@@ -521,14 +483,8 @@ impl Node<'_> {
         let mut left = self.cores;
         let (mut exit, mut is_interrupted) = (Exit::Ok, false);
         while left > 0 {
-            let wait = deadline.saturating_duration_since(self.state.system.now());
-            self.watchdog.ping_if_due(&self.beats);
-            let next = || {
-                self.state
-                    .system
-                    .recv_timeout(&self.inbox, wait.min(self.watchdog.tick()))
-            };
-            match self.held.pop_front().map_or_else(next, Ok) {
+            let wait = self.state.system.until(deadline);
+            match self.held.pop_front().map_or_else(|| self.receive(wait), Ok) {
                 Ok(Event::Stopped { core, why }) => {
                     left -= 1;
                     if let Some(why) = why {
@@ -547,10 +503,9 @@ impl Node<'_> {
                 Err(_) => {}
             }
         }
-        self.state
-            .services
-            .get::<Arc<history::History>>()
-            .inspect(|history| history::close(history));
+        if let Some(history) = self.state.services.get::<Arc<history::History>>() {
+            history::close(history);
+        }
         self.last_backup();
         uptime::get(&self.state).inspect(|uptime| uptime.save());
         self.fleet().inspect(|fleet| fleet::registry::stop(fleet));

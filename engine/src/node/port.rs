@@ -136,12 +136,7 @@ impl IngestPort {
             .socket
             .take()
             .map_err(|error| PortError::Listen("http", error))?;
-        Ok(Server::start_with(
-            listener,
-            handler,
-            limits,
-            self.transport,
-        )?)
+        Server::start_with(listener, handler, limits, self.transport).map_err(PortError::from)
     }
 
     async fn answer_until_taken(self, handler: Starting, limits: Limits) {
@@ -149,12 +144,8 @@ impl IngestPort {
         if wait_until_taken(&self.socket, hold).await {
             return;
         }
-        let server = match Server::start_with(
-            self.socket.lend(),
-            Rc::new(handler),
-            limits,
-            self.transport,
-        ) {
+        let listener = self.socket.lend();
+        let server = match Server::start_with(listener, Rc::new(handler), limits, self.transport) {
             Ok(server) => server,
             Err(error) => return tracing::error!("{}", PortError::from(error)),
         };

@@ -12,12 +12,8 @@ impl Node<'_> {
     pub(super) fn retire(&mut self, fleet: &Fleet, mut is_interrupted: bool) -> Exit {
         tracing::info!("retiring: waiting until another node has the remaining hooks");
         let wait = |period: Duration| {
-            self.watchdog.ping_if_due(&self.beats);
             systemd::extend_timeout(Duration::from_secs(120));
-            let event = self
-                .state
-                .system
-                .recv_timeout(&self.inbox, period.min(self.watchdog.tick()));
+            let event = self.receive(period);
             !std::mem::take(&mut is_interrupted)
                 && !matches!(event, Ok(Event::Signal(signal)) if signals::stops(signal))
         };

@@ -415,6 +415,14 @@ const steps = {
     }
   },
 
+  async "the overview says when the node was down"() {
+    await open("o", "Overview");
+    await site.restart();
+    await see(/Down for .*hooks-1 was stopped/, card("Balance"));
+    await screenshot("downtime");
+    await open("l", "Audit log");
+  },
+
   async "the read-only token views, and the admin token acts"() {
     Object.assign(site.config.admin, { token: "full-access-token", read_token: "read-access-token" });
     await site.reload();

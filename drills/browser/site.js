@@ -87,15 +87,24 @@ export async function startSite(sections = {}) {
   const dir = mkdtempSync("target/console/node-");
   const writeConfig = () => writeFileSync(`${dir}/ankusa.yml`, JSON.stringify(config, null, 1));
   writeConfig();
-  const child = spawn(String(process.env.CONSOLE_BINARY), ["serve", "--config", "ankusa.yml"], { cwd: dir, env: {} });
-  const exited = once(child, "close");
-  process.on("exit", () => child.kill("SIGKILL"));
   let log = "";
-  for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (log += text));
-  await until("the node is ready", async () => {
-    assert.equal(child.exitCode, null, log);
-    return log.includes("web console at") && (await fetch(`${admin}ready`, { method: "HEAD" })).ok;
-  });
+  /** Starts the node, and returns a function that sends it a signal and resolves at its exit. */
+  async function serve() {
+    log = "";
+    const child = spawn(String(process.env.CONSOLE_BINARY), ["serve", "--config", "ankusa.yml"], { cwd: dir, env: {} });
+    const exited = once(child, "close");
+    process.on("exit", () => child.kill("SIGKILL"));
+    for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (log += text));
+    await until("the node is ready", async () => {
+      assert.equal(child.exitCode, null, log);
+      return log.includes("web console at") && (await fetch(`${admin}ready`, { method: "HEAD" })).ok;
+    });
+    return (/** @type {NodeJS.Signals} */ name) => {
+      child.kill(name);
+      return exited;
+    };
+  }
+  let signal = await serve();
 
   const adminHeaders = () => ({
     "x-ankusa-api": "native",
@@ -116,7 +125,7 @@ export async function startSite(sections = {}) {
     async reload() {
       log = "";
       writeConfig();
-      child.kill("SIGHUP");
+      signal("SIGHUP");
       await until("the reload", () => log.includes("configuration reloaded"));
     },
     /** @param {string} target */
@@ -152,9 +161,12 @@ export async function startSite(sections = {}) {
       assert(response.ok, `${response.status}\n${log}`);
       return (await response.json()).id;
     },
+    async restart() {
+      await signal("SIGTERM");
+      signal = await serve();
+    },
     async stop() {
-      child.kill("SIGKILL");
-      await exited;
+      await signal("SIGKILL");
       server.close();
       server.closeAllConnections();
       rmSync(dir, { recursive: true, force: true });

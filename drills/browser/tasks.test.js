@@ -183,6 +183,7 @@ const steps = {
     await signIn(TENANT);
     await see(/Not delivered: 2 dead\..*Accepted2/, card("Balance"));
     assert.doesNotMatch(String(await main.textContent()), /payments|github/);
+    assert.doesNotMatch(String(await card("Attempts").textContent()), /delivered/);
     await assertFits();
     await screenshot("phone-overview");
   },

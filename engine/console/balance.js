@@ -14,7 +14,14 @@ const INEXACT = {
   data_loss: "lost stored data, so hooks may be missing or counted twice",
   not_counted: "has no complete counts",
 };
-const INEXACT_SHOWN = 3;
+/** @type {Record<Api["DownCause"], string>} */
+const DOWN = {
+  restart: "restarted, and requests waited",
+  stop: "was stopped",
+  crash: "crashed",
+  restore: "was restored from a backup",
+};
+const PERIODS_SHOWN = 3;
 const MINUTE_MS = 60_000;
 const MINUTES_MIN = 30;
 
@@ -61,7 +68,7 @@ const VERDICT_TONES = { delivered: "good", pending: "warn", failed: "bad" };
  * @param {Api["Report"]} report
  */
 export function balance(status, names, report) {
-  const { requests, since, until, kept_since, inexact } = report;
+  const { requests, since, until, kept_since, inexact, down = [] } = report;
   const { accepted, replayed, taken_over, delivered, waiting, dead, difference, ...ends } = report.deliveries;
   /** @type {(label: string, count: number, filter: Query | null, more?: { tone?: Tone, detail?: string }) => Child} */
   const figure = (label, count, filter, { tone, detail } = {}) => {
@@ -74,12 +81,17 @@ export function balance(status, names, report) {
   const others = Object.values(ends).reduce((sum, count) => sum + count);
   // The verdict covers the accepted hooks, and a refused request may have been a provider's.
   const tone = report.verdict === "delivered" && requests.refused ? "warn" : VERDICT_TONES[report.verdict];
+  const longestDown = down.toSorted((a, b) => b.until - b.from - (a.until - a.from)).slice(0, PERIODS_SHOWN);
   const notes = [
     ...report.findings.map(({ node, message, next_step }) => `${node ? `${node}: ` : ""}${message} ${next_step}`),
-    ...inexact.slice(0, INEXACT_SHOWN).map(({ node, from, until: to, cause }) => {
+    ...longestDown.map(({ node, from, until: to, cause }) => {
+      return `Down for ${duration(to - from)} from ${localTime(from)}: ${node ?? "the node"} ${DOWN[cause]}.`;
+    }),
+    down.length > PERIODS_SHOWN && `Shorter periods of downtime: ${down.length - PERIODS_SHOWN}.`,
+    ...inexact.slice(0, PERIODS_SHOWN).map(({ node, from, until: to, cause }) => {
       return `Inexact from ${minute(from)} to ${minute(to)}: ${node ?? "the node"} ${INEXACT[cause]}.`;
     }),
-    inexact.length > INEXACT_SHOWN && `More inexact periods: ${inexact.length - INEXACT_SHOWN}.`,
+    inexact.length > PERIODS_SHOWN && `More inexact periods: ${inexact.length - PERIODS_SHOWN}.`,
     kept_since > since && `Counts before ${minute(kept_since)} are no longer kept.`,
   ].filter(Boolean);
   const period = until < status.now ? `from ${minute(since)} to ${minute(until)}` : `since ${minute(since)}`;

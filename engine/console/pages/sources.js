@@ -168,7 +168,8 @@ function addresses({ urls, settings, ingest_path }, refusals) {
   const values = {
     "Source URL": [
       copyable("source URL", String(publicUrl ?? reachable(urls?.ingest ?? ingest_path))),
-      !publicUrl && small(["This is the listener's address. To show the public one, set ", code("http.public_url")]),
+      !publicUrl &&
+        small(["This is the listener's address. To show the public one, set ", code("http.public_url"), "."]),
     ],
     ...Object.fromEntries(queues),
     "Recent refusals": refusals,

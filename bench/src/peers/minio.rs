@@ -19,15 +19,7 @@ pub(crate) fn start(
     address: SocketAddr,
     core: usize,
 ) -> Result<Server> {
-    let mut command = Command::new(program);
-    command
-        .arg("server")
-        .arg(dir.join("data"))
-        .arg("--certs-dir")
-        .arg(dir.join("certs"))
-        .arg(format!("--address={address}"))
-        .envs([("MINIO_ROOT_USER", LOGIN), ("MINIO_ROOT_PASSWORD", LOGIN)])
-        .envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
+    let command = ankusa_harness::internal::minio(program, dir, address, LOGIN, LOGIN);
     let server = Server::start(command, "minio", dir, address, core)
         .context("starting MinIO (run drills/tools install minio, or pass --minio)")?;
     let is_ready = || {

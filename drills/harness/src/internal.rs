@@ -1,8 +1,9 @@
-//! Imitates a restricted host, and checks from outside which I/O back end a node uses. Not offered to other programs.
+//! Starts MinIO, imitates a restricted host, and checks from outside which I/O back end a node uses. Not offered to other programs.
 
 #![expect(unsafe_code, reason = "std has neither seccomp nor io_uring")]
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -111,4 +112,16 @@ pub fn check_backend(node: &Child) -> io::Result<()> {
         ))),
         _ => Ok(()),
     }
+}
+
+/// The command of a MinIO server that keeps its buckets in `dir/data` and calls no outside address.
+pub fn minio(program: &Path, dir: &Path, address: SocketAddr, user: &str, key: &str) -> Command {
+    let mut command = Command::new(program);
+    command
+        .args(["server", "--quiet", &format!("--address={address}")])
+        .arg("--certs-dir")
+        .args([dir.join("certs"), dir.join("data")])
+        .envs([("MINIO_ROOT_USER", user), ("MINIO_ROOT_PASSWORD", key)])
+        .envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
+    command
 }

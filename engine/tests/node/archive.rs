@@ -6,9 +6,8 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::Command;
 
-use ankusa_harness::process;
-
 use super::*;
+use crate::reload::edit;
 
 const FOLDER: &str = "store: { type: local, root: archive }";
 const DISK: &str = "wal: { segment_bytes: 2 MiB }\n";
@@ -25,30 +24,19 @@ fn start(sink: &Sink, wal: &str, archive: &str, sources: &str) -> Node {
     Node::start_as(sink.address, &[SMALL_BODIES], &settings, sources)
 }
 
-fn edit(node: &Node, old: &str, new: &str) {
-    let text = fs::read_to_string(node.file()).unwrap();
-    assert!(text.contains(old), "{text}");
-    fs::write(node.file(), text.replace(old, new)).unwrap();
-}
-
 fn kill_and_restart(node: &mut Node) {
-    process::kill(&mut node.child).unwrap();
-    node.child = node.run_again_with(&[SMALL_BODIES]);
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.kill();
+    node.start_again(&[SMALL_BODIES]);
 }
 
 fn until_wal_is_empty(node: &Node) {
-    node.until("an empty WAL", || {
-        node.get("/v1/wal").1["wal"]["hooks"] == 0
-    });
+    node.until_is("/v1/wal", "/wal/hooks", 0);
 }
 
 pub(crate) fn shell(node: &Node, script: &str) -> String {
     let mut command = Command::new("bash");
     command.args(["-o", "pipefail", "-c", script]);
-    let output = command.current_dir(node.dir.path()).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
+    crate::harness::stdout_of(command.current_dir(&node.dir))
 }
 
 pub(crate) fn jq(node: &Node, filter: &str) -> BTreeSet<String> {
@@ -197,7 +185,7 @@ fn archive_is_complete_after_host_loss() {
     for source in ["app", "audit", "removed"] {
         ids.extend(post_many(&node, source, 10..20));
     }
-    process::kill(&mut node.child).unwrap();
+    node.kill();
     shell(&node, "rm -r data archive && mv away archive");
     edit(&node, "cores: 2", "cores: 1");
     edit(&node, &removed, "");
@@ -245,7 +233,7 @@ fn switching_off_keeps_pending_hooks_until_they_are_written_or_expire() {
         look_up(&node, "?source=a&key=k").1["error"],
         "archive_disabled"
     );
-    process::kill(&mut node.child).unwrap();
+    node.kill();
     shell(&node, "rm archive && cp -a data pending");
 
     edit(&node, "roll_ms: 100", "discard_after_ms: 0");
@@ -255,7 +243,7 @@ fn switching_off_keeps_pending_hooks_until_they_are_written_or_expire() {
         node.metric("ankusa_archive_discarded_total") == 4.0
             && node.log().contains("will never be archived")
     });
-    process::kill(&mut node.child).unwrap();
+    node.kill();
     shell(&node, "rm -r data && mv pending data");
 
     edit(
@@ -311,14 +299,8 @@ fn replay_selects_by_time_and_source_and_survives_a_kill() {
     until_wal_is_empty(&node);
 
     assert_eq!(node.get(&path).1["moved"], ids.len());
-    let seen = sink.seen.lock().unwrap();
-    assert_eq!(
-        seen.iter()
-            .map(|(head, _)| id_of(head))
-            .collect::<BTreeSet<_>>(),
-        ids
-    );
-    let (head, body) = &seen[0];
+    assert_eq!(sink.ids().collect::<BTreeSet<_>>(), ids);
+    let (head, body) = sink.seen.lock().unwrap()[0].clone();
     assert!(
         head.contains(id) && head.contains("default:audit:evt"),
         "{head}"

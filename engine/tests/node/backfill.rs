@@ -180,11 +180,9 @@ pub(crate) fn view(node: &Node) -> Value {
 
 fn problem(node: &Node, code: &str) -> Option<Value> {
     let status = node.get("/v1/status").1;
-    status["problems"]
-        .as_array()?
-        .iter()
-        .find(|problem| problem["code"] == code)
-        .cloned()
+    // A starting node has no status yet.
+    let mut problems = status["problems"].as_array()?.iter();
+    problems.find(|problem| problem["code"] == code).cloned()
 }
 
 fn fault(node: &Node, fault: &str) -> f64 {
@@ -360,8 +358,7 @@ fn a_failed_event_that_leaves_the_window_is_reported_as_a_gap() {
     let node = github.node(&sink, settings, &[]);
     assert_eq!(problem(&node, "backfill_gap"), None);
 
-    let text = std::fs::read_to_string(node.file()).unwrap();
-    std::fs::write(node.file(), text.replace("\"180m\"", "\"1h\"")).unwrap();
+    crate::reload::edit(&node, "\"180m\"", "\"1h\"");
     node.reload();
     node.until_some("the gap", || problem(&node, "backfill_gap"));
     node.until("the gauge", || fault(&node, "gap") == 1.0);

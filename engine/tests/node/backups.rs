@@ -10,7 +10,7 @@ mod with_minio;
 
 use std::fs;
 use std::net::SocketAddr;
-use std::process::{Child, Output, Stdio};
+use std::process::{Child, Output};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -51,44 +51,22 @@ fn configure(
 }
 
 fn spawn(dir: &std::path::Path) -> Child {
-    let log = fs::OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(dir.join("log"))
-        .unwrap();
-    binary()
-        .args(["serve", "--config", "ankusa.yml"])
-        .current_dir(dir)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn()
-        .unwrap()
+    Node::run(dir, &[])
 }
 
 impl Backed {
     /// Starts a node whose sink is paused, so that every hook stays in the store.
     fn start(sink: SocketAddr, backup: &str, prepare: impl Fn(&std::path::Path)) -> Backed {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let (ingest, admin) = (free_port(), free_port());
-        configure(dir.path(), (ingest, admin), sink, "data", backup);
-        prepare(dir.path());
-        let child = spawn(dir.path());
-        Backed {
-            node: Node {
-                child,
-                dir,
-                ingest,
-                admin,
-                sink,
-            },
-            backup: backup.into(),
-        }
+        let node = Node::launch(sink, &[], |dir, ingest, admin| {
+            configure(dir.path(), (ingest, admin), sink, "data", backup);
+            prepare(dir.path());
+        });
+        let backup = backup.into();
+        Backed { node, backup }
     }
 
     fn until_ready(&self) {
-        self.node
-            .until("ready", || self.node.get("/ready").0 == 200);
+        self.node.until_ready();
     }
 
     /// Switches the node's configuration to another data directory.
@@ -108,8 +86,7 @@ impl Backed {
     }
 
     fn kill(&mut self) {
-        self.node.child.kill().unwrap();
-        self.node.child.wait().unwrap();
+        self.node.kill();
     }
 
     fn run(&self, args: &[&str]) -> Output {
@@ -296,9 +273,9 @@ fn node_that_must_have_fresh_backups_is_not_ready_without_one_and_another_store_
             fs::write(dir.join("backups/tested/shard-000"), b"").unwrap();
         },
     );
-    backed.node.until("a failed backup", || {
-        backed.node.get("/v1/backups").1["last"]["failed"]["error"] == "io"
-    });
+    backed
+        .node
+        .until_is("/v1/backups", "/last/failed/error", "io");
     let (status, body) = backed.node.get("/ready");
     assert_eq!(
         (status, &body["store"], &body["backup"]),

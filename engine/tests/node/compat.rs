@@ -140,12 +140,7 @@ fn deliveries_and_the_admin_api_have_the_shapes_of_the_reference() {
     // The commands ask for the native shapes.
     assert_eq!(node.ask(&["dlq", "list"])["items"][0]["source"], "app");
 
-    let text = std::fs::read_to_string(node.file()).unwrap();
-    std::fs::write(
-        node.file(),
-        text.replace("admin: {", "admin: { token: a-token-of-some-length,"),
-    )
-    .unwrap();
+    crate::reload::edit(&node, "admin: {", "admin: { token: a-token-of-some-length,");
     node.signal("-HUP");
     node.until("the token", || node.get("/v1/config").0 == 401);
     assert_eq!(delete(&node, "/v1/dlq?all=true").0, 401);
@@ -283,9 +278,7 @@ fn quarantine(node: &Node) {
         202,
         json!({}),
     );
-    node.until("the release", || {
-        node.get("/v1/replays").1["replays"][0]["state"] == "done"
-    });
+    node.until_is("/v1/replays", "/replays/0/state", "done");
     check(
         delete(node, "/v1/quarantine?source_id=acme.q"),
         200,

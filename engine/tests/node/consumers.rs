@@ -59,9 +59,7 @@ fn until_error(node: &Node, source: &str, cause: &str, text: &str) {
 
 /// Edits the configuration file and reloads it.
 fn reload(node: &Node, old: &str, new: &str) {
-    let text = fs::read_to_string(node.file()).unwrap();
-    assert!(text.contains(old), "{text}");
-    fs::write(node.file(), text.replace(old, new)).unwrap();
+    crate::reload::edit(node, old, new);
     node.reload();
 }
 
@@ -123,9 +121,7 @@ fn run_of_404_opens_the_breaker_and_retry_now_closes_it() {
         open["next_probe_at"].as_u64() > open["last_failure_at"].as_u64(),
         "{open}"
     );
-    node.until("the gauge", || {
-        node.metric("ankusa_dispatch_breakers_open") == 1.0
-    });
+    node.until_metric("ankusa_dispatch_breakers_open", 1.0);
 
     sink.status.store(200, SeqCst);
     assert_eq!(

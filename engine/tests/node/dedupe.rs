@@ -19,12 +19,7 @@ const SOURCES: &str = "  keyed:
 
 /// Posts raw bytes and returns the status and the response.
 fn send(node: &Node, source: &str, body: &[u8]) -> (u16, Value) {
-    let mut stream = connect(node.ingest);
-    let length = body.len();
-    let head =
-        format!("POST /webhooks/{source} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n");
-    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
-    let (status, text) = read_answer(&mut stream).unwrap();
+    let (status, _, text) = post_to(node.ingest, &format!("/webhooks/{source}"), "", body);
     (status, serde_json::from_str(&text).unwrap())
 }
 
@@ -45,11 +40,8 @@ fn composite_keys_survive_a_restart_and_missing_keys_are_reported() {
     let series = "ankusa_dedupe_key_missing_total{source_id=\"keyed\"}";
     assert_eq!(node.metric(series), 2.0);
     node.stop();
-    node.until("the log line", || {
-        node.log().contains("the body has no such field")
-    });
+    node.until_logged("the body has no such field");
 
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     assert_eq!(id(&node, b"status=paid&id=1"), first);
 }

@@ -9,6 +9,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::harness::*;
+use crate::reload::edit;
 
 const BACKUP: &str =
     "enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length";
@@ -27,12 +28,6 @@ fn expect_checks(node: &Node, expected: &[(&str, &str, &str)]) {
         let has_detail = check["detail"].as_str().unwrap().contains(detail);
         assert!(check["result"] == *result && has_detail, "{check}");
     }
-}
-
-fn edit(node: &Node, from: &str, to: &str) {
-    let text = fs::read_to_string(node.file()).unwrap();
-    assert!(text.contains(from), "{text}");
-    fs::write(node.file(), text.replace(from, to)).unwrap();
 }
 
 fn has_test_file(dir: &Path) -> bool {

@@ -24,13 +24,13 @@ mod topic;
 mod with_nats;
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Stdio};
+use std::net::SocketAddr;
+use std::process::Child;
 use std::time::{Duration, Instant};
 
 use super::*;
 
+use crate::harness::post_to;
 use ankusa_intake::memory::{MemoryLog, MemoryOptions};
 use ankusa_intake::{From, IntakeLog, ReplayRequest, partition_of, wait_for};
 
@@ -65,41 +65,20 @@ type Answer = (u16, Option<u64>, Value);
 
 /// Posts a hook with this dedupe key, and returns the response.
 fn post(to: SocketAddr, key: &str, body: &str) -> Answer {
-    let head = format!(
-        "POST /webhooks/app HTTP/1.1\r\nhost: {to}\r\nconnection: close\r\nx-id: {key}\r\n\
-         content-length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    let mut stream = TcpStream::connect(to).unwrap();
-    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-    stream.write_all(head.as_bytes()).unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).unwrap();
-    let (head, body) = text.split_once("\r\n\r\n").unwrap();
-    let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    let after = head.lines().find_map(|line| {
-        let (name, value) = line.split_once(": ")?;
-        name.eq_ignore_ascii_case("retry-after")
-            .then(|| value.parse().unwrap())
-    });
-    (status, after, serde_json::from_str(body).unwrap())
+    let key = format!("x-id: {key}\r\n");
+    let (status, head, body) = post_to(to, "/webhooks/app", &key, body.as_bytes());
+    let seconds = |line: &str| Some(line.strip_prefix("retry-after: ")?.parse().unwrap());
+    let after = head.lines().find_map(seconds);
+    (status, after, serde_json::from_str(&body).unwrap())
 }
 
 impl Dual {
     /// Starts a node without waiting for it.
     fn launch(sink: SocketAddr, intake: &str) -> Dual {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let (ingest, admin) = (free_port(), free_port());
-        let text = config(ingest, admin, sink, intake);
-        fs::write(dir.path().join("ankusa.yml"), text).unwrap();
-        let child = Dual::spawn(&dir);
-        Dual(Node {
-            child,
-            dir,
-            ingest,
-            admin,
-            sink,
-        })
+        Dual(Node::launch(sink, &[], |dir, ingest, admin| {
+            let text = config(ingest, admin, sink, intake);
+            fs::write(dir.path().join("ankusa.yml"), text).unwrap();
+        }))
     }
 
     fn start(sink: SocketAddr, intake: &str) -> Dual {
@@ -109,20 +88,11 @@ impl Dual {
     }
 
     fn spawn(dir: &tempfile::TempDir) -> Child {
-        let path = dir.path().join("log");
-        let log = fs::OpenOptions::new().create(true).append(true).open(path);
-        binary()
-            .args(["serve", "--config", "ankusa.yml"])
-            .current_dir(dir.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log.unwrap())
-            .spawn()
-            .unwrap()
+        Node::run(dir, &[])
     }
 
     fn until_ready(&self) {
-        self.0.until("ready", || self.0.get("/ready").0 == 200);
+        self.0.until_ready();
     }
 
     fn restart(&mut self) {
@@ -196,8 +166,7 @@ impl Dual {
     }
 
     fn kill(&mut self) {
-        self.0.child.kill().unwrap();
-        self.0.child.wait().unwrap();
+        self.0.kill();
     }
 
     /// The hook ids in the stopped node's partition, in log order.
@@ -266,17 +235,13 @@ fn ack_means_both_halves_and_everything_says_so() {
     let of = |key: &str| shards.iter().map(|s| s[key].as_u64().unwrap()).sum::<u64>();
     assert_eq!(of("next_seq") - shards.len() as u64, 6);
     assert_eq!(of("watermark"), 6);
-    dual.0.until("the gauge follows", || {
-        dual.0.metric("ankusa_intake_ready") == 1.0
-    });
+    dual.0.until_metric("ankusa_intake_ready", 1.0);
     assert_eq!(
         dual.0
             .metric("ankusa_intake_publish_duration_seconds_count{outcome=\"ok\"}"),
         6.0
     );
-    dual.0.until("the log line", || {
-        dual.0.log().contains("and confirmed by the intake log")
-    });
+    dual.0.until_logged("and confirmed by the intake log");
     dual.0.stop();
     let mut in_the_log = dual.ids_in_the_log();
     let mut sent = ids;
@@ -395,9 +360,7 @@ fn log_that_is_down_refuses_before_anything_is_written_and_the_node_says_so() {
             .metric("ankusa_intake_refused_total{reason=\"breaker\"}"),
         3.0
     );
-    dual.0.until("the gauge follows", || {
-        dual.0.metric("ankusa_intake_ready") == 0.0
-    });
+    dual.0.until_metric("ankusa_intake_ready", 0.0);
     dual.log_does("", "up");
     // The claim was let go of: the same key is a new hook.
     dual.until_ready();
@@ -491,8 +454,7 @@ fn emptied_host_is_made_whole_from_the_log() {
     let sink = Sink::start(500);
     let mut dual = Dual::start(sink.address, MEMORY);
     let ids: Vec<String> = (0..5).map(|n| dual.accepted(&n.to_string())).collect();
-    dual.kill();
-    fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
+    dual.0.lose_disk();
     let _ = fs::remove_dir_all(dual.0.dir.path().join("backup"));
     sink.status.store(200, Ordering::SeqCst);
     dual.restart();
@@ -501,9 +463,7 @@ fn emptied_host_is_made_whole_from_the_log() {
             .metric("ankusa_intake_replay_total{result=\"applied\"}"),
         5.0
     );
-    dual.0.until("all delivered", || {
-        dual.0.get("/v1/wal").1["wal"]["hooks"] == 0
-    });
+    dual.0.until_is("/v1/wal", "/wal/hooks", 0);
     // Their dedupe keys are restored too.
     let (status, _, body) = dual.post("0");
     assert_eq!((status, &body["id"]), (201, &json!(ids[0])));
@@ -524,8 +484,7 @@ fn a_batch_above_the_pending_limit_is_recovered_whole_and_with_its_context() {
         "app",
         &json!({ "shop": "s", "events": Vec::from_iter(0..20) }),
     );
-    dual.kill();
-    fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
+    dual.0.lose_disk();
     let _ = fs::remove_dir_all(dual.0.dir.path().join("backup"));
     dual.restart();
     dual.0

@@ -51,6 +51,12 @@ impl Sink {
             seen,
         }
     }
+
+    /// The hook id of each request so far.
+    pub(crate) fn ids(&self) -> std::vec::IntoIter<String> {
+        let seen = self.seen.lock().unwrap();
+        Vec::from_iter(seen.iter().map(|(head, _)| id_of(head))).into_iter()
+    }
 }
 
 /// Starts a server that sends the status, the header lines and the body that `respond` returns.
@@ -130,19 +136,10 @@ impl Node {
         settings: &str,
         more_sources: &str,
     ) -> Node {
-        // Avoid /tmp, which may be a tmpfs. Direct I/O needs a disk.
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let (ingest, admin) = (free_port(), free_port());
-        write_config(&dir, (ingest, admin), sink, settings, more_sources);
-        let child = Node::run(&dir, env);
-        let node = Node {
-            child,
-            dir,
-            ingest,
-            admin,
-            sink,
-        };
-        node.until("ready", || node.get("/ready").0 == 200);
+        let node = Node::launch(sink, env, |dir, ingest, admin| {
+            write_config(dir, (ingest, admin), sink, settings, more_sources);
+        });
+        node.until_ready();
         ankusa_harness::internal::check_backend(&node.child).unwrap();
         node
     }
@@ -176,6 +173,26 @@ impl Node {
         }
     }
 
+    /// Starts a node without waiting for it. `prepare` writes its file, given its ingest and admin addresses.
+    pub(crate) fn launch(
+        sink: SocketAddr,
+        env: &[(&str, &str)],
+        prepare: impl FnOnce(&tempfile::TempDir, SocketAddr, SocketAddr),
+    ) -> Node {
+        // Avoid /tmp, which may be a tmpfs. Direct I/O needs a disk.
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let ingest = free_port();
+        let admin = free_port();
+        prepare(&dir, ingest, admin);
+        Node {
+            child: Node::run(&dir, env),
+            dir,
+            ingest,
+            admin,
+            sink,
+        }
+    }
+
     pub(crate) fn spawn(
         dir: &tempfile::TempDir,
         ingest: SocketAddr,
@@ -199,14 +216,15 @@ impl Node {
     /// Starts the node again, and waits until it is ready.
     pub(crate) fn start_again(&mut self, env: &[(&str, &str)]) {
         self.child = self.run_again_with(env);
-        self.until("ready", || self.get("/ready").0 == 200);
+        self.until_ready();
     }
 
-    fn run(dir: &tempfile::TempDir, env: &[(&str, &str)]) -> Child {
+    pub(crate) fn run(dir: impl AsRef<std::path::Path>, env: &[(&str, &str)]) -> Child {
+        let dir = dir.as_ref();
         let binary = env!("CARGO_BIN_EXE_ankusa").as_ref();
-        node::serve(binary, dir.path(), &dir.path().join("log"))
+        node::serve(binary, dir, &dir.join("log"))
             .unwrap()
-            .current_dir(dir.path())
+            .current_dir(dir)
             .envs(env.iter().copied())
             .spawn()
             .unwrap()
@@ -238,6 +256,21 @@ impl Node {
             probe()
         };
         poll(WAIT_TIMEOUT, probe).unwrap_or_else(|| panic!("timed out: {what}\n{}", self.log()))
+    }
+
+    pub(crate) fn until_ready(&self) {
+        self.until("ready", || self.get("/ready").0 == 200);
+    }
+
+    /// Waits until the member at a JSON pointer in an admin response has this value.
+    pub(crate) fn until_is(&self, path: &str, pointer: &str, value: impl Into<Value>) {
+        let value = value.into();
+        let what = format!("{pointer} of {path} is {value}");
+        self.until(&what, || self.get(path).1.pointer(pointer) == Some(&value));
+    }
+
+    pub(crate) fn until_metric(&self, series: &str, value: f64) {
+        self.until(series, || self.metric(series) == value);
     }
 
     /// Waits for a log line. A separate thread writes the log, so a line can follow its effect.
@@ -308,6 +341,16 @@ impl Node {
         assert_eq!(self.get("/v1/wal").0, 200);
     }
 
+    pub(crate) fn kill(&mut self) {
+        process::kill(&mut self.child).unwrap();
+    }
+
+    /// Kills the node, and deletes its data directory.
+    pub(crate) fn lose_disk(&mut self) {
+        self.kill();
+        fs::remove_dir_all(self.dir.path().join("data")).unwrap();
+    }
+
     pub(crate) fn stop(&mut self) {
         let status = process::stop(&mut self.child, WAIT_TIMEOUT).unwrap();
         assert!(status.success(), "{status}\n{}", self.log());
@@ -337,6 +380,29 @@ pub(crate) fn read_whole(stream: &mut TcpStream) -> Option<(u16, String, String)
     let response = Message::read(stream).ok()?;
     let (status, head) = (response.status()?, response.head.to_ascii_lowercase());
     Some((status, head, String::from_utf8(response.body).unwrap()))
+}
+
+/// Posts on a new connection, and returns what [`read_whole`] does. Each header ends with CRLF.
+pub(crate) fn post_to(
+    to: SocketAddr,
+    target: &str,
+    headers: &str,
+    body: &[u8],
+) -> (u16, String, String) {
+    let length = body.len();
+    let head = format!(
+        "POST {target} HTTP/1.1\r\nhost: {to}\r\n{headers}content-length: {length}\r\n\r\n"
+    );
+    let mut stream = connect(to);
+    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
+    read_whole(&mut stream).unwrap()
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+pub(crate) fn stdout_of(command: &mut Command) -> String {
+    let done = command.output().unwrap();
+    assert!(done.status.success(), "{command:?}: {done:?}");
+    String::from_utf8(done.stdout).unwrap()
 }
 
 pub(crate) fn connect(to: SocketAddr) -> TcpStream {

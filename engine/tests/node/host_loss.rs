@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::atomic::Ordering;
 
-use ankusa_harness::process;
 use serde_json::{Value, json};
 
 use super::commands::expect;
@@ -41,24 +40,14 @@ fn until_backed_up_after(node: &Node, begun: u64) {
     });
 }
 
-fn run_again(node: &mut Node) {
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
-}
-
 fn crash(node: &mut Node) {
-    process::kill(&mut node.child).unwrap();
-    run_again(node);
-}
-
-fn remove_host(node: &mut Node) {
-    process::kill(&mut node.child).unwrap();
-    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
+    node.kill();
+    node.start_again(&[]);
 }
 
 fn replace_host(node: &mut Node) {
-    remove_host(node);
-    run_again(node);
+    node.lose_disk();
+    node.start_again(&[]);
 }
 
 /// Makes backups fail at their first step, or work again. Existing backups stay readable.
@@ -120,7 +109,7 @@ fn a_restore_warns_of_later_quarantined_hooks_unless_the_stop_was_clean() {
     let mut node = start(&Sink::start(200));
     node.stop();
     fs::remove_dir_all(node.dir.path().join("data")).unwrap();
-    run_again(&mut node);
+    node.start_again(&[]);
     node.until_logged("restored backup");
     node.ask(&["backup", "now"]);
     assert!(!node.log().contains(WARNING));
@@ -237,9 +226,7 @@ fn a_restore_pauses_replay_jobs_and_a_restart_does_not() {
     assert_eq!(state(&node), json!(["paused", "restored"]));
     let commands = [format!("replay resume {id}"), format!("replay cancel {id}")];
     expect(&node, "status", 0, &[&commands[0], &commands[1]]);
-    node.until("the metric", || {
-        node.metric("ankusa_replay_restored") == 1.0
-    });
+    node.until_metric("ankusa_replay_restored", 1.0);
     expect(&node, &commands[0], 0, &[]);
     assert!(!has_restored_replay(&node));
     expect(&node, &format!("replay pause {id}"), 0, &[]);
@@ -247,9 +234,9 @@ fn a_restore_pauses_replay_jobs_and_a_restart_does_not() {
     expect(&node, &commands[0], 0, &[]);
     node.ask(&["backup", "now"]);
 
-    remove_host(&mut node);
+    node.lose_disk();
     expect(&node, "restore", 0, &[]);
-    run_again(&mut node);
+    node.start_again(&[]);
     assert_eq!(state(&node), json!(["paused", "restored"]));
     until_backed_up_after(&node, 0);
     let begun = backups_begun(&node);
@@ -265,9 +252,7 @@ fn an_archive_replay_is_done_only_when_a_backup_has_its_deliveries() {
     let sink = Sink::start(200);
     let mut node = start(&sink);
     let ids: BTreeSet<_> = (0..20).map(|n| node.post("app", &json!(n))).collect();
-    node.until("an empty WAL", || {
-        node.get("/v1/wal").1["wal"]["hooks"] == 0
-    });
+    node.until_is("/v1/wal", "/wal/hooks", 0);
     node.ask(&["backup", "now"]);
     let pause = json!({ "paused": true });
     let paused = node.order("PATCH", "/v1/tenants/default/sources/app/sinks/out", &pause);
@@ -289,11 +274,7 @@ fn an_archive_replay_is_done_only_when_a_backup_has_its_deliveries() {
     replace_host(&mut node);
     expect(&node, "sink resume --source app", 0, &[]);
     node.until("the deliveries", || {
-        let seen = sink.seen.lock().unwrap();
-        seen.iter()
-            .map(|(head, _)| id_of(head))
-            .collect::<BTreeSet<_>>()
-            == ids
+        sink.ids().collect::<BTreeSet<_>>() == ids
     });
     assert_eq!(node.get(&path).1["moved"], 20);
 }

@@ -94,9 +94,7 @@ fn reset_at_any_moment_leaks_no_claim_and_never_makes_two_hooks() {
             "{name}: {first}, then {again}"
         );
     }
-    node.until("all delivered", || {
-        node.get("/v1/wal").1["wal"]["hooks"] == 0
-    });
+    node.until_is("/v1/wal", "/wal/hooks", 0);
     let seen = sink.seen.lock().unwrap();
     let key_of = |head: &str| {
         let rest = head.split("x-ankusa-dedupe-key: ").nth(1).unwrap();
@@ -125,8 +123,7 @@ fn retry_with_another_body_is_the_first_hook_and_counted() {
     node.until("counted", || node.metric(series) == 1.0);
     // The key is still known after a restart, on both cores.
     node.stop();
-    node.child = node.run_again();
-    node.until("ready again", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     for _ in 0..4 {
         assert_eq!(post_key(&node, "k", b"three"), (first.clone(), true));
     }
@@ -150,10 +147,8 @@ fn hook_is_replayed_while_its_key_is_known_and_its_retry_stays_a_duplicate() {
     assert_eq!(status, 201, "{job}");
     node.until("delivered", || node.get("/v1/wal").1["wal"]["hooks"] == 0);
     assert_eq!(post_key(&node, "k", b"one"), (first.clone(), true));
-    let seen = sink.seen.lock().unwrap();
-    let ids: Vec<String> = seen.iter().map(|(head, _)| id_of(head)).collect();
+    let ids: Vec<String> = sink.ids().collect();
     assert_eq!(ids, [first.clone(), first]);
-    drop(seen);
     node.stop();
 }
 
@@ -425,7 +420,7 @@ fn core_that_does_not_answer_is_named_by_readiness_and_the_others_go_on() {
         sink.hits.load(Ordering::SeqCst) > 0
     });
     drop(stuck);
-    node.until("ready again", || node.get("/ready").0 == 200);
+    node.until_ready();
     for stream in &mut streams {
         assert_eq!(read_answer(stream).unwrap().0, 201);
     }
@@ -474,12 +469,9 @@ fn stop_under_load_answers_what_is_in_flight_and_ends_in_time() {
     drop(idle);
     assert_eq!(odd.load(Ordering::SeqCst), 0, "neither 201 nor 503");
     // Everything acked is delivered by the next process.
-    node.child = node.run_again();
-    node.until("ready again", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     node.until("delivered", || node.get("/v1/wal").1["wal"]["hooks"] == 0);
-    let seen = sink.seen.lock().unwrap();
-    let ids: BTreeSet<String> = seen.iter().map(|(head, _)| id_of(head)).collect();
+    let ids: BTreeSet<String> = sink.ids().collect();
     assert!(ids.len() >= acked.load(Ordering::SeqCst), "{}", ids.len());
-    drop(seen);
     node.stop();
 }

@@ -1,14 +1,12 @@
 //! Rate limits, backlog quotas, overrides, and limits that span cores. The rates are so low that no
 //! bucket refills during a test.
 
-use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, RwLock};
 
 use ankusa_harness::http::{Connection, Server};
-use ankusa_harness::process;
 use serde_json::{Value, json};
 
 use super::SINK;
@@ -57,9 +55,8 @@ fn accepted(node: &Node, error: &str) -> usize {
 }
 
 fn kill_and_restart(node: &mut Node) {
-    process::kill(&mut node.child).unwrap();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.kill();
+    node.start_again(&[]);
 }
 
 #[test]
@@ -77,12 +74,7 @@ fn rates_apply_to_all_cores_and_are_reloaded() {
     );
     node.post("app", &json!("another tenant"));
 
-    let text = fs::read_to_string(node.file()).unwrap();
-    fs::write(
-        node.file(),
-        text.replace(limits, "per_ip: { rate: 0.0001, burst: 2 }"),
-    )
-    .unwrap();
+    crate::reload::edit(&node, limits, "per_ip: { rate: 0.0001, burst: 2 }");
     node.signal("-HUP");
     node.until("reloaded", || node.get(LIMIT).1["source"] == "none");
     let forged = "x-forwarded-for: 192.0.2.1\r\ntransfer-encoding: chunked\r\n";

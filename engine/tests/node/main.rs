@@ -189,7 +189,7 @@ fn dead_letters_are_listed_and_a_replay_delivers_them_over_a_restart() {
     });
     node.stop();
     node.child = Node::spawn(&node.dir, node.ingest, node.admin, node.sink, &[]);
-    node.until("ready again", || node.get("/ready").0 == 200);
+    node.until_ready();
     let kept = node.ask(&["replay", "show", &id]);
     assert_eq!(
         (&kept["state"], &kept["source"]),

@@ -50,16 +50,6 @@ pub(super) fn delivered(node: &Node, sink: &Sink, id: &str) -> String {
     find().unwrap()
 }
 
-fn kill(node: &mut Node) {
-    node.child.kill().unwrap();
-    node.child.wait().unwrap();
-}
-
-fn start_again(node: &mut Node) {
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
-}
-
 pub(super) fn edit(node: &Node, from: &str, to: &str) {
     fs::write(
         node.file(),
@@ -139,9 +129,7 @@ fn a_source_is_created_rotated_reloaded_and_deleted() {
     );
     assert_eq!(delete(&node, PAY).0, 404);
     assert_ingest(&node, "acme/pay?token=CANARY-2", 404);
-    node.until("dead letters", || {
-        node.get("/v1/dlq").1["items"][5]["reason"] == "sink_gone"
-    });
+    node.until_is("/v1/dlq", "/items/5/reason", "sink_gone");
     let audit = node.get("/v1/audit").1;
     let actions: Vec<_> = audit["items"]
         .as_array()
@@ -271,9 +259,9 @@ fn sources_and_ordered_events_survive_a_kill() {
     let ids: Vec<_> = (0..6).map(|n| node.post("acme/pay", &json!(n))).collect();
     node.until("a retry", || listener.hits.load(Ordering::SeqCst) >= 2);
     assert_eq!(delete(&node, &format!("{SOURCES}/gone")).0, 204);
-    kill(&mut node);
+    node.kill();
 
-    start_again(&mut node);
+    node.start_again(&[]);
     assert_ingest(&node, "acme/gone", 404);
     assert_eq!(
         write(&node, "PUT", PAY, &source("pay", &sink), 200)["revision"],
@@ -282,14 +270,10 @@ fn sources_and_ordered_events_survive_a_kill() {
     for id in &ids {
         delivered(&node, &sink, id);
     }
-    node.until("the gauge", || {
-        node.metric("ankusa_lifecycle_pending_events") == 4.0
-    });
+    node.until_metric("ankusa_lifecycle_pending_events", 4.0);
     assert_eq!(events(&listener).len(), 1);
     listener.status.store(200, Ordering::SeqCst);
-    node.until("all events", || {
-        node.metric("ankusa_lifecycle_pending_events") == 0.0
-    });
+    node.until_metric("ankusa_lifecycle_pending_events", 0.0);
     let events = events(&listener);
     let summary: Value = events
         .iter()
@@ -349,17 +333,12 @@ fn survives_host_loss(offline_commands: &[&str]) {
         .into_iter()
         .filter(|path| !backups.contains(path));
     newer.for_each(|path| fs::remove_file(path).unwrap());
-    kill(&mut node);
+    node.kill();
     fs::remove_dir_all(node.dir.path().join("data")).unwrap();
     for command in offline_commands {
-        let output = binary()
-            .args([command, "--config", "ankusa.yml"])
-            .current_dir(node.dir.path())
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{output:?}");
+        crate::commands::expect(&node, command, 0, &[]);
     }
-    start_again(&mut node);
+    node.start_again(&[]);
     for name in ["pay", "late"] {
         let path = format!("{SOURCES}/{name}/sinks/renamed");
         write(&node, "PATCH", &path, &json!({ "paused": false }), 200);

@@ -84,18 +84,13 @@ fn a_silent_sink_times_out_and_an_existing_wal_is_refused() {
     });
     node.config("");
     node.signal("-HUP");
-    node.until("the refusal", || {
-        node.log().contains("a change from none needs a restart")
-    });
+    node.until_logged("a change from none needs a restart");
     node.stop();
 
-    node.child = node.run_again();
-    node.until("ready with a WAL", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     node.stop();
     node.child = node.run_again_with(&[("ANKUSA_WAL_TYPE", "none")]);
-    node.until("the refusal", || {
-        node.log().contains("may hold undelivered hooks")
-    });
+    node.until_logged("may hold undelivered hooks");
     assert!(!node.child.wait().unwrap().success());
 }
 

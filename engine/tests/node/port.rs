@@ -146,9 +146,7 @@ fn tls_serves_both_protocols_and_reloads_only_a_valid_certificate() {
     assert!(refused.unwrap().contains("payload_too_large"));
 
     fs::copy(dir.join("new.pem"), &cert).unwrap();
-    node.until("the mismatch is logged", || {
-        node.log().contains("keeping the previous certificate")
-    });
+    node.until_logged("keeping the previous certificate");
     assert!(post("old", "2").is_some());
     let expiry = || node.metric("ankusa_ingest_certificate_end_timestamp_seconds");
     let old_expiry = expiry();

@@ -68,10 +68,8 @@ fn purged_letters_are_gone_for_good_and_the_others_stay() {
 
     // The purge survives a kill and a restart with a configuration that lacks the sink.
     node.config("");
-    node.child.kill().unwrap();
-    node.child.wait().unwrap();
-    node.child = node.run_again();
-    node.until("ready again", || node.get("/ready").0 == 200);
+    node.kill();
+    node.start_again(&[]);
     assert_eq!(node.get("/v1/wal").1["wal"]["hooks"], 1);
     purge(&node, &json!({ "all": true }));
     assert_eq!(node.get("/v1/wal").1["wal"]["hooks"], 0);

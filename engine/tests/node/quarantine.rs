@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::Write;
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ankusa_harness::process;
 use aws_lc_rs::hmac;
 use serde_json::{Value, json};
 
@@ -14,6 +12,7 @@ use super::commands::expect;
 use super::described::agrees;
 use super::harness::*;
 use super::replays::{finish, start_job};
+use crate::reload::edit;
 
 const GENUINE: &str = "the-genuine-secret";
 const WRONG: &str = "a-mistyped-secret";
@@ -43,17 +42,6 @@ fn start(sink: &Sink, mode: &str, limits: &str) -> Node {
 
 const ENV: &[(&str, &str)] = &[("ANKUSA_HTTP_MAX_BODY_BYTES", "400000")];
 
-fn edit(node: &Node, from: &str, to: &str) {
-    let text = fs::read_to_string(node.file()).unwrap();
-    assert!(text.contains(from));
-    fs::write(node.file(), text.replace(from, to)).unwrap();
-}
-
-fn restart(node: &mut Node) {
-    node.child = node.run_again_with(ENV);
-    node.until("ready", || node.get("/ready").0 == 200);
-}
-
 /// Posts a body with the credentials of both sources. Returns the status, head and JSON.
 fn send(
     to: SocketAddr,
@@ -71,14 +59,11 @@ fn send(
     let key = key
         .map(|key| format!("x-id: {key}\r\n"))
         .unwrap_or_default();
-    let request = format!(
-        "POST /webhooks/{source} HTTP/1.1\r\nhost: node\r\nauthorization: Bearer {secret}\r\n{key}\
-         stripe-signature: t={now},v1={signature}\r\ncontent-length: {}\r\n\r\n{body}",
-        body.len()
+    let headers = format!(
+        "authorization: Bearer {secret}\r\n{key}stripe-signature: t={now},v1={signature}\r\n"
     );
-    let mut stream = connect(to);
-    stream.write_all(request.as_bytes()).unwrap();
-    let (status, head, body) = read_whole(&mut stream).unwrap();
+    let target = format!("/webhooks/{source}");
+    let (status, head, body) = post_to(to, &target, &headers, body.as_bytes());
     (status, head, serde_json::from_str(&body).unwrap())
 }
 
@@ -110,9 +95,7 @@ fn listed(node: &Node, filter: &str) -> BTreeSet<String> {
 
 /// The id and body of every delivery, once only quarantined hooks are left.
 fn delivered(node: &Node, sink: &Sink) -> BTreeSet<(String, String)> {
-    node.until("all delivered", || {
-        node.get("/v1/wal").1["wal"]["deliveries"] == 0
-    });
+    node.until_is("/v1/wal", "/wal/deliveries", 0);
     let seen = sink.seen.lock().unwrap();
     assert!(seen.iter().all(|(head, _)| !head.contains(GENUINE)));
     seen.iter()
@@ -159,8 +142,8 @@ fn release_survives_a_kill(mode: &str) {
     node.until("a first release", || {
         node.get(&job).1["moved"].as_u64() > Some(0)
     });
-    process::kill(&mut node.child).unwrap();
-    restart(&mut node);
+    node.kill();
+    node.start_again(ENV);
     node.order("PATCH", &job, &json!({ "per_second": 10_000 }));
     assert_eq!(finish(&node, &job)["skipped"], forged.len());
     assert_eq!(delivered(&node, &sink), genuine);
@@ -169,9 +152,8 @@ fn release_survives_a_kill(mode: &str) {
     assert!(genuine.contains(&(retry["id"].as_str().unwrap().into(), "genuine 0".into())));
 
     // The backup has all hooks in quarantine. In dual mode, the intake log has the released ones.
-    process::kill(&mut node.child).unwrap();
-    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
-    restart(&mut node);
+    node.lose_disk();
+    node.start_again(ENV);
     if mode == "disk" {
         let job = start_job(
             &node,
@@ -218,7 +200,7 @@ fn a_release_blocked_by_the_quota_is_reported_and_its_hooks_cannot_be_purged() {
         "source_store:",
         "rate_limits: { default: { max_queue: 1 } }\nsource_store:",
     );
-    restart(&mut node);
+    node.start_again(ENV);
     let job = start_job(&node, &json!({ "kind": "quarantine", "source": "token" }));
     let (id, cause) = (
         job.rsplit('/').next().unwrap(),
@@ -327,7 +309,7 @@ fn a_store_and_a_backup_of_format_2_open_and_their_old_hooks_are_released_or_exp
         "/tests/fixtures/store-format-2.tar.gz"
     );
     for members in [&["data", "backup"][..], &["backup"]] {
-        process::kill(&mut node.child).unwrap();
+        node.kill();
         for name in ["data", "backup"] {
             // The first backup may not exist yet.
             let _ = fs::remove_dir_all(node.dir.path().join(name));
@@ -337,7 +319,7 @@ fn a_store_and_a_backup_of_format_2_open_and_their_old_hooks_are_released_or_exp
             .args(members)
             .current_dir(&node.dir);
         assert!(tar.status().unwrap().success());
-        restart(&mut node);
+        node.start_again(ENV);
         assert_eq!(node.get("/v1/tenants/acme/sources/managed").0, 200);
         assert_eq!(node.get("/v1/tenants/acme/rate-limit").1["burst"], 9);
         let job = &node.get("/v1/replays").1["items"][0];
@@ -357,12 +339,10 @@ fn a_store_and_a_backup_of_format_2_open_and_their_old_hooks_are_released_or_exp
     let recent = hold(node.ingest, "signed", "a-guess", None, "recent");
     edit(&node, "retention_days: 0", "retention_days: 1");
     node.signal("-HUP");
-    node.until("expiry", || {
-        node.metric("ankusa_quarantine_expired_total") == 1.0
-    });
+    node.until_metric("ankusa_quarantine_expired_total", 1.0);
     assert_eq!(listed(&node, ""), [recent].into());
-    process::kill(&mut node.child).unwrap();
-    restart(&mut node);
+    node.kill();
+    node.start_again(ENV);
     expect(
         &node,
         "status",

@@ -1,7 +1,5 @@
 //! Refused requests and silent sources in `ankusa status` and the metrics.
 
-use std::io::Write;
-
 use serde_json::{Value, json};
 
 use super::commands::expect;
@@ -27,11 +25,7 @@ fn start(settings: &str, sources: &str) -> Node {
 
 /// Posts on a new connection, so that requests reach both cores. Returns the status.
 fn post(node: &Node, path: &str, headers: &str, body: &str) -> u16 {
-    let (mut stream, length) = (connect(node.ingest), body.len());
-    let head = format!("POST {path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n{headers}");
-    let request = format!("{head}\r\n{body}");
-    stream.write_all(request.as_bytes()).unwrap();
-    read_answer(&mut stream).unwrap().0
+    post_to(node.ingest, path, headers, body.as_bytes()).0
 }
 
 fn repeat(node: &Node, times: usize, path: &str, headers: &str, status: u16) {
@@ -175,7 +169,7 @@ fn a_silent_source_is_reported_and_a_restart_does_not_hide_it() {
     node.child = node.run_again();
     assert!(node.until_some("the problem", || silent_s(&node)) >= 6);
 
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.until_ready();
     node.config(&source("1h"));
     node.reload();
     node.until("no problem", || problems(&node).is_empty());
@@ -303,8 +297,6 @@ fn a_delivery_loop_ends_in_a_dead_letter_and_is_reported() {
     node.config(&format!("  echo: {{ verify: none, forward_headers: [x-other], sinks: [{{ {sink} }}, {{ {sink}, name: shaped, transform: body }}] }}\n"));
     node.reload();
     node.post("echo", &json!({}));
-    node.until("the end of the loop", || {
-        node.get("/v1/status").1["queue"]["dead"] == 32
-    });
+    node.until_is("/v1/status", "/queue/dead", 32);
     expect(&node, "status", 1, &["[delivery_loop:echo]", "31 accepted"]);
 }

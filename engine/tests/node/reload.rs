@@ -61,8 +61,7 @@ fn a_needed_restart_is_shown_until_the_restart_or_the_old_value() {
     node.reload();
     assert_eq!(problem(&node, "restart_needed")["severity"], "warning");
     node.stop();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     assert_eq!(problem(&node, "restart_needed"), Value::Null);
 }
 
@@ -169,9 +168,7 @@ fn the_last_log_line_counts_the_undelivered_hooks() {
     }
     let unsigned = node.call(node.ingest, "POST", "/webhooks/signed", Some(&json!({})));
     assert_eq!(unsigned.0, 202);
-    node.until("dead letters", || {
-        node.get("/v1/status").1["queue"]["dead"] == 2
-    });
+    node.until_is("/v1/status", "/queue/dead", 2);
     node.stop();
     let log = node.log();
     let last = log.lines().last().unwrap();

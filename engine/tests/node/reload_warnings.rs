@@ -128,8 +128,7 @@ fn a_changed_data_directory_must_be_moved() {
 
     node.stop();
     fs::rename(node.dir.path().join(old), node.dir.path().join("moved")).unwrap();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     until_dead(&node, 3);
 }
 

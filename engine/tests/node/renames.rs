@@ -102,8 +102,7 @@ fn a_source_renamed_at_a_restart_gets_its_backlog_also_from_a_draining_shard() {
     let ids = post_many(&node, "pay/eu", 40);
     let restart = |node: &mut Node| {
         node.stop();
-        node.child = node.run_again();
-        node.until("ready", || node.get("/ready").0 == 200);
+        node.start_again(&[]);
     };
     edit(&node, "  pay:", "  billing:");
     edit(&node, "\"paused\":true", "\"paused\":false");

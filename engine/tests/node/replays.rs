@@ -30,8 +30,7 @@ fn filters_select_the_dead_letters_that_are_counted_and_resent() {
     // Without this file, the store may be one of release 0.1.0.
     node.stop();
     std::fs::remove_file(node.dir.path().join("data/created-by")).unwrap();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     let dead = || node.get("/v1/dlq").1["items"].as_array().map(Vec::len);
     let mut ids = Vec::new();
     for status in [422, 422, 400] {

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use ankusa_harness::process;
 use serde_json::{Value, json};
 
 use super::broker_sinks::pull::SECRET;
@@ -47,11 +46,6 @@ pub(crate) fn causes(report: &Value) -> Vec<&str> {
     periods
         .map(|period| period["cause"].as_str().unwrap())
         .collect()
-}
-
-fn start_again(node: &mut Node) {
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
 }
 
 #[test]
@@ -110,8 +104,7 @@ fn every_end_is_counted_and_listed_and_survives_a_stop_and_a_crash() {
             202
         );
     }
-    let file = fs::read_to_string(node.file()).unwrap();
-    fs::write(node.file(), file.replace("mistyped", "genuine")).unwrap();
+    crate::reload::edit(&node, "mistyped", "genuine");
     node.reload();
     finish(&node, &start_job(&node, &json!({ "kind": "quarantine" })));
     assert_eq!(
@@ -200,12 +193,12 @@ fn every_end_is_counted_and_listed_and_survives_a_stop_and_a_crash() {
     expected["strict/out"] = json!({ "replayed": 1, "delivered": 1 });
     until_counts(&node, "", &expected);
     node.stop();
-    start_again(&mut node);
+    node.start_again(&[]);
     assert!(causes(&until_counts(&node, "", &expected)).is_empty());
 
     node.post("app", &json!(4));
-    process::kill(&mut node.child).unwrap();
-    start_again(&mut node);
+    node.kill();
+    node.start_again(&[]);
     (expected["app"]["accepted"], expected["app/out"]["accepted"]) = (5.into(), 5.into());
     expected["app/out"]["dead"] = 2.into();
     assert_eq!(causes(&until_counts(&node, "", &expected)), ["crash"]);
@@ -257,7 +250,7 @@ fn acknowledged_hooks_that_a_repair_removes_are_an_error_in_status() {
         node.post("app", &json!(0));
         is_saved
     });
-    process::kill(&mut node.child).unwrap();
+    node.kill();
     let mut bytes = fs::read(&slot).unwrap();
     bytes[find(MARKER).unwrap()] ^= 1;
     fs::write(&slot, bytes).unwrap();
@@ -267,7 +260,7 @@ fn acknowledged_hooks_that_a_repair_removes_are_an_error_in_status() {
         0,
         &[],
     );
-    start_again(&mut node);
+    node.start_again(&[]);
     expect(
         &node,
         "report --source held",

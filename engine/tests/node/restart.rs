@@ -22,7 +22,7 @@ fn start_on(node: &mut Node, socket: &TcpListener, cores: &str) {
     process::log_to(&mut command, &node.dir.path().join("log")).unwrap();
     command.stdin(OwnedFd::from(socket.try_clone().unwrap()));
     node.child = command.spawn().unwrap();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.until_ready();
 }
 
 #[test]
@@ -101,14 +101,12 @@ fn a_stopping_node_accepts_hooks_and_starts_no_attempt_until_its_delivery_ends()
     assert!(consumer.accept().is_err(), "an attempt has started");
 
     node.child = node.run_again();
-    node.until("five hooks", || {
-        node.get("/v1/report").1["deliveries"]["waiting"] == 5
-    });
+    node.until_is("/v1/report", "/deliveries/waiting", 5);
     let file = node.dir.path().join("data/uptime.json");
     node.until("a saved start", || {
         std::fs::read_to_string(&file).unwrap().contains("crash")
     });
-    process::kill(&mut node.child).unwrap();
+    node.kill();
     node.child = node.run_again();
     node.until("two periods", || {
         node.get("/v1/report").1["down"][1].is_object()

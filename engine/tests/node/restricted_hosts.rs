@@ -48,7 +48,7 @@ fn restart(node: &mut Node, mut command: Command) {
         .current_dir(node.dir.path());
     node.child = command.stderr(log).spawn().unwrap();
     node.until_logged("listening");
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.until_ready();
 }
 
 /// Runs a command in the node's directory, checks its exit code, and returns all of its output.
@@ -69,8 +69,7 @@ fn pause(node: &Node, is_paused: bool) {
 
 fn until_delivered(node: &Node, sink: &Sink, ids: &BTreeSet<String>) {
     node.until("every hook is delivered", || {
-        let seen = sink.seen.lock().unwrap();
-        BTreeSet::from_iter(seen.iter().map(|(head, _)| id_of(head))) == *ids
+        BTreeSet::from_iter(sink.ids()) == *ids
     });
 }
 
@@ -141,8 +140,7 @@ backup: { enabled: true, max_age_ms: 1h, store: { type: local, root: ./bucket },
     let ids = (0..10)
         .map(|n| node.post("app", &json!({ "n": n })))
         .collect();
-    process::kill(&mut node.child).unwrap();
-    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
+    node.lose_disk();
 
     run(&node, &mut without_io_uring(), &["restore"], 0);
     run(&node, &mut without_io_uring(), &["recover"], 0);

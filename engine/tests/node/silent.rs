@@ -95,8 +95,7 @@ fn shards_of_one_core_share_what_one_sink_may_have() {
         node.post("quiet", &json!({}));
     }
     // Kill the node, because a clean shutdown would wait for the attempts in flight.
-    node.child.kill().unwrap();
-    node.child.wait().unwrap();
+    node.kill();
     node.child = node.run_again_with(&env("1"));
     let in_flight = Cell::new(0);
     node.until("all taken up", || {
@@ -133,7 +132,7 @@ fn node_under(sink: &Sink, ulimit: &str) -> Node {
         .stderr(log.unwrap())
         .spawn()
         .unwrap();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.until_ready();
     node
 }
 

@@ -61,16 +61,14 @@ fn use_pebble(node: &mut Node, checked: SocketAddr) -> Pebble {
         "\nhttp: {{ acme: {{ domains: [localhost], directory: 'https://{api}/dir', ca: api.pem }},"
     );
     node.config("");
-    let text = fs::read_to_string(node.file()).unwrap();
-    fs::write(node.file(), text.replace("\nhttp: {", &acme)).unwrap();
+    crate::reload::edit(node, "\nhttp: {", &acme);
     restart(node);
     pebble
 }
 
 fn restart(node: &mut Node) {
     node.stop();
-    node.child = node.run_again_with(&[("NO_PROXY", "127.0.0.1")]);
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[("NO_PROXY", "127.0.0.1")]);
 }
 
 fn is_accepted(node: &Node) -> bool {

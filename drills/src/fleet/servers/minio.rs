@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use ankusa_harness::{free_address, http};
+use ankusa_harness::{free_address, http, internal};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
@@ -25,15 +25,7 @@ pub(crate) struct Minio {
 impl Minio {
     pub(crate) fn start(root: &Path) -> Result<Minio> {
         let address = free_address()?;
-        let mut command = Command::new(program("minio")?);
-        command
-            .args(["server", "data", "--quiet", "--certs-dir", "certs"])
-            .arg(format!("--address={address}"))
-            .envs([("MINIO_ROOT_USER", USER), ("MINIO_ROOT_PASSWORD", PASSWORD)])
-            .envs(
-                ["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"]
-                    .map(|name| (name, "off")),
-            );
+        let mut command = internal::minio(&program("minio")?, "".as_ref(), address, USER, PASSWORD);
         let mut minio = Minio {
             server: Server::start(root, "minio", address, &mut command, None)?,
             command,

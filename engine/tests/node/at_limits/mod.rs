@@ -132,22 +132,17 @@ impl Site {
 
     fn until_empty(&self) {
         let node = &self.node;
-        node.until("no stored hook", || {
-            node.get("/v1/wal").1["wal"]["hooks"] == 0
-        });
+        node.until_is("/v1/wal", "/wal/hooks", 0);
     }
 
     fn start_again(&mut self) {
-        self.node.child = self.node.run_again();
-        self.node
-            .until("ready", || self.node.get("/ready").0 == 200);
+        self.node.start_again(&[]);
     }
 
     /// Checks that the node is ready, takes hooks, and has delivered all that it acknowledged.
     fn assert_as_new(&self) {
         self.until_empty();
-        self.node
-            .until("ready", || self.node.get("/ready").0 == 200);
+        self.node.until_ready();
         for _ in 0..8 {
             self.node.until("a free slot", || {
                 let error = self.send("app", 0..1, 2).remove(0)["error"].take();
@@ -159,14 +154,7 @@ impl Site {
             });
             self.until_empty();
         }
-        let delivered = self
-            .sink
-            .seen
-            .lock()
-            .unwrap()
-            .iter()
-            .map(|(head, _)| id_of(head))
-            .collect();
+        let delivered = self.sink.ids().collect();
         assert_eq!(self.acked.lock().unwrap().difference(&delivered).count(), 0);
     }
 }

@@ -95,9 +95,7 @@ fn unused_names_are_freed_and_no_hook_changes_its_sink() {
         &new_sink,
         &site.node.post("new/pay", &json!({})),
     );
-    site.node.until("only dead letters", || {
-        site.node.get("/v1/wal").1["wal"]["hooks"] == 25
-    });
+    site.node.until_is("/v1/wal", "/wal/hooks", 25);
     pause(&site, true);
     assert_eq!(site.fill("new/pay", 10, "tenant_limit"), 30);
     delivered(
@@ -106,12 +104,10 @@ fn unused_names_are_freed_and_no_hook_changes_its_sink() {
         &site.node.post("idle/pay", &json!({})),
     );
 
-    ankusa_harness::process::kill(&mut site.node.child).unwrap();
+    site.node.kill();
     site.start_again();
     pause(&site, false);
-    site.node.until("only dead letters", || {
-        site.node.get("/v1/wal").1["wal"]["hooks"] == 25
-    });
+    site.node.until_is("/v1/wal", "/wal/hooks", 25);
     assert_eq!((dead(&site, "dead"), dead(&site, "slow")), (24, 1));
     assert_eq!(new_sink.hits.load(SeqCst), 31);
     create(&site, "later", &new_sink);

@@ -61,31 +61,13 @@ impl Minio {
     pub(crate) fn start() -> Minio {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let address = free_port();
-        let child = Command::new("minio")
-            .args([
-                "server",
-                "data",
-                "--certs-dir",
-                "certs",
-                "--quiet",
-                "--address",
-            ])
-            .arg(address.to_string())
-            .current_dir(dir.path())
-            .envs([("MINIO_ROOT_USER", USER), ("MINIO_ROOT_PASSWORD", SECRET)])
-            // A built-in key management service with one key: 32 bytes in Base64.
-            .env(
-                "MINIO_KMS_SECRET_KEY",
-                format!("{KMS_KEY}:{}=", "A".repeat(43)),
-            )
-            .envs(
-                ["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"]
-                    .map(|name| (name, "off")),
-            )
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("minio must be on PATH");
+        let mut command =
+            ankusa_harness::internal::minio("minio".as_ref(), dir.path(), address, USER, SECRET);
+        // A built-in key management service with one key: 32 bytes in Base64.
+        let key = format!("{KMS_KEY}:{}=", "A".repeat(43));
+        command.env("MINIO_KMS_SECRET_KEY", key);
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        let child = command.spawn().expect("minio must be on PATH");
         let minio = Minio {
             child,
             address,

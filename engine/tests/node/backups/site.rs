@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::{Backed, Node, free_port, spawn};
+use super::{Backed, Node, free_port};
 
 pub(super) const DISK: &str = "wal: { segment_bytes: 2 MiB }";
 pub(super) const DUAL: &str = "wal: { type: dual, segment_bytes: 2 MiB }\nintake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }";
@@ -39,16 +39,9 @@ pub(super) fn flip_a_bit(file: &Path) {
 impl Backed {
     /// Starts a node and does not wait for it. Its sink is paused, so every hook stays in the store.
     pub(super) fn launch(mode: &str, stores: &str) -> Backed {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let (ingest, admin) = (free_port(), free_port());
-        write_config(dir.path(), ingest, admin, mode, stores);
-        let node = Node {
-            child: spawn(dir.path()),
-            dir,
-            ingest,
-            admin,
-            sink: ingest,
-        };
+        let node = Node::launch(free_port(), &[], |dir, ingest, admin| {
+            write_config(dir.path(), ingest, admin, mode, stores);
+        });
         let backup = String::new();
         Backed { node, backup }
     }

@@ -157,9 +157,7 @@ fn stalled_store_and_cut_upload_affect_neither_the_other_store_nor_earlier_backu
     }
     assert_eq!(site.node.get("/v1/backups").1["newest"]["backup"], 1);
     proxy.set(Fault::CutUpload);
-    site.node.until("the primary catches up", || {
-        site.node.get("/v1/backups").1["runs_ended"] == 3
-    });
+    site.node.until_is("/v1/backups", "/runs_ended", 3);
 
     // One of the two shards gets at least 9 MB, which needs two parts.
     let large = json!("x".repeat(4_500_000));

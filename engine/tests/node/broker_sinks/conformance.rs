@@ -100,9 +100,7 @@ pub(super) fn check(subject: Subject<'_>) -> Value {
 
     // A server that never answers delays neither ingest nor another sink.
     let hangs = relay(address, subject.server);
-    node.until("an attempt", || {
-        node.get("/v1/status").1["queue"]["in_flight"] == 1
-    });
+    node.until_is("/v1/status", "/queue/in_flight", 1);
     (0..4).for_each(|n| wait_delivered(&node, &node.post("app", &json!(n))));
     until_failed_attempt();
     hangs.store(false, SeqCst);

@@ -23,8 +23,7 @@ fn restart(node: &mut Node, queue: Consumer, meanwhile: &str) {
             .args(["-c", meanwhile])
             .current_dir(node.dir.path()),
     );
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     queue.until_serving(node);
 }
 

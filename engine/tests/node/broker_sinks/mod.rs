@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use self::conformance::Subject;
 use self::servers::*;
 use crate::commands::expect;
+use crate::harness::stdout_of as output;
 use crate::harness::*;
 
 /// Retries quickly and never gives up.
@@ -55,12 +56,6 @@ fn failed_attempts(node: &Node) -> u64 {
 
 fn sink_path(source: &str) -> String {
     format!("/v1/tenants/default/sources/{source}/sinks/out0")
-}
-
-fn output(command: &mut Command) -> String {
-    let done = command.output().unwrap();
-    assert!(done.status.success(), "{command:?}: {done:?}");
-    String::from_utf8(done.stdout).unwrap()
 }
 
 fn read(args: [&str; 3]) -> Vec<Value> {
@@ -129,8 +124,7 @@ fn wait_too_large(node: &Node, id: &str, limit: &str) {
 
 /// Replaces text in the configuration file and reloads it.
 fn reload(node: &Node, from: &str, to: &str) {
-    let text = std::fs::read_to_string(node.file()).unwrap();
-    std::fs::write(node.file(), text.replace(from, to)).unwrap();
+    crate::reload::edit(node, from, to);
     node.signal("-HUP");
 }
 
@@ -239,10 +233,7 @@ fn a_managed_sink_never_connects_to_a_broker_that_is_no_longer_listed() {
 
     apply(&unlisted);
     node.post("acme/m", &json!({}));
-    node.until("a postponed delivery", || {
-        node.log()
-            .contains("postponed: the broker is not in egress.brokers")
-    });
+    node.until_logged("postponed: the broker is not in egress.brokers");
     let cause = format!("{address} is not in egress.brokers");
     for command in [&resume, &retry, "status"] {
         expect(&node, command, 1, &[&cause]);

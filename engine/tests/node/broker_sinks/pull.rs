@@ -148,8 +148,7 @@ fn an_idle_queue_holds_no_slot_and_discards_only_its_own_hooks_after_a_warning()
     });
     expect(&node, "status", 0, &["No consumer polled the sink s/out0"]);
     node.stop();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     let sinks = list(node.get("/v1/status").1["sinks"].take());
     let waiting = |name| sinks.iter().find(|sink| sink["sink"] == name).unwrap()["waiting"].clone();
     assert_eq!(["out0", "out1"].map(waiting), [0, 3]);

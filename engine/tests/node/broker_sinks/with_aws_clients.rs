@@ -188,9 +188,7 @@ fn both_sdks_pull_extend_and_delete_and_get_clear_errors() {
         "pull_session",
         json!([port, node.ingest, pull::SECRET, pull::OTHER_SECRET]),
     );
-    node.until("the last expiry", || {
-        node.get("/v1/status").1["queue"]["waiting"] == 0
-    });
+    node.until_is("/v1/status", "/queue/waiting", 0);
     let letters = list(node.get("/v1/dlq?details=true").1["items"].take());
     assert_eq!((letters.len(), &letters[0]["id"]), (1, &dead));
     assert!(
@@ -237,11 +235,10 @@ fn leases_are_limited_and_a_stop_or_a_crash_uses_no_attempt() {
         assert_eq!(client("pull_hold", json!([port, pull::SECRET])), 3);
         match is_clean {
             true => node.stop(),
-            false => ankusa_harness::process::kill(&mut node.child).unwrap(),
+            false => node.kill(),
         }
         assert!(!node.log().contains("unclean"));
-        node.child = node.run_again();
-        node.until("ready", || node.get("/ready").0 == 200);
+        node.start_again(&[]);
         node.until("the end of the leases", || {
             expect(&node, "sink retry --source s", 0, &[]);
             super::consumer::Consumer(port, "default/s/out0").counts() == ["5", "0", "0"]

@@ -147,9 +147,7 @@ fn two_nodes_leave_one_row_per_event_and_only_a_refused_row_is_a_dead_letter() {
         .iter()
         .for_each(|node| drop(expect(node, "sink resume --source s", 0, &[])));
     for node in &nodes {
-        node.until("all deliveries", || {
-            node.get("/v1/status").1["queue"]["waiting"] == 0
-        });
+        node.until_is("/v1/status", "/queue/waiting", 0);
         let letters = list(node.get("/v1/dlq?details=true").1["items"].take());
         assert!(
             letters.len() == 1 && letters[0]["error"].to_string().contains("no_17"),

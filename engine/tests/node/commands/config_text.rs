@@ -35,7 +35,7 @@ fn a_node_and_its_commands_run_from_the_variable() {
     serve.arg("serve").current_dir(&node.dir).envs(env);
     let log = fs::File::create(node.dir.path().join("log")).unwrap();
     node.child = serve.stderr(log).spawn().unwrap();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.until_ready();
 
     let id = node.post("app", &json!({}));
     assert!(run("hook list --json", &env, 0).contains(&id));

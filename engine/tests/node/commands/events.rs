@@ -43,9 +43,7 @@ pub(super) fn resend(node: &Node, options: &str, code: i32, parts: &[&str]) {
 }
 
 pub(super) fn until_empty(node: &Node) {
-    node.until("an empty store", || {
-        node.get("/v1/wal").1["wal"]["hooks"] == 0
-    });
+    node.until_is("/v1/wal", "/wal/hooks", 0);
 }
 
 pub(super) fn until_archived(node: &Node, id: &str) {
@@ -55,8 +53,7 @@ pub(super) fn until_archived(node: &Node, id: &str) {
 }
 
 pub(super) fn start_again(node: &mut Node) {
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
 }
 
 /// The text of the history objects below `dir`.
@@ -162,7 +159,7 @@ fn hooks_are_found_by_every_filter_after_a_restart_a_crash_and_a_host_loss() {
             .any(is_delivered)
     });
     until_state(&node, &last, "delivered");
-    process::kill(&mut node.child).unwrap();
+    node.kill();
     let open = fs::OpenOptions::new()
         .append(true)
         .open(dir.join("data/history/open-v1.ndjson.zst"));
@@ -239,13 +236,7 @@ fn tail_follows_and_resend_sends_each_selected_hook_once() {
     node.until("an empty store", || {
         node.get("/v1/status").1["store"]["hooks"] == 0 && sink.seen.lock().unwrap().len() >= 2
     });
-    let mut seen: Vec<String> = sink
-        .seen
-        .lock()
-        .unwrap()
-        .iter()
-        .map(|(head, _)| id_of(head))
-        .collect();
+    let mut seen: Vec<String> = sink.ids().collect();
     seen.sort();
     assert_eq!(seen, [delivered.clone(), dead.clone()]);
     // The sink that had the dead letter's hook already does not get it again.

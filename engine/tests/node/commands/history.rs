@@ -1,9 +1,7 @@
 //! `hook`, `dlq`, `sink`, `status` and `doctor`.
 
-use std::io::Write;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 
-use ankusa_harness::http::Message;
 use serde_json::json;
 
 use super::*;
@@ -13,24 +11,11 @@ const HOSTILE: &str = "\u{1b}[2J\u{9b}\u{202e}";
 
 /// A sink that responds with the `status` member of the hook and a long, hostile body.
 pub(super) fn scripted_sink() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            let Ok(request) = Message::read(&mut stream) else {
-                continue;
-            };
-            let hook: Value = serde_json::from_slice(&request.body).unwrap();
-            let body = format!("no such customer{HOSTILE}{}", "x".repeat(1000));
-            let head = format!(
-                "HTTP/1.1 {} X\r\nconnection: close\r\ncontent-length: {}",
-                hook["status"],
-                body.len()
-            );
-            let _ = write!(stream, "{head}\r\n\r\n{body}");
-        }
-    });
-    address
+    crate::harness::respond_with(|request| {
+        let hook: Value = serde_json::from_slice(&request.body).unwrap();
+        let body = format!("no such customer{HOSTILE}{}", "x".repeat(1000));
+        (hook["status"].as_u64().unwrap() as u16, String::new(), body)
+    })
 }
 
 #[test]
@@ -160,8 +145,7 @@ fn each_outcome_is_reported_and_a_purged_hook_is_never_called_delivered() {
 
     node.stop();
     std::fs::remove_dir_all(node.dir.path().join("data/history")).unwrap();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     for status in [200, 400] {
         let found = json_of(&node, &format!("hook find --key evt/{status}&"));
         assert_eq!(found["items"][0]["state"], "unknown");
@@ -222,10 +206,7 @@ fn status_names_a_failing_sink_and_its_next_step_repairs_the_node() {
 "
     ));
     node.signal("-HUP");
-    node.until("the reload", || {
-        node.log()
-            .contains("changed: added sources broken; dispatch.")
-    });
+    node.until_logged("changed: added sources broken; dispatch.");
     node.stop();
     let requests = sink.seen.lock().unwrap().len();
     expect(

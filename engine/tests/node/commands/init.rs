@@ -129,7 +129,7 @@ fn a_source_is_added_without_a_restart_or_not_at_all() {
     let node = Node::from_init(dir, sink.address, &options, |text| {
         text.replace("${STRIPE_SECRET}", "whsec_only-for-a-test")
     });
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.until_ready();
     expect(&node, "status --test-notification", 0, &["delivered"]);
     assert!(String::from_utf8_lossy(&chat.seen.lock().unwrap()[0].1).contains(r"\nNext step: "));
 

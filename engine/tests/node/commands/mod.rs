@@ -29,7 +29,7 @@ pub(crate) fn run(node: &Node, line: &str) -> Output {
 }
 
 /// The JSON output of a command, whatever its exit code; null if there is none.
-fn json_of(node: &Node, line: &str) -> Value {
+pub(crate) fn json_of(node: &Node, line: &str) -> Value {
     serde_json::from_slice(&run(node, &format!("{line} --json")).stdout).unwrap_or_default()
 }
 
@@ -53,6 +53,5 @@ fn until_state(node: &Node, id: &str, state: &str) {
 
 fn restart(node: &mut Node) {
     node.stop();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
 }

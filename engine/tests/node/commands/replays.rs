@@ -18,8 +18,7 @@ fn a_hook_is_followed_through_quarantine_dead_letter_replay_and_archive() {
         sink.address
     );
     let mut node = Node::start_as(sink.address, &[], settings, &source);
-    let config = std::fs::read_to_string(node.file()).unwrap();
-    std::fs::write(node.file(), config.replace("outdated", "current")).unwrap();
+    crate::reload::edit(&node, "outdated", "current");
     let [id, junk] = ["evt_1", "evt_2"].map(|key| {
         expect(
             &node,

@@ -65,8 +65,7 @@ fn files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
 
 /// Starts the node with an empty disk, and without a copy of its history.
 fn replace_host(node: &mut Node, name: &str) {
-    ankusa_harness::process::kill(&mut node.child).unwrap();
-    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
+    node.lose_disk();
     assert!(files(&node.dir.path().join("archive"), ".history").is_empty());
     edit(node, "name: first", &format!("name: {name}"));
     start_again(node);

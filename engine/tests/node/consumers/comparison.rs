@@ -176,7 +176,7 @@ fn start_node(provider: &Provider, sink: SocketAddr) -> Node {
     let options = format!("--provider {name} --source app --sign-as provider");
     let variable = format!("${{{}_SECRET}}", name.to_uppercase());
     let node = Node::from_init(dir, sink, &options, |text| text.replace(&variable, SECRET));
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.until_ready();
     node
 }
 

@@ -138,9 +138,7 @@ fn a_missed_reply_is_counted_and_the_hook_is_still_delivered() {
     let closed = rig.gate.lock();
     miss("wait", "timeout");
     drop(closed);
-    rig.node.until("the deliveries", || {
-        rig.node.get("/v1/status").1["queue"]["waiting"] == 0
-    });
+    rig.node.until_is("/v1/status", "/queue/waiting", 0);
     let mut seen = rig.seen.lock().unwrap().clone();
     seen.sort();
     assert_eq!(seen, ["fail", "fail", "large", "paused", "wait"]);

@@ -30,9 +30,7 @@ fn each_sink_uses_its_own_certificates_and_a_reload_renews_them() {
         until_error(&node, name, "tls", error);
         id
     });
-    node.until("the error in the log", || {
-        node.log().contains("UnknownIssuer")
-    });
+    node.until_logged("UnknownIssuer");
     assert!(!node.log().contains("HTTP: received fatal alert"));
 
     let renew = |extension: &str| {
@@ -41,9 +39,7 @@ fn each_sink_uses_its_own_certificates_and_a_reload_renews_them() {
         node.signal("-HUP");
     };
     renew("pem");
-    node.until("a refused reload", || {
-        node.log().contains("certificate that matches key")
-    });
+    node.until_logged("certificate that matches key");
     renew("pem.key");
     until_delivered(&node, &ids[2]);
 }

@@ -39,8 +39,7 @@ fn a_mismatch_is_reported_until_the_key_changes_and_a_retry_is_not() {
     let mut node = Node::start_as(free_port(), &[], SETTINGS, SOURCES);
     let first = node.post("pay", &event("paid"));
     node.stop();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     assert_eq!(node.post("pay", &event("paid")), first);
     for source in ["quiet", "stripe"] {
         let id = node.post(source, &event("paid"));
@@ -68,8 +67,7 @@ fn a_mismatch_is_reported_until_the_key_changes_and_a_retry_is_not() {
     }
 
     let parts = "{ parts: [ { json: id }, { body: sha256 } ] }";
-    let file = std::fs::read_to_string(node.file()).unwrap();
-    std::fs::write(node.file(), file.replace("{ json: id }", parts)).unwrap();
+    crate::reload::edit(&node, "{ json: id }", parts);
     node.reload();
     assert_eq!(reported(&node), [""; 0]);
     let ids = ["paid", "refunded", "paid"].map(|state| node.post("pay", &event(state)));
@@ -119,8 +117,7 @@ fn a_mismatch_is_still_reported_after_a_restart() {
         grep.status().unwrap().success().then_some(())
     });
     node.stop();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     assert!(reported(&node)[0].contains("at least 1"));
     crate::managed::edit(&node, "{ json: id }", "{ json: state }");
     node.reload();

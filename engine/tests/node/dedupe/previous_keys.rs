@@ -72,8 +72,7 @@ fn a_retry_matches_its_old_key_and_another_event_does_not() {
     let old = Node::start_as(Sink::start(200).address, &[], "", &sources(true));
     check(old, |mut node| {
         node.config(&sources(false));
-        node.child = node.run_again();
-        node.until("ready", || node.get("/ready").0 == 200);
+        node.start_again(&[]);
         node
     });
 }

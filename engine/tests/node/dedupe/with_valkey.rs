@@ -54,12 +54,7 @@ fn accepted(node: &Node, source: &str, event: u32) -> String {
 }
 
 fn delivered(sink: &Sink) -> BTreeSet<String> {
-    sink.seen
-        .lock()
-        .unwrap()
-        .iter()
-        .map(|(head, _)| id_of(head))
-        .collect()
+    sink.ids().collect()
 }
 
 #[test]
@@ -89,9 +84,7 @@ fn an_event_sent_to_both_nodes_at_once_becomes_one_hook() {
 
     server.cli("CONFIG SET requirepass other");
     a.child = a.run_again_with(&[("ANKUSA_FLEET_PASSWORD", "hunter2")]);
-    a.until("the error", || {
-        a.log().contains("Redis rejected the credentials")
-    });
+    a.until_logged("Redis rejected the credentials");
     assert_eq!(a.child.wait().unwrap().code(), Some(1));
     assert!(!a.log().contains("hunter2"));
 }

@@ -21,12 +21,11 @@ fn start(proxy: &Proxy, bucket: &str, options: &str) -> Node {
 }
 
 fn restart(node: &mut Node, loses_disk: bool) {
-    ankusa_harness::process::kill(&mut node.child).unwrap();
+    node.kill();
     if loses_disk {
         fs::remove_dir_all(node.dir.path().join("data")).unwrap();
     }
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
 }
 
 fn until_archived(node: &Node) {

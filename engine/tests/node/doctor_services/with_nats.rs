@@ -23,7 +23,7 @@ fn a_log_that_does_not_reach_back_to_the_backup_is_reported() {
     node.ask(&["backup", "now"]);
     node.post("app", &json!(1));
     expect_checks(&node, &[(REACH, "ok", "starts at position 0")]);
-    ankusa_harness::process::kill(&mut node.child).unwrap();
+    node.kill();
 
     cluster.api("STREAM.PURGE.default", "", "success").unwrap();
     expect_checks(&node, &[(REACH, "failed", "intake_truncated")]);

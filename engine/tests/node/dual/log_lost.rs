@@ -52,9 +52,7 @@ fn log_that_loses_its_tail_under_a_running_node_gets_everything_again() {
         let view = dual.view();
         view["head"].as_u64() >= Some(7) && view["pending"] == 0 && watermarks(&dual) == 5
     });
-    dual.0.until("the log line", || {
-        dual.0.log().contains("the intake log lost records")
-    });
+    dual.0.until_logged("the intake log lost records");
     ids.push(dual.acknowledged("after"));
     dual.0.stop();
     let in_the_log = dual.ids_in_the_log();
@@ -69,8 +67,7 @@ fn emptied_host_whose_log_is_cut_off_stays_unready_and_says_why_and_so_does_the_
     let sink = Sink::start(500);
     let mut dual = Dual::start(sink.address, MEMORY);
     (0..5).for_each(|n| drop(dual.accepted(&n.to_string())));
-    dual.kill();
-    fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
+    dual.0.lose_disk();
     let _ = fs::remove_dir_all(dual.0.dir.path().join("backup"));
     let log = dual.log_of_stopped();
     let partition = wait_for(log.assign_partition("n-1")).unwrap();

@@ -100,12 +100,7 @@ impl Move {
 
 /// The result and detail of the doctor's checks with this name.
 pub(super) fn doctor(node: &Node, name: &str) -> String {
-    let mut command = binary();
-    command.current_dir(node.dir.path());
-    let output = command
-        .args(["doctor", "--json", "--config", "ankusa.yml"])
-        .output();
-    let report: Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
+    let report = crate::commands::json_of(node, "doctor");
     let checks = report["checks"].as_array().unwrap().iter();
     let named = checks.filter(|check| check["name"] == name);
     named.map(Value::to_string).collect()
@@ -277,18 +272,14 @@ fn a_replacement_with_a_renamed_source_delivers_the_hooks_of_the_backup_and_of_t
     site.replace_host();
     site.node()
         .until_logged("source app is not in the configuration");
-    site.node().until("dead letters", || {
-        site.node().get("/v1/status").1["queue"]["dead"] == 10
-    });
+    site.node().until_is("/v1/status", "/queue/dead", 10);
     let replay = "replay start --source app --to-source renamed --wait";
     expect(site.node(), replay, 0, &["moved: 10"]);
     site.dual.run_command(&["backup", "now"]);
     site.replace_host();
     edit(site.node(), "  renamed:", "  app:");
     site.node().reload();
-    site.node().until("dead letters", || {
-        site.node().get("/v1/status").1["queue"]["dead"] == 10
-    });
+    site.node().until_is("/v1/status", "/queue/dead", 10);
     let back = "replay start --source renamed --to-source app --wait";
     expect(site.node(), back, 0, &["moved: 10"]);
     site.assert_all_delivered();

@@ -11,8 +11,7 @@ fn the_command_that_status_suggests_lists_them_and_a_purge_can_name_them() {
     dual.ack(0..2);
     ankusa_harness::process::kill(&mut dual.0.child).unwrap();
     fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
-    let text = fs::read_to_string(dual.0.file()).unwrap();
-    fs::write(dual.0.file(), text.replace("  app:", "  other:")).unwrap();
+    crate::reload::edit(&dual.0, "  app:", "  other:");
     dual.restart();
 
     let listed = follow_next_step(&dual.0, "Dead letters of sink app/(no source): 2.");

@@ -39,8 +39,7 @@ fn a_recovered_hook_keeps_its_method_and_target_and_is_signed() {
             format!("{request}token=%5BREDACTED%5D")
         );
     }
-    ankusa_harness::process::kill(&mut node.child).unwrap();
-    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
+    node.lose_disk();
     crate::reload::edit(node, "paused: true", "paused: false");
     dual.restart();
     let (head, _) = dual

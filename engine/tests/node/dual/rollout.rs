@@ -73,8 +73,7 @@ fn assert_each_sink_has(dual: &Dual, sink: &Sink, ids: &[String]) {
         .iter()
         .map(|id| json!([id, "audit", "sink_gone"]).to_string());
     assert_eq!(dead, expected.collect());
-    let seen = sink.seen.lock().unwrap();
-    let delivered: BTreeSet<_> = seen.iter().map(|(head, _)| id_of(head)).collect();
+    let delivered: BTreeSet<_> = sink.ids().collect();
     assert_eq!(delivered, ids.iter().cloned().collect());
 }
 
@@ -127,8 +126,7 @@ fn the_loss_of_a_host_that_was_quarantining_is_an_error_with_its_node_and_period
     ] {
         dual.0.ask(&["backup", "now"]);
         let lost_ms = dual.0.get("/v1/status").1["now"].as_u64();
-        dual.kill();
-        fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
+        dual.0.lose_disk();
         fs::write(dual.0.file(), text.replace("n-1", successor)).unwrap();
         dual.restart();
         if successor != "n-1" {

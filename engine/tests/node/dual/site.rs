@@ -7,9 +7,7 @@ use super::*;
 
 /// Runs a command that must succeed, and returns its output.
 pub(super) fn run(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
+    crate::harness::stdout_of(command)
 }
 
 /// The numbers that the sink has received, sorted, with duplicates.
@@ -31,22 +29,14 @@ impl Dual {
         cores: u16,
         prepare: impl FnOnce(&Path),
     ) -> Dual {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let (ingest, admin, sink) = (free_port(), free_port(), sink.address);
-        let text = config(ingest, admin, sink, intake)
-            .replace("cores: 2", &format!("cores: {cores}"))
-            .replace("2 MiB", "1 MiB, group_max_bytes: 256 KiB")
-            .replace("max_body_bytes: 1 MiB", "max_body_bytes: 4096");
-        fs::write(dir.path().join("ankusa.yml"), text).unwrap();
-        prepare(dir.path());
-        let child = Dual::spawn(&dir);
-        let node = Dual(Node {
-            child,
-            dir,
-            ingest,
-            admin,
-            sink,
-        });
+        let node = Dual(Node::launch(sink.address, &[], |dir, ingest, admin| {
+            let text = config(ingest, admin, sink.address, intake)
+                .replace("cores: 2", &format!("cores: {cores}"))
+                .replace("2 MiB", "1 MiB, group_max_bytes: 256 KiB")
+                .replace("max_body_bytes: 1 MiB", "max_body_bytes: 4096");
+            fs::write(dir.path().join("ankusa.yml"), text).unwrap();
+            prepare(dir.path());
+        }));
         node.until_ready();
         node
     }

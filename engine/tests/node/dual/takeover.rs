@@ -68,9 +68,7 @@ fn until_superseded(node: &Dual, cause: &str) {
 }
 
 fn delivers_both(new: &mut Dual, sink: &Sink) {
-    new.0.until("six adopted hooks", || {
-        new.0.metric("ankusa_intake_adopted_total") == 6.0
-    });
+    new.0.until_metric("ankusa_intake_adopted_total", 6.0);
     assert_eq!(new.0.metric("ankusa_intake_superseded"), 0.0);
     new.drain_and_stop();
     assert_eq!(bodies(sink), Vec::from_iter(0..12));
@@ -135,8 +133,7 @@ fn new_node_skips_the_log_only_while_its_id_has_no_backups() {
     node.run_command(&["backup", "now"]);
     node.pause(true);
     node.ack(3..6);
-    node.kill();
-    fs::remove_dir_all(node.0.dir.path().join("data")).unwrap();
+    node.0.lose_disk();
     node.restart();
     node.pause(false);
     node.drain_and_stop();

@@ -183,12 +183,7 @@ fn threads_of_the_logs_client_stay_off_the_cores() {
     let mut dual = Dual::launch(sink.address, &intake);
     dual.0.until("alive", || dual.0.get("/health").0 == 200);
     dual.0.stop();
-    let both = fs::read_to_string(dual.0.file()).unwrap();
-    fs::write(
-        dual.0.file(),
-        both.replace("cores: 2", &format!("cores: [{core}]")),
-    )
-    .unwrap();
+    crate::reload::edit(&dual.0, "cores: 2", &format!("cores: [{core}]"));
     dual.0.child = Dual::spawn(&dual.0.dir);
     dual.0.until("alive", || dual.0.get("/health").0 == 200);
     let tasks = format!("/proc/{}/task", dual.0.child.id());

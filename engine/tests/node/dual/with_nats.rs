@@ -115,15 +115,12 @@ fn a_replacement_with_another_fleet_name_is_sent_to_the_old_one() {
     dual.acknowledged("0");
     dual.run_command(&["backup", "now"]);
     dual.acknowledged("1");
-    dual.kill();
-    fs::remove_dir_all(dual.0.dir.path().join("data")).unwrap();
+    dual.0.lose_disk();
     dual.intake(&format!("{}, fleet: other", intake(&cluster)));
     dual.0.child = Dual::spawn(&dual.0.dir);
     dual.until_reason("set intake.fleet to `default` and restart");
     dual.0.stop();
     dual.intake(&intake(&cluster));
     dual.restart();
-    dual.0.until("both hooks", || {
-        dual.0.get("/v1/status").1["queue"]["waiting"] == 2
-    });
+    dual.0.until_is("/v1/status", "/queue/waiting", 2);
 }

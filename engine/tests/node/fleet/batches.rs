@@ -97,8 +97,7 @@ fn a_batch_whose_release_was_lost_is_no_duplicate_of_itself_with_valkey() {
     // The rescue comes first, so that no lost period covers the batch, as for one that has waited long.
     a.stop();
     expect(&b, "node rescue a", 0, &[]);
-    a.child = a.run_again_with(&env);
-    a.until("ready", || a.get("/ready").0 == 200);
+    a.start_again(&env);
     let ids = release(&a);
     assert_eq!(ids.len(), 3);
     remove_host(&mut a);

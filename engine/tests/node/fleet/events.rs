@@ -73,9 +73,7 @@ fn any_node_searches_resends_and_erases_for_all_and_expires_their_objects() {
         (&json!(1), &json!(0)),
         "{job}"
     );
-    b.until("the resent hook", || {
-        b.get("/v1/status").1["counters"]["delivered"] == 3
-    });
+    b.until_is("/v1/status", "/counters/delivered", 3);
 
     // An erasure also copies the history to the archive, where the other node can read it.
     expect(

@@ -31,17 +31,7 @@ fn a_dead_letter_still_blocks_its_group_after_a_rescue() {
     a.stop();
     fleet.sink.status.store(200, Ordering::SeqCst);
     fleet.sink.seen.lock().unwrap().clear();
-    let seen = || {
-        Vec::from_iter(
-            fleet
-                .sink
-                .seen
-                .lock()
-                .unwrap()
-                .iter()
-                .map(|(head, _)| id_of(head)),
-        )
-    };
+    let seen = || Vec::from_iter(fleet.sink.ids());
     let mut others = vec![send(&b, 100, "y")];
 
     expect(&b, "node rescue a", 0, &["Rescued 10 hooks"]);

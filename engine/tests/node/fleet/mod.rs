@@ -22,6 +22,7 @@ use ankusa_harness::process;
 use serde_json::{Value, json};
 
 use super::harness::*;
+use crate::reload::edit;
 
 const SOURCES: &str = "/v1/tenants/acme/sources";
 const SINK: &str = "/v1/tenants/default/sources/app/sinks/out";
@@ -126,19 +127,11 @@ fn queue(node: &Node) -> Value {
 }
 
 fn run_again(node: &mut Node) {
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
 }
 
 fn remove_host(node: &mut Node) {
-    process::kill(&mut node.child).unwrap();
-    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
-}
-
-fn edit(node: &Node, old: &str, new: &str) {
-    let text = fs::read_to_string(node.file()).unwrap();
-    assert!(text.contains(old), "{text}");
-    fs::write(node.file(), text.replace(old, new)).unwrap();
+    node.lose_disk();
 }
 
 fn make_dead_letters(node: &Node, count: u64) -> Vec<String> {

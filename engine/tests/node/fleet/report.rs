@@ -87,9 +87,7 @@ fn a_neighbour_without_heartbeats_is_an_alarm_only_while_it_is_absent_with_hooks
     a.post("app", &json!(1));
     let b = fleet.start("b", ALONE);
     b.until("a sign of life", || row(&b, "a")["presence"] == "running");
-    b.until("the all-clear", || {
-        b.get("/v1/report").1["verdict"] == "delivered"
-    });
+    b.until_is("/v1/report", "/verdict", "delivered");
     a.stop();
     b.until("the alarm", || b.get("/v1/report").1["verdict"] == "failed");
     expect(&b, "status", 1, &["ankusa node rescue a"]);

@@ -7,12 +7,7 @@ use super::super::commands::expect;
 use super::*;
 
 pub(super) fn delivered(sink: &Sink) -> BTreeSet<String> {
-    sink.seen
-        .lock()
-        .unwrap()
-        .iter()
-        .map(|(head, _)| id_of(head))
-        .collect()
+    sink.ids().collect()
 }
 
 /// The dead letters without what is specific to a node.
@@ -161,8 +156,7 @@ fn a_retirement_hands_over_dead_letters_and_ends_when_the_node_starts() {
     assert_eq!(b.ask(&["status"])["scope"]["answered"], json!(["b"]));
 
     let path = fleet.path("../notify");
-    a.child = a.run_again_with(&[("NOTIFY_SOCKET", path.to_str().unwrap())]);
-    a.until("ready", || a.get("/ready").0 == 200);
+    a.start_again(&[("NOTIFY_SOCKET", path.to_str().unwrap())]);
     let mut names = fs::read_dir(fleet.path("fleet=shared/nodes")).unwrap();
     assert!(!names.any(|entry| format!("{entry:?}").contains("retired")));
     until_state(&b, "a", "live");

@@ -14,7 +14,7 @@ fn run_old(node: &mut Node) {
     let dir = node.dir.path();
     let mut command = node::serve(&binary, dir, &dir.join("log")).unwrap();
     node.child = command.current_dir(dir).spawn().unwrap();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.until_ready();
 }
 
 #[test]

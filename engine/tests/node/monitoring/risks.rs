@@ -17,8 +17,7 @@ fn an_archive_and_backups_on_the_data_disk_are_named_by_every_command() {
     node.stop();
     let backup = "backup: { enabled: true, signing_key: a-key-of-some-length, store: { type: local, root: ./backup } }\narchive:";
     edit(&node, "archive:", backup);
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     node.until("the warning", || {
         problem(&node, "archive_on_data_disk").is_object()
     });

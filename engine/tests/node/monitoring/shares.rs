@@ -41,8 +41,7 @@ fn a_tenant_gets_half_of_the_quarantine_that_others_leave() {
     let mut node = start(16);
     assert_eq!(fill(&node, "acme"), 8);
     node.stop();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     assert_eq!([fill(&node, "rival"), fill(&node, "acme")], [4, 0]);
     assert_eq!(
         node.call(node.admin, "DELETE", "/v1/quarantine?tenant=acme", None)

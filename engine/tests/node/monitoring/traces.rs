@@ -89,9 +89,7 @@ pub(super) fn check_spans(node: &Node, trace: &str, requests: impl Fn() -> Vec<V
 fn spans_wait_for_the_collector_and_hooks_do_not() {
     let collector = Sink::start(503);
     let (node, sink, trace) = deliver_one(collector.address);
-    node.until("the delivery", || {
-        node.get("/v1/status").1["counters"]["delivered"] == 1
-    });
+    node.until_is("/v1/status", "/counters/delivered", 1);
     node.until("the problem", || {
         problem(&node, "traces_failing").is_object()
     });

@@ -1,7 +1,6 @@
 //! Responses, paths and limits of sources on a running node. Certificates come from a local server.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
+use std::io::Write;
 use std::sync::mpsc;
 
 use super::*;
@@ -29,24 +28,15 @@ pub(super) fn send(node: &Node, vector: &Value) -> (u16, String, String) {
 
 /// Serves the test certificate. Returns the base URL, and receives the request lines.
 fn certificate_server() -> (String, mpsc::Receiver<String>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}/", listener.local_addr().unwrap());
     let (sender, requests) = mpsc::channel();
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().map(Result::unwrap) {
-            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-            let head: String = lines.take_while(|line| !line.is_empty()).collect();
-            let status = if head.contains("moved") { 302 } else { 200 };
-            let body = certificate(&head).repeat(if head.contains("large") { 40 } else { 1 });
-            let _ = sender.send(head);
-            let length = body.len();
-            let _ = write!(
-                stream,
-                "HTTP/1.1 {status} X\r\nlocation: /a\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
-            );
-        }
+    let address = crate::harness::respond_with(move |request| {
+        let head = request.head.replace("\r\n", "");
+        let status = if head.contains("moved") { 302 } else { 200 };
+        let body = certificate(&head).repeat(if head.contains("large") { 40 } else { 1 });
+        let _ = sender.send(head);
+        (status, "location: /a\r\n".into(), body)
     });
-    (url, requests)
+    (format!("http://{address}/"), requests)
 }
 
 /// Points the certificate URL of a vector, which is not signed, and its source at `url`.

@@ -6,7 +6,7 @@ use base64::prelude::*;
 
 use super::*;
 use crate::broker_sinks::servers::Daemon;
-use crate::harness::{Node, Sink, binary, connect, free_port, read_answer};
+use crate::harness::{Node, Sink, binary, connect, free_port, post_to, read_answer};
 use crate::replays::{finish, start_job};
 
 /// Both are valid as text, hex and base64.
@@ -312,13 +312,8 @@ fn a_verified_signature_is_reused_only_for_the_same_secret_and_body() {
         node.config(&format!("  code: {}\n", source(secret, true, transform)));
         node.reload();
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), b"{}");
-        let head = format!("x-hub-signature-256: sha256={}", hex::encode(tag));
-        let request = format!(
-            "POST /webhooks/code HTTP/1.1\r\nhost: a\r\n{head}\r\ncontent-length: 2\r\n\r\n{{}}"
-        );
-        let mut stream = connect(node.ingest);
-        stream.write_all(request.as_bytes()).unwrap();
-        assert_eq!(read_answer(&mut stream).unwrap().0, 201);
+        let head = format!("x-hub-signature-256: sha256={}\r\n", hex::encode(tag));
+        assert_eq!(post_to(node.ingest, "/webhooks/code", &head, b"{}").0, 201);
         let current = source(SINK_SECRET, false, transform);
         node.config(&format!("  code: {current}\n"));
         node.reload();

@@ -254,9 +254,7 @@ fn erasing_a_request_erases_its_elements() {
     let batch = node.ask(&["hook", "show", &first])["batch_id"].clone();
     // An element is erased alone.
     let single = node.post("pay", &json!([{ "id": 1 }, { "id": 2 }]));
-    node.until("the archive", || {
-        node.metric("ankusa_archive_hooks_total") == 16.0
-    });
+    node.until_metric("ankusa_archive_hooks_total", 16.0);
     let erase = format!(
         "hook erase {} {} {single} --yes",
         ids[0],

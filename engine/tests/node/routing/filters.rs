@@ -1,9 +1,6 @@
 //! `events` and `when` on every path by which a hook reaches its sinks.
 
-use std::fs;
 use std::sync::atomic::Ordering;
-
-use ankusa_harness::process;
 
 use super::*;
 use crate::commands::expect;
@@ -141,14 +138,12 @@ fn recovery_from_the_intake_log_filters_and_keeps_skipped_hooks() {
     let invoice = event(&node, "invoice.paid", 1);
     let large = event(&node, "charge.failed", 500);
     let skipped = event(&node, "charge.failed", 1);
-    process::kill(&mut node.child).unwrap();
-    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
+    node.lose_disk();
 
     sink.seen.lock().unwrap().clear();
     sink.status.store(200, Ordering::SeqCst);
     edit(&node, "roll_ms: 5m", "roll_ms: 100");
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     until_finished(&node);
     assert_received(&sink, "invoices", &[&invoice]);
     assert_received(&sink, "large", &[&large]);
@@ -169,15 +164,13 @@ fn a_replay_of_source_unknown_dead_letters_filters_and_keeps_skipped_hooks() {
     let invoice = event(&node, "invoice.paid", 1);
     let large = event(&node, "charge.failed", 500);
     let skipped = event(&node, "charge.failed", 1);
-    process::kill(&mut node.child).unwrap();
-    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
+    node.lose_disk();
 
     sink.seen.lock().unwrap().clear();
     sink.status.store(200, Ordering::SeqCst);
     edit(&node, "roll_ms: 5m", "roll_ms: 100");
     edit(&node, "  pay:", "  other:");
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     node.until("the dead letters", || node.get("/v1/dlq").1["total"] == 3);
     let listed = node.get("/v1/dlq").1;
     assert_eq!(listed["items"][0]["reason"], "source_unknown");
@@ -268,8 +261,7 @@ fn a_managed_source_filters_and_gets_the_position_of_an_error() {
     assert_eq!(changed.0, 200, "{changed:?}");
     let [_, second] = post(&node);
     node.stop();
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     let [_, third] = post(&node);
     until_finished(&node);
     assert_received(&sink, "out", &[&first, &second, &third]);

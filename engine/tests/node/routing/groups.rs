@@ -88,9 +88,7 @@ impl Rig {
 
     fn restart(&mut self) {
         self.node.stop();
-        self.node.child = self.node.run_again();
-        self.node
-            .until("the start", || self.node.get("/ready").0 == 200);
+        self.node.start_again(&[]);
     }
 }
 

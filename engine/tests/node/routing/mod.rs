@@ -57,13 +57,7 @@ fn event_body(kind: &str, amount: u32) -> Value {
 
 /// Sends a request with these header lines. Returns the status and the hook's id.
 fn post_raw(node: &Node, target: &str, headers: &str, body: &[u8]) -> (u16, String) {
-    let head = format!(
-        "POST /webhooks/{target} HTTP/1.1\r\nhost: node\r\n{headers}content-length: {}\r\n\r\n",
-        body.len()
-    );
-    let mut stream = connect(node.ingest);
-    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
-    let (status, answer) = read_answer(&mut stream).unwrap();
+    let (status, _, answer) = post_to(node.ingest, &format!("/webhooks/{target}"), headers, body);
     let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
     (status, answer["id"].as_str().unwrap_or_default().into())
 }
@@ -93,9 +87,7 @@ fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
 
 /// Waits until every hook is delivered and archived.
 fn until_finished(node: &Node) {
-    node.until("an empty WAL", || {
-        node.get("/v1/wal").1["wal"]["hooks"] == 0
-    });
+    node.until_is("/v1/wal", "/wal/hooks", 0);
 }
 
 fn replay(node: &Node, request: &Value) -> Value {

@@ -52,11 +52,7 @@ fn every_kind_of_replay_splits_a_whole_batch_under_the_current_settings() {
         &keys,
     );
     let batch = |id: u32| json!({ "items": [{ "id": id, "type": "bounce" }, { "id": 0 }, { "id": id + 1, "type": "bounce" }] });
-    let until_dead = || {
-        node.until("a dead letter", || {
-            node.get("/v1/status").1["queue"]["dead"] == 1
-        })
-    };
+    let until_dead = || node.until_is("/v1/status", "/queue/dead", 1);
     let received = || {
         let bodies = bodies(&sink, "out").concat();
         sink.seen.lock().unwrap().clear();
@@ -125,9 +121,7 @@ fn an_erasure_by_condition_erases_a_whole_batch_or_names_it() {
             &json!({ "items": all.map(|n| json!({ "customer": n })) }),
         )
     });
-    node.until("dead letters", || {
-        node.get("/v1/status").1["queue"]["dead"] == 3
-    });
+    node.until_is("/v1/status", "/queue/dead", 3);
     let erase = "hook erase --where body.customer==1 --yes";
     expect(&node, erase, 1, &[&own, &mixed]);
     edit(&node, "split: events", "split: items");

@@ -133,8 +133,7 @@ fn the_egress_rules_apply_to_the_token_endpoint() {
     );
     node.stop();
     edit(&node, "allow_private: true", "allow_private: false");
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(&[]);
     node.post("pay", &json!(1));
     until_error(&node, "pay", "cannot get a token");
     until_error(&node, "pay", "egress.allow_private");

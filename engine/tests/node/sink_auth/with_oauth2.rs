@@ -2,12 +2,12 @@
 //! whether each token is valid.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::process::{Child, Command};
 
 use ankusa_harness::{http, poll, process};
 
 use super::*;
+use crate::harness::post_to;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/oauth2/server.js");
 const BASIC: &str = "client_id: 'basic:client', client_secret: 'p+ss w%rd:1', scope: hooks";
@@ -31,14 +31,9 @@ impl Drop for TokenServer {
 }
 
 pub(crate) fn post_form(server: SocketAddr, path: &str, form: &str) -> (u16, String) {
-    let request = format!(
-        "POST {path} HTTP/1.1\r\nhost: {server}\r\ncontent-length: {}\r\n\
-         content-type: application/x-www-form-urlencoded\r\n\r\n{form}",
-        form.len()
-    );
-    let mut stream = connect(server);
-    stream.write_all(request.as_bytes()).unwrap();
-    read_answer(&mut stream).unwrap()
+    let header = "content-type: application/x-www-form-urlencoded\r\n";
+    let (status, _, body) = post_to(server, path, header, form.as_bytes());
+    (status, body)
 }
 
 fn consumer_of(server: SocketAddr) -> Consumer {

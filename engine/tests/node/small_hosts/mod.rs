@@ -34,8 +34,7 @@ fn offer_batch(node: &Node, number: usize) -> bool {
 
 fn restart_with(node: &mut Node, env: &[(&str, &str)]) {
     node.stop();
-    node.child = node.run_again_with(env);
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.start_again(env);
 }
 
 #[test]
@@ -81,9 +80,7 @@ fn eviction_keeps_erasure_markers_and_hooks_that_no_sink_received() {
         [1, 2, 2].map(|kind| node.post("shop", &json!({ "kind": kind })));
     let dead = node.post("app", &json!({}));
     let is_archived = |node: &Node, id: &str| node.get(&format!("/v1/archive/hooks/{id}")).0 == 200;
-    node.until("the archive", || {
-        node.metric("ankusa_archive_hooks_total") == 4.0
-    });
+    node.until_metric("ankusa_archive_hooks_total", 4.0);
     node.until("the results", || {
         list(&node, "/v1/events", "state")
             == json!([["dead"], ["skipped"], ["skipped"], ["delivered"]])
@@ -121,6 +118,5 @@ fn eviction_keeps_erasure_markers_and_hooks_that_no_sink_received() {
 }
 
 fn received(sink: &Sink) -> BTreeSet<String> {
-    let seen = sink.seen.lock().unwrap();
-    seen.iter().map(|(head, _)| id_of(head)).collect()
+    sink.ids().collect()
 }

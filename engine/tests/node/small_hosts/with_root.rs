@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use ankusa_harness::{http, poll, process};
+use ankusa_harness::{http, poll};
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 
@@ -95,7 +95,7 @@ fn the_file_of_init_accepts_more_than_its_volume_holds() {
     let node = volume.serve(&sink, |text| {
         text.replace("- name: app\n", "- name: app\n        events: [wanted]\n")
     });
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.until_ready();
     let mut wanted = BTreeSet::new();
     let mut skipped = BTreeSet::new();
     for number in 0..1500 {
@@ -136,7 +136,7 @@ fn default_segments_fit_and_a_growing_archive_is_reported_early() {
         text.replace("\nwal:", "\n#")
             .replace("evict_delivered", "#")
     });
-    node.until("ready", || node.get("/ready").0 == 200);
+    node.until_ready();
     restart_with(&mut node, &[]);
     expect(&node, "doctor", 0, &["wal.segment_bytes of 8.0 MiB"]);
     assert!(!has_problem(&node, "history_failing"));
@@ -171,7 +171,7 @@ impl Cgroup {
 
     /// Kills the node, and starts it in the cgroup.
     fn restart(&self, node: &mut Node) {
-        process::kill(&mut node.child).unwrap();
+        node.kill();
         let mut command = Command::new("sh");
         command.args([
             "-ec",

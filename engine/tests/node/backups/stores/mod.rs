@@ -85,7 +85,7 @@ impl Site {
 
     /// Kills the node, and starts it without waiting.
     fn launch(&mut self, command: Command) {
-        process::kill(&mut self.node.child).unwrap();
+        self.node.kill();
         self.node.child = spawn(
             &self.path(""),
             &self.variables,
@@ -96,8 +96,7 @@ impl Site {
     }
 
     fn until_ready(&self) {
-        self.node
-            .until("ready", || self.node.get("/ready").0 == 200);
+        self.node.until_ready();
     }
 
     fn serve(&mut self) {
@@ -115,7 +114,7 @@ impl Site {
 
     /// Both `doctor` and the start of the node must name the cause.
     fn assert_refuses(&mut self, command: impl Fn() -> Command, cause: &str) {
-        process::kill(&mut self.node.child).unwrap();
+        self.node.kill();
         let report = self.run(command(), "doctor --json", 1);
         assert_says(&report, cause);
         self.launch(command());
@@ -143,7 +142,7 @@ impl Site {
     }
 
     fn lose_host(&mut self) {
-        process::kill(&mut self.node.child).unwrap();
+        self.node.kill();
         fs::remove_dir_all(self.path("data")).unwrap();
     }
 

@@ -6,7 +6,6 @@ use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::ops::Range;
 
-use ankusa_harness::process;
 use ankusa_harness::valkey::Valkey;
 use ankusa_intake::memory::{MemoryLog, MemoryOptions};
 use ankusa_intake::{IntakeLog, wait_for};
@@ -86,11 +85,6 @@ fn assert_resent(to: &Node, other: &Node, sink: &Sink, events: Range<u32>, lost:
     until_delivered(to, sink, &ids);
 }
 
-fn lose_host(node: &mut Node) {
-    process::kill(&mut node.child).unwrap();
-    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
-}
-
 fn truncate_log(node: &Node) {
     let options = MemoryOptions {
         dir: node.dir.path().join("data.intake"),
@@ -102,11 +96,6 @@ fn truncate_log(node: &Node) {
     let partition = wait_for(log.assign_partition("n-1")).unwrap();
     let head = wait_for(log.bounds(partition)).unwrap().head;
     wait_for(log.drop_below(partition, head)).unwrap();
-}
-
-fn restart(node: &mut Node) {
-    node.child = node.run_again();
-    node.until("ready", || node.get("/ready").0 == 200);
 }
 
 /// Runs an offline command and returns its standard error. It may be unable to reach Redis.
@@ -127,8 +116,7 @@ fn release(node: &Node) -> Value {
 }
 
 fn correct_the_secret(node: &Node) {
-    let text = fs::read_to_string(node.file()).unwrap();
-    fs::write(node.file(), text.replace(MISTYPED, GENUINE)).unwrap();
+    crate::reload::edit(node, MISTYPED, GENUINE);
     node.reload();
 }
 
@@ -160,7 +148,7 @@ fn after_a_gap_released_and_resent_hooks_are_delivered() {
     assert_eq!(release(&a), 20);
     assert_eq!(send(&b, "held", 0..20), held);
     let lost = share(&a, &b, 0..30);
-    lose_host(&mut a);
+    a.lose_disk();
     truncate_log(&a);
     fs::remove_dir_all(&backup).unwrap();
     fs::rename(copy, backup).unwrap();
@@ -170,7 +158,7 @@ fn after_a_gap_released_and_resent_hooks_are_delivered() {
     assert!(output.contains("to resend all events since 2"), "{output}");
     assert!(output.contains("cannot write the lost period"), "{output}");
     assert_eq!(server.cli("EXISTS ankusa:lost"), "0");
-    restart(&mut a);
+    a.start_again(&[]);
     assert!(problem(&a, LOST).to_string().contains("all events since 2"));
     assert_resent(&b, &a, &sink, 0..10, &lost);
     assert_resent(&a, &b, &sink, 10..20, &lost);
@@ -186,8 +174,8 @@ fn after_a_gap_released_and_resent_hooks_are_delivered() {
     server.until("GET ankusa:lost", |value| value == periods);
     b.stop();
     server.cli("DEL ankusa:lost");
-    restart(&mut a);
-    restart(&mut b);
+    a.start_again(&[]);
+    b.start_again(&[]);
     assert_resent(&b, &a, &sink, 20..30, &lost);
 }
 
@@ -198,18 +186,18 @@ fn a_recreated_log_is_a_loss_and_a_complete_log_is_not() {
     let (mut a, b) = (start(&server, &sink, "dual"), start(&server, &sink, "disk"));
     back_up(&a);
     let ids = share(&a, &b, 0..10);
-    lose_host(&mut a);
+    a.lose_disk();
     let output = run(&a, "recover --allow-gap", true);
     // The source `held` causes a warning about quarantined hooks, which needs no period.
     let mut others = output.lines().filter(|line| !line.contains("quarantined"));
     assert!(others.all(|line| !line.contains("lost")), "{output}");
-    restart(&mut a);
+    a.start_again(&[]);
     assert_eq!(send(&b, "keyed", 0..10), ids);
     assert!(problem(&a, LOST).is_null());
 
     back_up(&a);
     let lost = share(&a, &b, 10..20);
-    lose_host(&mut a);
+    a.lose_disk();
     fs::remove_dir_all(a.dir.path().join("data.intake")).unwrap();
     let output = run(&a, "recover --allow-gap", true);
     assert!(output.contains("Redis has the lost period"), "{output}");
@@ -227,12 +215,12 @@ fn every_restore_in_disk_mode_frees_the_keys_of_its_lost_hooks() {
     for (first, command) in [(0, ""), (10, "restore"), (20, "backup set-aside")] {
         a.ask(&["backup", "now"]);
         let lost = share(&a, &b, first..first + 10);
-        lose_host(&mut a);
+        a.lose_disk();
         if !command.is_empty() {
             let output = run(&a, command, false);
             assert!(output.contains("cannot write the lost period"), "{output}");
         }
-        restart(&mut a);
+        a.start_again(&[]);
         assert_resent(&b, &a, &sink, first..first + 5, &lost);
         assert_resent(&a, &b, &sink, first + 5..first + 10, &lost);
     }
@@ -251,7 +239,7 @@ fn an_abandoned_shard_frees_the_keys_of_its_hooks() {
         fs::create_dir(&shard).unwrap();
         fs::write(shard.join("start-anew"), "").unwrap();
     }
-    restart(&mut a);
+    a.start_again(&[]);
     assert_resent(&b, &a, &sink, 0..10, &lost);
 }
 
@@ -280,7 +268,7 @@ fn a_repair_frees_the_key_of_a_damaged_hook() {
             assert!(output.contains("LOST"), "{output}");
         }
     }
-    restart(&mut a);
+    a.start_again(&[]);
     assert_resent(&a, &b, &sink, 777_777..777_778, &lost);
 }
 
@@ -297,19 +285,19 @@ fn a_replacement_without_a_backup_frees_the_keys_and_a_new_node_does_not() {
         assert_eq!(server.cli("EXISTS ankusa:lost"), "0");
         assert!(problem(&a, LOST).is_null() && problem(&b, LOST).is_null());
 
-        lose_host(&mut a);
+        a.lose_disk();
         if mode == "dual" {
             fs::remove_dir_all(a.dir.path().join("data.intake")).unwrap();
         }
         edit(&a, "root: ./backup", "root: ./empty");
-        restart(&mut a);
+        a.start_again(&[]);
         a.until_logged("ran on another store before");
         assert_resent(&b, &a, &sink, first..first + 10, &lost);
 
         let (periods, warning) = (server.cli("GET ankusa:lost"), problem(&a, LOST));
         assert!(warning.to_string().contains("of any age"), "{warning}");
         a.stop();
-        restart(&mut a);
+        a.start_again(&[]);
         assert_eq!(server.cli("GET ankusa:lost"), periods);
         assert_eq!(problem(&a, LOST), warning);
     }
@@ -321,7 +309,7 @@ fn a_replacement_is_detected_when_redis_returns() {
     let (server, sink) = (Valkey::start("").unwrap(), Sink::start(200));
     let (mut a, b) = (start(&server, &sink, "disk"), start(&server, &sink, "disk"));
     let lost = share(&a, &b, 0..10);
-    lose_host(&mut a);
+    a.lose_disk();
     edit(&a, "root: ./backup", "root: ./empty");
     let relay = free_port();
     edit(&a, &server.url(), &format!("redis://{relay}"));

@@ -10,17 +10,12 @@ use crate::harness::*;
 const RESETS: &str = "ankusa_dedupe_fleet_resets_total";
 
 fn problem(node: &Node) -> Option<Value> {
-    let status = node.get("/v1/status").1;
-    let mut problems = status["problems"].as_array().unwrap().iter();
-    problems.find(|p| p["code"] == "fleet_keys_lost").cloned()
+    Some(crate::reload::problem(node, "fleet_keys_lost")).filter(Value::is_object)
 }
 
 /// The results and details of the Redis settings in `doctor`.
 fn doctor(node: &Node) -> String {
-    let mut command = binary();
-    command.args(["doctor", "--json", "--config", "ankusa.yml"]);
-    let output = command.current_dir(&node.dir).output().unwrap();
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let report = crate::commands::json_of(node, "doctor");
     let checks = report["checks"].as_array().unwrap().iter();
     let lines = checks.map(|check| format!("{} {}\n", check["result"], check["detail"]));
     lines.collect::<String>().replace('"', "")

@@ -5,22 +5,20 @@
 is the process ID of the container's systemd.
 """
 
+import asyncio
 import hmac
 import os
 import re
-import select
 import socket
 import ssl
 import subprocess
 import sys
-import threading
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
-from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from asyncio import StreamReader, StreamWriter
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from threading import Thread
 
 DOMAIN = "hooks.example.com"
 SECRET = 'whsec_0123456789$"\\abcdef'
@@ -31,15 +29,21 @@ CURL = "curl -fsS --retry 60 --retry-delay 1 --retry-all-errors"
 
 received: set[bytes] = set()
 acknowledged: set[bytes] = set()
-idle: list[HTTPConnection] = []
+idle: list[tuple[StreamReader, StreamWriter]] = []
+loop = asyncio.new_event_loop()
 tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
-class Consumer(BaseHTTPRequestHandler):
-    def do_POST(self) -> None:
-        received.add(self.rfile.read(int(self.headers["content-length"])))
-        self.send_response_only(204)
-        self.end_headers()
+async def read_message(reader: StreamReader) -> tuple[bytes, bytes]:
+    head = (await reader.readuntil(b"\r\n\r\n")).lower()
+    return head, await reader.readexactly(int(re.findall(rb"\ncontent-length: (\d+)", head)[0]))
+
+
+async def consume(reader: StreamReader, writer: StreamWriter) -> None:
+    with closing(writer), suppress(EOFError, ConnectionError):
+        while True:
+            received.add((await read_message(reader))[1])
+            writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
 
 
 def run(command: str, *expected: str, code: int = 0) -> str:
@@ -87,60 +91,54 @@ def start_servers(stack: ExitStack) -> None:
     run(f"{CURL} 127.0.0.1:9000/minio/health/cluster")
     run(f"{CURL} --cacert ca.pem https://127.0.0.1:15000/roots/0 -o issuer.pem")
     tls.load_verify_locations("root/root/issuer.pem")
-    ThreadingHTTPServer.request_queue_size = 1024
-    threading.Thread(target=ThreadingHTTPServer(("127.0.0.1", 8080), Consumer).serve_forever, daemon=True).start()
+    loop.run_until_complete(asyncio.start_server(consume, "127.0.0.1", 8080, backlog=1024))
+    Thread(target=loop.run_forever, daemon=True).start()
 
 
-def connect(reuses: bool) -> HTTPConnection:
+async def connect(reuses: bool) -> tuple[StreamReader, StreamWriter]:
     """Like any connection pool, skips the connections that the server has closed."""
-    with suppress(IndexError):
-        while reuses:
-            connection = idle.pop()
-            poll = select.poll()
-            poll.register(connection.sock, select.POLLIN)
-            if not poll.poll(0):
-                return connection
-    connection = HTTPConnection(DOMAIN)
-    connection.sock = tls.wrap_socket(socket.create_connection(("127.0.0.1", 443), 30), server_hostname=DOMAIN)
-    return connection
+    while reuses and idle:
+        reader, writer = idle.pop()
+        if not reader.at_eof() and not writer.is_closing():
+            return reader, writer
+    return await asyncio.open_connection("127.0.0.1", 443, ssl=tls, server_hostname=DOMAIN)
 
 
-def post(reuses: bool) -> float:
+async def post(reuses: bool) -> float:
     """Sends a new hook once, and returns the response time."""
     start = time.time()
     body = b'{"id":"evt_%s"}' % os.urandom(8).hex().encode()
     signature = hmac.new(SECRET.encode(), b"%d.%s" % (start, body), "sha256").hexdigest()
-    connection = connect(reuses)
-    connection.request("POST", "/webhooks/payments", body, {"stripe-signature": f"t={int(start)},v1={signature}"})
-    response = connection.getresponse()
-    text = response.read()
-    assert response.status < 300, (response.status, text)
+    headers = f"host: {DOMAIN}\r\nstripe-signature: t={int(start)},v1={signature}\r\ncontent-length: {len(body)}"
+    reader, writer = await connect(reuses)
+    writer.write(f"POST /webhooks/payments HTTP/1.1\r\n{headers}\r\n\r\n".encode() + body)
+    head, text = await read_message(reader)
+    assert head.startswith(b"http/1.1 201"), text
     acknowledged.add(body)
-    if reuses and connection.sock:
-        idle.append(connection)
+    if reuses and b"connection: close" not in head:
+        idle.append((reader, writer))
+    else:
+        writer.close()
     return time.time() - start
 
 
-@contextmanager
-def traffic() -> Iterator[None]:
+def run_with_traffic(command: str) -> None:
     """Sends at a fixed rate, whatever the response time. Every other hook has a new connection."""
-    posts: list[Future[float]] = []
-    stop = threading.Event()
-    start = time.monotonic()
 
-    def schedule() -> None:
-        while not stop.wait(start + len(posts) / RATE - time.monotonic()):
-            posts.append(pool.submit(post, len(posts) % 2 == 0))
+    async def send() -> list[float | BaseException]:
+        posts: list[asyncio.Task[float]] = []
+        start = loop.time()
+        running = loop.run_in_executor(None, run, f"sleep 3; {command}; sleep 2")
+        while not running.done():
+            posts.append(loop.create_task(asyncio.wait_for(post(len(posts) % 2 == 0), 30)))
+            await asyncio.sleep(start + len(posts) / RATE - loop.time())
+        await running
+        return await asyncio.gather(*posts, return_exceptions=True)
 
-    with ThreadPoolExecutor(30 * RATE) as pool:
-        pool.submit(schedule)
-        try:
-            yield
-        finally:
-            stop.set()
-    refused = [f"at {number / RATE} s: {sent.exception()!r}" for number, sent in enumerate(posts) if sent.exception()]
-    assert not refused, f"{len(refused)} of {len(posts)} hooks were refused: {refused[:: len(refused) // 20 + 1]}"
-    print(f"ok: {len(posts)} hooks accepted; the slowest took {max(sent.result() for sent in posts):.1f} s")
+    results = asyncio.run_coroutine_threadsafe(send(), loop).result()
+    refused = [(number, result) for number, result in enumerate(results) if not isinstance(result, float)]
+    assert not refused, f"{len(refused)} of {len(results)} hooks were refused: {refused[:20]}"
+    print(f"ok: {len(results)} hooks accepted within {max(r for r in results if isinstance(r, float)):.1f} s each")
 
 
 def check_mistakes(init: str) -> None:
@@ -170,16 +168,13 @@ def follow_page() -> None:
     run(init + SERVERS, "source add", code=1)
     run("sudo ankusa status; sudo ankusa check-config --strict; sudo ankusa doctor")
 
-    with traffic():
-        for command in 5 * ["sudo systemctl restart ankusa"] + [f"{install} --reinstall", add]:
-            node = run("systemctl show --property MainPID ankusa")
-            run(f"sleep 3; {command}; sleep 2")
-            assert (run("systemctl show --property MainPID ankusa") == node) == (command == add)
+    for command in 5 * ["sudo systemctl restart ankusa"] + [f"{install} --reinstall", add]:
+        node = run("systemctl show --property MainPID ankusa")
+        run_with_traffic(command)
+        assert (run("systemctl show --property MainPID ankusa") == node) == (command == add)
     wait_for("every hook", lambda: acknowledged <= received)
 
-    run(f"{copy}; sudo ankusa sink pause --source payments --sink app")
-    with traffic():
-        time.sleep(3)
+    run_with_traffic(f"{copy}; sudo ankusa sink pause --source payments --sink app")
     # The replacement has another host name and other user and group IDs.
     run("systemctl mask --runtime ankusa; systemctl kill --signal KILL ankusa; systemctl stop ankusa; dpkg --purge ankusa")
     run("rm -r /etc/ankusa /var/lib/ankusa /run/ankusa-init.yml; userdel ankusa; useradd --system other; hostname other")
@@ -188,8 +183,7 @@ def follow_page() -> None:
     assert waiting > RATE
     run("; ".join(replace))
     run(f"{CURL} --cacert issuer.pem --resolve {DOMAIN}:443:127.0.0.1 https://{DOMAIN}/ready")
-    run("sudo ankusa sink resume --source payments --sink app; sudo ankusa send --source code --data '[1]'")
-    post(reuses=False)
+    run_with_traffic("sudo ankusa sink resume --source payments --sink app; sudo ankusa send --source code --data '[1]'")
     wait_for("the recovered hooks", lambda: acknowledged | {b"[1]"} <= received)
     print(f"ok: all {len(acknowledged)} hooks arrived, {waiting} of them from the replacement")
 

@@ -130,8 +130,9 @@ def run_with_traffic(command: str) -> None:
         start = loop.time()
         running = loop.run_in_executor(None, run, f"sleep 3; {command}; sleep 2")
         while not running.done():
-            posts.append(loop.create_task(asyncio.wait_for(post(len(posts) % 2 == 0), 30)))
-            await asyncio.sleep(start + len(posts) / RATE - loop.time())
+            while len(posts) < (loop.time() - start) * RATE:
+                posts.append(loop.create_task(asyncio.wait_for(post(len(posts) % 2 == 0), 30)))
+            await asyncio.sleep(1 / RATE)
         await running
         return await asyncio.gather(*posts, return_exceptions=True)
 

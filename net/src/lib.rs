@@ -39,7 +39,7 @@ pub mod internal {
     pub use crate::client::tls::{tls_from_files, tls_with_checks};
     pub use crate::client::trust::Checks;
     pub use crate::listen::{listen, reserve};
-    pub use crate::server::accept::stop_accepting;
+    pub use crate::server::accept::{drain_pools, stop_accepting};
     pub use crate::server::request::HeadLimit;
 
     /// The TLS settings for a client on another runtime.

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ankusa_net::internal::stop_accepting;
+use ankusa_net::internal::{drain_pools, stop_accepting};
 use ankusa_net::server::Server;
 use ankusa_wal::Host;
 use futures_lite::FutureExt;
@@ -45,10 +45,9 @@ async fn wait_until_quiet(core: &Core, server: Option<&Server>, grace: Duration)
     for shard in shards {
         shard.dispatch.stop(grace.saturating_sub(waited())).await;
     }
-    while server.is_some_and(|server| server.gauges().connections_open.get() > 0)
-        && waited() < LAST_REQUEST_WAIT.min(grace)
-    {
-        core.host.sleep(POLL_INTERVAL).await;
+    if let Some(server) = server {
+        let late = core.host.sleep(grace.saturating_sub(waited()));
+        futures_lite::future::or(drain_pools(server, LAST_REQUEST_WAIT), late).await;
     }
     let busy = &core.node.busy_cores;
     assert!(busy.fetch_sub(1, Ordering::SeqCst) > 0, "the core served");

@@ -65,6 +65,20 @@ fn restarts_with_changing_cores_refuse_no_hook_on_new_or_reused_connections() {
 }
 
 #[test]
+fn a_stopping_node_waits_while_a_pool_uses_its_connections() {
+    let node = Node::start(Sink::start(200).address);
+    let mut pool = [(); 20].map(|()| connect(node.ingest));
+    for stream in &mut pool {
+        assert_eq!(exchange(stream, HOOK).0, 201);
+    }
+    node.signal("-TERM");
+    for mut stream in pool {
+        thread::sleep(Duration::from_millis(250));
+        assert_eq!(exchange(&mut stream, HOOK).0, 201);
+    }
+}
+
+#[test]
 fn a_socket_with_another_address_is_closed() {
     let mut node = Node::start(Sink::start(200).address);
     node.stop();

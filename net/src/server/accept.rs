@@ -132,6 +132,23 @@ impl Server {
     }
 }
 
+/// Waits until the current connections have ended, or none has for `pause`. A client's pool uses its
+/// connections one by one, and closing them meanwhile would fail a request in transit.
+pub async fn drain_pools(server: &Server, pause: Duration) {
+    let core = &server.core;
+    let began_ms = core.clock.now_ms();
+    let mut changed_ms = began_ms;
+    let mut left = core.open_since(began_ms);
+    while left > 0 && core.clock.now_ms() < changed_ms + pause.as_millis() as u64 {
+        Timer::new(Duration::from_millis(5)).await;
+        let open = core.open_since(began_ms);
+        if open != left {
+            left = open;
+            changed_ms = core.clock.now_ms();
+        }
+    }
+}
+
 /// Stops accepting, and waits until each connection has had its last response or is `age_max` old.
 /// [`Server::stop`] alone would close a new connection whose first request is in transit.
 pub async fn stop_accepting(server: &Server, age_max: Duration) {

@@ -297,6 +297,13 @@ impl Core {
         assigned > self.open.get() || self.slots.borrow().entries.iter().flatten().any(is_new)
     }
 
+    /// The connections that have been open since `time_ms` or longer.
+    pub(super) fn open_since(&self, time_ms: u64) -> usize {
+        let slots = self.slots.borrow();
+        let open = slots.entries.iter().flatten();
+        open.filter(|slot| slot.opened_ms <= time_ms).count()
+    }
+
     /// Starts shutdown: idle connections close, and no new request is started.
     pub(super) fn begin_stop(&self) {
         self.stopping.set(true);

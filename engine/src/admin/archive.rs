@@ -1,7 +1,6 @@
 //! `GET /v1/archive/hooks…`: archived hooks by id or dedupe key. The reader threads of the archive
 //! do the reading and encoding.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ankusa_net::types::StatusCode;
@@ -75,7 +74,16 @@ pub(super) async fn list(core: &Core, query: &Query<'_>) -> Result<Reply, Refuse
         ("since", Some(*period.start())),
         ("until", Some(*period.end())),
     )?;
-    Ok(reply::ok(&find(core, wanted, period).await?))
+    let deadline = core.node.system.deadline(SEARCH_LIMIT);
+    let found = read(core, TIMEOUT, move |store| {
+        let found = search::search(store, &wanted, &period, &deadline)?;
+        Ok(ArchiveSearch {
+            hooks: found.hooks.iter().map(|hook| view(hook, false)).collect(),
+            complete: found.stopped_at_ms.is_none(),
+            searched_from: found.stopped_at_ms.unwrap_or(*period.start()),
+        })
+    });
+    Ok(reply::ok(&found.await?))
 }
 
 /// The view of an archived hook. `None` if there is no archive or the hook is not in it.
@@ -98,23 +106,6 @@ async fn fetch<T: Send + 'static>(
     let deadline = core.node.system.deadline(TIMEOUT);
     read(core, TIMEOUT, move |store| {
         Ok(search::fetch(store, id, &deadline)?.map(encode))
-    })
-    .await
-}
-
-async fn find(
-    core: &Core,
-    wanted: Wanted,
-    period: RangeInclusive<u64>,
-) -> Result<ArchiveSearch, ArchiveError> {
-    let deadline = core.node.system.deadline(SEARCH_LIMIT);
-    read(core, TIMEOUT, move |store| {
-        let found = search::search(store, &wanted, &period, &deadline)?;
-        Ok(ArchiveSearch {
-            hooks: found.hooks.iter().map(|hook| view(hook, false)).collect(),
-            complete: found.stopped_at_ms.is_none(),
-            searched_from: found.stopped_at_ms.unwrap_or(*period.start()),
-        })
     })
     .await
 }

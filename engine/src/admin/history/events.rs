@@ -52,15 +52,10 @@ pub(in crate::admin) fn compile(
                     .routing_of(tenant, source)
                     .is_some_and(|own| own.fields_named(name).next().is_some())
         };
-        if !config
-            .sources
-            .iter()
-            .any(|own| has_field(&own.tenant, &own.name))
-            && !config
-                .managed
-                .all()
-                .iter()
-                .any(|own| has_field(own.tenant(), own.name()))
+        let mut in_file = config.sources.iter();
+        let managed = config.managed.all();
+        if !in_file.any(|s| has_field(&s.tenant, &s.name))
+            && !managed.iter().any(|s| has_field(s.tenant(), s.name()))
         {
             return Err(invalid_because(
                 "field",
@@ -166,13 +161,8 @@ pub(in crate::admin) async fn events(
     Ok(reply::page(&*core.host, &view, page.rows.into_iter().map(event)).await)
 }
 
-fn event(
-    Row {
-        trace,
-        state,
-        outcomes,
-    }: Row,
-) -> Event {
+fn event(row: Row) -> Event {
+    let trace = row.trace;
     let delivery = |(sink, outcome): (String, &str)| {
         let own = trace.events.iter().filter(|step| {
             step.sink.as_ref() == Some(&sink)
@@ -194,10 +184,10 @@ fn event(
         }
     };
     Event {
-        deliveries: outcomes.into_iter().map(delivery).collect(),
+        deliveries: row.outcomes.into_iter().map(delivery).collect(),
         id: trace.id.to_string(),
         received_at: received_ms(&trace.id.0),
-        state: state.into(),
+        state: row.state.into(),
         tenant: trace.tenant,
         source: trace.source,
         event_type: trace.event_type,

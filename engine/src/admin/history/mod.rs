@@ -178,13 +178,8 @@ async fn lookup(
         .max_by_key(|event| event.size)
         .filter(|_| !has_history)
     {
-        view.add_place(
-            id,
-            "history",
-            event.tenant.clone(),
-            event.source.clone(),
-            event.dedupe_key.clone(),
-        );
+        let event = event.clone();
+        view.add_place(id, "history", event.tenant, event.source, event.dedupe_key);
         view.size = view.size.or(event.size.map(u64::from));
     }
     outcome::resolve(&mut view, &events);

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::filters::{DeadFilter, ask, counted};
 use super::replay_checks::{check_match, needs_match, warn_if_skipped, warn_if_upgrade};
-use super::requests::{Filter, Query, ReplayChange, ReplayRequest};
+use super::requests::{Filter, ReplayChange, ReplayRequest};
 use super::tenant::scope;
 use super::{Context, Failure, Format};
 use crate::admin::api::{DryRun, Replay, Replays};
@@ -220,7 +220,10 @@ pub(super) fn start(
     let (mut total, mut is_complete) = (None, true);
     if args.wait || asks || needs_match(&request) {
         let count = count(context, &request)?;
-        is_complete = kind != "events" || is_search_complete(context, &request, &count)?;
+        is_complete = match (kind, &request.ids) {
+            ("events", None) => super::search::is_resend_complete(context, &request.filter)?,
+            _ => kind != "events" || count.complete,
+        };
         if needs_match(&request) && is_complete {
             check_match(context, &request, &count)?;
         }
@@ -250,23 +253,6 @@ pub(super) fn start(
         false => print(context, &view, args.format)?,
     }
     is_complete.then_some(()).ok_or(INCOMPLETE)
-}
-
-/// Whether a resend can examine every hook. Runs its search to the end, because a dry run has a time limit and
-/// does not name its gaps.
-fn is_search_complete(
-    context: &Context<'_>,
-    request: &ReplayRequest,
-    count: &DryRun,
-) -> Result<bool, CallError> {
-    if request.ids.is_some() {
-        return Ok(count.complete);
-    }
-    let query = Query {
-        purpose: Some("resend"),
-        ..request.filter.clone().into()
-    };
-    super::search::is_complete(context, query)
 }
 
 /// What a dry run would send, such as `at least 5 hooks`.

@@ -32,8 +32,13 @@ pub(super) fn collect(
     Response::parse(json)
 }
 
-/// Runs a search to its end, warns of its gaps, and returns whether it has none.
-pub(super) fn is_complete(context: &Context<'_>, query: Query) -> Result<bool, CallError> {
+/// Runs the search of a resend to its end and warns of its gaps, which a dry run does not name.
+pub(super) fn is_resend_complete(
+    context: &Context<'_>,
+    filter: &Filter,
+) -> Result<bool, CallError> {
+    let mut query = Query::from(filter.clone());
+    query.purpose = Some("resend");
     let found = Response::<Events>::parse(follow(context, query, usize::MAX, None, Vec::clear)?)?;
     note_other_writers(&found.other_writers);
     warn_of_gaps(&found);

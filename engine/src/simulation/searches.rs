@@ -76,10 +76,6 @@ impl Found {
     }
 }
 
-fn as_body(query: &str) -> Value {
-    form_urlencoded::parse(query.as_bytes()).collect()
-}
-
 fn id_of(row: &Value) -> HookId {
     HookId::parse(row["id"].as_str().unwrap()).unwrap()
 }
@@ -191,7 +187,7 @@ impl World {
                 .await
         };
         let post = async |path: &str, query: &str, more: Value| {
-            let mut body = as_body(query);
+            let mut body: Value = form_urlencoded::parse(query.as_bytes()).collect();
             body.as_object_mut()?.extend(more.as_object()?.clone());
             process.command_as(check.tenant, "POST", path, body).await
         };
@@ -320,7 +316,8 @@ impl World {
             filters.extend(self.pick(&events).map(|event| Filter::Key(at, event)));
         }
         use Operation::{Erase, Find, List, Resend, Show};
-        let operation = self.pick(&[Show, Find, List, Resend, Erase])?;
+        // Few sources have a key for `Find`.
+        let operation = self.pick(&[Show, Find, Find, Find, List, Resend, Erase])?;
         filters.retain(|filter| match (operation, filter) {
             (List, _) | (Show, Filter::All) | (Find, Filter::Key(..)) => true,
             (Show | Find, _) | (Resend, Filter::Key(..)) => false,
@@ -343,7 +340,7 @@ impl World {
         if self.setup.choices.has("damaged_index") && self.below(2) == 0 {
             self.damage_tables();
         }
-        for check in (0..3).filter_map(|_| self.draw_check()) {
+        for check in (0..4).filter_map(|_| self.draw_check()) {
             self.compare_search(check).await;
         }
     }

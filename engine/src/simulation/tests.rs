@@ -15,6 +15,7 @@ const DEFAULT_SEEDS: u64 = 100;
 const REACHED: &str = "reply, duplicate, limited, pulled, postponed, late delete, reload, takeover, retire, maintenance, unseen return, \
     exact node report, exact fleet report, all-clear, alarm, lost with the power, lost in a sync, \
     other ID, once dual, rescuer without log, unmounted store, log without heartbeat, \
+    show hit, list hit, resend hit, erase hit, tenant show hit, tenant list hit, tenant resend hit, tenant erase hit, \
     end: delivered, end: erased, end: superseded, end: discarded, end: lost, end: quarantined, end: dead, end: blocked";
 
 pub(super) fn setting(name: &str, default: u64) -> u64 {

@@ -425,6 +425,7 @@ fn a_field_finds_waiting_hooks_whether_or_not_the_archive_has_them() {
     node.stop();
     let archive = node.dir.path().join("archive");
     fs::remove_dir_all(&archive).unwrap();
+    fs::create_dir(&archive).unwrap();
     fs::remove_dir_all(node.dir.path().join("data/history")).unwrap();
     start_again(&mut node);
     let both = [post(&node, 2), old];

@@ -151,8 +151,9 @@ fn each_tenant_rule_has_the_name_that_it_checks() {
         let is_in_path = route.path.starts_with("/v1/tenants/{tenant}/");
         if route.tenants != TenantRule::Denied {
             assert_eq!(route.tenants == TenantRule::InPath, is_in_path, "{route:?}");
+            // The filters of an erasure go through `/v1/events`, whose rule checks them.
             assert_eq!(
-                route.tenants == TenantRule::Filter,
+                route.tenants == TenantRule::Filter || route.path == "/v1/erasures",
                 keys.contains(&"tenant"),
                 "{route:?}"
             );

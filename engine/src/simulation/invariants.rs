@@ -92,7 +92,7 @@ impl World {
             .find_map(|id| ledger.erased.get(&id).cloned())
     }
 
-    fn must_know(&self, sender: Option<&Process>, erasure: &Erasure) -> bool {
+    pub(super) fn must_know(&self, sender: Option<&Process>, erasure: &Erasure) -> bool {
         let is_overdue = |host: &super::Host| {
             self.now_ms() > erasure.at_ms.max(host.store.0.get()) + ERASURE_DELAY_MS
         };

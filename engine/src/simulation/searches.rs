@@ -360,7 +360,11 @@ impl World {
             let owner = self.source_of(*event).tenant;
             self.is_selected(check.filter, *event) && check.tenant.is_none_or(|name| name == owner)
         };
-        let erased = self.ledger.borrow().erased.clone();
+        let mut erased = self.ledger.borrow().erased.clone();
+        erased.retain(|_, erasure| {
+            let mut nodes = self.hosts.iter().filter_map(|host| host.process());
+            check.operation == Operation::List || nodes.all(|n| self.must_know(Some(&n), erasure))
+        });
         let unwanted = Vec::from_iter(self.ledger.borrow().events.iter().map(|e| e.is_unwanted));
         if check.operation == Operation::Erase {
             for event in (0..unwanted.len()).filter(is_match) {

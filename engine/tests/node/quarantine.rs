@@ -308,7 +308,8 @@ fn a_store_and_a_backup_of_format_2_open_and_their_old_hooks_are_released_or_exp
         env!("CARGO_MANIFEST_DIR"),
         "/tests/fixtures/store-format-2.tar.gz"
     );
-    for members in [&["data", "backup"][..], &["backup"]] {
+    // The store comes last, because expiry waits for hours after the restore of an old backup.
+    for members in [&["backup"][..], &["data", "backup"]] {
         node.kill();
         for name in ["data", "backup"] {
             // The first backup may not exist yet.

@@ -229,10 +229,10 @@ fn the_reference_page_is_the_generated_one() {
 
 /// A reload keeps the rest of the old `http` section, so it must not report another key as applied.
 #[test]
-fn only_the_body_limit_of_the_http_section_is_live() {
+fn only_the_body_limit_and_public_url_of_the_http_section_are_live() {
     let live = rows().filter(|key| key.live && key.path.starts_with("http."));
     assert_eq!(
         Vec::from_iter(live.map(|key| key.path)),
-        ["http.max_body_bytes"]
+        ["http.max_body_bytes", "http.public_url"]
     );
 }

@@ -19,6 +19,7 @@ mod remembered;
 pub(super) mod requests;
 mod resend;
 mod resend_order;
+mod row;
 mod scan;
 mod seal;
 pub(crate) mod search;

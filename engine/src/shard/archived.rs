@@ -5,25 +5,76 @@ use std::ops::Range;
 
 use ankusa_wal::Seq;
 
-const RANGES_MAX: usize = 1 << 14;
+const RUNS_MAX: usize = 1 << 14;
+/// A run expires with its oldest hook, so it must not grow for ever.
+const RUN_SEQS_MAX: u64 = 1 << 14;
+
+struct Run {
+    seqs: Range<u64>,
+    /// No hook of the run was received earlier.
+    oldest_ms: u64,
+}
 
 /// It can forget a seq, which only makes a search read that hook.
 #[derive(Default)]
-pub(crate) struct ArchivedSeqs(VecDeque<Range<u64>>);
+pub(crate) struct ArchivedSeqs {
+    runs: VecDeque<Run>,
+    /// The lowest seq that was sent, but may not be stored yet.
+    pub(crate) first_pending: Option<Seq>,
+}
 
 impl ArchivedSeqs {
-    pub(crate) fn extend(&mut self, seqs: &[Seq]) {
+    pub(crate) fn extend(&mut self, seqs: &[Seq], oldest_ms: u64) {
         for &Seq(seq) in seqs {
-            match self.0.back_mut() {
-                Some(last) if seq <= last.end => last.end = last.end.max(seq + 1),
-                _ => self.0.push_back(seq..seq + 1),
+            match self.runs.back_mut() {
+                Some(last) if seq < last.seqs.end => {}
+                Some(last) if seq == last.seqs.end && seq - last.seqs.start < RUN_SEQS_MAX => {
+                    last.seqs.end += 1;
+                    last.oldest_ms = last.oldest_ms.min(oldest_ms);
+                }
+                _ => self.runs.push_back(Run {
+                    seqs: seq..seq + 1,
+                    oldest_ms,
+                }),
             }
         }
-        self.0.drain(..self.0.len().saturating_sub(RANGES_MAX));
+        self.runs.drain(..self.runs.len().saturating_sub(RUNS_MAX));
     }
 
     pub(crate) fn contains(&self, Seq(seq): Seq) -> bool {
-        let at = self.0.partition_point(|range| range.end <= seq);
-        self.0.get(at).is_some_and(|range| range.start <= seq)
+        let at = self.runs.partition_point(|run| run.seqs.end <= seq);
+        self.runs.get(at).is_some_and(|run| run.seqs.start <= seq)
+    }
+
+    /// The parts of `all` that may be missing from an archive which keeps the hooks since `kept_since_ms`.
+    pub(crate) fn gaps(&self, all: Range<u64>, kept_since_ms: u64) -> Vec<Range<u64>> {
+        let stored_end = self.first_pending.map_or(all.end, |seq| seq.0);
+        let mut gaps = Vec::new();
+        let mut from = all.start;
+        for run in &self.runs {
+            if run.oldest_ms >= kept_since_ms && run.seqs.start < stored_end {
+                gaps.push(from..run.seqs.start);
+                from = from.max(run.seqs.end.min(stored_end));
+            }
+        }
+        gaps.push(from..all.end);
+        gaps.retain(|gap| !gap.is_empty());
+        gaps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsent_pending_and_expired_seqs_are_gaps() {
+        let mut archived = ArchivedSeqs::default();
+        archived.extend(&[3, 4].map(Seq), 100);
+        archived.extend(&[6, 7, 8, 10].map(Seq), 200);
+        assert_eq!(archived.gaps(1..12, 100), [1..3, 5..6, 9..10, 11..12]);
+        assert_eq!(archived.gaps(4..11, 101), [4..6, 9..10]);
+        archived.first_pending = Some(Seq(7));
+        assert_eq!(archived.gaps(4..11, 0), [5..6, 7..11]);
     }
 }

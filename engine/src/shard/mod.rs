@@ -3,7 +3,7 @@
 //!
 //! May import: `delivery` and the modules below it.
 
-mod archived;
+pub(crate) mod archived;
 pub(crate) mod dedupe_files;
 mod durable;
 mod history;

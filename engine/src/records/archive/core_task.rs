@@ -79,7 +79,7 @@ async fn feed(core: &Core, writer: &Writer) {
         for (at, feeder) in feeders.iter_mut().enumerate() {
             has_more |= feeder.step(writer).await;
             if let Some(shard) = core.shards.borrow().get(at) {
-                shard.archived.borrow_mut().extend(feeder.last_sent());
+                feeder.report_to(&mut shard.archived.borrow_mut());
             }
         }
         set_gauges(core, feeders.iter().filter_map(Feeder::oldest_ms).min());

@@ -14,6 +14,7 @@ use ankusa_wal::{Disk, Host, ReadError, Record, Seq, State, Store};
 
 use crate::commit::group::driver::Commit;
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::shard::archived::ArchivedSeqs;
 
 /// A batch ends with the hook that reaches this size.
 const BATCH_BYTES: usize = 256 << 10;
@@ -86,6 +87,7 @@ impl Batch {
 /// Held hooks that must not be selected again.
 struct Taken {
     seqs: Vec<Seq>,
+    lowest_seq: Seq,
     oldest_ms: u64,
     stage: Stage,
 }
@@ -103,6 +105,7 @@ impl Taken {
     fn new(stage: Stage) -> Taken {
         Taken {
             seqs: Vec::new(),
+            lowest_seq: Seq(u64::MAX),
             oldest_ms: u64::MAX,
             stage,
         }
@@ -110,6 +113,7 @@ impl Taken {
 
     fn add(&mut self, hook: &Hook) {
         self.seqs.push(hook.seq);
+        self.lowest_seq = self.lowest_seq.min(hook.seq);
         self.oldest_ms = self.oldest_ms.min(received_ms(&hook.id.0));
     }
 }
@@ -155,11 +159,14 @@ impl<D: Disk> Feeder<D> {
         self.send(outlet).await || has_more
     }
 
-    /// The newest batch that waits for the archive.
-    pub(super) fn last_sent(&self) -> &[Seq] {
+    /// Tells the searches what has been sent. Must follow each step.
+    pub(super) fn report_to(&self, archived: &mut ArchivedSeqs) {
         let is_sent = |taken: &&Taken| matches!(taken.stage, Stage::Sent(_));
-        let last = self.taken.iter().rfind(is_sent);
-        last.map_or(&[], |taken| &taken.seqs)
+        let mut sent = self.taken.iter().filter(is_sent);
+        archived.first_pending = sent.clone().map(|taken| taken.lowest_seq).min();
+        if let Some(last) = sent.next_back() {
+            archived.extend(&last.seqs, last.oldest_ms);
+        }
     }
 
     /// The receive time of the oldest hook in progress. Hooks are taken oldest first.

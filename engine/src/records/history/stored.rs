@@ -2,12 +2,13 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::state::{Holds, Hook, HookSlot, RowState};
-use ankusa_wal::{HookId, Host, SinkNo, State};
+use ankusa_wal::{HookId, Host, Seq, SinkNo, State};
 
 use super::HistoryError;
 use super::times::time;
@@ -17,6 +18,7 @@ use crate::cores::{Core, ask};
 use crate::ingest::quarantine::Entry;
 use crate::jobs::redrive::job::Selection;
 use crate::platform::disk::NodeDisk;
+use crate::routing::yield_if_due;
 use crate::shard::Shard;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,14 +78,21 @@ pub(super) async fn list(
         Box::pin(async move {
             let mut found = Stored::default();
             for shard in shards {
-                let mut from = Some(0);
-                while let Some(at) = from {
-                    from = scan(&shard, at, &selection, before, indexed_from, &mut found);
+                let mut walk = Walk::of(&shard, indexed_from);
+                while scan(
+                    &shard,
+                    &mut walk,
+                    &selection,
+                    before,
+                    indexed_from,
+                    &mut found,
+                ) {
                     if found.hooks.len() > 2 * count {
                         found.keep_newest(count);
                     }
                     core.host.yield_now().await;
                 }
+                yield_if_due(&*core.host).await;
             }
             found.keep_newest(count);
             found
@@ -104,15 +113,65 @@ pub(super) async fn list(
 /// The trace of the hooks with this first sink and this number of sinks. `None` if they are not selected.
 type Outlines = HashMap<(Option<SinkNo>, usize), Option<Arc<Trace>>, foldhash::fast::RandomState>;
 
-/// Examines one slice. Returns the slot at which to continue.
+/// The hooks of a shard that are still to be examined.
+enum Walk {
+    /// All hooks from this slot on.
+    Slots(u32),
+    Seqs(std::iter::Flatten<std::vec::IntoIter<Range<u64>>>),
+}
+
+impl Walk {
+    /// Takes the shorter way to the hooks that the index of the archive may lack.
+    fn of(shard: &Shard<NodeDisk>, indexed_from: Option<HookId>) -> Walk {
+        let Some(first) = indexed_from else {
+            return Walk::Slots(0);
+        };
+        let mut state = shard.store.state_mut();
+        let end = state.next_seq();
+        let live = state.oldest_live().unwrap_or(end).0..end.0;
+        let gaps = shard.archived.borrow().gaps(live, time(first));
+        let seqs: u64 = gaps.iter().map(|gap| gap.end - gap.start).sum();
+        match seqs <= state.live_hooks() {
+            true => Walk::Seqs(gaps.into_iter().flatten()),
+            false => Walk::Slots(0),
+        }
+    }
+
+    /// Visits one slice. Returns false at the end.
+    fn step(&mut self, state: &State, mut visit: impl FnMut(HookSlot)) -> bool {
+        for _ in 0..SLICE_HOOKS {
+            match self {
+                Walk::Seqs(seqs) => match seqs.next().map(|seq| state.slot_of_seq(Seq(seq))) {
+                    Some(Some(slot)) => visit(slot),
+                    Some(None) => {}
+                    None => return false,
+                },
+                Walk::Slots(at) => match state.next_hook(*at) {
+                    Ok(Some(slot)) => {
+                        *at = slot.0 + 1;
+                        visit(slot);
+                    }
+                    Ok(None) => return false,
+                    Err(next) => {
+                        *at = next;
+                        break;
+                    }
+                },
+            }
+        }
+        true
+    }
+}
+
+/// Examines one slice. Returns false at the end.
 fn scan(
     shard: &Shard<NodeDisk>,
-    mut at: u32,
+    walk: &mut Walk,
     selection: &Selection,
     before: Option<HookId>,
     indexed_from: Option<HookId>,
     found: &mut Stored,
-) -> Option<u32> {
+) -> bool {
     let state = &*shard.store.state();
     let archived = shard.archived.borrow();
     let is_indexed = |hook: &Hook| {
@@ -121,7 +180,7 @@ fn scan(
             && archived.contains(hook.seq)
     };
     let mut outlines = Outlines::default();
-    let mut examine = |slot: HookSlot| {
+    let examine = |slot: HookSlot| {
         if let Some(hook) = state.hook(slot)
             && hook.is_durable
             && !is_indexed(&hook)
@@ -137,17 +196,9 @@ fn scan(
         let quarantined = |id| state.slot_of_seq(state.quarantined(id)?);
         let slot_of = |id: &HookId| state.slot_of_id(*id).or_else(|| quarantined(*id));
         selection.ids.iter().filter_map(slot_of).for_each(examine);
-        return None;
+        return false;
     }
-    for _ in 0..SLICE_HOOKS {
-        let slot = match state.next_hook(at) {
-            Ok(slot) => slot?,
-            Err(next) => return Some(next),
-        };
-        at = slot.0 + 1;
-        examine(slot);
-    }
-    Some(at)
+    walk.step(state, examine)
 }
 
 /// What the index knows about a hook, unless that excludes it.

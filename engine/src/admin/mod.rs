@@ -53,6 +53,8 @@ pub(crate) mod verdict;
 mod views;
 mod waiting;
 
+pub(crate) use history::may_omit;
+
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;

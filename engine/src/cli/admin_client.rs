@@ -61,6 +61,20 @@ pub(super) enum CallError {
     },
 }
 
+impl CallError {
+    /// The parameter that the node does not know, because it runs an older release.
+    pub(super) fn unknown_key(&self) -> Option<&str> {
+        match self {
+            CallError::Refused {
+                code: Some(code),
+                detail,
+                ..
+            } if code == "unknown_key" => detail.as_deref(),
+            _ => None,
+        }
+    }
+}
+
 /// An error code of the admin API, with the next step where there is a usual one.
 fn explain(code: &str, detail: Option<&str>) -> String {
     let next = match code {

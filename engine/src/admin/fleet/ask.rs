@@ -13,10 +13,10 @@ use serde_json::{Map, Value};
 use super::merge::{self, Answer, Rule};
 use super::pages;
 use super::peer::JOB_KEY;
-use crate::admin::Admin;
 use crate::admin::access::Principal;
 use crate::admin::reply::{self, Refused, Reply};
 use crate::admin::routes::{Action, Route};
+use crate::admin::{Admin, api, may_omit};
 use crate::delivery::ReplayId;
 use crate::fleet::Fleet;
 use crate::fleet::peers::{self, Message, Peer, PeerError};
@@ -85,6 +85,22 @@ impl Question {
         }
     }
 
+    /// The same question without the key that `refusal` names, if it can do without.
+    fn for_older_node(&self, refusal: &[u8]) -> Option<Question> {
+        let refusal: api::Error = serde_json::from_slice(refusal).ok()?;
+        let key = refusal.key?;
+        if refusal.error != "unknown_key" || !may_omit(&key, &self.query_text()) {
+            return None;
+        }
+        let mut older = self.clone();
+        if older.query.remove(&key).is_none() {
+            let mut body: Map<String, Value> = serde_json::from_slice(&self.body).ok()?;
+            body.remove(&key)?;
+            older.body = Value::Object(body).to_string().into();
+        }
+        Some(older)
+    }
+
     /// A request for this node, with the credentials of `original`.
     pub(super) fn to_request(&self, original: &Request<Bytes>) -> Request<Bytes> {
         let mut request = original.clone();
@@ -105,6 +121,20 @@ pub(super) async fn into_parts(reply: Reply) -> (http::response::Parts, Bytes) {
 
 impl Asker<'_> {
     async fn call(
+        &self,
+        peer: &Peer,
+        question: &Question,
+    ) -> Result<(StatusCode, Bytes), PeerError> {
+        let (status, body) = self.call_once(peer, question).await?;
+        if status == StatusCode::BAD_REQUEST
+            && let Some(older) = question.for_older_node(&body)
+        {
+            return Box::pin(self.call_once(peer, &older)).await;
+        }
+        Ok((status, body))
+    }
+
+    async fn call_once(
         &self,
         peer: &Peer,
         question: &Question,

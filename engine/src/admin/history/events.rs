@@ -89,6 +89,19 @@ pub(in crate::admin) fn needs_history(query: &str) -> bool {
         || selection(&query).is_ok_and(|own| own.depends_on_history() || own.sink.is_some())
 }
 
+/// Whether a request may be repeated without the `key` that a node before release 0.6 has refused. Such a node
+/// cannot tell that a selection misses hooks whose outcome is not recorded.
+pub(crate) fn may_omit(key: &str, query: &str) -> bool {
+    match key {
+        "batches" => true,
+        "purpose" => Query::parse(query, EVENTS).is_ok_and(|query| {
+            let selects_sink = query.get(key) == Some("erase") && query.get("sink").is_some();
+            selection(&query).is_ok_and(|own| own.with_unknown_outcome(selects_sink).is_none())
+        }),
+        _ => false,
+    }
+}
+
 /// Where a search reads unless its request says otherwise.
 pub(in crate::admin) fn usual_reach(core: &Core, selection: &Selection, purpose: Purpose) -> Reach {
     // A replay of the archive sends the hooks of all nodes, so an erasure covers them too. The archive does not

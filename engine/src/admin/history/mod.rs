@@ -16,6 +16,7 @@ use ankusa_net::types::StatusCode;
 use ankusa_wal::state::SINKS_PER_HOOK_MAX;
 use ankusa_wal::{HookId, Host};
 
+pub(crate) use self::events::may_omit;
 pub(super) use self::events::{compile, events as list_events, needs_history, usual_reach};
 pub(super) use search::search;
 

@@ -107,7 +107,11 @@ fn to_erase(context: &Context<'_>, filter: Filter, key: Option<String>) -> Resul
         purpose: Some("erase"),
         ..filter.clone().into()
     };
-    let found = collect(context, query, ERASE_MAX + 1, None)?.body;
+    let mut found = collect(context, query, ERASE_MAX + 1, None)?.body;
+    // A node before release 0.6 leaves out the archived hooks of other nodes without reporting a gap.
+    if scope::is_fleet() && !scope::is_partial() && filter.state.is_none() {
+        found.complete &= found.other_writers.is_empty();
+    }
     note_other_writers(&found.other_writers);
     warn_of_gaps(&found);
     if found.items.len() > ERASE_MAX {

@@ -154,10 +154,7 @@ impl Context<'_> {
     }
 
     fn call_json(&self, method: &str, path: &str, parameters: &Value) -> Result<Value, CallError> {
-        let given = without_nulls(parameters);
-        if !matches!(method, "GET" | "DELETE") {
-            return call_json(self.config, method, path, Some(&given));
-        }
+        let mut given = without_nulls(parameters);
         let pairs = given
             .as_object()
             .into_iter()
@@ -173,12 +170,20 @@ impl Context<'_> {
         let query = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(pairs)
             .finish();
-        call_json(
-            self.config,
-            method,
-            format!("{path}?{query}").trim_end_matches('?'),
-            None,
-        )
+        let result = match method {
+            "GET" | "DELETE" => {
+                let target = format!("{path}?{query}");
+                call_json(self.config, method, target.trim_end_matches('?'), None)
+            }
+            _ => call_json(self.config, method, path, Some(&given)),
+        };
+        if let Some(key) = result.as_ref().err().and_then(CallError::unknown_key)
+            && crate::admin::may_omit(key, &query)
+            && given.get_mut(key).map(Value::take).is_some()
+        {
+            return self.call_json(method, path, &given);
+        }
+        result
     }
 
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Response<T>, CallError> {

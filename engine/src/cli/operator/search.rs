@@ -39,7 +39,15 @@ pub(super) fn is_resend_complete(
 ) -> Result<bool, CallError> {
     let mut query = Query::from(filter.clone());
     query.purpose = Some("resend");
-    let found = Response::<Events>::parse(follow(context, query, usize::MAX, None, Vec::clear)?)?;
+    let found = match follow(context, query, usize::MAX, None, Vec::clear) {
+        Err(error) if error.unknown_key() == Some("purpose") => {
+            eprintln!(
+                "warning: a node before release 0.6 cannot confirm that this search is complete"
+            );
+            return Ok(false);
+        }
+        page => Response::<Events>::parse(page?)?,
+    };
     note_other_writers(&found.other_writers);
     warn_of_gaps(&found);
     Ok(found.complete)

@@ -26,7 +26,7 @@ fn nodes_of_both_releases_see_answer_and_rescue_each_other() {
     fs::remove_dir_all(fleet.path("")).unwrap();
     fs::create_dir(fleet.path("")).unwrap();
     nodes.iter_mut().for_each(run_old);
-    let ids: BTreeSet<_> = nodes
+    let mut ids: BTreeSet<_> = nodes
         .iter()
         .flat_map(|node| make_dead_letters(node, 2))
         .collect();
@@ -52,6 +52,16 @@ fn nodes_of_both_releases_see_answer_and_rescue_each_other() {
     b.until("the new source", || {
         b.get(&format!("{SOURCES}/pay")).0 == 200
     });
+
+    // The new command erases a selection on an old node: through a new node, and directly.
+    for node in [&*a, &*b] {
+        let id = ids.pop_last().unwrap();
+        let at = &c.get(&format!("/v1/hooks/{id}")).1["received_at"];
+        let erased = node.ask(&["hook", "erase", "--since", &at.to_string(), "--yes"]);
+        assert_eq!(erased["ids"], json!([id]));
+        assert_eq!(erased["removed"], 1);
+    }
+    ids.extend(make_dead_letters(c, 2));
 
     // The new release rescues the old one, and is then rescued by it.
     c.stop();

@@ -78,10 +78,13 @@ async fn read<F: Future<Output = ()>>(
         _ if config.split.is_some() && hook.element().is_none() => None,
         _ => Some(reading.group(&pause).await),
     };
-    let decision = match has_filters {
+    let mut decision = match has_filters {
         true => Some(reading.select(&pause).await),
-        false => None,
+        false => source.filters.is_none().then(Decision::default),
     };
+    if let Some(decision) = &mut decision {
+        reading.add_event(decision, &pause).await;
+    }
     Route { group, decision }
 }
 

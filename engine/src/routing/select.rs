@@ -106,6 +106,17 @@ impl Reading<'_> {
         }
         decision
     }
+
+    /// Adds the event type for the history, which would otherwise scan the body again.
+    pub(crate) async fn add_event<F: Future<Output = ()>>(
+        &mut self,
+        decision: &mut Decision,
+        pause: impl Fn() -> F,
+    ) {
+        if decision.event.is_none() {
+            decision.event = Some(self.event_type(pause).await);
+        }
+    }
 }
 
 /// The names of the sinks that do not receive a stored hook. For callers whose list of sinks may come

@@ -11,6 +11,9 @@ use crate::child::get;
 use crate::intake::rig::{BROKERS, Brokers};
 use crate::report::Report;
 
+/// A round waits for its last object, so the default interval is too long.
+pub(super) const ARCHIVE_ROLL_MS: u64 = 1_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Feature {
     /// No change: a second default node, which shows the spread of the measurement
@@ -89,7 +92,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
 }
 
 /// Sets a feature that needs no broker.
-fn enable(feature: Feature, setup: &mut Setup) -> Result<()> {
+pub(super) fn enable(feature: Feature, setup: &mut Setup) -> Result<()> {
     match feature {
         Feature::Identical | Feature::KafkaSink | Feature::KafkaSinkUnreplicated => {}
         Feature::RateLimits => {
@@ -101,8 +104,8 @@ fn enable(feature: Feature, setup: &mut Setup) -> Result<()> {
         Feature::NoHistory => setup.config["history"] = json!({ "max_bytes": 0 }),
         Feature::Archive => {
             let store = json!({ "type": "local", "root": setup.plan.dir.join("archive") });
-            // A round waits for its last object, so the default interval is too long.
-            setup.config["archive"] = json!({ "enabled": true, "roll_ms": 1000, "store": store });
+            setup.config["archive"] =
+                json!({ "enabled": true, "roll_ms": ARCHIVE_ROLL_MS, "store": store });
         }
         Feature::ManagedSources => setup.config["source_store"] = json!({ "type": "persistent" }),
         // Without the archive, whose cost is measured separately.

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use serde_json::json;
 
+use super::features::{ARCHIVE_ROLL_MS, Feature, enable};
 use super::nginx::Nginx;
 use super::ratio;
 use super::rig::{Rig, wait_for};
@@ -34,6 +35,8 @@ pub(super) enum Shape {
     Large,
     /// With a local archive
     Archive,
+    /// Also a node with the feature `production`
+    Production,
     /// The consumer takes 100 ms
     SlowConsumer,
 }
@@ -44,14 +47,18 @@ const COLUMNS: [(&str, &str); 3] = [
     ("ack p50", "us"),
     ("delivered", "/s"),
 ];
-const ARCHIVE_ROLL_MS: u64 = 1_000;
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, shape: Shape) -> Result<()> {
     let bench = &rig.args.bench;
     let pem = certificate(shape, &rig.directory())?;
     let traffic = Traffic::start(shape, pem.as_deref(), bench.load_core)?;
     let (mut nodes, mut subjects) = (Vec::new(), Vec::new());
-    for mut setup in rig.setups() {
+    let mut setups = rig.setups();
+    if shape == Shape::Production {
+        setups.insert(0, rig.setup("production"));
+        enable(Feature::Production, &mut setups[0])?;
+    }
+    for mut setup in setups {
         setup.sink()["url"] = traffic.url(traffic.consumer).into();
         if let Some(pem) = &pem {
             setup.sink()["tls"] = json!({ "ca": pem });
@@ -63,9 +70,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, shape: Shape) -> Result<()
             }
         }
         if shape == Shape::Archive {
-            let store = json!({ "type": "local", "root": setup.plan.dir.join("archive") });
-            setup.config["archive"] =
-                json!({ "enabled": true, "roll_ms": ARCHIVE_ROLL_MS, "store": store });
+            enable(Feature::Archive, &mut setup)?;
         }
         let node = rig.node(setup)?;
         subjects.push((
@@ -98,7 +103,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, shape: Shape) -> Result<()
                 Ok(traffic.received() >= received + acks.len())
             })?;
             let (hooks, seconds) = (acks.len() as f64, began.elapsed().as_secs_f64());
-            if shape == Shape::Archive {
+            if matches!(shape, Shape::Archive | Shape::Production) {
                 std::thread::sleep(Duration::from_millis(ARCHIVE_ROLL_MS * 6 / 5));
             }
             let cpu_us = thread_times(*pid).all.saturating_sub(cpu).as_micros() as f64;
@@ -121,7 +126,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, shape: Shape) -> Result<()
             report.add(title(name), unit, &columns[index][at]);
             if index > 0 {
                 report.figure(ratio(
-                    title(&format!("ankusa over {name}")),
+                    title(&format!("{} over {name}", subjects[0].0)),
                     &columns[0][at],
                     &columns[index][at],
                 ));

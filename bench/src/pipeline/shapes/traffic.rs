@@ -131,7 +131,7 @@ fn json_body(bytes: usize) -> String {
             r#"{{"id":{id},"sha":"{sha:016x}","url":"https://api.example.com/pulls/{id}","state":"open"}},"#
         );
     }
-    body + "{}]}"
+    body + &format!(r#"{{}}],"id":{}}}"#, fastrand::u32(..))
 }
 
 async fn consume(

@@ -3,6 +3,7 @@
 //! The run is divided into rounds. Each has one fault, and is drained, judged and then forgotten,
 //! so the drill's own memory and disk use do not grow with its duration.
 
+mod descriptors;
 mod flat;
 
 use std::collections::BTreeSet;
@@ -18,6 +19,7 @@ use ankusa_harness::{node::metric, process};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use self::descriptors::Descriptors;
 use self::flat::{SAMPLES_MIN, Trend, WARM_UP_SEALS, after_warm_up};
 use super::provider::{Provider, Traffic};
 use super::{in_directory, until};
@@ -38,6 +40,8 @@ const WARM_UP_HOOKS: usize = 480;
 const HISTORY_KIB_MAX: u64 = (1024 + 8) << 10;
 /// The node seals its history at least every ten minutes.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+/// For each core: two sinks with the default `dispatch.concurrency`.
+const SINK_CONNECTIONS_MAX: u64 = 2 * 32;
 /// Each resource, and the growth that is allowed at any level.
 const RESOURCES: [(&str, u64); 3] = [
     ("memory_kib", 8 << 10),
@@ -100,7 +104,7 @@ pub fn run(options: &SoakOptions) -> Result<bool> {
         {
             let fault = FAULTS[samples.len() % FAULTS.len()];
             soak.round(fault).with_context(|| format!("{fault:?}"))?;
-            let sample @ [memory, descriptors, disk] = soak.sample()?;
+            let (sample @ [memory, _, disk], descriptors) = soak.sample()?;
             let history = soak.sample_history()?;
             let seals = soak.seals.len();
             if seals < warm_up_seals {
@@ -108,7 +112,7 @@ pub fn run(options: &SoakOptions) -> Result<bool> {
             }
             println!(
                 "soak: {} s {fault:?}: acked={} seals={seals}/{warm_up_seals} memory_kib={memory} \
-                 descriptors={descriptors} disk_kib={disk} history_kib={history}",
+                 disk_kib={disk} history_kib={history} {descriptors:?}",
                 started.elapsed().as_secs(),
                 soak.acked
             );
@@ -309,17 +313,21 @@ impl Soak {
     }
 
     /// Measures the [`RESOURCES`] from outside the node.
-    fn sample(&self) -> Result<[u64; 3]> {
+    fn sample(&self) -> Result<([u64; 3], Descriptors)> {
         let proc = PathBuf::from(format!("/proc/{}", self.node.process().id()));
         let status = fs::read_to_string(proc.join("status"))?;
         let mut words = status
             .split_whitespace()
             .skip_while(|word| *word != "RssAnon:");
         let memory = words.nth(1).context("no RssAnon")?.parse()?;
-        let descriptors = fs::read_dir(proc.join("fd"))?.count() as u64;
+        let descriptors = Descriptors::count(&proc, self.sink.address().port())?;
+        ensure!(
+            descriptors.to_sink <= SINK_CONNECTIONS_MAX * self.plan.cores as u64,
+            "too many connections to the sink: {descriptors:?}"
+        );
         let mut files = files(&self.plan.data_dir())?;
         files.retain(|file| !file.starts_with(self.history_dir()));
-        Ok([memory, descriptors, size_kib(&files)])
+        Ok(([memory, descriptors.others, size_kib(&files)], descriptors))
     }
 
     /// Counts the seals, and returns the size of the history. It may grow, but only to its limit.

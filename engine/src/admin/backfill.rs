@@ -89,11 +89,10 @@ impl Admin {
                 "the node is not ready, so the redeliveries would fail",
             ));
         }
-        let [tenant, source] = &worker.name;
         let audited = AuditedAction {
             action: "source.backfill",
-            tenant: Some(tenant.clone()),
-            resource: format!("sources/{source}"),
+            tenant: Some(worker.name.tenant.clone()),
+            resource: format!("sources/{}", worker.name.source),
             before: None,
             after: json!({ "since": since_ms, "dry_run": dry_run }),
         };

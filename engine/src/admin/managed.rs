@@ -24,6 +24,7 @@ use crate::config::managed::{InvalidSource, ManagedSource};
 use crate::cores::backups::Trigger;
 use crate::fleet::managed::{self, Change, ChangeError};
 use crate::health::lifecycle;
+use crate::platform::names::SourceId;
 
 /// The members of a request body.
 pub(super) const MEMBERS: &[&str] = &[
@@ -99,7 +100,7 @@ impl Admin {
         check_writable(&config)?;
         let (name, mut settings) = read_body(request, route, names.get(1).copied())?;
         let tenant = names.first().copied().unwrap_or_default();
-        keep_secrets(&config, query, [tenant, &name], &mut settings)?;
+        keep_secrets(&config, query, SourceId::new(tenant, &name), &mut settings)?;
         let (change, mut warnings) = plan(&config, route.action, tenant, name, &settings)?;
         let is_forced = match query.get("deliveries") {
             None => false,
@@ -209,11 +210,11 @@ pub(super) fn check_writable(config: &Config) -> Result<(), Refused> {
 pub(super) fn keep_secrets(
     config: &Config,
     query: &Query<'_>,
-    [tenant, name]: [&str; 2],
+    SourceId { tenant, source }: SourceId<&str>,
     settings: &mut Value,
 ) -> Result<(), Refused> {
     if query.flag("keep_secrets")?
-        && let Some(old) = config.managed.get(tenant, name)
+        && let Some(old) = config.managed.get(tenant, source)
     {
         old.keep_secrets(settings);
     }

@@ -71,6 +71,7 @@ use http_body_util::Full;
 use crate::cores::Core;
 use crate::fleet::backfill::Backfills;
 use crate::health::traffic::TrafficMonitor;
+use crate::platform::names::SourceId;
 use access::{Principal, sign_in};
 use audit::{Caller, Trail};
 use input::Query;
@@ -229,7 +230,9 @@ impl Admin {
             Action::Report => report::show(core, &query, who).await?,
             Action::TenantList => tenants::list(core, &query, who).await?,
             Action::SourceList => sources::list(core, name(0), &query).await?,
-            Action::SourceShow => sources::show(core, [name(0), name(1)], &query, is_admin).await?,
+            Action::SourceShow => {
+                sources::show(core, SourceId::new(name(0), name(1)), &query, is_admin).await?
+            }
             Action::SinkShow => sources::show_sink(core, &names, is_admin).await?,
             Action::BackfillShow => self.show_backfill(&names)?,
             Action::RateLimitList => rate_limits::list(core, &query).await?,

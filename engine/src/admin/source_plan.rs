@@ -11,6 +11,7 @@ use super::routes::{Action, Route};
 use crate::config::managed::{ManagedSource, form};
 use crate::config::presets;
 use crate::cores::Core;
+use crate::platform::names::SourceId;
 
 /// `GET /v1/providers`.
 pub(super) fn providers(core: &Core) -> Reply {
@@ -46,7 +47,7 @@ pub(super) fn plan(
     managed::check_writable(&config)?;
     let tenant = names.first().copied().unwrap_or_default();
     let (name, mut settings) = managed::read_body(request, route, names.get(1).copied())?;
-    managed::keep_secrets(&config, query, [tenant, &name], &mut settings)?;
+    managed::keep_secrets(&config, query, SourceId::new(tenant, &name), &mut settings)?;
     let action = match config.managed.get(tenant, &name) {
         Some(_) => Action::SourceReplace,
         None => Action::SourceCreate,

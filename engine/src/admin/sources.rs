@@ -22,6 +22,7 @@ use crate::cores::Core;
 use crate::cores::ask;
 use crate::delivery::dispatch::driver::Failure;
 use crate::delivery::dispatch::{BreakerState, LaneState, SinkPace, Symptoms};
+use crate::platform::names::{SinkId, SourceId};
 
 /// The state of a sink on one or more shards.
 #[derive(Default)]
@@ -158,13 +159,8 @@ async fn page(
         .map(|source| {
             let sinks = source.sinks.iter().map(|sink| &sink.name[..]).collect();
             let settings = settings[&source.name].clone();
-            source_view(
-                config,
-                [&source.tenant, &source.name],
-                None,
-                settings,
-                sinks,
-            )
+            let names = SourceId::new(source.tenant.as_str(), source.name.as_str());
+            source_view(config, names, None, settings, sinks)
         });
     let views = in_file.chain(managed.iter().map(|source| managed_view(config, source)));
     let page = Sources {
@@ -176,30 +172,29 @@ async fn page(
 
 /// A managed source as the admin API and lifecycle events show it, without secrets.
 pub(super) fn managed_view<'a>(config: &Config, source: &'a ManagedSource) -> Source<&'a str> {
-    let (names, settings) = ([source.tenant(), source.name()], source.redacted_settings());
     source_view(
         config,
-        names,
+        SourceId::new(source.tenant(), source.name()),
         Some(source.revision),
-        settings,
+        source.redacted_settings(),
         source.sink_names().collect(),
     )
 }
 
 fn source_view<S: Default>(
     config: &Config,
-    [tenant, name]: [&str; 2],
+    SourceId { tenant, source }: SourceId<&str>,
     revision: Option<u64>,
     settings: Value,
     sinks: Vec<S>,
 ) -> Source<S> {
     Source {
-        source: name.into(),
+        source: source.into(),
         tenant: tenant.into(),
         sinks,
         managed: revision.is_some(),
         revision,
-        ingest_path: format!("{}/{tenant}/{name}", config.http.prefix),
+        ingest_path: format!("{}/{tenant}/{source}", config.http.prefix),
         settings,
         urls: None,
         definition: None,
@@ -208,9 +203,9 @@ fn source_view<S: Default>(
 }
 
 /// `GET /v1/tenants/{t}/sources/{s}`: with its sinks.
-pub async fn show(
+pub(super) async fn show(
     core: &Rc<Core>,
-    [tenant, source]: [&str; 2],
+    SourceId { tenant, source }: SourceId<&str>,
     query: &Query<'_>,
     is_admin: bool,
 ) -> Result<Reply, Refused> {
@@ -232,7 +227,8 @@ pub async fn show(
         }
         sinks.push(view);
     }
-    let mut view = source_view(&config, [tenant, name], revision, settings, sinks);
+    let names = SourceId::new(tenant, name.as_str());
+    let mut view = source_view(&config, names, revision, settings, sinks);
     let managed = config.managed.get(tenant, name).filter(|_| view.managed);
     view.definition = managed.and_then(|managed| managed.definition().as_object().cloned());
     view.urls = Some(urls(&config, &source));
@@ -312,11 +308,7 @@ pub async fn change_sink(
         before: Some(json!({ "paused": before.paused })),
         after: Value::Object(body.clone()),
     };
-    let key = [
-        source.tenant.clone(),
-        source.name.clone(),
-        sink.name.clone(),
-    ];
+    let key = SinkId::owned(&source.tenant, &source.name, &sink.name);
     let (name, is_by_tenant) = (key.join("/"), caller.principal.is_limited());
     let is_locked =
         is_by_tenant && crate::fleet::settings::pauses::is_locked(core, &name, sink.paused);
@@ -329,7 +321,8 @@ pub async fn change_sink(
         let key = key.clone();
         Box::pin(async move {
             for shard in core.shards.borrow().iter() {
-                if let Some(no) = number(shard, &key) {
+                let number = key.number(&shard.store.state());
+                if let Some(no) = number {
                     shard.dispatch.sink_state(no);
                     if retry_now == Some(true) {
                         shard.dispatch.retry_now(no);
@@ -381,26 +374,12 @@ fn find_sink(core: &Rc<Core>, names: &[&str]) -> Result<(SourceConfig, SinkConfi
     Ok((source, sink))
 }
 
-fn number<D: ankusa_wal::Disk>(
-    shard: &crate::shard::Shard<D>,
-    [tenant, source, sink]: &[String; 3],
-) -> Option<ankusa_wal::SinkNo> {
-    let state = shard.store.state();
-    state
-        .names()
-        .find(tenant.as_bytes(), source.as_bytes(), sink.as_bytes())
-}
-
 async fn sink_view(
     core: &Rc<Core>,
     source: &SourceConfig,
     sink: &SinkConfig,
 ) -> Result<Sink, Refused> {
-    let key = [
-        source.tenant.clone(),
-        source.name.clone(),
-        sink.name.clone(),
-    ];
+    let key = SinkId::owned(&source.tenant, &source.name, &sink.name);
     let task = move |core: Rc<Core>| -> LocalFuture<SinkLoad> {
         let key = key.clone();
         Box::pin(async move { load(&core, &key) })
@@ -435,16 +414,16 @@ pub(super) fn type_name(kind: &SinkKind) -> &'static str {
     }
 }
 
-fn load(core: &Rc<Core>, key: &[String; 3]) -> SinkLoad {
+fn load(core: &Rc<Core>, key: &SinkId) -> SinkLoad {
     let mut all = SinkLoad::default();
     if let Some(direct) = &core.direct
-        && let Some(state) = direct.sink_state(&key[1], &key[2])
+        && let Some(state) = direct.sink_state(&key.source, &key.sink)
     {
         all.in_flight = state.in_flight.into();
         all.last_failure = state.last_failure;
     }
     for shard in core.shards.borrow().iter() {
-        let Some(no) = number(shard, key) else {
+        let Some(no) = key.number(&shard.store.state()) else {
             continue;
         };
         all.add(SinkLoad::of(shard, no));

@@ -74,14 +74,14 @@ pub(super) async fn show(
     who: &Principal,
 ) -> Reply {
     let mut sources = monitor.windows().await;
-    sources.retain(|(name, _)| who.sees(&name[0]));
+    sources.retain(|(name, _)| who.sees(&name.tenant));
     sources.sort_by_cached_key(|(_, counts)| Reverse(counts.requests()));
     let items = sources
         .into_iter()
         .take(SOURCES_MAX)
-        .map(|([tenant, source], counts)| SourceTraffic {
-            tenant,
-            source,
+        .map(|(name, counts)| SourceTraffic {
+            tenant: name.tenant,
+            source: name.source,
             accepted: counts.accepted,
             refused: counts
                 .refusals()

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use super::{Config, DEFAULT_FILE, Origin};
+use crate::platform::names::{SinkId, SourceId};
 
 impl Config {
     /// Adds `--config FILE` and `--url URL` to each command in `text` that would otherwise concern another node.
@@ -35,6 +36,26 @@ pub(crate) fn name_options(names: &[&str]) -> String {
     let options = ["tenant", "source", "sink"].into_iter().zip(names);
     let options: Vec<_> = options.map(|(name, value)| option(name, value)).collect();
     options.join(" ")
+}
+
+impl<S: Clone + AsRef<str>> SourceId<S> {
+    pub(crate) fn full_name(&self) -> String {
+        full_name(&[self.tenant.as_ref(), self.source.as_ref()])
+    }
+
+    pub(crate) fn name_options(&self) -> String {
+        name_options(&[self.tenant.as_ref(), self.source.as_ref()])
+    }
+}
+
+impl<S: Clone + AsRef<str>> SinkId<S> {
+    pub(crate) fn full_name(&self) -> String {
+        full_name(&[&self.tenant, &self.source, &self.sink].map(S::as_ref))
+    }
+
+    pub(crate) fn name_options(&self) -> String {
+        name_options(&[&self.tenant, &self.source, &self.sink].map(S::as_ref))
+    }
 }
 
 fn option(name: &str, value: &str) -> String {

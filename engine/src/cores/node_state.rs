@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::share::NodeLimits;
 use crate::config::Config;
+use crate::platform::names::SourceId;
 use crate::platform::runtime::Backend;
 use crate::platform::system::{System, lock};
 
@@ -29,7 +30,7 @@ pub(crate) struct NodeState {
     /// Whether a release after 0.3.0 has created the store.
     pub(crate) is_recent_store: bool,
     /// The tenant and name of each source with an ordered sink that has recently accepted a hook.
-    pub(crate) recent_sources: Mutex<std::collections::BTreeSet<[String; 2]>>,
+    pub(crate) recent_sources: Mutex<std::collections::BTreeSet<SourceId>>,
     /// Replaces the sockets in a simulation.
     pub(crate) network: Option<Box<dyn Network>>,
     /// The handles of the services in higher layers, by type. They are added before a core starts.

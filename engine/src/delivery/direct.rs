@@ -23,6 +23,7 @@ use crate::ingest::DirectDelivery;
 use crate::log_limited;
 use crate::platform::budget::{Amount, Budgets, Lease, Resource};
 use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
+use crate::platform::names::SinkId;
 use crate::routing::{self, Decision, Filters, Request};
 
 /// Minimum time between two log lines about failed deliveries.
@@ -86,9 +87,9 @@ impl Direct {
                     source: source.name.as_bytes().into(),
                     name: sink.name.as_bytes().into(),
                 })?;
-                let names = [&source.tenant, &source.name, &sink.name].map(|name| name.as_bytes());
+                let names = SinkId::owned(&source.tenant, &source.name, &sink.name);
                 Some(DirectSink {
-                    label: self.metrics.registry().source_sink(names),
+                    label: self.metrics.registry().source_sink(&names),
                     tenant: source.tenant.clone(),
                     source: source.name.clone(),
                     name: sink.name.clone(),

@@ -16,6 +16,7 @@ use super::rescue::record::{Range, Record};
 use crate::cores::ask;
 use crate::delivery::end::End;
 use crate::host_loss::lost_periods::was_quarantining;
+use crate::platform::names::SinkId;
 use crate::records::counts::{Cause, Gap, RETENTION_HOURS, Saved, Scope, Sum};
 
 const DIR: &str = "counts";
@@ -94,7 +95,7 @@ pub(super) struct RescuedCounts<'a> {
     is_addition: bool,
     object: Object,
     /// The log records by tenant, source, sink and hour. The source's own count has an empty sink.
-    records: BTreeMap<([String; 3], u32), u64>,
+    records: BTreeMap<(SinkId, u32), u64>,
     seen: HashSet<HookId>,
 }
 
@@ -140,7 +141,7 @@ impl<'a> RescuedCounts<'a> {
             return;
         }
         for sink in sinks.chain([&b""[..]]) {
-            let names = [tenant, source, sink].map(|name| String::from_utf8_lossy(name).into());
+            let names = SinkId::new(tenant, source, sink).lossy();
             *self.records.entry((names, hour_of(id))).or_default() += 1;
         }
     }
@@ -163,7 +164,7 @@ impl<'a> RescuedCounts<'a> {
         }
         for ((names, hour), count) in self.records {
             let mut entries = vec![(hour, ACCEPTED, count)];
-            if !names[2].is_empty() {
+            if !names.sink.is_empty() {
                 entries.push((hour, End::HandedOver.counter(), count));
             }
             self.object.counts.rows.push((names, entries));

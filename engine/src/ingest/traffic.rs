@@ -13,6 +13,7 @@ use super::sources::{Route, Source};
 use super::verify::Reason;
 use crate::platform::metrics::IngestOutcome as Outcome;
 use crate::platform::metrics::added::{RefusalCause as Cause, SourceRefusal as Refusal};
+use crate::platform::names::SourceId;
 use crate::syntax::is_signature_name;
 
 /// Unknown paths that a core counts between two collections.
@@ -110,8 +111,7 @@ impl Delta {
 /// What one core counted since the last collection.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// By tenant and source.
-    pub sources: Vec<([String; 2], Delta)>,
+    pub sources: Vec<(SourceId, Delta)>,
     /// By path, with bytes outside printable ASCII escaped.
     pub unknown_paths: BTreeMap<String, u64>,
 }
@@ -210,8 +210,7 @@ impl Traffic {
     pub(crate) fn take(&self, now_us: i64) -> Batch {
         let offset_us = now_us - self.host.mono_us() as i64;
         let of_source = |source: Rc<Source>| {
-            let names = [&source.tenant, &source.name];
-            let names = names.map(|name| String::from_utf8_lossy(name).into_owned());
+            let names = SourceId::lossy(&source.tenant, &source.name);
             let mut delta = source.traffic.take().unwrap_or_default();
             for time_us in [&mut delta.accepted_us, &mut delta.trailing_us] {
                 *time_us = time_us.map(|us| us + offset_us);

@@ -7,9 +7,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::NO_SOURCE;
-use crate::config::{Config, full_name, name_options};
+use crate::config::Config;
 use crate::cores::Core;
 use crate::cores::ask::{self, NoAnswer};
+use crate::platform::names::SinkId;
 
 /// How long a core may take to report its counts.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -92,7 +93,7 @@ pub(crate) async fn of_node(core: &Rc<Core>) -> Result<Vec<Backlog>, NoAnswer> {
 pub(crate) fn sum(parts: impl Iterator<Item = Backlog>) -> Vec<Backlog> {
     let mut sums: BTreeMap<_, Backlog> = BTreeMap::new();
     for part in parts {
-        sums.entry([&part.tenant, &part.source, &part.sink].map(String::clone))
+        sums.entry(SinkId::owned(&part.tenant, &part.source, &part.sink))
             .and_modify(|sum| {
                 sum.waiting += part.waiting;
                 sum.dead += part.dead;
@@ -108,10 +109,10 @@ pub(crate) fn warnings(mut removed: Vec<Backlog>, file: Option<&Config>) -> Vec<
     removed.sort_by_key(|backlog| std::cmp::Reverse(backlog.hooks()));
     let others = removed.split_off(removed.len().min(WARNINGS_MAX));
     let describe = |backlog: &Backlog| {
-        let names = [&backlog.tenant, &backlog.source, &backlog.sink].map(String::as_str);
+        let names = SinkId::new(&*backlog.tenant, &*backlog.source, &*backlog.sink);
         let subject = match backlog.has_no_sink() {
-            true => format!("source {}", full_name(&names[..2])),
-            false => format!("sink {}", full_name(&names)),
+            true => format!("source {}", names.source_id().full_name()),
+            false => format!("sink {}", names.full_name()),
         };
         let mut sources = file.iter().flat_map(|config| &config.sources);
         let step = match sources.find(|s| s.name == backlog.source && s.tenant != backlog.tenant) {
@@ -120,7 +121,7 @@ pub(crate) fn warnings(mut removed: Vec<Backlog>, file: Option<&Config>) -> Vec<
                  Configure it in tenant {} again, reload, and run `ankusa replay start {}`.",
                 moved.tenant,
                 backlog.tenant,
-                name_options(&names[..2])
+                names.source_id().name_options()
             ),
             None => replay_step(names),
         };
@@ -143,10 +144,10 @@ pub(crate) fn warnings(mut removed: Vec<Backlog>, file: Option<&Config>) -> Vec<
 }
 
 /// Tells how to deliver the dead letters of a sink that is not configured.
-pub(crate) fn replay_step(names: [&str; 3]) -> String {
-    let [source, sink] =
-        [2, 3].map(|n| format!("ankusa replay start {}", name_options(&names[..n])));
-    let same_source = match names[2].as_bytes() == NO_SOURCE {
+pub(crate) fn replay_step(names: SinkId<&str>) -> String {
+    let source = format!("ankusa replay start {}", names.source_id().name_options());
+    let sink = format!("ankusa replay start {}", names.name_options());
+    let same_source = match names.sink.as_bytes() == NO_SOURCE {
         true => format!("If the source is configured again, run `{source}`."),
         false => format!("If the sink was renamed, run `{sink} --to-sink NEW`."),
     };

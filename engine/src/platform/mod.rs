@@ -16,6 +16,7 @@ pub(crate) mod io_task;
 pub mod logging;
 pub mod mesh;
 pub mod metrics;
+pub(crate) mod names;
 pub(crate) mod objects;
 pub(crate) mod pool;
 pub(crate) mod random;

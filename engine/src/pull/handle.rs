@@ -9,13 +9,14 @@ use aws_lc_rs::{digest, hmac};
 
 use crate::config::Secret;
 use crate::delivery::dispatch::lease::Receipt;
-use crate::delivery::sinks::pull::{Offer, QueueName};
+use crate::delivery::sinks::pull::Offer;
+use crate::platform::names::SinkId;
 
 const DIGITS: usize = 32;
 /// The widths of the shard, the seq, the hook's hash and the attempt.
 const BITS: [u32; 4] = [10, 44, Receipt::HOOK_BITS, Receipt::ATTEMPT_BITS];
 
-pub(super) fn sign(receipt: Receipt, node: &str, queue: &QueueName, secret: &Secret) -> String {
+pub(super) fn sign(receipt: Receipt, node: &str, queue: &SinkId, secret: &Secret) -> String {
     let fields: [u64; 4] = [
         receipt.shard.0.into(),
         receipt.seq.0,
@@ -38,7 +39,7 @@ pub(super) fn node(handle: &str) -> Option<&str> {
     handle.get(DIGITS..)
 }
 
-pub(super) fn verify(handle: &str, queue: &QueueName, secrets: &[Secret]) -> Option<Receipt> {
+pub(super) fn verify(handle: &str, queue: &SinkId, secrets: &[Secret]) -> Option<Receipt> {
     let (digits, node) = handle.split_at_checked(DIGITS)?;
     let mut packed = u128::from_str_radix(digits, 16).ok()?;
     let [shard, seq, hook, attempt] = BITS.map(|bits| {
@@ -59,7 +60,7 @@ pub(super) fn verify(handle: &str, queue: &QueueName, secrets: &[Secret]) -> Opt
 }
 
 /// The message ID of a further copy of a hook: the same for each receive, and different for each copy.
-pub(super) fn copy_id(node: &str, queue: &QueueName, offer: &Offer) -> String {
+pub(super) fn copy_id(node: &str, queue: &SinkId, offer: &Offer) -> String {
     let name = format!(
         "{} {} {} {} {node}",
         offer.id,
@@ -79,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_handle_is_valid_only_unchanged_in_its_queue_and_with_its_secret() {
-        let queue = |tenant: &str| [tenant, "s", "out"].map(String::from);
+        let queue = |tenant: &str| SinkId::owned(tenant, "s", "out");
         let secrets: [Secret; 2] = ["new".into(), "old".into()];
         for (shard, seq, attempt) in [(0, 0, 1), (1023, (1 << 44) - 1, 4095)] {
             let receipt = Receipt::new(

@@ -73,11 +73,8 @@ pub(super) async fn watch(core: Rc<Core>, port: Arc<Port>) {
 
 /// Records the queue's backlog in a shard. Returns the sink's number if there is a backlog.
 fn count<D: Disk>(shard: &Shard<D>, queue: &Queue) -> Option<SinkNo> {
-    let (state, [tenant, source, sink]) = (
-        shard.store.state(),
-        queue.name.each_ref().map(String::as_bytes),
-    );
-    let sink = state.names().find(tenant, source, sink)?;
+    let state = shard.store.state();
+    let sink = queue.name.number(&state)?;
     let waiting = state.sink_counts(sink).waiting;
     let (ready, leased) = shard.dispatch.sink_load(sink);
     let mut usage = lock(&queue.usage);
@@ -114,11 +111,11 @@ impl<D: Disk> Pass<'_, D> {
 
     /// Discards the oldest hooks that have reached the age.
     async fn discard(&self, core: &Core) {
-        let [tenant, source, sink] = self.queue.name.clone().map(Some);
+        let name = &self.queue.name;
         let wanted = Wanted {
-            tenant,
-            source,
-            sink,
+            tenant: Some(name.tenant.clone()),
+            source: Some(name.source.clone()),
+            sink: Some(name.sink.clone()),
         };
         let oldest = waiting::oldest(&*core.host, self.shard, &wanted, SCAN_ROWS_MAX).await;
         let before_ms = core
@@ -136,12 +133,11 @@ impl<D: Disk> Pass<'_, D> {
         if hooks == SCAN_ROWS_MAX || hooks < expired.len() {
             lock(&self.queue.usage).request_check();
         }
-        let [tenant, source, sink] = &self.queue.name;
         tracing::warn!(
             code = Code::SinkDiscarding.word(),
-            tenant,
-            source,
-            sink,
+            tenant = name.tenant,
+            source = name.source,
+            sink = name.sink,
             hooks,
             "discarded hooks that no consumer pulled within discard_after_ms"
         );

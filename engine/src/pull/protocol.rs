@@ -13,7 +13,8 @@ use crate::config::sink_types::pull::LEASE_MAX;
 use crate::config::{Secret, is_name};
 use crate::delivery::dispatch::Cause;
 use crate::delivery::dispatch::lease::{LeaseError, Receipt};
-use crate::delivery::sinks::pull::{Offer, QueueName};
+use crate::delivery::sinks::pull::Offer;
+use crate::platform::names::SinkId;
 
 pub(super) const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
 pub(super) const BATCH_MAX: u64 = 10;
@@ -128,7 +129,7 @@ struct HandlerResponse {
 }
 
 impl Input {
-    pub(super) fn queue(&self) -> Result<QueueName, PullError> {
+    pub(super) fn queue(&self) -> Result<SinkId, PullError> {
         let name = match &self.queue_url {
             Some(url) => url.splitn(4, '/').nth(3).unwrap_or_default(),
             None => &self.queue_name,
@@ -138,12 +139,13 @@ impl Input {
             Some((ACCOUNT, rest)) if rest.split('.').count() == 3 => rest,
             _ => name,
         };
-        let parts =
-            QueueName::try_from(Vec::from_iter(name.splitn(4, ['/', '.']).map(String::from)));
-        parts
-            .ok()
-            .filter(|parts| parts.iter().all(|part| is_name(part)))
-            .ok_or(PullError::QueueName)
+        let parts = Vec::from_iter(name.splitn(4, ['/', '.']));
+        match parts[..] {
+            [tenant, source, sink] if parts.iter().all(|part| is_name(part)) => {
+                Ok(SinkId::owned(tenant, source, sink))
+            }
+            _ => Err(PullError::QueueName),
+        }
     }
 }
 
@@ -182,7 +184,7 @@ pub(super) fn within(
 }
 
 /// The messages of one response. Their IDs differ, because clients use them as the entry IDs of a batch.
-pub(super) fn messages(node: &str, queue: &QueueName, secret: &Secret, offers: &[Offer]) -> Value {
+pub(super) fn messages(node: &str, queue: &SinkId, secret: &Secret, offers: &[Offer]) -> Value {
     let each = |(index, offer): (usize, &Offer)| {
         // A rescue, a recovery or a moved dead letter can add a copy that has no mark.
         let is_repeated = offers[..index]
@@ -197,7 +199,7 @@ pub(super) fn messages(node: &str, queue: &QueueName, secret: &Secret, offers: &
     offers.iter().enumerate().map(each).collect()
 }
 
-fn message(id: &str, node: &str, queue: &QueueName, secret: &Secret, offer: &Offer) -> Value {
+fn message(id: &str, node: &str, queue: &SinkId, secret: &Secret, offer: &Offer) -> Value {
     let receipt = Receipt::new(offer.shard, offer.seq, offer.id, offer.attempt);
     let mut message = json!({
         "MessageId": id,

@@ -81,7 +81,6 @@ async fn settle(
         .iter()
         .find(|shard| shard.id == request.receipt.shard)
         .cloned()?;
-    let [tenant, source, sink] = queue.name.each_ref().map(String::as_bytes);
-    let sink = shard.store.state().names().find(tenant, source, sink)?;
+    let sink = queue.name.number(&shard.store.state())?;
     Some(shard.dispatch.settle(sink, request).await)
 }

@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Port;
-use crate::config::full_name;
 use crate::cores::Core;
-use crate::delivery::sinks::pull::{Queue, QueueName, idle_time};
+use crate::delivery::sinks::pull::{Queue, idle_time};
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::system::lock;
 
@@ -25,10 +24,6 @@ pub(crate) fn warnings(core: &Core) -> Vec<Problem> {
     all
 }
 
-fn shown(name: &QueueName) -> String {
-    full_name(&name.each_ref().map(String::as_str))
-}
-
 fn blocked(port: &Port, queue: &Queue, now: Instant) -> Option<Problem> {
     lock(&queue.usage)
         .blocked_since
@@ -41,7 +36,7 @@ fn blocked(port: &Port, queue: &Queue, now: Instant) -> Option<Problem> {
         Problem::warning(
             Code::SinkLeasesFull,
             Subject::Sink(queue.name.clone()),
-            format!("Receives from the sink {} return nothing, because it has reached its limit of {limit} leases. Waiting hooks: {waiting}.", shown(&queue.name)),
+            format!("Receives from the sink {} return nothing, because it has reached its limit of {limit} leases. Waiting hooks: {waiting}.", queue.name.full_name()),
             "Check that the consumers delete their messages. If the sink sets concurrency, raise or remove it. `ankusa sink retry` ends all leases.",
         )
     })
@@ -50,7 +45,7 @@ fn blocked(port: &Port, queue: &Queue, now: Instant) -> Option<Problem> {
 fn without_consumer(port: &Port, queue: &Queue, now: Instant) -> Option<Problem> {
     let waiting = Some(lock(&queue.usage).backlog()).filter(|count| *count > 0)?;
     let age = port.config().pull_sink(&queue.name)?.discard_after;
-    let (usage, name) = (lock(&queue.usage), shown(&queue.name));
+    let (usage, name) = (lock(&queue.usage), queue.name.full_name());
     let subject = Subject::Sink(queue.name.clone());
     if let Some(error) = usage.refusal(idle_time(age), now) {
         return Some(Problem::warning(

@@ -11,6 +11,7 @@ use crate::config::{Config, SourceConfig};
 use crate::platform::logging::Site;
 use crate::platform::metrics::added::FilterResult;
 use crate::platform::metrics::{CoreMetrics, SourceSinkLabel};
+use crate::platform::names::SinkId;
 
 /// The interval at which a core logs the filter errors of one source.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -40,11 +41,9 @@ impl Filters {
     pub(crate) fn count(&self, decision: &Decision, metrics: &CoreMetrics, now_ms: u64) {
         let (tenant, source, sinks) = (&self.tenant, &self.source, &self.config.sinks);
         let labels = self.labels.get_or_init(|| {
-            let names = sinks
-                .iter()
-                .map(|s| [tenant, source, &s.name].map(String::as_bytes));
+            let names = sinks.iter().map(|s| SinkId::owned(tenant, source, &s.name));
             names
-                .map(|names| metrics.registry().source_sink(names))
+                .map(|names| metrics.registry().source_sink(&names))
                 .collect()
         });
         for (index, sink) in sinks.iter().enumerate().filter(|(_, s)| s.has_filter()) {

@@ -9,6 +9,7 @@ use ankusa_wal::HookId;
 use crate::dedupe::KeyPlan;
 use crate::ingest::Source;
 use crate::platform::logging::Site;
+use crate::platform::names::SourceId;
 
 /// How long a source is reported after its last mismatch.
 pub(crate) const REPORTED_MS: u64 = 24 * 3600 * 1000;
@@ -22,8 +23,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The mismatches of one source.
 #[derive(Clone, Debug)]
 pub(crate) struct Mismatch {
-    pub(crate) tenant: String,
-    pub(crate) source: String,
+    pub(crate) names: SourceId,
     /// The key setting under which they occurred.
     pub(crate) plan: KeyPlan,
     pub(crate) count: u64,
@@ -36,7 +36,7 @@ pub(crate) struct Mismatch {
 
 /// The mismatches of one core, by tenant and source.
 #[derive(Default)]
-pub(crate) struct Mismatches(BTreeMap<[String; 2], (Mismatch, Site)>);
+pub(crate) struct Mismatches(BTreeMap<SourceId, (Mismatch, Site)>);
 
 impl Mismatches {
     /// Records and logs one mismatch.
@@ -44,9 +44,8 @@ impl Mismatches {
         let Some((plan, _)) = &source.dedupe else {
             return;
         };
-        let [tenant, name, key] = [&*source.tenant, &*source.name, key]
-            .map(|text| String::from_utf8_lossy(text).into_owned());
-        let names = [tenant.clone(), name.clone()];
+        let names = SourceId::lossy(&source.tenant, &source.name);
+        let key = String::from_utf8_lossy(key).into_owned();
         let (count, first_ms, site) = match self.0.remove(&names) {
             Some((old, site)) if old.plan == *plan && old.is_recent(now_ms) => {
                 (old.count, old.first_ms, site)
@@ -56,8 +55,8 @@ impl Mismatches {
         if let Some(left_out) = site.admit(LOG_INTERVAL) {
             tracing::warn!(
                 left_out,
-                tenant,
-                source = name,
+                tenant = names.tenant,
+                source = names.source,
                 key,
                 %original,
                 "a request was discarded as a duplicate, but its body differs from the first hook's; \
@@ -72,8 +71,7 @@ impl Mismatches {
             }
         }
         let mismatch = Mismatch {
-            tenant,
-            source: name,
+            names: names.clone(),
             plan: plan.clone(),
             count: count + 1,
             first_ms,

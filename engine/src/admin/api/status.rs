@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use super::SinkFailure;
 pub(crate) use crate::health::problems::Severity;
 use crate::health::problems::{Listed, Loss};
+use crate::platform::names::SinkId;
 
 responses! {
     pub(crate) struct Status {
@@ -255,7 +256,7 @@ impl From<Listed> for Problem {
             acknowledged_until,
         }: Listed,
     ) -> Problem {
-        let [tenant, source, sink] = [0, 1, 2].map(|at| problem.subject.owners().get(at).cloned());
+        let owners = problem.subject.owners();
         Problem {
             id: problem.id(),
             severity: problem.severity,
@@ -268,9 +269,9 @@ impl From<Listed> for Problem {
             subject: ProblemSubject {
                 kind: problem.subject.kind().into(),
                 name: problem.subject.name(),
-                tenant,
-                source,
-                sink,
+                tenant: owners.tenant.cloned(),
+                source: owners.source.cloned(),
+                sink: owners.sink.cloned(),
             },
             loss: problem.loss,
         }
@@ -278,7 +279,7 @@ impl From<Listed> for Problem {
 }
 
 impl SinkStatus {
-    pub(crate) fn names(&self) -> [&str; 3] {
-        [&self.tenant, &self.source, &self.sink]
+    pub(crate) fn names(&self) -> SinkId<&str> {
+        SinkId::new(&*self.tenant, &*self.source, &*self.sink)
     }
 }

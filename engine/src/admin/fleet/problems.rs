@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::admin::api::{FleetNode, Nodes, SettingsLog};
-use crate::config::full_name;
 use crate::fleet::registry::Setting;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::time;
 use crate::platform::metrics::added::PEER_FAMILIES;
+use crate::platform::names::SourceId;
 
 /// A node that has stopped cleanly and holds hooks is only a warning for this long.
 const RESTART_MS: u64 = 5 * 60 * 1000;
@@ -124,7 +124,7 @@ fn unordered_sources(nodes: &Nodes) -> impl Iterator<Item = Problem> {
             .filter_map(|name| name.split_once('/'))
         {
             receivers
-                .entry([tenant, source])
+                .entry(SourceId { tenant, source })
                 .or_default()
                 .push(&node.id);
         }
@@ -134,7 +134,7 @@ fn unordered_sources(nodes: &Nodes) -> impl Iterator<Item = Problem> {
         Problem::warning(
             Code::SourceOnSeveralNodes,
             Subject::source(names),
-            format!("Source {} has an ordered sink, but its hooks reach the nodes {}. Order is kept only within each node.", full_name(&names), ids.join(", ")),
+            format!("Source {} has an ordered sink, but its hooks reach the nodes {}. Order is kept only within each node.", names.full_name(), ids.join(", ")),
             "Make the load balancer send this source to one node.",
         )
     })

@@ -2,7 +2,6 @@
 
 use ankusa_wal::Host;
 
-use crate::config::{full_name, name_options};
 use crate::fleet::backfill::{GIVEN_UP_MAX, Worker};
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::duration;
@@ -11,14 +10,14 @@ use crate::host_loss::backup::text::duration;
 const FAILURES_MAX: u32 = 3;
 
 pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
-    let ([tenant, source], now_ms) = (&worker.name, host.wall_ms());
+    let now_ms = host.wall_ms();
     let (position, mut found) = (worker.position.borrow(), Vec::new());
     let mut add = |severity, code, text: String, next_step: &str| {
-        let message = format!("Source {}: {text}.", full_name(&[tenant, source]));
+        let message = format!("Source {}: {text}.", worker.name.full_name());
         found.push(Problem::new(
             severity,
             code,
-            Subject::source([tenant, source]),
+            Subject::Source(worker.name.clone()),
             message,
             next_step,
         ));
@@ -62,7 +61,7 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
             ""
         };
         let (names, hours) = (
-            name_options(&[tenant, source]),
+            worker.name.name_options(),
             now_ms.saturating_sub(*oldest_ms) / 3_600_000 + 2,
         );
         let next_step = format!(

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use super::sinks::{Name, SinkRow};
+use super::sinks::SinkRow;
 use crate::admin::api::TenantAtQuota;
 use crate::cores::Core;
 use crate::jobs::redrive::{ReplayState, job, parts};
+use crate::platform::names::SinkId;
 use crate::routing::yield_if_due;
 
 /// The tenants of the `active` sinks that have no room for another hook of their average size.
-pub(super) async fn tenants(core: &Core, active: &[(Name, SinkRow)]) -> Vec<TenantAtQuota> {
+pub(super) async fn tenants(core: &Core, active: &[(SinkId, SinkRow)]) -> Vec<TenantAtQuota> {
     let (mut seen, mut full) = (BTreeSet::new(), Vec::new());
-    for ([tenant, ..], _) in active {
+    for (SinkId { tenant, .. }, _) in active {
         yield_if_due(&*core.host).await;
         if !seen.insert(tenant) {
             continue;

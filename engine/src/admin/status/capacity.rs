@@ -3,7 +3,7 @@
 use ankusa_wal::HookId;
 
 use crate::admin::api::Status;
-use crate::config::{Config, DedupeScope, full_name};
+use crate::config::{Config, DedupeScope};
 use crate::dedupe::window::window_s;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::host_loss::backup::text::{duration, size};
@@ -29,7 +29,7 @@ pub(super) fn backlog(status: &Status, config: &Config) -> Option<Problem> {
         .map(|sink| (sink.waiting + sink.dead, sink.names()));
     let largest = counts.max().filter(|(count, _)| *count > 0);
     let largest =
-        largest.map(|(count, names)| format!(" Sink {} has {count} of them.", full_name(&names)));
+        largest.map(|(count, names)| format!(" Sink {} has {count} of them.", names.full_name()));
     Some(Problem::warning(
         Code::BacklogNearLimit,
         Subject::Node,

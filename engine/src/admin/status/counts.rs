@@ -1,8 +1,8 @@
 //! Reports hourly counts that do not add up.
 
-use crate::config::{full_name, name_options};
 use crate::cores::Core;
 use crate::health::problems::{Code, Problem, Subject};
+use crate::platform::names::SinkId;
 
 /// The differences in this core's shards.
 pub(super) fn problems(core: &Core) -> Vec<Problem> {
@@ -10,25 +10,26 @@ pub(super) fn problems(core: &Core) -> Vec<Problem> {
     for shard in core.shards.borrow().iter() {
         for ((name, sink), count) in shard.differences.borrow().iter() {
             let (tenant, source) = name.split_once('/').unwrap_or_default();
-            let (subject, what) = match sink.as_str() {
+            let names = SinkId::new(tenant, source, sink.as_str());
+            let (subject, what) = match names.sink {
                 "" => (
-                    Subject::source([tenant, source]),
+                    Subject::source(names.source_id()),
                     format!(
                         "Acknowledged hooks of source {} that the store has no record of",
-                        full_name(&[tenant, source])
+                        names.source_id().full_name()
                     ),
                 ),
-                sink => (
-                    Subject::sink([tenant, source, sink]),
+                _ => (
+                    Subject::sink(names),
                     format!(
                         "Deliveries to sink {} that are unaccounted for",
-                        full_name(&[tenant, source, sink])
+                        names.full_name()
                     ),
                 ),
             };
             let next_step = format!(
                 "Find their hours with `ankusa report {} --since 90d --hourly`, and have the provider resend those. Unless the WAL was repaired, report this as a bug.",
-                name_options(&[tenant, source])
+                names.source_id().name_options()
             );
             let message = format!("{what}: at least {count}. They may be lost.");
             found.push(Problem::error(

@@ -1,7 +1,7 @@
 //! Reports the hooks that the node has dropped by itself in the last day. Pure.
 
 use super::mismatches;
-use crate::config::{Config, full_name};
+use crate::config::Config;
 use crate::health::problems::drops::{Cause, Dropped};
 use crate::health::problems::{Code, Loss, Problem, Subject};
 use crate::host_loss::backup::text::time;
@@ -20,26 +20,26 @@ pub(super) fn problem(
         ),
     );
     let problem = match &cause {
-        Cause::Discarded(names @ [tenant, source, sink]) => Problem::warning(
+        Cause::Discarded(names) => Problem::warning(
             Code::SinkDiscarding,
             Subject::Sink(names.clone()),
             format!(
                 "No consumer polled the sink {}. Discarded after discard_after_ms: {count}. They were received {period}.",
-                full_name(&[tenant, source, sink])
+                names.full_name()
             ),
             "Start the consumer, or remove the sink if it is no longer needed.",
         ),
-        Cause::Expired(names @ [tenant, source]) => Problem::warning(
+        Cause::Expired(names) => Problem::warning(
             Code::QuarantineExpired,
             Subject::Source(names.clone()),
             format!(
                 "Quarantined hooks of source {} that were deleted after quarantine.retention_days: {count}.",
-                full_name(&[tenant, source])
+                names.full_name()
             ),
             format!("If they were genuine, ask the provider to resend the events {period}."),
         ),
-        Cause::Mismatched([tenant, source], key_digest) => {
-            return mismatches::before_restart(config, [tenant, source], key_digest, &dropped);
+        Cause::Mismatched(names, key_digest) => {
+            return mismatches::before_restart(config, names.as_deref(), key_digest, &dropped);
         }
     };
     Some(problem.with_loss(Loss {

@@ -5,10 +5,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ankusa_wal::Host;
 
+use crate::config::Config;
 use crate::config::resolved::SourceOptions;
 use crate::config::routing::SinkRouting;
-use crate::config::{Config, full_name, name_options};
 use crate::health::problems::{Code, Problem, Set, Subject};
+use crate::platform::names::{SinkId, SourceId};
 use crate::routing::yield_if_due;
 
 /// A filter that matches nothing is reported after this many hooks. One that selects a tenth of the
@@ -30,29 +31,25 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
     let since_ms = now_ms.saturating_sub(ERROR_SHOWN_MS);
     for (tenant, source, options) in sources {
         yield_if_due(host).await;
-        found.extend(dropped_query([tenant, source], options, since_ms));
+        let names = SourceId { tenant, source };
+        found.extend(dropped_query(names, options, since_ms));
         let Some(routing) = &options.routing else {
             continue;
         };
         if !config.archive.enabled && routing.key_that_needs_archive().is_some() {
-            found.report(ignored([tenant, source]));
+            found.report(ignored(names));
         }
-        found.extend(super::groups::of_source(
-            config,
-            &[tenant, source],
-            routing,
-            since_ms,
-        ));
+        found.extend(super::groups::of_source(config, names, routing, since_ms));
         for sink in routing.sinks.iter().filter(|sink| sink.has_filter()) {
-            let names = [tenant, source, sink.name.as_str()];
-            found.extend(matches_nothing(&names, sink, config.archive.enabled));
-            found.extend(errors(&names, sink, now_ms));
+            let names = SinkId::new(tenant, source, sink.name.as_str());
+            found.extend(matches_nothing(names, sink, config.archive.enabled));
+            found.extend(errors(names, sink, now_ms));
         }
     }
 }
 
 /// Reports a query that an existing handler would have received from the provider, and that no sink receives.
-fn dropped_query(names: [&str; 2], options: &SourceOptions, since_ms: u64) -> Option<Problem> {
+fn dropped_query(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) -> Option<Problem> {
     if options
         .request_rules()
         .any(|(_, rules)| rules.forwards_query)
@@ -62,7 +59,7 @@ fn dropped_query(names: [&str; 2], options: &SourceOptions, since_ms: u64) -> Op
     let (sink, (count, _)) = options
         .request_rules()
         .find_map(|(sink, rules)| Some((sink, rules.dropped_queries.since(since_ms)?)))?;
-    let source = full_name(&names);
+    let source = names.full_name();
     Some(Problem::warning(
         Code::QueryNotForwarded,
         Subject::source(names),
@@ -73,8 +70,8 @@ fn dropped_query(names: [&str; 2], options: &SourceOptions, since_ms: u64) -> Op
     ))
 }
 
-fn ignored(names: [&str; 2]) -> Problem {
-    let source = full_name(&names);
+fn ignored(names: SourceId<&str>) -> Problem {
+    let source = names.full_name();
     Problem::warning(
         Code::FilterIgnored,
         Subject::source(names),
@@ -85,7 +82,7 @@ fn ignored(names: [&str; 2]) -> Problem {
     )
 }
 
-fn matches_nothing(names: &[&str; 3], sink: &SinkRouting, has_archive: bool) -> Option<Problem> {
+fn matches_nothing(names: SinkId<&str>, sink: &SinkRouting, has_archive: bool) -> Option<Problem> {
     let counts = &sink.counts;
     let skipped = counts.skipped.load(Relaxed);
     if skipped < SKIPPED_MIN || counts.matched.load(Relaxed) > 0 {
@@ -95,8 +92,8 @@ fn matches_nothing(names: &[&str; 3], sink: &SinkRouting, has_archive: bool) -> 
     let example = (latest.skipped_type.as_ref())
         .map(|event| format!(" The latest had the type {event:?}."))
         .unwrap_or_default();
-    let (sink, options) = (full_name(names), name_options(names));
-    Some(Problem::warning(Code::FilterMatchesNothing, Subject::sink(*names),
+    let (sink, options) = (names.full_name(), names.name_options());
+    Some(Problem::warning(Code::FilterMatchesNothing, Subject::sink(names),
         format!(
             "The filter of sink {sink} has matched none of the hooks since it was loaded. Skipped: {skipped}.{example}"
         ),
@@ -109,14 +106,14 @@ fn matches_nothing(names: &[&str; 3], sink: &SinkRouting, has_archive: bool) -> 
     ))
 }
 
-fn errors(names: &[&str; 3], sink: &SinkRouting, now_ms: u64) -> Option<Problem> {
+fn errors(names: SinkId<&str>, sink: &SinkRouting, now_ms: u64) -> Option<Problem> {
     let counts = &sink.counts;
     let latest = counts.latest.lock().unwrap_or_else(PoisonError::into_inner);
     let (at_ms, error) = latest.error.as_ref()?;
-    let (sink, options) = (full_name(names), name_options(names));
+    let (sink, options) = (names.full_name(), names.name_options());
     let count = counts.errors.load(Relaxed).max(1);
     (now_ms.saturating_sub(*at_ms) < ERROR_SHOWN_MS).then(|| {
-        Problem::warning(Code::FilterErrors, Subject::sink(*names),
+        Problem::warning(Code::FilterErrors, Subject::sink(names),
             format!(
                 "Hooks that were queued for sink {sink} because its filter could not be evaluated: {count}. The latest error: {error}."
             ),

@@ -20,6 +20,7 @@ use crate::health::problems::drops::{self, Cause};
 use crate::health::problems::{Code, Loss, Problem, Severity, Subject};
 use crate::host_loss::lost_periods::MARGIN_MS;
 use crate::ingest::counts::DUPLICATES;
+use crate::platform::names::{SinkId, SourceId};
 use crate::records::counts::{Scope, Sum};
 
 fn period_ms(scope: &Scope) -> Range<u64> {
@@ -87,7 +88,7 @@ fn view(who: &Principal, own_id: &str, verdict: Verdict, problem: Problem) -> Op
         && !problem
             .subject
             .owners()
-            .first()
+            .tenant
             .is_some_and(|tenant| who.sees(tenant))
     {
         return (verdict > Verdict::Delivered).then(|| Finding {
@@ -215,9 +216,9 @@ pub(in crate::admin) async fn of_sources(
     sum: &Sum,
 ) -> Result<Vec<Finding>, Refused> {
     let period = period_ms(scope);
-    let applies = |tenant: &str, source: &str, first_ms: u64, last_ms: u64| {
+    let applies = |SourceId { tenant, source }: &SourceId, first_ms: u64, last_ms: u64| {
         let counts = sum.rows.get(&(format!("{tenant}/{source}"), String::new()));
-        scope.has([tenant.as_bytes(), source.as_bytes(), b""])
+        scope.has(SinkId::new(tenant.as_bytes(), source.as_bytes(), b""))
             && first_ms < period.end
             && last_ms >= period.start
             && (last_ms < period.end || counts.is_some_and(|counts| counts.get(DUPLICATES) > 0))
@@ -233,15 +234,15 @@ pub(in crate::admin) async fn of_sources(
         recent.extend(answer.0);
         stored.extend(answer.1);
     }
-    recent.retain(|own| applies(&own.tenant, &own.source, own.first_ms, own.at_ms));
+    recent.retain(|own| applies(&own.names, own.first_ms, own.at_ms));
     let config = Arc::clone(&core.config.borrow());
     let mut found = mismatches::problems(&config, recent, core.host.wall_ms());
     for (cause, dropped) in drops::sum(stored) {
-        if let Cause::Mismatched([tenant, source], _) = &cause
-            && applies(tenant, source, dropped.from_ms, dropped.at_ms)
-            && !config.ignores_mismatch(tenant, source)
+        if let Cause::Mismatched(names, _) = &cause
+            && applies(names, dropped.from_ms, dropped.at_ms)
+            && !config.ignores_mismatch(&names.tenant, &names.source)
         {
-            found.push(mismatches::stored(&config, [tenant, source], &dropped));
+            found.push(mismatches::stored(&config, names.as_deref(), &dropped));
         }
     }
     Ok(found

@@ -1,16 +1,16 @@
 //! Reports batches that are not split, hooks without a group, and groups that cannot advance.
 
-use crate::admin::api::lossy;
+use crate::config::Config;
 use crate::config::routing::RoutingConfig;
-use crate::config::{Config, full_name, name_options};
 use crate::cores::Core;
 use crate::delivery::dispatch::driver::GroupStatus;
 use crate::health::problems::{Code, Problem, Subject};
+use crate::platform::names::{SinkId, SourceId};
 
 /// The problems of a source that have occurred after `since_ms`.
 pub(super) fn of_source(
     config: &Config,
-    names: &[&str; 2],
+    names: SourceId<&str>,
     routing: &RoutingConfig,
     since_ms: u64,
 ) -> Vec<Problem> {
@@ -18,7 +18,7 @@ pub(super) fn of_source(
     let try_it = || {
         format!(
             "Try such a request with `ankusa sink test {} --last 5`.",
-            name_options(names)
+            names.name_options()
         )
     };
     if let Some((count, error)) = routing
@@ -26,13 +26,13 @@ pub(super) fn of_source(
         .as_ref()
         .and_then(|rule| rule.failures.since(since_ms))
     {
-        let source = full_name(names);
+        let source = names.full_name();
         let text = format!(
             "Batches that source {source} stored whole: {count}. Each is delivered as one hook, regardless of filters on its body, or becomes a dead letter. The latest could not be split: {error}."
         );
         found.push(Problem::warning(
             Code::BatchUnsplit,
-            Subject::source(*names),
+            Subject::source(names),
             text, format!("{} After you have corrected split, a replay or a resend of these hooks splits them.", try_it()),
         ));
     }
@@ -41,13 +41,13 @@ pub(super) fn of_source(
         .as_ref()
         .and_then(|rule| rule.failures.since(since_ms))
     {
-        let source = full_name(names);
+        let source = names.full_name();
         let text = format!(
             "Hooks of source {source} for which group_by had no result: {count}. They share one group and are not debounced. The latest error: {error}."
         );
         found.push(Problem::warning(
             Code::GroupMissing,
-            Subject::source(*names),
+            Subject::source(names),
             text,
             try_it(),
         ));
@@ -56,11 +56,11 @@ pub(super) fn of_source(
     if let Some((key, why)) = routing.conflict_with(config) {
         let text = format!(
             "The hooks of source {} are not delivered in order.",
-            full_name(names)
+            names.full_name()
         );
         found.push(Problem::error(
             Code::SinkOrderNotKept,
-            Subject::source(*names),
+            Subject::source(names),
             text,
             format!("{key} {why}."),
         ));
@@ -79,14 +79,12 @@ pub(super) fn of_sinks(core: &Core) -> Vec<Problem> {
 }
 
 fn problem(status: GroupStatus, is_draining: bool) -> Option<Problem> {
-    let names =
-        [&status.sink.tenant, &status.sink.source, &status.sink.name].map(|name| lossy(name));
-    let names = names.each_ref().map(String::as_str);
-    let (sink, options) = (full_name(&names), name_options(&names));
+    let names = SinkId::of(&status.sink);
+    let (sink, options) = (names.full_name(), names.name_options());
     Some(if let Some((count, id)) = status.blocked {
         Problem::error(
             Code::SinkGroupsBlocked,
-            Subject::sink(names),
+            Subject::Sink(names),
             format!(
                 "Groups of sink {sink} that wait behind a dead letter: {count}. The oldest such hook is {id}."
             ),
@@ -97,7 +95,7 @@ fn problem(status: GroupStatus, is_draining: bool) -> Option<Problem> {
     } else if status.is_full {
         Problem::warning(
             Code::SinkGroupsFull,
-            Subject::sink(names),
+            Subject::Sink(names),
             format!(
                 "Sink {sink} is at its limit of groups with waiting hooks. Later hooks wait until a group is finished."
             ),
@@ -106,7 +104,7 @@ fn problem(status: GroupStatus, is_draining: bool) -> Option<Problem> {
     } else if is_draining && status.has_ordered_rows {
         Problem::warning(
             Code::SinkOrderNotKept,
-            Subject::sink(names),
+            Subject::Sink(names),
             format!(
                 "Sink {sink} still has hooks that were accepted with more cores. New hooks can overtake them."
             ),

@@ -3,28 +3,25 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::config::{Config, full_name};
+use crate::config::Config;
 use crate::dedupe::KeyPlan;
 use crate::health::problems::drops::{Dropped, key_digest};
 use crate::health::problems::{Code, Problem, Subject};
 use crate::host_loss::backup::text::time;
+use crate::platform::names::SourceId;
 use crate::shard::mismatches::Mismatch;
 
 /// One problem per source, the most recent first. `records` are those of all cores.
 pub(super) fn problems(config: &Config, mut records: Vec<Mismatch>, now_ms: u64) -> Vec<Problem> {
     records.retain(|record| {
         record.is_recent(now_ms)
-            && !is_resolved(
-                config,
-                [&record.tenant, &record.source],
-                &key_digest(&record.plan),
-            )
+            && !is_resolved(config, record.names.as_deref(), &key_digest(&record.plan))
     });
     records.sort_by_key(|record| Reverse(record.at_ms));
     let mut by_source = BTreeMap::new();
     for record in records {
         by_source
-            .entry((record.tenant.clone(), record.source.clone()))
+            .entry(record.names.clone())
             .and_modify(|latest: &mut Mismatch| latest.count += record.count)
             .or_insert(record);
     }
@@ -34,8 +31,7 @@ pub(super) fn problems(config: &Config, mut records: Vec<Mismatch>, now_ms: u64)
         .iter()
         .map(
             |Mismatch {
-                 tenant,
-                 source,
+                 names,
                  count,
                  key,
                  original,
@@ -43,7 +39,7 @@ pub(super) fn problems(config: &Config, mut records: Vec<Mismatch>, now_ms: u64)
              }| {
                 problem(
                     config,
-                    [tenant, source],
+                    names.as_deref(),
                     &format!("{count}. The latest had the key {key:?} of hook {original}"),
                 )
             },
@@ -54,7 +50,7 @@ pub(super) fn problems(config: &Config, mut records: Vec<Mismatch>, now_ms: u64)
 /// The problem for mismatches that are known only from the store.
 pub(super) fn before_restart(
     config: &Config,
-    names: [&str; 2],
+    names: SourceId<&str>,
     digest: &str,
     dropped: &Dropped,
 ) -> Option<Problem> {
@@ -62,7 +58,7 @@ pub(super) fn before_restart(
 }
 
 /// Like [`before_restart`], also if the key has changed since.
-pub(super) fn stored(config: &Config, names: [&str; 2], dropped: &Dropped) -> Problem {
+pub(super) fn stored(config: &Config, names: SourceId<&str>, dropped: &Dropped) -> Problem {
     let detail = format!(
         "at least {}, one of them at {}",
         dropped.hooks,
@@ -73,20 +69,21 @@ pub(super) fn stored(config: &Config, names: [&str; 2], dropped: &Dropped) -> Pr
 
 /// Whether the source now has another key or ignores mismatches. Removing or renaming a source
 /// corrects nothing, so its problem stays.
-fn is_resolved(config: &Config, [tenant, name]: [&str; 2], digest: &str) -> bool {
-    let Some(source) = config.find_source(tenant, name) else {
+fn is_resolved(config: &Config, names: SourceId<&str>, digest: &str) -> bool {
+    let Some(source) = config.find_source(names.tenant, names.source) else {
         return false;
     };
     let plan = source
         .dedupe
         .and_then(|dedupe| KeyPlan::build(&dedupe.key).ok());
-    plan.is_none_or(|plan| key_digest(&plan) != digest) || config.ignores_mismatch(tenant, name)
+    plan.is_none_or(|plan| key_digest(&plan) != digest)
+        || config.ignores_mismatch(names.tenant, names.source)
 }
 
-fn problem(config: &Config, [tenant, source]: [&str; 2], detail: &str) -> Problem {
-    let name = full_name(&[tenant, source]);
+fn problem(config: &Config, names: SourceId<&str>, detail: &str) -> Problem {
+    let name = names.full_name();
     let is_replayable = config
-        .find_source(tenant, source)
+        .find_source(names.tenant, names.source)
         .is_some_and(|source| source.verify.signs_only_fields());
     let remedy = match is_replayable {
         true => {
@@ -98,7 +95,7 @@ fn problem(config: &Config, [tenant, source]: [&str; 2], detail: &str) -> Proble
     };
     Problem::warning(
         Code::DedupeMismatch,
-        Subject::source([tenant, source]),
+        Subject::source(names),
         format!(
             "Requests to source {name} that were discarded as duplicates although their body differed: {detail}."
         ),
@@ -115,8 +112,7 @@ mod tests {
 
     fn record(source: usize, at_ms: u64) -> Mismatch {
         Mismatch {
-            tenant: "acme".into(),
-            source: format!("s{source}"),
+            names: SourceId::owned("acme", &format!("s{source}")),
             plan: KeyPlan::Shopify,
             count: 2,
             first_ms: at_ms,

@@ -51,6 +51,7 @@ use crate::health::readiness;
 use crate::platform::metrics::added::SourceRefusal;
 use crate::platform::metrics::recent::{self, RecentLatency};
 use crate::platform::metrics::{DeliveryResult, IngestOutcome, Metric, RefusedReason, Registry};
+use crate::platform::names::SinkId;
 use crate::records::quarantine::by_source;
 use crate::shard::mismatches::Mismatch;
 
@@ -67,7 +68,7 @@ struct CoreReport {
     acks: Histogram<u64>,
     mismatches: Vec<Mismatch>,
     archive_error: Option<String>,
-    active: Vec<(sinks::Name, sinks::SinkRow)>,
+    active: Vec<(SinkId, sinks::SinkRow)>,
     replays: Vec<(String, String)>,
     problems: Vec<Problem>,
     drops: Vec<(stored_drops::Cause, stored_drops::Dropped)>,
@@ -118,7 +119,9 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         admin.traffic.report(),
     )
     .await;
-    traffic.sources.retain(|source| who.sees(&source.name[0]));
+    traffic
+        .sources
+        .retain(|source| who.sees(&source.name.tenant));
     let prefix = format!(
         "{}/",
         core.config.borrow().http.prefix.trim_end_matches('/')
@@ -145,7 +148,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         inputs.mismatches.extend(report.mismatches);
         inputs.of_cores.extend(report.problems);
     }
-    active.retain(|([tenant, ..], _)| who.sees(tenant));
+    active.retain(|(name, _)| who.sees(&name.tenant));
     inputs.quarantined = by_source::sum(quarantined);
     let config = Arc::clone(&core.config.borrow());
     let registry = core.observer.metrics.registry();

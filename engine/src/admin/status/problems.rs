@@ -5,7 +5,6 @@ mod consumers;
 use crate::admin::api::{
     BackupStatus, IntakeStatus, SinkStatus, Status, StoreStatus, TenantAtQuota,
 };
-use crate::config::{full_name, name_options};
 use crate::delivery::dispatch::LONG_PAUSE_MS;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::duration;
@@ -73,7 +72,7 @@ pub(super) fn without_pull_port(sink: &SinkStatus) -> Option<Problem> {
             Severity::error_if(sink.waiting > 0),
             Code::SinkWithoutPullPort,
             Subject::sink(sink.names()),
-            format!("Sink {} cannot be pulled from this node, which has no pull.port. Waiting hooks: {}.", full_name(&sink.names()), sink.waiting),
+            format!("Sink {} cannot be pulled from this node, which has no pull.port. Waiting hooks: {}.", sink.names().full_name(), sink.waiting),
             "Set pull.port on this node and restart it.",
         )
     })
@@ -261,7 +260,7 @@ impl Problems {
         if let Some(cause) = last_cause(view)
             && now_ms < view.failure.last_failure_at.unwrap_or(0) + RECENT_FAILURE_MS
         {
-            let sink = full_name(&view.names());
+            let sink = view.names().full_name();
             let message =
                 format!("Sink {sink} failed in the last minute ({cause}), so hooks were refused.");
             self.0.push(Problem::error(
@@ -274,7 +273,7 @@ impl Problems {
     }
 
     fn check_sink(&mut self, view: &SinkStatus, now_ms: u64) {
-        let (sink, flags) = (full_name(&view.names()), name_options(&view.names()));
+        let (sink, flags) = (view.names().full_name(), view.names().name_options());
         if let Some(address) = &view.forbidden_broker {
             self.0.push(Problem::error(
                 Code::SinkForbidden,
@@ -296,7 +295,7 @@ impl Problems {
                 (Some(body), false) => format!(" Its last response was {body:?}."),
                 (None, _) => String::new(),
             };
-            let source = name_options(&view.names()[..2]);
+            let source = view.names().source_id().name_options();
             self.0.push(Problem::new(
                 // Only a delivery closes the breaker, so without hooks the consumer may have recovered.
                 Severity::error_if(view.waiting + view.dead > 0),

@@ -11,14 +11,12 @@ use crate::admin::api::{MissedReplies, Queue, SinkStatus};
 use crate::admin::sources::{SinkLoad, type_name};
 use crate::config::Config;
 use crate::cores::Core;
+use crate::platform::names::SinkId;
 use crate::routing::yield_if_due;
 use crate::shard::Shard;
 
 /// The most sinks in a response.
 pub(super) const SINKS_MAX: usize = 1000;
-
-/// Tenant, source and sink.
-pub(super) type Name = [String; 3];
 
 #[derive(Default)]
 pub(super) struct SinkRow {
@@ -32,7 +30,7 @@ pub(super) struct SinkRow {
 
 /// The sinks of this core's shards that are paused, have failed or have unfinished deliveries.
 /// Without a WAL, all sinks.
-pub(super) async fn active(core: &Core) -> Vec<(Name, SinkRow)> {
+pub(super) async fn active(core: &Core) -> Vec<(SinkId, SinkRow)> {
     let shards = core.shards.borrow().clone();
     let mut rows = Vec::new();
     if let Some(direct) = &core.direct {
@@ -45,10 +43,7 @@ pub(super) async fn active(core: &Core) -> Vec<(Name, SinkRow)> {
                 );
                 row.load.in_flight = state.in_flight.into();
                 row.load.last_failure = state.last_failure;
-                Some((
-                    [&source.tenant, &source.name, &sink.name].map(String::clone),
-                    row,
-                ))
+                Some((SinkId::owned(&source.tenant, &source.name, &sink.name), row))
             }));
             yield_if_due(&*core.host).await;
         }
@@ -69,7 +64,7 @@ pub(super) async fn active(core: &Core) -> Vec<(Name, SinkRow)> {
     rows
 }
 
-fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(Name, SinkRow)> {
+fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(SinkId, SinkRow)> {
     let counts = shard.store.state().sink_counts(sink);
     if counts.waiting + counts.dead == 0 && !shard.dispatch.has_failure_or_pause(sink) {
         return None;
@@ -83,11 +78,7 @@ fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(Name, SinkRow)
     };
     let state = shard.store.state();
     let name = state.names().get(sink)?;
-    Some((
-        [&name.tenant, &name.source, &name.name]
-            .map(|part| String::from_utf8_lossy(part).into_owned()),
-        row,
-    ))
+    Some((SinkId::of(name), row))
 }
 
 /// Adds up the shards and adds the idle sinks. Returns the number of sinks and their views, those that
@@ -95,10 +86,10 @@ fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(Name, SinkRow)
 pub(super) async fn views(
     host: &dyn Host,
     config: &Config,
-    active: Vec<(Name, SinkRow)>,
+    active: Vec<(SinkId, SinkRow)>,
     who: &Principal,
 ) -> (usize, Vec<SinkStatus>) {
-    let mut rows: BTreeMap<Name, SinkRow> = BTreeMap::new();
+    let mut rows: BTreeMap<SinkId, SinkRow> = BTreeMap::new();
     for (name, row) in active {
         let sum = rows.entry(name).or_default();
         sum.load.add(row.load);
@@ -124,7 +115,7 @@ pub(super) async fn views(
             let forbidden = config.forbidden_broker(tenant, source, sink);
             let is_paused = sink.paused || forbidden.is_some();
             let is_full = rows.len() >= SINKS_MAX && !is_paused;
-            let row = match rows.entry([tenant, source, &sink.name].map(String::from)) {
+            let row = match rows.entry(SinkId::owned(tenant, source, &sink.name)) {
                 Entry::Occupied(row) => row.into_mut(),
                 Entry::Vacant(_) if is_full => {
                     omitted += 1;
@@ -150,14 +141,14 @@ pub(super) async fn views(
         Reverse((is_failing, row.dead > 0, row.load.is_paused))
     });
     let mut views = Vec::new();
-    for ([tenant, source, sink], row) in &rows {
+    for (name, row) in &rows {
         let mut failure = row.load.failure();
         failure.last_response.take_if(|_| !who.reads_content());
         let symptoms = row.load.symptoms.unwrap_or_default();
         views.push(SinkStatus {
-            tenant: tenant.clone(),
-            source: source.clone(),
-            sink: sink.clone(),
+            tenant: name.tenant.clone(),
+            source: name.source.clone(),
+            sink: name.sink.clone(),
             kind: row.kind.map(String::from),
             paused: row.load.is_paused,
             forbidden_broker: row.forbidden_broker.clone(),
@@ -183,7 +174,7 @@ pub(super) async fn views(
 }
 
 /// The waiting, active and dead deliveries of all sinks.
-pub(super) fn totals(active: &[(Name, SinkRow)]) -> Queue {
+pub(super) fn totals(active: &[(SinkId, SinkRow)]) -> Queue {
     let sum = |count: fn(&SinkRow) -> u64| active.iter().map(|(_, row)| count(row)).sum::<u64>();
     Queue {
         waiting: sum(|row| row.waiting),
@@ -194,9 +185,12 @@ pub(super) fn totals(active: &[(Name, SinkRow)]) -> Queue {
 }
 
 /// The waiting and the dead deliveries of each tenant.
-pub(super) async fn by_tenant(host: &dyn Host, active: &[(Name, SinkRow)]) -> super::TenantCounts {
+pub(super) async fn by_tenant(
+    host: &dyn Host,
+    active: &[(SinkId, SinkRow)],
+) -> super::TenantCounts {
     let mut counts = super::TenantCounts::new();
-    for ([tenant, ..], row) in active {
+    for (SinkId { tenant, .. }, row) in active {
         let [waiting, dead] = counts.entry(tenant.clone()).or_default();
         *waiting += row.waiting;
         *dead += row.dead;

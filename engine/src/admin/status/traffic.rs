@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 
 use crate::admin::api::{self, Refusals, SourceRefusals};
-use crate::config::full_name;
 use crate::health::problems::{Code, Problem, Severity, Subject};
-use crate::health::traffic::{Finding, Name, Report, Silent, UnknownPath, WINDOW_MS};
+use crate::health::traffic::{Finding, Report, Silent, UnknownPath, WINDOW_MS};
 use crate::host_loss::backup::text::duration;
 use crate::platform::metrics::added::{RefusalCause as Cause, SourceRefusal as Refusal};
+use crate::platform::names::SourceId;
 
 const SOURCES_MAX: usize = 1000;
 const PATHS_MAX: usize = 20;
@@ -20,8 +20,8 @@ pub(super) fn view(report: &Report) -> Refusals {
         let refused = source.window.refusals();
         let refused = refused.map(|(refusal, count)| (refusal.word().into(), count.into()));
         SourceRefusals {
-            tenant: source.name[0].clone(),
-            source: source.name[1].clone(),
+            tenant: source.name.tenant.clone(),
+            source: source.name.source.clone(),
             accepted: source.window.accepted,
             refused: refused.collect(),
         }
@@ -51,7 +51,7 @@ pub(super) fn problems(report: &Report) -> impl Iterator<Item = Problem> {
         .chain(misdirected.map(|path| unknown_path(path, report.accepted)))
 }
 
-fn refusing_source([tenant, source]: &Name, found: &Finding) -> Problem {
+fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
     let (code, result, remedy) = match found.cause {
         Cause::Verification => (
             Code::VerificationFailing,
@@ -102,7 +102,7 @@ fn refusing_source([tenant, source]: &Name, found: &Finding) -> Problem {
             "Look in the node's log for an outage or overload.",
         ),
     };
-    let (name, refused) = (full_name(&[tenant, source]), found.refused);
+    let (name, refused) = (names.full_name(), found.refused);
     let message = match found.requests {
         Some(all) => {
             format!("Source {name}: {refused} of {all} requests in the last hour {result}.")
@@ -122,14 +122,14 @@ fn refusing_source([tenant, source]: &Name, found: &Finding) -> Problem {
     Problem::new(
         severity,
         code,
-        Subject::source([tenant, source]),
+        Subject::Source(names.clone()),
         message,
         next_step,
     )
 }
 
 fn silent_source(silent: &Silent) -> Problem {
-    let name = full_name(&[&silent.name[0], &silent.name[1]]);
+    let name = silent.name.full_name();
     let (silence, limit) = (duration(silent.silent_ms), duration(silent.expect_every_ms));
     Problem::error(
         Code::SourceSilent,

@@ -250,7 +250,8 @@ impl Context<'_> {
             return;
         };
         for (index, option) in ["tenant", "source", "sink"].into_iter().enumerate() {
-            let known = || status.sinks.iter().map(|sink| sink.names()[index]);
+            let sinks = || status.sinks.iter().map(|sink| sink.names());
+            let known = || sinks().map(|id| [id.tenant, id.source, id.sink][index]);
             if let Some(name) = names.parts()[index]
                 && status.sinks_total == status.sinks.len()
                 && !known().any(|known| known == name)

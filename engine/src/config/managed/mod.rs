@@ -22,6 +22,7 @@ pub(crate) use file::{WrittenSource, read_sources};
 use super::key::Key;
 use super::values::Reader;
 use super::{Config, SourceConfig};
+use crate::platform::names::SourceId;
 
 pub(super) const KEYS: &[Key] = &[
     Key::word("source_store.type", &["static", "persistent"], "`persistent` allows [managed sources](../guides/tenants.md#managed-sources) to be created, changed and deleted over the admin API. Under `static`, existing ones keep working and are read-only.").or("static").live(),
@@ -110,10 +111,10 @@ impl ManagedSources {
     }
 
     /// The `expect_every_ms` of each source that sets it, by tenant and name.
-    pub(crate) fn expected_intervals(&self) -> BTreeMap<[String; 2], u64> {
+    pub(crate) fn expected_intervals(&self) -> BTreeMap<SourceId, u64> {
         let interval = |source: &Arc<ManagedSource>| {
             let every_ms = source.endpoint().options.expect_every_ms?;
-            Some(([source.tenant().into(), source.name().into()], every_ms))
+            Some((SourceId::owned(source.tenant(), source.name()), every_ms))
         };
         self.entries().values().filter_map(interval).collect()
     }

@@ -22,6 +22,7 @@ use crate::config::sink_types::{Failure, HttpApi, Outgoing, Stored, Transport};
 use crate::config::{Config, SinkUrl, SourceConfig, resolved};
 use crate::dedupe::idempotency_key;
 use crate::delivery::dispatch::{Cause, Demand, Outcome, Report};
+use crate::platform::names::SinkId;
 
 /// A broker, a queue or a database.
 pub struct BrokerSink {
@@ -57,11 +58,10 @@ impl BrokerSink {
                     config.timeout_ms,
                     context,
                 )?)),
-                Transport::Pull(_) => Link::Pull(
-                    registry
-                        .queues
-                        .get([&*source.tenant, &source.name, name].map(String::from)),
-                ),
+                Transport::Pull(_) => {
+                    let id = SinkId::owned(&source.tenant, &source.name, name);
+                    Link::Pull(registry.queues.get(id))
+                }
             },
             forward,
             host: Rc::clone(&context.host),

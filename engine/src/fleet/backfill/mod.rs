@@ -20,8 +20,8 @@ use crate::config::{Config, managed};
 use crate::cores::Core;
 use crate::fleet::{self, is_leader};
 use crate::health::readiness;
-use crate::health::traffic::Name;
 use crate::platform::metrics::added::{AddedMetric, BackfillFault};
+use crate::platform::names::SourceId;
 pub(crate) use plan::GIVEN_UP_MAX;
 pub(crate) use worker::{Run, Worker};
 
@@ -32,7 +32,7 @@ const READY_CHECK_US: u64 = 5_000_000;
 /// The backfills of a node.
 pub(crate) struct Backfills {
     core: Rc<Core>,
-    workers: RefCell<BTreeMap<Name, Rc<Worker>>>,
+    workers: RefCell<BTreeMap<SourceId, Rc<Worker>>>,
     /// Whether the node accepts hooks. A redelivery would otherwise use up an attempt.
     is_ready: Cell<bool>,
     /// The checks that found the node unready.
@@ -63,7 +63,7 @@ impl Backfills {
         }
         self.workers
             .borrow()
-            .get(&[tenant.into(), source.into()])
+            .get(&SourceId::owned(tenant, source))
             .cloned()
     }
 
@@ -104,7 +104,7 @@ impl Backfills {
         for series in raised.drain(..) {
             metrics.set_at(AddedMetric::SourceBackfillFault, series, 0);
         }
-        for ([_, source], worker) in self.workers.borrow().iter() {
+        for (SourceId { source, .. }, worker) in self.workers.borrow().iter() {
             let first = metrics.registry().source(source).index() * BackfillFault::ALL.len();
             for fault in BackfillFault::ALL.iter().copied() {
                 if worker.has_fault(fault, now_ms) {
@@ -125,7 +125,7 @@ impl Backfills {
             else {
                 continue;
             };
-            let name = [source.tenant.clone(), source.name.clone()];
+            let name = SourceId::owned(&source.tenant, &source.name);
             let is_unchanged = old
                 .get(&name)
                 .is_some_and(|worker| worker.config == *settings);
@@ -154,7 +154,7 @@ impl Backfills {
     async fn delete_unused_rows(&self) {
         let Ok(home) = self.core.home() else { return };
         let used: Vec<_> = (self.workers.borrow().keys())
-            .map(|[tenant, source]| managed::key(tenant, source))
+            .map(|SourceId { tenant, source }| managed::key(tenant, source))
             .collect();
         let mut batch = Batch::default();
         for (key, _) in home.store.state().table(table::BACKFILL).iter() {

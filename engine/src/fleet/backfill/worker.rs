@@ -9,13 +9,14 @@ use std::time::Duration;
 use ankusa_wal::Host;
 use futures_lite::FutureExt;
 
+use super::Backfills;
 use super::github::{GitHub, Redelivery, RunError};
 use super::plan::{Event, Events, Position, Requests, Step, next_step};
-use super::{Backfills, Name};
 use crate::commit::rows::{Batch, RowError, table};
 use crate::config::backfill::BackfillConfig;
 use crate::config::managed;
 use crate::platform::metrics::added::BackfillFault;
+use crate::platform::names::SourceId;
 
 const TICK: Duration = Duration::from_millis(250);
 /// The pages of one run. Older deliveries are left out.
@@ -46,7 +47,7 @@ pub(crate) struct Run {
 }
 
 pub(crate) struct Worker {
-    pub name: Name,
+    pub name: SourceId,
     pub config: Arc<BackfillConfig>,
     /// The last automatic run that ended.
     pub last: RefCell<Option<Run>>,
@@ -64,7 +65,11 @@ pub(crate) struct Worker {
 
 impl Worker {
     /// `stored` is the source's row.
-    pub(super) fn new(name: Name, config: Arc<BackfillConfig>, stored: Option<&[u8]>) -> Worker {
+    pub(super) fn new(
+        name: SourceId,
+        config: Arc<BackfillConfig>,
+        stored: Option<&[u8]>,
+    ) -> Worker {
         let webhook = format!("{}{}", config.url.authority(), config.url.path_and_query);
         let stored = stored.and_then(|json| serde_json::from_slice::<Position>(json).ok());
         let stored = stored.filter(|position| position.webhook == webhook);
@@ -155,7 +160,7 @@ impl Worker {
     }
 
     fn end(&self, report: &RefCell<Option<Run>>, result: Result<(), RunError>) {
-        let [tenant, source] = &self.name;
+        let SourceId { tenant, source } = &self.name;
         update(report, |run| {
             (run.has_ended, run.error) = (true, result.err().map(|error| error.to_string()));
             let (failed, requested, refused) = (run.failed, run.requested, run.refused);
@@ -203,7 +208,9 @@ impl Worker {
 
     /// An automatic run. It may be dropped at any point, because the position moves only at its end.
     async fn run(&self, node: &Backfills, report: &RefCell<Option<Run>>) -> Result<(), RunError> {
-        let (github, host, [tenant, source]) = (self.client(node), &*node.core.host, &self.name);
+        let github = self.client(node);
+        let host = &*node.core.host;
+        let SourceId { tenant, source } = &self.name;
         let began_ms = host.wall_ms();
         let since_ms = self
             .position

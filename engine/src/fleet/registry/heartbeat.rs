@@ -15,6 +15,7 @@ use crate::host_loss::recent_losses;
 use crate::jobs::backlog;
 use crate::platform::metrics::Metric;
 use crate::platform::metrics::added::AddedMetric;
+use crate::platform::names::SourceId;
 use crate::records::quarantine::unprotected;
 
 /// How long a clean stop waits for its last heartbeat.
@@ -181,7 +182,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
     let (sinks, quarantined, quarantined_not_backed_up, unfinished, losses, mut active) =
         counts.ok()??;
     let waiting = sinks.iter().filter(|sink| sink.waiting > 0);
-    active.extend(waiting.map(|sink| [sink.tenant.clone(), sink.source.clone()]));
+    active.extend(waiting.map(|sink| SourceId::owned(&sink.tenant, &sink.source)));
     let (config, place, intake) = (fleet.config(), fleet.place(), fleet.node.intake.as_ref());
     let sources = place.keys.tag(&[b"sources", &config.sources_fingerprint()]);
     let pull_unreached = lock(&fleet.registry.pull_unreached).clone();

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, DedupeScope, managed};
+use crate::platform::names::SourceId;
 
 /// The most ordered sources in a heartbeat.
 const SOURCES_MAX: usize = 1000;
@@ -74,11 +75,11 @@ impl Profile {
     pub(super) fn of(
         config: &Config,
         intake_log: Option<LogName>,
-        active: &BTreeSet<[String; 2]>,
+        active: &BTreeSet<SourceId>,
     ) -> Profile {
         let ordered = active
             .iter()
-            .filter(|[tenant, source]| config.has_ordered_sink(tenant, source));
+            .filter(|SourceId { tenant, source }| config.has_ordered_sink(tenant, source));
         Profile {
             has_archive: config.archive.enabled,
             has_pull_port: config.pull_port().is_some(),
@@ -87,7 +88,7 @@ impl Profile {
                 .then(|| config.dedupe.fleet.namespace.clone()),
             ordered_sources: ordered
                 .take(SOURCES_MAX)
-                .map(|[tenant, source]| managed::key(tenant, source))
+                .map(|SourceId { tenant, source }| managed::key(tenant, source))
                 .collect(),
         }
     }

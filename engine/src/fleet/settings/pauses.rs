@@ -18,6 +18,7 @@ use crate::config::Config;
 use crate::config::managed::ManagedSource;
 use crate::cores::Core;
 use crate::cores::ask::{self, NoAnswer};
+use crate::platform::names::SinkId;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -59,7 +60,8 @@ pub(super) fn changes(sink: &str, value: Option<bool>, is_locked: bool) -> [Chan
 /// Whether the file or a credential of the whole node has paused a sink. A pending pause has no known
 /// author, and counts as such.
 pub(crate) fn is_locked(core: &Core, sink: &str, configured: bool) -> bool {
-    let (config, [tenant, source, _]) = (core.config.borrow(), names(sink));
+    let config = core.config.borrow();
+    let SinkId { tenant, source, .. } = names(sink);
     let (pauses, key) = (config.managed.pauses(), format!("{PAUSE_LOCK}{sink}"));
     pauses.pending().contains(sink)
         || match pauses.stored(sink) {
@@ -117,8 +119,7 @@ pub(super) async fn refresh(core: &Rc<Core>, sinks: Vec<String>) -> Result<(), N
     let refreshed = ask::every_core(core, CORE_TIMEOUT, move |core| {
         for shard in core.shards.borrow().iter() {
             for sink in sinks.iter() {
-                let [tenant, source, name] = names(sink).map(str::as_bytes);
-                let number = shard.store.state().names().find(tenant, source, name);
+                let number = names(sink).number(&shard.store.state());
                 if let Some(number) = number {
                     shard.dispatch.refresh(number);
                     // This builds the sink of a managed source, so that `status` shows its pause.
@@ -131,9 +132,9 @@ pub(super) async fn refresh(core: &Rc<Core>, sinks: Vec<String>) -> Result<(), N
     refreshed.await.into_iter().collect()
 }
 
-fn names(sink: &str) -> [&str; 3] {
+fn names(sink: &str) -> SinkId<&str> {
     let mut parts = sink.splitn(3, '/');
-    [(); 3].map(|()| parts.next().unwrap_or_default())
+    SinkId::from([(); 3].map(|()| parts.next().unwrap_or_default()))
 }
 
 /// Whether a stored value ends when a sink's `paused` setting goes from `old` to `new`. `None` means
@@ -172,10 +173,13 @@ pub(crate) fn follow_file(core: &Rc<Core>, old: Option<&Config>) {
     let config = Arc::clone(&core.config.borrow());
     let mut ended = config.managed.pauses().all();
     ended.retain(|key, stored| {
-        let [tenant, source, name] = names(key);
+        let id = names(key);
+        let SinkId { tenant, source, .. } = id;
         let paused = |config: &Config| {
             let mut sinks = config.file_source(tenant, source)?.sinks.iter();
-            sinks.find(|sink| sink.name == name).map(|sink| sink.paused)
+            sinks
+                .find(|sink| sink.name == id.sink)
+                .map(|sink| sink.paused)
         };
         let is_managed = config.file_source(tenant, source).is_none()
             && config.managed.get(tenant, source).is_some();

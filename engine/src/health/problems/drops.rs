@@ -14,6 +14,7 @@ use serde_json::json;
 use crate::commit::rows::{Batch, RowError, table};
 use crate::cores::Core;
 use crate::dedupe::KeyPlan;
+use crate::platform::names::{SinkId, SourceId};
 use crate::shard::Shard;
 use crate::shard::mismatches::REPORTED_MS;
 
@@ -29,11 +30,11 @@ const ROWS_MAX: usize = 256;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Cause {
     /// By `discard_after_ms` of this tenant, source and sink.
-    Discarded([String; 3]),
+    Discarded(SinkId),
     /// By `quarantine.retention_days`, of this tenant and source.
-    Expired([String; 2]),
+    Expired(SourceId),
     /// As duplicates with another body, under the dedupe key with this [`key_digest`].
-    Mismatched([String; 2], String),
+    Mismatched(SourceId, String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,7 +182,7 @@ async fn store_mismatches(core: &Core) -> Result<(), RowError> {
         .into_iter()
         .filter(|own| own.is_recent(now_ms))
         .filter_map(|own| {
-            let cause = Cause::Mismatched([own.tenant, own.source], key_digest(&own.plan));
+            let cause = Cause::Mismatched(own.names, key_digest(&own.plan));
             let old = stored(&home.store.state(), &cause);
             let is_due =
                 old.is_none_or(|old| old.at_ms < own.at_ms && old.at_ms + REWRITE_MS <= now_ms);

@@ -48,7 +48,7 @@ impl Set {
 
     /// Of several problems with one ID, the first of the highest severity is kept.
     pub(crate) fn report(&mut self, problem: Problem) {
-        let is_visible = match (&self.tenants, problem.subject.owners().first()) {
+        let is_visible = match (&self.tenants, problem.subject.owners().tenant) {
             (None, _) => true,
             (Some(own), Some(tenant)) => own.contains(tenant),
             // The check gets only the paths below the caller's tenants.
@@ -122,6 +122,7 @@ impl Extend<Problem> for Set {
 mod tests {
     use super::super::{Subject, is_in_name};
     use super::*;
+    use crate::platform::names::SinkId;
 
     fn error(code: Code, subject: Subject) -> Problem {
         Problem::error(code, subject, "", "")
@@ -147,9 +148,10 @@ mod tests {
 
     #[test]
     fn a_tenant_sees_its_own_problems_and_outages() {
+        let app = |tenant, source| Subject::sink(SinkId::new(tenant, source, "app"));
         let all = [
-            error(Code::SinkFailing, Subject::sink(["acme", "pay", "app"])),
-            error(Code::SinkFailing, Subject::sink(["default", "acme", "app"])),
+            error(Code::SinkFailing, app("acme", "pay")),
+            error(Code::SinkFailing, app("default", "acme")),
             error(Code::PeerSilent, Subject::Peer("acme".into())),
             error(Code::BackupFailed, Subject::Node),
             error(Code::StoreFull, Subject::Node),

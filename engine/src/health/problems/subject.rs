@@ -2,7 +2,7 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-use crate::config::full_name;
+use crate::platform::names::{SinkId, SourceId};
 
 /// The longest name in an ID.
 const NAME_BYTES_MAX: usize = 200;
@@ -13,10 +13,8 @@ pub(crate) enum Subject {
     /// A node of the fleet, by its ID.
     Peer(String),
     Tenant(String),
-    /// Tenant and source.
-    Source([String; 2]),
-    /// Tenant, source and sink.
-    Sink([String; 3]),
+    Source(SourceId),
+    Sink(SinkId),
     LifecycleSink(String),
     Replay(String),
     Certificate(String),
@@ -30,12 +28,12 @@ pub(crate) fn is_in_name(c: char) -> bool {
 }
 
 impl Subject {
-    pub(crate) fn source(names: [&str; 2]) -> Subject {
-        Subject::Source(names.map(String::from))
+    pub(crate) fn source(names: SourceId<&str>) -> Subject {
+        Subject::Source(SourceId::owned(names.tenant, names.source))
     }
 
-    pub(crate) fn sink(names: [&str; 3]) -> Subject {
-        Subject::Sink(names.map(String::from))
+    pub(crate) fn sink(names: SinkId<&str>) -> Subject {
+        Subject::Sink(SinkId::owned(names.tenant, names.source, names.sink))
     }
 
     pub(crate) fn kind(&self) -> &'static str {
@@ -53,21 +51,20 @@ impl Subject {
     }
 
     /// Its tenant, source and sink, as far as it has them.
-    pub(crate) fn owners(&self) -> &[String] {
+    pub(crate) fn owners(&self) -> SinkId<Option<&String>> {
         match self {
-            Subject::Tenant(tenant) => std::slice::from_ref(tenant),
-            Subject::Source(names) => names,
-            Subject::Sink(names) => names,
-            _ => &[],
+            Subject::Tenant(tenant) => SinkId::new(Some(tenant), None, None),
+            Subject::Source(names) => SinkId::new(Some(&names.tenant), Some(&names.source), None),
+            Subject::Sink(names) => names.map(Some),
+            _ => SinkId::new(None, None, None),
         }
     }
 
     pub(crate) fn name(&self) -> Option<String> {
         match self {
             Subject::Node => None,
-            Subject::Source(_) | Subject::Sink(_) => Some(full_name(&Vec::from_iter(
-                self.owners().iter().map(String::as_str),
-            ))),
+            Subject::Source(names) => Some(names.full_name()),
+            Subject::Sink(names) => Some(names.full_name()),
             Subject::Peer(name)
             | Subject::Tenant(name)
             | Subject::LifecycleSink(name)

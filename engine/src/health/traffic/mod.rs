@@ -24,6 +24,7 @@ use crate::platform::metrics::added::{
     AddedMetric, RefusalCause, SourceRefusal, TENANT_SERIES_MAX,
 };
 use crate::platform::metrics::minutes::{Minute, Minutes};
+use crate::platform::names::SourceId;
 use crate::platform::system::lock;
 use crate::routing::yield_if_due;
 pub(crate) use history::{Finding, WINDOW_MS};
@@ -35,9 +36,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Rows written in one round. The others follow in the next rounds.
 const ROWS_MAX: usize = 256;
 
-/// A tenant and one of its sources.
-pub(crate) type Name = [String; 2];
-
 /// The recent traffic of the node.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
@@ -47,14 +45,14 @@ pub(crate) struct Report {
     pub unknown_paths: Vec<UnknownPath>,
     pub silent: Vec<Silent>,
     /// The sources that quarantine everything, with the number of requests since their last accepted hook.
-    pub quarantining: BTreeMap<Name, u64>,
+    pub quarantining: BTreeMap<SourceId, u64>,
     /// Hooks that all sources accepted in the window.
     pub accepted: u64,
 }
 
 #[derive(Debug)]
 pub(crate) struct SourceReport {
-    pub name: Name,
+    pub name: SourceId,
     pub window: Counts,
     pub findings: Vec<Finding>,
 }
@@ -70,7 +68,7 @@ pub(crate) struct UnknownPath {
 pub(crate) struct TrafficMonitor {
     core: Rc<Core>,
     /// Locked for a whole collection, which yields.
-    histories: Mutex<BTreeMap<Name, History>>,
+    histories: Mutex<BTreeMap<SourceId, History>>,
     pub(crate) minutes: RefCell<Minutes>,
     unknown_paths: RefCell<UnknownPaths>,
     watches: RefCell<Watches>,
@@ -143,7 +141,7 @@ impl TrafficMonitor {
             );
             if config.sharing().is_shared
                 && history.is_active(now_ms)
-                && config.has_ordered_sink(&name[0], &name[1])
+                && config.has_ordered_sink(&name.tenant, &name.source)
             {
                 ordered.insert(name.clone());
             }
@@ -172,14 +170,14 @@ impl TrafficMonitor {
                 requests,
             });
         }
-        let (expected, stored_ms) = (expected(&config), |name: &Name| self.stored_ms(name));
+        let (expected, stored_ms) = (expected(&config), |name: &SourceId| self.stored_ms(name));
         report.silent = (self.watches.borrow_mut()).check(wall_ms, &expected, stored_ms);
         self.set_gauges(&config, &report);
         report
     }
 
     /// The requests of the last hour, for each source that had any.
-    pub(crate) async fn windows(&self) -> Vec<(Name, Counts)> {
+    pub(crate) async fn windows(&self) -> Vec<(SourceId, Counts)> {
         self.report().await;
         let mut windows = Vec::new();
         for (name, history) in self.histories.lock().await.iter() {
@@ -191,14 +189,14 @@ impl TrafficMonitor {
     }
 
     /// Takes the counts of every core that answers, and records the unknown paths.
-    async fn collect(&self) -> BTreeMap<Name, Delta> {
+    async fn collect(&self) -> BTreeMap<SourceId, Delta> {
         let epoch = Instant::now();
         let batches = ask::every_core(&self.core, INTERVAL, move |core| {
             let (ingest, now_us) = (core.ingest.borrow(), epoch.elapsed().as_micros() as i64);
             let batch = ingest.as_ref().map(|ingest| ingest.traffic.take(now_us));
             Box::pin(std::future::ready(batch.unwrap_or_default()))
         });
-        let mut deltas = BTreeMap::<Name, Delta>::new();
+        let mut deltas = BTreeMap::<SourceId, Delta>::new();
         for batch in batches.await.into_iter().flatten() {
             let now_ms = self.core.host.steady_ms();
             for (path, requests) in batch.unknown_paths {
@@ -216,17 +214,18 @@ impl TrafficMonitor {
         self.tenants.borrow().clone()
     }
 
-    fn count(&self, config: &Config, name: &Name, counts: &Counts) {
+    fn count(&self, config: &Config, name: &SourceId, counts: &Counts) {
         let sample = Minute {
             accepted: counts.accepted,
             quarantined: counts.quarantined,
             refused: counts.requests() - counts.accepted,
             ..Minute::default()
         };
-        (self.minutes.borrow_mut()).record(self.core.host.wall_ms(), name.join("/"), &sample);
+        let key = format!("{}/{}", name.tenant, name.source);
+        (self.minutes.borrow_mut()).record(self.core.host.wall_ms(), key, &sample);
         let mut tenants = self.tenants.borrow_mut();
-        if tenants.len() < TENANT_SERIES_MAX || tenants.contains_key(&name[0]) {
-            let [accepted, refused] = tenants.entry(name[0].clone()).or_default();
+        if tenants.len() < TENANT_SERIES_MAX || tenants.contains_key(&name.tenant) {
+            let [accepted, refused] = tenants.entry(name.tenant.clone()).or_default();
             *accepted += counts.accepted;
             *refused += sample.refused;
         }
@@ -261,7 +260,7 @@ impl TrafficMonitor {
         }
     }
 
-    fn label(&self, config: &Config, [tenant, source]: &Name) -> usize {
+    fn label(&self, config: &Config, SourceId { tenant, source }: &SourceId) -> usize {
         let registry = self.core.observer.metrics.registry();
         match config.file_source(tenant, source) {
             Some(_) => registry.source(source).index(),
@@ -269,7 +268,7 @@ impl TrafficMonitor {
         }
     }
 
-    fn stored_ms(&self, [tenant, source]: &Name) -> Option<u64> {
+    fn stored_ms(&self, SourceId { tenant, source }: &SourceId) -> Option<u64> {
         let home = self.core.home().ok()?;
         let (state, key) = (home.store.state(), managed::key(tenant, source));
         let value = state.table(table::LAST_HOOKS).get(key.as_bytes())?;
@@ -290,7 +289,7 @@ impl TrafficMonitor {
                 self.watches.borrow().to_store(name, *every_ms, stored)?,
             ))
         });
-        for ([tenant, source], time_ms) in due.take(ROWS_MAX) {
+        for (SourceId { tenant, source }, time_ms) in due.take(ROWS_MAX) {
             let key = managed::key(tenant, source);
             batch.put(table::LAST_HOOKS, key, time_ms.to_le_bytes());
         }
@@ -300,7 +299,7 @@ impl TrafficMonitor {
             let is_watched = |key: &[u8]| {
                 let name = str::from_utf8(key).ok().and_then(|key| key.split_once('/'));
                 name.is_some_and(|(tenant, name)| {
-                    expected.contains_key(&[tenant.into(), name.into()])
+                    expected.contains_key(&SourceId::owned(tenant, name))
                 })
             };
             for key in keys.filter(|key| !is_watched(key)).take(ROWS_MAX) {
@@ -314,15 +313,15 @@ impl TrafficMonitor {
     }
 }
 
-fn exists(config: &Config, [tenant, source]: &Name) -> bool {
+fn exists(config: &Config, SourceId { tenant, source }: &SourceId) -> bool {
     config.managed.get(tenant, source).is_some() || config.file_source(tenant, source).is_some()
 }
 
 /// The `expect_every_ms` of each source that sets it.
-fn expected(config: &Config) -> BTreeMap<Name, u64> {
+fn expected(config: &Config) -> BTreeMap<SourceId, u64> {
     let mut expected = config.managed.expected_intervals();
     for source in &config.sources {
-        let name = [source.tenant.clone(), source.name.clone()];
+        let name = SourceId::owned(&source.tenant, &source.name);
         let endpoint = config.endpoints.get(&source.name);
         match endpoint.and_then(|endpoint| endpoint.options.expect_every_ms) {
             Some(every_ms) => expected.insert(name, every_ms),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Name;
+use crate::platform::names::SourceId;
 
 /// The stored time of a source is rewritten at most this often.
 const STEP_MS_MIN: u64 = 10_000;
@@ -13,7 +13,7 @@ const STEP_MS_MIN: u64 = 10_000;
 /// A source that has been silent for too long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Silent {
-    pub name: Name,
+    pub name: SourceId,
     pub silent_ms: u64,
     pub expect_every_ms: u64,
 }
@@ -22,11 +22,11 @@ pub(crate) struct Silent {
 #[derive(Debug, Default)]
 pub(super) struct Watches {
     /// The time of the last hook, or else the time at which the watch began.
-    last_hook_ms: BTreeMap<Name, u64>,
+    last_hook_ms: BTreeMap<SourceId, u64>,
 }
 
 impl Watches {
-    pub(super) fn record_hook(&mut self, name: &Name, now_ms: u64) {
+    pub(super) fn record_hook(&mut self, name: &SourceId, now_ms: u64) {
         if let Some(last_hook_ms) = self.last_hook_ms.get_mut(name) {
             *last_hook_ms = now_ms;
         }
@@ -36,8 +36,8 @@ impl Watches {
     pub(super) fn check(
         &mut self,
         now_ms: u64,
-        expected: &BTreeMap<Name, u64>,
-        stored_ms: impl Fn(&Name) -> Option<u64>,
+        expected: &BTreeMap<SourceId, u64>,
+        stored_ms: impl Fn(&SourceId) -> Option<u64>,
     ) -> Vec<Silent> {
         self.last_hook_ms
             .retain(|name, _| expected.contains_key(name));
@@ -60,7 +60,12 @@ impl Watches {
     }
 
     /// The time to store for a source, if the stored one is missing or before its last hook.
-    pub(super) fn to_store(&self, name: &Name, every_ms: u64, stored: Option<u64>) -> Option<u64> {
+    pub(super) fn to_store(
+        &self,
+        name: &SourceId,
+        every_ms: u64,
+        stored: Option<u64>,
+    ) -> Option<u64> {
         let last_hook_ms = *self.last_hook_ms.get(name)?;
         match stored {
             None => Some(last_hook_ms),
@@ -80,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_restart_neither_resets_a_silence_nor_reports_one_early() {
-        let name: Name = ["default".into(), "payments".into()];
+        let name = SourceId::owned("default", "payments");
         let expected = BTreeMap::from([(name.clone(), HOUR_MS)]);
         let (mut watches, mut stored, mut writes) = (Watches::default(), None, 0);
         for now_ms in (0..=HOUR_MS).step_by(1000) {

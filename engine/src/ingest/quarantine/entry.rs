@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::ingest::Source;
 use crate::ingest::item::Kept;
+use crate::platform::names::SourceId;
 
 /// Holds the request line and headers as received, including credentials, because a release
 /// verifies them again. A sender cannot supply it: `x-ankusa-*` headers are never stored.
@@ -26,8 +27,8 @@ pub(crate) struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     /// The tenant and the source.
-    pub(crate) fn names(&self) -> [String; 2] {
-        [self.tenant, self.source].map(|name| String::from_utf8_lossy(name).into_owned())
+    pub(crate) fn names(&self) -> SourceId {
+        SourceId::lossy(self.tenant, self.source)
     }
 
     pub(super) fn value(&self) -> Vec<u8> {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use crate::config::QuarantineConfig;
+use crate::platform::names::SourceId;
 use crate::platform::share::is_within_share;
 use crate::platform::system::lock;
 use crate::platform::token_bucket::{Rate, TokenBucket};
@@ -29,8 +30,7 @@ pub(crate) struct Usage {
     pub bytes: u64,
 }
 
-/// By tenant and source.
-pub(crate) type UsageBySource = BTreeMap<[String; 2], Usage>;
+pub(crate) type UsageBySource = BTreeMap<SourceId, Usage>;
 
 impl Usage {
     pub(crate) fn add(&mut self, other: Usage) {
@@ -101,10 +101,10 @@ impl QuarantineLimits {
     /// Replaces a part of the tenants' totals.
     pub(super) fn replace_sources(&self, old: &UsageBySource, new: &UsageBySource) {
         let mut tenants = lock(&self.tenants);
-        for ([tenant, _], usage) in new {
+        for (SourceId { tenant, .. }, usage) in new {
             tenants.entry(tenant.clone()).or_default().add(*usage);
         }
-        for ([tenant, _], usage) in old {
+        for (SourceId { tenant, .. }, usage) in old {
             if let Some(own) = tenants.get_mut(tenant) {
                 (own.hooks, own.bytes) = (own.hooks - usage.hooks, own.bytes - usage.bytes);
                 if own.hooks == 0 {

@@ -29,6 +29,7 @@ use crate::commit::group::driver::Commit;
 use crate::commit::rows::{Batch, RowError, table};
 use crate::config::Config;
 use crate::platform::metrics::IngestOutcome as Outcome;
+use crate::platform::names::SourceId;
 use crate::platform::token_bucket::TokenBucket;
 
 /// While this much waits to be written on a core, further requests get 503 `overload`.
@@ -148,9 +149,10 @@ impl<D: Disk> Quarantine<D> {
     }
 
     /// Counts a new hook, unless it exceeds a limit of the node or its tenant's share.
-    fn reserve(&self, names: [String; 2], bytes: u64, config: &Config) -> bool {
-        let has_share = self.limits.has_share(&names[0], bytes, &config.quarantine)
-            || !config.shares_quarantine(&names[0]);
+    fn reserve(&self, names: SourceId, bytes: u64, config: &Config) -> bool {
+        let tenant = &names.tenant;
+        let has_share = self.limits.has_share(tenant, bytes, &config.quarantine)
+            || !config.shares_quarantine(tenant);
         if !has_share || !self.limits.reserve(bytes, &config.quarantine) {
             return false;
         }

@@ -22,6 +22,7 @@ use crate::delivery::end::End;
 use crate::ingest::SourceTable;
 use crate::jobs::revive::Reviver;
 use crate::platform::disk::NodeDisk;
+use crate::platform::names::SourceId;
 use crate::shard::Shard;
 
 /// The size limit of the hooks of one step. A larger hook gets a step of its own.
@@ -191,12 +192,8 @@ impl Redirect {
             return Target::NotSelected;
         }
         let sinks_of = |source: &[u8], sink: Option<&[u8]>| {
-            configured_sinks(
-                &self.home.store.state(),
-                sources,
-                [&old.tenant, source],
-                sink,
-            )
+            let names = SourceId::new(&*old.tenant, source);
+            configured_sinks(&self.home.store.state(), sources, names, sink)
         };
         let to_sink = selection.to_sink.as_deref().map(str::as_bytes);
         // A sink that still exists keeps its dead letters unless the job names it.
@@ -241,7 +238,7 @@ impl Redirect {
 fn configured_sinks(
     state: &State,
     sources: &SourceTable,
-    [tenant, source]: [&[u8]; 2],
+    SourceId { tenant, source }: SourceId<&[u8]>,
     sink: Option<&[u8]>,
 ) -> Vec<SinkNo> {
     let source = sources.find(tenant, source);
@@ -254,13 +251,14 @@ fn configured_sinks(
 /// Encodes a hook as if it had been received by `source`.
 fn with_source(hook: &Envelope<'_>, source: &[u8], prefix: &[u8]) -> Vec<u8> {
     let headers = StoredHeaders(hook);
+    let old = SourceId::new(hook.tenant, hook.source);
     let draft = HookDraft {
         id: hook.id,
         received_at_ms: hook.received_at_ms,
         tenant: hook.tenant,
         source,
         method: hook.method,
-        target: &rename_in_path(hook.target, prefix, [hook.tenant, hook.source], source),
+        target: &rename_in_path(hook.target, prefix, old, source),
         headers: &headers,
         content_type: hook.content_type,
         body: hook.body,
@@ -284,7 +282,7 @@ impl ankusa_wal::hook::Headers for StoredHeaders<'_> {
 }
 
 /// Replaces the source's segment of a request target. Sinks derive the sub-path from that segment.
-fn rename_in_path(target: &[u8], prefix: &[u8], [tenant, old]: [&[u8]; 2], new: &[u8]) -> Vec<u8> {
+fn rename_in_path(target: &[u8], prefix: &[u8], old: SourceId<&[u8]>, new: &[u8]) -> Vec<u8> {
     let query_at = target.iter().position(|byte| *byte == b'?');
     let (path, query) = target.split_at(query_at.unwrap_or(target.len()));
     let (prefix, rest) = match path.strip_prefix(prefix) {
@@ -293,8 +291,8 @@ fn rename_in_path(target: &[u8], prefix: &[u8], [tenant, old]: [&[u8]; 2], new: 
     };
     let mut segments: Vec<&[u8]> = rest.split(|byte| *byte == b'/').collect();
     let at = match segments[..] {
-        [_, first, second, ..] if (first, second) == (tenant, old) => Some(2),
-        _ => segments.iter().position(|segment| *segment == old),
+        [_, first, second, ..] if (first, second) == (old.tenant, old.source) => Some(2),
+        _ => segments.iter().position(|segment| *segment == old.source),
     };
     if let Some(at) = at {
         segments[at] = new;
@@ -314,7 +312,7 @@ mod tests {
             ("", "acme", "/pay/x", "/new/x"),
             ("/in", "acme", "/inbox/pay/x", "/inbox/new/x"),
         ] {
-            let names = [tenant, "pay"].map(str::as_bytes);
+            let names = super::SourceId::new(tenant.as_bytes(), b"pay".as_slice());
             let renamed =
                 super::rename_in_path(target.as_bytes(), prefix.as_bytes(), names, b"new");
             assert_eq!(renamed, expected.as_bytes(), "{target}");

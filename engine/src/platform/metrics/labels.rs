@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{OnceLock, PoisonError};
 
 use super::{Registry, SourceSinkLabel};
+use crate::platform::names::SinkId;
 use crate::platform::system::lock;
 
 /// Sources, and sinks, that reloads can add before further ones count as `other`.
@@ -81,7 +82,7 @@ impl Registry {
             self.sinks.insert(&sink.to_owned());
             let slot = self.source_sinks.insert(&[source, sink].map(String::from));
             if slot > 0 {
-                let key = [tenant, source, sink].map(|name| name.as_bytes().to_vec());
+                let key = SinkId::owned(tenant, source, sink);
                 self.source_sink_labels
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)
@@ -104,7 +105,7 @@ impl Registry {
                 .source_sinks
                 .insert_reserved(&[id.clone(), sink.into()])
             {
-                let key = [tenant, source, sink].map(|name| name.as_bytes().to_vec());
+                let key = SinkId::owned(tenant, source, sink);
                 // A source of the file hides the managed source of the same name.
                 lock(&self.source_sink_labels)
                     .entry(key)
@@ -115,11 +116,10 @@ impl Registry {
 
     /// The label of the sink with this tenant, source and name; `other` if it has none.
     /// Takes a lock, so callers keep the result.
-    pub(crate) fn source_sink(&self, names: [&[u8]; 3]) -> SourceSinkLabel {
-        let key = names.map(<[u8]>::to_vec);
+    pub(crate) fn source_sink(&self, names: &SinkId) -> SourceSinkLabel {
         let labels = self.source_sink_labels.lock();
         let labels = labels.unwrap_or_else(PoisonError::into_inner);
-        labels.get(&key).copied().unwrap_or_default()
+        labels.get(names).copied().unwrap_or_default()
     }
 
     /// The labels in use, `other` included.

@@ -41,6 +41,7 @@ pub use families::{
 pub use render::{CONTENT_TYPE, Renderer};
 pub use stalls::StallMeter;
 
+use crate::platform::names::SinkId;
 use added::{AddedMetric, MetricId, PaceLimit};
 use families::Kind;
 use histogram::BUCKETS_COUNT;
@@ -119,7 +120,7 @@ pub struct Registry {
     /// Has as many slots as `sinks`.
     source_sinks: Slots<[String; 2]>,
     /// By tenant, source and sink, because a managed source can have the name of a file source.
-    source_sink_labels: Mutex<HashMap<[Vec<u8>; 3], SourceSinkLabel>>,
+    source_sink_labels: Mutex<HashMap<SinkId, SourceSinkLabel>>,
     event_types: event_types::EventTypes,
     cores: Vec<Block>,
     node: Block,

@@ -165,7 +165,7 @@ fn managed_sources_get_a_bounded_number_of_series_and_leave_room_for_the_file() 
     for n in (0..1000).map(|n| n % 800) {
         let tenant = format!("t{n}");
         registry.add_managed(&tenant, "pay", ["app", "app"]);
-        core.dead_lettered(registry.source_sink([tenant.as_bytes(), b"pay", b"app"]));
+        core.dead_lettered(registry.source_sink(&SinkId::owned(&tenant, "pay", "app")));
     }
     registry.add_source("default", "pay", ["app"]);
     let text = registry.render();
@@ -189,9 +189,9 @@ fn reloads_add_a_bounded_number_of_series() {
     for n in 0..labels::SPARE_SLOTS + 10 {
         let source = format!("s{n}");
         registry.add_source("default", &source, ["app"]);
-        core.dead_lettered(registry.source_sink([b"default", source.as_bytes(), b"app"]));
+        core.dead_lettered(registry.source_sink(&SinkId::owned("default", &source, "app")));
     }
-    core.dead_lettered(registry.source_sink([b"customer", b"s0", b"app"]));
+    core.dead_lettered(registry.source_sink(&SinkId::owned("customer", "s0", "app")));
     let text = registry.render();
     let name = "ankusa_sink_dead_lettered_total";
     let series = text.lines().filter(|line| line.starts_with(name));

@@ -13,6 +13,7 @@ pub(crate) use self::marks::{Cause, Gap, Marks, RETENTION_HOURS};
 pub(crate) use self::sum::{Counts, Scope, Sum};
 use crate::delivery::end::End;
 use crate::ingest::quarantine::Entry;
+use crate::platform::names::SinkId;
 use crate::routing::yield_if_due;
 use crate::shard::Shard;
 
@@ -21,7 +22,7 @@ const SLICE_ROWS: usize = 256;
 
 /// For a tenant, source and sink: each hour, counter and value, sorted by hour. A source has an empty sink,
 /// and its quarantined hooks count as waiting.
-type Rows = Vec<([String; 3], Vec<(u32, u8, u64)>)>;
+type Rows = Vec<(SinkId, Vec<(u32, u8, u64)>)>;
 
 /// The counts of one shard of a node that has left the fleet.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -37,10 +38,6 @@ struct Cursor {
     quarantined: Option<HookId>,
 }
 
-fn texts(names: [&[u8]; 3]) -> [String; 3] {
-    names.map(|name| String::from_utf8_lossy(name).into())
-}
-
 impl Cursor {
     fn next(&mut self, state: &State, scope: &Scope) -> Option<Rows> {
         self.next_series(state, scope)
@@ -51,13 +48,14 @@ impl Cursor {
     fn next_series(&mut self, state: &State, scope: &Scope) -> Option<Rows> {
         let (series, live) = tally::series(state, self.series)?;
         self.series += 1;
-        if !scope.has(series.names()) {
+        let names = SinkId::from(series.names());
+        if !scope.has(names) {
             return Some(Rows::new());
         }
         let parts = [&series.counts].into_iter().chain(live);
         let mut entries = Vec::from_iter(parts.flat_map(|part| part.range(scope.hours.clone())));
         entries.sort();
-        Some(vec![(texts(series.names()), entries)])
+        Some(vec![(names.lossy(), entries)])
     }
 
     fn next_quarantined(&mut self, state: &State, scope: &Scope) -> Option<Rows> {
@@ -71,11 +69,10 @@ impl Cursor {
                 .map(|(key, value)| Entry::read(key, value)),
         );
         self.quarantined = Some(hooks.last()?.id);
-        let mut keys = Vec::from_iter(
-            hooks
-                .iter()
-                .map(|hook| ([hook.tenant, hook.source, b""], tally::hour_of(hook.id))),
-        );
+        let mut keys = Vec::from_iter(hooks.iter().map(|hook| {
+            let names = SinkId::new(hook.tenant, hook.source, b"".as_slice());
+            (names, tally::hour_of(hook.id))
+        }));
         keys.sort_unstable();
         for same in keys
             .chunk_by(|a, b| a == b)
@@ -83,7 +80,7 @@ impl Cursor {
         {
             let (names, hour) = same[0];
             rows.push((
-                texts(names),
+                names.lossy(),
                 vec![(hour, tally::WAITING, same.len() as u64)],
             ));
         }

@@ -12,6 +12,7 @@ use super::marks::{Cause, Gap, Marks};
 use crate::delivery::end::End;
 use crate::ingest::counts::{ACKNOWLEDGED, REFUSED};
 use crate::jobs::redrive::Wanted;
+use crate::platform::names::SinkId;
 
 /// The hooks or deliveries that a repair removed and then stored again, which counted them again.
 pub(super) const RESTORED: u8 = REFUSED + 1;
@@ -91,14 +92,14 @@ impl Scope {
         }
     }
 
-    pub(crate) fn has(&self, [tenant, source, sink]: [&[u8]; 3]) -> bool {
+    pub(crate) fn has(&self, names: SinkId<&[u8]>) -> bool {
         let is = |wanted: &Option<String>, name| {
             wanted.as_ref().is_none_or(|own| own.as_bytes() == name)
         };
-        !source.is_empty()
-            && is(&self.wanted.tenant, tenant)
-            && is(&self.wanted.source, source)
-            && (sink.is_empty() || is(&self.wanted.sink, sink))
+        !names.source.is_empty()
+            && is(&self.wanted.tenant, names.tenant)
+            && is(&self.wanted.source, names.source)
+            && (names.sink.is_empty() || is(&self.wanted.sink, names.sink))
     }
 }
 
@@ -110,8 +111,8 @@ impl Sum {
 
     /// Adds the rows of a shard with these `marks`.
     pub(crate) fn add(&mut self, scope: &Scope, marks: &Marks, rows: &Rows) {
-        for (names @ [tenant, source, sink], entries) in rows {
-            if !scope.has(names.each_ref().map(String::as_bytes)) {
+        for (names @ SinkId { tenant, source, .. }, entries) in rows {
+            if !scope.has(names.map(String::as_bytes)) {
                 continue;
             }
             let mut total = None;
@@ -126,9 +127,9 @@ impl Sum {
                     }
                 }
                 if marks.is_complete(hour) {
-                    counts.difference = counts.compare(!sink.is_empty());
+                    counts.difference = counts.compare(!names.sink.is_empty());
                 }
-                counts.cancel_restored(!sink.is_empty());
+                counts.cancel_restored(!names.sink.is_empty());
                 if counts.get(DAMAGED) > 0 {
                     self.gaps.insert(Gap {
                         cause: Cause::DataLoss,
@@ -136,12 +137,13 @@ impl Sum {
                         last: hour,
                     });
                 }
-                self.hours.entry(hour).or_default()[usize::from(!sink.is_empty())].add(&counts);
+                self.hours.entry(hour).or_default()[usize::from(!names.sink.is_empty())]
+                    .add(&counts);
                 total.get_or_insert_with(Counts::default).add(&counts);
             }
             if let Some(total) = total {
                 self.rows
-                    .entry((format!("{tenant}/{source}"), sink.clone()))
+                    .entry((format!("{tenant}/{source}"), names.sink.clone()))
                     .or_default()
                     .add(&total);
             }
@@ -213,7 +215,7 @@ mod tests {
             sum.add(
                 &Scope::all(),
                 &marks,
-                &vec![(["t", "s", sink].map(String::from), entries.to_vec())],
+                &vec![(SinkId::owned("t", "s", sink), entries.to_vec())],
             );
             assert_eq!(
                 sum.rows[&("t/s".into(), sink.into())].difference,

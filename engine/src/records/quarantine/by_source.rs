@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 use super::unprotected::PAUSE_PER_ROW;
 use super::{REFRESH_INTERVAL, SLICE_ROWS, stored_bytes};
 use crate::commit::rows::table;
-use crate::config::{Config, full_name, name_options};
+use crate::config::Config;
 use crate::cores::Core;
 use crate::cores::ask::{self, NoAnswer};
 use crate::ingest::quarantine::{Entry, Quarantine, Usage, UsageBySource};
 use crate::jobs::backlog::{TIMEOUT, WARNINGS_MAX};
 use crate::platform::disk::NodeDisk;
+use crate::platform::names::SourceId;
 
 /// The quarantined hooks of one source.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -27,6 +28,10 @@ pub(crate) struct Quarantined {
 }
 
 impl Quarantined {
+    pub(crate) fn names(&self) -> SourceId<&str> {
+        SourceId::new(&*self.tenant, &*self.source)
+    }
+
     pub(crate) fn is_managed(&self, config: &Config) -> bool {
         config.managed.get(&self.tenant, &self.source).is_some()
     }
@@ -115,15 +120,16 @@ pub(crate) async fn of_node(core: &Rc<Core>) -> Result<Vec<Quarantined>, NoAnswe
 pub(crate) fn sum(parts: Vec<Vec<Quarantined>>) -> Vec<Quarantined> {
     let mut counts = Counts::new();
     for part in parts.into_iter().flatten() {
-        *counts.entry([part.tenant, part.source]).or_default() += part.hooks;
+        let names = SourceId::new(part.tenant, part.source);
+        *counts.entry(names).or_default() += part.hooks;
     }
     list(counts)
 }
 
-type Counts = BTreeMap<[String; 2], u64>;
+type Counts = BTreeMap<SourceId, u64>;
 
 fn list(counts: Counts) -> Vec<Quarantined> {
-    let entry = |([tenant, source], hooks): ([String; 2], u64)| Quarantined {
+    let entry = |(SourceId { tenant, source }, hooks): (SourceId, u64)| Quarantined {
         tenant,
         source,
         hooks,
@@ -135,19 +141,16 @@ fn list(counts: Counts) -> Vec<Quarantined> {
 pub(crate) fn warnings(mut removed: Vec<Quarantined>) -> Vec<String> {
     removed.sort_by_key(|source| std::cmp::Reverse(source.hooks));
     let others = removed.split_off(removed.len().min(WARNINGS_MAX));
-    let describe = |Quarantined {
-                        tenant,
-                        source,
-                        hooks,
-                    }: &Quarantined| {
-        let names = [tenant.as_str(), source.as_str()];
-        let plural = if *hooks == 1 { "" } else { "s" };
+    let describe = |count: &Quarantined| {
+        let names = count.names();
+        let hooks = count.hooks;
+        let plural = if hooks == 1 { "" } else { "s" };
         format!(
             "source {} is not in the configuration and has {hooks} quarantined hook{plural}, which \
              cannot be released without it. Configure it again with its old name and tenant, reload, \
              run `ankusa quarantine release {}`, and remove it when the hooks are delivered.",
-            full_name(&names),
-            name_options(&names)
+            names.full_name(),
+            names.name_options()
         )
     };
     let mut lines: Vec<String> = removed.iter().map(describe).collect();

@@ -14,6 +14,7 @@ use crate::delivery::history::feed::{Batch, Fact, Item};
 use crate::delivery::history::{Event, EventKind};
 use crate::ingest::arrivals::Fate;
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::names::SourceId;
 
 const KIND_SERVER: u8 = 2;
 const KIND_CLIENT: u8 = 3;
@@ -83,12 +84,7 @@ impl<'a> Span<'a> {
         }
     }
 
-    fn root(
-        id: HookId,
-        start_ms: u64,
-        duration_us: u64,
-        [tenant, source]: [&'a [u8]; 2],
-    ) -> Span<'a> {
+    fn root(id: HookId, start_ms: u64, duration_us: u64, names: SourceId<&'a [u8]>) -> Span<'a> {
         let mut span = Span {
             trace_id: hex::encode(id.0),
             span_id: format!("{:016x}", span_id(id, b"", 0)),
@@ -101,8 +97,8 @@ impl<'a> Span<'a> {
             status: Status { code: 0 },
         };
         span.text("ankusa.hook.id", id.to_string());
-        span.text("ankusa.tenant", String::from_utf8_lossy(tenant));
-        span.text("ankusa.source", String::from_utf8_lossy(source));
+        span.text("ankusa.tenant", String::from_utf8_lossy(names.tenant));
+        span.text("ankusa.source", String::from_utf8_lossy(names.source));
         span
     }
 
@@ -112,12 +108,8 @@ impl<'a> Span<'a> {
             Fate::Quarantined(reason) => ("quarantined", 0, Some(reason)),
             Fate::Refused(reason) => ("refused", 0, Some(reason)),
         };
-        let mut span = Span::root(
-            id,
-            received_ms(&id.0),
-            duration_us.into(),
-            [texts[0], texts[1]],
-        );
+        let names = SourceId::new(texts[0], texts[1]);
+        let mut span = Span::root(id, received_ms(&id.0), duration_us.into(), names);
         span.text("ankusa.outcome", outcome);
         match reason {
             Some(reason) => span.fail(reason),
@@ -129,12 +121,8 @@ impl<'a> Span<'a> {
     fn attempt(event: &Event, sink: &'a SinkName) -> Span<'a> {
         let duration_ms = u64::from(event.duration_ms);
         let start_ms = event.at_ms.saturating_sub(duration_ms);
-        let mut span = Span::root(
-            event.id,
-            start_ms,
-            duration_ms * 1000,
-            [&sink.tenant, &sink.source],
-        );
+        let names = SourceId::new(&*sink.tenant, &*sink.source);
+        let mut span = Span::root(event.id, start_ms, duration_ms * 1000, names);
         let own_id = format!("{:016x}", span_id(event.id, &sink.name, event.attempt));
         span.parent_span_id = std::mem::replace(&mut span.span_id, own_id);
         (span.name, span.kind) = ("deliver", KIND_CLIENT);

@@ -2,7 +2,6 @@
 
 use super::last_cause;
 use crate::admin::api::SinkStatus;
-use crate::config::{full_name, name_options};
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::metrics::added::ReplyResult;
 
@@ -28,8 +27,8 @@ fn is_active(view: &SinkStatus) -> bool {
 
 fn rejecting(view: &SinkStatus) -> Option<Problem> {
     (view.rejecting && is_active(view)).then(|| {
-        let sink = full_name(&view.names());
-        let flags = name_options(&view.names());
+        let sink = view.names().full_name();
+        let flags = view.names().name_options();
         let cause = last_cause(view).unwrap_or("cause unknown");
         Problem::error(
             Code::SinkRejecting,
@@ -43,7 +42,7 @@ fn rejecting(view: &SinkStatus) -> Option<Problem> {
 fn timing_out(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
     let is_recent = now_ms < view.failure.last_failure_at? + TIMEOUT_MS;
     (view.timing_out && is_recent && is_active(view)).then(|| {
-        let sink = full_name(&view.names());
+        let sink = view.names().full_name();
         Problem::warning(
             Code::SinkTimingOut,
             Subject::sink(view.names()),
@@ -70,7 +69,7 @@ fn missed_replies(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
         }
         _ => "Look for the error in the consumer's log.",
     };
-    let sink = full_name(&view.names());
+    let sink = view.names().full_name();
     Some(Problem::warning(
         Code::SinkRepliesMissed,
         Subject::sink(view.names()),

@@ -14,6 +14,7 @@ use crate::config::values::Reader;
 use crate::config::{
     Config, DispatchConfig, Secret, SinkConfig, SinkKind, TlsConfig, text, verify,
 };
+use crate::platform::names::SinkId;
 
 /// The longest time from a receive to the end of its lease, as in SQS.
 pub(crate) const LEASE_MAX: Duration = Duration::from_secs(12 * 3600);
@@ -183,12 +184,14 @@ impl Config {
     }
 
     /// The settings of a pull sink of the file, or else of a managed source.
-    pub(crate) fn pull_sink(&self, [tenant, source, sink]: &[String; 3]) -> Option<Pull> {
-        let find =
-            |sinks: &[SinkConfig]| sinks.iter().find(|own| own.name == *sink)?.pull().cloned();
-        match self.file_source(tenant, source) {
+    pub(crate) fn pull_sink(&self, id: &SinkId) -> Option<Pull> {
+        let find = |sinks: &[SinkConfig]| {
+            let sink = sinks.iter().find(|own| own.name == id.sink)?;
+            sink.pull().cloned()
+        };
+        match self.file_source(&id.tenant, &id.source) {
             Some(source) => find(&source.sinks),
-            None => find(self.managed.get(tenant, source)?.sinks()),
+            None => find(self.managed.get(&id.tenant, &id.source)?.sinks()),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::platform::metrics::added::{AddedMetric, PaceLimit};
+use crate::platform::names::SinkId;
 
 /// The gauges of one label. `other` combines many sinks.
 #[derive(Clone, Copy, Default)]
@@ -122,8 +123,8 @@ impl<B: Backlog + 'static> Inner<B> {
         }
         if labels[at].is_none() {
             labels[at] = self.backlog.sink_name(sink).map(|name| {
-                let names = [&*name.tenant, &*name.source, &*name.name];
-                self.metrics.registry().source_sink(names)
+                let names = SinkId::of(&name);
+                self.metrics.registry().source_sink(&names)
             });
         }
         labels[at].unwrap_or_default()

@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 use self::usage::Usage;
 use crate::delivery::dispatch::lease::{Grant, Summary};
 use crate::delivery::dispatch::{Cause, Demand, Outcome, Report};
+use crate::platform::names::SinkId;
 use crate::platform::system::lock;
 
 /// How long a receive waits for more messages after the first.
@@ -27,18 +28,15 @@ const FILL_TIME: Duration = Duration::from_millis(1);
 /// How long a short poll waits for the cores to read hooks that are due.
 const READ_TIME: Duration = Duration::from_millis(100);
 
-/// Tenant, source and sink.
-pub(crate) type QueueName = [String; 3];
-
 /// The queues of a node. A queue exists while a core or a request uses it.
 #[derive(Default)]
 pub(crate) struct Queues {
     pub(crate) clock: Clock,
-    by_name: Mutex<BTreeMap<QueueName, Weak<Queue>>>,
+    by_name: Mutex<BTreeMap<SinkId, Weak<Queue>>>,
 }
 
 impl Queues {
-    pub(crate) fn get(&self, name: QueueName) -> Arc<Queue> {
+    pub(crate) fn get(&self, name: SinkId) -> Arc<Queue> {
         let mut all = lock(&self.by_name);
         super::registry::shared(all.entry(name.clone()).or_default(), || {
             Queue::new(name, self.clock.clone())
@@ -53,7 +51,7 @@ impl Queues {
 }
 
 pub(crate) struct Queue {
-    pub(crate) name: QueueName,
+    pub(crate) name: SinkId,
     clock: Clock,
     pub(crate) demand: Arc<Demand>,
     pub(crate) usage: Mutex<Usage>,
@@ -71,7 +69,7 @@ impl Drop for Wanted<'_> {
 }
 
 impl Queue {
-    fn new(name: QueueName, clock: Clock) -> Queue {
+    fn new(name: SinkId, clock: Clock) -> Queue {
         Queue {
             name,
             demand: Arc::default(),

@@ -202,3 +202,21 @@ async fn store_mismatches(core: &Core) -> Result<(), RowError> {
     }
     write(&home, batch).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_holds_the_names_as_an_array() {
+        let discarded = Cause::Discarded(SinkId::owned("t", "s", "out"));
+        let expired = Cause::Expired(SourceId::owned("t", "s"));
+        for (cause, text) in [
+            (discarded, r#"{"discarded":["t","s","out"]}"#),
+            (expired, r#"{"expired":["t","s"]}"#),
+        ] {
+            assert_eq!(key(&cause), text);
+            assert_eq!(serde_json::from_str::<Cause>(text).ok(), Some(cause));
+        }
+    }
+}

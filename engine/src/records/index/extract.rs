@@ -13,6 +13,7 @@ use super::terms::{self, KINDS, Kind, Setting, Term, term};
 use crate::config::Config;
 use crate::config::routing::RoutingConfig;
 use crate::jobs::scan::by_key::{parts, unescape};
+use crate::platform::names::SourceId;
 use crate::records::archive::layout::DAY_MS;
 use crate::records::history::Head;
 use crate::records::history::times::time;
@@ -240,11 +241,10 @@ impl Extractor {
         let all = &mut self.contents.header.sources;
         let (index, keyless, settings) = self.sources.entry(names).or_insert_with(|| {
             let settings = config.routing_of(hook.tenant, hook.source);
-            let names =
-                [hook.tenant, hook.source].map(|name| String::from_utf8_lossy(name).into_owned());
+            let names = SourceId::lossy(hook.tenant, hook.source);
             all.push(IndexedSource {
                 has_keyless: false,
-                was_removed: !config.has_source(&names[0], &names[1]),
+                was_removed: !config.has_source(&names.tenant, &names.source),
                 names,
                 versions: settings
                     .as_deref()

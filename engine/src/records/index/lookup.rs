@@ -11,6 +11,7 @@ use super::Index;
 use super::query::{Clause, FILTER_TERMS_MAX, Query};
 use super::table::{self, Contents, Table, TableFile};
 use super::terms::{self, Kind, Setting, term};
+use crate::platform::names::SourceId;
 use crate::platform::system::lock;
 use crate::records::archive::layout::{ALWAYS, DAY_MS, Entry, HISTORY_PREFIX, Listing, Period};
 use crate::records::history::Place;
@@ -268,7 +269,8 @@ fn periods_of(table: &Table, query: &Query<'_>, clause: &Clause<'_>) -> io::Resu
             {
                 periods.push(source.period);
             } else if derives_keys {
-                terms.push(term(Kind::Keyless, source.names.join("/")));
+                let SourceId { tenant, source } = &source.names;
+                terms.push(term(Kind::Keyless, format!("{tenant}/{source}")));
             }
         }
         terms.extend(table.header.has_opaque.then(|| term(Kind::Opaque, "")));

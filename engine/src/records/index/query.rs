@@ -8,6 +8,7 @@ use super::table::IndexedSource;
 use super::terms::{Kind, Setting, Term, term};
 use crate::config::Config;
 use crate::jobs::redrive::job::Selection;
+use crate::platform::names::SourceId;
 use crate::platform::system::lock;
 use crate::records::history::search::PRECEDENCE;
 
@@ -29,7 +30,7 @@ pub(crate) struct Query<'a> {
     selection: &'a Selection,
     config: &'a Config,
     /// By tenant and source. Resolving a managed source for each table would be slow.
-    has_dedupe: Mutex<BTreeMap<[String; 2], bool>>,
+    has_dedupe: Mutex<BTreeMap<SourceId, bool>>,
 }
 
 /// `None` if the types that match have no term in common.
@@ -117,14 +118,14 @@ impl<'a> Query<'a> {
     }
 
     pub(super) fn selects(&self, indexed: &IndexedSource) -> bool {
-        let [tenant, source] = &indexed.names;
+        let SourceId { tenant, source } = &indexed.names;
         self.selection
             .has_source(tenant.as_bytes(), source.as_bytes())
     }
 
     /// Whether a search derives keys that are not in the table.
     pub(super) fn derives_keys(&self, indexed: &IndexedSource) -> bool {
-        let [tenant, source] = &indexed.names;
+        let SourceId { tenant, source } = &indexed.names;
         let has_dedupe = || {
             self.config
                 .find_source(tenant, source)
@@ -146,7 +147,7 @@ impl<'a> Query<'a> {
 
     /// Whether requests were indexed without the current value of a setting.
     pub(super) fn is_outdated(&self, indexed: &IndexedSource, setting: Setting<'_>) -> bool {
-        let [tenant, source] = &indexed.names;
+        let SourceId { tenant, source } = &indexed.names;
         match self.config.routing_of(tenant.as_bytes(), source.as_bytes()) {
             Some(now) => [setting, Setting::Split]
                 .into_iter()

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::pages::{PageWriter, PagedFile, damaged};
 use super::postings::{self, BLOCK_POSTINGS, Posting};
 use super::terms::{KEY_TERMS_START, TERMS_END, Term, object_id};
+use crate::platform::names::SourceId;
 use crate::records::archive::readers::Pacer;
 use crate::records::archive::{SharedStore, layout};
 
@@ -24,7 +25,7 @@ const MERGE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 2 << 20 };
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct IndexedSource {
     /// The tenant and the source.
-    pub(super) names: [String; 2],
+    pub(super) names: SourceId,
     pub(super) versions: Vec<u64>,
     /// Whether some were stored without a dedupe key.
     pub(super) has_keyless: bool,

@@ -43,8 +43,8 @@ use super::api::{AckLatency, BackupStatus, Counters, IntakeStatus, Status, Store
 use super::reply::{self, Reply};
 use crate::commit::log::Intake;
 use crate::config::WalType;
-use crate::cores::ask;
 use crate::cores::backups::Backups;
+use crate::cores::{Core, ask};
 use crate::health::problems::drops as stored_drops;
 use crate::health::problems::{Listed, Problem, Scope};
 use crate::health::readiness;
@@ -64,6 +64,7 @@ const TENANTS_MAX: usize = 20;
 type TenantCounts = BTreeMap<String, [u64; 2]>;
 
 struct CoreReport {
+    hooks: u64,
     evicted: Option<ankusa_wal::HookId>,
     acks: Histogram<u64>,
     mismatches: Vec<Mismatch>,
@@ -100,6 +101,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
             let mismatches = core.observer.mismatches.borrow().snapshot();
             let archive_error = core.archive_error.borrow().get();
             CoreReport {
+                hooks: stored_hooks(&core),
                 acks,
                 mismatches,
                 archive_error,
@@ -135,6 +137,10 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         traffic,
         ..checks::Inputs::default()
     };
+    let hooks: Option<u64> = reports
+        .iter()
+        .map(|report| report.as_ref().ok().map(|report| report.hooks))
+        .sum();
     let (mut acks, mut active, mut quarantined) = (Vec::new(), Vec::new(), Vec::new());
     let (mut replays, mut archive_error) = (BTreeMap::new(), None);
     for report in reports.into_iter().flatten() {
@@ -162,7 +168,8 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     let (sinks_total, sinks) = sinks::views(&*core.host, &config, active, who).await;
     let store = (config.wal.kind != WalType::None).then(|| StoreStatus {
         state: ready.store.into(),
-        hooks: gauge(Metric::StoreHooks),
+        // The gauge lags by one sweep, but includes a core that does not answer.
+        hooks: hooks.unwrap_or_else(|| gauge(Metric::StoreHooks)),
         disk_bytes: gauge(Metric::StoreDiskBytes),
         free_bytes: gauge(Metric::StoreFreeBytes),
         min_free_bytes: gauge(Metric::StoreMinFreeBytes),
@@ -212,6 +219,14 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     }
     let problems = checks::run(admin, &view, inputs).await;
     (view, problems, backlogs)
+}
+
+fn stored_hooks(core: &Core) -> u64 {
+    let mut hooks = 0;
+    for shard in core.shards.borrow().iter() {
+        hooks += shard.store.state().counts().hooks;
+    }
+    hooks
 }
 
 pub(super) fn counters(registry: &Registry) -> Counters {

@@ -21,6 +21,7 @@ fn a_replacement_waits_for_the_mount() {
     let mut site = Site::init("share", vec![("ANKUSA_FLEET_SHARED", "true".into())]);
     site.serve();
     let ids = [site.post()];
+    site.assert_has(&ids);
     site.lose_host();
     site.unmount();
     site.assert_refuses(binary, "is not mounted, or is another store");

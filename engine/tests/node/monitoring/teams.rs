@@ -76,10 +76,24 @@ fn a_tenant_erases_only_its_own_batches_and_selections() {
     assert_eq!(erase(json!({ "tenant": "other" })).0, 403);
     assert_eq!(erase(json!({ "cursor": batches[0] })).0, 400);
     assert_eq!(erase(json!({ "ids": batches, "state": "dead" })).0, 400);
-    let step = erase(json!({ "where": "body.n" })).1;
-    let last = erase(json!({ "where": "body.n", "cursor": step["search"]["next"] })).1;
-    assert!(step["removed"] == 100 && last["removed"] == 1, "{last}");
-    assert!(last["search"]["next"].is_null() && last["incomplete"] == false);
+    let mut selection = json!({ "where": "body.n" });
+    let mut left = 101_u64;
+    node.until_some("the last page", || {
+        let step = erase(selection.clone()).1;
+        assert_eq!(step["incomplete"], false, "{step}");
+        let removed = step["removed"].as_u64().unwrap();
+        let full_page = left.min(100);
+        // Only the time limit of the search may shorten a page.
+        let is_cut = step["search"]["complete"] == false;
+        assert!(
+            removed == full_page || (is_cut && removed < full_page),
+            "{step}"
+        );
+        left -= removed;
+        selection["cursor"] = step["search"]["next"].clone();
+        selection["cursor"].is_null().then_some(())
+    });
+    assert_eq!(left, 0);
     assert_eq!(get(&node, "root", "/v1/status").1["queue"]["waiting"], 104);
 }
 

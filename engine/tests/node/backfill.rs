@@ -221,6 +221,10 @@ fn all_500_events_of_an_outage_reach_the_sink_once() {
     (0..500).for_each(|n| github.deliver(&format!("event-{n}"), false));
     github.state().refusals = vec![(429, "retry-after: 1\r\n")];
     node.child = node.run_again();
+    // Each redelivery waits for a disk sync, so on a busy host all of them can outlast one wait.
+    for count in (50..=500_usize).step_by(50) {
+        node.until("more redeliveries", || github.redeliveries() >= count);
+    }
     let run = node.until_some("the run", || {
         Some(view(&node)["last"].clone()).filter(|run| !run.is_null())
     });

@@ -92,8 +92,11 @@ impl Move {
     }
 
     pub(super) fn assert_all_delivered(self) {
+        // The node is retrying. The lock keeps a successful attempt from being cleared with the failed ones.
+        let mut seen = self.sink.seen.lock().unwrap();
         self.sink.status.store(200, Ordering::SeqCst);
-        self.sink.seen.lock().unwrap().clear();
+        seen.clear();
+        drop(seen);
         self.assert_nothing_is_lost();
     }
 }

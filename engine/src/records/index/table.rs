@@ -24,7 +24,6 @@ const MERGE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 2 << 20 };
 /// The settings with which the archived requests of a source and period were indexed.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct IndexedSource {
-    /// The tenant and the source.
     pub(super) names: SourceId,
     pub(super) versions: Vec<u64>,
     /// Whether some were stored without a dedupe key.

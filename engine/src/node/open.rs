@@ -90,6 +90,13 @@ async fn open_shard(
     if disk::has_volatile_cache(facts) {
         shard.commit.serialize_small_groups();
     }
+    if core
+        .intake
+        .as_ref()
+        .is_some_and(|intake| intake.adapter.bucket().is_some())
+    {
+        shard.commit.space_small_groups();
+    }
     let history_bytes = config
         .history_max_bytes()
         .div_ceil(u64::from(facts.shards.max(1)));

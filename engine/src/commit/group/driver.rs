@@ -93,6 +93,7 @@ impl<D: Disk> Commit<D> {
                 started: RefCell::default(),
                 linger: Cell::new(Linger::Off),
                 is_serial: Cell::new(false),
+                spacing: RefCell::new(None),
                 deferred: Default::default(),
                 closing: Cell::new(false),
                 marks_due: Cell::new(false),
@@ -216,6 +217,11 @@ impl<D: Disk> Commit<D> {
     /// ends no sooner, and delays the earlier group. In `dual` mode, waiting would also delay the publish.
     pub(crate) fn serialize_small_groups(&self) {
         self.inner.is_serial.set(self.inner.log.is_none());
+    }
+
+    /// For a log that writes only a few times per second. Hooks wait for it anyway, so they can share a sync.
+    pub(crate) fn space_small_groups(&self) {
+        self.inner.spacing.replace(Some(Default::default()));
     }
 
     /// Says whether received requests wait for a later turn. While they do, call it in every turn.

@@ -26,6 +26,7 @@ mod item;
 mod join;
 pub(crate) mod log_half;
 mod own;
+mod spacing;
 #[cfg(test)]
 mod tests;
 mod turn;

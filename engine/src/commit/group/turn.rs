@@ -18,6 +18,7 @@ use super::deferred::Deferred;
 use super::driver::{GroupLimits, Listener};
 use super::log_half::LogHalf;
 use super::own::OwnGroups;
+use super::spacing::Spacing;
 use super::usage::Usage;
 use super::{Carried, Committer, Verdict};
 use crate::commit::group::log_half::name_sinks;
@@ -116,6 +117,7 @@ pub(super) struct Inner<D: Disk> {
     pub(super) deferred: Deferred,
     /// Only a group that is full or has [`OVERLAP_BYTES`] starts while another is in flight.
     pub(super) is_serial: Cell<bool>,
+    pub(super) spacing: RefCell<Option<Spacing>>,
     /// No more hooks are admitted. This can be requested in any phase, like `marks_due`.
     pub(super) closing: Cell<bool>,
     /// Write the watermark and offset even if there is nothing else to write.
@@ -203,7 +205,7 @@ impl<D: Disk> Inner<D> {
         self.hold_hooks();
         let others = self.wants_group();
         let is_own = self.own.borrow().is_due(others);
-        if is_own || (others && !self.awaits_previous()) {
+        if is_own || (others && !self.awaits_previous() && !self.is_too_early(cx)) {
             self.begin(is_own, cx);
         } else if !others {
             self.linger();
@@ -218,6 +220,16 @@ impl<D: Disk> Inner<D> {
             && self.committer.borrow().waiting_bytes() < OVERLAP_BYTES
             && self.committer.borrow().waiting() < self.group.records_max
             && self.store.queued() < QUEUED_RECORDS
+    }
+
+    fn is_too_early(&self, cx: &mut Context<'_>) -> bool {
+        self.spacing.borrow_mut().as_mut().is_some_and(|spacing| {
+            let committer = self.committer.borrow();
+            // A full group must not wait, or the interval would limit the throughput.
+            (1..GATHER_HOOKS.min(self.group.records_max)).contains(&committer.waiting())
+                && committer.waiting_bytes() < self.group.bytes_max / 4
+                && spacing.must_wait(&*self.host, cx)
+        })
     }
 
     fn is_gathering(&self) -> bool {
@@ -521,7 +533,13 @@ impl<D: Disk> Inner<D> {
             return Begun::NoRoom;
         };
         self.end_linger();
-        committer.begin(self.host.mono_us());
+        let now_us = self.host.mono_us();
+        if let Some(spacing) = self.spacing.borrow_mut().as_mut()
+            && committer.waiting() > 0
+        {
+            spacing.group_begun(now_us);
+        }
+        committer.begin(now_us);
         self.phase
             .replace(Phase::Building(Build::new(builder, marks)));
         Begun::Started

@@ -101,6 +101,28 @@ fn large_bodies_are_copied_in_steps_and_stored_as_they_are() {
 }
 
 #[test]
+fn spacing_delays_only_a_small_group_that_follows_another() {
+    for (hooks, delayed) in [(3, 3), (100, 0)] {
+        let rig = rig();
+        rig.shard.commit.space_small_groups();
+        let waiting = || rig.shard.commit.depth().0;
+        rig.run_ms(500);
+        let mut posts = vec![rig.post(1)];
+        rig.run_ms(1);
+        assert_eq!(waiting(), 0);
+        posts.extend((0..hooks).map(|n| rig.post_of(2 + n, 10)));
+        rig.run_ms(3);
+        assert_eq!(waiting(), delayed);
+        rig.run_ms(2);
+        assert_eq!(waiting(), 0);
+        rig.run_ms(100);
+        for post in posts {
+            assert_eq!(post.settled.get().unwrap().1, Verdict::Committed);
+        }
+    }
+}
+
+#[test]
 fn on_a_volatile_cache_only_a_large_group_overlaps_the_previous_one() {
     for (hooks, overlaps) in [(3, false), (14, true)] {
         let rig = rig();

@@ -1,0 +1,41 @@
+//! Keeps a least interval between small groups of hooks. The first group after a pause never waits.
+
+use std::task::Context;
+use std::time::Duration;
+
+use ankusa_wal::Host;
+use ankusa_wal::host::LocalFuture;
+
+const INTERVAL_US: u64 = 5_000;
+
+#[derive(Default)]
+pub(super) struct Spacing {
+    next_group_us: u64,
+    timer: Option<LocalFuture<()>>,
+}
+
+impl Spacing {
+    pub(super) fn group_begun(&mut self, now_us: u64) {
+        self.next_group_us = now_us + INTERVAL_US;
+        self.timer = None;
+    }
+
+    /// If it returns true, the task is woken at the end of the interval.
+    pub(super) fn must_wait(&mut self, host: &dyn Host, cx: &mut Context<'_>) -> bool {
+        let left_us = self.next_group_us.saturating_sub(host.mono_us());
+        debug_assert!(left_us <= INTERVAL_US, "the clock is monotonic");
+        let start = || host.sleep(Duration::from_micros(left_us));
+        if left_us > 0
+            && self
+                .timer
+                .get_or_insert_with(start)
+                .as_mut()
+                .poll(cx)
+                .is_pending()
+        {
+            return true;
+        }
+        *self = Spacing::default();
+        false
+    }
+}

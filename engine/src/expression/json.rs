@@ -215,6 +215,12 @@ impl Reader<'_> {
             tree.json.push_str(&rest[..text.len() + 2]);
             self.at += text.len() + 2;
             text.len()
+        } else if let Some(len) =
+            word_len(rest.as_bytes()).filter(|len| is_canonical(&rest[..*len]))
+        {
+            tree.json.push_str(&rest[..len]);
+            self.at += len;
+            0
         } else {
             let value = self.value(budget).ok()?;
             write(&value, &mut tree.json).ok()?;
@@ -230,6 +236,15 @@ impl Reader<'_> {
 pub(super) fn text_len(value: &Value) -> usize {
     let long_number = || Some(value.downcast_object_ref::<LongNumber>()?.0.as_str());
     value.as_str().or_else(long_number).map_or(0, str::len)
+}
+
+/// Whether a word is a literal or a small positive integer, which [`write()`] would not change.
+fn is_canonical(word: &str) -> bool {
+    match word.as_bytes() {
+        [b't' | b'f' | b'n', ..] | b"0" => true,
+        [b'1'..=b'9', digits @ ..] => digits.len() < 18 && digits.iter().all(u8::is_ascii_digit),
+        _ => false,
+    }
 }
 
 fn word(text: &str) -> Option<Value> {

@@ -2,6 +2,7 @@
 //!
 //! A search does not backtrack. Its worst case is the length of the text times the size of the pattern, and it is charged that.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use minijinja::value::{Object, ObjectRepr};
@@ -83,7 +84,10 @@ pub(super) fn is_matching(state: &State, value: Value, pattern: Value) -> Result
     if convert::is_missing(&value) {
         return Ok(false);
     }
-    let text = convert::text(value)?.to_string();
+    let value = convert::text(value)?;
+    let text = value
+        .as_str()
+        .map_or_else(|| Cow::Owned(value.to_string()), Cow::Borrowed);
     state.consume_fuel(pattern.positions.saturating_mul(text.len() as u64 + 1) / STEPS_PER_FUEL)?;
     Ok(pattern.regex.is_match(&text))
 }

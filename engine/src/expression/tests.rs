@@ -442,7 +442,7 @@ proptest! {
     /// The containers in an array are built, and those in an object are copied.
     #[test]
     fn a_copied_subtree_equals_a_built_one(
-        members in r#"("([a-e]|\\u0061|n{64})": (-0|07|1\.50|1e|null|\[ \{\}\]|"(x{40}|é|\\/|\\x|\t){0,3}"),){0,4}"#,
+        members in r#"("([a-e]|\\u0061|n{64})": (-0|0|07|9{1,45}|1\.50|1e|null|true|\[ \{\}\]|"(x{40}|é|\\/|\\x|\t){0,3}"),){0,4}"#,
     ) {
         let tree = format!(r#"{{{members} "z": [1]}}"#);
         let body = format!(r#"{{"built": [{tree}], "copied": {{"x": {tree}}}}}"#);

@@ -22,7 +22,7 @@ use crate::shard::Shard;
 /// How long a result is cached.
 const CACHE_US: u64 = 1_000_000;
 /// In each such period, the first check makes one core test the disk.
-const PROBE_PERIOD_MS: u64 = 30_000;
+const PROBE_PERIOD_MS: u64 = 60_000;
 /// A failed write in the last five seconds makes the node unready.
 const FAILURE_US: u64 = 5_000_000;
 

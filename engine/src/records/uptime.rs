@@ -2,12 +2,13 @@
 //! the down periods from it.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ankusa_wal::disk::flush::sync_data;
 use serde::{Deserialize, Serialize};
 
 use crate::cores::node_state::NodeState;
@@ -19,6 +20,7 @@ use crate::platform::trusted_time::{CONFIRM_MS, JUMP_MS, TrustedClock, TrustedTi
 
 const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_SAVE: u64 = 60;
+const SECTOR_BYTES: usize = 512;
 const PERIODS_MAX: usize = 200;
 
 /// A period in which the node accepted no hooks.
@@ -107,6 +109,22 @@ pub(crate) fn start(
     node.system.spawn("uptime", move || uptime.run(&trusted_ms))
 }
 
+/// Usually only the times at the start have changed. A disk writes one sector atomically, and a new file would
+/// cost several blocks of metadata.
+fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let (head, rest) = bytes.split_at(bytes.len().min(SECTOR_BYTES));
+    if fs::read(path).is_ok_and(|old| old.get(head.len()..) == Some(rest))
+        && let Ok(mut file) = File::options().write(true).open(path)
+    {
+        file.write_all(head)?;
+        return sync_data(&file);
+    }
+    let temporary = path.with_extension("new");
+    fs::write(&temporary, bytes)?;
+    sync_data(&File::open(&temporary)?)?;
+    fs::rename(&temporary, path)
+}
+
 impl Uptime {
     fn run(&self, trusted_ms: &AtomicU64) {
         let mut last = self.system.now();
@@ -175,12 +193,7 @@ impl Uptime {
     pub(crate) fn save(&self) {
         let file = lock(&self.file);
         let state = lock(&self.state).clone();
-        let temporary = file.with_extension("new");
-        let write = || -> io::Result<()> {
-            fs::write(&temporary, serde_json::to_vec(&state)?)?;
-            ankusa_wal::disk::flush::sync_data(&File::open(&temporary)?)?;
-            fs::rename(&temporary, &*file)
-        };
+        let write = || replace(&file, &serde_json::to_vec(&state)?);
         if let Err(error) = write() {
             tracing::warn!(%error, "cannot write {}; hooks are not affected", file.display());
         }
@@ -216,5 +229,28 @@ impl Uptime {
             message,
             next_step,
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn only_a_change_within_the_first_sector_is_written_in_place() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("file");
+        for (len, changed, is_in_place) in [(600, 511, true), (600, 512, false), (90, 0, false)] {
+            replace(&path, &[0; 600])?;
+            let inode = fs::metadata(&path)?.ino();
+            let mut bytes = vec![0; len];
+            bytes[changed] = 1;
+            replace(&path, &bytes)?;
+            assert_eq!(fs::read(&path)?, bytes);
+            assert_eq!(fs::metadata(&path)?.ino() == inode, is_in_place);
+        }
+        Ok(())
     }
 }

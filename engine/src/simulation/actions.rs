@@ -199,6 +199,12 @@ impl World {
             }
             "retire" => {
                 self.note("retire", id);
+                self.ledger
+                    .borrow_mut()
+                    .retirements_ms
+                    .entry(at)
+                    .or_default()
+                    .push(self.now_ms());
                 if process
                     .command("POST", "/v1/fleet/retire", json!({ "drain_ms": 100 }))
                     .await
@@ -336,6 +342,10 @@ impl World {
     /// Starts a replacement while the old process still accepts hooks, and then loses the old one.
     async fn take_over(&self, old: &Rc<Process>) {
         self.note("takeover", self.hosts[old.host].id);
+        // A host that still waits for its backup would restore later, and so replace the new one.
+        if old.cores.borrow().is_empty() {
+            old.kill();
+        }
         self.replace_disk(old.host);
         self.start(old.host, self.any_file());
         for _ in 0..=self.below(6) {

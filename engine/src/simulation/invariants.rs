@@ -168,11 +168,23 @@ impl World {
             _ => None,
         };
         let own = only_send(event).filter(|_| !sink.debounces)?;
+        // A retirement moves the hooks to another node, which does not order them with later ones.
+        let has_stayed = |send: &&Attempt| {
+            let between = send.process.started_ms..own.process.started_ms;
+            let mut times = ledger
+                .retirements_ms
+                .get(&sender.host)
+                .into_iter()
+                .flatten();
+            !times.any(|ms| between.contains(ms))
+        };
         (0..event).find(|&earlier| {
             let seen = &ledger.events[earlier];
             let is_in_batch = seen.request == ledger.events[event].request
                 && own.ack.is_some_and(|ack| ack.batch.is_some());
-            only_send(earlier).is_some_and(|send| is_in_batch || send.ended_ms < own.began_ms)
+            only_send(earlier)
+                .filter(has_stayed)
+                .is_some_and(|send| is_in_batch || send.ended_ms < own.began_ms)
                 && self.share_order(event, earlier)
                 && self.is_owed(earlier, sink)
                 && seen.count(sink, Answer::Confirmed) == 0

@@ -21,6 +21,8 @@ pub(super) struct Ledger {
     pub(super) erased: BTreeMap<HookId, Erasure>,
     /// When each queue was polled, by source and sink.
     pub(super) polls_ms: BTreeMap<(&'static str, &'static str), Vec<u64>>,
+    /// When each host was told to retire.
+    pub(super) retirements_ms: BTreeMap<usize, Vec<u64>>,
     pub(super) losses: BTreeSet<NamedLoss>,
     /// The losses that a report has named only in a note.
     pub(super) noted: BTreeSet<NamedLoss>,

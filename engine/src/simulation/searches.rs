@@ -363,7 +363,7 @@ impl World {
         let mut erased = self.ledger.borrow().erased.clone();
         erased.retain(|_, erasure| {
             let mut nodes = self.hosts.iter().filter_map(|host| host.process());
-            check.operation == Operation::List || nodes.all(|n| self.must_know(Some(&n), erasure))
+            nodes.all(|n| self.must_know(Some(&n), erasure))
         });
         let unwanted = Vec::from_iter(self.ledger.borrow().events.iter().map(|e| e.is_unwanted));
         if check.operation == Operation::Erase {

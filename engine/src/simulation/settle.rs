@@ -123,6 +123,7 @@ impl World {
             if has(&problems, "peer_rescue_paused") {
                 self.repair_files().await;
             }
+            self.rescue_stranded(&problems).await;
             let stored = self.stored_events().await;
             let mut faults = self.faults(&stored, &problems, is_repairing);
             let is_lost = |(.., end): &(_, _, Option<End>)| *end == Some(End::Lost);
@@ -150,6 +151,22 @@ impl World {
                 match faults.into_iter().next().unwrap() {
                     (Some(event), text) => self.violate_for(event, text),
                     (None, text) => self.violate(text),
+                }
+            }
+        }
+    }
+
+    /// Only the operator rescues a node that was lost before its first heartbeat.
+    async fn rescue_stranded(&self, problems: &[Value]) {
+        let is_alarm = |problem: &&Value| {
+            problem["code"] == "peer_hooks_stranded" && problem["severity"] == "error"
+        };
+        for problem in problems.iter().filter(is_alarm) {
+            let advice = problem.to_string();
+            for host in self.hosts.iter().filter(|host| host.process().is_none()) {
+                if advice.contains(&format!("`ankusa node rescue {}`", host.id)) {
+                    self.command("POST", "/v1/fleet/rescues", json!({ "node": host.id }))
+                        .await;
                 }
             }
         }

@@ -146,7 +146,8 @@ impl World {
                 .map_or(0, |[least, _]| *least);
             // A release accepts the events of a quarantined request, and its retries find duplicates.
             let quarantined = match has_recovered {
-                true => after[&(source, "quarantined")][1],
+                // A backup from before the release puts the request into the quarantine again.
+                true => after[&(source, "quarantined")][1] * self.most_disks(host),
                 false => counts.quarantined,
             };
             let released = (quarantined + counts.taken_over) * self.largest_request();
@@ -263,6 +264,13 @@ impl World {
             && !["takeover", "frozen takeover", "unmounted store"]
                 .into_iter()
                 .any(has_seen)
+    }
+
+    /// The most disks that one host, or any, has had.
+    fn most_disks(&self, host: Option<usize>) -> u64 {
+        let hosts = host.map_or(&self.hosts[..], |host| &self.hosts[host..=host]);
+        let lost = hosts.iter().map(|host| host.disk.get()).max();
+        1 + u64::from(lost.unwrap_or(0))
     }
 
     fn largest_request(&self) -> u64 {

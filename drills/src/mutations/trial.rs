@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use super::{Mutation, NoticedBy};
+use super::{FLEET_SIM, Mutation, NoticedBy};
 use crate::sim::run::{Plan, run_seed};
 
 /// The result of trying a mutation.
@@ -57,30 +57,51 @@ fn simulate(name: &str, from: u64, seeds: u64, dual: bool) -> Result<Noticed> {
     })
 }
 
-/// Checks that the test passes without the mutation, and reports whether it fails with it.
-fn test_notices(name: &str, test: &str) -> Result<Noticed> {
-    let run = |mutation: &str| -> Result<bool> {
-        let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/cargo"))
-            .args(["test", "--tests", "--", "--exact", test])
-            .env("ANKUSA_MUTATION", mutation)
-            .output()
-            .context("drills/cargo")?;
-        let said = String::from_utf8_lossy(&output.stdout);
-        let ended = |word: &str| said.contains(&format!("test {test} ... {word}\n"));
-        match (ended("ok"), ended("FAILED")) {
-            (true, false) => Ok(true),
-            (false, true) => Ok(false),
-            _ => bail!(
-                "the test {test} did not run: {said}{}",
-                String::from_utf8_lossy(&output.stderr)
-            ),
-        }
+/// Reports whether the test fails with the mutation, and checks that it passes without it.
+fn test_notices(name: &str, test: &'static str) -> Result<Noticed> {
+    let Some(output) = failure_of(test, name, None)? else {
+        return Ok(Noticed {
+            is_caught: false,
+            how: "it passes".to_owned(),
+        });
     };
-    if !run("")? {
-        bail!("the test {test} fails without any mutation");
+    // The fleet simulation tries more seeds with a mutation than without one.
+    let failed = output.lines().find_map(|line| {
+        let (seed, _) = line.strip_prefix("seed ")?.split_once(": ")?;
+        Some((seed.parse::<u64>().ok()?, line))
+    });
+    let (seed, how) = failed
+        .filter(|_| NoticedBy::Test(test) == FLEET_SIM)
+        .unzip();
+    if let Some(output) = failure_of(test, "", seed)? {
+        bail!("the test {test} fails without any mutation: {output}");
     }
     Ok(Noticed {
-        is_caught: !run(name)?,
-        how: "it fails".to_owned(),
+        is_caught: true,
+        how: how.unwrap_or("it fails").to_owned(),
     })
+}
+
+/// Runs a test, and returns its output if it fails. `seed` limits the fleet simulation to that seed.
+fn failure_of(test: &str, mutation: &str, seed: Option<u64>) -> Result<Option<String>> {
+    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/cargo"));
+    command
+        .args(["test", "--tests", "--", "--exact", test])
+        .env("ANKUSA_MUTATION", mutation);
+    if let Some(seed) = seed {
+        command
+            .env("ANKUSA_SIM_SEED", seed.to_string())
+            .env("ANKUSA_FLEET_SEEDS", "1");
+    }
+    let output = command.output().context("drills/cargo")?;
+    let said = String::from_utf8_lossy(&output.stdout);
+    let ended = |result: &str| said.contains(&format!("test result: {result};"));
+    match (ended("ok. 1 passed"), ended("FAILED. 0 passed; 1 failed")) {
+        (true, false) => Ok(None),
+        (false, true) => Ok(Some(said.into_owned())),
+        _ => bail!(
+            "the test {test} did not run: {said}{}",
+            String::from_utf8_lossy(&output.stderr)
+        ),
+    }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
+use ankusa_harness::http;
 use ankusa_wal::disk::flush;
 use anyhow::{Context, Result, bail};
 
@@ -158,6 +159,15 @@ impl Bench {
     /// The node.
     pub fn node(&self) -> Result<&Node> {
         self.node.as_ref().context("no node")
+    }
+
+    /// The status of `GET /ready`. Under load, it takes about five times as long as a refused hook, which
+    /// can take seconds in an emulated guest.
+    pub(super) fn ready_status(&self) -> Result<u16> {
+        let address = self.node()?.address();
+        let (status, _) = http::request(address, "GET", "/ready", "", self.wait_timeout)
+            .with_context(|| format!("/ready does not answer\n{}", self.log()))?;
+        Ok(status)
     }
 
     /// Takes the node, in order to end it.

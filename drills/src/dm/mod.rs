@@ -261,14 +261,14 @@ struct Drill<'a> {
 fn fail_for_a_while(flakey: &Flakey, bench: &mut Bench, rng: &mut Rng) -> Result<bool> {
     flakey.set(Writes::Failed)?;
     bench.wait("the node reports the fault", || {
-        Ok(bench.node()?.tells_trouble())
+        Ok(bench.ready_status()? == 503)
     })?;
     std::thread::sleep(Duration::from_millis(rng.range(100, 1500)));
     flakey.set(Writes::Taken)?;
     let mut alone = false;
     bench.wait("the node is ready again on a writable file system", || {
         let has_given_up = !bench.takes_files()?;
-        alone = !has_given_up && bench.node()?.is_ready();
+        alone = !has_given_up && bench.ready_status()? == 200;
         Ok(alone || has_given_up)
     })?;
     if bench.has_ended()? {

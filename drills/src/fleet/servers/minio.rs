@@ -69,7 +69,11 @@ impl Minio {
         self.server.until("to create a bucket", |address| {
             let (status, _) = http::get(address, "/minio/health/cluster")?;
             ensure!(status == 200, "its health check answers {status}");
-            output(&mut request(address, "PUT", bucket)).map(drop)
+            match output(&mut request(address, "PUT", bucket)) {
+                // A write that is in flight during a deletion creates the bucket's directory again.
+                Err(error) if error.to_string().contains("BucketAlreadyOwnedByYou") => Ok(()),
+                result => result.map(drop),
+            }
         })
     }
 

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use ankusa_ring::{Ring, TcpStream};
 use atomic_waker::AtomicWaker;
-use futures_lite::FutureExt;
+use futures_lite::{AsyncReadExt, FutureExt};
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// Limit on established connections that wait to be accepted.
@@ -49,6 +49,8 @@ pub struct ListenError {
 pub struct ReservedPort {
     socket: Arc<Mutex<Option<Socket>>>,
     is_taken: Arc<AtomicBool>,
+    /// Whether another process may hold the socket. Such a socket is never shut down.
+    outlives_process: bool,
     address: SocketAddr,
 }
 
@@ -56,7 +58,10 @@ impl ReservedPort {
     /// Binds `address` and listens. May be called on any thread.
     pub fn bind(address: SocketAddr) -> Result<ReservedPort, ListenError> {
         let (socket, address) = listen(address)?;
-        reserve(socket, address)
+        Ok(ReservedPort {
+            outlives_process: false,
+            ..reserve(socket, address)?
+        })
     }
 
     /// Returns a listener that accepts until [`ReservedPort::take`] is first called.
@@ -73,7 +78,9 @@ impl ReservedPort {
         self.is_taken.store(true, Ordering::SeqCst);
         // The cores of a node share the socket, so that its queue can pass to a process with any
         // number of cores.
-        if let (Some(ring), Some(socket)) = (Ring::current(), &*self.socket()) {
+        let ring = Ring::current();
+        let is_shared = self.outlives_process || ring.is_some();
+        if is_shared && let Some(socket) = &*self.socket() {
             let socket = socket.try_clone().map_err(failed(self.address, "dup"))?;
             let source = Source::Shared(Box::new(SharedSocket {
                 ring,
@@ -118,19 +125,20 @@ impl ReservedPort {
     }
 }
 
-/// Makes a port from a socket that listens on `address`.
+/// Makes a port from a socket that listens on `address`, and that the next process may inherit.
 pub fn reserve(socket: Socket, address: SocketAddr) -> Result<ReservedPort, ListenError> {
     (socket.set_nonblocking(true)).map_err(failed(address, "O_NONBLOCK"))?;
     Ok(ReservedPort {
         socket: Arc::new(Mutex::new(Some(socket))),
         is_taken: Arc::default(),
+        outlives_process: true,
         address,
     })
 }
 
 /// One core's descriptor of a socket that listens until its last descriptor is closed.
 struct SharedSocket {
-    ring: &'static Ring,
+    ring: Option<&'static Ring>,
     socket: RefCell<Option<Rc<Socket>>>,
     on_close: AtomicWaker,
 }
@@ -149,7 +157,7 @@ impl SharedSocket {
                 None => Poll::Ready(Err(io::Error::from(io::ErrorKind::NotConnected))),
             }
         });
-        closed.or(accept_on_ring(self.ring, &socket)).await
+        closed.or(accept_when_ready(self.ring, &socket)).await
     }
 
     fn close(&self) {
@@ -159,13 +167,31 @@ impl SharedSocket {
 }
 
 /// Dropping the future loses no connection.
-async fn accept_on_ring(ring: &'static Ring, listening: &Rc<Socket>) -> io::Result<Accepted> {
+async fn accept_when_ready(
+    ring: Option<&'static Ring>,
+    listening: &Rc<Socket>,
+) -> io::Result<Accepted> {
     loop {
         match listening.accept() {
             Ok((socket, _)) => return Ok(Accepted::Socket(socket)),
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-            Err(_) => ring.readable(Rc::clone(listening)).await?,
+            Err(_) => match ring {
+                Some(ring) => ring.readable(Rc::clone(listening)).await?,
+                None => readable_on_glommio(listening).await?,
+            },
         }
+    }
+}
+
+/// Waits for a connection without accepting it.
+///
+/// glommio has no call for this, but a new stream waits until its socket is readable before its first
+/// read. On a listening socket, that read fails and consumes nothing.
+async fn readable_on_glommio(listening: &Socket) -> io::Result<()> {
+    let mut stream = glommio::net::TcpStream::from(listening.try_clone()?);
+    match stream.read(&mut [0]).await {
+        Err(error) if error.kind() != io::ErrorKind::NotConnected => Err(error),
+        _ => Ok(()),
     }
 }
 
@@ -261,7 +287,7 @@ impl Listener {
                 Source::Owned { accepting, .. } => {
                     Accepted::Glommio(accepting.shared_accept().await.map_err(io_error)?)
                 }
-                Source::OnRing(ring, listening) => accept_on_ring(ring, listening).await?,
+                Source::OnRing(ring, listening) => accept_when_ready(Some(ring), listening).await?,
                 Source::Shared(shared) => shared.accept().await?,
                 Source::Borrowed(port) => return port.accept().await,
             };
@@ -353,4 +379,33 @@ pub fn ensure_unclaimed(address: SocketAddr, patience: Duration) -> Result<(), L
 
 pub(crate) fn io_error(error: glommio::GlommioError<()>) -> io::Error {
     error.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::poll_once;
+
+    use super::*;
+
+    #[test]
+    fn a_cancelled_accept_leaves_the_queue_to_the_next_process() {
+        let (socket, address) = listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        let stored = socket.try_clone().unwrap();
+        ankusa_ring::testing::on_core(async move {
+            let listener = reserve(socket, address).unwrap().take().unwrap();
+            let mut accept = Box::pin(listener.accept());
+            assert!(poll_once(&mut accept).await.is_none());
+            let _first = std::net::TcpStream::connect(address).unwrap();
+            assert!(accept.await.is_ok());
+
+            let mut accept = Box::pin(listener.accept());
+            assert!(poll_once(&mut accept).await.is_none());
+            listener.shut();
+            assert!(accept.await.is_err());
+        });
+        let second = std::net::TcpStream::connect(address).unwrap();
+        stored.set_nonblocking(false).unwrap();
+        let (_, peer) = stored.accept().unwrap();
+        assert_eq!(peer.as_socket(), second.local_addr().ok());
+    }
 }

@@ -121,6 +121,15 @@ impl Backed {
     }
 }
 
+/// Stops the senders of a thread scope, also after a failed assertion.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
 #[test]
 fn store_restored_elsewhere_has_every_hook_acked_before_the_backup_began() {
     let sink = Sink::start(200);
@@ -131,6 +140,7 @@ fn store_restored_elsewhere_has_every_hook_acked_before_the_backup_began() {
     let acked = Mutex::new(Vec::new());
     let stop = AtomicBool::new(false);
     let before = std::thread::scope(|scope| {
+        let _stop = SetOnDrop(&stop);
         for _ in 0..3 {
             scope.spawn(|| {
                 while !stop.load(Ordering::SeqCst) {
@@ -146,10 +156,12 @@ fn store_restored_elsewhere_has_every_hook_acked_before_the_backup_began() {
         let run = backed.ask(&["backup", "now"]);
         assert_eq!(run["failed"], Value::Null);
         assert_eq!(run["backup"], 2);
-        let sent_once = run["bytes_sent"].as_u64().unwrap();
+        // Compaction can make this backup smaller than the previous one.
         let again = backed.ask(&["backup", "now"]);
-        assert!(again["bytes"].as_u64() >= Some(sent_once), "{again}");
-        stop.store(true, Ordering::SeqCst);
+        let listed = &backed.ask(&["backup", "list"])["items"];
+        assert_eq!(again["bytes"], listed[0]["bytes"]);
+        let hooks = |index: usize| listed[index]["hooks"].as_u64().unwrap();
+        assert!(hooks(0) >= hooks(1), "{listed}");
         before
     });
     assert!(
@@ -326,6 +338,7 @@ fn node_killed_again_and_again_while_it_is_backed_up_leaves_a_sound_backup() {
         let from = acked.lock().unwrap().len();
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
+            let _stop = SetOnDrop(&stop);
             for _ in 0..3 {
                 scope.spawn(|| {
                     while !stop.load(Ordering::SeqCst) {
@@ -342,7 +355,6 @@ fn node_killed_again_and_again_while_it_is_backed_up_leaves_a_sound_backup() {
                 let now = backed.node.get("/v1/backups").1;
                 now["runs_begun"].as_u64() > Some(runs) && acked.lock().unwrap().len() > from + 50
             });
-            stop.store(true, Ordering::SeqCst);
         });
         // Varies the moment of the kill. Every moment must give the same result.
         std::thread::sleep(std::time::Duration::from_millis(round * 7));

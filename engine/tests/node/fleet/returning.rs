@@ -150,7 +150,7 @@ fn the_lifecycle_events_and_replays_of_a_retired_node_are_named() {
 fn a_node_that_could_not_list_its_peers_gives_only_partial_results() {
     let fleet = Fleet::new(422);
     let [a, mut b] = fleet.pair();
-    let dead = make_dead_letters(&a, 1);
+    let dead = make_dead_letters(&a, 2);
     b.stop();
     let [store, moved] = ["store", "moved"].map(|name| fleet.dir.path().join(name));
     fs::rename(&store, &moved).unwrap();
@@ -163,7 +163,8 @@ fn a_node_that_could_not_list_its_peers_gives_only_partial_results() {
         &["backup store"],
     );
     fs::rename(&moved, &store).unwrap();
-    expect(&b, "dlq list", 0, &[&dead[0]]);
+    // The erasure of the first hook may complete at any moment now.
+    expect(&b, "dlq list", 0, &[&dead[1]]);
 }
 
 #[test]

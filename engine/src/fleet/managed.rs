@@ -34,6 +34,8 @@ const SINK_NUMBERS_MAX: usize = 60_000;
 const SINK_NAMES_KEPT: usize = 57_000;
 /// The timeout of one step on another core.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same if the core may first have to free sink names, which adds a flush and two checkpoints.
+const FREEING_TIMEOUT: Duration = Duration::from_secs(30);
 const STARTUP_POLL: Duration = Duration::from_millis(1);
 /// Sources that are encrypted again are written in groups of about this size.
 const REWRITE_BYTES: usize = 64 << 10;
@@ -120,7 +122,11 @@ pub(crate) async fn number_everywhere(
         return Ok(());
     }
     sources.iter().for_each(|source| add_labels(core, source));
-    let numbered = ask::every_core(core, STEP_TIMEOUT, move |core| {
+    let timeout = match core.home() {
+        Ok(home) if home.store.state().names().len() >= SINK_NAMES_KEPT => FREEING_TIMEOUT,
+        _ => STEP_TIMEOUT,
+    };
+    let numbered = ask::every_core(core, timeout, move |core| {
         Box::pin(number_new_sinks(core, Arc::clone(&sources)))
     });
     numbered.await.into_iter().try_for_each(|answer| answer?)

@@ -63,7 +63,7 @@ class Gate(unittest.TestCase):
         self.assertIn("no part matches", self.check(64, "--only", "mistyped"))
 
     def test_every_filter_needs_a_test_that_runs(self) -> None:
-        part, most = "tests without the ring", "http1::a web::a dead_letters_are_listed"
+        part, most = "tests without the ring", "http1::a web::a restart::a dead_letters_are_listed"
         self.only(0, part, TESTS=f"{most} port::a")
         self.only(1, part, TESTS=f"{most} port::a", STATUS="101")
         self.assertIn("no test matches: port::", self.only(1, part, TESTS=most, IGNORED="port::a"))

@@ -162,7 +162,7 @@ impl<D: Disk> Inner<D> {
         let is_due =
             is_rested && (is_long || has_surplus || wants_slot && self.dead_segments() > 0);
         let has_rows = self.maintenance.borrow().dedupe_rows.len() >= DEDUPE_ROWS_MAX;
-        if self.maintenance.borrow().is_running || !is_due && !has_rows {
+        if self.is_closed.get() || self.maintenance.borrow().is_running || !is_due && !has_rows {
             return;
         }
         let inner = Rc::clone(self);

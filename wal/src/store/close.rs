@@ -9,6 +9,7 @@ use crate::mutations;
 impl<D: Disk> Store<D> {
     /// Stops admitting hooks, writes the queued records, records all groups as durable and takes a final
     /// checkpoint. Groups that were already submitted settle as usual, so keep polling for them.
+    /// After it succeeds, the store no longer changes its directory.
     ///
     /// # Cancel safety
     /// If the future is dropped, the store is closed, but its last groups may not be recorded as durable.
@@ -55,6 +56,9 @@ impl<D: Disk> Store<D> {
             }
         }
         mutations::point("close.claimed");
+        // The caller may reopen or remove the directory next.
+        let is_quiet = || !inner.is_housekeeping.get();
+        inner.progress.until(|| is_quiet().then_some(())).await;
         self.checkpoint().await?;
         inner.hold_room().await;
         mutations::point("close.done");

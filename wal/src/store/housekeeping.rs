@@ -41,6 +41,7 @@ async fn run<D: Disk>(weak: Weak<Inner<D>>) {
         if inner.is_closed.get() {
             return;
         }
+        inner.is_housekeeping.set(true);
         inner.check_free_space().await;
         inner.leave_previous_segment();
         let has_surplus = inner.shrink(&mut demand).await;
@@ -70,6 +71,8 @@ async fn run<D: Disk>(weak: Weak<Inner<D>>) {
             }
         }
         inner.hold_room().await;
+        inner.is_housekeeping.set(false);
+        inner.progress.signal();
         let (host, signal, pause) = (
             Rc::clone(&inner.host),
             Rc::clone(&inner.housekeeping),

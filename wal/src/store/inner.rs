@@ -118,6 +118,8 @@ pub(crate) struct Inner<D: Disk> {
     /// The last attempt to prepare a spare slot failed.
     pub(crate) is_slotless: Cell<bool>,
     pub(crate) is_preparing: Cell<bool>,
+    /// The housekeeping task is between two pauses, and may use the disk.
+    pub(crate) is_housekeeping: Cell<bool>,
     /// A task is releasing the hooks that a watermark has passed.
     pub(crate) is_releasing: Cell<bool>,
     /// `slots.list` is out of date and must be rewritten.
@@ -167,6 +169,7 @@ impl<D: Disk> Inner<D> {
             is_short_of_space: Cell::new(false),
             is_slotless: Cell::new(false),
             is_preparing: Cell::new(false),
+            is_housekeeping: Cell::new(false),
             is_releasing: Cell::new(false),
             is_list_due: Cell::new(false),
             unlisted: Cell::new(None),

@@ -60,6 +60,18 @@ fn a_hook_acked_is_there_after_the_store_is_opened_again() {
 }
 
 #[test]
+fn a_store_that_is_closed_while_it_prepares_a_slot_leaves_the_disk_alone() {
+    for seed in 0..20 {
+        let rig = fresh(seed);
+        rig.world.run_for(Duration::from_micros(seed * 50));
+        rig.run(rig.store.close()).unwrap();
+        let operations = rig.disk.ops();
+        rig.world.run_for(Duration::from_secs(5));
+        assert_eq!(rig.disk.ops(), operations, "seed {seed}");
+    }
+}
+
+#[test]
 fn the_envelope_says_what_the_draft_said() {
     let rig = fresh(1);
     let body = body_of(5, 100);

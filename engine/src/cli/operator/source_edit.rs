@@ -245,7 +245,7 @@ fn wait_for_removed_sink(
     }
 }
 
-/// A hook that arrives between this check and the removal becomes a dead letter, which the node reports.
+/// A sink that keeps up still gets the hooks that arrive between this check and its removal.
 fn wait_until_drained(
     context: &Context<'_>,
     found: &Found,

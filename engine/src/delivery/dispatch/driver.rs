@@ -56,6 +56,7 @@ mod leases;
 mod owners;
 mod reconnect;
 mod record;
+mod removal;
 mod replies;
 mod scan;
 mod sequences;
@@ -108,6 +109,8 @@ struct Inner<B: Backlog> {
     plans: RefCell<Vec<Option<Plan>>>,
     /// The sinks to which the last reload has not been applied yet.
     outdated: RefCell<BTreeSet<SinkNo>>,
+    /// The removed sinks that still take hooks, and until when.
+    leaving: RefCell<BTreeMap<SinkNo, u64>>,
     /// Cached metric labels, by sink number.
     labels: RefCell<Vec<Option<SourceSinkLabel>>>,
     tenants: RefCell<HashMap<Box<[u8]>, TenantNo>>,
@@ -180,6 +183,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 moved: RefCell::default(),
                 released: RefCell::default(),
                 outdated: RefCell::default(),
+                leaving: RefCell::default(),
                 named: RefCell::default(),
                 is_started: Cell::new(false),
                 deadlines: Deadlines::default(),
@@ -347,7 +351,10 @@ impl<B: Backlog + 'static> Dispatch<B> {
         if self.inner.scheduler.borrow().sink(sink) == LaneState::Unknown {
             self.inner.learn(sink);
         }
-        self.inner.scheduler.borrow().sink(sink)
+        match self.inner.is_leaving(sink) {
+            true => LaneState::Gone,
+            false => self.inner.scheduler.borrow().sink(sink),
+        }
     }
 
     /// The number of a sink's rows that are ready, and the number in flight.

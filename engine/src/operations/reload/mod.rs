@@ -4,7 +4,7 @@
 //! old one ([`prepare`]), and switches to it ([`take`]) only after all cores have succeeded. An invalid file
 //! or a failure on any core changes nothing. Keys that need a restart keep their old values and are reported.
 //!
-//! Requests and deliveries in flight finish with the old configuration. Rows of removed sinks become dead
+//! Requests and deliveries in flight finish with the old configuration. Other rows of removed sinks become dead
 //! letters when they are next scheduled. A pause set through the admin API stays until the sink's `paused`
 //! setting changes in the file.
 

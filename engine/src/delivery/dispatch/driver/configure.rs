@@ -75,6 +75,10 @@ impl<B: Backlog + 'static> Inner<B> {
             return;
         };
         let plan = self.table.borrow().plan(&name);
+        if plan.is_none() && self.defers_removal(sink) {
+            return;
+        }
+        self.leaving.borrow_mut().remove(&sink);
         let before = self.plans.borrow().get(usize::from(sink.0)).cloned();
         let before = before.flatten();
         let grouping = plan

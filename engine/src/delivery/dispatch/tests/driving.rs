@@ -636,6 +636,7 @@ fn reload_takes_a_sink_away_and_brings_one_back() {
     rig.run_ms(10);
     rig.dispatch
         .set_table(Rc::new(Sinks(vec![None, Some(Rc::clone(&rig.sinks[1]))])));
+    rig.run_ms(6_000);
     for no in 0..2 {
         rig.backlog.put(no, no as u16, 0, 0);
         rig.dispatch.durable(Seq(u64::from(no)));
@@ -651,6 +652,31 @@ fn reload_takes_a_sink_away_and_brings_one_back() {
     rig.dispatch.durable(Seq(0));
     rig.run_ms(100);
     assert_eq!(rig.backlog.row(0).state, DeliveryState::Delivered);
+}
+
+#[test]
+fn a_removed_sink_takes_a_hook_that_was_being_committed_unless_it_is_failing() {
+    for is_failing in [false, true] {
+        let rig = rig(9, 1, |_, _| {});
+        if is_failing {
+            rig.sinks[0].takes_ms.set(10_000);
+        }
+        rig.backlog.put(0, 0, 0, 0);
+        rig.dispatch.durable(Seq(0));
+        rig.run_ms(5_400);
+        rig.dispatch.set_table(Rc::new(Sinks(vec![None])));
+        let state = rig.dispatch.sink_state(SinkNo(0));
+        assert_eq!(state, crate::delivery::dispatch::LaneState::Gone);
+        rig.run_ms(200);
+        rig.backlog.put(1, 0, 0, 0);
+        rig.dispatch.durable(Seq(1));
+        rig.run_ms(100);
+        let expected = match is_failing {
+            true => DeliveryState::Dead,
+            false => DeliveryState::Delivered,
+        };
+        assert_eq!(rig.backlog.row(1).state, expected);
+    }
 }
 
 #[test]

@@ -1,0 +1,59 @@
+//! Lets a removed sink take the hooks that were being committed when it was removed.
+//!
+//! Those hooks were routed by the old configuration, and would become dead letters on every removal
+//! under traffic. A sink that is paused, failing or behind is removed at once.
+
+use super::*;
+
+/// How long a removed sink still takes hooks.
+const GRACE_MS: u64 = 5_000;
+/// A sink counts as failing for this long after a failed attempt.
+const FAILING_MS: u64 = 60_000;
+
+impl<B: Backlog + 'static> Inner<B> {
+    pub(super) fn is_leaving(&self, sink: SinkNo) -> bool {
+        self.leaving.borrow().contains_key(&sink)
+    }
+
+    /// Whether the lane of a sink that is no longer configured keeps its settings for now.
+    pub(super) fn defers_removal(&self, sink: SinkNo) -> bool {
+        if let Some(end_ms) = self.leaving.borrow().get(&sink) {
+            return self.now_ms() < *end_ms;
+        }
+        if !self.keeps_up(sink) {
+            return false;
+        }
+        let end_ms = self.now_ms() + GRACE_MS;
+        self.leaving.borrow_mut().insert(sink, end_ms);
+        let own = Weak::clone(&self.own);
+        let grace = self.host.sleep(Duration::from_millis(GRACE_MS + 1));
+        let remove = async move {
+            grace.await;
+            if let Some(inner) = own.upgrade().filter(|inner| inner.is_leaving(sink)) {
+                inner.learn(sink);
+                inner.wake();
+            }
+        };
+        self.host.spawn(TaskClass::Dispatch, Box::pin(remove));
+        true
+    }
+
+    /// Whether all of the sink's hooks can be delivered at once, as far as is known.
+    fn keeps_up(&self, sink: SinkNo) -> bool {
+        let scheduler = self.scheduler.borrow();
+        let LaneState::Live(lane) = scheduler.sink(sink) else {
+            return false;
+        };
+        let stored = self
+            .backlog
+            .with_state(|state| Some(state.sink_counts(sink).waiting));
+        let waiting = stored.unwrap_or_else(|| scheduler.sink_load(sink).0.into());
+        let is_recent =
+            |failure: &Failure| self.host.wall_ms().saturating_sub(failure.at_ms) < FAILING_MS;
+        !lane.paused
+            && scheduler.demand(sink).is_none()
+            && scheduler.breaker(sink) == BreakerState::Closed
+            && waiting <= u64::from(lane.concurrency)
+            && !self.failures.borrow().get(&sink).is_some_and(is_recent)
+    }
+}

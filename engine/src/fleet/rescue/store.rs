@@ -12,6 +12,7 @@ use ankusa_wal::{Delivery, DeliveryState, Host, Seq};
 use super::RescueError;
 use crate::commit::rows::{Batch, RowError, table};
 use crate::cores::Core;
+use crate::ingest::quarantine::Entry;
 use crate::platform::budget::Amount;
 use crate::platform::metrics::Metric;
 
@@ -150,7 +151,11 @@ pub(super) async fn write(
                 .get(&id.0)
                 .is_none()
             {
-                batch.quarantine_copy(copy.envelope.clone(), entry);
+                let entry = Entry {
+                    is_copy: true,
+                    ..Entry::read(&id.0, entry)
+                };
+                batch.quarantine_copy(copy.envelope.clone(), &entry.value());
             }
             continue;
         }

@@ -10,8 +10,11 @@ use crate::ingest::item::Kept;
 use crate::platform::names::SourceId;
 use crate::syntax::RAW_HEAD;
 
+/// The last part of the text of a rescued hook's row.
+const COPY: &[u8] = b"copy";
+
 /// A row of the index. Its value is the time of receipt (8), the body size (8), and the text
-/// `tenant/source/reason`.
+/// `tenant/source/reason`, with `/copy` after it if the hook was rescued from another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Entry<'a> {
     pub id: HookId,
@@ -20,6 +23,7 @@ pub(crate) struct Entry<'a> {
     pub tenant: &'a [u8],
     pub source: &'a [u8],
     pub reason: &'a [u8],
+    pub is_copy: bool,
 }
 
 impl<'a> Entry<'a> {
@@ -28,11 +32,13 @@ impl<'a> Entry<'a> {
         SourceId::lossy(self.tenant, self.source)
     }
 
-    pub(super) fn value(&self) -> Vec<u8> {
+    pub(crate) fn value(&self) -> Vec<u8> {
         let mut value = [self.received_at_ms, self.size]
             .map(u64::to_le_bytes)
             .concat();
-        value.extend([self.tenant, self.source, self.reason].join(&b'/'));
+        let mut names = vec![self.tenant, self.source, self.reason];
+        names.extend(self.is_copy.then_some(COPY));
+        value.extend(names.join(&b'/'));
         value
     }
 
@@ -50,6 +56,7 @@ impl<'a> Entry<'a> {
                 tenant: names.next()?,
                 source: names.next()?,
                 reason: names.next()?,
+                is_copy: names.next() == Some(COPY),
             })
         };
         parse().unwrap_or(Entry {

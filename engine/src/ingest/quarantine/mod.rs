@@ -228,6 +228,7 @@ impl<D: Disk> Quarantine<D> {
             tenant: &source.tenant,
             source: &source.name,
             reason: reason.as_bytes(),
+            is_copy: false,
         };
         if !self.leaves_room(entry.size, &config) {
             return Outcome::QuarantineFull;

@@ -1,7 +1,8 @@
 //! Counts the quarantined hooks that no backup includes, and requests a backup for new ones.
 //!
 //! Quarantined hooks are not in the intake log. The count compares the seq of each with the end of
-//! the newest backups, so it needs no stored state and is the same after a restart.
+//! the newest backups, so it needs no stored state and is the same after a restart. A rescued hook does
+//! not count, because the other node's backup has it until this node's does.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -47,7 +48,7 @@ impl Scan {
                     .any(|b| b.includes(seq, entry.received_at_ms))
             };
             match state.quarantined(entry.id) {
-                Some(seq) if !includes(seq) => {
+                Some(seq) if !entry.is_copy && !includes(seq) => {
                     self.newest_unprotected = self.newest_unprotected.max(Some(seq));
                 }
                 _ => self.in_backup += 1,

@@ -149,6 +149,10 @@ fn of_rescue(node: &FleetNode) -> Option<(Verdict, Problem)> {
         let cause = "it was quarantining hooks, and those after its last backup are lost";
         (Verdict::Failed, Code::PeerRescueWarning, cause.into())
     } else if !rescue.warnings.is_empty() {
+        if !loss.only_quarantined {
+            // A node in `disk` mode can start again at any time, and be lost before it reaches the store.
+            loss.until = None;
+        }
         (
             Verdict::Delivered,
             Code::PeerRescueWarning,
@@ -160,6 +164,11 @@ fn of_rescue(node: &FleetNode) -> Option<(Verdict, Problem)> {
     let message = format!("After the rescue of node {id}: {causes}.");
     let next_step = match rescue.state.as_str() {
         "incomplete" => rescue.next_step(id),
+        _ if loss.until.is_none() && rescue.completed_at.is_some() => {
+            format!(
+                "If that node stays off, run `ankusa node rescue {id} --allow-gap` to end this note."
+            )
+        }
         _ => String::new(),
     };
     let problem = Problem::warning(code, Subject::Peer(id.clone()), message, next_step);

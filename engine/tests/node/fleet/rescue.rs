@@ -49,6 +49,7 @@ fn a_rescue_keeps_the_state_of_each_hook_and_needs_no_sharing() {
     expect(&b, "node rescue a", 0, &["Rescued 9 hooks of a"]);
     b.until("the deliveries", || delivered(&fleet.sink) == waiting);
     assert!(!b.dir.path().join("data/rescue").exists());
+    assert_eq!(queue(&b)["quarantined_not_backed_up"], 0);
     // The rescue is complete only when the rescuer's backup has the hooks.
     remove_host(&mut b);
     run_again(&mut b);
@@ -110,6 +111,37 @@ fn a_rescue_pauses_at_half_of_a_limit_and_reports_what_may_be_lost() {
     expect(&c, "node retire a", 0, &["retired"]);
     until_state(&b, "a", "retired");
     assert!(super::super::reload::problem(&b, "peer_rescue_incomplete").is_null());
+}
+
+#[test]
+fn a_rescue_pauses_while_the_disk_space_is_reserved_for_new_hooks() {
+    let fleet = Fleet::new(422);
+    let mut a = fleet.start("a", SHARED);
+    make_dead_letters(&a, 2);
+    let mut b = fleet.start("b", "shared: true, heartbeat_ms: 200, rescue_after_ms: 1s");
+    b.stop();
+    a.stop();
+    b.child = b.run_again_with(&[("ANKUSA_WAL_MIN_FREE_BYTES", "1000TiB")]);
+    b.until("the start", || b.get("/v1/status").0 == 200);
+    assert!(until_problem(&b, "peer_rescue_paused").contains("disk space"));
+    assert_eq!(queue(&b)["dead"], 0);
+
+    b.stop();
+    run_again(&mut b);
+    until_state(&b, "a", "rescued");
+    assert_eq!(queue(&b)["dead"], 2);
+    // Nobody can tell whether it has run again since, so the note has no end.
+    let report = b.get("/v1/report").1;
+    let mut findings = report["findings"].as_array().unwrap().iter();
+    let note = findings.find(|found| found["message"].to_string().contains("stopped cleanly"));
+    assert_eq!(note.unwrap()["loss"]["until"], Value::Null);
+    expect(&b, "node rescue a --allow-gap", 0, &[]);
+    assert!(
+        !b.get("/v1/report")
+            .1
+            .to_string()
+            .contains("stopped cleanly")
+    );
 }
 
 #[test]

@@ -108,7 +108,8 @@ impl Report {
         let requests = &self.requests;
         let resend = self.missed.iter().map(|missed| missed.resend).max();
         let fails_verification = self.findings.iter().any(|found| found.fails_strict);
-        // A crash loses the latest counts of refusals, and an earlier release has no `missed`.
+        // A crash loses the latest counts of refusals. The sender of a refused request is unknown if an earlier
+        // release counted it, or if the provider's key was unavailable.
         let is_unrecorded = !self.inexact.is_empty()
             || self.down_kept_since > self.since
             || self

@@ -145,6 +145,12 @@ fn a_failed_certificate_download_is_not_a_failed_verification() {
     let counters = &node.get("/v1/status").1["counters"];
     assert_eq!([&counters["unavailable"], &counters["rejected"]], [10, 0]);
     assert_eq!(node.metric("ankusa_verify_failures_total"), 0.0);
+    // The strict report must not take them for a stranger's, also after the problem has ended.
+    let requests = &node.get("/v1/report").1["requests"];
+    assert_eq!(
+        [&requests["refused"], &requests["refused_unverified"]],
+        [10, 0]
+    );
 }
 
 #[test]

@@ -16,7 +16,7 @@ pub(crate) const REFUSED: u8 = tally::CALLER + 2;
 pub(crate) const REFUSAL_MINUTES: u8 = tally::CALLER + 7;
 pub(crate) const MINUTE_MS: u64 = 60_000;
 
-/// What is known about the sender of a refused request. Each value is a stored counter beside [`REFUSED`].
+/// What is known about the sender of a refused request. The values are stored counters beside [`REFUSED`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Sender {
@@ -25,6 +25,9 @@ pub(crate) enum Sender {
     Unverified = tally::CALLER + 5,
     /// The request lacks the signature that the provider always sends.
     Unsigned = tally::CALLER + 6,
+    /// The node could not verify the request. It has no counter, so the report does not know whether an
+    /// event was missed.
+    Unchecked = u8::MAX,
 }
 
 /// A request that ended before its source was known. Each value is a stored counter of the shard.
@@ -62,7 +65,9 @@ impl<D: Disk> Ingest<D> {
         let now_ms = self.host.wall_ms();
         let hour = tally::hour_at(now_ms);
         self.count_for_report(source, hour, REFUSED);
-        self.count_for_report(source, hour, sender as u8);
+        if sender != Sender::Unchecked {
+            self.count_for_report(source, hour, sender as u8);
+        }
         if sender == Sender::Verified
             && let Some(commit) = self.commit.wal()
         {

@@ -112,11 +112,10 @@ impl<D: Disk> Ingest<D> {
             }
             Screening::Unavailable => {
                 (self.traffic).refused(&source, SourceRefusal::ProviderUnavailable, true);
-                self.sample_refusal(Refused::new(
-                    Some(&source),
-                    "provider_unavailable",
-                    Some(ip),
-                ));
+                self.sample_refusal(Refused {
+                    sender: Sender::Unchecked,
+                    ..Refused::new(Some(&source), "provider_unavailable", Some(ip))
+                });
                 return (None, answers::provider_unavailable());
             }
         };

@@ -298,7 +298,10 @@ impl Problems {
             self.0.push(Problem::warning(
                 Code::SinkPaused,
                 Subject::sink(view.names()),
-                format!("Sink {sink} is paused."),
+                match view.waiting {
+                    0 => format!("Sink {sink} is paused."),
+                    waiting => format!("Sink {sink} is paused. Waiting hooks: {waiting}."),
+                },
                 format!("Run `ankusa sink resume {flags}`."),
             ));
         } else if view.breaker != "closed" && view.kind.is_some() {
@@ -333,7 +336,7 @@ impl Problems {
         let pause_ms = view.retry_after_until.unwrap_or(0).saturating_sub(now_ms);
         if pause_ms >= LONG_PAUSE_MS && !view.paused {
             self.0.push(Problem::warning(Code::SinkRetryAfter, Subject::sink(view.names()),
-                format!("Sink {sink} has asked for a pause with Retry-After, which ends in {}.", duration(pause_ms)),
+                format!("Sink {sink} has asked for a pause with Retry-After, which ends in {}.{}", duration(pause_ms), backlog_of(view)),
                 format!("If that is too long, set the sink's max_retry_after_ms, then run `ankusa sink retry {flags}`."),
             ));
         }

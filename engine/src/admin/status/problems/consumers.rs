@@ -47,7 +47,7 @@ fn failing_event_types(view: &SinkStatus) -> Option<Problem> {
         Problem::warning(
             Code::SinkEventTypesFailing,
             Subject::sink(view.names()),
-            format!("Sink {sink} accepts some event types, but not these: {types}."),
+            format!("Sink {sink} accepts some event types, but not these: {types}.{}", backlog_of(view)),
             "If the handler does not use them, list the types that it uses in the sink's `events`. Otherwise look for the error in its log.",
         )
     })

@@ -137,6 +137,7 @@ class Chart(unittest.TestCase):
         context = self.get("statefulset ankusa")["spec"]["template"]["spec"]["securityContext"]
         self.assertEqual(context["seccompProfile"], {"type": "RuntimeDefault"})
         self.assertEqual(self.get("daemonsets")["items"], [])
+        self.assertTrue(self.get("service ankusa")["spec"]["publishNotReadyAddresses"])
 
         self.check(
             "helm upgrade ankusa engine/packaging/chart --reuse-values --set-file seccomp.profile=target/dist/ankusa-seccomp.json"

@@ -37,6 +37,8 @@ pub(super) struct Request {
     pub(super) shape: Shape,
     pub(super) body: String,
     pub(super) sends: Vec<Attempt>,
+    /// It was also sent to a node that did not serve.
+    pub(super) has_met_down_node: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -117,6 +117,7 @@ impl World {
             shape,
             body,
             sends: Vec::new(),
+            has_met_down_node: false,
         });
         request
     }
@@ -128,6 +129,7 @@ impl World {
             .filter(|_| process.is_serving())
         else {
             self.check_absence(process);
+            self.ledger.borrow_mut().requests[number].has_met_down_node = true;
             return false;
         };
         let (file, at, sent) = {

@@ -94,8 +94,11 @@ impl World {
         let is_refused = |send: &Attempt| send.excuse.is_some() && send.is_verified;
         let ledger = self.ledger.borrow();
         let mut requests = ledger.requests.iter();
-        let missed = requests
-            .find(|request| request.sends.is_empty() || request.sends.iter().any(is_refused));
+        let missed = requests.find(|request| {
+            request.sends.is_empty()
+                || request.has_met_down_node
+                || request.sends.iter().any(is_refused)
+        });
         missed.map(|request| request.events.start)
     }
 

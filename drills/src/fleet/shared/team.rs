@@ -49,6 +49,8 @@ pub(super) struct Team {
     events: Vec<Event>,
     /// The number of hooks that were rescued in each [`Step::Lose`].
     rescued: Vec<u64>,
+    /// A node was killed, so requests to it would have failed.
+    had_outage: bool,
 }
 
 impl Team {
@@ -109,9 +111,11 @@ impl Team {
             forged: BTreeSet::new(),
             events: Vec::new(),
             rescued: Vec::new(),
+            had_outage: false,
         };
         (0..3).try_for_each(|index| team.apply(Step::Start(index)))?;
         team.write_source(0, "POST", SOURCES)?;
+        team.host(0).check_strict_report(true)?;
         Ok(team)
     }
 
@@ -179,6 +183,7 @@ impl Team {
             }
             Step::Destroy(index) | Step::Crash(index) => {
                 self.prepare_loss(index)?;
+                self.had_outage = true;
                 self.set_down(index);
                 let member = &mut self.members[index];
                 member.host.kill()?;
@@ -507,6 +512,9 @@ impl Team {
         until("one replay to deliver all dead letters", || {
             is_empty(&["waiting", "dead"])
         })?;
+        if self.had_outage {
+            host.check_strict_report(false)?;
+        }
         let quarantine = host
             .get("/v1/quarantine?scope=fleet&limit=1000")?
             .to_string();

@@ -53,6 +53,7 @@ fn supersede(old: &Dual, new: &Dual, cause: &str) {
     fs::remove_dir_all(&backup).unwrap();
     std::os::unix::fs::symlink(new.0.dir.path().join("backup"), backup).unwrap();
     until_superseded(old, cause);
+    assert_eq!(old.0.get("/v1/report?source=none").1["verdict"], "pending");
     assert_eq!(old.post("late").0, 503);
     old.0
         .until("a note", || old.0.log().contains("asked the other node"));

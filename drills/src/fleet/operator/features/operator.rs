@@ -37,6 +37,8 @@ pub(super) struct Operator {
     refusals: Refusals,
     /// By body: until when a repeat of an acknowledged event may find its key pending.
     pending_until: HashMap<String, Instant>,
+    /// The main node was stopped or killed.
+    was_down: bool,
 }
 
 impl Operator {
@@ -55,8 +57,10 @@ impl Operator {
             since_backup: Vec::new(),
             refusals: refusals.clone(),
             pending_until: HashMap::new(),
+            was_down: false,
         };
         operator.back_up()?;
+        operator.fleet.main.check_strict_report(true)?;
         Ok(operator)
     }
 
@@ -123,6 +127,9 @@ impl Operator {
                     .any(is_open);
             }
             if is_done {
+                if self.was_down {
+                    self.fleet.main.check_strict_report(false)?;
+                }
                 return Ok(());
             }
         }
@@ -143,6 +150,7 @@ impl Operator {
         {
             *end += CLAIM_TTL;
         }
+        self.was_down = true;
         self.fleet.main.kill()
     }
 
@@ -207,6 +215,7 @@ impl Operator {
     }
 
     fn restart(&mut self) -> Result<()> {
+        self.was_down = true;
         self.fleet.main.stop()?;
         self.fleet.main.serve()
     }

@@ -16,12 +16,13 @@ use crate::report::Report;
 
 const CORE: &str = "core";
 /// The threads whose number grows with the cores. `iou-wrk` are the kernel's workers of a core's ring.
-const POOLS: [&str; 5] = [
+const POOLS: [&str; 6] = [
     CORE,
     "iou-wrk",
     "archive-encode",
     "archive-upload",
     "history-encode",
+    "intake-sign",
 ];
 /// They count as one thread, because the log in a bucket starts its writer anew after each pause.
 const ENDED: &str = "threads that ended";

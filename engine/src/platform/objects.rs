@@ -32,6 +32,11 @@ impl StoreError {
 /// Paths have the form `directory/name`.
 pub(crate) struct Objects(pub(crate) Box<dyn Folder>);
 
+/// A synced temporary file that is not an object yet.
+pub(crate) struct Staged {
+    path: String,
+}
+
 impl Objects {
     /// The location of an object, for messages.
     pub(crate) fn describe(&self, path: &str) -> String {
@@ -90,7 +95,9 @@ impl Objects {
     pub(crate) fn create(&self, path: &str, bytes: &[u8]) -> Result<bool, StoreError> {
         let created = match self.0.as_bucket() {
             Some(bucket) => bucket.put_if(path, bytes, Condition::Absent),
-            None => self.link(path, bytes),
+            None => self
+                .write_temporary(path, bytes)
+                .and_then(|staged| self.link(staged, path, bytes)),
         };
         created.map_err(self.failed("create", path))
     }
@@ -113,21 +120,57 @@ impl Objects {
             .map_err(self.failed("write", name))
     }
 
-    fn link(&self, path: &str, bytes: &[u8]) -> io::Result<bool> {
-        let (folder, (dir, name)) = (&self.0, path.rsplit_once('/').unwrap_or_default());
-        let root = folder.describe();
-        let temporary = format!("{dir}/{}", temporary_name(name));
+    /// Does the costly part of [`Objects::create`] in advance, in a directory only. The caller passes the result
+    /// to [`Objects::create_staged`] or [`Objects::discard`].
+    pub(crate) fn stage(&self, path: &str, bytes: &[u8]) -> Option<Staged> {
+        match self.is_bucket() {
+            true => None,
+            false => self.write_temporary(path, bytes).ok(),
+        }
+    }
+
+    /// Like [`Objects::create`]. `path` and `bytes` must be those of [`Objects::stage`].
+    pub(crate) fn create_staged(
+        &self,
+        staged: Staged,
+        path: &str,
+        bytes: &[u8],
+    ) -> Result<bool, StoreError> {
+        self.link(staged, path, bytes)
+            .map_err(self.failed("create", path))
+    }
+
+    pub(crate) fn discard(&self, staged: Staged) {
+        let _ = self.0.remove(&staged.path);
+    }
+
+    fn write_temporary(&self, path: &str, bytes: &[u8]) -> io::Result<Staged> {
+        let (dir, name) = path.rsplit_once('/').unwrap_or_default();
+        let root = self.0.describe();
+        let staged = Staged {
+            path: format!("{dir}/{}", temporary_name(name)),
+        };
         make_dir(Path::new(&root))?;
         make_dir(&Path::new(&root).join(dir))?;
-        let linked = folder.create(&temporary).and_then(|mut file| {
+        let written = self.0.create(&staged.path).and_then(|mut file| {
             file.write(bytes)?;
-            file.sync()?;
-            hard_link(
-                &Path::new(&root).join(&temporary),
-                &Path::new(&root).join(path),
-            )
+            file.sync()
         });
-        let _ = folder.remove(&temporary);
+        match written {
+            Ok(()) => Ok(staged),
+            Err(error) => {
+                self.discard(staged);
+                Err(error)
+            }
+        }
+    }
+
+    fn link(&self, staged: Staged, path: &str, bytes: &[u8]) -> io::Result<bool> {
+        let folder = &self.0;
+        let (dir, _) = path.rsplit_once('/').unwrap_or_default();
+        let root = PathBuf::from(folder.describe());
+        let linked = hard_link(&root.join(&staged.path), &root.join(path));
+        self.discard(staged);
         let is_created = match linked {
             Ok(()) => true,
             // NFS reports this error if the reply to a successful call was lost.
@@ -193,5 +236,22 @@ mod tests {
         assert!(objects.create("nodes/a", b"1").unwrap());
         assert!(!objects.create("nodes/a", b"2").unwrap());
         assert_eq!(objects.get("nodes/a").unwrap().unwrap(), b"1");
+    }
+
+    #[test]
+    fn a_staged_object_replaces_none_and_leaves_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let objects = Objects(Box::new(LocalFolder::new(dir.path(), "fleet")));
+        let [first, second, unused] =
+            [b"1", b"2", b"3"].map(|bytes| objects.stage("log/a", bytes).unwrap());
+        assert_eq!(objects.get("log/a").unwrap(), None);
+        assert!(objects.create_staged(first, "log/a", b"1").unwrap());
+        assert!(!objects.create_staged(second, "log/a", b"2").unwrap());
+        objects.discard(unused);
+        assert_eq!(objects.get("log/a").unwrap().unwrap(), b"1");
+        assert_eq!(
+            fs::read_dir(dir.path().join("fleet/log")).unwrap().count(),
+            1
+        );
     }
 }

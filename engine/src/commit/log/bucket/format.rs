@@ -35,22 +35,32 @@ pub(super) enum Invalid {
 /// The keys derived from `backup.signing_key`, with their IDs. The first signs.
 pub(super) struct Keys(Vec<(hmac::Tag, hmac::Key)>);
 
-/// The records of an object that has no position yet.
-#[derive(Default)]
+/// The records of an object, with room for its header and signature.
 pub(super) struct Body {
     bytes: Vec<u8>,
     records: u32,
+    has_tag: bool,
 }
 
 impl Body {
-    pub(super) fn with_capacity(bytes: usize) -> Body {
+    pub(super) fn with_capacity(record_bytes: usize) -> Body {
+        let mut bytes = Vec::with_capacity(MARKER_BYTES as usize + record_bytes);
+        bytes.resize(HEADER_BYTES, 0);
         Body {
-            bytes: Vec::with_capacity(bytes),
+            bytes,
             records: 0,
+            has_tag: false,
         }
     }
 
+    /// The object as it was last signed.
+    pub(super) fn object(&self) -> &[u8] {
+        assert!(self.has_tag, "the object is not signed");
+        &self.bytes
+    }
+
     pub(super) fn add<'a>(&mut self, value: &'a [u8], headers: impl Iterator<Item = &'a [u8]>) {
+        assert!(!self.has_tag, "the object is already signed");
         let start = self.bytes.len();
         self.bytes.push(0);
         for field in std::iter::once(value).chain(headers) {
@@ -99,19 +109,22 @@ impl Keys {
         (!keys.is_empty()).then_some(Keys(keys))
     }
 
-    pub(super) fn sign(&self, node: &str, position: u64, random: [u8; 16], body: &Body) -> Vec<u8> {
+    /// Writes the header and the signature, in place of earlier ones.
+    pub(super) fn sign(&self, node: &str, position: u64, random: [u8; 16], body: &mut Body) {
         let (id, key) = &self.0[0];
-        let mut bytes = Vec::with_capacity(MARKER_BYTES as usize + body.bytes.len());
-        bytes.extend(MAGIC);
-        bytes.extend(&id.as_ref()[..4]);
-        bytes.extend(body.positions().to_le_bytes());
-        bytes.extend(random);
-        let checksum = digest::digest(&digest::SHA256, &bytes);
-        bytes.extend(&checksum.as_ref()[..4]);
-        bytes.extend_from_slice(&body.bytes);
-        let tag = tag(key, node, position, &bytes);
-        bytes.extend_from_slice(tag.as_ref());
-        bytes
+        let mut header = Vec::with_capacity(HEADER_BYTES);
+        header.extend(MAGIC);
+        header.extend(&id.as_ref()[..4]);
+        header.extend(body.positions().to_le_bytes());
+        header.extend(random);
+        let checksum = digest::digest(&digest::SHA256, &header);
+        header.extend(&checksum.as_ref()[..4]);
+        body.bytes[..HEADER_BYTES].copy_from_slice(&header);
+        if std::mem::replace(&mut body.has_tag, true) {
+            body.bytes.truncate(body.bytes.len() - TAG_BYTES);
+        }
+        let tag = tag(key, node, position, &body.bytes);
+        body.bytes.extend_from_slice(tag.as_ref());
     }
 
     /// The number of positions and the key, according to the header alone.

@@ -7,6 +7,7 @@
 mod format;
 mod prefix;
 mod read;
+mod signers;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -30,6 +31,7 @@ use ankusa_wal::mutations;
 
 use self::format::Keys;
 pub(crate) use self::prefix::Pass;
+use self::signers::Signers;
 use crate::commit::dual::NodeLog;
 use crate::config::{Config, IntakeConfig, Secret};
 use crate::platform::system::{System, lock};
@@ -65,6 +67,7 @@ struct Client {
     config: Mutex<Arc<Config>>,
     /// To the thread that starts the others. A thread that a core starts would inherit its CPU.
     jobs: Sender<Job>,
+    signers: Signers,
 }
 
 #[derive(Default)]
@@ -159,6 +162,7 @@ impl BucketLog {
                 store: Mutex::new(open_store(system, config)?),
                 config: Mutex::new(Arc::new(config.clone())),
                 jobs,
+                signers: Signers::start(system, config.core_count() as usize)?,
             }),
             node: intake.node_id.clone(),
             is_own: true,

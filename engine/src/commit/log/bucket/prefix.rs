@@ -58,7 +58,7 @@ fn number(digits: &str) -> Option<u64> {
         .filter(|number| digits.len() == 20 && *number < u64::MAX / 2)
 }
 
-fn failed(error: StoreError) -> AskError {
+pub(super) fn failed(error: StoreError) -> AskError {
     match error.is_denied() {
         true => AskError::Denied(error.to_string()),
         false => AskError::Unreachable(error.to_string()),
@@ -70,7 +70,7 @@ pub(super) fn no_thread(error: io::Error) -> AskError {
 }
 
 impl Prefix {
-    fn objects(&self) -> Objects {
+    pub(super) fn objects(&self) -> Objects {
         Objects(self.store.folder(&format!("{ROOT}/{}", self.node)))
     }
 

@@ -10,12 +10,12 @@ fn keys(secrets: &[&str]) -> Keys {
 
 #[test]
 fn an_object_is_valid_only_unchanged_under_its_name_and_with_its_key() {
-    let mut body = Body::default();
+    let mut body = Body::with_capacity(0);
     body.add(b"value", [&b"2"[..], b""].into_iter());
-    let (object, both) = (
-        keys(&["old"]).sign("a", 7, [1; 16], &body),
-        keys(&["new", "old"]),
-    );
+    keys(&["old"]).sign("a", 6, [2; 16], &mut body);
+    keys(&["old"]).sign("a", 7, [1; 16], &mut body);
+    let object = body.object().to_vec();
+    let both = keys(&["new", "old"]);
     let (mut records, mut fields) = (both.verify("a", 7, &object).unwrap(), Vec::new());
     take_record(&mut records, &mut fields).unwrap();
     assert_eq!(fields, [&b"value"[..], b"2", b""]);

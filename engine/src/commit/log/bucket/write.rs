@@ -3,20 +3,23 @@
 //! A writer may create the name that follows its own last object. In every other case, such as after a
 //! collision or a write with an unknown outcome, it first creates a marker at the head.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use ankusa_intake::internal::{Appender, Queued, probe_headers};
-use ankusa_intake::{Answering, AskError, Class, Failure};
+use ankusa_intake::{Answering, AskError, Asked, Class, Failure};
 use ankusa_wal::mutations;
 
 use super::format::{Body, RECORDS_MAX};
-use super::prefix::{Prefix, path};
+use super::prefix::Prefix;
+use super::signers::{Batch, Draft};
 use super::{BucketLog, State};
 use crate::commit::dual::UNCOUNTED_FAILURE;
 
 /// The time between the starts of two writes, unless an object is full. It limits the cost of requests.
 const INTERVAL: Duration = Duration::from_millis(100);
-const FULL_BYTES: usize = 8 << 20;
+/// Small in tests, so that the simulation signs objects ahead.
+const FULL_BYTES: usize = if cfg!(test) { 1 << 10 } else { 8 << 20 };
 /// The usual size of a record without its value.
 const OVERHEAD_BYTES: usize = 192;
 /// How often one batch is tried while another process takes the names.
@@ -28,6 +31,14 @@ const FAILURE: Failure = Failure {
     class: Class::Unavailable,
     reason: "an error of backup.store",
 };
+
+/// A batch that a signer is working on.
+struct Signing {
+    positions: u64,
+    /// More records were waiting than it could take.
+    is_full: bool,
+    batch: Asked<Batch>,
+}
 
 impl Appender for BucketLog {
     fn append(&self, records: Vec<Queued>) {
@@ -42,40 +53,82 @@ impl BucketLog {
         if !std::mem::replace(&mut state.is_writing, true) {
             state.runs += 1;
             drop(state);
-            self.spawn(|log| while log.write_next() {});
+            self.spawn(|log| {
+                let mut ahead = VecDeque::new();
+                while log.write_next(&mut ahead) {}
+            });
+        }
+    }
+
+    /// Gives the signers the next batch, and further ones if they are full.
+    fn sign_ahead(&self, ahead: &mut VecDeque<Signing>) {
+        let signers = &self.client.signers;
+        while ahead.len() < signers.batches_max() {
+            let mut state = self.state();
+            let mut bytes = 0;
+            let fitting = state.queue.iter().take(RECORDS_MAX).take_while(|record| {
+                let fits = bytes < FULL_BYTES;
+                bytes += usize::from(fits) * (record.value().len() + OVERHEAD_BYTES);
+                fits
+            });
+            let count = fitting.count();
+            let is_full = count < state.queue.len();
+            // Without a known position, the log is failing or starting, and nothing can be signed.
+            let is_due = ahead.is_empty() || (is_full && state.next.is_some());
+            if count == 0 || !is_due {
+                return;
+            }
+            let records = Vec::from_iter(state.queue.drain(..count));
+            let earlier: u64 = ahead.iter().map(|signing| signing.positions).sum();
+            let position = state.next.map(|next| next + earlier);
+            drop(state);
+            ahead.push_back(Signing {
+                positions: count as u64,
+                is_full,
+                batch: signers.sign(self.prefix(), records, bytes, position),
+            });
         }
     }
 
     /// Writes one object. Returns false if there was nothing to write.
-    fn write_next(&self) -> bool {
-        let (system, mut state, mut bytes) = (&self.client.system, self.state(), 0);
-        let fitting = state.queue.iter().take(RECORDS_MAX).take_while(|record| {
-            let fits = bytes < FULL_BYTES;
-            bytes += usize::from(fits) * (record.value().len() + OVERHEAD_BYTES);
-            fits
-        });
-        let count = fitting.count();
-        let records = Vec::from_iter(state.queue.drain(..count));
+    fn write_next(&self, ahead: &mut VecDeque<Signing>) -> bool {
+        let system = &self.client.system;
+        self.sign_ahead(ahead);
+        let mut state = self.state();
+        if ahead.is_empty() && !state.queue.is_empty() {
+            return true;
+        }
         let probes = std::mem::take(&mut state.probes);
-        if records.is_empty() && probes.is_empty() {
+        if ahead.is_empty() && probes.is_empty() {
             state.is_writing = false;
             return false;
         }
-        let (is_full, next_at) = (!state.queue.is_empty(), system.now() + INTERVAL);
         drop(state);
-        let mut body = Body::with_capacity(bytes);
-        records
-            .iter()
-            .for_each(|record| body.add(record.value(), record.headers()));
-        if records.is_empty() {
-            body.add(b"", probe_headers(self.node.as_bytes()).into_iter());
-        }
-        let first = self.write(&self.prefix(), &body);
+        let next_at = system.now() + INTERVAL;
+        let is_full = ahead.front().is_some_and(|signing| signing.is_full);
+        let Batch { records, mut draft } = match ahead.pop_front() {
+            Some(signing) => system
+                .wait_for(signing.batch)
+                .expect("a signer answers every job"),
+            None => self.probe(),
+        };
+        let prefix = self.prefix();
+        let first = self.write(&prefix, &mut draft);
         self.answer(&records, probes, &first);
+        draft.discard_file(&prefix);
         if first.is_err() || !(is_full || records.is_empty()) {
             system.sleep(system.until(next_at));
         }
         true
+    }
+
+    fn probe(&self) -> Batch {
+        let mut body = Body::with_capacity(0);
+        body.add(b"", probe_headers(self.node.as_bytes()).into_iter());
+        Batch {
+            records: Vec::new(),
+            draft: Draft::unsigned(body),
+        }
     }
 
     fn answer(
@@ -133,7 +186,7 @@ impl BucketLog {
     }
 
     /// Returns the position of the first record, or `None` if another writer took every name.
-    fn write(&self, prefix: &Prefix, body: &Body) -> Result<Option<u64>, AskError> {
+    fn write(&self, prefix: &Prefix, draft: &mut Draft) -> Result<Option<u64>, AskError> {
         for attempt in 0..ATTEMPTS {
             if attempt > 1 {
                 prefix
@@ -147,9 +200,9 @@ impl BucketLog {
                 next => next,
             };
             if let Some(position) = next
-                && self.put(prefix, position, body)?
+                && self.put(prefix, position, draft)?
             {
-                self.state().next = Some(position + u64::from(body.positions()));
+                self.state().next = Some(position + u64::from(draft.body.positions()));
                 return Ok(Some(position));
             }
         }
@@ -166,27 +219,21 @@ impl BucketLog {
             return Ok(Some(head));
         }
         // IMPORTANT: the name may be free only because a trim has deleted it since the listing.
-        let is_joined = self.put(prefix, head, &Body::default())?
+        let is_joined = self.put(prefix, head, &mut Draft::unsigned(Body::with_capacity(0)))?
             && (prefix.floor()? <= head || mutations::is("bucket_writer_ignores_floor"));
         Ok(is_joined.then_some(head + 1))
     }
 
     /// Creates one object. The client of a bucket resends a request that makes no progress.
-    fn put(&self, prefix: &Prefix, position: u64, body: &Body) -> Result<bool, AskError> {
-        let random = if mutations::is("bucket_objects_not_unique") {
-            [0; 16]
-        } else {
-            prefix.random()
-        };
-        let bytes = prefix.keys.sign(&self.node, position, random, body);
-        let is_created = match prefix.create(&path(position), &bytes) {
+    fn put(&self, prefix: &Prefix, position: u64, draft: &mut Draft) -> Result<bool, AskError> {
+        let is_created = match draft.create(prefix, position) {
             Err(_) if mutations::is("bucket_timeout_confirms") => true,
             created => created? || mutations::is("bucket_collision_confirms"),
         };
         if is_created {
             let mut state = self.state();
             let head = &mut state.bounds.get_or_insert_default().head;
-            *head = (*head).max(position + u64::from(body.positions()));
+            *head = (*head).max(position + u64::from(draft.body.positions()));
         }
         Ok(is_created)
     }

@@ -41,6 +41,9 @@ pub(super) const MERGED_MIN: usize = 8;
 const MERGED_MAX: usize = 64;
 /// The choice of a merge takes smaller tables for this large.
 const SMALL_BYTES: u64 = 64 << 10;
+/// A merge decodes and sorts on one thread for this many cores. Each takes about this much memory.
+const CORES_PER_THREAD: u64 = 4;
+const THREAD_BYTES: u64 = 16 << 20;
 const LEASE_PREFIX: &str = "lease-";
 const LEASE_MS: u64 = 15 * 60_000;
 /// A file takes a multiple of this on disk.
@@ -280,6 +283,14 @@ impl Maintainer {
         Ok(Header::union(tables.iter().map(|table| &table.header)))
     }
 
+    fn merge_threads(&self) -> usize {
+        let threads = self.index.config().core_count().div_ceil(CORES_PER_THREAD);
+        match self.index.headroom.check_memory(threads * THREAD_BYTES) {
+            Ok(()) => threads.max(1) as usize,
+            Err(_) => 1,
+        }
+    }
+
     fn merge(&mut self, day: u64, files: &[TableFile], is_past: bool) -> io::Result<bool> {
         let files = &files[..merge_count(files, is_past, self.index.room_bytes())];
         if files.is_empty() || !self.acquire()? {
@@ -291,6 +302,7 @@ impl Maintainer {
             &index.new_path(day),
             &self.header(files)?,
             bytes,
+            (&index.system, self.merge_threads()),
             |terms| {
                 let mut postings = Vec::new();
                 for file in files {

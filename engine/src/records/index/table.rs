@@ -12,6 +12,7 @@ use super::pages::{PageWriter, PagedFile, damaged};
 use super::postings::{self, BLOCK_POSTINGS, Posting};
 use super::terms::{KEY_TERMS_START, TERMS_END, Term, object_id};
 use crate::platform::names::SourceId;
+use crate::platform::system::System;
 use crate::records::archive::readers::Pacer;
 use crate::records::archive::{SharedStore, layout};
 
@@ -198,21 +199,28 @@ fn write<P: AsRef<[Posting]>>(
     })
 }
 
-/// Stores the union of tables of this total size. `read` returns their postings of some terms.
+/// Stores the union of tables of this total size. `read` returns their postings of some terms, and runs
+/// on up to `threads` threads.
 pub(super) fn merge(
     store: &dyn BackupStore,
     path: &str,
     header: &Header,
     bytes: u64,
-    read: impl Fn(Range<Term>) -> io::Result<Vec<Posting>>,
+    (system, threads): (&System, usize),
+    read: impl Fn(Range<Term>) -> io::Result<Vec<Posting>> + Sync,
 ) -> io::Result<()> {
     // Terms are hashes, so equal ranges have about equally many postings.
     let step = TERMS_END.div_ceil(bytes / MERGE_BYTES + 1);
-    let runs = (0..TERMS_END).step_by(step as usize).map(|first| {
-        let mut postings = read(first..first + step)?;
+    let firsts = Vec::from_iter((0..TERMS_END).step_by(step as usize));
+    let run = |first: &Term| {
+        let mut postings = read(*first..first + step)?;
         postings.sort();
         postings::join(&mut postings);
         Ok(postings)
+    };
+    let runs = firsts.chunks(threads).flat_map(|firsts| {
+        let runs = system.map_in_parallel(firsts, run);
+        runs.unwrap_or_else(|error| vec![Err(error)])
     });
     write(store, path, header, bytes, runs)
 }

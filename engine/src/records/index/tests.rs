@@ -68,6 +68,7 @@ fn a_merge_has_each_posting_of_its_tables_once() {
         &table::path(1, 4),
         &Header::default(),
         100_000,
+        (&crate::platform::system::System::REAL, 3),
         |terms| {
             Ok(inputs
                 .iter()

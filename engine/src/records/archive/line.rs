@@ -14,6 +14,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::ingest::is_kept;
 use crate::syntax::{BATCH_HEADERS, BATCH_SINGLE, TEST_MARK};
 
+/// The limit on a body for the faster escaping, which reserves six times its size.
+const FAST_ESCAPE_BYTES_MAX: usize = 256 << 10;
+
 /// The field names are part of the object format.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Line<'a> {
@@ -30,6 +33,8 @@ pub(crate) struct Line<'a> {
     pub(crate) verification: Verification,
     pub(crate) client: SocketAddr,
     pub(crate) headers: Vec<(Text<'a>, Text<'a>)>,
+    /// [`Line::write`] appends it.
+    #[serde(skip_serializing)]
     pub(crate) body: Text<'a>,
 }
 
@@ -79,6 +84,22 @@ impl<'a> Line<'a> {
         }
     }
 
+    /// Appends the line, without a line feed.
+    pub(super) fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
+        serde_json::to_writer(&mut *out, self)?;
+        assert_eq!(out.pop(), Some(b'}'));
+        out.extend_from_slice(b",\"body\":");
+        match self.body.as_str() {
+            // This takes less than half the time of `serde_json`, and gives the same bytes.
+            Some(text) if text.len() <= FAST_ESCAPE_BYTES_MAX => {
+                json_escape_simd::escape_into(text, out)
+            }
+            _ => serde_json::to_writer(&mut *out, &self.body)?,
+        }
+        out.push(b'}');
+        Ok(())
+    }
+
     /// Encodes the hook for the WAL. It keeps its dedupe key, from which the idempotency key is
     /// derived, but does not claim the key again.
     pub(crate) fn to_envelope(&self) -> Vec<u8> {
@@ -112,8 +133,8 @@ impl Headers for Line<'_> {
     }
 }
 
-impl Serialize for Text<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+impl Text<'_> {
+    fn as_str(&self) -> Option<&str> {
         // JSON needs six bytes for such a character. Unlike `any`, this loop is vectorized.
         let is_control =
             |byte: u8| (byte < b' ') & (byte != b'\t') & (byte != b'\n') & (byte != b'\r');
@@ -121,9 +142,15 @@ impl Serialize for Text<'_> {
             .0
             .iter()
             .fold(false, |found, byte| found | is_control(*byte));
-        match std::str::from_utf8(&self.0) {
-            Ok(text) if !has_control => to.serialize_str(text),
-            _ => Encoded::Binary {
+        std::str::from_utf8(&self.0).ok().filter(|_| !has_control)
+    }
+}
+
+impl Serialize for Text<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self.as_str() {
+            Some(text) => to.serialize_str(text),
+            None => Encoded::Binary {
                 base64: STANDARD.encode(&self.0),
             }
             .serialize(to),

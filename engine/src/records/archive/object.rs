@@ -118,7 +118,7 @@ impl Builder {
     /// Adds a hook and returns its uncompressed size.
     pub(super) fn push(&mut self, line: &Line<'_>) -> io::Result<usize> {
         let start = self.text.len();
-        serde_json::to_writer(&mut self.text, line)?;
+        line.write(&mut self.text)?;
         self.text.push(b'\n');
         let size = self.text.len() - start;
         let key = line

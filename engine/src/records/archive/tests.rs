@@ -67,7 +67,29 @@ fn version_1_line_is_read_and_written_unchanged() {
     assert_eq!(line, hook(7, 2));
     let envelope = line.to_envelope();
     let line = Line::of(&Envelope::parse(&envelope).unwrap());
-    assert_eq!(serde_json::to_string(&line).unwrap(), stored);
+    let mut written = Vec::new();
+    line.write(&mut written).unwrap();
+    assert_eq!(str::from_utf8(&written).unwrap(), stored);
+}
+
+#[test]
+fn a_body_is_escaped_as_serde_json_does_it_at_any_position() {
+    let specials = (0..=127).map(char::from).chain("é\u{2028}😀".chars());
+    for (index, special) in specials.enumerate() {
+        for before in (0..140)
+            .skip(index % 3)
+            .step_by(3)
+            .chain((special == '\\').then_some(300 << 10))
+        {
+            let body = format!("{}{special}\"{}", "x".repeat(before), "y".repeat(index));
+            let mut line = hook(7, 0);
+            line.body = Text(body.into_bytes().into());
+            let mut written = Vec::new();
+            line.write(&mut written).unwrap();
+            let end = format!("\"body\":{}}}", serde_json::to_string(&line.body).unwrap());
+            assert!(written.ends_with(end.as_bytes()), "{special:?} at {before}");
+        }
+    }
 }
 
 #[test]

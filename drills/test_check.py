@@ -2,6 +2,7 @@
 
 import json
 import os
+import select
 import shutil
 import signal
 import subprocess
@@ -114,6 +115,17 @@ class Gate(unittest.TestCase):
             (self.root / "pipe").read_text()
             os.killpg(gate.pid, signal.SIGTERM)
             self.assertIn("kill: NOT RUN, the gate stopped", gate.communicate()[0])
+        self.assertEqual(gate.returncode, 1)
+
+    def test_a_signal_to_the_gate_alone_reaches_the_programs_of_its_parts(self) -> None:
+        os.mkfifo(self.root / "pipe")
+        self.stub("target/debug/ankusa-drills", "(echo started; exec sleep 600) >pipe; true")
+        command = [str(self.root / "drills/check"), "--no-install", "--only", "^cores$"]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as gate, (self.root / "pipe").open() as pipe:
+            self.assertEqual(pipe.readline(), "started\n")
+            gate.terminate()
+            # The pipe ends when the program does.
+            self.assertTrue(select.select([pipe], [], [], 60)[0])
         self.assertEqual(gate.returncode, 1)
 
     def test_sudo_asks_once(self) -> None:

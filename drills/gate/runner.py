@@ -36,6 +36,18 @@ def stop_brokers() -> None:
         subprocess.run(["drills/kafka", "down"], check=True)
 
 
+def with_descendants(pids: Sequence[int]) -> list[int]:
+    children: dict[int, list[int]] = {}
+    for stat in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):
+            parent = int(stat.read_bytes().rpartition(b")")[2].split()[1])
+            children.setdefault(parent, []).append(int(stat.parent.name))
+    found = list(pids)
+    for pid in found:
+        found.extend(children.pop(pid, []))
+    return found
+
+
 class Runner:
     def __init__(self, host: Host, planned: Sequence[Part], is_full: bool, results: Path) -> None:
         self.host = host
@@ -94,9 +106,10 @@ class Runner:
 
     def stop(self, number: int, _frame: object) -> None:
         self.is_stopping = True
-        for process in list(self.running):
-            with suppress(ProcessLookupError):
-                os.kill(process.pid, number)
+        # A part's shell does not pass the signal on. What runs as root gets it from sudo.
+        for pid in with_descendants([process.pid for process in list(self.running)]):
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, number)
 
     def skip(self, part: Part, reason: str) -> None:
         self.skipped.append(part.name)

@@ -88,14 +88,21 @@ impl World {
         }
     }
 
-    /// An event that is owed to a sink, has no end and is on no running node.
+    /// An event that is owed to a sink, has no end and is on no running node. A debounced event may have
+    /// been replaced by a later one that still waits.
     async fn ownerless_event(&self) -> Option<usize> {
         let stored = self.stored_events().await;
         let ends = self.ends(&stored).into_iter();
-        let mut open = ends
-            .filter(|(.., end)| end.is_none())
-            .map(|(event, ..)| event);
-        open.find(|event| stored.iter().all(|(other, _)| other != event))
+        let is_stored = |event: &usize| stored.iter().any(|(other, _)| other == event);
+        let mut open = ends.filter(|(event, _, end)| end.is_none() && !is_stored(event));
+        let ownerless = open.find(|(event, sink, _)| {
+            !self
+                .successors(*event, sink)
+                .unwrap_or_default()
+                .iter()
+                .any(is_stored)
+        });
+        ownerless.map(|(event, ..)| event)
     }
 
     async fn await_owners(&self) {

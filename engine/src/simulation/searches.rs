@@ -366,16 +366,23 @@ impl World {
             nodes.all(|n| self.must_know(Some(&n), erasure))
         });
         let unwanted = Vec::from_iter(self.ledger.borrow().events.iter().map(|e| e.is_unwanted));
-        if check.operation == Operation::Erase {
-            for event in (0..unwanted.len()).filter(is_match) {
+        let mark_erased = || {
+            let count = self.ledger.borrow().events.len();
+            for event in
+                (0..count).filter(|event| check.operation == Operation::Erase && is_match(event))
+            {
                 self.ledger.borrow_mut().events[event].is_unwanted = true;
             }
-        }
+        };
+        mark_erased();
         let ids = kept
             .keys()
             .copied()
             .chain(stored.iter().map(|(_, row)| row.id));
-        let Some(found) = self.run_check(check, ids.collect()).await else {
+        let found = self.run_check(check, ids.collect()).await;
+        // An erasure also finds the matching hooks that arrive while it runs.
+        mark_erased();
+        let Some(found) = found else {
             return self.count("search incomplete");
         };
         self.note(

@@ -1,7 +1,7 @@
 //! Compares the verdict of the fleet's report with the ledger, once the faults have ended.
 
 use ankusa_wal::Host;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::World;
 use super::ends::End;
@@ -84,7 +84,26 @@ impl World {
                 _ if self.now_ms() > end_ms => {
                     self.violate(format!("the report gives a false alarm\n{json}"))
                 }
-                _ => self.sleep_ms(600).await,
+                _ => {
+                    self.rescue_stopped(&report).await;
+                    self.sleep_ms(600).await;
+                }
+            }
+        }
+    }
+
+    /// Follows the advice on a lost node without a heartbeat whose final backup has hooks. No node can know
+    /// that it has delivered them in a later run.
+    async fn rescue_stopped(&self, report: &Report) {
+        for host in self.hosts.iter().filter(|host| host.process().is_none()) {
+            let is_advised = report.findings.iter().any(|found| {
+                found.id == format!("peer_hooks_stranded:{}", host.id)
+                    && found.message.contains("stopped at")
+            });
+            if is_advised {
+                self.note("rescue", host.id);
+                self.command("POST", "/v1/fleet/rescues", json!({ "node": host.id }))
+                    .await;
             }
         }
     }

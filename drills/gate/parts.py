@@ -156,6 +156,7 @@ FLEET_DRILLS = Lane([
          needs=FLEET, paths=f"{INTAKE}|engine/src/(host_loss|fleet)/|drills/src/fleet/"),
     Part("operator, real servers", LONG, "drill operator --real-servers --seeds 1", needs="minio valkey-server kafka"),
     Part("host-loss, disk", LONG, "drill host-loss --wal disk"),
+    Part("host-loss, 16 cores", LONG, "drill host-loss --intake bucket --rate 100 --hooks 150 --cores 16,4,16", needs="minio"),
     Part("fleet, long", LONG, "full_fleet", needs=f"{FLEET} kafka"),
     Part("broker", LONG, "drill broker --short --reader drills/read-topic.py", needs="kafka"),
     Part("broker, secure", LONG, "drill broker --secure --short", needs="kafka", stops_brokers=True),
@@ -177,6 +178,8 @@ BUSY = Lane([
     Part("mutations", LONG, f"{DRILLS} mutations"),
     # The guest needs no mounts or devices of this host. On a busy host, one file system can take ten minutes.
     Part("power-dm, guest", LONG, f"as_root env EXPECTED_IO_BACKEND=io_uring {GUEST}",
+         needs="sudo", permits=[Permit.INSTALLING, Permit.DEBIAN_AMD64]),
+    Part("power-dm, guest, NVMe", LONG, f"as_root env EXPECTED_IO_BACKEND=io_uring {GUEST} --cores 4 --nvme --fs ext4",
          needs="sudo", permits=[Permit.INSTALLING, Permit.DEBIAN_AMD64]),
     Part("power-dm, guest, epoll", LONG, f"as_root env EXPECTED_IO_BACKEND=epoll {GUEST}",
          needs="sudo", permits=[Permit.INSTALLING, Permit.DEBIAN_AMD64]),

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use ankusa_harness::internal::EXPECTED_BACKEND;
 use anyhow::{Context, Result, bail};
 
+use super::hardware::Hardware;
 use super::pack::Archive;
 use super::{DEVICE_BYTES, DmPlan, LOG_BYTES};
 use crate::power::host::{Interrupt, Needs, run as run_command};
@@ -27,6 +28,7 @@ const KERNEL: &str = "linux-image-cloud-amd64";
 const MODULES: &[&str] = &[
     "virtio_pci",
     "virtio_blk",
+    "nvme",
     "ext4",
     "crc32c_generic",
     "xfs",
@@ -41,6 +43,10 @@ const END: &str = "GUEST-END rc=";
 
 /// Builds the guest, runs the drill in it, and prints its output.
 pub fn run(plan: &DmPlan) -> Result<bool> {
+    run_on(plan, &Hardware::default())
+}
+
+pub(super) fn run_on(plan: &DmPlan, hardware: &Hardware) -> Result<bool> {
     let needs = Needs {
         devices: Vec::new(),
         commands: vec![
@@ -61,7 +67,10 @@ pub fn run(plan: &DmPlan) -> Result<bool> {
     let kernel = Kernel::get(&plan.cache)?;
     let dir = tempfile::Builder::new().prefix("drill-guest-").tempdir()?;
     let initrd = dir.path().join("initrd");
-    fs::write(&initrd, first_file_system(plan, &kernel, dir.path())?)?;
+    fs::write(
+        &initrd,
+        first_file_system(plan, hardware, &kernel, dir.path())?,
+    )?;
     for (name, bytes) in [("disk", DEVICE_BYTES), ("log", LOG_BYTES)] {
         File::create(dir.path().join(name))?.set_len(bytes)?;
     }
@@ -70,7 +79,7 @@ pub fn run(plan: &DmPlan) -> Result<bool> {
         kernel.version,
         started.elapsed()
     );
-    let code = boot(plan, &kernel, dir.path(), &interrupt)?;
+    let code = boot(plan, hardware, &kernel, dir.path(), &interrupt)?;
     println!(
         "power-dm: the guest took {:.1?} in total",
         started.elapsed()
@@ -181,7 +190,12 @@ fn only_name(dir: &Path) -> Result<String> {
     Ok(entry.file_name().to_string_lossy().into_owned())
 }
 
-fn first_file_system(plan: &DmPlan, kernel: &Kernel, dir: &Path) -> Result<Vec<u8>> {
+fn first_file_system(
+    plan: &DmPlan,
+    hardware: &Hardware,
+    kernel: &Kernel,
+    dir: &Path,
+) -> Result<Vec<u8>> {
     let mut archive = Archive::default();
     for path in ["proc", "sys", "dev", "tmp", "run", "etc"] {
         archive.directory(path);
@@ -223,19 +237,20 @@ fn first_file_system(plan: &DmPlan, kernel: &Kernel, dir: &Path) -> Result<Vec<u
             _ => format!("insmod /{name}\n"),
         });
     }
-    archive.file("init", script(plan, &load).as_bytes());
+    archive.file("init", script(plan, hardware, &load).as_bytes());
     Ok(archive.finish())
 }
 
-fn script(plan: &DmPlan, load: &str) -> String {
+fn script(plan: &DmPlan, hardware: &Hardware, load: &str) -> String {
+    let [disk, log] = hardware.guest_devices();
     let amounts = plan.amounts(true);
     let mut command = format!(
         "ankusa-drills power-dm --binary /bin/ankusa {} --fs {} --cuts {} --acked {} --logged {} \
          --subsets {} --seed {}",
         if plan.loops {
-            ""
+            String::new()
         } else {
-            "--device /dev/vda --log-device /dev/vdb --yes"
+            format!("--device {disk} --log-device {log} --yes")
         },
         plan.fs,
         amounts.cuts,
@@ -244,6 +259,9 @@ fn script(plan: &DmPlan, load: &str) -> String {
         amounts.subsets,
         plan.seed
     );
+    if let Some(cores) = hardware.cores {
+        command.push_str(&format!(" --cores {cores}"));
+    }
     if plan.dual {
         command.push_str(" --dual");
     }
@@ -270,6 +288,7 @@ fn script(plan: &DmPlan, load: &str) -> String {
          mount -t tmpfs none /dev/shm\n\
          mount -t tmpfs none /tmp\n\
          {load}\
+         for i in $(seq 60); do [ -b {disk} ] && [ -b {log} ] || sleep 1; done\n\
          ifconfig lo 127.0.0.1 up\n\
          ulimit -n 4096\n\
          echo GUEST-BEGIN\n\
@@ -310,7 +329,13 @@ impl Drop for Running {
     }
 }
 
-fn boot(plan: &DmPlan, kernel: &Kernel, dir: &Path, interrupt: &Interrupt) -> Result<i32> {
+fn boot(
+    plan: &DmPlan,
+    hardware: &Hardware,
+    kernel: &Kernel,
+    dir: &Path,
+    interrupt: &Interrupt,
+) -> Result<i32> {
     let accel = std::env::var("ANKUSA_DRILLS_QEMU_ACCEL");
     let accel = accel.unwrap_or_else(|_| "tcg,thread=multi".to_owned());
     let disk = |name: &str| {
@@ -334,7 +359,7 @@ fn boot(plan: &DmPlan, kernel: &Kernel, dir: &Path, interrupt: &Interrupt) -> Re
         ])
         .args([
             "-smp",
-            "2",
+            &hardware.guest_cpus().to_string(),
             "-m",
             if plan.loops { "4G" } else { "2G" },
             "-nodefaults",
@@ -354,7 +379,9 @@ fn boot(plan: &DmPlan, kernel: &Kernel, dir: &Path, interrupt: &Interrupt) -> Re
         ]);
     for name in ["disk", "log"] {
         command.args(["-drive", &disk(name)]);
-        command.args(["-device", &format!("virtio-blk-pci,drive={name}")]);
+    }
+    for device in hardware.qemu_devices() {
+        command.args(["-device", device]);
     }
     let mut guest = Running(
         command

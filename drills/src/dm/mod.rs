@@ -10,6 +10,7 @@
 
 pub(crate) mod bench;
 pub mod guest;
+pub(crate) mod hardware;
 pub mod log;
 mod pack;
 mod spare;
@@ -28,6 +29,7 @@ use crate::power::host::{
 };
 use crate::rng::Rng;
 use bench::{Bench, SEGMENT_BYTES};
+use hardware::Hardware;
 use spare::Spare;
 use target::{Flakey, LogWrites, Writes};
 
@@ -130,6 +132,10 @@ impl DmPlan {
 
 /// Runs the drill and prints the results. Returns true if it passed and its control was caught.
 pub fn run(plan: &DmPlan) -> Result<bool> {
+    run_on(plan, &Hardware::default())
+}
+
+pub(crate) fn run_on(plan: &DmPlan, hardware: &Hardware) -> Result<bool> {
     let named = plan.device.is_some() || plan.log_device.is_some();
     let spare = |path: &Option<PathBuf>| path.as_deref().map(Spare::claim).transpose();
     // The first claim is exclusive, so the second also fails if it names the same device.
@@ -146,12 +152,17 @@ pub fn run(plan: &DmPlan) -> Result<bool> {
             bail!("needs root and the device-mapper targets flakey and log-writes");
         }
         println!("power-dm: in a guest");
-        return guest::run(plan);
+        return guest::run_on(plan, hardware);
     }
-    direct(plan, device, log)
+    direct(plan, hardware, device, log)
 }
 
-fn direct(plan: &DmPlan, device: Option<Spare>, log: Option<Spare>) -> Result<bool> {
+fn direct(
+    plan: &DmPlan,
+    hardware: &Hardware,
+    device: Option<Spare>,
+    log: Option<Spare>,
+) -> Result<bool> {
     let kinds = FsKind::named(&plan.fs);
     let mut needs = Needs::file_systems(kinds);
     needs
@@ -171,6 +182,7 @@ fn direct(plan: &DmPlan, device: Option<Spare>, log: Option<Spare>) -> Result<bo
     let log = Disk::get(log, dir.path(), "log", LOG_BYTES)?;
     let drill = Drill {
         plan,
+        cores: hardware.cores,
         amounts: plan.amounts(false),
         binary: plan.binary.canonicalize()?,
         dir: dir.path(),
@@ -239,6 +251,7 @@ impl Disk {
 
 struct Drill<'a> {
     plan: &'a DmPlan,
+    cores: Option<u16>,
     amounts: Amounts,
     binary: PathBuf,
     dir: &'a Path,
@@ -278,14 +291,16 @@ impl Drill<'_> {
     ) -> Result<Bench> {
         let dir = self.dir.join(format!("{}-{part}", fs.name()));
         let dual = self.plan.dual;
-        Bench::new(
+        let mut bench = Bench::new(
             &self.binary,
             &dir,
             (device, fs),
             mutation,
             dual,
             self.interrupt,
-        )
+        )?;
+        bench.plan.cores = self.cores.map_or(bench.plan.cores, usize::from);
+        Ok(bench)
     }
 
     /// Runs power cuts by dropping writes, then periods of failed writes, all on the same file system.

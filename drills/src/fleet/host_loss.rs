@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use ankusa_harness::azurite::{self, Azurite};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use serde_json::json;
 
 use super::brokers::{LogOptions, expect_refusals, is_bucket};
@@ -35,6 +35,9 @@ pub struct HostLossOptions {
     /// Hooks to ack in each phase
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(50..))]
     hooks: u32,
+    /// Cores of the first host and of each replacement
+    #[arg(long, default_value = "1,2,1", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
+    cores: Vec<u64>,
 }
 
 /// Runs the drill and returns whether it passed.
@@ -43,10 +46,14 @@ pub fn run(options: &HostLossOptions) -> Result<bool> {
 }
 
 fn run_in(options: &HostLossOptions, dir: &Path) -> Result<bool> {
+    let [first_cores, _, ..] = options.cores[..] else {
+        bail!("--cores needs at least two counts, such as 16,4,16");
+    };
     let (wal, hooks, sink) = (options.log.wal, options.hooks as usize, Sink::start()?);
     let mut host = Host::new(&options.binary, dir, "a", sink.address())?;
     let mut brokers = options.log.start(dir)?;
     host.set_wal(wal);
+    host.set_cores(first_cores);
     if let Some(brokers) = &brokers {
         brokers.configure(&mut host);
     }
@@ -71,7 +78,7 @@ fn run_in(options: &HostLossOptions, dir: &Path) -> Result<bool> {
 
     // The second loss restores a backup that the first replacement took.
     let mut losses = Vec::new();
-    for cores in [2, 1] {
+    for &cores in &options.cores[1..] {
         let loss = lose_host(
             &mut host,
             Store::Primary,

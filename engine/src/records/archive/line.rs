@@ -90,7 +90,7 @@ impl<'a> Line<'a> {
         assert_eq!(out.pop(), Some(b'}'));
         out.extend_from_slice(b",\"body\":");
         match self.body.as_str() {
-            // This takes less than half the time of `serde_json`, and gives the same bytes.
+            // This is faster than `serde_json`, and gives the same bytes.
             Some(text) if text.len() <= FAST_ESCAPE_BYTES_MAX => {
                 json_escape_simd::escape_into(text, out)
             }

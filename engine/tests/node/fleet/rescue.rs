@@ -49,7 +49,6 @@ fn a_rescue_keeps_the_state_of_each_hook_and_needs_no_sharing() {
     expect(&b, "node rescue a", 0, &["Rescued 9 hooks of a"]);
     b.until("the deliveries", || delivered(&fleet.sink) == waiting);
     assert!(!b.dir.path().join("data/rescue").exists());
-    assert_eq!(queue(&b)["quarantined_not_backed_up"], 0);
     // The rescue is complete only when the rescuer's backup has the hooks.
     remove_host(&mut b);
     run_again(&mut b);

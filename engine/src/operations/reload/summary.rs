@@ -1,9 +1,12 @@
 //! Describes the changes of a reload for the log. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::{Config, Routing, SourceConfig};
 use crate::jobs::backlog::WARNINGS_MAX;
+
+/// A sink with more changed keys than this is named once. Adding or removing a sink changes all its keys.
+const SINK_KEYS_MAX: usize = 3;
 
 /// The changed keys. A source that was added or removed is named once, in place of its keys.
 pub(crate) fn summary(old: &Config, new: &Config, changed: &[String]) -> String {
@@ -35,9 +38,30 @@ pub(crate) fn summary(old: &Config, new: &Config, changed: &[String]) -> String 
         .filter(is_listed)
         .collect();
     if !keys.is_empty() {
-        parts.push(keys.join(", "));
+        parts.push(with_whole_sinks(&keys).join(", "));
     }
     parts.join("; ")
+}
+
+/// The path of the sink that a key belongs to, such as `sources.demo.sinks[0]`.
+fn sink_of(key: &str) -> Option<&str> {
+    let start = key.find(".sinks[")?;
+    let length = key[start..].find(']')?;
+    Some(&key[..=start + length])
+}
+
+/// Replaces the keys of a sink with its path if they are more than [`SINK_KEYS_MAX`].
+fn with_whole_sinks<'a>(keys: &[&'a str]) -> Vec<&'a str> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for sink in keys.iter().copied().filter_map(sink_of) {
+        *counts.entry(sink).or_default() += 1;
+    }
+    let shortened = keys.iter().map(|key| match sink_of(key) {
+        Some(sink) if counts[sink] > SINK_KEYS_MAX => sink,
+        _ => key,
+    });
+    let mut seen = BTreeSet::new();
+    shortened.filter(|path| seen.insert(*path)).collect()
 }
 
 /// Warnings for the URLs of sources that were removed, renamed or moved to another tenant.

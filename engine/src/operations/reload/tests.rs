@@ -3,10 +3,14 @@ use super::*;
 use crate::cores::body_bytes_held_max;
 
 fn loaded(more: &str) -> Loaded {
+    loaded_with_sinks(more, "{ type: log }")
+}
+
+fn loaded_with_sinks(more: &str, sinks: &str) -> Loaded {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("a.yml");
     let text = format!(
-        "{more}\nsources:\n  demo:\n    verify: {{ type: none }}\n    sinks: [ {{ type: log }} ]\n"
+        "{more}\nsources:\n  demo:\n    verify: {{ type: none }}\n    sinks: [ {sinks} ]\n"
     );
     std::fs::write(&file, text).unwrap();
     config::load(Some(&file), &Env::default()).unwrap()
@@ -33,6 +37,28 @@ fn what_a_reload_takes_over_is_new_and_what_needs_a_restart_keeps_its_value() {
     assert!(next.config.egress.allow_http);
     let shown = next.config.effective.iter().find(|e| e.path == "http.port");
     assert_eq!(shown.unwrap().value, 4100);
+}
+
+#[test]
+fn the_summary_names_an_added_or_removed_sink_once() {
+    let summary_of = |old: &str, new: &str| {
+        let old = loaded_with_sinks("", old).config;
+        let new = loaded_with_sinks("log: { level: debug }", new);
+        let next = next(&old, new, body_bytes_held_max(&old, 1));
+        let summary = summary(&old, &next.config, &next.diff.live);
+        let mut paths = Vec::from_iter(summary.split(", ").map(String::from));
+        paths.sort();
+        paths
+    };
+    let one = "{ type: log }";
+    let two = "{ type: log }, { name: app, type: http, url: 'https://app.example/hooks' }";
+    let whole = ["log.level", "sources.demo.sinks[1]"];
+    assert_eq!(summary_of(one, two), whole);
+    assert_eq!(summary_of(two, one), whole);
+    assert_eq!(
+        summary_of(two, &two.replace("/hooks", "/events")),
+        ["log.level", "sources.demo.sinks[1].url"]
+    );
 }
 
 #[test]

@@ -34,6 +34,8 @@ pub(super) fn progress_printer(topic: Topic) -> Box<dyn Fn(&Progress)> {
             head,
             counts,
         } => {
+            // A rehearsal also reads what the running node has appended since the start.
+            let head = head.max(read_below);
             let is_due = printed_at
                 .get()
                 .is_none_or(|at| at.elapsed().as_millis() > 200);

@@ -65,6 +65,7 @@ const FEATURES: &[(&str, u64)] = &[
     ("downtime", 88),
     ("mistake", 60),
     ("spare", 20),
+    ("unmounted_store", 50),
     ("lose", 85),
     ("replacements", 50),
     ("kill", 70),

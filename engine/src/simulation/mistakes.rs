@@ -22,21 +22,18 @@ impl World {
         if !choices.has("mistake") || !self.setup.is_dual || choices.has("managed") {
             return;
         }
-        let all = [
+        let with_any_log = [
             "other ID",
             "once dual",
             "rescuer without log",
             "log without heartbeat",
-            "unmounted store",
         ];
-        let possible = if self.has_bucket_log() {
-            &all[..]
+        let mistake = if choices.has("spare") {
+            "spare"
+        } else if self.has_bucket_log() && choices.has("unmounted_store") {
+            "unmounted store"
         } else {
-            &all[..4]
-        };
-        let mistake = match choices.has("spare") {
-            true => "spare",
-            false => choices.pick("kind of mistake", possible),
+            choices.pick("kind of mistake", &with_any_log)
         };
         self.note(mistake, "");
         self.behavior.set(Behavior::Offline);

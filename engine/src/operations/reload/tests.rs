@@ -51,7 +51,8 @@ fn the_summary_names_an_added_or_removed_sink_once() {
         paths
     };
     let one = "{ type: log }";
-    let two = "{ type: log }, { name: app, type: http, url: 'https://app.example/hooks' }";
+    let two =
+        "{ type: log }, { type: http, url: 'https://app.example/hooks', allow_unsigned: true }";
     let whole = ["log.level", "sources.demo.sinks[1]"];
     assert_eq!(summary_of(one, two), whole);
     assert_eq!(summary_of(two, one), whole);

@@ -2,7 +2,8 @@
 
 /// The fewest samples that give a verdict: three for each third of the run.
 pub(super) const SAMPLES_MIN: usize = 9;
-/// Memory rises with each seal of the history until about this many.
+/// Resident memory rises until the history has been sealed about this often. The live heap does not:
+/// glibc keeps what the bursts of the archive and the history have freed.
 pub(super) const WARM_UP_SEALS: usize = 130;
 const GROWTH_PERCENT: u64 = 5;
 

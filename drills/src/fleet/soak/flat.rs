@@ -2,8 +2,8 @@
 
 /// The fewest samples that give a verdict: three for each third of the run.
 pub(super) const SAMPLES_MIN: usize = 9;
-/// Resident memory rises until the history has been sealed about this often. The live heap does not:
-/// glibc keeps what the bursts of the archive and the history have freed.
+/// Resident memory rises until the history has been sealed about this often, mostly because glibc
+/// keeps freed memory. The largest temporary buffers are those of the archive and the history.
 pub(super) const WARM_UP_SEALS: usize = 130;
 const GROWTH_PERCENT: u64 = 5;
 

@@ -28,7 +28,7 @@ pub(crate) struct Report {
     pub(crate) file: Option<String>,
     /// The keys whose new values are in effect.
     pub(crate) changed: Vec<String>,
-    /// `changed` as text, with added and removed sources named once.
+    /// `changed` as text, with added and removed sources and sinks named once.
     pub(crate) summary: String,
     /// The keys whose values in the file are not in effect.
     pub(crate) restart_needed: Vec<String>,

@@ -40,7 +40,7 @@ impl TokenBucket {
     pub(crate) fn take(&self, rate: Rate, tokens: u64, now_ns: u64) -> Result<(), u64> {
         let (latest_ns, cost_ns) = (rate.latest_ns(tokens, now_ns), rate.refill_ns(tokens));
         let take = |full_at: u64| (full_at <= latest_ns).then(|| full_at.max(now_ns) + cost_ns);
-        match self.0.fetch_update(Relaxed, Relaxed, take) {
+        match self.0.try_update(Relaxed, Relaxed, take) {
             Ok(_) => Ok(()),
             Err(full_at) => Err(full_at - latest_ns),
         }
@@ -57,7 +57,7 @@ impl TokenBucket {
         let cost_ns = rate.refill_ns(tokens);
         let _ = self
             .0
-            .fetch_update(Relaxed, Relaxed, |ns| ns.checked_sub(cost_ns));
+            .try_update(Relaxed, Relaxed, |ns| ns.checked_sub(cost_ns));
     }
 
     /// Makes the bucket at worst empty at `rate`. Tokens taken at a slower rate would delay it for longer.

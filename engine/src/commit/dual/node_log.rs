@@ -279,7 +279,7 @@ impl NodeLog {
         // An error only means that the known head is already at least as high.
         let _ = self
             .head
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, raise);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, raise);
     }
 
     /// How many times the log has been found to have lost records.

@@ -147,13 +147,13 @@ impl SinkHealth {
     pub(super) fn may_log(&self, event: LogEvent, now_ms: u64) -> bool {
         let renew = |next_ms| (now_ms >= next_ms).then_some(now_ms + LOG_INTERVAL_MS);
         let next_ms = &self.next_log_ms[event as usize];
-        next_ms.fetch_update(Relaxed, Relaxed, renew).is_ok()
+        next_ms.try_update(Relaxed, Relaxed, renew).is_ok()
     }
 
     /// Applies `change` atomically; writes nothing when it returns `None`.
     fn update(&self, change: impl Fn(Streak) -> Option<Streak>) {
         let packed = |word| change(Streak::unpack(word)).map(Streak::pack);
-        let _ = self.streak.fetch_update(Relaxed, Relaxed, packed);
+        let _ = self.streak.try_update(Relaxed, Relaxed, packed);
     }
 }
 

@@ -133,7 +133,7 @@ impl Results {
     }
 
     fn push(&self, is_rejected: bool) {
-        let _ = self.rejections.fetch_update(Relaxed, Relaxed, |old| {
+        let _ = self.rejections.try_update(Relaxed, Relaxed, |old| {
             let mut new = (old.max(1) << 1) | u32::from(is_rejected);
             if new.ilog2() > WINDOW {
                 new = (new % (1 << WINDOW)) | (1 << WINDOW);

@@ -82,7 +82,7 @@ impl QuarantineLimits {
     pub(super) fn reserve(&self, bytes: u64, config: &QuarantineConfig) -> bool {
         let add = |total: &AtomicU64, amount: u64, limit: u64| {
             let add = |used: u64| Some(used + amount).filter(|sum| *sum <= limit);
-            total.fetch_update(Relaxed, Relaxed, add).is_ok()
+            total.try_update(Relaxed, Relaxed, add).is_ok()
         };
         if !add(&self.bytes, bytes, config.max_bytes) {
             return false;

@@ -61,7 +61,7 @@ impl Counter {
             && self.leased.load(SeqCst) <= limit
         {
             let subtract = |left: u64| left.checked_sub(units);
-            if spare.fetch_update(SeqCst, SeqCst, subtract).is_ok() {
+            if spare.try_update(SeqCst, SeqCst, subtract).is_ok() {
                 return true;
             }
             let chunk = self.chunk();
@@ -103,7 +103,7 @@ impl Counter {
 
     fn lease(&self, units: u64, limit: u64) -> bool {
         let add = |leased: u64| leased.checked_add(units).filter(|sum| *sum <= limit);
-        self.leased.fetch_update(SeqCst, SeqCst, add).is_ok()
+        self.leased.try_update(SeqCst, SeqCst, add).is_ok()
     }
 
     fn spare(&self, slot: usize) -> Option<&AtomicU64> {

@@ -86,7 +86,7 @@ impl Uploaders {
     pub(super) fn send(&self, object: Object, receipts: Vec<Receipt>) -> io::Result<()> {
         let take = |taken: usize| (taken < THREADS).then_some(taken + 1);
         while (self.slots.taken)
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .is_err()
         {
             self.slots.freed.wait(&self.system, SLOT_POLL);

@@ -63,7 +63,7 @@ impl Pool {
     #[inline]
     pub(super) fn take(&self, bytes: u64, limit: u64) -> bool {
         let add = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= limit);
-        self.used.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.used.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     pub(super) fn is_short(&self) -> bool {

@@ -56,7 +56,7 @@ impl AutoShare {
 
     pub(in super::super) fn raise_cap(&self) {
         let raise = |cap: u32| (cap > 0).then(|| cap.saturating_add(1));
-        let _ = self.origin.cap.fetch_update(Relaxed, Relaxed, raise);
+        let _ = self.origin.cap.try_update(Relaxed, Relaxed, raise);
     }
 
     /// The attempts in flight to the origin.

@@ -12,6 +12,7 @@ pub(crate) mod element_id;
 pub(crate) mod escape;
 pub mod exit;
 pub(crate) mod flag_file;
+pub(crate) mod gaps;
 pub(crate) mod http_client;
 pub(crate) mod io_task;
 pub mod logging;

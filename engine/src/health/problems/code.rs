@@ -1,5 +1,7 @@
 //! The kinds of problems. To add one, add a row to the table.
 
+use crate::platform::gaps::Cause;
+
 /// Who has a problem. `status --only node` fails only for `Node`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
@@ -23,6 +25,21 @@ impl Scope {
     }
 }
 
+/// What a problem means for the verdict of the report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// It keeps no event from arriving.
+    Harmless,
+    /// The affected hooks are stored, so the report counts them.
+    Counted,
+    /// Events may not be stored. Whatever detects the problem must record a gap with this cause.
+    Gap(Cause),
+    /// Hooks may be waiting where the report cannot count them.
+    Uncounted,
+    /// Acknowledged hooks may be lost. The loss has its own stored record.
+    Loss,
+}
+
 /// The rule in `alerts.yml` that fires for a problem.
 #[cfg(test)]
 #[derive(Clone, Copy, PartialEq)]
@@ -35,7 +52,7 @@ enum Alert {
 }
 
 macro_rules! codes {
-    ($($name:ident = $word:literal, $scope:ident, $alert:ident;)+) => {
+    ($($name:ident = $word:literal, $scope:ident, $alert:ident, $effect:ident $(($cause:ident))?;)+) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) enum Code {
             $($name,)+
@@ -51,6 +68,12 @@ macro_rules! codes {
                 }
             }
 
+            pub(crate) fn effect(self) -> Effect {
+                match self {
+                    $(Code::$name => Effect::$effect $((Cause::$cause))?,)+
+                }
+            }
+
             pub(crate) fn scope(self) -> Scope {
                 match self {
                     $(Code::$name => Scope::$scope,)+
@@ -61,127 +84,127 @@ macro_rules! codes {
 }
 
 codes! {
-    ArchiveBehind = "archive_behind", Node, Own;
-    ArchiveEvicted = "archive_evicted", Node, General;
-    ArchiveFailing = "archive_failing", Node, General;
-    ArchiveFillsDisk = "archive_fills_disk", Node, General;
-    ArchiveOnDataDisk = "archive_on_data_disk", Node, General;
-    ArchiveRetentionFailing = "archive_retention_failing", Node, General;
-    BacklogNearLimit = "backlog_near_limit", Node, General;
-    BackupFailed = "backup_failed", Node, Own;
-    BackupStale = "backup_stale", Node, Own;
-    BackupsOnDataDisk = "backups_on_data_disk", Node, General;
-    AcmeFailing = "acme_failing", Node, General;
-    CertificateExpired = "certificate_expired", Node, General;
-    CertificateExpiring = "certificate_expiring", Node, General;
-    CredentialExpiring = "credential_expiring", Node, General;
-    CredentialsPending = "credentials_pending", Node, General;
-    CertificateNotStored = "certificate_not_stored", Node, General;
-    ConfigurationNotStored = "configuration_not_stored", Node, General;
-    ConfigurationOutdated = "configuration_outdated", Node, General;
-    ClockJumped = "clock_jumped", Node, General;
-    CoreUnavailable = "core_unavailable", Node, General;
-    DataDirNotDurable = "data_dir_not_durable", Node, General;
-    DedupePerNode = "dedupe_per_node", Node, General;
-    DedupeWindowShort = "dedupe_window_short", Node, Own;
-    DiskLow = "disk_low", Node, Own;
-    EgressShared = "egress_shared", Node, General;
-    ErasureOverdue = "erasure_overdue", Node, General;
-    ErasuresNotApplied = "erasures_not_applied", Node, General;
-    EventsMayBeMissed = "events_may_be_missed", Node, General;
-    FleetDedupeDown = "fleet_dedupe_down", Node, Own;
-    FleetKeysLost = "fleet_keys_lost", Node, Own;
-    HeartbeatFailing = "heartbeat_failing", Node, General;
-    HistoryFailing = "history_failing", Node, General;
-    IndexFailing = "index_failing", Node, General;
-    HistoryNotArchived = "history_not_archived", Node, General;
-    HistoryWindowShort = "history_window_short", Node, General;
-    HooksMayBeLost = "hooks_may_be_lost", Node, Own;
-    HooksUnavailable = "hooks_unavailable", Node, Own;
-    IntakeNotTrimmed = "intake_not_trimmed", Node, General;
-    IntakeStuck = "intake_stuck", Node, Own;
-    IntakeUnavailable = "intake_unavailable", Node, Own;
-    IssuerUnavailable = "issuer_unavailable", Node, General;
-    MemoryLow = "memory_low", Node, General;
-    NotReady = "not_ready", Node, Own;
-    NotificationTest = "notification_test", Node, General;
-    QuarantineMayBeLost = "quarantine_may_be_lost", Node, General;
-    ReloadFailed = "reload_failed", Node, General;
-    ReplayBlocked = "replay_blocked", Node, General;
-    ReplayRestored = "replay_restored", Node, General;
-    RestartNeeded = "restart_needed", Node, General;
-    SettingsConflict = "settings_conflict", Node, Own;
-    SettingsForked = "settings_forked", Node, Own;
-    SettingsInvalid = "settings_invalid", Node, Own;
-    SettingsUnavailable = "settings_unavailable", Node, Own;
-    StoreFull = "store_full", Node, Own;
-    StoreUnavailable = "store_unavailable", Node, Own;
-    TracesFailing = "traces_failing", Node, General;
+    ArchiveBehind = "archive_behind", Node, Own, Harmless;
+    ArchiveEvicted = "archive_evicted", Node, General, Harmless;
+    ArchiveFailing = "archive_failing", Node, General, Harmless;
+    ArchiveFillsDisk = "archive_fills_disk", Node, General, Harmless;
+    ArchiveOnDataDisk = "archive_on_data_disk", Node, General, Harmless;
+    ArchiveRetentionFailing = "archive_retention_failing", Node, General, Harmless;
+    BacklogNearLimit = "backlog_near_limit", Node, General, Harmless;
+    BackupFailed = "backup_failed", Node, Own, Harmless;
+    BackupStale = "backup_stale", Node, Own, Harmless;
+    BackupsOnDataDisk = "backups_on_data_disk", Node, General, Harmless;
+    AcmeFailing = "acme_failing", Node, General, Gap(Certificate);
+    CertificateExpired = "certificate_expired", Node, General, Gap(Certificate);
+    CertificateExpiring = "certificate_expiring", Node, General, Harmless;
+    CredentialExpiring = "credential_expiring", Node, General, Harmless;
+    CredentialsPending = "credentials_pending", Node, General, Harmless;
+    CertificateNotStored = "certificate_not_stored", Node, General, Harmless;
+    ConfigurationNotStored = "configuration_not_stored", Node, General, Harmless;
+    ConfigurationOutdated = "configuration_outdated", Node, General, Gap(MissingSink);
+    ClockJumped = "clock_jumped", Node, General, Harmless;
+    CoreUnavailable = "core_unavailable", Node, General, Gap(Unready);
+    DataDirNotDurable = "data_dir_not_durable", Node, General, Harmless;
+    DedupePerNode = "dedupe_per_node", Node, General, Harmless;
+    DedupeWindowShort = "dedupe_window_short", Node, Own, Harmless;
+    DiskLow = "disk_low", Node, Own, Harmless;
+    EgressShared = "egress_shared", Node, General, Harmless;
+    ErasureOverdue = "erasure_overdue", Node, General, Harmless;
+    ErasuresNotApplied = "erasures_not_applied", Node, General, Harmless;
+    EventsMayBeMissed = "events_may_be_missed", Node, General, Harmless;
+    FleetDedupeDown = "fleet_dedupe_down", Node, Own, Gap(Refused);
+    FleetKeysLost = "fleet_keys_lost", Node, Own, Harmless;
+    HeartbeatFailing = "heartbeat_failing", Node, General, Harmless;
+    HistoryFailing = "history_failing", Node, General, Harmless;
+    IndexFailing = "index_failing", Node, General, Harmless;
+    HistoryNotArchived = "history_not_archived", Node, General, Harmless;
+    HistoryWindowShort = "history_window_short", Node, General, Harmless;
+    HooksMayBeLost = "hooks_may_be_lost", Node, Own, Loss;
+    HooksUnavailable = "hooks_unavailable", Node, Own, Gap(Refused);
+    IntakeNotTrimmed = "intake_not_trimmed", Node, General, Harmless;
+    IntakeStuck = "intake_stuck", Node, Own, Counted;
+    IntakeUnavailable = "intake_unavailable", Node, Own, Gap(Unready);
+    IssuerUnavailable = "issuer_unavailable", Node, General, Harmless;
+    MemoryLow = "memory_low", Node, General, Gap(Refused);
+    NotReady = "not_ready", Node, Own, Gap(Unready);
+    NotificationTest = "notification_test", Node, General, Harmless;
+    QuarantineMayBeLost = "quarantine_may_be_lost", Node, General, Loss;
+    ReloadFailed = "reload_failed", Node, General, Harmless;
+    ReplayBlocked = "replay_blocked", Node, General, Counted;
+    ReplayRestored = "replay_restored", Node, General, Harmless;
+    RestartNeeded = "restart_needed", Node, General, Harmless;
+    SettingsConflict = "settings_conflict", Node, Own, Harmless;
+    SettingsForked = "settings_forked", Node, Own, Harmless;
+    SettingsInvalid = "settings_invalid", Node, Own, Harmless;
+    SettingsUnavailable = "settings_unavailable", Node, Own, Harmless;
+    StoreFull = "store_full", Node, Own, Gap(Unready);
+    StoreUnavailable = "store_unavailable", Node, Own, Gap(Unready);
+    TracesFailing = "traces_failing", Node, General, Harmless;
 
-    BackfillFailing = "backfill_failing", Source, General;
-    BackfillGap = "backfill_gap", Source, General;
-    BackfillGaveUp = "backfill_gave_up", Source, General;
-    BackfillRateLimited = "backfill_rate_limited", Source, Never;
-    BatchUnsplit = "batch_unsplit", Source, General;
-    QueryNotForwarded = "query_not_forwarded", Source, General;
-    DedupeMismatch = "dedupe_mismatch", Source, Own;
-    DeliveryLoop = "delivery_loop", Source, General;
-    GroupMissing = "group_missing", Source, General;
-    HooksRateLimited = "hooks_rate_limited", Source, Own;
-    HooksTooLarge = "hooks_too_large", Source, Own;
-    ProviderUnavailable = "provider_unavailable", Source, Own;
-    QuarantineExpired = "quarantine_expired", Source, General;
-    QuarantineRefusing = "quarantine_refusing", Source, Own;
-    Quarantined = "quarantined", Source, General;
-    RequestsDropped = "requests_dropped", Source, General;
-    SourceOnSeveralNodes = "source_on_several_nodes", Source, General;
-    SourceQuarantining = "source_quarantining", Source, General;
-    SourceSilent = "source_silent", Source, Own;
-    UnknownSource = "unknown_source", Source, General;
-    VerificationFailing = "verification_failing", Source, Own;
+    BackfillFailing = "backfill_failing", Source, General, Harmless;
+    BackfillGap = "backfill_gap", Source, General, Harmless;
+    BackfillGaveUp = "backfill_gave_up", Source, General, Harmless;
+    BackfillRateLimited = "backfill_rate_limited", Source, Never, Harmless;
+    BatchUnsplit = "batch_unsplit", Source, General, Harmless;
+    QueryNotForwarded = "query_not_forwarded", Source, General, Harmless;
+    DedupeMismatch = "dedupe_mismatch", Source, Own, Loss;
+    DeliveryLoop = "delivery_loop", Source, General, Counted;
+    GroupMissing = "group_missing", Source, General, Harmless;
+    HooksRateLimited = "hooks_rate_limited", Source, Own, Gap(RateLimited);
+    HooksTooLarge = "hooks_too_large", Source, Own, Gap(TooLarge);
+    ProviderUnavailable = "provider_unavailable", Source, Own, Gap(ProviderKey);
+    QuarantineExpired = "quarantine_expired", Source, General, Gap(QuarantineExpired);
+    QuarantineRefusing = "quarantine_refusing", Source, Own, Gap(Verification);
+    Quarantined = "quarantined", Source, General, Counted;
+    RequestsDropped = "requests_dropped", Source, General, Gap(Dropped);
+    SourceOnSeveralNodes = "source_on_several_nodes", Source, General, Harmless;
+    SourceQuarantining = "source_quarantining", Source, General, Counted;
+    SourceSilent = "source_silent", Source, Own, Gap(Silence);
+    UnknownSource = "unknown_source", Source, General, Gap(UnknownSource);
+    VerificationFailing = "verification_failing", Source, Own, Gap(Verification);
 
-    BacklogOld = "backlog_old", Sink, Own;
-    DeadLetters = "dead_letters", Sink, Own;
-    FilterErrors = "filter_errors", Sink, General;
-    FilterIgnored = "filter_ignored", Sink, General;
-    FilterMatchesNothing = "filter_matches_nothing", Sink, General;
-    NotificationFailing = "notification_failing", Sink, General;
-    CountsDiffer = "counts_differ", Node, General;
-    SinkDiscarding = "sink_discarding", Sink, General;
-    SinkEventTypesFailing = "sink_event_types_failing", Sink, General;
-    SinkFailing = "sink_failing", Sink, Own;
-    SinkForbidden = "sink_forbidden", Sink, General;
-    SinkGroupsBlocked = "sink_groups_blocked", Sink, General;
-    SinkGroupsFull = "sink_groups_full", Sink, General;
-    SinkLeasesFull = "sink_leases_full", Sink, General;
-    SinkNotPolled = "sink_not_polled", Sink, General;
-    SinkOrderNotKept = "sink_order_not_kept", Sink, General;
-    SinkPaused = "sink_paused", Sink, Never;
-    SinkPollsRefused = "sink_polls_refused", Sink, General;
-    SinkRejecting = "sink_rejecting", Sink, General;
-    SinkRepliesMissed = "sink_replies_missed", Sink, General;
-    SinkRetryAfter = "sink_retry_after", Sink, General;
-    SinkTimingOut = "sink_timing_out", Sink, General;
-    SinkWithoutPullPort = "sink_without_pull_port", Sink, General;
-    SinkWithoutToken = "sink_without_token", Sink, General;
-    TenantAtQuota = "tenant_at_quota", Sink, General;
+    BacklogOld = "backlog_old", Sink, Own, Counted;
+    DeadLetters = "dead_letters", Sink, Own, Counted;
+    FilterErrors = "filter_errors", Sink, General, Harmless;
+    FilterIgnored = "filter_ignored", Sink, General, Harmless;
+    FilterMatchesNothing = "filter_matches_nothing", Sink, General, Counted;
+    NotificationFailing = "notification_failing", Sink, General, Harmless;
+    CountsDiffer = "counts_differ", Node, General, Counted;
+    SinkDiscarding = "sink_discarding", Sink, General, Counted;
+    SinkEventTypesFailing = "sink_event_types_failing", Sink, General, Counted;
+    SinkFailing = "sink_failing", Sink, Own, Counted;
+    SinkForbidden = "sink_forbidden", Sink, General, Counted;
+    SinkGroupsBlocked = "sink_groups_blocked", Sink, General, Counted;
+    SinkGroupsFull = "sink_groups_full", Sink, General, Counted;
+    SinkLeasesFull = "sink_leases_full", Sink, General, Counted;
+    SinkNotPolled = "sink_not_polled", Sink, General, Counted;
+    SinkOrderNotKept = "sink_order_not_kept", Sink, General, Harmless;
+    SinkPaused = "sink_paused", Sink, Never, Counted;
+    SinkPollsRefused = "sink_polls_refused", Sink, General, Counted;
+    SinkRejecting = "sink_rejecting", Sink, General, Counted;
+    SinkRepliesMissed = "sink_replies_missed", Sink, General, Counted;
+    SinkRetryAfter = "sink_retry_after", Sink, General, Counted;
+    SinkTimingOut = "sink_timing_out", Sink, General, Counted;
+    SinkWithoutPullPort = "sink_without_pull_port", Sink, General, Counted;
+    SinkWithoutToken = "sink_without_token", Sink, General, Counted;
+    TenantAtQuota = "tenant_at_quota", Sink, General, Gap(Refused);
 
-    NodeUnanswered = "node_unanswered", Fleet, General;
-    PeerHooksMayBeLost = "peer_hooks_may_be_lost", Fleet, General;
-    PeerHooksStranded = "peer_hooks_stranded", Fleet, General;
-    PeerInvalid = "peer_invalid", Fleet, General;
-    PeerMissing = "peer_missing", Fleet, General;
-    PeerPullFailing = "peer_pull_failing", Fleet, General;
-    PeerQuarantineMayBeLost = "peer_quarantine_may_be_lost", Fleet, General;
-    PeerRescueIncomplete = "peer_rescue_incomplete", Fleet, Own;
-    PeerRescuePaused = "peer_rescue_paused", Fleet, Own;
-    PeerRescueReopened = "peer_rescue_reopened", Fleet, General;
-    PeerRescueRunning = "peer_rescue_running", Fleet, Never;
-    PeerRescueWarning = "peer_rescue_warning", Fleet, General;
-    PeerSettingsDiffer = "peer_settings_differ", Fleet, General;
-    PeerSilent = "peer_silent", Fleet, Own;
-    PeerSourcesDiffer = "peer_sources_differ", Fleet, General;
-    PeerWithoutHeartbeat = "peer_without_heartbeat", Fleet, General;
+    NodeUnanswered = "node_unanswered", Fleet, General, Uncounted;
+    PeerHooksMayBeLost = "peer_hooks_may_be_lost", Fleet, General, Loss;
+    PeerHooksStranded = "peer_hooks_stranded", Fleet, General, Uncounted;
+    PeerInvalid = "peer_invalid", Fleet, General, Uncounted;
+    PeerMissing = "peer_missing", Fleet, General, Harmless;
+    PeerPullFailing = "peer_pull_failing", Fleet, General, Counted;
+    PeerQuarantineMayBeLost = "peer_quarantine_may_be_lost", Fleet, General, Loss;
+    PeerRescueIncomplete = "peer_rescue_incomplete", Fleet, Own, Loss;
+    PeerRescuePaused = "peer_rescue_paused", Fleet, Own, Uncounted;
+    PeerRescueReopened = "peer_rescue_reopened", Fleet, General, Uncounted;
+    PeerRescueRunning = "peer_rescue_running", Fleet, Never, Uncounted;
+    PeerRescueWarning = "peer_rescue_warning", Fleet, General, Loss;
+    PeerSettingsDiffer = "peer_settings_differ", Fleet, General, Harmless;
+    PeerSilent = "peer_silent", Fleet, Own, Uncounted;
+    PeerSourcesDiffer = "peer_sources_differ", Fleet, General, Harmless;
+    PeerWithoutHeartbeat = "peer_without_heartbeat", Fleet, General, Uncounted;
 }
 
 impl Code {

@@ -8,7 +8,7 @@ mod subject;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use code::{Code, Scope};
+pub(crate) use code::{Code, Effect, Scope};
 pub(crate) use set::{Listed, Set};
 pub(crate) use subject::{Subject, is_in_name};
 

@@ -1,0 +1,52 @@
+//! Why an event may not have been stored.
+
+use serde::{Deserialize, Serialize};
+
+/// Why events may have been missed. Later releases can add causes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename = "GapCause", rename_all = "snake_case")]
+pub(crate) enum Cause {
+    Restart,
+    Stop,
+    Crash,
+    Restore,
+    Stall,
+    Certificate,
+    Unready,
+    Dropped,
+    Refused,
+    RateLimited,
+    Verification,
+    ProviderKey,
+    TooLarge,
+    UnknownSource,
+    Silence,
+    QuarantineExpired,
+    MissingSink,
+    #[serde(other)]
+    Other,
+}
+
+impl Cause {
+    /// Whether the node took no requests, so that a balancer would have used another one. A balancer may not
+    /// notice a bad certificate.
+    pub(crate) fn is_absence(self) -> bool {
+        use Cause::{Crash, Restart, Restore, Stall, Stop, Unready};
+        matches!(self, Restart | Stop | Crash | Restore | Stall | Unready)
+    }
+
+    /// Whether the node knows of it only from the requests that it has refused.
+    pub(crate) fn is_refusal(self) -> bool {
+        self.is_unverified() || matches!(self, Cause::Refused | Cause::Dropped)
+    }
+
+    /// Whether a sender without the secret can cause it.
+    pub(crate) fn is_unverified(self) -> bool {
+        use Cause::{ProviderKey, RateLimited, TooLarge, UnknownSource, Verification};
+        matches!(
+            self,
+            RateLimited | Verification | ProviderKey | TooLarge | UnknownSource
+        )
+    }
+}

@@ -16,6 +16,7 @@
 mod disk_threads;
 mod driver;
 mod epoll;
+mod idle;
 mod kernel;
 mod requests;
 mod sockets;

@@ -1,5 +1,6 @@
 //! Tests with real sockets and files. Peers use blocking sockets on other threads.
 
+use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsRawFd;
@@ -12,18 +13,29 @@ use std::time::Duration;
 use futures_lite::future::{poll_fn, poll_once, yield_now};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 
+use crate::idle::{Wait, Waits};
 use crate::testing::{has_io_uring, on_epoll};
 use crate::uring::{BUFFER_BYTES, BUFFERS};
 use crate::{Class, Ring, TcpStream, Timer, install, sleep, with_glommio};
 
 const TICK: Duration = Duration::from_millis(1);
 
-/// Runs a test on both back ends.
+thread_local! {
+    /// New rings of this thread wait as they do before Linux 6.15.
+    pub(crate) static IS_OLD_KERNEL: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs a test on both back ends, and with both ways of waiting for io_uring.
 fn on_ring<F: Future<Output = ()> + 'static>(
-    test: impl FnOnce(&'static Ring) -> F + Copy + 'static,
+    test: impl FnOnce(&'static Ring) -> F + Copy + Send + 'static,
 ) {
     on_epoll(async move { test(Ring::current().unwrap()).await });
     on_io_uring(test);
+    let on_old_kernel = std::thread::spawn(move || {
+        IS_OLD_KERNEL.set(true);
+        on_io_uring(test);
+    });
+    on_old_kernel.join().unwrap();
 }
 
 fn on_io_uring<F: Future<Output = ()> + 'static>(test: impl FnOnce(&'static Ring) -> F) {
@@ -394,4 +406,30 @@ fn an_epoll_core_ends_after_its_abandoned_writes() {
             .into_iter()
             .eq((0..=u8::MAX).flat_map(|n| [n; 4096]))
     );
+}
+
+#[test]
+fn only_the_disk_and_a_busy_core_of_an_old_kernel_count_as_io_wait() {
+    for (has_flag, idle, busy) in [
+        (true, Wait::Flagged, Wait::Flagged),
+        (false, Wait::Polled, Wait::Counted),
+    ] {
+        let mut now = std::time::Instant::now();
+        let mut waits = Waits::new(has_flag, now);
+        for (pause, settling, expected) in [
+            (TICK * 20, 0, idle),
+            (TICK, 100, busy),
+            (TICK * 100, 1, idle),
+        ] {
+            for turn in 0..500 {
+                now += pause;
+                let wait = waits.choose(false, || now);
+                assert!(
+                    turn < settling || wait == expected,
+                    "{pause:?}, turn {turn}"
+                );
+                assert_eq!(waits.choose(true, || now), Wait::Counted);
+            }
+        }
+    }
 }

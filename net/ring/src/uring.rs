@@ -10,15 +10,17 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::mem::ManuallyDrop;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use io_uring::types::{BufRingEntry, Fd, FsyncFlags, SubmitArgs, Timespec};
-use io_uring::{IoUring, Probe, cqueue, opcode, squeue};
+use io_uring::{EnterFlags, IoUring, Probe, cqueue, opcode, squeue};
 use memmap2::{MmapOptions, MmapRaw};
+use rustix::event::{PollFd, PollFlags, poll};
 
+use crate::idle::{Wait, Waits};
 use crate::kernel::{Completion, Kind, Operation, SEND_FLAGS, Unavailable, failed};
 
 /// The queues count against the limit on locked memory, so they are small: about 60 KiB.
@@ -75,6 +77,9 @@ pub(crate) struct Uring {
     alarms: Vec<Instant>,
     /// The eventfd with which other threads end a wait.
     signal: Arc<File>,
+    waits: Waits,
+    /// Whether the next submission has a file operation.
+    has_disk_request: bool,
 }
 
 impl Uring {
@@ -100,6 +105,8 @@ impl Uring {
         }
         .map_err(failed("register the input buffers"))?;
         let mut uring = Uring {
+            waits: Waits::new(ring.params().is_feature_no_iowait(), Instant::now()),
+            has_disk_request: false,
             ring,
             overflow: VecDeque::new(),
             offers,
@@ -265,6 +272,8 @@ impl Uring {
                 opcode::PollAdd::new(fd(&**socket), libc::POLLIN as u32).build()
             }
         };
+        self.has_disk_request |=
+            !matches!(operation, Operation::Connect(..) | Operation::Readable(_));
         self.push(entry, Kind::Operation, index);
     }
 
@@ -312,10 +321,34 @@ impl Uring {
                 self.overflow.pop_front();
             }
         }
+        let is_for_disk = std::mem::take(&mut self.has_disk_request);
+        let wanted = self.sending + 1;
         check(
-            self.ring
-                .submit_and_wait(deadline.map_or(0, |_| self.sending + 1)),
+            match deadline.map(|_| self.waits.choose(is_for_disk, Instant::now)) {
+                None => self.ring.submit(),
+                Some(Wait::Counted) => self.ring.submit_and_wait(wanted),
+                Some(Wait::Flagged) => self.ring.submitter().submit_with_args_and_flags(
+                    wanted,
+                    &SubmitArgs::new(),
+                    EnterFlags::NO_IOWAIT,
+                ),
+                Some(Wait::Polled) => self.submit_and_poll(),
+            },
         );
+    }
+
+    /// Submits the requests, and waits for any completion, also that of a send.
+    fn submit_and_poll(&mut self) -> io::Result<usize> {
+        if self.has_requests() || self.has_unposted() {
+            self.ring.submit()?;
+        }
+        // The alarm that ends the wait may be among the requests that the kernel has not taken.
+        if self.has_requests() || self.has_completions() {
+            return Ok(0);
+        }
+        // SAFETY: the ring keeps its descriptor open.
+        let ring = unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) };
+        Ok(poll(&mut [PollFd::new(&ring, PollFlags::IN)], None)?)
     }
 
     #[inline]

@@ -123,9 +123,9 @@ class Reader:
         if command.endswith(" && pip install stripe"):
             # The gate has installed a pinned version.
             return
-        if command == "drills/check":
-            # The gate runs this test, so the test cannot run the gate.
-            assert os.access(REPOSITORY / command, os.X_OK)
+        if command.startswith("cargo test "):
+            # CI runs this command before the gate.
+            assert command in (REPOSITORY / ".ci/run").read_text()
             return
         if build := re.fullmatch(r"cargo (?:build|run) --profile quick --no-default-features(?: -- (.*))?", command):
             self.terminal.run(BUILD)

@@ -29,7 +29,7 @@ class Pages(unittest.TestCase):
     def test_readme(self) -> None:
         commands = follow((REPOSITORY / "README.md").read_text())
         self.assert_ends_with_a_hook(commands)
-        self.assertEqual(commands[-1], "drills/check")
+        self.assertRegex(commands[-1], "^cargo test ")
 
     def test_the_first_hook_of_the_readme_keeps_its_body_and_can_be_resent(self) -> None:
         start, _ = (REPOSITORY / "README.md").read_text().split("\n## Lose the host\n")

@@ -4,7 +4,7 @@
 //! This crate has the record format ([`record`]), the interface of every adapter ([`log`]), the
 //! adapters ([`memory`], [`jetstream`], and Kafka behind the `kafka` feature) and the rules for a
 //! topic's settings ([`verify`]). Every adapter passes the tests in `tests/conformance`. The crate
-//! depends on no other part of the product, and exchanges only integers and bytes with it.
+//! builds on `ankusa_wal` and `ankusa_net`, and does not depend on the engine.
 //!
 //! [`producer`] publishes for the broker sinks, with the same client libraries.
 //!

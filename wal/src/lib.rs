@@ -90,6 +90,9 @@ pub mod internal {
     pub use crate::store::space::{ShardSpace, free_finished_segments};
     pub use crate::store::wait::wait_until;
 
+    /// Whether this build has the `mutations` feature.
+    pub const HAS_MUTATIONS: bool = cfg!(feature = "mutations");
+
     /// Why a core cannot use io_uring on this host, or for the files in `dir`. Raises the soft memlock limit
     /// first. `ring_obstacle` says why a core would have no ring of its own.
     pub fn io_uring_obstacle(

@@ -86,7 +86,16 @@ fn test_notices(name: &str, test: &'static str) -> Result<Noticed> {
 fn failure_of(test: &str, mutation: &str, seed: Option<u64>) -> Result<Option<String>> {
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/cargo"));
     command
-        .args(["test", "--tests", "--", "--exact", test])
+        .args([
+            "test",
+            "--tests",
+            "--test",
+            "node",
+            "--",
+            "--include-ignored",
+            "--exact",
+            test,
+        ])
         .env("ANKUSA_MUTATION", mutation);
     if let Some(seed) = seed {
         command

@@ -410,7 +410,8 @@ fn kafka(kafka: &KafkaConfig, r: &Rules<'_>) {
 /// Checks the Kafka connection at `path`, of the intake log or a sink. `type_key` selects Kafka.
 pub(super) fn kafka_client(kafka: &KafkaConfig, path: &str, type_key: &str, values: &Values) {
     let r = Rules { values };
-    r.check(&[type_key], cfg!(feature = "kafka"), || {
+    // The unit tests of the Kafka settings need no client, and run in every build.
+    r.check(&[type_key], cfg!(any(feature = "kafka", test)), || {
         "this binary was built without the kafka feature".into()
     });
     let Some(sasl) = &kafka.sasl else { return };

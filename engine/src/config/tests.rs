@@ -73,7 +73,6 @@ fn the_dual_example_is_accepted_with_brokers_and_without() {
         kind(&[("ANKUSA_INTAKE_TYPE", "memory")]),
         (WalType::Dual, IntakeType::Memory)
     );
-    #[cfg(feature = "kafka")]
     assert_eq!(kind(&[]), (WalType::Dual, IntakeType::Kafka));
 }
 

@@ -10,8 +10,11 @@ use ankusa_net::dns::ResolverThreads;
 use super::Report;
 
 const THREADS: usize = 2;
-const DEFAULT_SEEDS: u64 = 100;
-/// What the default seeds must reach.
+/// The seeds of `cargo test`. The gate runs more.
+const DEFAULT_SEEDS: u64 = 4;
+/// The seeds of the gate's second tier.
+const COVERING_SEEDS: u64 = 100;
+/// What the covering seeds must reach.
 const REACHED: &str = "reply, duplicate, limited, pulled, postponed, late delete, reload, takeover, retire, maintenance, unseen return, \
     exact node report, exact fleet report, all-clear, alarm, lost with the power, lost in a sync, \
     spare, other ID, once dual, rescuer without log, unmounted store, log without heartbeat, \
@@ -93,7 +96,7 @@ fn the_fleet_keeps_its_invariants() {
     let percent = 100.0 * excused as f64 / requests.max(1) as f64;
     println!("excused {excused} of {requests} requests ({percent:.1} %)");
     assert!(failures.is_empty(), "these seeds fail: {failures:?}");
-    if is_mutated || first != 1 || seeds < DEFAULT_SEEDS || super::features::are_switched() {
+    if is_mutated || first != 1 || seeds < COVERING_SEEDS || super::features::are_switched() {
         return;
     }
     // Each deletion leaves a marker in a versioned bucket, and `nodes/` is listed forever.

@@ -536,7 +536,7 @@ fn odd_requests_get_a_word_and_change_nothing() {
     node.stop();
 }
 
-/// Failpoints and mutations are a cargo feature that only the build for drills enables.
+/// Failpoints and mutations are a cargo feature that only the builds for tests and drills enable.
 #[test]
 fn a_build_without_the_feature_has_no_failpoints_and_no_mutations() {
     for name in [
@@ -546,7 +546,7 @@ fn a_build_without_the_feature_has_no_failpoints_and_no_mutations() {
     ] {
         let mut grep = std::process::Command::new("grep");
         grep.args(["-qF", name, env!("CARGO_BIN_EXE_ankusa")]);
-        let expected = if cfg!(feature = "mutations") { 0 } else { 1 };
+        let expected = i32::from(!ankusa_wal::internal::HAS_MUTATIONS);
         assert_eq!(grep.status().unwrap().code(), Some(expected), "{name}");
     }
 }

@@ -16,7 +16,6 @@ mod refusals;
 
 mod killed;
 
-#[cfg(feature = "mutations")]
 mod mutations;
 
 use std::rc::Rc;

@@ -5,8 +5,9 @@ use std::fs;
 use super::*;
 
 macro_rules! limits {
-    ($($name:ident: $settings:expr, $fill:expr, $clear:expr;)*) => {$(
+    ($($(#[$mark:meta])? $name:ident: $settings:expr, $fill:expr, $clear:expr;)*) => {$(
         #[test]
+        $(#[$mark])?
         fn $name() {
             check(&Limit { settings: $settings, fill: $fill, clear: $clear });
         }
@@ -24,22 +25,35 @@ macro_rules! dual {
 }
 
 limits! {
+    #[ignore = "slow: second tier"]
     live_hooks: "wal: { segment_bytes: 2 MiB, max_live_hooks: 1000 }", |site| backlog(site, "store_full"), nothing;
     tenant_hooks: "rate_limits: { default: { max_queue: 50 } }", |site| backlog(site, "tenant_limit"), nothing;
+    #[ignore = "slow: second tier"]
     tenant_bytes: "rate_limits: { default: { max_queue_bytes: 20 KiB } }", |site| backlog(site, "tenant_limit"), nothing;
+    #[ignore = "slow: second tier"]
     tenant_dead_letters: "rate_limits: { default: { max_queue: 50 } }", dead_letters, purge_dead_letters;
     free_space: "wal: { segment_bytes: 2 MiB, min_free_bytes: 1000 TiB }", full_disk, nothing;
     quarantine_hooks: "quarantine: { burst: 9999, max_hooks: 50 }", quarantine, purge_quarantine;
+    #[ignore = "slow: second tier"]
     quarantine_bytes: "quarantine: { burst: 9999, max_bytes: 20 KiB }", quarantine, purge_quarantine;
+    #[ignore = "slow: second tier"]
     queue_records: "queue: { max_records: 2 }", |site| overload(site, 100), nothing;
+    #[ignore = "slow: second tier"]
     queue_bytes: "queue: { max_bytes: 1200 KiB }", |site| overload(site, 400_000), nothing;
+    #[ignore = "slow: second tier"]
     deliveries: "dispatch: { max_inflight: 2 }", |site| burst(site, 100), nothing;
+    #[ignore = "slow: second tier"]
     delivery_bytes: "dispatch: { max_inflight_bytes: 1200 KiB }", |site| burst(site, 200_000), nothing;
+    #[ignore = "slow: second tier"]
     pending_records: dual!("max_records: 4"), |site| pending(site, 100), repair_log;
+    #[ignore = "slow: second tier"]
     pending_bytes: dual!("max_bytes: 1200 KiB"), |site| pending(site, 100_000), repair_log;
     dedupe_keys: "dedupe: { max_keys: 1000 }", keys, nothing;
+    #[ignore = "slow: second tier"]
     history: "history: { max_bytes: 64 KiB, max_disk_bytes: 64 KiB }", events, nothing;
+    #[ignore = "slow: second tier"]
     pull_leases: "pull: { port: PULL_PORT }", leases, nothing;
+    #[ignore = "slow: second tier"]
     replay_jobs: "", replays, cancel_replays;
 }
 

@@ -179,6 +179,7 @@ fn find_hook(bytes: &[u8], id: &str) -> Option<usize> {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_replacement_with_another_id_names_the_hooks_in_a_backup_or_only_in_a_log() {
     for known_from in ["backup", "bucket", "broker"] {
         let mut site = Move::from_init();
@@ -216,6 +217,7 @@ fn a_replacement_with_another_id_names_the_hooks_in_a_backup_or_only_in_a_log() 
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_changed_id_is_refused_with_steps_that_keep_the_hooks() {
     let mut site = Move::with_bucket("", "");
     site.ack_and_back_up();
@@ -231,6 +233,7 @@ fn a_changed_id_is_refused_with_steps_that_keep_the_hooks() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_replacement_that_ran_before_the_mount_keeps_the_hooks_of_both_stores() {
     let mut site = Move::with_bucket("", "");
     site.ack_and_back_up();
@@ -249,6 +252,7 @@ fn a_replacement_that_ran_before_the_mount_keeps_the_hooks_of_both_stores() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn an_outdated_copy_loses_nothing_whether_it_is_superseded_or_behind_the_log() {
     for code in ["intake_superseded", "intake_truncated"] {
         let mut site = Move::with_bucket("", "");
@@ -277,6 +281,7 @@ fn an_outdated_copy_loses_nothing_whether_it_is_superseded_or_behind_the_log() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn recover_takes_damaged_hooks_from_the_backup_and_waits_for_it() {
     for (loses_file, quarantined) in [(false, 8), (true, 8), (true, 0)] {
         let mut site = Move::from_init();
@@ -322,6 +327,7 @@ fn recover_takes_damaged_hooks_from_the_backup_and_waits_for_it() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_repair_with_a_gap_in_the_log_fails_the_report() {
     let mut site = Move::from_init();
     let id = site.ack_one();
@@ -343,6 +349,7 @@ fn a_repair_with_a_gap_in_the_log_fails_the_report() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_repair_in_disk_mode_is_followed_by_a_restore() {
     let mut site = Move::in_disk_mode();
     let id = site.ack_one();
@@ -364,6 +371,7 @@ fn a_repair_in_disk_mode_is_followed_by_a_restore() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_store_that_lacks_the_hooks_of_its_backups_fails_the_report_until_both_are_delivered() {
     for mistake in ["rollback", "lost shard", "other store"] {
         let mut site = Move::in_disk_mode();
@@ -409,6 +417,7 @@ fn a_store_that_lacks_the_hooks_of_its_backups_fails_the_report_until_both_are_d
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_node_whose_prefix_a_mistaken_replacement_took_keeps_the_hooks_of_both() {
     let mut site = Move::in_disk_mode();
     site.dual.kill();
@@ -427,6 +436,7 @@ fn a_node_whose_prefix_a_mistaken_replacement_took_keeps_the_hooks_of_both() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn an_extra_shard_is_kept_unless_it_belongs_to_another_store() {
     let mut site = Move::with_bucket("cores: 2", "cores: 1");
     edit(site.node(), "cores: 1", "cores: 2");
@@ -453,6 +463,7 @@ fn an_extra_shard_is_kept_unless_it_belongs_to_another_store() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_wal_is_delivered_before_the_node_runs_without_one() {
     let mut site = Move::in_disk_mode();
     site.dual.kill();
@@ -472,6 +483,7 @@ fn a_wal_is_delivered_before_the_node_runs_without_one() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_clean_stop_raises_no_alarm_unless_disk_mode_without_a_backup_follows() {
     let mut site = Move::with_bucket("", "");
     site.enable_quarantine();
@@ -490,6 +502,7 @@ fn a_clean_stop_raises_no_alarm_unless_disk_mode_without_a_backup_follows() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_missing_store_file_is_restored_from_its_copy() {
     let mut site = Move::in_disk_mode();
     site.dual.kill();
@@ -505,6 +518,7 @@ fn a_missing_store_file_is_restored_from_its_copy() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn a_restore_over_a_store_asks_to_deliver_its_hooks_first() {
     let mut site = Move::in_disk_mode();
     site.dual.kill();
@@ -525,6 +539,7 @@ fn a_restore_over_a_store_asks_to_deliver_its_hooks_first() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn only_the_loss_of_a_host_in_disk_mode_is_an_alarm_also_if_it_was_once_dual() {
     let mut site = Move::from_init();
     site.ack_and_back_up();
@@ -563,6 +578,7 @@ fn only_the_loss_of_a_host_in_disk_mode_is_an_alarm_also_if_it_was_once_dual() {
 }
 
 #[test]
+#[ignore = "slow: second tier"]
 fn the_backups_from_before_a_change_of_mode_are_not_stranded_but_a_discarded_event_fails_the_report()
  {
     let mut site = Move::in_disk_mode();

@@ -344,6 +344,7 @@ fn a_power_cut_at_any_flush_loses_nothing_acked() {
 }
 
 #[test]
+#[ignore = "slow: full gate"]
 fn a_power_cut_or_failure_during_the_open_never_shortens_the_log() {
     // Leave two groups that are not recorded as durable, so that the open rewrites them.
     let rig = fresh(7);

@@ -309,16 +309,19 @@ fn opens_again_and_again_without_room(taken: Taken, is_clean: bool) {
 }
 
 #[test]
+#[ignore = "slow: full gate"]
 fn a_killed_store_opens_again_and_again_without_a_free_byte() {
     opens_again_and_again_without_room(Taken::Bytes, false);
 }
 
 #[test]
+#[ignore = "slow: full gate"]
 fn a_stopped_store_opens_again_and_again_without_a_free_byte() {
     opens_again_and_again_without_room(Taken::Bytes, true);
 }
 
 #[test]
+#[ignore = "slow: full gate"]
 fn a_killed_store_opens_again_and_again_without_a_free_byte_or_inode() {
     opens_again_and_again_without_room(Taken::Both, false);
 }

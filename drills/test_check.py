@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import select
 import shutil
 import signal
@@ -10,11 +11,12 @@ import tempfile
 import unittest
 from pathlib import Path
 
-# A test program. $TESTS and $IGNORED have the names that the filters select.
+# A test program. $TESTS and $IGNORED have the names of its tests, and $REASON says why those are ignored.
 PROGRAM = """case "$*" in
   --list*--ignored*) for name in $IGNORED; do echo "$name: test"; done ;;
   --list*) for name in $TESTS $IGNORED; do echo "$name: test"; done ;;
-  *) exit "${STATUS:-0}" ;;
+  --exact*) for name in $IGNORED; do echo "test $name ... ignored, ${REASON:-needs a server}"; done ;;
+  *) shift 4; for name; do echo "test $name ... ok <${#name}.0s>"; done; exit "${STATUS:-0}" ;;
 esac"""
 # Asks for a password without -n, and accepts it unless $REFUSE is set. It runs no command.
 SUDO = """case $1 in
@@ -27,10 +29,10 @@ class Gate(unittest.TestCase):
     def setUp(self) -> None:
         self.root = Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, self.root)
-        program = str(self.root / "program")
-        built = {"profile": {"test": True}, "target": {"name": "node"}, "manifest_path": program, "executable": program}
         self.stub("program", PROGRAM)
-        self.stub("drills/cargo", f"echo '{json.dumps(built)}'")
+        self.name_program("node")
+        self.stub("bin/rustc", "echo rustc ${RUST:-1.95.0}")
+        (self.root / "Cargo.toml").write_text('rust-version = "1.95"\n')
         self.stub("target/debug/ankusa-drills", "true")
         self.stub("target/debug/io-backend", '[ $# != 0 ] || exec echo "${BACKEND:-io_uring}"; shift; exec "$@"')
         self.stub("bin/id", "echo 1000")
@@ -48,6 +50,11 @@ class Gate(unittest.TestCase):
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(f"#!/bin/sh\n{script}\n")
         file.chmod(0o755)
+
+    def name_program(self, name: str) -> None:
+        program = str(self.root / "program")
+        built = {"profile": {"test": True}, "target": {"name": name}, "manifest_path": program, "executable": program}
+        self.stub("drills/cargo", f"echo '{json.dumps(built)}'")
 
     def calls(self) -> list[str]:
         return (self.root / "calls").read_text().split()
@@ -73,6 +80,31 @@ class Gate(unittest.TestCase):
         self.assertIn("no test matches", self.only(1, "tests, node"))
         self.only(0, "HTTP sink conformance", IGNORED="with_http_consumer::a")
         self.only(1, "HTTP sink conformance")
+
+    def test_a_test_without_a_part_fails_the_gate(self) -> None:
+        with (self.root / "drills/gate/parts.py").open("a") as table:
+            table.write("ALL_PARTS = [part for part in ALL_PARTS if not part.tests or part.name == 'tests, node']\n")
+        self.only(0, "every test has a part", TESTS="a", IGNORED="b", REASON="slow")
+        self.assertIn("runs b of node", self.only(1, "every test has a part", TESTS="a", IGNORED="b", REASON="slow: mistyped"))
+
+    def test_a_mark_selects_the_tier_and_the_slowest_test_is_printed_first(self) -> None:
+        output = self.only(0, "tests, node|tests, second tier", TESTS="a", IGNORED="bb", REASON="slow: second tier")
+        self.assertRegex(output, r"slowest tests:\n +2.0 s  bb \(tests, second tier\)\n +1.0 s  a \(tests, node\)\n==")
+
+    def test_a_test_is_left_out_only_if_it_has_passed_in_the_same_program_and_way(self) -> None:
+        self.name_program("live")
+        lines = ["  Running x (deps/live-0f)", "test a ... ok", "test b ... FAILED", "  Running y (deps/other-0f)", "test c ... ok"]
+        (self.root / "log").write_text("\n".join(lines))
+        for part, expected in (("tests", ["b", "c"]), ("tests on epoll, all", ["a", "b", "c"])):
+            output = self.check(0, "--no-install", "--passed", "log", "--only", f"^{part}$", TESTS="a b c")
+            self.assertEqual(re.findall(r"test (\w) \.\.\. ok", output), expected)
+
+    def test_a_lint_installs_and_builds_nothing_and_fails_only_with_the_pinned_rust(self) -> None:
+        self.stub("bin/cargo", "false")
+        self.stub("drills/cargo", "echo build >>calls")
+        self.assertIn("format lints: FAILED", self.check(1, "--only", "format lints"))
+        self.assertIn("findings ignored", self.check(0, "--only", "format lints", RUST="1.99.0"))
+        self.assertEqual(self.calls(), [])
 
     def test_a_run_of_cargo_needs_a_test_and_no_failure(self) -> None:
         for passed, exit_code, status in ((1, 0, 0), (0, 0, 1), (1, 101, 1)):
@@ -142,7 +174,7 @@ class Gate(unittest.TestCase):
         names = self.check(0, "--full", "--list").splitlines()
         self.assertCountEqual(names, set(names))
         self.assertEqual(self.calls(), [])
-        self.assertRegex(self.check(0, "--list"), "delivery to a pull queue(?s:.*)delivery to PostgreSQL")
+        self.assertRegex(self.check(0, "--list"), "tests, node(?s:.*)delivery to PostgreSQL")
 
     def test_the_settings_of_sinks_and_stores_select_their_servers(self) -> None:
         for area, part in (("broker_sinks", "tests on Kafka"), ("sink_auth", "tests on an OAuth2 server"), ("backup", "tests on MinIO")):

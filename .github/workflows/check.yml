@@ -24,7 +24,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v4
         with:
@@ -39,13 +39,18 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - name: The default gate, and the second tier for the changed files
+      # The second tier needs etcd and Chromium, which the Arm runner lacks.
+      - name: The README's tests and the default gate
+        if: runner.arch != 'X64'
+        run: .ci/run
+      - name: The same, and the second tier for the changed files
+        if: runner.arch == 'X64'
         env:
           BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
         # After a forced push, the clone lacks the previous commit. The first commit selects the whole tier.
         run: |
           git cat-file -e "$BASE^{commit}" || BASE=$(git rev-list --max-parents=0 HEAD | tail -n 1)
-          drills/check --changed "$BASE"
+          .ci/run --changed "$BASE"
       - name: Save the logs
         if: failure()
         uses: actions/upload-artifact@v4

@@ -14,9 +14,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
         share: [1, 2, 3, 4, 5, 6, soak]
-    runs-on: ${{ matrix.runner }}
+    runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
@@ -39,14 +38,14 @@ jobs:
         run: |
           parts=soak
           if [ "$SHARE" != soak ]; then
-            parts=$(drills/check --full --list | grep -vxE 'soak|power-dm, guest.*' | sed -n "$SHARE~6p" | paste -sd '|')
+            parts=$(drills/check --full --list | grep -vxE 'soak|first use|power-dm, guest.*' | sed -n "$SHARE~6p" | paste -sd '|')
           fi
           drills/check --full --only "^($parts)$"
       - name: Save the logs
         if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: logs-${{ matrix.runner }}-${{ matrix.share }}
+          name: logs-${{ matrix.share }}
           path: target/check
 
   # The guest runs Debian's kernel for x86-64. It is emulated, so the container needs no privileges.
@@ -62,3 +61,22 @@ jobs:
         run: |
           rustup component add clippy
           drills/check --full --only '^power-dm, guest'
+
+  # The README's commands, for an ordinary user of the newest Ubuntu LTS and the newest stable Rust.
+  first-use:
+    runs-on: ubuntu-24.04
+    container: ubuntu:latest
+    timeout-minutes: 60
+    steps:
+      - name: Install the README's prerequisites
+        run: apt-get update && apt-get install -y --no-install-recommends build-essential git curl ca-certificates
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Run and test
+        run: |
+          useradd --create-home user
+          cp -r . /home/user/ankusa
+          chown -R user: /home/user
+          su - user -c 'curl -sSf https://sh.rustup.rs | sh -s -- -y --profile minimal'
+          su - user -c ankusa/drills/first-use

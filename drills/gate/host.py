@@ -10,7 +10,9 @@ import time
 from pathlib import Path
 
 from model import Permit
+from needs import is_program
 
+LOGS = Path("target/check")
 # A directory of its own, so that brokers which the user started are not stopped.
 KAFKA_DIR = Path("target/kafka-check").absolute()
 SUDO_RENEWAL_S = 30
@@ -61,7 +63,7 @@ class Host:
             return None if is_granted else "sudo was refused or needs a password (run sudo -v first)"
         if need == "kafka":
             return None if any(KAFKA_DIR.glob("artefacts/done-*")) else "Kafka is missing"
-        return None if shutil.which(need) else f"{need} is missing"
+        return None if shutil.which(need) or not is_program(need) else f"{need} is missing"
 
     def why_forbidden(self, permit: Permit) -> str | None:
         match permit:

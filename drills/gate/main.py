@@ -10,10 +10,10 @@ import sys
 from pathlib import Path
 from typing import NoReturn
 
-from host import KAFKA_DIR, Host, output, succeeds
+from host import KAFKA_DIR, LOGS, Host, output, succeeds
 from model import Part, Tier
-from parts import EVERY_PART, LINTS, STAGES
-from runner import LOGS, STOP_SIGNALS, Runner, stop_brokers
+from parts import ALL_PARTS, EVERY_PART
+from runner import STOP_SIGNALS, Runner, stop_brokers
 
 
 class Parser(argparse.ArgumentParser):
@@ -29,11 +29,12 @@ PARSER = Parser(
 )
 PARSER.add_argument("--changed", metavar="COMMIT", help="also run the second-tier parts whose files differ from COMMIT")
 PARSER.add_argument("--full", action="store_true", help="also run the whole second tier, the long drills, the mutation checks and the fuzzer")
-PARSER.add_argument("--only", metavar="REGEX", help="build, then run only the parts whose name matches")
+PARSER.add_argument("--only", metavar="REGEX", help="run only the parts whose name matches")
 PARSER.add_argument("--resume", action="store_true", help="leave out the parts that have passed on the same source")
+PARSER.add_argument("--passed", metavar="FILE", help="leave out the tests that have passed in this output of `cargo test`")
 PARSER.add_argument("--no-install", action="store_true", help="use only the programs that are already installed")
 PARSER.add_argument("--list", action="store_true", help="print the names of the parts that would run")
-PARSER.add_argument("--list-tools", action="store_true", help='print the servers and linters that they need, and "sudo" if one needs root')
+PARSER.add_argument("--list-tools", action="store_true", help='print the programs and libraries that they need, and "sudo" if one needs root')
 
 
 def changed_files(commit: str) -> list[str]:
@@ -50,7 +51,7 @@ def select(is_full: bool, only: str | None, changed: list[str]) -> list[Part]:
         has_changed = any(re.match(f"{part.paths}|{EVERY_PART}", file) for file in changed)
         return part.tier is Tier.SECOND and (bool(only) or has_changed)
 
-    parts = [part for stage in [[LINTS], *STAGES] for lane in stage for part in lane.parts if is_in_tier(part)]
+    parts = [part for part in ALL_PARTS if is_in_tier(part)]
     # --only is a POSIX expression.
     names = "\n".join(part.name for part in parts)
     matches = subprocess.run(["grep", "-E", "--", only or ""], input=names, stdout=subprocess.PIPE, text=True)
@@ -69,9 +70,10 @@ def set_environment(may_install: bool) -> None:
     os.environ["ANKUSA_NO_INSTALL"] = "false" if may_install else "true"
     os.environ["ANKUSA_KAFKA_DIR"] = str(KAFKA_DIR)
     # Clippy compiles the workspace. A separate `cargo clippy` would analyze every crate a second time.
-    os.environ["ANKUSA_CLIPPY"] = "true"
+    # Another version has other lints, which must not fail the build.
+    os.environ["ANKUSA_CLIPPY"] = str(succeeds("drills/tools", "has-pinned-rust")).lower()
     # Node tests mostly wait, so they use more threads than a small host has cores.
-    os.environ["RUST_TEST_THREADS"] = os.environ.get("RUST_TEST_THREADS") or "4"
+    os.environ["RUST_TEST_THREADS"] = os.environ.get("RUST_TEST_THREADS") or str(max(4, len(os.sched_getaffinity(0))))
     os.environ["PROPTEST_RNG_SEED"] = os.environ.get("PROPTEST_RNG_SEED") or "1"
 
 
@@ -79,6 +81,8 @@ def main() -> int:
     options = PARSER.parse_args()
     if "" in (options.only, options.changed):
         PARSER.error("--only and --changed need a value")
+    if options.passed and not os.path.isfile(options.passed):
+        PARSER.error(f"{options.passed} is not a file")
     planned = select(options.full, options.only, changed_files(options.changed) if options.changed else [])
     results = results_file(options.full)
     if options.resume and results.exists():
@@ -95,6 +99,7 @@ def main() -> int:
         return 0
 
     set_environment(not options.no_install)
+    os.environ["GATE_PASSED"] = options.passed or ""
     runner = Runner(Host(not options.no_install), planned, options.full, results)
     for number in STOP_SIGNALS:
         # A signal that nohup has disabled stays disabled.

@@ -1,6 +1,7 @@
 """Runs the selected parts, and records their output, times and results."""
 
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -13,11 +14,12 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from host import KAFKA_DIR, Host, output
+from host import KAFKA_DIR, LOGS, Host, output
 from model import Lane, Part, Permit
+from needs import BUILD_PACKAGES, debian_packages, python_requirements, servers
 from parts import LINTS, STAGES
 
-LOGS = Path("target/check")
+SLOWEST_TESTS = 20
 SUMMARY = LOGS / "summary"
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -55,6 +57,7 @@ class Runner:
         self.is_full = is_full
         self.results = results
         self.tools = sorted({need for part in planned for need in part.needs.split()})
+        self.needs_build = any(part.needs_build for part in planned)
         self.started = time.monotonic()
         self.passed: list[str] = []
         self.failed: list[str] = []
@@ -131,7 +134,7 @@ class Runner:
         elif "kafka" in needs and not self.start_brokers():
             self.skip(part, "the brokers did not start")
         else:
-            self.run(part.name, ["nice", "-n", str(niceness), *self.shell(part.command, part.on_epoll)])
+            self.run(part.name, ["nice", "-n", str(niceness), *self.shell(part.command, part.on_epoll), part.name])
 
     def start_brokers(self) -> bool:
         return (KAFKA_DIR / "state").is_dir() or self.run("start brokers", ["drills/kafka", "up", "separate"])
@@ -150,7 +153,9 @@ class Runner:
                 job.result()
 
     def install_compiler(self, may_prompt: bool) -> None:
-        missing = " ".join(output(*self.shell(shlex.join(["installing", "missing_packages", *self.tools]))).split())
+        for_build = BUILD_PACKAGES if self.needs_build else []
+        wanted = [*for_build, *debian_packages(self.tools)] if self.host.may_install else []
+        missing = " ".join(output("drills/tools", "missing", *wanted).split())
         purposes = [f"install {missing}"] if missing else []
         if "sudo" in self.tools:
             purposes.append("run the drills that mount file systems")
@@ -159,15 +164,16 @@ class Runner:
         if missing and not self.host.has_root:
             sys.exit(f"drills/check: install these packages, or pass --no-install: {missing}")
         os.environ["ANKUSA_SUDO_ASKED"] = "true"
-        subprocess.run(self.shell("install_build_packages"), check=True)
+        subprocess.run(["drills/tools", "packages", *for_build], check=True)
 
     def install_and_lint(self) -> None:
         if self.host.may_install:
-            if not self.run("install tools", self.shell(shlex.join(["install_tools", *self.tools]))):
+            packages = shlex.join(["drills/tools", "packages", *debian_packages(self.tools)])
+            libraries = shlex.join(["install_python", *python_requirements(self.tools)])
+            if not self.run("install tools", self.shell(f"{packages} && {libraries}")):
                 return
-            servers = [tool for tool in self.tools if tool not in ("sudo", "kafka")]
             # A part reports the server that it lacks.
-            self.run("install servers", self.shell(f"drills/tools install {shlex.join(servers)} || true"))
+            self.run("install servers", self.shell(f"drills/tools install {shlex.join(servers(self.tools))} || true"))
             if "kafka" in self.tools:
                 self.run("install Kafka", ["drills/kafka", "jars"])
         self.run_lane(LINTS)
@@ -180,23 +186,39 @@ class Runner:
         stop_brokers()
         self.install_compiler(may_prompt)
         # With a test among the targets, the dependencies get the same features as for the other tests.
-        build = partial(self.run, "build", self.shell("build_to programs --bins --test node"))
-        self.side_by_side([build, self.install_and_lint])
+        build = partial(self.run, "build", self.shell("build_programs"))
+        self.side_by_side([build, self.install_and_lint] if self.needs_build else [self.install_and_lint])
         if self.failed or self.is_stopping:
             return
+        if self.needs_build:
+            self.find_backend()
+        for stage in STAGES:
+            self.side_by_side([partial(self.run_lane, lane) for lane in stage])
+
+    def find_backend(self) -> None:
         self.host.backend = output("target/debug/io-backend")
         os.environ["EXPECTED_IO_BACKEND"] = self.host.backend
         line = f"== the I/O back end of this host: {self.host.backend}"
         print(line)
         append(SUMMARY, line)
-        for stage in STAGES:
-            self.side_by_side([partial(self.run_lane, lane) for lane in stage])
+
+    def print_slowest_tests(self) -> None:
+        times = [
+            (float(seconds), test, part)
+            for part in self.passed + self.failed
+            for test, seconds in re.findall(r"^test (\S+) .* <([\d.]+)s>$", log_of(part).read_text(errors="replace"), re.MULTILINE)
+        ]
+        if times:
+            print("== the slowest tests:")
+        for seconds, test, part in sorted(times, reverse=True)[:SLOWEST_TESTS]:
+            print(f"{seconds:7.1f} s  {test} ({part})")
 
     def report(self) -> bool:
         """Prints the summary, and returns whether the gate has passed."""
         unreached = [part for part in self.planned if part.name not in self.passed + self.failed + self.skipped]
         for part in unreached:
             self.skip(part, "the gate stopped before its end")
+        self.print_slowest_tests()
         for log in map(log_of, self.failed):
             print(f"== from {log}:")
             if subprocess.run(["grep", "-a", "-m", "3", "-A", "12", "panicked at", log]).returncode != 0:

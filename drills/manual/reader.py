@@ -1,6 +1,5 @@
 """Follows the instructions of a Markdown page. docs/internals/testing.md lists the conventions."""
 
-import os
 import re
 import shlex
 import shutil

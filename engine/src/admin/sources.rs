@@ -34,7 +34,7 @@ pub(super) struct SinkLoad {
     pub breaker: u8,
     pub next_probe_at_ms: Option<u64>,
     pub retry_after_until_ms: Option<u64>,
-    pace: Option<SinkPace>,
+    pub pace: Option<SinkPace>,
     pub symptoms: Option<Symptoms>,
     pub last_failure: Option<Failure>,
 }

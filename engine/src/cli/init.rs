@@ -62,6 +62,12 @@ struct SourceArgs {
     /// Sign deliveries as the provider does, or else forward its signature, so that your handler needs no change
     #[arg(long, value_name = "SCHEME", value_parser = ["provider"], requires = "to")]
     sign_as: Option<String>,
+    /// The URL at which the provider has called your handler so far. The handler then sees that host name and scheme
+    #[arg(long, value_name = "URL", value_parser = request::HandlerUrl::parse, requires = "to")]
+    handler_public_url: Option<request::HandlerUrl>,
+    /// The source has no shared secret, whatever `provider` implies.
+    #[arg(skip)]
+    lacks_secret: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -87,6 +93,8 @@ pub(super) enum InitError {
     Random,
     #[error("--sign-as needs an HTTP URL or `pull` in --to")]
     SignAs,
+    #[error("--handler-public-url needs an HTTP URL in --to")]
+    PublicUrl,
     #[error("nothing was changed, because the configuration would be invalid:\n{0}")]
     Invalid(#[from] ConfigError),
     #[error("the URL of --notify is invalid: {0}")]
@@ -203,7 +211,7 @@ impl SourceArgs {
     }
 
     fn has_shared_secret(&self) -> bool {
-        self.variables().any(|(key, _)| key == "secret")
+        !self.lacks_secret && self.variables().any(|(key, _)| key == "secret")
     }
 
     fn is_signed(&self) -> bool {

@@ -5,18 +5,21 @@
 #
 # `about` describes the provider. docs/reference/providers.md defines `checked`, `timeout`, `retries` and `replies`;
 # omit what the provider does not document. `init` turns most of the other keys into settings:
-#   body_mib          The largest body, if it exceeds the default limit.
+#   body_mib          The largest body, if it exceeds the default limit. A comment marks an estimate.
 #   methods           The methods, if POST is not the only one.
 #   sub_paths         The provider calls several paths of one handler.
 #   final             The statuses after which the provider does not retry. `4xx` leaves out 408 and 429.
 #   single_use_key    Only the dedupe key prevents the reuse of a signature, so it must not depend on the URL.
 #   decisions         The requests whose answer the provider acts on. `decisions_when` is their expression.
 #   rare_decisions    Most endpoints get none, so the automatic concurrency need not start low.
+#   awaited           The `type` in the body of an event for whose response a person waits.
+#   success_when      Accepts the response of the provider's SDK to an event without a listener.
 #   own_url           Such requests that the preset does not recognize.
 #   reply_timeout     The timeout of decisions, if it differs. `reply_headers` are those that the provider reads.
 #   note              What else the provider relies on. `init` prints it.
 #   headers           Added to a test hook. A value may contain {id}, {time} and {time_ms}. A signature or timestamp
 #                     only shows the format, and is replaced when the hook is signed.
+#   body              The JSON fields that the provider's SDKs require of a test hook. It may also contain {time_s}.
 #   single_signature  Handlers expect one signature, so `sign_as: provider` uses only the first secret.
 
 adyen:
@@ -109,7 +112,10 @@ calendly:
   response: { status: 200 }
 
 chargebee:
-  about: { checked: documentation, retries: 3d }
+  about:
+    checked: documentation
+    retries: 3d
+    body: '{"object":"event","api_version":"v2","occurred_at":{time_s},"content":{}}'
   verify: { type: basic, username: $username, password: $secret }
   dedupe: { parts: [{ json: id }, { body: sha256 }], except: [webhook_status, webhook_failure_reason, webhooks] }
   event_type: { json: event_type }
@@ -130,7 +136,9 @@ circleci:
   response: { status: 200 }
 
 clerk:
-  about: { checked: library }
+  about:
+    checked: library
+    body: '{"object":"event","data":{}}'
   verify: { type: standard_webhooks, secret: $secret }
   dedupe: { preset: standard_webhooks }
   event_type: { json: type }
@@ -225,8 +233,9 @@ dropbox:
   handshakes:
     - { method: GET, when: "query:challenge", body: "{query:challenge}" }
 
+# A body can contain the audio of a whole call. Its size is an estimate.
 elevenlabs:
-  about: { checked: code, single_signature: true, own_url: tool calls and conversation initiation }
+  about: { checked: code, single_signature: true, own_url: tool calls and conversation initiation, body_mib: 50 }
   verify:
     type: hmac
     secret: $secret
@@ -279,7 +288,9 @@ gitlab:
   event_type: { header: X-Gitlab-Event }
 
 gocardless:
-  about: { checked: library }
+  about:
+    checked: library
+    body: '{"events":[]}'
   verify: { type: hmac, secret: $secret, signature_header: webhook-signature }
   dedupe: { body: sha256 }
   response: { status: 200 }
@@ -323,8 +334,9 @@ intercom:
   event_type: { json: topic }
   response: { status: 200 }
 
+# A body contains the whole issue. Its size is an estimate.
 jira:
-  about: { checked: third parties }
+  about: { checked: third parties, body_mib: 25 }
   verify: { type: hmac, secret: $secret, signature_header: x-hub-signature, sig_prefix: sha256= }
   dedupe: { parts: [{ header: x-atlassian-webhook-identifier }, { body: sha256 }] }
   event_type: { json: webhookEvent }
@@ -345,7 +357,9 @@ lemon_squeezy:
   response: { status: 200 }
 
 line:
-  about: { checked: library }
+  about:
+    checked: library
+    body: '{"destination":"U00000000000000000000000000000000","events":[]}'
   verify: { type: hmac, secret: $secret, signature_header: x-line-signature, encoding: base64 }
   dedupe: { body: sha256, except: ["events.*.deliveryContext.isRedelivery"] }
   response: { status: 200 }
@@ -386,7 +400,11 @@ mailgun:
   response: { status: 200 }
 
 meta: &meta
-  about: { checked: documentation, retries: 36h, own_url: the data requests of WhatsApp Flows }
+  about:
+    checked: documentation
+    retries: 36h
+    own_url: the data requests of WhatsApp Flows
+    body: '{"object":"page","entry":[]}'
   verify: { type: hmac, secret: $secret, signature_header: x-hub-signature-256, sig_prefix: sha256= }
   dedupe: { header: x-hub-signature-256 }
   response: { status: 200 }
@@ -485,13 +503,18 @@ openai:
     decisions: incoming calls
     decisions_when: body.type == "realtime.call.incoming"
     rare_decisions: true
+    body: '{"id":"{id}","object":"event","created_at":{time_s},"data":{"id":"{id}"}}'
   verify: { type: standard_webhooks, secret: $secret }
   dedupe: { preset: standard_webhooks }
   event_type: { json: type }
   response: { status: 200 }
 
 paddle:
-  about: { checked: library, timeout: 5s, retries: 3d }
+  about:
+    checked: library
+    timeout: 5s
+    retries: 3d
+    body: '{"notification_id":"{id}","occurred_at":"{time}","data":{}}'
   verify:
     type: hmac
     secret: $secret
@@ -558,6 +581,7 @@ pusher:
     retries: 5m
     note: >-
       Pusher's libraries also check the app key. Add it to a test hook with `ankusa send -H 'X-Pusher-Key: KEY'`.
+    body: '{"time_ms":{time_ms},"events":[]}'
   verify: { type: hmac, secret: $secret, signature_header: x-pusher-signature }
   dedupe: { body: sha256 }
   response: { status: 200 }
@@ -576,8 +600,9 @@ recurly:
   event_type: { parts: [{ json: object_type }, { json: event_type }] }
   response: { status: 200 }
 
+# A body can contain logs, and files as data URLs. Its size is an estimate.
 replicate:
-  about: { checked: library, retries: 1m }
+  about: { checked: library, retries: 1m, body_mib: 25 }
   verify: { type: standard_webhooks, secret: $secret }
   dedupe: { preset: standard_webhooks }
   event_type: { json: status }
@@ -591,6 +616,7 @@ resend:
   response: { status: 200 }
 
 # It is unknown whether a retry has a new timestamp.
+# A body contains the whole document. Its size is an estimate.
 sanity:
   about:
     checked: library
@@ -600,6 +626,7 @@ sanity:
     headers: { sanity-webhook-signature: "t={time_ms},v1=" }
     final: 4xx
     methods: "POST, PUT, PATCH, DELETE, GET"
+    body_mib: 25
   verify:
     type: hmac
     secret: $secret
@@ -619,8 +646,9 @@ segment:
   event_type: { json: type }
   response: { status: 200 }
 
+# Inbound Parse sends mail with its attachments.
 sendgrid:
-  about: { checked: library, retries: 24h }
+  about: { checked: library, retries: 24h, body_mib: 30 }
   verify:
     type: ecdsa
     public_key: $public_key
@@ -680,6 +708,8 @@ slack:
     decisions: commands and interactions
     decisions_when: raw is matching('^[a-z_]+=')
     note: The node ignores X-Slack-No-Retry, and does not follow or return redirects.
+    success_when: status < 300 or (status == 404 and body.error == "unhandled request")
+    body: '{"type":"event_callback","team_id":"T0","api_app_id":"A0","event_time":{time_s}}'
   verify: { type: slack, secret: $secret }
   dedupe: { parts: [{ json: event_id }, { body: sha256 }] }
   event_type: { json: event.type }
@@ -728,9 +758,13 @@ stripe:
     retries: 3d
     reply_timeout: 2s
     reply_headers: stripe-version
-    decisions: Issuing authorizations
+    decisions: Stripe Issuing authorizations
     decisions_when: body.type == "issuing_authorization.request"
     rare_decisions: true
+    awaited: checkout.session.completed
+    body: >-
+      {"object":"event","api_version":"2025-09-30.clover","created":{time_s},"livemode":false,"pending_webhooks":1,
+      "request":{"id":null,"idempotency_key":null},"data":{"object":{"id":"{id}","object":"ankusa.test"}}}
   verify: { type: stripe, secret: $secret }
   dedupe: { preset: stripe, on_mismatch: ignore }
   event_type: { json: type }
@@ -749,6 +783,7 @@ telegram:
     decisions: inline, shipping and pre-checkout queries
     decisions_when: body.inline_query or body.shipping_query or body.pre_checkout_query
     note: A reply that uploads a file may need a higher max_response_bytes in the sink.
+    body: '{"update_id":{time_s}}'
   verify: { type: bearer, secret: $secret, header: x-telegram-bot-api-secret-token, scheme: "" }
   dedupe: { parts: [{ json: update_id }, { body: sha256 }] }
   response: { status: 200, body: "" }
@@ -851,7 +886,11 @@ webflow:
   response: { status: 200 }
 
 whatsapp:
-  about: { checked: documentation, retries: 7d, own_url: the data requests of Flows }
+  about:
+    checked: documentation
+    retries: 7d
+    own_url: the data requests of Flows
+    body: '{"object":"whatsapp_business_account","entry":[]}'
   <<: *meta
 
 woocommerce:
@@ -873,6 +912,7 @@ workos:
     decisions_when: body.object in ["authentication_action_context", "user_registration_action_context"]
     rare_decisions: true
     headers: { workos-signature: "t={time_ms}, v1=" }
+    body: '{"created_at":"{time}","data":{}}'
   verify: { type: hmac, secret: $secret, signature_header: workos-signature, parse: csv_pairs, signed: "{ts}.{body}" }
   dedupe: { parts: [{ json: id }, { body: sha256 }] }
   event_type: { json: event }

@@ -27,7 +27,7 @@ pub(crate) enum End {
     HandedOver = 7,
     /// A replay or a release has stored the hook again, or its elements.
     Moved = 8,
-    /// The only attempt of an unsigned test hook has failed at a handler that checks signatures.
+    /// An existing handler has rejected a test hook, or the only attempt of an unsigned one has failed.
     Tested = 9,
 }
 

@@ -32,6 +32,9 @@ pub(crate) const BATCH_HEADERS: [&[u8]; 3] = [BATCH_ID, BATCH_ITEM, BATCH_CONTEX
 pub(crate) const BATCH_SINGLE: &[u8] = b"x-ankusa-batch-single";
 /// Stored and forwarded with a hook from the `test-hooks` route.
 pub(crate) const TEST_MARK: &[u8] = b"x-ankusa-test";
+/// The default `User-Agent` of a test hook, and the field that marks its default body.
+pub(crate) const TEST_AGENT: &str = "ankusa-send";
+pub(crate) const TEST_FIELD: &str = "ankusa_test";
 /// The first stored header of a decision, with the name of the sink that answers it. It is not forwarded.
 pub(crate) const DECISION_MARK: &[u8] = b"x-ankusa-decision";
 /// Stores a credential as `NAME:VALUE`. Only a sink with `forward: [credentials]` may read it.

@@ -28,9 +28,9 @@ pub struct Request<'a> {
 impl Request<'_> {
     /// Appends the head, including its empty line.
     pub(super) fn write_head(&self, host: Option<&HeaderValue>, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.line.0);
+        out.extend_from_slice(&self.line.text);
         let mut headers = Headers(out);
-        if let Some(host) = host {
+        if let Some(host) = self.line.host.as_ref().or(host) {
             headers.add("host", host.as_bytes());
         }
         (self.headers)(&mut headers);
@@ -43,16 +43,25 @@ impl Request<'_> {
 /// An encoded request line. The response must be able to have a body, so `HEAD` and `CONNECT` are
 /// not supported.
 #[derive(Clone, Debug)]
-pub struct RequestLine(Box<[u8]>);
+pub struct RequestLine {
+    text: Box<[u8]>,
+    host: Option<HeaderValue>,
+}
 
 impl RequestLine {
     /// Encodes the line. Both types exclude white space and control characters.
     pub fn new(method: &Method, target: &Uri) -> RequestLine {
-        RequestLine(
-            format!("{method} {target} HTTP/1.1\r\n")
+        RequestLine {
+            text: format!("{method} {target} HTTP/1.1\r\n")
                 .into_bytes()
                 .into(),
-        )
+            host: None,
+        }
+    }
+
+    /// Sends `host` in the `Host` header. TLS still verifies the name of the destination.
+    pub fn with_host(self, host: Option<HeaderValue>) -> RequestLine {
+        RequestLine { host, ..self }
     }
 }
 

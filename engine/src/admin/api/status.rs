@@ -180,6 +180,16 @@ responses! {
         pub rejecting: bool,
         /// Up to 20 event types that fail at an adopted handler while others succeed.
         pub failing_event_types: Vec<String>,
+        /// Those of them that have got a 4xx, and have not succeeded since the node started.
+        pub unused_event_types: Vec<String>,
+        /// Up to 20 event types of which the handler accepts some hooks and rejects others.
+        pub partly_accepted_event_types: Vec<String>,
+        /// A waiting hook was redirected.
+        pub redirecting: bool,
+        /// A test hook was rejected, and no hook has succeeded since the node started.
+        pub test_rejected: bool,
+        /// For 40 seconds, HTTP requests without a response have kept waiting hooks from being sent.
+        pub hanging: bool,
         /// The last retry timed out, and hooks are waiting.
         pub timing_out: bool,
         /// Null if no reply was missed since the node started.

@@ -1,6 +1,7 @@
 //! Finds the problems in a status view, each with the operator's next step. Pure.
 
 mod consumers;
+mod remedy;
 
 use crate::admin::api::{
     BackupStatus, IntakeStatus, SinkStatus, Status, StoreStatus, TenantAtQuota,
@@ -306,12 +307,7 @@ impl Problems {
             ));
         } else if view.breaker != "closed" && view.kind.is_some() {
             let cause = last_cause(view).unwrap_or("cause unknown");
-            let response = match (&view.failure.last_response, cause.starts_with("redirect")) {
-                (Some(target), true) => format!(" It redirects to {target:?}."),
-                (Some(body), false) => format!(" Its last response was {body:?}."),
-                (None, _) => String::new(),
-            };
-            let source = view.names().source_id().name_options();
+            let response = remedy::last_response(view);
             self.0.push(Problem::new(
                 // Only a delivery closes the breaker, so without hooks the consumer may have recovered.
                 Severity::error_if(view.waiting + view.dead > 0),
@@ -321,10 +317,7 @@ impl Problems {
                     "Sink {sink} is failing ({cause}).{response}{}",
                     backlog_of(view)
                 ),
-                format!(
-                    "{}, then run `ankusa sink retry {flags}`.",
-                    remedy(view, &source)
-                ),
+                remedy::next_step(view),
             ));
         } else if waits_for_token(view, now_ms) {
             let cause = last_cause(view).unwrap_or("cause unknown");
@@ -379,30 +372,6 @@ fn backlog_text(waiting: u64, retried_until_ms: Option<u64>) -> String {
         _ => format!(
             " Waiting hooks: {waiting}. They are stored, retried until {until}, and then kept as dead letters."
         ),
-    }
-}
-
-/// What to do about the last failure of a sink. `source` has the options that name its source.
-fn remedy(sink: &SinkStatus, source: &str) -> String {
-    let failure = sink.failure.last_failure.as_deref().unwrap_or_default();
-    let url = format!("`ankusa source show {source} --reveal` prints for an admin");
-    match failure.split_once(':').unwrap_or((failure, "")) {
-        ("redirect", _) => format!("Redirects are not followed. Correct the URL that {url}"),
-        ("status", "404" | "405" | "410") => format!("Check the method, and the URL that {url}"),
-        ("status", "401" | "403") => {
-            "Check the sink's secret, headers and auth against the consumer's".into()
-        }
-        ("status", "429") | ("throttled", _) => {
-            "Lower the sink's rate, or raise the consumer's limit".into()
-        }
-        ("status", _) => "Look for the error in the consumer's log".into(),
-        ("success_when", _) => "Compare the response with the sink's success_when".into(),
-        ("timeout", _) => "Make the consumer respond sooner, or raise the sink's timeout_ms".into(),
-        ("connect" | "resolve", _) => "Check the address, and that the server runs".into(),
-        ("tls", _) => "Check the server's certificate and the sink's tls settings".into(),
-        ("egress_refused", _) => "Add the host to egress.allow (for a managed source, to egress.managed_allow if that is set) and reload".into(),
-        ("file", _) => "Check the file's permissions and the free disk space".into(),
-        _ => "Check the sink with `ankusa doctor`".into(),
     }
 }
 

@@ -172,6 +172,13 @@ pub(super) async fn views(
             rejecting: symptoms.is_refusing_decisions
                 || (symptoms.is_rejecting && row.waiting + row.dead > 0),
             failing_event_types: symptoms.failing_event_types,
+            unused_event_types: symptoms.unused_event_types,
+            partly_accepted_event_types: symptoms.partly_accepted_event_types,
+            redirecting: symptoms.is_redirecting && row.waiting > 0,
+            test_rejected: symptoms.has_rejected_test,
+            hanging: row.kind == Some("http")
+                && row.waiting > row.load.in_flight
+                && row.load.pace.is_some_and(|pace| pace.is_hanging()),
             timing_out: symptoms.is_timing_out && row.waiting > 0,
             missed_replies: symptoms.missed_replies.map(|missed| MissedReplies {
                 count: missed.count,

@@ -169,6 +169,9 @@ pub(super) fn source(
     if args.sign_as.is_some() && !args.is_signed() {
         return Err(InitError::SignAs);
     }
+    if args.handler_public_url.is_some() && args.handler_url().is_none() {
+        return Err(InitError::PublicUrl);
+    }
     let (base, output) = match values {
         Values::Environment => (file.to_path_buf(), "delivered"),
         Values::Files => (file.with_file_name(source), source),

@@ -51,11 +51,18 @@ pub(super) fn notes(args: &SourceArgs) -> String {
     let mut unrecognized = Vec::from_iter(about("own_url"));
     match about("decisions") {
         Some(requests) if is_http(args) => {
-            notes += &format!(
-                "\nOnly your handler answers {requests}.\nWithout its answer in time, the provider gets a 5xx, and the request is not retried.\n"
-            );
+            notes += &match about("rare_decisions") {
+                Some(_) => format!("\nIf you use {requests}, only your handler answers them.\n"),
+                None => format!("\nOnly your handler answers {requests}.\n"),
+            };
+            notes += "Without its answer in time, the provider gets a 5xx, and the request is not retried.\n";
         }
         requests => unrecognized.extend(requests),
+    }
+    if let Some(event) = about("awaited").filter(|_| is_http(args)) {
+        notes += &format!(
+            "\nA person waits for the response to {event}, so the node delays it until your\nhandler has finished, for at most reply_timeout_ms. Raise that if your handler needs longer.\n"
+        );
     }
     if !unrecognized.is_empty() {
         notes += &format!(

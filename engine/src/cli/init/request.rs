@@ -41,6 +41,19 @@ impl HandlerUrl {
         });
         Ok(HandlerUrl { url, authorization })
     }
+
+    /// The headers that a proxy at this URL sends to its handler.
+    pub(super) fn proxy_headers(&self) -> Vec<(&'static str, String)> {
+        let Ok(url) = parse_url(&self.url) else {
+            return Vec::new();
+        };
+        let scheme = if url.https { "https" } else { "http" };
+        vec![
+            ("Host", url.authority()),
+            ("X-Forwarded-Host", url.authority()),
+            ("X-Forwarded-Proto", scheme.into()),
+        ]
+    }
 }
 
 /// The `signed_url` of a pull sink that needs one.
@@ -70,7 +83,11 @@ pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
             "stores the provider's token and passes it on",
         );
     }
-    if let Some(url) = listen_url(args) {
+    let public = args.handler_public_url.as_ref();
+    let signed_url = public
+        .filter(|_| args.sign_as.is_some())
+        .map(|public| public.url.as_str());
+    if let Some(url) = signed_url.or(listen_url(args)) {
         lines.add(
             &format!("        signed_url: {}", quoted(url)),
             "the URL that your handler verifies",
@@ -78,19 +95,22 @@ pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
     }
     let is_set_by_signing =
         args.sign_as.is_some() && providers::token_header(&args.provider) == Some("authorization");
-    if let Some(Destination::Http(handler)) = &args.to
-        && let Some(value) = handler
-            .authorization
-            .as_ref()
-            .filter(|_| !is_set_by_signing)
-    {
-        lines.add(
-            &format!(
-                "        headers: {{ Authorization: {} }}",
-                quoted(value.expose_str())
-            ),
-            "the user and password in --to",
-        );
+    let Some(Destination::Http(handler)) = &args.to else {
+        return;
+    };
+    let mut headers = public.map_or_else(Vec::new, HandlerUrl::proxy_headers);
+    let authorization = [handler]
+        .into_iter()
+        .chain(public)
+        .find_map(|url| url.authorization.as_ref());
+    if let Some(value) = authorization.filter(|_| !is_set_by_signing) {
+        headers.push(("Authorization", value.expose_str().into()));
+    }
+    if !headers.is_empty() {
+        lines.fixed("        headers: # as your handler gets them today");
+    }
+    for (name, value) in headers {
+        lines.add(&format!("          {name}: {}", quoted(&value)), "");
     }
 }
 

@@ -64,7 +64,7 @@ impl SourceArgs {
     pub(super) fn size_note(&self, room_mib: u64) -> String {
         let too_large = providers::body_mib(&self.provider).filter(|mib| *mib > room_mib);
         too_large.map_or_else(String::new, |mib| format!(
-            "\nThis provider sends up to {mib} MiB, but the node has room for {room_mib} MiB: a larger request gets 413.\n\
+            "\nThis provider can send {mib} MiB, but the node has room for {room_mib} MiB: a larger request gets 413.\n\
              With enough disk space and memory, set the source's max_body_bytes to {mib}MiB and wal.segment_bytes\n\
              to {}MiB, in dual mode also intake.max_record_bytes, and restart the node.\n",
             mib + HEAD_MIB

@@ -17,6 +17,7 @@ use crate::config::managed::{SECRET_POINTERS, as_written};
 
 /// Not the provider's variable, which usually still has the old secret.
 const NEW_SECRET: &str = "NEW_SECRET";
+const NO_HOST: &str = "A managed sink cannot set Host. If the handler ignores X-Forwarded-Host, give its public URL in --to.\n";
 
 #[derive(Debug, Subcommand)]
 pub enum Change {
@@ -50,8 +51,15 @@ pub struct SetUrl {
     #[arg(long, value_parser = name)]
     sink: Option<String>,
     /// The new URL
-    #[arg(long, value_name = "URL")]
-    to: String,
+    #[arg(
+        long,
+        value_name = "URL",
+        required_unless_present = "handler_public_url"
+    )]
+    to: Option<String>,
+    /// The URL at which the provider has called your handler so far. The handler then sees that host name and scheme
+    #[arg(long, value_name = "URL", value_parser = HandlerUrl::parse)]
+    handler_public_url: Option<HandlerUrl>,
 }
 
 #[derive(Debug, Args)]
@@ -67,6 +75,9 @@ pub struct AddSink {
     /// Sign deliveries as the provider does, with its secret, so that your handler needs no change
     #[arg(long, value_name = "SCHEME", value_parser = ["provider"])]
     sign_as: Option<String>,
+    /// The URL at which the provider has called your handler so far. The handler then sees that host name and scheme
+    #[arg(long, value_name = "URL", value_parser = HandlerUrl::parse)]
+    handler_public_url: Option<HandlerUrl>,
 }
 
 #[derive(Debug, Args)]
@@ -103,6 +114,8 @@ pub(in crate::cli) enum ChangeError {
     LastSink,
     #[error("the sink {0} has no URL")]
     NoUrl(String),
+    #[error("--handler-public-url needs an HTTP sink")]
+    NotHttp,
     #[error("the URL of --to is invalid: {0}")]
     Url(&'static str),
     #[error("the source has no secret to rotate")]
@@ -200,9 +213,23 @@ fn sink_name(sink: &Value) -> &str {
         .unwrap_or_default()
 }
 
+/// The name of a header as the sink has it.
+fn header_key<'a>(sink: &'a Value, name: &str) -> Option<&'a str> {
+    let mut keys = sink["headers"].as_object()?.keys().map(String::as_str);
+    keys.find(|key| key.eq_ignore_ascii_case(name))
+}
+
 impl Current<'_> {
     fn sinks(&self) -> &[Value] {
         items(&self.settings["sinks"])
+    }
+
+    fn has_shared_secret(&self) -> bool {
+        let mut pointers = SECRET_POINTERS
+            .iter()
+            .filter(|at| !at.ends_with("public_key"));
+        self.settings["verify"]["type"] != "none"
+            && pointers.any(|at| self.settings.pointer(at).is_some())
     }
 
     fn find_sink(&self, name: Option<&str>) -> Result<usize, ChangeError> {
@@ -242,8 +269,17 @@ impl Plan {
         if sink["url"].is_null() {
             return Err(ChangeError::NoUrl(sink_name(sink).into()));
         }
+        self.moved_sink = Some(sink_name(sink).into());
+        if let Some(public) = &args.handler_public_url {
+            self.set_public_url(current, index, public)?;
+        } else if !sink["signed_url"].is_null() || header_key(sink, "Host").is_some() {
+            self.notes += "The sink's signed_url is unchanged, and so is any Host header. --handler-public-url sets them.\n";
+        }
+        let Some(to) = &args.to else {
+            return Ok(());
+        };
         if sink["type"] == "http" {
-            let handler = HandlerUrl::parse(&args.to).map_err(ChangeError::Url)?;
+            let handler = HandlerUrl::parse(to).map_err(ChangeError::Url)?;
             if let Some(value) = handler.authorization {
                 self.push(
                     format!("/sinks/{index}/headers/Authorization"),
@@ -252,11 +288,37 @@ impl Plan {
             }
             self.url = Some(handler.url);
         }
-        let url = self.url.as_deref().unwrap_or(&args.to).into();
+        let url = self.url.as_deref().unwrap_or(to).into();
         self.push(format!("/sinks/{index}/url"), Action::Set(url));
-        self.moved_sink = Some(sink_name(sink).into());
-        if !sink["signed_url"].is_null() {
-            self.notes += "The sink's signed_url is unchanged.\n";
+        Ok(())
+    }
+
+    fn set_public_url(
+        &mut self,
+        current: &Current<'_>,
+        index: usize,
+        public: &HandlerUrl,
+    ) -> Result<(), ChangeError> {
+        let sink = &current.sinks()[index];
+        if sink["type"] != "http" {
+            return Err(ChangeError::NotHttp);
+        }
+        if sink["sign_as"] == "provider" || !sink["adopted"].is_null() {
+            self.push(
+                format!("/sinks/{index}/signed_url"),
+                Action::Set(public.url.as_str().into()),
+            );
+        }
+        for (name, value) in public.proxy_headers() {
+            if name == "Host" && current.file.is_none() {
+                self.notes += NO_HOST;
+                continue;
+            }
+            let key = header_key(sink, name).unwrap_or(name);
+            self.push(
+                format!("/sinks/{index}/headers/{key}"),
+                Action::Set(value.into()),
+            );
         }
         Ok(())
     }
@@ -273,6 +335,8 @@ impl Plan {
                 .into(),
             to: Some(args.to.clone()),
             sign_as: args.sign_as.clone(),
+            handler_public_url: args.handler_public_url.clone(),
+            lacks_secret: !current.has_shared_secret(),
         };
         let text = file::source(
             "model".as_ref(),
@@ -293,6 +357,13 @@ impl Plan {
         // A managed sink must not exceed the node's timeout.
         if let Some(keys) = sink.as_object_mut().filter(|_| current.file.is_none()) {
             keys.shift_remove("timeout_ms");
+            let headers = keys.get_mut("headers").and_then(Value::as_object_mut);
+            if headers
+                .and_then(|headers| headers.shift_remove("Host"))
+                .is_some()
+            {
+                self.notes += NO_HOST;
+            }
         }
         if options.has_sink_secret() {
             let secret = secrets::random("whsec_")?;

@@ -97,6 +97,11 @@ impl SuccessRule {
     pub(crate) fn applies_to(&self, status: u16) -> bool {
         match status {
             200..=299 => true,
+            // A redirect usually means that the handler has not run, so `status < 500` must not accept it.
+            300..=399 => {
+                self.expression.reads(Variable::Status)
+                    && self.expression.text().contains(&status.to_string())
+            }
             401 | 403 | 408 | 429 => false,
             _ => status / 100 == 4 && self.expression.reads(Variable::Status),
         }

@@ -43,6 +43,26 @@ pub(crate) struct ReplyRule {
     pub(crate) decisions: Option<DecisionRule>,
     /// Whether requests other than decisions wait too.
     pub(crate) replies_to_events: bool,
+    pub(crate) awaited: Option<AwaitedEvent>,
+}
+
+/// The event for whose response a person waits. The response follows the first attempt, but is the node's own.
+#[derive(Debug, PartialEq)]
+pub(crate) struct AwaitedEvent {
+    pub(crate) event_type: &'static str,
+    pub(crate) rule: DecisionRule,
+}
+
+impl AwaitedEvent {
+    fn of(provider: &str) -> Option<AwaitedEvent> {
+        let event_type = providers::about(provider, "awaited")?;
+        let expression = Expression::compile(&format!("body.type == {event_type:?}")).ok()?;
+        let fields = FieldSet::new(expression.body_paths());
+        Some(AwaitedEvent {
+            event_type,
+            rule: DecisionRule { expression, fields },
+        })
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -114,6 +134,7 @@ impl ReplyRule {
                     .filter_map(|name| name.parse().ok())
                     .collect(),
                 decisions: DecisionRule::read(&sink, &provider),
+                awaited: AwaitedEvent::of(&provider),
                 replies_to_events: !sink.has("decisions")
                     || providers::facts(&provider).reads_replies,
             });

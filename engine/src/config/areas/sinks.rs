@@ -152,6 +152,18 @@ static URL: Rule = Rule {
     show: Show::Origin,
 };
 
+/// Unlike `headers_from`, `headers` may set `Host`, because no sender chooses the value.
+static FIXED_HEADER: Rule = text::rule("a header that a sink may add", "", |name| {
+    match is_host(name) {
+        true => Ok(()),
+        false => (text::SINK_HEADER.check)(name),
+    }
+});
+
+fn is_host(name: &str) -> bool {
+    name.eq_ignore_ascii_case("host")
+}
+
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::word("sources.*.sinks.#.type", types_with!("type"), "The sink type. `nats` is another name for `jetstream`.").required().live(),
     Key::text("sources.*.sinks.#.name", &text::NAME, "The sink name, unique within the source. Renaming a sink turns its undelivered hooks into dead letters.").or_computed("the type").live(),
@@ -163,7 +175,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::texts("sources.*.sinks.#.reply_headers", &super::reply::HEADER, "Up to 16 further headers that a reply keeps. With `location`, redirects are returned too.").types(HTTP).live(),
     Key::text("sources.*.sinks.#.decisions", &super::routing::EXPRESSION, "Selects the requests that [only this sink may answer](../guides/consumers.md#decisions). `provider` is the preset's expression.").types(HTTP).live(),
     Key::boolean("sources.*.sinks.#.adopted", "The sink is a handler that was written for the provider, and may [reject hooks](../guides/consumers.md#rejections) on purpose.").or_computed("false").types(HTTP).live(),
-    Key::pairs("sources.*.sinks.#.headers", &text::SINK_HEADER, "Headers to add. Their values are never shown.").types(HTTP).live(),
+    Key::pairs("sources.*.sinks.#.headers", &FIXED_HEADER, "Headers to add. Their values are never shown. Only a sink in the configuration file may set `Host`.").types(HTTP).live(),
     Key::secrets("sources.*.sinks.#.secret", "The Standard Webhooks secret that deliveries are signed with, or up to 8 of them while they are rotated: base64, optionally prefixed with `whsec_`. Required unless `allow_unsigned`. With `sign_as: provider`, it has the provider's format and defaults to the source's. The consumers of a pull sink authenticate with it.").types(types_with!("secret")).live(),
     Key::boolean("sources.*.sinks.#.allow_unsigned", "Delivers without a signature if no secret is set.").or("false").types(HTTP).live(),
     Key::int("sources.*.sinks.#.max_response_bytes", 0, 16 << 20, Unit::Bytes, "Maximum number of response body bytes to read.").or("65536").types(HTTP).live(),
@@ -194,6 +206,21 @@ impl SinkConfig {
 }
 
 impl HttpSinkConfig {
+    pub(crate) fn host_header(&self) -> Option<&str> {
+        let (_, value) = self.headers.iter().find(|(name, _)| is_host(name))?;
+        Some(value.expose_str())
+    }
+
+    /// `headers` without `Host`.
+    pub(crate) fn other_headers(&self) -> Vec<(String, Secret)> {
+        Vec::from_iter(
+            self.headers
+                .iter()
+                .filter(|(name, _)| !is_host(name))
+                .cloned(),
+        )
+    }
+
     pub(in crate::config) fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> HttpSinkConfig {
         let url = text::parse_url(&r.text("url")).unwrap_or_else(|why| {
             if r.has("url") {
@@ -227,6 +254,18 @@ impl HttpSinkConfig {
                  true".into()));
         }
         let timeout_ms = r.int_or("timeout_ms", || dispatch.attempt_timeout_ms);
+        let headers = r.pairs("headers");
+        let is_authority = |host: &str| {
+            !host.contains(['/', '?']) && text::parse_url(&format!("http://{host}")).is_ok()
+        };
+        super::scheme::forbid(
+            r,
+            "headers",
+            headers
+                .iter()
+                .any(|(name, value)| is_host(name) && !is_authority(value.expose_str())),
+            "Host must be a name or an address with an optional port, such as shop.example.com",
+        );
         HttpSinkConfig {
             url,
             method: match r.text("method").as_str() {
@@ -235,7 +274,7 @@ impl HttpSinkConfig {
                 _ => SinkMethod::Post,
             },
             timeout_ms,
-            headers: r.pairs("headers"),
+            headers,
             secrets,
             allow_unsigned,
             max_response_bytes: r.int("max_response_bytes"),

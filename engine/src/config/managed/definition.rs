@@ -365,6 +365,11 @@ fn sink_fault(sink: &SinkConfig, config: &Config) -> Option<(&'static str, Strin
             "timeout_ms",
             format!("must not exceed dispatch.attempt_timeout_ms ({timeout_ms} ms)"),
         )),
+        // It would reach the other sites of a server that the egress rules allow by one name.
+        SinkKind::Http(http) if http.host_header().is_some() => Some((
+            "headers.Host",
+            "is allowed only in the configuration file".into(),
+        )),
         SinkKind::Log => None,
         SinkKind::Broker(_) if sink.pull().is_some() => (config.pull_port().is_none()).then(|| {
             (

@@ -118,6 +118,13 @@ pub(crate) fn for_sink(provider: &str, is_adopted: bool) -> Vec<Setting> {
                 "the provider does not retry these",
             ));
         }
+        if let Some(rule) = about(provider, "success_when") {
+            settings.push(Setting::new(
+                "success_when",
+                format!("'{rule}'"),
+                "an event without a listener is not retried",
+            ));
+        }
         settings.push(Setting::new(
             "timeout_ms",
             "5m",
@@ -222,7 +229,7 @@ pub(in crate::config) fn note_missing(
         && root.int("http.max_body_bytes") < mib << 20
     {
         let text = format!(
-            "{provider} sends bodies of up to {mib} MiB: set `max_body_bytes: {mib}MiB`, and raise any limit that check-config then names"
+            "{provider} can send bodies of {mib} MiB: set `max_body_bytes: {mib}MiB`, and raise any limit that check-config then names"
         );
         note(source.path.clone(), text);
     }

@@ -24,6 +24,7 @@ fn table_row(name: &str) -> String {
     let labels = [
         ("decisions", "Decisions"),
         ("replies", "Replies"),
+        ("awaited", "Waits for the first attempt"),
         ("own_url", "Keep on the handler's own URL"),
     ];
     let answers = labels
@@ -64,6 +65,9 @@ fn every_about_section_is_valid() {
         "reply_timeout",
         "reply_headers",
         "note",
+        "awaited",
+        "success_when",
+        "body",
     ];
     let checks = ["library", "code", "documentation", "third parties"];
     for (name, _, preset) in members(&PRESETS) {

@@ -339,9 +339,9 @@ fn http_sinks_are_signed_unless_said_otherwise() {
     );
     assert_eq!(
         of(
-            "url: 'https://a', secret: c2VjcmV0, headers: { Host: x, 'a b': y, X: 1, x: 2, Webhook-Id: 3 }"
+            "url: 'https://a', secret: c2VjcmV0, headers: { Upgrade: x, 'a b': y, X: 1, x: 2, Webhook-Id: 3 }"
         ),
-        "headers.Host: \"Host\" is not a header that a sink may add: ankusa sets this header on deliveries; headers.a b: \"a b\" is not a header that a sink may add: a header name is letters, digits and !#$%&'*+.^_`|~-; headers.x: duplicate header; header names are case-insensitive; headers.Webhook-Id: \"Webhook-Id\" is not a header that a sink may add: ankusa sets this header on deliveries"
+        "headers.Upgrade: \"Upgrade\" is not a header that a sink may add: ankusa sets this header on deliveries; headers.a b: \"a b\" is not a header that a sink may add: a header name is letters, digits and !#$%&'*+.^_`|~-; headers.x: duplicate header; header names are case-insensitive; headers.Webhook-Id: \"Webhook-Id\" is not a header that a sink may add: ankusa sets this header on deliveries"
     );
 }
 

@@ -6,7 +6,7 @@
 //! | closed | failure, below the limit of consecutive failures | closed |
 //! | closed | failure that reaches the limit | open for the first period |
 //! | closed | success | closed, failure count reset |
-//! | open | the period ends, or the sink accepts connections again | half open |
+//! | open | the period ends, or a probe without a hook succeeds | half open |
 //! | open | an older attempt succeeds or fails | open, unchanged |
 //! | half open | a probe starts | probing |
 //! | half open | an older attempt succeeds or fails | half open, unchanged |

@@ -24,7 +24,7 @@ pub struct SinkHealth {
     next_log_ms: [AtomicU64; 4],
     /// How often an operator or a reload has asked for a new start.
     resets: AtomicU64,
-    /// How often a probe has connected after failed connections.
+    /// How often a probe has found that an outage is over.
     reconnects: AtomicU64,
     pub(super) pacer: Pacer,
     pub(super) results: Results,

@@ -10,8 +10,6 @@
 //! its share and has such a lane is on the tenant ring. Other entries are removed when their turn comes. Runs
 //! on the shard's core.
 
-use std::collections::BTreeSet;
-
 use ankusa_wal::SinkNo;
 
 use super::backoff::RetryPolicy;
@@ -19,7 +17,8 @@ use super::breaker::BreakerState;
 use super::gate::Gate;
 use super::health::Hold;
 use super::links::{Fifo, Links};
-use super::ready::{AWAITED, ReadyRows};
+use super::outage::Outage;
+use super::ready::{AWAITED, DECISIONS, ReadyRows};
 use super::scheduler::pacing::{LanePace, Waiting};
 use super::verdict::Persistence;
 
@@ -102,8 +101,9 @@ pub(super) struct Lane {
     pub(super) pace: LanePace,
     pub(super) ready: ReadyRows,
     pub(super) persistence: Persistence,
-    /// While connections are probed: the rows whose last attempt could not connect.
-    pub(super) unconnected: Option<BTreeSet<u32>>,
+    pub(super) outage: Outage,
+    /// When a row of the backlog last started, or the backlog began.
+    pub(super) moved_ms: u64,
     /// Whether the sink's source has `group_by`.
     pub(super) is_grouped: bool,
     pub(super) is_ordered: bool,
@@ -126,7 +126,8 @@ impl Lane {
             pace: LanePace::default(),
             ready: ReadyRows::default(),
             persistence: Persistence::default(),
-            unconnected: None,
+            outage: Outage::default(),
+            moved_ms: 0,
             is_grouped: false,
             is_ordered: false,
             retries_inflight: 0,
@@ -183,6 +184,13 @@ impl Lane {
             .map_or(limit, |auto| auto.allowance(limit))
     }
 
+    /// Call it before a row becomes ready.
+    pub(super) fn note_arrival(&mut self, now_ms: u64) {
+        if self.ready.count() == 0 {
+            self.moved_ms = self.moved_ms.max(now_ms);
+        }
+    }
+
     fn may_start(&self) -> bool {
         self.next_queue().is_some()
     }
@@ -194,14 +202,18 @@ impl Lane {
             LaneState::Gone => return self.ready.least_tried(),
             LaneState::Live(config) => self.in_force(config),
         };
-        let is_waiting = self.pace.waiting == Waiting::All || self.gate.paused_until_ms().is_some();
-        if config.paused || self.full || is_waiting {
+        if config.paused || self.full || self.pace.waiting == Waiting::All {
             return None;
         }
-        // The breaker does not hold these rows, because the consumer may have recovered since the last probe.
-        if self.ready.head(AWAITED).is_some()
-            && (self.pace.auto.is_some() || self.inflight.rows < config.concurrency)
-        {
+        // The breaker does not hold awaited rows, because the consumer may have recovered since the last probe.
+        let has_room = self.pace.auto.is_some() || self.inflight.rows < config.concurrency;
+        if has_room && self.ready.head(DECISIONS).is_some() {
+            return Some(DECISIONS);
+        }
+        if self.gate.paused_until_ms().is_some() {
+            return None;
+        }
+        if has_room && self.ready.head(AWAITED).is_some() {
             return Some(AWAITED);
         }
         // The probe may start even if hanging attempts fill the window.

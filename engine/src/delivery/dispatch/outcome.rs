@@ -67,10 +67,11 @@ impl Outcome {
         }
     }
 
-    /// The cause, if it is a 4xx that does not ask for a later attempt.
+    /// The cause, if it is a redirect, or a 4xx that does not ask for a later attempt.
     pub(super) fn rejection(self) -> Option<Cause> {
         self.failure().filter(|cause| {
-            matches!(cause, Cause::Status(400..500)) && !matches!(cause, Cause::Status(408 | 429))
+            matches!(cause, Cause::Redirect(_) | Cause::Status(400..500))
+                && !matches!(cause, Cause::Status(408 | 429))
         })
     }
 

@@ -16,16 +16,23 @@ pub(super) const UNTRIED: usize = 0;
 /// The queue of untried rows whose requests wait for a reply. It goes before the others.
 pub(super) const AWAITED: usize = QUEUES;
 
+/// The same for decisions.
+pub(super) const DECISIONS: usize = QUEUES + 1;
+
+pub(super) fn is_awaited(queue: usize) -> bool {
+    matches!(queue, AWAITED | DECISIONS)
+}
+
 pub(super) fn is_retry(queue: usize) -> bool {
-    !matches!(queue, UNTRIED | AWAITED)
+    queue != UNTRIED && !is_awaited(queue)
 }
 
 /// The queues of one lane.
 #[derive(Default)]
 pub(super) struct ReadyRows {
-    queues: [Turns; QUEUES + 1],
+    queues: [Turns; QUEUES + 2],
     /// Rows at the front of each queue that have already waited for an open breaker.
-    overdue: [u32; QUEUES + 1],
+    overdue: [u32; QUEUES + 2],
     /// The queue whose turn is next.
     turn: usize,
 }
@@ -81,7 +88,7 @@ impl ReadyRows {
     }
 
     pub(super) fn pop(&mut self, links: &mut Links, queue: usize) -> Option<u32> {
-        if queue != AWAITED {
+        if !is_awaited(queue) {
             self.turn = (queue + 1) % QUEUES;
         }
         self.overdue[queue] = self.overdue[queue].saturating_sub(1);
@@ -99,7 +106,7 @@ impl ReadyRows {
     }
 
     pub(super) fn clear_overdue(&mut self) {
-        self.overdue = [0; QUEUES + 1];
+        self.overdue = [0; QUEUES + 2];
     }
 
     /// The non-empty queue with the fewest attempts: its rows are the most likely to succeed.

@@ -26,6 +26,9 @@ pub(super) struct Results {
     /// The first failure since the last success, or 0.
     failing_since_ms: AtomicU64,
     has_retry_timed_out: AtomicBool,
+    /// A hook was redirected, and no retry has succeeded since.
+    has_redirected: AtomicBool,
+    has_rejected_test: AtomicBool,
     missed_replies: Mutex<Option<MissedReplies>>,
     /// The events and the decisions that a handler has rejected since its last success.
     rejections_in_a_row: AtomicU32,
@@ -49,6 +52,11 @@ pub(crate) struct Symptoms {
     pub(crate) is_rejecting: bool,
     pub(crate) is_refusing_decisions: bool,
     pub(crate) failing_event_types: Vec<String>,
+    pub(crate) unused_event_types: Vec<String>,
+    pub(crate) partly_accepted_event_types: Vec<String>,
+    pub(crate) is_redirecting: bool,
+    /// A test hook was rejected, and no hook has succeeded yet.
+    pub(crate) has_rejected_test: bool,
     /// Whether the last retry timed out.
     pub(crate) is_timing_out: bool,
     /// The first failure since the last success, on the monotonic clock.
@@ -105,6 +113,17 @@ impl Results {
         if is_rejection && counts {
             self.rejections_in_a_row.fetch_add(1, Relaxed);
         }
+    }
+
+    pub(super) fn note_redirect(&self, outcome: Outcome, attempt: u32) {
+        let is_redirect = matches!(outcome.failure(), Some(Cause::Redirect(_)));
+        if is_redirect || (attempt > 1 && outcome == Outcome::Delivered) {
+            self.has_redirected.store(is_redirect, Relaxed);
+        }
+    }
+
+    pub(super) fn note_rejected_test(&self) {
+        self.has_rejected_test.store(true, Relaxed);
     }
 
     pub(super) fn note_refusal(&self) {
@@ -164,14 +183,23 @@ impl Results {
     pub(super) fn reset(&self) {
         self.rejections.store(0, Relaxed);
         self.end_runs();
-        self.has_retry_timed_out.store(false, Relaxed);
+        for flag in [
+            &self.has_retry_timed_out,
+            &self.has_redirected,
+            &self.has_rejected_test,
+        ] {
+            flag.store(false, Relaxed);
+        }
+        lock(&self.event_types).reset();
     }
 
     pub(super) fn symptoms(&self) -> Symptoms {
         let bits = self.rejections.load(Relaxed).max(1);
         let rejected = bits.count_ones() - 1;
         let is_majority = 2 * rejected > bits.ilog2() && bits.trailing_zeros() < RUN;
-        let run_max = if self.has_succeeded.load(Relaxed) {
+        let types = lock(&self.event_types);
+        let has_succeeded = self.has_succeeded.load(Relaxed);
+        let run_max = if has_succeeded && types.unexplained_rejections < RUN {
             LONG_RUN
         } else {
             RUN
@@ -180,7 +208,11 @@ impl Results {
             is_rejecting: self.rejections_in_a_row() >= run_max
                 || (rejected >= RUN && (is_majority || bits.trailing_ones() >= RUN)),
             is_refusing_decisions: self.refusals_in_a_row.load(Relaxed) >= LONG_RUN,
-            failing_event_types: lock(&self.event_types).failing(),
+            failing_event_types: types.failing(),
+            unused_event_types: types.unused(),
+            partly_accepted_event_types: types.partly_accepted(),
+            is_redirecting: self.has_redirected.load(Relaxed),
+            has_rejected_test: !has_succeeded && self.has_rejected_test.load(Relaxed),
             failing_since_ms: Some(self.failing_since_ms.load(Relaxed)).filter(|ms| *ms > 0),
             is_timing_out: self.has_retry_timed_out.load(Relaxed),
             missed_replies: *lock(&self.missed_replies),

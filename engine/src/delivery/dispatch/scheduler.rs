@@ -10,7 +10,7 @@
 //! - A row is in one place at a time, and never in flight twice.
 //! - No row is dropped while it is due in the store.
 //! - A row starts only after the caller has reported it as durable.
-//! - A row never starts before its due time, except after `retry_now`.
+//! - A row never starts before its due time, except after `retry_now` or the end of an outage.
 //! - A row never starts while its sink is paused, or its breaker or its pace blocks it. `awaited` has the
 //!   exceptions.
 //!
@@ -28,7 +28,7 @@ use super::lanes::{LaneConfig, LaneState, Lanes, Load};
 use super::links::{Links, Place};
 use super::outcome::{Cause, Outcome};
 use super::pace::{Permit, ShardId};
-use super::ready::{QUEUES, is_retry};
+use super::ready::{QUEUES, is_awaited, is_retry};
 use super::turns::NO_GROUP;
 use super::verdict::{Persistence, Verdict, rejection_delay_ms};
 use super::wheel::Wheel;
@@ -247,6 +247,7 @@ impl Scheduler {
         };
         let lane = self.lanes.get_mut(facts.sink);
         lane.pace.forget(row);
+        lane.note_arrival(now_ms);
         let wait_ms = match lane.state {
             LaneState::Gone => 0,
             LaneState::Live(config) => config.retry.clamp_ms(left_ms),
@@ -465,6 +466,7 @@ impl Scheduler {
         if lane.persistence.handler.expects_provider() {
             results.note_rejection(outcome, attempt);
         }
+        results.note_redirect(outcome, attempt);
         match start.is_unwanted_type {
             true => results.note_failing(now_ms),
             false => results.note(outcome, start.ticket.is_retry, now_ms),
@@ -472,12 +474,19 @@ impl Scheduler {
         if outcome != Outcome::Delivered {
             let retry = lane.retry();
             // One bad hook also stops all successes of an ordered sink, so that needs an open breaker.
-            if (was_failing || !start.has_followers)
+            if verdict.is_exhausted()
+                && (was_failing || !start.has_followers)
                 && results
                     .outage_ms(retry.max_ms, now_ms)
                     .is_some_and(|ms| ms < lane.persistence.outage_ms)
             {
-                verdict = verdict.without_limit(&retry, random);
+                verdict = verdict
+                    .without_limit(&retry, random)
+                    .not_before(retry.max_ms);
+                lane.outage.suspend(row);
+            }
+            if lane.outage.is_early(row) {
+                verdict = verdict.without_limit(&retry, random).uncounted(attempt);
             }
             if outcome.failure() == Some(Cause::Timeout) {
                 verdict = verdict.not_before(lane.persistence.timeout_delay_ms.min(retry.max_ms));
@@ -596,6 +605,7 @@ impl Scheduler {
 
     fn enqueue(&mut self, row: RowId, sink: SinkNo, attempts: u32, bucket: u16) {
         let lane = self.lanes.get_mut(sink);
+        lane.note_arrival(self.now_ms);
         let attempts = attempts.max(lane.pace.was_refused(row).into());
         lane.ready
             .push(&mut self.links, row.0, sink, attempts, bucket);
@@ -628,6 +638,9 @@ impl Scheduler {
         self.links.hold(row.0);
         self.lanes.charge(sink, facts.bytes);
         let lane = self.lanes.get_mut(sink);
+        if !is_awaited(queue) {
+            lane.moved_ms = self.now_ms;
+        }
         let probe = lane.gate.state() == BreakerState::HalfOpen;
         let ticket = lane.gate.start(is_retry(queue));
         lane.retries_inflight += u32::from(ticket.is_retry);

@@ -12,6 +12,8 @@ pub(crate) struct SinkPace {
     pub(super) adaptive: Adaptive,
     /// The sink is paused, or its breaker is not closed.
     pub(super) is_stopped: bool,
+    /// No waiting delivery has started for a long time.
+    pub(super) is_stalled: bool,
     /// The remaining time of a `Retry-After`, or of the wait for a token.
     pub(super) pause_ms: u64,
     pub(super) lacks_token: bool,
@@ -27,12 +29,18 @@ impl SinkPace {
     pub(crate) fn plus(self, other: SinkPace) -> SinkPace {
         SinkPace {
             is_stopped: self.is_stopped || other.is_stopped,
+            is_stalled: self.is_stalled || other.is_stalled,
             delivered_per_second: self.delivered_per_second + other.delivered_per_second,
             due: self.due + other.due,
             in_flight: self.in_flight.max(other.in_flight),
             per_slot: self.per_slot.or(other.per_slot),
             ..self
         }
+    }
+
+    /// Whether attempts that get no response hold up the other deliveries.
+    pub(crate) fn is_hanging(&self) -> bool {
+        self.is_stalled && self.in_flight > 0 && !self.is_stopped && self.pause_ms == 0
     }
 
     /// The limit on attempts per second that is in force.

@@ -20,8 +20,8 @@ pub(crate) struct Persistence {
     /// The shortest delay after a timeout, because the consumer may still be processing the hook.
     pub(crate) timeout_delay_ms: u64,
     pub(crate) handler: HandlerRules,
-    /// Whether the node tests connections after one has failed.
-    pub(crate) probes_connections: bool,
+    /// Whether the node probes the sink without a hook during an outage.
+    pub(crate) is_probed: bool,
 }
 
 /// The change to persist for a row.
@@ -89,6 +89,24 @@ impl Verdict {
             attempts: attempt - u32::from(!counts),
             delay_ms,
         }
+    }
+
+    pub(super) fn is_exhausted(self) -> bool {
+        matches!(
+            self,
+            Verdict::Dead {
+                reason: DeadReason::AttemptsExhausted,
+                ..
+            }
+        )
+    }
+
+    /// Gives the `attempt`th attempt back to a row that is retried.
+    pub(super) fn uncounted(mut self, attempt: u32) -> Verdict {
+        if let Verdict::RetryIn { attempts, .. } = &mut self {
+            *attempts = attempt - 1;
+        }
+        self
     }
 
     /// Keeps a row whose attempts are used up, with one attempt left.

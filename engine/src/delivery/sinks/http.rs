@@ -9,14 +9,15 @@
 //!
 //! Runs on a shard core, in the delivery's task.
 
+mod probe;
+
 use std::cell::RefCell;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::Duration;
 
 use ankusa_net::client::{CallError, Destination, Route, Scheme};
-use ankusa_net::internal::{Headers, Request, RequestLine, Response, SendError, send, try_connect};
-use futures_lite::FutureExt;
+use ankusa_net::internal::{Headers, Request, RequestLine, Response, SendError, send};
+use hyper::header::HeaderValue;
 use hyper::{Method, Uri};
 
 use super::addresses::Addresses;
@@ -38,8 +39,6 @@ use crate::syntax::target;
 
 /// How soon a delivery that found no free connection is tried again.
 const BUSY_AGAIN_MS: u64 = 1_000;
-/// The connect timeout of a probe.
-const PROBE_TIMEOUT_MS: u64 = 2_000;
 /// The limit on a response of a token endpoint or a cloud service.
 pub(super) const API_RESPONSE_BYTES_MAX: u64 = 64 * 1024;
 
@@ -59,6 +58,8 @@ pub struct HttpSink {
     url: SinkUrl,
     method: Method,
     line: RequestLine,
+    /// The `Host` in `headers`.
+    host: Option<HeaderValue>,
     own: OwnHeaders,
     signer: Signer,
     forward: ForwardRule,
@@ -90,11 +91,17 @@ impl HttpSink {
             SinkMethod::Put => Method::PUT,
             SinkMethod::Patch => Method::PATCH,
         };
+        let host = config
+            .host_header()
+            .map(HeaderValue::from_str)
+            .transpose()
+            .map_err(|_| SinkError::Header)?;
         Ok(HttpSink {
             url: config.url.clone(),
-            line: RequestLine::new(&method, &target),
+            line: RequestLine::new(&method, &target).with_host(host.clone()),
+            host,
             method,
-            own: OwnHeaders::new(&config.headers).ok_or(SinkError::Header)?,
+            own: OwnHeaders::new(&config.other_headers()).ok_or(SinkError::Header)?,
             signer: Signer::new(&config.secrets),
             forward,
             timeout_ms: config.timeout_ms,
@@ -133,10 +140,14 @@ impl HttpSink {
             .parse()
             .map_err(|_| SinkError::Target)?;
         Ok(HttpSink {
-            line: RequestLine::new(&method, &target),
+            line: self.line_for(&method, &target),
             method,
             ..self
         })
+    }
+
+    fn line_for(&self, method: &Method, target: &Uri) -> RequestLine {
+        RequestLine::new(method, target).with_host(self.host.clone())
     }
 
     /// Applies the sink's TLS and status settings and the egress proxy.
@@ -251,7 +262,7 @@ impl HttpSink {
                 own.method.parse::<Method>(),
                 self.target(added).parse::<Uri>(),
             ) {
-                (Ok(method), Ok(target)) => Some(RequestLine::new(&method, &target)),
+                (Ok(method), Ok(target)) => Some(self.line_for(&method, &target)),
                 _ => return Err(AttemptError::Line),
             },
             None => None,
@@ -298,7 +309,8 @@ impl HttpSink {
         out: &mut Headers<'_>,
     ) {
         let Some(signer) = added.aws else { return };
-        let host = self.url.authority();
+        let host = self.host.as_ref().and_then(|host| host.to_str().ok());
+        let host = host.map_or_else(|| self.url.authority(), String::from);
         let request = Signed {
             method: added.request.map_or(self.method.as_str(), |own| own.method),
             path_and_query: &self.target(added),
@@ -368,39 +380,6 @@ impl HttpSink {
             }
         }
         Err(last.into())
-    }
-
-    /// Whether a permitted address accepts a connection. Sends no request.
-    pub(super) async fn can_connect(&self) -> bool {
-        #[cfg(test)]
-        if let Some(endpoints) = self.context.files.registry.endpoints.get() {
-            return endpoints.accepts_connections();
-        }
-        let Ok(allowed) = self.router.addresses(&self.url).await else {
-            return false;
-        };
-        for (ip, connect_ms) in self.addresses.dial(&allowed, PROBE_TIMEOUT_MS).each() {
-            let connection = async {
-                let route = Route {
-                    tls: self.direct.tls.clone(),
-                    proxy: self.router.proxy(&self.url.host, ip).await.ok()?,
-                };
-                try_connect(&self.context.client, &self.destination(ip), &route)
-                    .await
-                    .ok()
-            };
-            let timeout = async {
-                self.context
-                    .host
-                    .sleep(Duration::from_millis(connect_ms))
-                    .await;
-                None
-            };
-            if connection.or(timeout).await.is_some() {
-                return true;
-            }
-        }
-        false
     }
 
     /// Returns the destination for `ip`. The most recent one is cached.

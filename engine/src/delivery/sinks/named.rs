@@ -15,11 +15,12 @@ use super::{Delivery, Sink};
 use crate::config::delivery::SinkPacing;
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::{
-    Attempt, AutoShare, Cause, Demand, Outcome, Parsed, Persistence, Report, SinkHealth, Target,
+    Attempt, AutoShare, Cause, Demand, Outcome, Parsed, Persistence, Probe, ProbeResult, Report,
+    SinkHealth, Target,
 };
 use crate::ingest::reply::deciding_sink;
 use crate::routing::yield_if_due;
-use crate::syntax::TEST_MARK;
+use crate::syntax::{TEST_AGENT, TEST_FIELD, TEST_MARK};
 
 /// Delay before retrying an envelope that could not be parsed.
 const UNREADABLE_AGAIN_MS: u64 = 30_000;
@@ -69,10 +70,19 @@ impl NamedSink {
             && hook.headers().any(|(name, _)| name == TEST_MARK)
     }
 
-    pub(crate) async fn can_connect(&self) -> bool {
+    /// A body from `--data` does not count, because it may be a real event.
+    pub(crate) fn is_generated_test(&self, hook: &Envelope<'_>) -> bool {
+        self.persistence.handler.is_adopted
+            && hook.headers().any(|(name, value)| {
+                name.eq_ignore_ascii_case(b"user-agent") && value == TEST_AGENT.as_bytes()
+            })
+            && memchr::memmem::find(hook.body, TEST_FIELD.as_bytes()).is_some()
+    }
+
+    pub(crate) async fn probe(&self, probe: Probe) -> ProbeResult {
         match &self.sink {
-            Sink::Http(http) => http.can_connect().await,
-            _ => false,
+            Sink::Http(http) => http.probe(probe).await,
+            _ => ProbeResult::Failed,
         }
     }
 

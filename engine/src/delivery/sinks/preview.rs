@@ -164,7 +164,7 @@ fn http_headers(
         true => (name.clone(), value.clone()),
         false => (name.clone(), Secret::from(REDACTED)),
     };
-    let own: Vec<_> = sink.headers.iter().map(redact).collect();
+    let own: Vec<_> = sink.other_headers().iter().map(redact).collect();
     let Some(own) = OwnHeaders::new(&own) else {
         return FixedHeaders::new(|_| {});
     };
@@ -187,5 +187,10 @@ fn http_headers(
         signature: if is_signed { REDACTED.as_bytes() } else { b"" },
         timestamp_s: delivery.hook.received_at_ms / 1000,
     };
-    FixedHeaders::new(|out| head.write(out))
+    FixedHeaders::new(|out| {
+        if sink.host_header().is_some() {
+            out.add("host", REDACTED.as_bytes());
+        }
+        head.write(out);
+    })
 }

@@ -176,7 +176,7 @@ impl CoreSinks {
                     .filter(|_| handler.expects_provider())
                     .map_or(0, |http| http.timeout_ms),
                 handler,
-                probes_connections: http.is_some() && !config.delivery.has_breaker_periods,
+                is_probed: http.is_some() && !config.delivery.has_breaker_periods,
             };
             let concurrency = match &built {
                 Sink::Broker(broker) => broker.concurrency(),

@@ -20,7 +20,7 @@ use http::header::{CONTENT_ENCODING, CONTENT_TYPE, LOCATION};
 
 use super::accept::NewHook;
 use super::{Ingest, Outcome};
-use crate::config::reply::ReplyRule;
+use crate::config::reply::{DecisionRule, ReplyRule};
 use crate::ingest::item::Kept;
 use crate::ingest::{Source, answers};
 use crate::platform::metrics::added::ReplyResult;
@@ -35,7 +35,7 @@ pub(crate) trait Replier {
     /// Asks for the result of the hook's first attempt. Call it before the hook is durable.
     fn expect(&self, id: HookId, sink: SinkNo, terms: ReplyTerms) -> oneshot::Receiver<Reply>;
 
-    /// Ends the wait. `result` is `None` if the hook was not committed.
+    /// Ends the wait. `result` is `None` if there is none to count.
     fn forget(&self, id: HookId, sink: SinkNo, result: Option<ReplyResult>);
 }
 
@@ -50,6 +50,8 @@ pub(crate) struct ReplyTerms {
 pub(super) enum Answer {
     /// The sink's reply, if there is one.
     Reply(PendingReply),
+    /// Nothing, but the response waits for the first attempt.
+    Delay(PendingReply),
     /// The sink's reply, or else an error. `None` if the sink is not asked.
     Decision(Option<PendingReply>),
 }
@@ -57,8 +59,17 @@ pub(super) enum Answer {
 impl Answer {
     pub(super) async fn wait(self, host: &dyn Host) -> Option<Response> {
         let reply = match self {
-            Answer::Reply(pending) => return pending.wait(host).await.ok(),
-            Answer::Decision(Some(pending)) => pending.wait(host).await,
+            Answer::Reply(mut pending) => return pending.wait(host).await.ok(),
+            Answer::Delay(mut pending) => {
+                // No reply is expected, so only a late one is missed.
+                pending.result = pending
+                    .wait(host)
+                    .await
+                    .err()
+                    .filter(|missed| *missed == ReplyResult::Timeout);
+                return None;
+            }
+            Answer::Decision(Some(mut pending)) => pending.wait(host).await,
             Answer::Decision(None) => Err(ReplyResult::Held),
         };
         Some(reply.unwrap_or_else(|missed| answers::unanswered(missed == ReplyResult::Timeout)))
@@ -75,7 +86,7 @@ pub(super) struct PendingReply {
 }
 
 impl PendingReply {
-    async fn wait(mut self, host: &dyn Host) -> Reply {
+    async fn wait(&mut self, host: &dyn Host) -> Reply {
         // This also applies if the sender gives up, which drops the future.
         self.result = Some(ReplyResult::Timeout);
         let left = Duration::from_micros(self.deadline_us.saturating_sub(host.mono_us()));
@@ -176,6 +187,19 @@ impl<D: Disk> Ingest<D> {
         let Some(rule) = source.reply_rule().and_then(|rule| rule.decisions.as_ref()) else {
             return false;
         };
+        self.matches(rule, source, request).await
+    }
+
+    async fn is_awaited(&self, source: &Source, request: &Request) -> bool {
+        let Some(awaited) = source.reply_rule().and_then(|rule| rule.awaited.as_ref()) else {
+            return false;
+        };
+        // The search spares other events a second parse.
+        memchr::memmem::find(&request.body, awaited.event_type.as_bytes()).is_some()
+            && self.matches(&awaited.rule, source, request).await
+    }
+
+    async fn matches(&self, rule: &DecisionRule, source: &Source, request: &Request) -> bool {
         let head = request.head();
         let headers = Kept::of(request, source);
         let target = source.endpoint.stored_target(head.target());
@@ -198,15 +222,22 @@ impl<D: Disk> Ingest<D> {
     ) -> (Option<Outcome>, Response) {
         self.mark_decision(hook).await;
         let is_decision = hook.is_decision();
+        let gets_reply = is_decision
+            || hook
+                .source
+                .reply_rule()
+                .is_some_and(|rule| rule.replies_to_events);
+        let waits = gets_reply || self.is_awaited(&hook.source, &hook.request).await;
         let submitted = match self.submit(hook).await {
             Ok(submitted) => submitted,
             Err(not_stored) => return self.answer(not_stored),
         };
         let item = &submitted.item;
         // The sender of a flagged request may be anyone.
-        let rule = hook.source.reply_rule().filter(|rule| {
-            (is_decision || rule.replies_to_events) && hook.verification != Verification::Flagged
-        });
+        let rule = hook
+            .source
+            .reply_rule()
+            .filter(|_| waits && hook.verification != Verification::Flagged);
         let replier = self.services.replier.as_ref();
         let pending = rule.zip(replier).and_then(|(rule, replier)| {
             let sink = *item.source.sinks.get(rule.sink_index)?;
@@ -232,7 +263,8 @@ impl<D: Disk> Ingest<D> {
             Ok(id) => {
                 *answer = match is_decision {
                     true => Some(Answer::Decision(pending)),
-                    false => pending.map(Answer::Reply),
+                    false if gets_reply => pending.map(Answer::Reply),
+                    false => pending.map(Answer::Delay),
                 };
                 (Some(Outcome::Committed), answers::accepted(id))
             }

@@ -17,7 +17,7 @@ use crate::config::{Config, DedupeKeyFrom, Routing, SourceConfig, VerifyConfig, 
 use crate::dedupe::{DedupeKey, KeyPlan};
 use crate::delivery::signing::{self, Draft, FORM_TYPE, SignError, Signer};
 use crate::syntax::template::Field;
-use crate::syntax::{JsonPath, Lookup, target};
+use crate::syntax::{JsonPath, Lookup, TEST_AGENT, TEST_FIELD, target};
 
 const DEFAULT_TYPE: &str = "ankusa.test";
 
@@ -148,7 +148,15 @@ pub(crate) fn prepare(
             true => (&[], &types[..]),
             false => (&types[..], &[]),
         };
-    let mut draft = compose(source, args, &event_id, of_element)?;
+    // A preset describes a whole body, and not an element.
+    let sample = providers::about(&source.options().sender, "body").filter(|_| split.is_none());
+    let mut draft = compose(
+        source,
+        args,
+        &event_id,
+        &default_event(sample, &event_id, now),
+        of_element,
+    )?;
     let array = split.and_then(|split| split.paths.iter().find(|path| path.has_events));
     if let Some(array) = array.filter(|_| args.data.is_none()) {
         let batch = json!([serde_json::from_slice::<Value>(&draft.body).unwrap_or_default()]);
@@ -194,10 +202,7 @@ pub(crate) fn prepare(
     let of_scheme = signing::header_names(&source.verify);
     for (name, sample) in providers::sample_headers(&source.options().sender) {
         if is_signed || !of_scheme.iter().any(|own| own == name) {
-            let value = sample
-                .replace("{id}", &event_id)
-                .replace("{time}", &format!("{now:.0}"))
-                .replace("{time_ms}", &now.as_millisecond().to_string());
+            let value = fill(sample, &event_id, now);
             draft.headers.entry(name.into()).or_insert(value);
         }
     }
@@ -244,11 +249,30 @@ pub(crate) fn prepare(
     })
 }
 
+/// Replaces the placeholders in a preset's sample.
+fn fill(sample: &str, event_id: &str, now: jiff::Timestamp) -> String {
+    sample
+        .replace("{time}", &format!("{now:.0}"))
+        .replace("{time_s}", &now.as_second().to_string())
+        .replace("{time_ms}", &now.as_millisecond().to_string())
+        .replace("{id}", event_id)
+}
+
+fn default_event(sample: Option<&str>, event_id: &str, now: jiff::Timestamp) -> Value {
+    let quoted = Value::from(event_id).to_string();
+    let text = fill(sample.unwrap_or("{}"), &quoted[1..quoted.len() - 1], now);
+    let mut event: Value = serde_json::from_str(&text).unwrap_or_default();
+    assert!(event.is_object(), "a preset's body is a JSON object");
+    event[TEST_FIELD] = event_id.into();
+    event
+}
+
 /// The unsigned request. A body from the user is changed only for `--key` and `--type`.
 fn compose(
     source: &SourceConfig,
     args: &Options,
     event_id: &str,
+    event: &Value,
     types: &[Field],
 ) -> Result<Draft<'static>, SendError> {
     let key_fields = source
@@ -265,10 +289,10 @@ fn compose(
         body: std::borrow::Cow::Owned(match &args.data {
             Some(data) => data.clone(),
             None if expects_form => form_urlencoded::Serializer::new(String::new())
-                .append_pair("ankusa_test", event_id)
+                .append_pair(TEST_FIELD, event_id)
                 .finish()
                 .into(),
-            None => json!({ "ankusa_test": event_id }).to_string().into(),
+            None => event.to_string().into(),
         }),
         ..Draft::default()
     };
@@ -280,9 +304,7 @@ fn compose(
     draft
         .headers
         .insert("content-type".into(), content_type.into());
-    draft
-        .headers
-        .insert("user-agent".into(), "ankusa-send".into());
+    draft.headers.insert("user-agent".into(), TEST_AGENT.into());
     draft.headers.extend(args.headers.iter().cloned());
     set_type(&mut draft, types, args)?;
     if args.key.is_some() {

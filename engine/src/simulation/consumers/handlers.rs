@@ -106,10 +106,12 @@ pub(in crate::simulation) fn coarsen(duration: Duration) -> Duration {
 }
 
 impl Handler {
-    pub(super) fn accepts_connections(&self) -> bool {
-        self.row
-            .response(1, world().now_ms() - self.began_ms)
-            .is_some()
+    /// `None` if there is no response.
+    pub(super) fn probe_status(&self) -> Option<u16> {
+        let (status, took_ms) = self
+            .row
+            .response(usize::MAX, world().now_ms() - self.began_ms)?;
+        (took_ms < DAY).then_some(status)
     }
 
     pub(super) async fn receive(&self, event: usize, timeout_ms: u64) -> Result<u16, CallError> {

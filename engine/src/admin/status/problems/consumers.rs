@@ -1,6 +1,6 @@
 //! The problems of a consumer that its breaker does not show. Pure.
 
-use super::{backlog_of, last_cause};
+use super::{backlog_of, last_cause, remedy};
 use crate::admin::api::SinkStatus;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::metrics::added::ReplyResult;
@@ -9,12 +9,16 @@ use crate::platform::metrics::added::ReplyResult;
 const MISSED_REPLY_MS: u64 = 15 * 60_000;
 /// For how long a timeout is reported. It covers the usual delays between two attempts.
 const TIMEOUT_MS: u64 = 2 * 3_600_000;
+/// For how long a rejected test hook is reported.
+const REJECTED_TEST_MS: u64 = 2 * 60_000;
 
 pub(super) fn problems(view: &SinkStatus, now_ms: u64) -> impl Iterator<Item = Problem> {
     [
-        rejecting(view),
+        rejecting(view)
+            .or_else(|| redirecting(view))
+            .or_else(|| rejected_test(view, now_ms)),
         failing_event_types(view),
-        timing_out(view, now_ms),
+        hanging(view).or_else(|| timing_out(view, now_ms)),
         missed_replies(view, now_ms),
     ]
     .into_iter()
@@ -29,27 +33,97 @@ fn is_active(view: &SinkStatus) -> bool {
 fn rejecting(view: &SinkStatus) -> Option<Problem> {
     (view.rejecting && is_active(view)).then(|| {
         let sink = view.names().full_name();
-        let flags = view.names().name_options();
         let cause = last_cause(view).unwrap_or("refused decisions");
+        let response = remedy::last_response(view);
         Problem::error(
             Code::SinkRejecting,
             Subject::sink(view.names()),
-            format!("Sink {sink} rejects most hooks ({cause}).{}", backlog_of(view)),
-            format!("Check the consumer's log, and that it has the sink's secret. Then run `ankusa sink retry {flags}` and replay any dead letters."),
+            format!(
+                "Sink {sink} rejects most hooks ({cause}).{response}{}",
+                backlog_of(view)
+            ),
+            remedy::next_step(view),
         )
     })
 }
 
-fn failing_event_types(view: &SinkStatus) -> Option<Problem> {
-    (!view.failing_event_types.is_empty() && view.waiting + view.dead > 0).then(|| {
+/// One redirect is reported, because each retry of an intended one runs the handler again.
+fn redirecting(view: &SinkStatus) -> Option<Problem> {
+    let (kind, status) = remedy::last_failure(view);
+    (view.redirecting && kind == "redirect" && is_active(view)).then(|| {
         let sink = view.names().full_name();
-        let types = view.failing_event_types.join(", ");
+        let target = remedy::last_response(view);
         Problem::warning(
-            Code::SinkEventTypesFailing,
+            Code::SinkRejecting,
             Subject::sink(view.names()),
-            format!("Sink {sink} accepts some event types, but not these: {types}.{}", backlog_of(view)),
-            "If the handler does not use them, list the types that it uses in the sink's `events`. Otherwise look for the error in its log.",
+            format!(
+                "Sink {sink} responds with {status}, which does not deliver a hook.{target}{}",
+                backlog_of(view)
+            ),
+            remedy::next_step(view),
         )
+    })
+}
+
+fn rejected_test(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
+    let is_recent = now_ms < view.failure.last_failure_at? + REJECTED_TEST_MS;
+    let cause = last_cause(view)?;
+    (view.test_rejected && is_recent && view.waiting + view.dead == 0).then(|| {
+        let sink = view.names().full_name();
+        let response = remedy::last_response(view);
+        Problem::warning(
+            Code::SinkRejecting,
+            Subject::sink(view.names()),
+            format!(
+                "Sink {sink} has rejected a test hook ({cause}), which is not retried.{response}"
+            ),
+            format!(
+                "{}, then send another.{} This warning ends after two minutes.",
+                remedy::repair(view),
+                remedy::public_url(view)
+            ),
+        )
+    })
+}
+
+/// While most hooks fail, their types explain nothing.
+fn failing_event_types(view: &SinkStatus) -> Option<Problem> {
+    if view.failing_event_types.is_empty()
+        || view.waiting + view.dead == 0
+        || view.rejecting
+        || view.breaker != "closed"
+    {
+        return None;
+    }
+    let sink = view.names().full_name();
+    let types = view.failing_event_types.join(", ");
+    let mut next_step = format!(
+        "Look for the error in the handler's log, repair it, then run `ankusa sink retry {}`.{}",
+        view.names().name_options(),
+        remedy::intended_status(view)
+    );
+    if !view.unused_event_types.is_empty() {
+        next_step += &format!(
+            " Only if the handler has no use for {}, list the other types in the sink's `events`; that discards the events of every unlisted type.",
+            view.unused_event_types.join(", ")
+        );
+    }
+    Some(Problem::warning(
+        Code::SinkEventTypesFailing,
+        Subject::sink(view.names()),
+        format!(
+            "Sink {sink} accepts some event types, but not these: {types}.{}",
+            backlog_of(view)
+        ),
+        next_step,
+    ))
+}
+
+fn hanging(view: &SinkStatus) -> Option<Problem> {
+    view.hanging.then(|| {
+        Problem::warning(Code::SinkTimingOut, Subject::sink(view.names()),
+            format!("Sink {} does not respond. Open requests: {}. The other hooks wait until these end or time out.{}", view.names().full_name(), view.in_flight, backlog_of(view)),
+            "Make sure that the handler sends a response to every request, and restart it. If it is only slow, raise the sink's concurrency.")
     })
 }
 

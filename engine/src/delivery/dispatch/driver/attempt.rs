@@ -76,6 +76,13 @@ impl<B: Backlog + 'static> Inner<B> {
         if reply_by_ms.is_some() {
             outcome = self.relay(start, seq, outcome, report);
         }
+        if start.single.is_none()
+            && (outcome.rejection().is_some() || outcome.failure() == Some(Cause::Status(500)))
+            && let Some((sink, hook)) = plan.target.as_named_sink().zip(hook)
+            && sink.is_generated_test(hook)
+        {
+            start.single = Some(Single::RejectedTest);
+        }
         report.is_unsigned_test = start.single == Some(Single::UnsignedTest);
         if let (Some(name), None) = (&report.event_type, start.single) {
             let mut scheduler = self.scheduler.borrow_mut();
@@ -158,10 +165,10 @@ impl<B: Backlog + 'static> Inner<B> {
         };
         let after = scheduler.breaker(sink);
         self.count_transitions(&scheduler);
-        let must_probe = scheduler.note_connection(row, sink, outcome);
+        let must_watch = scheduler.note_attempt(row, sink, outcome, verdict, before);
         drop(scheduler);
-        if must_probe {
-            self.start_probes(sink);
+        if must_watch {
+            self.watch_outage(sink);
         }
         if before != after {
             self.log_breaker(sink, after, now_ms);
@@ -200,7 +207,9 @@ impl<B: Backlog + 'static> Inner<B> {
                 self.write(row, sink, attempts, DeliveryState::Due, due_ms, 0);
                 self.wake();
             }
-            Verdict::Dead { attempts, .. } if single == Some(Single::UnsignedTest) => {
+            Verdict::Dead { attempts, .. }
+                if matches!(single, Some(Single::UnsignedTest | Single::RejectedTest)) =>
+            {
                 self.end_row(row, sink, attempts, End::Tested, None, now.wall_ms);
             }
             Verdict::Dead { attempts, reason } => {

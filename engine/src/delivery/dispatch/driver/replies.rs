@@ -6,6 +6,7 @@ use ankusa_wal::HookId;
 use futures_channel::oneshot;
 
 use super::*;
+use crate::delivery::dispatch::ready::{AWAITED, DECISIONS, UNTRIED};
 use crate::ingest::reply::{Replier, Reply, ReplyTerms};
 use crate::platform::metrics::added::ReplyResult;
 
@@ -79,7 +80,12 @@ impl<B: Backlog + 'static> Inner<B> {
             return;
         };
         waiter.row = Some(row);
-        self.scheduler.borrow_mut().set_awaited(row, true);
+        let queue = if waiter.terms.is_decision {
+            DECISIONS
+        } else {
+            AWAITED
+        };
+        self.scheduler.borrow_mut().requeue(row, queue);
         let state = self.scheduler.borrow().sink(sink);
         if matches!(state, LaneState::Live(lane) if lane.paused)
             && let Some(waiter) = waiters.remove(&id)
@@ -93,7 +99,7 @@ impl<B: Backlog + 'static> Inner<B> {
     /// at its turn.
     fn abandon(&self, waiter: &Waiter) {
         let Some(row) = waiter.row else { return };
-        self.scheduler.borrow_mut().set_awaited(row, false);
+        self.scheduler.borrow_mut().requeue(row, UNTRIED);
         if !waiter.terms.is_decision {
             return;
         }
@@ -160,8 +166,8 @@ impl<B: Backlog + 'static> Inner<B> {
         status
     }
 
-    /// Like [`Inner::reply`], and returns the outcome of the delivery. An answer that reaches the provider
-    /// completes it, and a decision is complete only then.
+    /// Like [`Inner::reply`], and returns the outcome of the delivery. A decision is complete when its answer
+    /// reaches the provider. A reply changes nothing for an event: the provider may not follow a redirect.
     pub(super) fn relay(
         &self,
         start: &mut Start,
@@ -170,13 +176,14 @@ impl<B: Backlog + 'static> Inner<B> {
         report: &Report,
     ) -> Outcome {
         match self.reply(Some(seq), start.sink, outcome, report) {
+            _ if start.single != Some(Single::Decision) => outcome,
             Ok(408 | 429 | 500..) => outcome,
             Ok(400..) => {
                 start.single = Some(Single::Refused);
                 Outcome::Delivered
             }
             Ok(_) => Outcome::Delivered,
-            Err(_) if start.single.is_none() || outcome != Outcome::Delivered => outcome,
+            Err(_) if outcome != Outcome::Delivered => outcome,
             Err(ReplyResult::Timeout) => Outcome::retry(Cause::Timeout),
             Err(_) => Outcome::retry(Cause::Protocol),
         }

@@ -1,30 +1,31 @@
 //! The rows whose requests wait for a reply. They obey what the operator and the consumer have asked for: a
 //! pause, `Retry-After`, `rate` and a fixed `concurrency`. They pass the limits that the node has estimated,
-//! because the provider would have sent these requests to the consumer directly.
+//! because the provider would have sent these requests to the consumer directly. A decision cannot be made later, so it
+//! also passes `Retry-After`.
 
 use ankusa_wal::SinkNo;
 
 use super::pacing::Waiting;
 use super::{LaneState, Place, RowId, Scheduler};
-use crate::delivery::dispatch::ready::{AWAITED, UNTRIED};
+use crate::delivery::dispatch::ready::{is_awaited, is_retry};
 
 impl Scheduler {
-    /// Moves a ready, untried row ahead of its sink's backlog, or behind it again.
-    pub(crate) fn set_awaited(&mut self, row: RowId, is_awaited: bool) {
-        let from = if is_awaited { UNTRIED } else { AWAITED };
-        let to = if is_awaited { AWAITED } else { UNTRIED };
+    /// Moves a ready, untried row to the queue `to`: ahead of its sink's backlog, or behind it again.
+    pub(crate) fn requeue(&mut self, row: RowId, to: usize) {
         if let Some(at) = self.links.find(row.0)
             && let Place::Ready {
                 sink,
                 queue,
                 bucket,
             } = at.place
-            && usize::from(queue) == from
+            && let from = usize::from(queue)
+            && from != to
+            && !is_retry(from)
         {
             let lane = self.lanes.get_mut(sink);
             lane.ready.remove(&mut self.links, at, from, bucket);
             lane.ready.push_to(to, &mut self.links, row.0, sink, bucket);
-            if is_awaited {
+            if is_awaited(to) {
                 // What has stopped the backlog may not apply to this row.
                 lane.full = false;
                 lane.pace.waiting = Waiting::None;
@@ -56,7 +57,7 @@ impl Scheduler {
     /// Whether the first row of `queue` may exceed the automatic limit of its sink.
     pub(super) fn may_exceed_limit(&mut self, sink: SinkNo, queue: usize) -> bool {
         let max = self.auto_limit_max();
-        queue == AWAITED
+        is_awaited(queue)
             && (self.lanes.get_mut(sink).pace.auto.as_ref()).is_some_and(|auto| auto.level() < max)
     }
 }

@@ -16,6 +16,8 @@ pub(in super::super) enum Single {
     Expired,
     /// A test hook without the signature that the handler checks.
     UnsignedTest,
+    /// An event that `send` has made up, and that the handler cannot process.
+    RejectedTest,
 }
 
 /// An attempt as the breaker must see it, so that a rejection delays no first attempt.
@@ -52,6 +54,10 @@ impl Scheduler {
         let results = &self.health(start.sink).results;
         let for_sink = match single {
             Single::Expired | Single::UnsignedTest => Outcome::CANCELLED,
+            Single::RejectedTest => {
+                results.note_rejected_test();
+                Outcome::CANCELLED
+            }
             Single::Refused => {
                 results.note_refusal();
                 Outcome::BAD_HOOK

@@ -16,8 +16,8 @@ use crate::delivery::ReplayId;
 use crate::delivery::dispatch::pace::{
     AutoShare, Diagnosis, Ended, Meter, Permit, Record, Refusal, Request, Response, Sample, ShardId,
 };
-use crate::delivery::dispatch::ready::{self, AWAITED};
-use crate::delivery::dispatch::{Cause, DeadReason, Demand, LaneState, RetryPolicy, SinkPace};
+use crate::delivery::dispatch::ready;
+use crate::delivery::dispatch::{Cause, Demand, LaneState, RetryPolicy, SinkPace};
 
 /// Limit on the refused rows that a lane remembers. Others are treated as if refused for the first
 /// time.
@@ -28,6 +28,9 @@ const OVERLOAD_DELAY_MS_MAX: u64 = 1_000;
 pub(in super::super) const RAMP_BACKLOG_MIN: u32 = 4;
 /// A replay does not slow a lane that already makes this many deliveries per second.
 const RAMP_BUSY_RATE: f64 = 20.0;
+
+/// A backlog that has not moved for this long is stalled. It exceeds the default timeout of an attempt.
+const STALL_MS: u64 = 40_000;
 
 /// The rows of a lane that wait for the pacer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -91,13 +94,7 @@ impl Finding {
         retry: &RetryPolicy,
         random: u64,
     ) -> Verdict {
-        let is_last = matches!(
-            verdict,
-            Verdict::Dead {
-                reason: DeadReason::AttemptsExhausted,
-                ..
-            }
-        );
+        let is_last = verdict.is_exhausted();
         let is_overload = self.diagnosis.is_overload || (self.diagnosis.is_undecided && is_last);
         if !is_overload || !self.record.is_excused() {
             return verdict;
@@ -215,7 +212,7 @@ impl Scheduler {
         let request = Request {
             shard: self.shard_id,
             is_retry,
-            is_probe: queue == AWAITED || lane.gate.state() == BreakerState::HalfOpen,
+            is_probe: ready::is_awaited(queue) || lane.gate.state() == BreakerState::HalfOpen,
             level: reserved.max(lane.inflight.rows + 1),
             rate: lane.pace.rate,
         };
@@ -326,7 +323,10 @@ impl Scheduler {
         };
         let gate = &lane.gate;
         let in_flight = self.windows.as_ref().map_or(0, |w| w.node_inflight(sink));
+        let is_blocked = (lane.ready.count() > 0 && lane.pace.waiting == Waiting::None)
+            || (lane.is_ordered && lane.inflight.rows > 0);
         Some(SinkPace {
+            is_stalled: is_blocked && now_ms >= lane.moved_ms + STALL_MS,
             rate: lane.pace.rate.map(|(rate, _)| rate),
             concurrency: lane.concurrency(config),
             is_auto: lane.pace.auto.is_some(),

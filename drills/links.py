@@ -6,6 +6,7 @@ Usage: links.py [REPOSITORY]
 In Markdown, each relative link must lead to a tracked file or directory, and its anchor to a
 heading. In other files, so must each path of a page below `docs/`, with its anchor or with the
 heading that is quoted before it. Each page must be reachable from the index of the manual.
+Each table must have a delimiter row, and the same number of cells in every row.
 External URLs are not checked. The exit code is 1 if anything is broken.
 """
 
@@ -27,6 +28,10 @@ FENCED = re.compile(r"^ *(`{3,}).*?^ *\1 *$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`[^`\n]+`")
 HEADING = re.compile(r"^#{1,6} +(.+)$", re.MULTILINE)
 LINK = re.compile(r"\]\(([^)\s]+)[^)]*\)|^ *\[[^\]]+\]: +(\S+)", re.MULTILINE)
+TABLE = re.compile(r"(?:^ *\|.*\n?)+", re.MULTILINE)
+DELIMITER = re.compile(r"\|(?: *:?-+:? *\|)+")
+# A bar ends a cell even inside code, unless it is escaped.
+BAR = re.compile(r"(?<!\\)\|")
 URL = re.compile(r"[a-z][a-z0-9+.-]*:")
 # The gap between the words can hold the line break of a comment or a string.
 MENTION = re.compile(
@@ -80,8 +85,25 @@ def mentions(text: str) -> Iterator[Reference]:
         yield Reference(line, match["path"], match["anchor"] or slug(match["heading"] or ""))
 
 
+def broken_rows(markdown: str) -> Iterator[int]:
+    """The lines that would not be shown as the intended row of a table."""
+    prose = FENCED.sub(blank, markdown)
+    for table in TABLE.finditer(prose):
+        first = prose.count("\n", 0, table.start()) + 1
+        rows = [row.strip() for row in table[0].splitlines()]
+        if len(rows) < 2 or not DELIMITER.fullmatch(rows[1]):
+            yield first
+            continue
+        for line, row in enumerate(rows, first):
+            if len(BAR.findall(row)) != rows[1].count("|") or not row.endswith("|"):
+                yield line
+        # Text directly below a table becomes a row.
+        if re.match(r" *[^\s<#]", prose[table.end() :]):
+            yield first + len(rows)
+
+
 def problems(files: dict[str, str]) -> Iterator[str]:
-    """Describes each broken reference and unreachable page, given the text of all files."""
+    """Describes each broken reference, broken table and unreachable page, given the text of all files."""
     pages = {name: anchors(text) for name, text in files.items() if name.endswith(".md")}
     paths = set(files) | {str(parent) for name in files for parent in Path(name).parents}
     for name, text in files.items():
@@ -90,6 +112,9 @@ def problems(files: dict[str, str]) -> Iterator[str]:
                 yield f"{name}:{ref.line}: {ref.path} does not exist"
             elif ref.anchor and ref.path in pages and ref.anchor not in pages[ref.path]:
                 yield f"{name}:{ref.line}: {ref.path} has no heading #{ref.anchor}"
+
+    for name in pages:
+        yield from (f"{name}:{line}: the table is broken" for line in broken_rows(files[name]))
 
     manual = {name for name in pages if name.startswith("docs/")}
     unvisited = [INDEX]
@@ -108,7 +133,7 @@ def main() -> int:
     found = list(problems(files))
     for problem in found:
         print(problem)
-    print(f"{len(found)} broken references in {len(files)} files")
+    print(f"{len(found)} problems in {len(files)} files")
     return 1 if found else 0
 
 

@@ -1,6 +1,7 @@
 # Dual mode on one machine, for the README. ./demo/bucket stands in for storage that survives the host.
 # For production, run `ankusa init --dual`.
 node: { data_dir: ./demo/data, cores: 1 }
+log: { level: error } # `info` shows the recovery, and warns that this file is unfit for production
 http: { ip: 127.0.0.1 }
 wal: { type: dual, segment_bytes: 16MiB, allow_unsafe_filesystem: true }
 intake: { type: bucket, node_id: demo }

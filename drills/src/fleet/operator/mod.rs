@@ -3,13 +3,14 @@
 //! Store sequences lose, restore and copy one node's store. `features` sequences follow hooks
 //! through every feature to the consumer. `shared` sequences lose and rescue the nodes of a fleet.
 //! `traffic` sequences keep a provider sending to a node on a small volume. In all of them, a request may be
-//! refused only for a reason that the drill has caused.
+//! refused only for a reason that the drill has caused. `incidents` compares the daily check with what has arrived.
 //!
 //! The invariant of a store sequence: an acked hook that is still in the log or in the newest backup is delivered, or
 //! the node refuses with an error code. A refused start without a cause also fails the drill.
 
 mod actions;
 mod features;
+mod incidents;
 mod site;
 mod traffic;
 mod volume;
@@ -53,6 +54,12 @@ pub struct OperatorOptions {
     /// Run only one kind of sequence
     #[arg(long, value_enum)]
     only: Option<Kind>,
+    /// Run only the incidents with these names
+    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    incidents: Vec<String>,
+    /// How often the daily check runs in each phase of an incident
+    #[arg(long, default_value = "2")]
+    checks: NonZeroU32,
     /// Run only feature sequences, on Kafka, MinIO and Valkey
     #[arg(long, conflicts_with = "only")]
     real_servers: bool,
@@ -73,18 +80,26 @@ enum Kind {
     Rescue,
     /// Erasures, slow backups, stalls and outages on a small volume, while a provider sends
     Traffic,
+    /// The daily check and the advice of a node from `init`, in one incident after another
+    Incidents,
 }
 
 /// Runs every sequence and returns whether all passed.
 pub fn run(options: &OperatorOptions) -> Result<bool> {
     let mut results = Vec::new();
     let refusals = &Refusals::default();
-    let runs = |kind| options.only.is_none_or(|only| only == kind);
+    let only = options
+        .only
+        .or(options.incidents.first().map(|_| Kind::Incidents));
+    let runs = |kind| only.is_none_or(|only| only == kind);
     if runs(Kind::Store) && !options.real_servers {
         results.extend(run_store_sequences(options, refusals)?);
     }
     if runs(Kind::Traffic) && !options.real_servers {
         results.extend(traffic::run_sequences(options, refusals)?);
+    }
+    if runs(Kind::Incidents) && !options.real_servers && !options.random_only {
+        results.extend(incidents::run(options)?);
     }
     if runs(Kind::Features) {
         results.extend(run_feature_sequences(options, refusals)?);

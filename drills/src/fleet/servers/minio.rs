@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use super::{Server, program};
 use crate::fleet::host::{Host, output};
 
-const USER: &str = "drill";
-const PASSWORD: &str = "only-for-a-drill";
+pub(crate) const USER: &str = "drill";
+pub(crate) const PASSWORD: &str = "only-for-a-drill";
 /// SHA-256 of an empty body. Older versions of curl do not add this header themselves.
 const EMPTY_BODY: &str =
     "x-amz-content-sha256: e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";

@@ -20,6 +20,7 @@ mod dlq_causes;
 mod duplicates;
 mod erase;
 mod fleet;
+mod gaps;
 mod gather;
 mod guard;
 mod history;
@@ -27,7 +28,6 @@ mod hooks;
 mod input;
 mod invalid;
 mod managed;
-mod missed;
 #[cfg(test)]
 mod openapi;
 mod preview;

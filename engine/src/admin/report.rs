@@ -10,8 +10,8 @@ use serde_json::Map;
 
 use super::access::Principal;
 use super::api::{
-    DeliveryCounts, DownPeriod, InexactPeriod, OlderCounts, Report, ReportHour, ReportSink,
-    ReportSource, RequestCounts, UnverifiedCounts,
+    DeliveryCounts, InexactPeriod, OlderCounts, Report, ReportHour, ReportSink, ReportSource,
+    RequestCounts, Unfinished, UnverifiedCounts,
 };
 use super::gather::every_shard;
 use super::input::{Query, invalid};
@@ -19,12 +19,17 @@ use super::replays::parse_selection;
 use super::reply::{self, Refused, Reply};
 use super::status::findings;
 use super::verdict::Coverage;
-use super::{Admin, missed};
+use super::{Admin, gaps};
 use crate::cores::Core;
 use crate::delivery::end::End;
 use crate::fleet::{self, Fleet};
-use crate::ingest::counts::{DUPLICATES, REFUSED, Sender};
-use crate::records::counts::{self, Counts, Scope, Sum, Unverified, refusals};
+use crate::health;
+use crate::ingest::counts::{
+    DUPLICATES, EXPIRED_STRAY, REFUSED, REFUSED_KEPT, REFUSED_STRAY, Sender,
+};
+use crate::jobs::scan::unfinished::Scan;
+use crate::platform::gaps::Record;
+use crate::records::counts::{self, Counts, Scope, Sum, Unverified};
 use crate::records::uptime;
 use crate::routing::yield_if_due;
 
@@ -34,6 +39,9 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone)]
 struct Question {
     scope: Scope,
+    /// The first millisecond after the request.
+    now_ms: u64,
+    before_ms: Option<u64>,
     is_hourly: bool,
     is_of_tenant: bool,
     after: String,
@@ -53,17 +61,28 @@ pub(super) async fn show(
     }
     // IMPORTANT: before the counts, so that a rescue that ends meanwhile is in one of them.
     let of_nodes = findings::of_nodes(core, who, &question.scope).await;
-    let shards = every_shard(
-        core,
-        question.scope.clone(),
-        |core, shard, scope| async move { counts::sum(&*core.host, &shard, &scope).await },
-    );
+    let shards = every_shard(core, question.clone(), |core, shard, question| async move {
+        let scan = Scan {
+            host: &*core.host,
+            shard: &shard,
+            wanted: &question.scope.wanted,
+            end_ms: start_ms(question.scope.hours.end),
+            before_ms: question.before_ms,
+        };
+        // IMPORTANT: in this order, so that a hook that is deleted meanwhile is in one of them.
+        let unfinished = scan.run().await;
+        let sum = counts::sum(&*core.host, &shard, &question.scope).await;
+        health::gaps::flush(&core);
+        (unfinished, sum)
+    });
     let mut sum = Sum::default();
-    for shard in shards.await? {
+    let mut unfinished = Some(Unfinished::default());
+    for (of_shard, shard) in shards.await? {
+        Unfinished::add(&mut unfinished, of_shard);
         sum.kept_from = sum.kept_from.max(shard.kept_from);
         sum.gaps.extend(shard.gaps);
         sum.older.add(&shard.older);
-        refusals::merge(&mut sum.refusals, shard.refusals);
+        core.node.gaps.record().load(shard.record);
         for (kind, count) in shard.unverified {
             *sum.unverified.entry(kind).or_default() += count;
         }
@@ -77,24 +96,10 @@ pub(super) async fn show(
     }
     let of_sources = findings::of_sources(core, who, &question.scope, &sum).await?;
     let of_traffic = findings::of_traffic(admin, who, &sum).await;
-    let uptime = uptime::get(&core.node);
-    let down = uptime.map_or(Vec::new(), |uptime| uptime.down());
-    let missed = missed::of_period(core, &question.scope, &sum, &down).await;
-    let mut report = question
-        .answer(host, sum, fleet::get(core).map(|fleet| &*fleet.id))
-        .await;
-    report.missed = missed;
-    report.down_kept_since = uptime.map_or(0, |uptime| uptime.kept_since_ms());
-    for period in down {
-        if period.from_ms <= report.until && period.until_ms >= report.since {
-            report.down.push(DownPeriod {
-                node: fleet::get(core).map(|fleet| String::from(&*fleet.id)),
-                from: period.from_ms,
-                until: period.until_ms,
-                cause: period.cause,
-            });
-        }
-    }
+    sum.record = current_gaps(core);
+    let node = fleet::get(core).map(|fleet| &*fleet.id);
+    let mut report = question.answer(core, sum, node, question.now_ms).await;
+    report.unfinished = unfinished;
     findings::merge(
         &mut report.findings,
         [of_nodes, of_sources, of_traffic].concat(),
@@ -109,6 +114,15 @@ pub(super) async fn show(
         http::StatusCode::OK,
         reply::fill(host, json, "items", items).await,
     ))
+}
+
+fn current_gaps(core: &Core) -> Record {
+    let config = core.config.borrow();
+    // The cores serve a moment before the node notes its start.
+    uptime::get(&core.node).inspect(|uptime| uptime.set_serving(&config));
+    let mut record = core.node.gaps.record();
+    health::gaps::note_sources(&mut record, &config, core.host.wall_ms());
+    record.clone()
 }
 
 /// The reports of the nodes that have left the fleet, or why one cannot be read.
@@ -131,9 +145,8 @@ pub(super) async fn of_departed(
         });
         let report = match read.await {
             Ok(Ok(sum)) => {
-                let missed = missed::of_period(core, &question.scope, &sum, &[]).await;
-                let mut report = question.answer(host, sum, Some(&id)).await;
-                report.missed = missed;
+                let mut report = question.answer(core, sum, Some(&id), ran_until_ms).await;
+                report.unfinished = Some(Unfinished::default());
                 report.down_kept_since = ran_until_ms;
                 // The history records a hand-over only when the node starts again.
                 for sink in report.items.iter_mut().flat_map(|item| &mut item.sinks) {
@@ -180,11 +193,16 @@ impl Question {
         if first > last {
             return Err(invalid("since").with("reason", "the period begins after its end"));
         }
+        let before = query.get("before").map(str::parse).transpose();
         Ok(Question {
             scope: Scope {
                 hours: first..last + 1,
                 wanted: query.wanted()?,
             },
+            now_ms: now_ms + 1,
+            before_ms: before.map_err(|_| {
+                invalid("before").with("reason", "expected milliseconds since 1970")
+            })?,
             is_hourly: query.flag("hourly")?,
             is_of_tenant: who.is_limited(),
             after: query.get("cursor").unwrap_or_default().into(),
@@ -192,7 +210,7 @@ impl Question {
         })
     }
 
-    async fn answer(&self, host: &dyn Host, sum: Sum, node: Option<&str>) -> Report {
+    async fn answer(&self, core: &Core, sum: Sum, node: Option<&str>, ran_until_ms: u64) -> Report {
         let (hours, mut totals) = (&self.scope.hours, <[Counts; 2]>::default());
         sum.hours
             .values()
@@ -219,6 +237,8 @@ impl Question {
         let mut report = Report {
             since: start_ms(hours.start),
             until: start_ms(hours.end) - 1,
+            now: self.now_ms,
+            before: self.before_ms,
             kept_since: start_ms(sum.kept_from),
             requests: requests(&totals[0]),
             deliveries: deliveries(&totals[1]),
@@ -235,6 +255,7 @@ impl Question {
             hours: hourly.collect(),
             ..Report::default()
         };
+        gaps::add(core, &self.scope, &sum, node, ran_until_ms, &mut report).await;
         let period = format!("since={}&until={}", report.since, report.until);
         for ((name, sink), counts) in sum
             .rows
@@ -259,7 +280,7 @@ impl Question {
             };
             add_row(&mut item, sink, &counts, &period);
             report.items.push(item);
-            yield_if_due(host).await;
+            yield_if_due(&*core.host).await;
         }
         report
     }
@@ -325,11 +346,14 @@ fn requests(counts: &Counts) -> RequestCounts {
         refused_verified: counts.get(Sender::Verified as u8),
         refused_unsigned: counts.get(Sender::Unsigned as u8),
         refused_unverified: counts.get(Sender::Unverified as u8),
+        refused_stray: counts.get(REFUSED_STRAY),
+        refused_kept: counts.get(REFUSED_KEPT),
         quarantined: counts.get(tally::QUARANTINED),
         taken_over: counts.get(tally::TAKEN_OVER),
         in_quarantine: counts.get(tally::WAITING),
         released: counts.get(tally::RELEASED) + counts.ended(End::Moved),
         expired: counts.ended(End::Expired),
+        expired_stray: counts.get(EXPIRED_STRAY),
         purged: counts.ended(End::Purged),
         erased: counts.ended(End::Erased),
         handed_over: counts.ended(End::HandedOver),

@@ -190,7 +190,7 @@ const fn no_wal(
 const SETTINGS: &[&str] = &["sources.*"];
 const PAGE: &[&str] = &["limit", "cursor"];
 const REPORT: &[&str] = &[
-    "tenant", "source", "sink", "since", "until", "hourly", "limit", "cursor",
+    "tenant", "source", "sink", "since", "until", "before", "hourly", "limit", "cursor",
 ];
 const HISTORY: &[&str] = &["limit", "tenant", "source", "sink"];
 const WAITING: &[&str] = &["limit", "tenant", "source", "sink", "details"];
@@ -198,7 +198,17 @@ const DLQ: &[&str] = &[
     "limit", "cursor", "tenant", "source", "sink", "since", "until", "status", "details",
 ];
 const PURGE: &[&str] = &[
-    "tenant", "source", "sink", "all", "cursor", "ids", "since", "until", "status", "dry_run",
+    "tenant",
+    "source",
+    "sink",
+    "all",
+    "cursor",
+    "ids",
+    "since",
+    "until",
+    "status",
+    "dry_run",
+    "only_decisions",
 ];
 const REPLAY: &[&str] = &[
     "kind",
@@ -217,6 +227,7 @@ const REPLAY: &[&str] = &[
     "status",
     "to_source",
     "to_sink",
+    "skip_decisions",
     "event_type",
     "group",
     "batch",

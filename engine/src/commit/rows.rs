@@ -34,6 +34,8 @@ pub mod table {
     pub(crate) const LAST_HOOKS: TableId = TableId(6);
     /// The hooks that the node has dropped or lost in the last day.
     pub(crate) const DROPS: TableId = TableId(7);
+    /// The copy of the node's gaps for the backups.
+    pub(crate) const GAPS: TableId = TableId(19);
     /// The erasures whose bytes may still be stored.
     pub(crate) const ERASURES: TableId = TableId(18);
     /// Sink pauses, and this node's place in the settings log.

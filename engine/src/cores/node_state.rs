@@ -12,6 +12,7 @@ use super::retention::RetentionHold;
 use super::share::NodeLimits;
 use crate::config::Config;
 use crate::platform::budget::headroom::Headroom;
+use crate::platform::gaps::Gaps;
 use crate::platform::names::SourceId;
 use crate::platform::runtime::Backend;
 use crate::platform::system::{System, lock};
@@ -22,6 +23,7 @@ pub(crate) struct NodeState {
     pub(crate) limits: NodeLimits,
     pub(crate) retention: Arc<RetentionHold>,
     pub(crate) erased: Arc<ErasedIds>,
+    pub(crate) gaps: Arc<Gaps>,
     /// Each erasure that has not yet requested the removal of its bytes holds a clone.
     pub(crate) running_erasures: Arc<()>,
     /// What last delayed the removal of erased bytes.
@@ -50,6 +52,7 @@ impl NodeState {
             limits: NodeLimits::new(config, shards),
             retention: RetentionHold::new(config.backup.enabled && config.has_wal()).into(),
             erased: Arc::default(),
+            gaps: Arc::default(),
             running_erasures: Arc::default(),
             erasure_delay: Mutex::default(),
             archive_erasures: AtomicU64::new(0),

@@ -298,6 +298,7 @@ pub(crate) fn read(fleet: &Fleet, id: &str, node: &Node, scope: &Scope) -> Resul
         (found, shards) = (found + 1, shards.max(object.shards));
         sum.add_marks(scope, &object.counts.marks);
         sum.add(scope, &object.counts.marks, &object.counts.rows);
+        sum.record.load(object.counts.gaps.unwrap_or_default());
         let is_last = |beat: &super::registry::Heartbeat| {
             beat.is_stopped && beat.backup.is_none_or(|(_, at_ms)| at_ms <= object.at_ms)
         };

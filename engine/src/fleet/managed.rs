@@ -206,7 +206,23 @@ pub(crate) async fn activate(core: &Rc<Core>, changes: Vec<Change>) -> Result<()
     }
     for change in &changes {
         let key = key(&change.tenant, &change.name);
-        core.config.borrow().managed.set(key, change.new.clone());
+        let config = core.config.borrow();
+        // A source that arrives during the start has existed on another node.
+        if core.is_serving()
+            && change.new.is_some()
+            && !config.has_source(&change.tenant, &change.name)
+        {
+            let mut record = core.node.gaps.record();
+            if record.note_existence(key.clone(), core.host.wall_ms())
+                && !config.sharing().is_shared
+            {
+                record.forget_test_events(crate::platform::names::SourceId::new(
+                    &change.tenant,
+                    &change.name,
+                ));
+            }
+        }
+        config.managed.set(key, change.new.clone());
     }
     let changes: Arc<[Change]> = changes.into();
     let refreshed = ask::every_core(core, STEP_TIMEOUT, move |core| {

@@ -15,7 +15,7 @@ pub(crate) mod inspect;
 mod keys;
 pub(crate) mod managed;
 pub(crate) mod overrides;
-mod owner;
+pub(crate) mod owner;
 pub(crate) mod peers;
 pub(crate) mod place;
 pub(crate) mod registry;
@@ -48,7 +48,7 @@ use crate::host_loss::backup::stores::SetupError;
 use crate::platform::mesh::Mesh;
 use crate::platform::objects;
 use crate::platform::pool::Pool;
-use crate::platform::system::{Signal, System, lock};
+use crate::platform::system::{Deadline, Signal, System, lock};
 use crate::records::history::Writers;
 use crate::records::uptime::{self, Uptime};
 use crate::shard::home::HomeKeeper;
@@ -93,12 +93,15 @@ pub(crate) struct Fleet {
     process: String,
     started_ms: u64,
     uptime: Option<Arc<Uptime>>,
+    gaps: Arc<crate::platform::gaps::Gaps>,
     /// The store had no backup at the start, so this node may replace one with another ID.
     is_new: bool,
     node: NodeParts,
     current: Mutex<(Arc<Config>, Arc<Place>)>,
     pub(crate) settings: Option<settings::Service>,
     pub(crate) configuration: configuration::Service,
+    /// Until then, another host with this ID counts as waiting.
+    replacement_waits: Mutex<Option<Deadline>>,
     pub(crate) registry: registry::Registry,
     pub(crate) erasures: erasures::Service,
     pub(crate) rescues: rescue::Service,
@@ -163,11 +166,13 @@ pub(crate) fn start(
         system: system.clone(),
         process: keys::random_id(),
         started_ms: system.wall_ms(),
+        gaps: Arc::clone(&state.gaps),
         uptime: uptime::get(state).cloned(),
         is_new: node.keeper.facts().backed_up_to.is_none(),
         node,
         current: Mutex::new((Arc::clone(config), Arc::new(place))),
         settings: service,
+        replacement_waits: Mutex::default(),
         configuration: configuration::Service::new(Arc::clone(&state.retention)),
         registry: registry::Registry::default(),
         erasures: erasures::Service::new(Arc::clone(&state.erased)),

@@ -2,6 +2,7 @@
 //!
 //! May import: `cores` and the modules below it.
 
+pub(crate) mod gaps;
 pub(crate) mod lifecycle;
 pub(crate) mod memory;
 pub(crate) mod notifications;

@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ankusa_wal::Host;
@@ -40,7 +41,7 @@ pub struct Whole {
 }
 
 /// The timeout for a core's reply. It exceeds `wal.stall_ms`, so a core can report a slow disk itself.
-fn timeout(core: &Core) -> Duration {
+pub(super) fn timeout(core: &Core) -> Duration {
     Duration::from_millis(core.config.borrow().wal.stall_ms) + ask::TIMEOUT
 }
 
@@ -55,16 +56,32 @@ pub async fn whole(core: &Rc<Core>) -> Whole {
     };
     let worst = cores.iter().map(rank).max().flatten();
     let store = STORE_STATES[worst.unwrap_or(STORE_STATES.len() - 1)];
+    let is_in_service = serve && !core.ready.is_draining() && !core.is_stopping();
+    let is_up = store == "up" && has_services(core);
+    if is_in_service && !is_up {
+        core.node.gaps.was_unready.store(true, Ordering::Relaxed);
+    }
     Whole {
-        is_ready: serve
-            && store == "up"
-            && has_log(core)
-            && !core.ready.is_draining()
-            && !core.is_stopping()
-            && core.backups.lets_serve(core.host.wall_ms()),
+        is_ready: is_in_service && is_up,
         store,
         cores,
     }
+}
+
+/// Whether nothing that this core knows would fail the check. It does not test the disk.
+pub(super) fn is_undisturbed(core: &Core) -> bool {
+    let can_write =
+        || core.home().is_ok_and(|home| home.commit.admit().is_ok()) && !is_recovering(core);
+    has_services(core) && (core.direct.is_some() || can_write())
+}
+
+fn has_services(core: &Core) -> bool {
+    has_log(core) && core.backups.lets_serve(core.host.wall_ms())
+}
+
+fn is_recovering(core: &Core) -> bool {
+    let since_us = core.observer.since_failure_us(core.host.mono_us());
+    since_us.is_some_and(|us| us < FAILURE_US)
 }
 
 /// Whether the intake log, if there is one, admits hooks.
@@ -184,10 +201,10 @@ async fn probe(core: &Rc<Core>) -> &'static str {
     if (has_turn || !was_up) && !test_disk(&home, within).await {
         return "stalled";
     }
-    let since = core.observer.since_failure_us(core.host.mono_us());
-    match since {
-        Some(us) if us < FAILURE_US => "recovering",
-        _ => "up",
+    if is_recovering(core) {
+        "recovering"
+    } else {
+        "up"
     }
 }
 

@@ -12,9 +12,11 @@ use futures_util::FutureExt;
 
 use super::Ingest;
 use super::counts::Sender;
+use super::gaps::Impact;
 use super::item::IngestItem;
 use super::sources::Source;
 use crate::config::routing::TypePart;
+use crate::platform::gaps::Cause;
 use crate::routing::{self, EventType};
 use crate::syntax::same_name;
 
@@ -46,8 +48,8 @@ pub(crate) struct Arrival<'a> {
     pub(crate) body_bytes: Option<u64>,
     /// The dedupe key and the event type. For a refusal, the client's address and an unknown path.
     pub(crate) details: [&'a [u8]; 2],
-    /// The group, and the id of the batch.
-    pub(crate) tags: [&'a [u8]; 2],
+    /// The group, the id of the batch, and the sink that decides the hook.
+    pub(crate) tags: [&'a [u8]; 3],
 }
 
 /// A refused request.
@@ -55,6 +57,7 @@ pub(super) struct Refused<'a> {
     pub(super) source: Option<&'a Source>,
     pub(super) reason: &'static str,
     pub(super) sender: Sender,
+    pub(super) impact: Impact,
     pub(super) client: Option<IpAddr>,
     pub(super) body_bytes: Option<u64>,
     /// Set only if no source has the path.
@@ -84,7 +87,9 @@ impl<'a> Refused<'a> {
         head: &Head<'_>,
         source: Option<&'a Source>,
         reason: &'static str,
+        cause: Cause,
     ) -> Self {
+        let is_stray = source.is_some_and(|source| source.is_stray_head(head));
         let sender = match source {
             Some(source) if source.trusts(head.peer().ip()) => Sender::Verified,
             Some(source) if source.signs_in_headers() => {
@@ -95,19 +100,26 @@ impl<'a> Refused<'a> {
         Refused {
             body_bytes: head.content_length(),
             sender,
-            ..Refused::new(source, reason, Some(head.peer().ip()))
+            ..Refused::new(
+                source,
+                reason,
+                Impact::unless_stray(is_stray, cause),
+                Some(head.peer().ip()),
+            )
         }
     }
 
     pub(super) fn new(
         source: Option<&'a Source>,
         reason: &'static str,
+        impact: Impact,
         client: Option<IpAddr>,
     ) -> Self {
         Refused {
             source,
             reason,
             sender: Sender::Unverified,
+            impact,
             client,
             body_bytes: None,
             path: &[],
@@ -160,7 +172,7 @@ impl Arrivals {
             source: &source.name,
             body_bytes: Some(body.len() as u64),
             details: [&[], &[]],
-            tags: [&[]; 2],
+            tags: [&[]; 3],
         });
     }
 }
@@ -270,12 +282,13 @@ impl<D: Disk> Ingest<D> {
             source: &item.source.name,
             body_bytes: Some(item.request.body.len() as u64),
             details: [key, event.as_bytes()],
-            tags: item.tags.as_ref().map_or([&[]; 2], |tags| {
+            tags: item.tags.as_ref().map_or([&[]; 3], |tags| {
                 let batch = tags
                     .element
                     .as_ref()
                     .map_or(&[][..], |element| &element.batch);
-                [tags.group.as_str().as_bytes(), batch]
+                let decider = item.deciding_sink().unwrap_or_default();
+                [tags.group.as_str().as_bytes(), batch, decider.as_bytes()]
             }),
         });
     }
@@ -283,7 +296,7 @@ impl<D: Disk> Ingest<D> {
     /// Counts a refused request, and reports it if the sample has room.
     pub(super) fn sample_refusal(&self, refused: Refused<'_>) {
         if let Some(source) = refused.source {
-            self.count_refused(source, refused.sender);
+            self.count_refused(source, refused.sender, refused.impact);
         }
         let Some(arrivals) = &self.services.arrivals else {
             return;
@@ -301,7 +314,7 @@ impl<D: Disk> Ingest<D> {
             source: source.map_or(&[], |source| &source.name),
             body_bytes: refused.body_bytes,
             details: [client.as_bytes(), refused.path],
-            tags: [&[]; 2],
+            tags: [&[]; 3],
         });
     }
 }

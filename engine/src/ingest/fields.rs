@@ -70,6 +70,17 @@ impl<'a> Fields<'a> {
         }
     }
 
+    /// Whether the body has this field, with any value.
+    pub(super) fn body_has(&self, field: &Field) -> bool {
+        match field {
+            Field::Header(_) | Field::Query(_) => false,
+            Field::Form(name) => pairs(self.body).any(|pair| pair.0 == name.as_bytes()),
+            Field::Json(path) => self
+                .json()
+                .is_ok_and(|json| document::find(json, path).is_some()),
+        }
+    }
+
     pub(super) fn require(&self, field: &Field) -> Result<Text<'_>, Reason> {
         self.get(field)?.ok_or(Reason::MissingSignature)
     }
@@ -103,6 +114,10 @@ pub(super) fn scalar(value: Option<&Value>) -> Result<Option<Text<'_>>, Reason> 
         Some(Value::Array(_) | Value::Object(_)) => Err(Reason::MalformedSignature),
         Some(other) => Ok(Some(other.to_string().into_bytes().into())),
     }
+}
+
+pub(super) fn has_parameter(target: &[u8], name: &str) -> bool {
+    pairs(split(target, b'?').1).any(|pair| pair.0 == name.as_bytes())
 }
 
 /// The request target without the query parameter `name`. All other bytes are unchanged.

@@ -14,9 +14,11 @@ use super::endpoint::Endpoint;
 use super::managed::{Binding, ManagedTable};
 use crate::config::previous_keys::PreviousKey;
 use crate::config::resolved::{self, Sources};
-use crate::config::{Config, OnFleetDown, OnVerifyFailure, Routing, VerifyConfig};
+use crate::config::{Config, OnFleetDown, OnVerifyFailure, Routing, VerifyConfig, is_name};
 use crate::dedupe::KeyPlan;
 use crate::ingest::verify::Verifier;
+use crate::platform::gaps::UNNAMED;
+use crate::platform::names::SourceId;
 use crate::routing::Filters;
 
 /// A source, prepared for the request path.
@@ -53,6 +55,7 @@ pub struct Source {
     pub(super) endpoint: Endpoint,
     pub(super) limits: super::limits::SourceLimits,
     pub(super) event_types: RefCell<crate::platform::metrics::event_types::KnownTypes>,
+    pub(super) marks: OnceCell<super::marks::Marks>,
     /// Its requests since the last collection.
     pub(super) traffic: RefCell<Option<super::traffic::Delta>>,
 }
@@ -103,6 +106,7 @@ impl Source {
             filters: Filters::of(config, source),
             limits: Default::default(),
             event_types: RefCell::default(),
+            marks: OnceCell::new(),
             traffic: RefCell::new(None),
             endpoint,
             previous_key,
@@ -302,6 +306,28 @@ impl SourceTable {
             .get()?
             .get(key)
             .filter(|source| accepts_sub_path(source, sub_path))
+    }
+
+    /// The source that a path without one was probably meant for.
+    pub(crate) fn intended(&self, path: &[u8]) -> SourceId {
+        let rest = path.strip_prefix(&*self.prefix).unwrap_or_default();
+        let names = Vec::from_iter(
+            str::from_utf8(rest)
+                .unwrap_or_default()
+                .split_terminator('/'),
+        );
+        let last = path
+            .rsplit(|byte| *byte == b'/')
+            .find(|part| !part.is_empty());
+        let named = self.all.iter().find(|source| Some(&*source.name) == last);
+        match (&names[..], named) {
+            ([tenant, source, ..], _) if is_name(tenant) && is_name(source) => {
+                SourceId::owned(tenant, source)
+            }
+            (_, Some(source)) => SourceId::lossy(&source.tenant, &source.name),
+            ([source], _) if is_name(source) => SourceId::owned(UNNAMED.tenant, source),
+            _ => SourceId::owned(UNNAMED.tenant, UNNAMED.source),
+        }
     }
 
     /// Routes a path, given without its query.

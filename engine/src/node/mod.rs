@@ -438,9 +438,10 @@ impl Node<'_> {
         }
         self.reloads.open();
         systemd::ready(&self.status);
+        uptime::get(&self.state).inspect(|uptime| uptime.set_serving(&self.config));
         self.backups.begin();
         self.fleet().inspect(|fleet| fleet.set_serving());
-        uptime::get(&self.state).inspect(|uptime| uptime.set_serving());
+        uptime::get(&self.state).inspect(|uptime| uptime.save());
         for line in self.removed_backlogs(None) {
             tracing::warn!("{line}");
         }

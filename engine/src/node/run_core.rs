@@ -336,6 +336,7 @@ async fn begin(
         core.host.start(TaskClass::Dispatch, jobs);
     }
     lifecycle::start(core);
+    crate::health::gaps::start(core);
     crate::operations::erasure::bytes::start(core);
     core.host.start(
         TaskClass::Dispatch,
@@ -417,6 +418,7 @@ async fn serve(
         arrivals: home.and_then(|home| home.arrivals()),
         metrics: Some(Rc::clone(metrics)),
         limiter: Some(core.limiter()),
+        gaps: crate::ingest::gaps::CoreGaps::of(&core.node.gaps),
     };
     let ingest = Rc::new(Ingest::with_acceptor(parts, services));
     let limits = http_limits(&config, core.outside.shares, core.port.cores());

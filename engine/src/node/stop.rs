@@ -119,12 +119,14 @@ pub(super) async fn shut_down(
             ));
         }
     }
+    crate::health::gaps::flush(core);
     let are_tried = || last_work.iter_mut().all(|work| work.are_hooks_tried());
     wait_until(core, left().min(LAST_HOOKS_WAIT), are_tried).await;
     for shard in &shards {
         shard.dispatch.begin_stop();
     }
     for shard in &shards {
+        crate::health::gaps::copy::write(core, shard).await;
         if !shard.dispatch.stop(left()).await {
             faults.push(format!(
                 "shard {}: deliveries were still in progress",

@@ -1,5 +1,4 @@
-//! Records in `uptime.json` when the node has accepted hooks, and its trusted time. The report takes
-//! the down periods from it.
+//! Keeps `uptime.json`, which has the node's trusted time and its gaps, and adds the gaps in which the node was down.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -12,48 +11,37 @@ use std::time::Duration;
 use ankusa_wal::disk::flush::sync_data;
 use serde::{Deserialize, Serialize};
 
+use super::counts::RETENTION_HOURS;
+use crate::config::Config;
 use crate::cores::node_state::NodeState;
+use crate::health::gaps::note_sources;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::host_loss::backup::text::{duration, time};
 use crate::host_loss::lost_periods::WARNING_MS;
+use crate::platform::gaps::{Cause, Gap, Gaps, Record};
 use crate::platform::system::{System, lock};
 use crate::platform::trusted_time::{CONFIRM_MS, JUMP_MS, TrustedClock, TrustedTime};
 
 const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_SAVE: u64 = 60;
 const SECTOR_BYTES: usize = 512;
-const PERIODS_MAX: usize = 200;
+/// The gaps of a source are kept a day longer than its counts.
+const RETENTION_MS: u64 = (RETENTION_HOURS as u64 + 24) * 3_600_000;
 /// A tick that is this late shows that the process or its host was suspended.
 const STALL: Duration = Duration::from_secs(5);
 /// A new node may take this long to get its first certificate.
 const FIRST_CERTIFICATE_MS: u64 = 60_000;
 
-/// A period in which the node accepted no hooks.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Down {
-    pub(crate) from_ms: u64,
-    pub(crate) until_ms: u64,
-    pub(crate) cause: Cause,
-    /// Another node of the fleet ran throughout.
+/// The content of the file.
+#[derive(Default, Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    state: State,
+    /// Releases up to 0.7.0 read and write only these two parts of `gaps`.
+    down: Vec<Gap>,
     #[serde(default)]
-    pub(crate) is_covered: bool,
-}
-
-/// After a `restart`, the node has answered the requests that waited. A `crash` starts up to a minute
-/// early. A `restore` is the time since the restored backup, of which the node has no record. With
-/// `certificate`, it had no valid TLS certificate. In a `stall`, the process or its host was suspended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename = "DownCause", rename_all = "lowercase")]
-pub(crate) enum Cause {
-    Restart,
-    Crash,
-    Restore,
-    Certificate,
-    Stall,
-    #[default]
-    #[serde(other)]
-    Stop,
+    kept_since_ms: u64,
+    gaps: Option<Record>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -61,10 +49,9 @@ struct State {
     trusted: TrustedTime,
     /// When the node last accepted hooks, and the cause if that was its end.
     served: Option<(u64, Cause)>,
-    down: Vec<Down>,
-    /// Earlier down periods are unknown.
-    #[serde(default)]
-    kept_since_ms: u64,
+    /// Whether the sources of the previous run are unknown.
+    #[serde(skip)]
+    lacks_sources: bool,
     #[serde(skip)]
     is_serving: bool,
     /// When this process began to serve.
@@ -75,42 +62,48 @@ struct State {
     certificate_s: Option<Range<u64>>,
     #[serde(skip)]
     lacks_certificate_since_ms: Option<u64>,
+    #[serde(skip)]
+    had_certificate: bool,
     /// The time before and after the last jump of the wall clock.
     #[serde(skip)]
     jump_ms: Option<[u64; 2]>,
 }
 
 impl State {
-    fn add(&mut self, period: Range<u64>, cause: Cause) {
-        if self.down.len() >= PERIODS_MAX {
-            self.kept_since_ms = self.kept_since_ms.max(self.down.remove(0).until_ms);
-        }
-        self.down.push(Down {
-            from_ms: period.start.min(period.end),
-            until_ms: period.end,
-            cause,
-            is_covered: false,
-        });
-    }
-
-    fn begin_serving(&mut self, now_ms: u64, restart_hold: Option<Duration>) {
+    fn begin_serving(
+        &mut self,
+        now_ms: u64,
+        restart_hold: Option<Duration>,
+        is_shared: bool,
+        record: &mut Record,
+    ) {
         self.is_serving = true;
         self.began_ms = Some(now_ms);
+        let mut sources_seen_ms = now_ms;
         if let Some((served_ms, mut cause)) = self.served.replace((now_ms, Cause::Crash)) {
+            // A source that seems new can have existed before a crash, or on another node.
+            if cause != Cause::Stop || is_shared {
+                sources_seen_ms = served_ms.min(now_ms);
+            }
             let length = Duration::from_millis(now_ms.saturating_sub(served_ms));
             if cause == Cause::Stop && restart_hold.is_some_and(|hold| length < hold) {
                 cause = Cause::Restart;
             }
-            self.add(served_ms..now_ms, cause);
+            record.add(None, Gap::new(cause, served_ms..now_ms));
         }
+        record.sources_seen_ms = Some(if self.lacks_sources {
+            0
+        } else {
+            sources_seen_ms
+        });
     }
 
     /// Records one tick of a serving node, whose sleep took `slept`.
-    fn serve(&mut self, now_ms: u64, slept: Duration) {
+    fn serve(&mut self, now_ms: u64, slept: Duration, record: &mut Record) {
         self.served = Some((now_ms, Cause::Crash));
         let tick_ms = now_ms.saturating_sub(slept.as_millis() as u64);
         if slept >= STALL {
-            self.add(tick_ms..now_ms, Cause::Stall);
+            record.add(None, Gap::new(Cause::Stall, tick_ms..now_ms));
         }
         if self
             .certificate_s
@@ -118,21 +111,17 @@ impl State {
             .is_none_or(|valid| valid.contains(&(now_ms / 1000)))
         {
             self.lacks_certificate_since_ms = None;
+            self.had_certificate = true;
             return;
         }
         let since_ms = *self.lacks_certificate_since_ms.get_or_insert(tick_ms);
-        let is_new = self.down.is_empty()
+        let is_new = !self.had_certificate
+            && record.of_node().next().is_none()
             && self
                 .began_ms
                 .is_some_and(|ms| now_ms < ms + FIRST_CERTIFICATE_MS);
-        let open = self
-            .down
-            .iter_mut()
-            .rfind(|period| period.cause == Cause::Certificate && period.from_ms == since_ms);
-        match open {
-            Some(period) => period.until_ms = now_ms.max(since_ms),
-            None if is_new => {}
-            None => self.add(since_ms..now_ms, Cause::Certificate),
+        if !is_new {
+            record.add(None, Gap::new(Cause::Certificate, since_ms..now_ms));
         }
     }
 }
@@ -141,6 +130,8 @@ pub(crate) struct Uptime {
     system: System,
     /// Never locked during I/O, so a core may use it.
     state: Mutex<State>,
+    /// Locked after `state`.
+    gaps: Arc<Gaps>,
     /// Locked while the file is written.
     file: Mutex<PathBuf>,
     restart_hold: Option<Duration>,
@@ -159,28 +150,51 @@ pub(crate) fn start(
     restart_hold: Option<Duration>,
 ) -> io::Result<()> {
     let file = data_dir.join("uptime.json");
-    let read: io::Result<State> =
+    let read: io::Result<Stored> =
         fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-    let mut state = read.unwrap_or_else(|error| {
+    let stored = read.unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!(%error, "cannot read {}; it is replaced", file.display());
         }
         let sealed_ms = super::history::last_seal_ms(data_dir);
-        State {
+        let state = State {
             trusted: TrustedTime {
                 now_ms: backup_ms.unwrap_or(node.system.wall_ms()).max(sealed_ms),
                 doubted_ms: None,
             },
             served: backup_ms.map(|at_ms| (at_ms, Cause::Restore)),
             ..State::default()
+        };
+        Stored {
+            state,
+            ..Stored::default()
         }
     });
+    let mut state = stored.state;
+    let mut record = Record::default();
+    match stored.gaps {
+        Some(gaps) => record.load(gaps),
+        None => {
+            // The backups of an earlier release have no down periods.
+            let restore = stored.down.iter().rfind(|gap| gap.cause == Cause::Restore);
+            record.kept_since_ms = stored
+                .kept_since_ms
+                .max(restore.map_or(0, |gap| gap.from_ms));
+            stored
+                .down
+                .into_iter()
+                .for_each(|gap| record.add(None, gap));
+        }
+    }
+    state.lacks_sources = state.served.is_some() && !record.knows_sources();
+    *node.gaps.record() = record;
     state.trusted.advance(0, node.system.wall_ms());
     let trusted_ms = Arc::new(AtomicU64::new(state.trusted.now_ms));
     node.system.trusted = TrustedClock(Some(Arc::clone(&trusted_ms)));
     let uptime = Arc::new(Uptime {
         system: node.system.clone(),
         state: Mutex::new(state),
+        gaps: Arc::clone(&node.gaps),
         file: Mutex::new(file),
         restart_hold,
     });
@@ -222,35 +236,59 @@ impl Uptime {
             }
             state.trusted.advance(elapsed.as_millis() as u64, wall_ms);
             trusted_ms.store(state.trusted.now_ms, Ordering::Relaxed);
+            let mut record = self.gaps.record();
             if state.is_serving {
-                state.serve(wall_ms, slept);
+                state.serve(wall_ms, slept, &mut record);
             }
-            for period in &mut state.down {
-                if self.system.is_far_ahead(period.until_ms) {
-                    period.until_ms = self.system.latest_ms();
-                    period.from_ms = period.from_ms.min(period.until_ms);
+            let latest_ms = self.system.latest_ms();
+            record.correct_times(|at_ms| {
+                match at_ms > latest_ms && self.system.is_far_ahead(at_ms) {
+                    true => latest_ms,
+                    false => at_ms,
                 }
-            }
-            state.kept_since_ms = state.kept_since_ms.min(self.system.latest_ms());
-            drop(state);
-            if tick % TICKS_PER_SAVE == 0 {
+            });
+            record.expire(self.system.expiry_ms().saturating_sub(RETENTION_MS));
+            let is_due = tick % TICKS_PER_SAVE == 0 || state.is_serving && record.has_news;
+            drop((record, state));
+            if is_due {
                 self.save();
             }
         }
     }
 
-    /// Ends the down period. Blocking.
-    pub(crate) fn set_serving(&self) {
-        lock(&self.state).begin_serving(self.system.wall_ms(), self.restart_hold);
-        self.save();
+    /// Ends the down period, which the next [`Uptime::save`] stores. Only the first call has an effect.
+    pub(crate) fn set_serving(&self, config: &Config) {
+        let mut state = lock(&self.state);
+        if state.began_ms.is_none() {
+            let now_ms = self.system.wall_ms();
+            let mut record = self.gaps.record();
+            state.begin_serving(
+                now_ms,
+                self.restart_hold,
+                config.sharing().is_shared,
+                &mut record,
+            );
+            note_sources(&mut record, config, now_ms);
+        }
     }
 
-    /// The store has served before. If the file does not show that, its down periods are lost.
-    pub(crate) fn note_earlier_run(&self) {
+    /// Completes the record from the first shard, if the file was lost. `copy` has the gaps as of the last backup.
+    pub(crate) fn note_store(&self, has_served: bool, copy: impl FnOnce() -> Option<Record>) {
         let mut state = lock(&self.state);
-        if state.served.is_none() {
-            state.kept_since_ms = self.system.wall_ms();
+        let mut record = self.gaps.record();
+        if record.knows_sources() {
+            return;
         }
+        match (copy(), state.served) {
+            (Some(copy), _) => record.load(copy),
+            (None, Some((backup_ms, Cause::Restore))) => record.kept_since_ms = backup_ms,
+            (None, _) => {}
+        }
+        let is_file_lost = has_served && state.served.is_none();
+        if is_file_lost {
+            record.kept_since_ms = self.system.wall_ms();
+        }
+        state.lacks_sources = is_file_lost || state.served.is_some() && !record.knows_sources();
     }
 
     /// Sets the validity of the ingest port's certificate. It is empty if there is none yet.
@@ -258,20 +296,13 @@ impl Uptime {
         lock(&self.state).certificate_s = Some(validity_s);
     }
 
-    /// Since when this process has run without a stall.
+    /// Since when this process has taken requests without interruption.
     pub(crate) fn running_since_ms(&self) -> Option<u64> {
-        let state = lock(&self.state);
-        let stall = state.down.iter().rfind(|own| own.cause == Cause::Stall);
-        Some(state.began_ms?.max(stall.map_or(0, |own| own.until_ms)))
-    }
-
-    /// Notes that another node ran for all of `period`. A balancer may not notice a bad certificate.
-    pub(crate) fn cover(&self, period: Range<u64>) {
-        for own in &mut lock(&self.state).down {
-            own.is_covered |= own.cause != Cause::Certificate
-                && period.start <= own.from_ms
-                && own.until_ms <= period.end;
-        }
+        let began_ms = lock(&self.state).began_ms?;
+        let record = self.gaps.record();
+        let absences = record.of_node().filter(|gap| gap.cause.is_absence());
+        let since_ms = absences.map(|gap| gap.until_ms).fold(began_ms, u64::max);
+        record.unready.is_none().then_some(since_ms)
     }
 
     /// Begins a down period, which the next [`Uptime::save`] stores.
@@ -286,30 +317,20 @@ impl Uptime {
     pub(crate) fn save(&self) {
         let file = lock(&self.file);
         let state = lock(&self.state).clone();
-        let write = || replace(&file, &serde_json::to_vec(&state)?);
+        let mut record = self.gaps.record();
+        record.has_news = false;
+        let stored = Stored {
+            state,
+            down: record.of_node().filter(|gap| gap.cause.is_down()).collect(),
+            kept_since_ms: record.kept_since_ms,
+            gaps: Some(record.clone()),
+        };
+        drop(record);
+        // If this fails until the process ends, the time since the last save counts as a crash.
+        let write = || replace(&file, &serde_json::to_vec(&stored)?);
         if let Err(error) = write() {
             tracing::warn!(%error, "cannot write {}; hooks are not affected", file.display());
         }
-    }
-
-    pub(crate) fn down(&self) -> Vec<Down> {
-        let mut state = lock(&self.state).clone();
-        // The cores serve a moment before `set_serving`.
-        if state.began_ms.is_none() {
-            state.begin_serving(self.system.wall_ms(), self.restart_hold);
-        }
-        state.down
-    }
-
-    /// Down periods before this time are unknown. The file is in no backup.
-    pub(crate) fn kept_since_ms(&self) -> u64 {
-        let restore = self
-            .down()
-            .into_iter()
-            .rfind(|own| own.cause == Cause::Restore);
-        lock(&self.state)
-            .kept_since_ms
-            .max(restore.map_or(0, |own| own.from_ms))
     }
 
     pub(crate) fn clock_problem(&self) -> Option<Problem> {
@@ -353,6 +374,7 @@ mod tests {
             (0..999, 1, vec![]),
             // The first certificate of a new node.
             (30..999, 1, vec![]),
+            (0..30, 1, vec![(Cause::Certificate, 29, 300)]),
             (
                 100..200,
                 1,
@@ -364,13 +386,17 @@ mod tests {
                 certificate_s: Some(valid_s),
                 ..State::default()
             };
-            state.begin_serving(0, None);
+            let mut record = Record::default();
+            state.begin_serving(0, None, false, &mut record);
             for tick in 1..=300 / slept_s {
-                state.serve(tick * slept_s * 1000, Duration::from_secs(slept_s));
+                state.serve(
+                    tick * slept_s * 1000,
+                    Duration::from_secs(slept_s),
+                    &mut record,
+                );
             }
-            let found = state
-                .down
-                .iter()
+            let found = record
+                .of_node()
                 .map(|own| (own.cause, own.from_ms / 1000, own.until_ms / 1000));
             assert_eq!(Vec::from_iter(found), expected);
         }

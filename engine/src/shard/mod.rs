@@ -15,7 +15,6 @@ mod sink_names;
 pub(crate) mod tests;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -41,7 +40,6 @@ use crate::dedupe::claims::{Claim, ClaimRouter, KeyHash};
 use crate::delivery::dispatch::{Dispatch, Limits, SinkTable, StoreBacklog};
 use crate::platform::budget::Budgets;
 use crate::platform::metrics::Metric;
-use crate::platform::names::SourceId;
 use crate::shard::observe::CoreObserver;
 
 /// Dedupe rows restored between two chances to yield.
@@ -63,8 +61,6 @@ pub struct Shard<D: Disk> {
     pub segment_bytes: u64,
     /// By how much the hourly counts do not add up, by `tenant/source` and sink.
     pub(crate) differences: RefCell<Vec<((String, String), u64)>>,
-    /// The `records::counts::refusals` of the sources that have recent ones, as of the last check.
-    pub(crate) refusals: RefCell<BTreeMap<SourceId, BTreeMap<u32, u64>>>,
     pub(crate) archived: RefCell<archived::ArchivedSeqs>,
     work: Option<Rc<Work<D>>>,
     /// Dedupe rows of hooks that are not confirmed in the intake log.
@@ -209,7 +205,6 @@ impl<D: Disk> Shard<D> {
             deferred: RefCell::default(),
             sink_users: Default::default(),
             differences: RefCell::default(),
-            refusals: RefCell::default(),
             archived: RefCell::default(),
             listener,
         })

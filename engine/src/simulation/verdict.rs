@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::World;
 use super::ends::End;
-use super::ledger::Attempt;
+use super::ledger::{Attempt, Request};
 use super::process::Process;
 use super::setup::Mode;
 use crate::admin::api::{Report, Verdict, to_value};
@@ -63,10 +63,10 @@ impl World {
             let must_pass = is_complete && self.was_undisturbed();
             if report.passes_strict() {
                 self.count("strict all-clear");
-                if let Some(event) = self.missed_event() {
+                if let Some(event) = self.missed_event().or(missing.as_ref().map(|own| own.0)) {
                     return self.violate_for(
                         event,
-                        format!("was not accepted, but the strict report passes\n{json}"),
+                        format!("is missing, but the strict report passes\n{json}"),
                     );
                 }
             }
@@ -108,15 +108,22 @@ impl World {
         }
     }
 
-    /// An event that a node has refused after its verification, or that has met a node that was down.
+    /// An event that a node has refused for any reason and has not kept, or that has met a node that was down.
     fn missed_event(&self) -> Option<usize> {
-        let is_refused = |send: &Attempt| send.excuse.is_some() && send.is_verified;
+        // The caller checks that a kept event has arrived.
+        let may_be_kept = |request: &Request| {
+            self.setup.sources[request.source].choices.has("keep")
+                && request
+                    .sends
+                    .iter()
+                    .any(|send| send.is_kept || send.ack.is_some())
+        };
         let ledger = self.ledger.borrow();
         let mut requests = ledger.requests.iter();
         let missed = requests.find(|request| {
             request.sends.is_empty()
                 || request.has_met_down_node
-                || request.sends.iter().any(is_refused)
+                || request.sends.iter().any(|send| send.excuse.is_some()) && !may_be_kept(request)
         });
         missed.map(|request| request.events.start)
     }

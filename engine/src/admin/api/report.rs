@@ -1,9 +1,11 @@
 //! The response of `GET /v1/report`.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::health::problems::Loss;
-use crate::records::uptime::Cause;
+pub(crate) use crate::jobs::scan::unfinished::Unfinished;
+use crate::platform::gaps::Cause;
 
 /// `delivered`: every hook has arrived. `pending`: some wait, or a part is not known. `failed`: some are dead,
 /// deleted, lost or possibly lost.
@@ -62,6 +64,10 @@ responses! {
         pub since: u64,
         /// The last millisecond of the period.
         pub until: u64,
+        /// When the report was begun, by the latest clock of the nodes. 0 up to release 0.7.0.
+        pub now: u64,
+        /// The parameter of that name.
+        pub before: Option<u64>,
         /// Counts before this time have been deleted.
         pub kept_since: u64,
         /// The total of all pages.
@@ -69,18 +75,26 @@ responses! {
         /// The total of all pages.
         pub deliveries: DeliveryCounts,
         pub inexact: Vec<InexactPeriod>,
-        /// The last 200 periods in which a node accepted no hooks. They do not change `verdict`.
+        /// The periods in which a node accepted no hooks. Beyond 200, old ones are merged. They do not change `verdict`.
         pub down: Vec<DownPeriod>,
-        /// Down periods before this time are unknown.
+        /// Down periods and other gaps before this time are unknown.
         pub down_kept_since: u64,
         /// The sources that may have missed events. At most 200, the most serious first.
         pub missed: Vec<MissedEvents>,
+        /// For the sources with `expect_every_ms`. At most 1,000 for each node, the silent ones first.
+        pub watched: Vec<WatchedSource>,
+        /// Null if a node has too many hooks to examine, and up to release 0.7.0.
+        pub unfinished: Option<Unfinished>,
         pub older: OlderCounts,
         pub unverified: UnverifiedCounts,
         pub verdict: Verdict,
-        /// Also covers `older`, and the events that may have been missed. It ignores requests that failed
-        /// verification, unless the status has an error for them. Null up to release 0.6.0.
+        /// Also covers older hooks, and the events that may have been missed. It ignores stray requests, and
+        /// what has happened since `before`. Null up to release 0.6.0.
         pub strict_verdict: Option<Verdict>,
+        /// What `strict_verdict` becomes if the running deliveries succeed. Null up to release 0.7.0.
+        pub expected_verdict: Option<Verdict>,
+        /// The main reason for `expected_verdict`, in one sentence. The wording can change.
+        pub headline: String,
         /// The verdict as text. The wording can change.
         pub summary: String,
         /// At most 200, the most serious first.
@@ -97,12 +111,26 @@ responses! {
         pub name: String,
         pub tenant: String,
         pub source: String,
-        /// The verified requests that were refused.
+        /// The verified requests that were refused and not kept.
         pub refused: u64,
-        /// When the source refused them or a node was down, oldest first. At most 10; the last can span several.
+        /// The gaps, oldest first. At most 10; the last can span several.
         pub periods: Vec<MissedPeriod>,
         pub resend: Resend,
         pub next_step: String,
+        pub causes: Vec<Cause>,
+        /// When a report of the last 24 hours no longer includes these periods.
+        pub daily_until: u64,
+    }
+
+    /// When one node has received the hooks of a source.
+    pub(crate) struct WatchedSource {
+        pub tenant: String,
+        pub source: String,
+        pub expect_every_ms: u64,
+        /// The periods without a hook that were longer than `expect_every_ms`.
+        pub silent: Vec<MissedPeriod>,
+        /// The other periods in which the node had the source.
+        pub active: Vec<MissedPeriod>,
     }
 
     pub(crate) struct MissedPeriod {
@@ -120,7 +148,7 @@ responses! {
     pub(crate) struct UnverifiedCounts {
         /// Unverified requests that were dropped at a limit on connections or memory.
         pub dropped: u64,
-        /// Those whose address had recently sent a verified request. Only these make `strict_verdict` fail.
+        /// Those whose address had recently sent a verified request. They make `strict_verdict` fail.
         pub dropped_of_verified_clients: u64,
         /// TLS handshakes that failed.
         pub failed_handshakes: u64,
@@ -132,6 +160,8 @@ responses! {
         pub verdict: Verdict,
         /// Whether it makes `strict_verdict` fail although it is a note.
         pub fails_strict: bool,
+        /// Whether it keeps `strict_verdict` pending although it is a note.
+        pub holds_strict: bool,
         /// The code and the subject, as in the status.
         pub id: String,
         /// Set if a node reports this about itself.
@@ -180,6 +210,10 @@ responses! {
         pub refused_unsigned: u64,
         /// The other refused requests, which the provider or a stranger has sent.
         pub refused_unverified: u64,
+        /// The refused requests that had no mark of their source, such as a signature or an event type.
+        pub refused_stray: u64,
+        /// The refused requests whose hook `on_intake_down: keep` has stored.
+        pub refused_kept: u64,
         /// Requests that were put in quarantine.
         pub quarantined: u64,
         /// Quarantined requests that a rescue has copied from another node.
@@ -190,6 +224,8 @@ responses! {
         pub released: u64,
         /// Quarantined requests that were deleted after `quarantine.retention_days`.
         pub expired: u64,
+        /// Those of them that had no mark of their source.
+        pub expired_stray: u64,
         /// Quarantined requests that an operator has purged.
         pub purged: u64,
         /// Quarantined requests that an operator has erased.
@@ -233,6 +269,10 @@ responses! {
         pub node: Option<String>,
         pub from: u64,
         pub until: u64,
+        /// After a `restart`, the node has answered the requests that waited. A `crash` starts up to a minute
+        /// early. A `restore` is the time since the restored backup, of which the node has no record. With
+        /// `certificate`, it had no valid TLS certificate. In a `stall`, the process or its host was suspended.
+        #[cfg_attr(test, schemars(with = "String", extend("enum" = ["restart", "crash", "restore", "certificate", "stall", "stop"])))]
         pub cause: Cause,
     }
 
@@ -245,5 +285,20 @@ responses! {
         /// refusals, filtered hooks and quarantined requests can be too low. With another cause, any count can be wrong.
         #[cfg_attr(test, schemars(extend("enum" = ["crash", "host_loss", "data_loss", "not_counted"])))]
         pub cause: String,
+    }
+}
+
+impl From<Range<u64>> for MissedPeriod {
+    fn from(period: Range<u64>) -> MissedPeriod {
+        MissedPeriod {
+            from: period.start,
+            until: period.end,
+        }
+    }
+}
+
+impl MissedPeriod {
+    pub(crate) fn range(&self) -> Range<u64> {
+        self.from..self.until
     }
 }

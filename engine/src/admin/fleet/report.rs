@@ -52,6 +52,9 @@ impl Asker<'_> {
             });
             body["verdict"] = to_value(report.verdict);
             body["strict_verdict"] = to_value(report.strict_verdict);
+            body["expected_verdict"] = to_value(report.expected_verdict);
+            body["missed"] = to_value(report.missed);
+            body["headline"] = report.headline.into();
             body["summary"] = report.summary.into();
         }
         Ok((status, body))

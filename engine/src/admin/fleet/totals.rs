@@ -6,8 +6,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::admin::api::{self, BREAKER_STATES, to_value};
-use crate::admin::missed::merge as merge_missed;
 use crate::admin::status::findings::merge as merge_findings;
+use crate::admin::verdict::missed::merge as merge_missed;
 
 /// A job has the first of these states that it has on any node.
 const JOB_STATES: [&str; 4] = ["running", "paused", "cancelled", "done"];
@@ -51,7 +51,7 @@ macro_rules! totals {
 totals! {
     DeadLetters { first: items next, known_sum: total, everywhere: warning }
     DeadLetterCauses { first: items next, all: complete }
-    DeadLetterCause { first: group names status reason, sum: count, max: died_at }
+    DeadLetterCause { first: group names status reason, sum: count, partial_sum: decisions, max: died_at }
     Waiting { first: items }
     History { first: items, max: history_since }
     Search { first: items, all: complete, max: history_since }
@@ -61,8 +61,9 @@ totals! {
         extend: departed undecided, common: other_writers, some: archive_error,
     }
     Report {
-        first: since until items next summary, max: kept_since down_kept_since verdict strict_verdict,
-        nested: requests deliveries older unverified, extend: inexact down,
+        first: since until items next summary headline, some: before, add_unfinished: unfinished,
+        max: now kept_since down_kept_since verdict strict_verdict expected_verdict,
+        nested: requests deliveries older unverified, extend: inexact down watched,
         by_hour: hours, merge_findings: findings, merge_missed: missed,
     }
     OlderCounts { sum: waiting dead }
@@ -72,7 +73,8 @@ totals! {
     ReportSink { first: sink, nested: deliveries, extend: filters }
     RequestCounts {
         sum: accepted skipped duplicates refused quarantined taken_over in_quarantine released expired purged
-            erased handed_over difference refused_verified refused_unsigned refused_unverified,
+            erased handed_over difference refused_verified refused_unsigned refused_unverified
+            refused_stray refused_kept expired_stray,
     }
     DeliveryCounts {
         sum: accepted replayed taken_over delivered waiting dead filtered superseded discarded purged erased
@@ -88,7 +90,7 @@ totals! {
         max: updated_at, known_max: finished_at, sum: scanned moved skipped, nested: shards, any: incomplete,
     }
     ReplayShards { sum: running paused done cancelled }
-    DryRun { first: dry_run kind, sum: matched skipped, all: complete, any: upgrades_store }
+    DryRun { first: dry_run kind, sum: matched skipped decisions possible_decisions, all: complete, any: upgrades_store }
     DeadLetterPurge { sum: purged matched, some: next }
     QuarantinePurge { sum: deleted bytes, any: more }
     Erasure { sorted_union: ids kept_by, max: cleared_by expires_at, sum: removed, any: marked incomplete, first: search, extend: debounced }
@@ -96,7 +98,7 @@ totals! {
         first: tenant source sink kind url, any: paused, sum: waiting in_flight, worst_breaker: breaker,
         max: next_probe_at retry_after_until, optional: pace, latest: failure,
     }
-    Pace { sum: per_second concurrency_limit, known_sum: rate_limit, some: limited_by, known_max: drain_ms }
+    Pace { sum: per_second arrivals_per_second concurrency_limit, known_sum: rate_limit, some: limited_by, known_max: drain_ms }
     Status {
         first: instance version tenants mode io_backend build_notice now started_at ready promise at_risk refusals ack_latency store
             intake backup history has_archive tenants_at_quota archive_error restart_needed
@@ -139,6 +141,10 @@ fn sum<T: Count>(own: &mut T, other: T) {
 /// Unknown if one node does not know its part.
 fn known_sum<T: Count>(own: &mut Option<T>, other: Option<T>) {
     *own = own.zip(other).map(|(a, b)| a.plus(b));
+}
+
+fn partial_sum<T: Count>(own: &mut Option<T>, other: Option<T>) {
+    *own = own.take().into_iter().chain(other).reduce(T::plus);
 }
 
 fn max<T: Ord + Copy>(own: &mut T, other: T) {
@@ -202,6 +208,10 @@ fn by_key<T: Total, K: Ord>(own: &mut Vec<T>, other: Vec<T>, key: fn(&T) -> K) {
             Err(at) => own.insert(at, row),
         }
     }
+}
+
+fn add_unfinished(own: &mut Option<api::Unfinished>, other: Option<api::Unfinished>) {
+    api::Unfinished::add(own, other);
 }
 
 fn by_hour(own: &mut Vec<api::ReportHour>, other: Vec<api::ReportHour>) {

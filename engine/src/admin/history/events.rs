@@ -89,7 +89,7 @@ pub(in crate::admin) fn needs_history(query: &str) -> bool {
 /// cannot tell that a selection misses hooks whose outcome is not recorded.
 pub(crate) fn may_omit(key: &str, query: &str) -> bool {
     match key {
-        "batches" => true,
+        "batches" | "before" => true,
         "purpose" => Query::parse(query, EVENTS).is_ok_and(|query| {
             let selects_sink = query.get(key) == Some("erase") && query.get("sink").is_some();
             selection(&query).is_ok_and(|own| own.with_unknown_outcome(selects_sink).is_none())
@@ -202,6 +202,7 @@ fn event(row: Row) -> Event {
         event_type: trace.event_type,
         group: trace.group,
         batch_id: trace.batch,
+        decided_by: trace.decided_by,
         dedupe_key: trace.key,
         size: trace.size,
         reason: trace.refused.or(trace.quarantined),

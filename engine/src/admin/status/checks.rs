@@ -18,7 +18,6 @@ use crate::health::problems::{CertificateProblem, Code, Listed, Problem, Set, Su
 use crate::health::traffic::Report;
 use crate::platform::metrics::Metric;
 use crate::platform::system::lock;
-use crate::records::counts::refusals::Refusals;
 use crate::records::quarantine::by_source::Quarantined;
 use crate::routing::yield_if_due;
 use crate::shard::mismatches::Mismatch;
@@ -31,7 +30,6 @@ pub(super) struct Inputs {
     pub(super) evicted: Option<ankusa_wal::HookId>,
     pub(super) traffic: Report,
     pub(super) mismatches: Vec<Mismatch>,
-    pub(super) refusals: Refusals,
     pub(super) drops: Vec<(Cause, Dropped)>,
     pub(super) quarantined: Vec<Quarantined>,
     /// The problems that each core finds in its own shards.
@@ -54,6 +52,11 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(problems::find(
         view,
         inputs.silent_cores,
+        capacity::nearest_limit(
+            &config,
+            crate::health::memory::problem(core).is_some(),
+            |metric| registry.total(metric, 0),
+        ),
         |metric| match metric {
             // An automatic certificate can be short-lived, and has no files for the operator to replace.
             Metric::IngestCertificateEnd if acme.is_some() => 0,
@@ -63,7 +66,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(restart::problem(view, &config));
     set.extend(crate::records::uptime::get(&core.node).and_then(|uptime| uptime.clock_problem()));
     set.extend(host_loss::problems(view));
-    set.extend(super::missed::problems(admin, view, &inputs.refusals).await);
+    set.extend(super::missed::problems(admin, view).await);
     set.extend(crate::host_loss::log_trim::problem(core));
     set.extend(crate::operations::erasure::bytes::problem(core));
     set.extend(admin.issuer.problem(&config));
@@ -142,8 +145,22 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     if let Some(fleet) = crate::fleet::get(core) {
         set.extend(admin::fleet::problems::last_node(fleet));
         set.extend(fleet.configuration.problems());
+        set.extend(crate::fleet::owner::problem(fleet));
     }
-    set.into_sorted()
+    set.extend(
+        core.intake
+            .as_deref()
+            .and_then(super::intake::missing_replicas),
+    );
+    let mut all = set.into_sorted();
+    if let Some(intake) = core.intake.as_deref().filter(|_| view.tenants.is_none()) {
+        super::intake::explain(intake, &mut all);
+    }
+    crate::health::problems::causes::link(
+        &mut all,
+        &super::circumstances::of(core, &config, view).await,
+    );
+    all
 }
 
 /// For a check that can find a problem in every source or sink.

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ankusa_wal::Host;
-use ankusa_wal::internal::tally::{HOUR_MS, QUARANTINED};
+use ankusa_wal::internal::tally::{HOUR_MS, WAITING};
 
 use super::{CORE_TIMEOUT, PROBLEMS_MAX, loss, mismatches, quarantine, traffic};
 use crate::admin::Admin;
@@ -18,13 +18,15 @@ use crate::admin::reply::Refused;
 use crate::cores::{Core, ask};
 use crate::fleet::{self, Fleet};
 use crate::health::problems::drops::{self, Cause};
-use crate::health::problems::{Code, Loss, Problem, Severity, Subject};
+use crate::health::problems::{Code, Effect, Loss, Problem, Severity, Subject};
 use crate::host_loss::lost_periods::MARGIN_MS;
 use crate::ingest::counts::{DUPLICATES, REFUSED};
+use crate::platform::gaps;
 use crate::platform::names::{SinkId, SourceId};
+use crate::platform::system::lock;
 use crate::records::counts::{Scope, Sum};
 
-pub(in crate::admin) fn period_ms(scope: &Scope) -> Range<u64> {
+fn period_ms(scope: &Scope) -> Range<u64> {
     u64::from(scope.hours.start) * HOUR_MS..u64::from(scope.hours.end) * HOUR_MS
 }
 
@@ -61,14 +63,32 @@ pub(in crate::admin) async fn of_nodes(
     found
         .into_iter()
         .filter_map(|(verdict, problem)| view(who, &nodes.node, verdict, problem))
+        .chain(
+            of_configuration(core, who, &nodes.node).filter(|_| period.end > core.host.wall_ms()),
+        )
         .collect()
+}
+
+/// While the file lacks a source or sink, the node cannot tell whether that is intended.
+fn of_configuration(core: &Core, who: &Principal, own_id: &str) -> Option<Finding> {
+    let missing = lock(&core.node.gaps.missing).clone();
+    if missing.sources.is_empty() && missing.sinks_of.is_empty() {
+        return None;
+    }
+    let mut problems = fleet::get(core)?.configuration.problems();
+    let problem = problems.find(|own| own.code.effect() != Effect::Harmless)?;
+    Some(Finding {
+        verdict: Verdict::Delivered,
+        holds_strict: true,
+        ..view(who, own_id, Verdict::Pending, problem)?
+    })
 }
 
 /// Adds findings, and keeps the most serious ones without repetitions.
 pub(in crate::admin) fn merge(own: &mut Vec<Finding>, other: Vec<Finding>) {
     let key = |found: &Finding| {
         (
-            std::cmp::Reverse((found.verdict, found.fails_strict)),
+            std::cmp::Reverse((found.verdict, found.fails_strict, found.holds_strict)),
             found.id.clone(),
             found.node.clone(),
         )
@@ -104,6 +124,7 @@ fn view(who: &Principal, own_id: &str, verdict: Verdict, problem: Problem) -> Op
     Some(Finding {
         verdict,
         fails_strict: false,
+        holds_strict: false,
         id: problem.id(),
         node: (problem.subject == Subject::Node).then(|| own_id.into()),
         message: problem.message,
@@ -189,13 +210,8 @@ fn of_peers(nodes: &Nodes) -> impl Iterator<Item = (Verdict, Problem)> {
         .filter_map(move |problem| {
             let verdict = match problem.code {
                 Code::PeerHooksStranded if problem.severity == Severity::Error => Verdict::Failed,
-                Code::PeerWithoutHeartbeat if runs(&problem.subject) => Verdict::Pending,
-                Code::PeerHooksStranded
-                | Code::PeerInvalid
-                | Code::PeerSilent
-                | Code::PeerRescueRunning
-                | Code::PeerRescuePaused
-                | Code::PeerRescueReopened => Verdict::Pending,
+                Code::PeerWithoutHeartbeat if !runs(&problem.subject) => return None,
+                code if code.effect() == Effect::Uncounted => Verdict::Pending,
                 _ => return None,
             };
             Some((verdict, problem))
@@ -232,9 +248,11 @@ pub(in crate::admin) async fn of_traffic(
         let counts = sum
             .rows
             .get(&(format!("{tenant}/{source}"), String::new()))?;
-        let requests = match problem.code {
-            Code::SourceSilent | Code::HooksUnavailable => 0,
-            Code::SourceQuarantining => counts.get(QUARANTINED),
+        let requests = match problem.code.effect() {
+            Effect::Counted => counts.get(WAITING),
+            // Its gap says whether a hook was kept, or has reached another node.
+            Effect::Gap(gaps::Cause::Silence) => 0,
+            Effect::Gap(gaps::Cause::Refused) if problem.severity != Severity::Error => 0,
             _ => counts.get(REFUSED),
         };
         let fails_strict = problem.severity == Severity::Error;

@@ -1,17 +1,16 @@
 //! Reports each past outage whose events will not come again by themselves, for a day.
 
 use std::ops::Range;
-use std::sync::Arc;
 
-use crate::admin::Admin;
 use crate::admin::api::{Resend, Status};
-use crate::admin::missed::{self, Rule};
+use crate::admin::verdict::MANY_REFUSALS;
+use crate::admin::verdict::missed::Judged;
+use crate::admin::{Admin, gaps};
 use crate::health::problems::{Code, Problem, Subject};
 use crate::host_loss::backup::text::time;
 use crate::host_loss::lost_periods::WARNING_MS;
 use crate::ingest::counts::MINUTE_MS;
-use crate::records::counts::refusals::{self, Refusals};
-use crate::records::uptime::{self, Cause, Down};
+use crate::platform::gaps::{Cause, join};
 use crate::routing::yield_if_due;
 
 /// A shorter down period is taken for a restart.
@@ -21,12 +20,12 @@ const ASSUMED_RETRIES_MS: u64 = 5 * MINUTE_MS;
 /// Refusals, or the lack of a certificate, have ended if they have not continued for this long.
 const SETTLED_MS: u64 = 90_000;
 /// Outages that are closer than this are one problem.
-const GAP_MS: u64 = 60 * MINUTE_MS;
+const DISTANCE_MS: u64 = 60 * MINUTE_MS;
 const NAMES_MAX: usize = 10;
 
-pub(super) async fn problems(admin: &Admin, view: &Status, refusals: &Refusals) -> Vec<Problem> {
+pub(super) async fn problems(admin: &Admin, view: &Status) -> Vec<Problem> {
     let core = &admin.core;
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config.borrow().clone();
     if view.ready {
         admin.watch.ready_ms.set(view.now);
     }
@@ -36,26 +35,23 @@ pub(super) async fn problems(admin: &Admin, view: &Status, refusals: &Refusals) 
         true => 3 * config.sharing().heartbeat.as_millis() as u64,
         false => 0,
     };
-    let mut down = uptime::get(&core.node).map_or(Vec::new(), |uptime| uptime.down());
-    down.retain(|own| match own.cause {
-        Cause::Restart => false,
-        Cause::Certificate => {
-            own.until_ms < view.started_at || own.until_ms + SETTLED_MS <= ready_ms
-        }
-        _ => own.until_ms >= own.from_ms + RESTART_MS && own.until_ms + peers_ms <= ready_ms,
-    });
-    let was_down = down.iter().any(|own| view.now < own.until_ms + WARNING_MS);
+    let times = Times {
+        started_ms: view.started_at,
+        ready_ms,
+        peers_ms,
+    };
+    let mut record = core.node.gaps.record().clone();
+    record.unready = None;
+    let last_day = view.now.saturating_sub(WARNING_MS)..u64::MAX;
     let mut affected = Vec::new();
     let mut all = Vec::new();
-    for names in missed::sources(&*core.host, &config, refusals, was_down).await {
-        let periods = unrecovered(
-            &Rule::of(&config, &names),
-            refusals::periods(refusals, &names),
-            &down,
-            ready_ms,
-        );
-        all = missed::join([all, periods.clone()].concat(), GAP_MS);
-        affected.push((names.full_name(), periods));
+    for (rule, _) in gaps::sources(core, &record, &last_day).await {
+        // Any client can choose the name of a source that does not exist.
+        if config.has_source(&rule.names.tenant, &rule.names.source) {
+            let periods = unrecovered(rule.judge(&record), &times);
+            all = join([all, periods.clone()].concat(), DISTANCE_MS);
+            affected.push((rule.names.full_name(), periods));
+        }
         yield_if_due(&*core.host).await;
     }
     let mut found = Vec::new();
@@ -72,23 +68,47 @@ pub(super) async fn problems(admin: &Admin, view: &Status, refusals: &Refusals) 
     found
 }
 
-/// The outages of a source that have ended and need an operator.
-fn unrecovered(
-    rule: &Rule,
-    mut refusals: Vec<Range<u64>>,
-    down: &[Down],
+struct Times {
+    started_ms: u64,
+    /// When the node was last found ready.
     ready_ms: u64,
-) -> Vec<Range<u64>> {
-    // Refusals before a down period count at once. Later they would move the start, which is the problem's ID.
-    let resumed_ms = down.iter().map(|own| own.until_ms).max().unwrap_or(0);
-    refusals.retain(|period| period.start < resumed_ms || period.end + SETTLED_MS <= ready_ms);
-    let mut outages = rule.outages(refusals, down);
-    outages.retain(|own| match own.resend {
-        Resend::Manual => true,
-        Resend::Unknown => own.period.end >= own.period.start + ASSUMED_RETRIES_MS,
-        Resend::Provider | Resend::Backfill | Resend::Peer => false,
-    });
-    outages.into_iter().map(|own| own.period).collect()
+    /// How long it takes to learn that another node was running.
+    peers_ms: u64,
+}
+
+/// The outages of a source that have ended and need an operator.
+fn unrecovered(mut judged: Vec<Judged>, times: &Times) -> Vec<Range<u64>> {
+    judged.retain(
+        |Judged {
+             gap,
+             outage,
+             resend,
+         }| {
+            let has_ended = match gap.cause.is_absence() {
+                true => gap.until_ms + times.peers_ms <= times.ready_ms,
+                false => {
+                    gap.until_ms < times.started_ms || gap.until_ms + SETTLED_MS <= times.ready_ms
+                }
+            };
+            let is_notable = match gap.cause {
+                // The last two have problems of their own.
+                Cause::Restart | Cause::QuarantineExpired | Cause::MissingSink => false,
+                cause if cause.is_absence() => gap.until_ms >= gap.from_ms + RESTART_MS,
+                cause => !cause.is_unverified() || gap.requests >= MANY_REFUSALS,
+            };
+            let needs_operator = match resend {
+                Resend::Manual => true,
+                Resend::Unknown => outage.end >= outage.start + ASSUMED_RETRIES_MS,
+                Resend::Provider | Resend::Backfill | Resend::Peer => false,
+            };
+            has_ended && is_notable && needs_operator
+        },
+    );
+    // The start is the problem's ID, so it must not move when another gap of the outage ends.
+    judged
+        .into_iter()
+        .map(|own| own.outage.start..own.gap.until_ms)
+        .collect()
 }
 
 fn problem(outage: &Range<u64>, sources: &[&str]) -> Problem {
@@ -109,25 +129,36 @@ fn problem(outage: &Range<u64>, sources: &[&str]) -> Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::verdict::missed::Rule;
     use crate::config::providers::facts;
+    use crate::platform::gaps::{Gap, Record};
+    use crate::platform::names::SourceId;
+
+    fn reported(provider: &str, gaps: &[Gap], ready_ms: u64) -> Vec<Range<u64>> {
+        let rule = Rule {
+            names: SourceId::owned("t", "s"),
+            facts: facts(provider),
+            backfill_ms: 0,
+            created_ms: 0,
+        };
+        let mut record = Record::default();
+        gaps.iter().for_each(|gap| record.add(None, *gap));
+        let times = Times {
+            started_ms: 0,
+            ready_ms,
+            peers_ms: 0,
+        };
+        join(unrecovered(rule.judge(&record), &times), 0)
+    }
 
     #[test]
     fn refusals_before_a_crash_do_not_move_the_start_of_a_reported_outage() {
-        let rule = Rule {
-            facts: facts("github"),
-            backfill_ms: 0,
-        };
-        let down = [Down {
-            from_ms: 50_000,
-            until_ms: 70_000,
-            ..Down::default()
-        }];
+        let gaps = [
+            Gap::new(Cause::Refused, 0..MINUTE_MS),
+            Gap::new(Cause::Crash, 50_000..70_000),
+        ];
         for ready_ms in [70_000, 999_000] {
-            let refused = 0..MINUTE_MS;
-            assert_eq!(
-                unrecovered(&rule, vec![refused], &down, ready_ms)[0],
-                0..70_000
-            );
+            assert_eq!(reported("github", &gaps, ready_ms)[0], 0..70_000);
         }
     }
 
@@ -140,13 +171,20 @@ mod tests {
             ("hmac", 1, 999, 0),
             ("hmac", 5, 999, 1),
         ] {
-            let rule = Rule {
-                facts: facts(provider),
-                backfill_ms: 0,
-            };
-            let period = 0..minutes * MINUTE_MS;
-            let found = unrecovered(&rule, vec![period], &[], ready_minute * MINUTE_MS);
+            let gap = Gap::new(Cause::Refused, 0..minutes * MINUTE_MS);
+            let found = reported(provider, &[gap], ready_minute * MINUTE_MS);
             assert_eq!(found.len(), expected, "{provider} {minutes} {ready_minute}");
+        }
+    }
+
+    #[test]
+    fn a_few_forged_requests_do_not_notify() {
+        for (requests, expected) in [(9, 0), (10, 1)] {
+            let gap = Gap {
+                requests,
+                ..Gap::new(Cause::Verification, 0..9)
+            };
+            assert_eq!(reported("github", &[gap], 999_000).len(), expected);
         }
     }
 }

@@ -7,6 +7,7 @@ mod backfill;
 mod blocked;
 mod capacity;
 mod checks;
+mod circumstances;
 mod counts;
 mod credentials;
 mod drops;
@@ -16,6 +17,7 @@ mod fleet;
 mod groups;
 mod history;
 mod host_loss;
+mod intake;
 mod loss;
 mod mismatches;
 mod missed;
@@ -55,7 +57,6 @@ use crate::platform::metrics::added::SourceRefusal;
 use crate::platform::metrics::recent::{self, RecentLatency};
 use crate::platform::metrics::{DeliveryResult, IngestOutcome, Metric, RefusedReason, Registry};
 use crate::platform::names::SinkId;
-use crate::records::counts::refusals::{self, Refusals};
 use crate::records::quarantine::by_source;
 use crate::shard::mismatches::Mismatch;
 
@@ -76,7 +77,6 @@ struct CoreReport {
     active: Vec<(SinkId, sinks::SinkRow)>,
     replays: Vec<(String, String)>,
     problems: Vec<Problem>,
-    refusals: Vec<Refusals>,
     drops: Vec<(stored_drops::Cause, stored_drops::Dropped)>,
     quarantined: Vec<by_source::Quarantined>,
 }
@@ -105,14 +105,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
             let acks = core.observer.acks.borrow().snapshot();
             let mismatches = core.observer.mismatches.borrow().snapshot();
             let archive_error = core.archive_error.borrow().get();
-            let refusals = Vec::from_iter(
-                core.shards
-                    .borrow()
-                    .iter()
-                    .map(|shard| shard.refusals.borrow().clone()),
-            );
             CoreReport {
-                refusals,
                 hooks: stored_hooks(&core),
                 acks,
                 mismatches,
@@ -162,9 +155,6 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         acks.push(report.acks);
         inputs.evicted = inputs.evicted.max(report.evicted);
         inputs.drops.extend(report.drops);
-        for of_shard in report.refusals {
-            refusals::merge(&mut inputs.refusals, of_shard);
-        }
         active.extend(report.active);
         quarantined.push(report.quarantined);
         replays.extend(report.replays);

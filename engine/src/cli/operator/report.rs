@@ -1,5 +1,7 @@
 //! `ankusa report`: what became of the hooks of a period.
 
+use std::time::{Duration, Instant};
+
 use clap::Args;
 use serde::Serialize;
 use serde_json::Value;
@@ -11,12 +13,15 @@ use crate::admin::api::{
     DownPeriod, Finding, InexactPeriod, MissedEvents, Report, Verdict, to_value,
 };
 use crate::admin::verdict::Coverage;
+use crate::admin::verdict::missed::explain;
 use crate::cli::admin_client::{CallError, Response};
 use crate::cli::args::sink_name;
 use crate::cli::output::{date, escape, path, table};
 use crate::cli::scope;
-use crate::records::uptime::Cause;
+use crate::jobs::scan::unfinished::RUNNING_MS;
+use crate::platform::gaps::{Cause, UNNAMED};
 
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PAGE_SOURCES: usize = 500;
 /// The `hook list` commands that are printed without `--filters`.
 const COMMANDS_MAX: usize = 20;
@@ -40,7 +45,7 @@ pub struct ReportArgs {
     /// Exit with 0 only if every hook has arrived: with 75 if some still wait, and with 1 if some are dead or may be lost
     #[arg(long)]
     check: bool,
-    /// With --check, also fail if events may have been missed, or if older hooks still wait or are dead
+    /// With --check, also fail if events may have been missed, or if older hooks still wait or are dead. Waits up to 30 seconds for running deliveries, and ignores hooks that arrive meanwhile
     #[arg(long, requires = "check")]
     strict: bool,
     #[command(flatten)]
@@ -51,6 +56,7 @@ pub struct ReportArgs {
 struct Query {
     #[serde(flatten)]
     filter: Filter,
+    before: Option<u64>,
     hourly: bool,
     limit: usize,
     cursor: Option<String>,
@@ -59,7 +65,7 @@ struct Query {
 pub(in crate::cli) fn run(context: &mut Context<'_>, args: ReportArgs) -> Result<(), Failure> {
     let mut filter = args.hooks.into_filter();
     filter.names.sink = args.sink;
-    let mut report = match read(context, filter.clone(), args.hourly) {
+    let mut report = match read(context, filter.clone(), args.hourly, None) {
         Err(CallError::Refused { status: 404, .. }) if scope::is_fleet() => {
             return Err(Failure::Failed(
                 "the node is older than this command and has no report",
@@ -67,6 +73,9 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: ReportArgs) -> Result
         }
         read => read?,
     };
+    if args.strict {
+        report = wait_for_running(context, filter.clone(), args.hourly, report)?;
+    }
     let verdict = match args.strict {
         true => report.strict_verdict.ok_or(Failure::Failed(
             "--strict needs a node that is newer than release 0.6.0",
@@ -108,14 +117,39 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: ReportArgs) -> Result
     }
 }
 
+/// Reads the report again until the hooks from before the `first` one have arrived, have failed, or are late.
+fn wait_for_running(
+    context: &Context<'_>,
+    mut filter: Filter,
+    hourly: bool,
+    first: Response<Report>,
+) -> Result<Response<Report>, CallError> {
+    // A node up to release 0.7.0 cannot leave out later hooks.
+    if first.strict_verdict != Some(Verdict::Pending) || first.expected_verdict.is_none() {
+        return Ok(first);
+    }
+    let deadline = Instant::now() + Duration::from_millis(RUNNING_MS);
+    filter.since = Some(first.since);
+    filter.until = Some(first.until);
+    loop {
+        let report = read(context, filter.clone(), hourly, Some(first.now))?;
+        if report.strict_verdict == report.expected_verdict || Instant::now() >= deadline {
+            return Ok(report);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
 /// Reads all pages.
 fn read(
     context: &Context<'_>,
     filter: Filter,
     hourly: bool,
+    before: Option<u64>,
 ) -> Result<Response<Report>, CallError> {
     let mut query = Query {
         filter,
+        before,
         hourly,
         limit: PAGE_SOURCES,
         cursor: None,
@@ -137,12 +171,13 @@ fn read(
 fn others(counts: &Value, shown: &[&str]) -> String {
     let members = counts.as_object().into_iter().flatten();
     let rest = members.filter(|(name, count)| **count != 0 && !shown.contains(&name.as_str()));
-    let parts = Vec::from_iter(rest.filter(|(name, _)| !name.starts_with("refused_")).map(
-        |(name, count)| match name.as_str() {
-            "difference" => format!("{count} UNACCOUNTED FOR"),
-            name => format!("{count} {}", name.replace('_', " ")),
-        },
-    ));
+    let parts = Vec::from_iter(
+        rest.filter(|(name, _)| !name.starts_with("refused_") && *name != "expired_stray")
+            .map(|(name, count)| match name.as_str() {
+                "difference" => format!("{count} UNACCOUNTED FOR"),
+                name => format!("{count} {}", name.replace('_', " ")),
+            }),
+    );
     if parts.is_empty() {
         "-".into()
     } else {
@@ -285,7 +320,10 @@ fn render(report: &Report, has_all_filters: bool) -> String {
 }
 
 fn missed(missed: &MissedEvents) -> String {
-    let name = path([&missed.tenant, &missed.source]);
+    let subject = match missed.source == UNNAMED.source {
+        true => "The node".into(),
+        false => format!("Source {}", path([&missed.tenant, &missed.source])),
+    };
     let periods = Vec::from_iter(
         missed
             .periods
@@ -296,16 +334,24 @@ fn missed(missed: &MissedEvents) -> String {
         0 => String::new(),
         count => format!(" Verified requests that it refused: {count}."),
     };
-    escape(&format!(
-        "Source {name} may have missed events {}.{refused} {}",
-        periods.join(", "),
-        missed.next_step
-    ))
+    let mut text = format!("{subject} may have missed events {}", periods.join(", "));
+    for (at, cause) in missed.causes.iter().enumerate() {
+        text += if at == 0 { ": " } else { "; " };
+        text += explain(*cause);
+    }
+    text += &format!(".{refused} {}", missed.next_step);
+    if missed.daily_until > 0 {
+        text += &format!(
+            " This leaves the daily check at {}.",
+            date(missed.daily_until)
+        );
+    }
+    escape(&text)
 }
 
 fn finding(found: &Finding) -> String {
     let label = match found.verdict {
-        Verdict::Delivered if !found.fails_strict => "Note",
+        Verdict::Delivered if !found.fails_strict && !found.holds_strict => "Note",
         _ => "Problem",
     };
     let node = found
@@ -324,11 +370,11 @@ fn down(period: &DownPeriod) -> String {
     let node = node_name(period.node.as_deref());
     let cause = match period.cause {
         Cause::Restart => "restarted, and requests waited",
-        Cause::Stop => "was stopped",
         Cause::Crash => "crashed",
         Cause::Restore => "was restored from a backup",
         Cause::Certificate => "had no valid certificate",
         Cause::Stall => "was suspended",
+        _ => "was stopped",
     };
     let label = match period.cause {
         Cause::Restore => "No record",
@@ -395,6 +441,12 @@ fn commands(report: &Report, has_all: bool) -> String {
             (count > 0)
                 .then(|| format!("{count} {name} from before this period: `ankusa {command}`")),
         );
+    }
+    if report
+        .unfinished
+        .is_some_and(|own| own.in_quarantine > report.requests.in_quarantine)
+    {
+        lines.push("In quarantine from before this period: `ankusa quarantine list`".into());
     }
     lines.join("\n")
 }

@@ -90,6 +90,23 @@ impl Snapshot {
         );
     }
 
+    /// The sources and sinks that only `stored` has.
+    pub(crate) fn missing(&self, stored: &Snapshot) -> crate::platform::gaps::Missing {
+        let names = stored
+            .parts
+            .keys()
+            .filter(|name| !self.parts.contains_key(*name));
+        let sources = names
+            .clone()
+            .filter_map(|name| name.strip_prefix("source "));
+        let sinks = names.filter_map(|name| name.strip_prefix("sink ")?.split_once('/'));
+        crate::platform::gaps::Missing {
+            sources: sources.map(String::from).collect(),
+            sinks_of: sinks.map(|(source, _)| source.into()).collect(),
+            were_in_use: false,
+        }
+    }
+
     /// How this configuration differs from `stored`. Names no secret.
     pub(crate) fn differences(&self, stored: &Snapshot) -> Vec<String> {
         let mut found = Vec::new();

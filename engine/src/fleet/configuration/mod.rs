@@ -19,9 +19,10 @@ use crate::config::Config;
 use crate::cores::retention::{Hold, RetentionHold};
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::flag_file::FlagFile;
+use crate::platform::gaps::Missing;
 use crate::platform::objects::StoreError;
 
-const NUMBER_FILE: &str = "configuration-number";
+pub(crate) const NUMBER_FILE: &str = "configuration-number";
 const TICK: Duration = Duration::from_secs(1);
 /// Finds an object that was deleted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
@@ -71,7 +72,7 @@ impl Service {
             "{cause}. Meanwhile the longer retention applies, and this node's configuration is not stored."
         );
         let next_step = format!(
-            "{remedy} If this node's configuration is the right one, run `ankusa config keep` on its host."
+            "{remedy} Only if this node's configuration is the right one, run `ankusa config keep` on its host, which discards the stored one and applies this node's retentions."
         );
         let problem = Problem::warning(
             Code::ConfigurationOutdated,
@@ -90,7 +91,9 @@ impl Service {
             differences.push(format!("and {more} more"));
         }
         let remedy = match stored.snapshot.bundle {
-            Some(_) => "Run `sudo ankusa config pull` on this node's host.",
+            Some(_) => {
+                "Run `sudo ankusa config pull` on this node's host; it lists what it replaces, and keeps a copy."
+            }
             None => "Correct the file and its secrets, and run `ankusa reload`.",
         };
         let cause = format!(
@@ -157,6 +160,15 @@ fn peer_numbers(fleet: &Fleet) -> Vec<(String, u64)> {
         .collect()
 }
 
+/// Whether a running node lacks this one's shared configuration, and therefore reports that itself.
+pub(crate) fn is_peer_behind(fleet: &Fleet) -> bool {
+    let own = fleet.configuration.shared_number.load(Ordering::SeqCst);
+    let live = fleet.live_nodes();
+    peer_numbers(fleet)
+        .iter()
+        .any(|(id, number)| *number < own && live.contains(id))
+}
+
 /// Compares the node with the stored configurations, and stores its own unless it is behind. With `is_kept`, the
 /// operator has decided that it is not.
 fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateError> {
@@ -192,6 +204,7 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
     let differences = unknown
         .map(|newer| snapshot.differences(&newer.snapshot))
         .unwrap_or_default();
+    note_missing(fleet, snapshot, unknown);
     if let Some(newer) = unknown.filter(|_| !differences.is_empty()) {
         service.set_behind(newer, differences);
         return Ok(());
@@ -224,6 +237,22 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
         Ordering::SeqCst,
     );
     Ok(())
+}
+
+/// Tells the record of gaps which sources and sinks only the `newer` configuration has.
+fn note_missing(fleet: &Fleet, own: &crate::config::snapshot::Snapshot, newer: Option<&Record>) {
+    let mut missing = Missing::default();
+    if let Some(newer) = newer {
+        missing = own.missing(&newer.snapshot);
+        missing.were_in_use = newer.node == *fleet.id;
+        for name in &missing.sources {
+            fleet
+                .gaps
+                .record()
+                .note_existence(name.clone(), newer.at_ms);
+        }
+    }
+    *lock(&fleet.gaps.missing) = missing;
 }
 
 fn other_nodes(place: &Place) -> Result<Vec<String>, StoreError> {

@@ -67,14 +67,13 @@ pub(in crate::fleet) fn run(fleet: &Fleet) {
 fn cover_down_periods(fleet: &Fleet) {
     for (id, node) in fleet.registry.view().iter() {
         if *id != fleet.id
-            && let Some(uptime) = &fleet.uptime
             && let Some(since_ms) = node
                 .heartbeat
                 .as_ref()
                 .and_then(|beat| beat.running_since_ms)
         {
             // The number of a heartbeat is its time.
-            uptime.cover(since_ms..node.beat);
+            fleet.gaps.record().cover(since_ms..node.beat);
         }
     }
 }

@@ -43,7 +43,7 @@ pub(crate) enum Effect {
 /// The rule in `alerts.yml` that fires for a problem.
 #[cfg(test)]
 #[derive(Clone, Copy, PartialEq)]
-enum Alert {
+pub(super) enum Alert {
     /// `AnkusaProblem`.
     General,
     Own,
@@ -60,7 +60,7 @@ macro_rules! codes {
 
         impl Code {
             #[cfg(test)]
-            const ALERTS: &[(Code, Alert)] = &[$((Code::$name, Alert::$alert),)+];
+            pub(super) const ALERTS: &[(Code, Alert)] = &[$((Code::$name, Alert::$alert),)+];
 
             pub(crate) fn word(self) -> &'static str {
                 match self {
@@ -122,6 +122,7 @@ codes! {
     HooksMayBeLost = "hooks_may_be_lost", Node, Own, Loss;
     HooksUnavailable = "hooks_unavailable", Node, Own, Gap(Refused);
     IntakeNotTrimmed = "intake_not_trimmed", Node, General, Harmless;
+    IntakeReplicasMissing = "intake_replicas_missing", Node, General, Harmless;
     IntakeStuck = "intake_stuck", Node, Own, Counted;
     IntakeUnavailable = "intake_unavailable", Node, Own, Gap(Unready);
     IssuerUnavailable = "issuer_unavailable", Node, General, Harmless;
@@ -132,6 +133,7 @@ codes! {
     ReloadFailed = "reload_failed", Node, General, Harmless;
     ReplayBlocked = "replay_blocked", Node, General, Counted;
     ReplayRestored = "replay_restored", Node, General, Harmless;
+    ReplacementWaiting = "replacement_waiting", Node, General, Harmless;
     RestartNeeded = "restart_needed", Node, General, Harmless;
     SettingsConflict = "settings_conflict", Node, Own, Harmless;
     SettingsForked = "settings_forked", Node, Own, Harmless;
@@ -148,7 +150,7 @@ codes! {
     BatchUnsplit = "batch_unsplit", Source, General, Harmless;
     QueryNotForwarded = "query_not_forwarded", Source, General, Harmless;
     DedupeMismatch = "dedupe_mismatch", Source, Own, Loss;
-    DeliveryLoop = "delivery_loop", Source, General, Counted;
+    DeliveryLoop = "delivery_loop", Source, General, Gap(Refused);
     GroupMissing = "group_missing", Source, General, Harmless;
     HooksRateLimited = "hooks_rate_limited", Source, Own, Gap(RateLimited);
     HooksTooLarge = "hooks_too_large", Source, Own, Gap(TooLarge);

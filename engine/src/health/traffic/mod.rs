@@ -21,6 +21,7 @@ use crate::config::{Config, managed};
 use crate::cores::{Core, ask};
 use crate::ingest::Route;
 use crate::ingest::traffic::{Counts, Delta, UnservedCounts};
+use crate::platform::gaps::{Cause, Gap};
 use crate::platform::metrics::added::{
     AddedMetric, RefusalCause, SourceRefusal, TENANT_SERIES_MAX,
 };
@@ -35,6 +36,8 @@ use silence::Watches;
 use unserved::UnservedHistory;
 
 const INTERVAL: Duration = Duration::from_secs(2);
+/// The requests of one collection are at most this old.
+const RECENT_MS: u64 = 2 * INTERVAL.as_millis() as u64;
 /// Rows written in one round. The others follow in the next rounds.
 const ROWS_MAX: usize = 256;
 
@@ -123,11 +126,19 @@ impl TrafficMonitor {
         let Some(ingest) = core.ingest.borrow().clone() else {
             return report;
         };
-        let deltas = self.collect().await;
+        let (deltas, new_paths) = self.collect().await;
         report.unserved = self.unserved.borrow().window();
         let config = Arc::clone(&core.config.borrow());
         let (now_ms, wall_ms) = (core.host.steady_ms(), core.host.wall_ms());
+        let missing = lock(&core.node.gaps.missing).clone();
         for (name, delta) in deltas {
+            if delta.all.accepted > 0
+                && missing.were_in_use
+                && missing.sinks_of.contains(&name.source)
+                && !config.is_managed(&name.tenant, &name.source)
+            {
+                self.add_gap(&name, Cause::MissingSink, RECENT_MS, delta.all.accepted);
+            }
             self.count(&config, &name, &delta.all);
             if delta.all.accepted > 0 || delta.all.quarantined > 0 {
                 self.watches.borrow_mut().record_hook(&name, wall_ms);
@@ -172,8 +183,18 @@ impl TrafficMonitor {
         let sources = ingest.sources();
         let has_source = |path: &str| matches!(sources.route(path.as_bytes()), Route::Source(_));
         for (path, requests) in self.unknown_paths.borrow_mut().list(now_ms, has_source) {
+            let is_problem = history::is_misdirected(requests, report.accepted);
+            // A request with a mark has made its gap. These can be hooks whose marks the node cannot see.
+            if let Some(&new) = new_paths.get(&path) {
+                let name = sources.intended(path.as_bytes());
+                if missing.sources.contains(&name.source)
+                    || is_problem && sources.all.iter().any(|own| !own.marks_heads())
+                {
+                    self.add_gap(&name, Cause::UnknownSource, RECENT_MS, new);
+                }
+            }
             report.unknown_paths.push(UnknownPath {
-                is_problem: history::is_misdirected(requests, report.accepted),
+                is_problem,
                 path,
                 requests,
             });
@@ -181,8 +202,21 @@ impl TrafficMonitor {
         let expected = expected(&*core.host, &config).await;
         let stored_ms = |name: &SourceId| self.stored_ms(name);
         report.silent = (self.watches.borrow_mut()).check(wall_ms, &expected, stored_ms);
+        for silent in &report.silent {
+            self.add_gap(&silent.name, Cause::Silence, silent.silent_ms, 0);
+        }
         self.set_gauges(&config, &report);
         report
+    }
+
+    /// Adds a gap that ends now.
+    fn add_gap(&self, name: &SourceId, cause: Cause, length_ms: u64, requests: u64) {
+        let now_ms = self.core.host.wall_ms();
+        let gap = Gap {
+            requests,
+            ..Gap::new(cause, now_ms.saturating_sub(length_ms)..now_ms)
+        };
+        self.core.node.gaps.record().add(Some(name.as_deref()), gap);
     }
 
     /// The requests of the last hour, for each source that had any.
@@ -197,8 +231,8 @@ impl TrafficMonitor {
         windows
     }
 
-    /// Takes the counts of every core that answers, and records the unknown paths.
-    async fn collect(&self) -> BTreeMap<SourceId, Delta> {
+    /// Takes the counts of every core that answers, by source and by unknown path.
+    async fn collect(&self) -> (BTreeMap<SourceId, Delta>, BTreeMap<String, u64>) {
         let epoch = Instant::now();
         let batches = ask::every_core(&self.core, INTERVAL, move |core| {
             let (ingest, now_us) = (core.ingest.borrow(), epoch.elapsed().as_micros() as i64);
@@ -206,10 +240,12 @@ impl TrafficMonitor {
             Box::pin(std::future::ready(batch.unwrap_or_default()))
         });
         let mut deltas = BTreeMap::<SourceId, Delta>::new();
+        let mut paths = BTreeMap::new();
         for batch in batches.await.into_iter().flatten() {
             let now_ms = self.core.host.steady_ms();
             self.unserved.borrow_mut().record(now_ms, &batch.unserved);
             for (path, requests) in batch.unknown_paths {
+                *paths.entry(path.clone()).or_default() += requests;
                 (self.unknown_paths.borrow_mut()).record(now_ms, path, requests);
             }
             for (name, delta) in batch.sources {
@@ -217,7 +253,7 @@ impl TrafficMonitor {
                 yield_if_due(&*self.core.host).await;
             }
         }
-        deltas
+        (deltas, paths)
     }
 
     pub(crate) fn tenant_totals(&self) -> BTreeMap<String, [u64; 2]> {

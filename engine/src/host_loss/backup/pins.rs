@@ -29,6 +29,10 @@ pub fn ask(core: &Rc<Core>, shard: ShardId, last: Option<Lsn>, answer: SyncSende
     };
     let (host, core) = (Rc::clone(&core.host), Rc::clone(core));
     host.start(TaskClass::Maintenance, async move {
+        // A stopping core has written the copy before it closed the shard.
+        if !core.is_stopping() {
+            crate::health::gaps::copy::write(&core, &shard).await;
+        }
         let store = &shard.store;
         // The last checkpoint has counts that no record has.
         let is_same = !core.is_stopping()

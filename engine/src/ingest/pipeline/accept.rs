@@ -39,6 +39,8 @@ pub(in crate::ingest) struct NewHook {
     /// The start of the request's deadline.
     pub(in crate::ingest) started_us: u64,
     pub(in crate::ingest) tags: Option<Box<Tags>>,
+    /// Set if the request is refused, but `on_intake_down: keep` has stored all of it.
+    pub(in crate::ingest) was_kept: bool,
 }
 
 impl NewHook {
@@ -77,6 +79,8 @@ pub(super) struct Submitted {
 pub(super) enum NotStored {
     Duplicate(HookId),
     Unavailable(Outcome),
+    /// Under `on_intake_down: keep`, the node has the hook and will complete its commit.
+    Kept(Outcome),
     Limited(Limited),
 }
 
@@ -92,16 +96,21 @@ impl<D: Disk> Ingest<D> {
         };
         match committed {
             Ok(id) => (Some(Outcome::Committed), answers::accepted(id)),
-            Err(not_stored) => self.answer(not_stored),
+            Err(not_stored) => self.answer(hook, not_stored),
         }
     }
 
-    pub(super) fn answer(&self, not_stored: NotStored) -> (Option<Outcome>, Response) {
+    pub(super) fn answer(
+        &self,
+        hook: &mut NewHook,
+        not_stored: NotStored,
+    ) -> (Option<Outcome>, Response) {
+        hook.was_kept = matches!(not_stored, NotStored::Kept(_));
         match not_stored {
             NotStored::Duplicate(original) => {
                 (Some(Outcome::Duplicate), answers::duplicate(original))
             }
-            NotStored::Unavailable(outcome) => self.unavailable(outcome),
+            NotStored::Unavailable(outcome) | NotStored::Kept(outcome) => self.unavailable(outcome),
             NotStored::Limited(limited) => (Some(Outcome::RateLimited), answers::limited(limited)),
         }
     }
@@ -127,6 +136,9 @@ impl<D: Disk> Ingest<D> {
             Some(dedupe) => match self.claim(source, dedupe, id, started_us).await {
                 Err(NotStored::Duplicate(original)) => {
                     return Err(self.duplicate(hook, dedupe, original));
+                }
+                Err(NotStored::Unavailable(Outcome::IntakePending)) if hook.is_kept_in_outage() => {
+                    return Err(NotStored::Kept(Outcome::IntakePending));
                 }
                 claim => Some(claim?),
             },
@@ -220,6 +232,9 @@ impl<D: Disk> Ingest<D> {
             }
             Verdict::Overload => Err(NotStored::Unavailable(Outcome::Overload)),
             Verdict::StoreUnavailable => Err(NotStored::Unavailable(Outcome::StoreUnavailable)),
+            Verdict::IntakeUnavailable if item.is_kept_in_outage => {
+                Err(NotStored::Kept(Outcome::IntakeUnavailable))
+            }
             Verdict::IntakeUnavailable => Err(NotStored::Unavailable(Outcome::IntakeUnavailable)),
         }
     }

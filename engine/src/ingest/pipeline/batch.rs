@@ -44,7 +44,7 @@ impl<D: Disk> Ingest<D> {
     /// out the elements for whose id `is_wanted` is false.
     pub(in crate::ingest) async fn accept_batch(
         &self,
-        mut hook: NewHook,
+        hook: &mut NewHook,
         rule: &Split,
         is_wanted: &mut dyn FnMut(HookId) -> bool,
     ) -> (Option<Outcome>, Response) {
@@ -67,7 +67,7 @@ impl<D: Disk> Ingest<D> {
                 if !matches!(error, SplitError::Empty | SplitError::Flagged) {
                     rule.failures.add(self.host.wall_ms(), &error);
                 }
-                return self.accept(&mut hook).await;
+                return self.accept(hook).await;
             }
         };
         let count = pieces.len();
@@ -97,7 +97,7 @@ impl<D: Disk> Ingest<D> {
                 single: single.clone(),
                 ..Tags::default()
             })),
-            ..hook
+            ..*hook
         };
         // One at a time, the elements are committed in their order. That is slow only if a claim must wait.
         let is_serial =
@@ -109,7 +109,7 @@ impl<D: Disk> Ingest<D> {
         let ends_batch = |submitted: &Result<Submitted, NotStored>| match submitted {
             Err(NotStored::Unavailable(Outcome::IntakePending)) => !is_kept,
             Err(NotStored::Unavailable(_) | NotStored::Limited(_)) => true,
-            Err(NotStored::Duplicate(_)) | Ok(_) => false,
+            Err(NotStored::Duplicate(_) | NotStored::Kept(_)) | Ok(_) => false,
         };
         while elements.peek().is_some() && (tally.failure.is_none() || is_kept) {
             let (mut window, mut claiming) = (Vec::with_capacity(count.min(WINDOW)), Vec::new());
@@ -135,7 +135,7 @@ impl<D: Disk> Ingest<D> {
         }
         self.confirm_all(written, &mut tally).await;
         if let Some(failure) = tally.failure {
-            return self.answer(failure);
+            return self.answer(hook, failure);
         }
         let outcome = match tally.duplicates == count {
             true => Outcome::Duplicate,
@@ -161,6 +161,12 @@ impl<D: Disk> Ingest<D> {
                 }
                 Err(_) if mutations::is("batch_ignores_failure") => continue,
                 Err(failure) => {
+                    // A batch is kept only if all of its elements are.
+                    if !matches!(failure, NotStored::Kept(_)) {
+                        tally
+                            .failure
+                            .take_if(|first| matches!(first, NotStored::Kept(_)));
+                    }
                     tally.failure.get_or_insert(failure);
                     continue;
                 }

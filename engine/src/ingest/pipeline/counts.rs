@@ -4,16 +4,23 @@ use ankusa_wal::Disk;
 use ankusa_wal::internal::tally::{self, Owner};
 
 use super::Ingest;
+use crate::ingest::gaps::Impact;
 use crate::ingest::item::IngestItem;
 use crate::ingest::sources::Source;
 use crate::platform::metrics::added::UnservedReason;
+use crate::platform::names::SourceId;
 
 /// Hooks whose commit was confirmed. The store counts the same hooks independently.
 pub(crate) const ACKNOWLEDGED: u8 = tally::CALLER;
 pub(crate) const DUPLICATES: u8 = tally::CALLER + 1;
 pub(crate) const REFUSED: u8 = tally::CALLER + 2;
-/// A bit for each minute of the hour in which a verified request was refused.
+/// A bit for each minute of the hour in which a verified request was refused. Only release 0.7.0 wrote it.
 pub(crate) const REFUSAL_MINUTES: u8 = tally::CALLER + 7;
+/// The refused requests that were stray, and those whose hook was kept.
+pub(crate) const REFUSED_STRAY: u8 = tally::CALLER + 8;
+pub(crate) const REFUSED_KEPT: u8 = tally::CALLER + 9;
+/// The stray requests that have expired in quarantine.
+pub(crate) const EXPIRED_STRAY: u8 = tally::CALLER + 10;
 pub(crate) const MINUTE_MS: u64 = 60_000;
 
 /// What is known about the sender of a refused request. The values are stored counters beside [`REFUSED`].
@@ -61,25 +68,22 @@ impl<D: Disk> Ingest<D> {
         self.count_for_report(source, tally::hour_of(id), DUPLICATES);
     }
 
-    pub(in crate::ingest) fn count_refused(&self, source: &Source, sender: Sender) {
+    pub(in crate::ingest) fn count_refused(&self, source: &Source, sender: Sender, impact: Impact) {
         let now_ms = self.host.wall_ms();
         let hour = tally::hour_at(now_ms);
         self.count_for_report(source, hour, REFUSED);
         if sender != Sender::Unchecked {
             self.count_for_report(source, hour, sender as u8);
         }
-        if sender == Sender::Verified
-            && let Some(commit) = self.commit.wal()
-        {
-            let owner = Owner::Source(&source.tenant, &source.name);
-            let add_minute = |minutes: u64| minutes | (1 << (now_ms / MINUTE_MS % 60));
-            tally::increase(
-                &mut commit.store().state_mut(),
-                owner,
-                hour,
-                REFUSAL_MINUTES,
-                add_minute,
-            );
+        match impact {
+            Impact::Stray => self.count_for_report(source, hour, REFUSED_STRAY),
+            Impact::Kept => self.count_for_report(source, hour, REFUSED_KEPT),
+            // No provider has sent a test hook.
+            Impact::Gap(_) if source.test.is_some() => {}
+            Impact::Gap(cause) => {
+                let names = SourceId::lossy(&source.tenant, &source.name);
+                self.services.gaps.refused(&names, cause, now_ms);
+            }
         }
     }
 

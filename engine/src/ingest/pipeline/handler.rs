@@ -9,9 +9,11 @@ use ankusa_wal::Disk;
 
 use super::{Admitted, Ingest, Outcome};
 use crate::ingest::arrivals::Refused;
+use crate::ingest::gaps::Impact;
 use crate::ingest::sources::{Route, Source};
 use crate::ingest::{answers, handshake, refusals, traffic};
 use crate::platform::budget::Amount;
+use crate::platform::gaps::Cause;
 use crate::platform::metrics::added::{AddedMetric, SourceRefusal};
 
 const NOT_ALLOWED: &str = "method_not_allowed";
@@ -20,6 +22,26 @@ impl<D: Disk> Ingest<D> {
     fn refuse(&self, word: &'static str, response: Response) -> HeadDecision<Admitted> {
         self.observer.refused(word);
         HeadDecision::Refuse(response)
+    }
+
+    /// Records a request for a path that no source has.
+    fn note_not_found(&self, head: &Head<'_>, route: &Route) {
+        refusals::log_not_found(head);
+        let sources = self.sources();
+        if !self.traffic.not_found(head, route, &sources.all) {
+            return;
+        }
+        let cause = Cause::UnknownSource;
+        self.sample_refusal(Refused {
+            path: head.path(),
+            ..Refused::at_head(head, None, "unknown_source", cause)
+        });
+        if traffic::is_signed(head) || sources.all.iter().any(|own| own.has_mark_in(head)) {
+            let names = sources.intended(head.path());
+            self.services
+                .gaps
+                .refused(&names, cause, self.host.wall_ms());
+        }
     }
 
     /// Checks the method, the announced length and the client's rate limit for a request to a source.
@@ -45,7 +67,12 @@ impl<D: Disk> Ingest<D> {
             let is_plausible = (traffic::is_signed(head) || !source.signs_in_headers())
                 && source.rejects_head(head, &*self.host).is_none();
             (self.traffic).refused(&source, SourceRefusal::PayloadTooLarge, is_plausible);
-            self.sample_refusal(Refused::at_head(head, Some(&source), "payload_too_large"));
+            self.sample_refusal(Refused::at_head(
+                head,
+                Some(&source),
+                "payload_too_large",
+                Cause::TooLarge,
+            ));
             return self.refuse("payload_too_large", answers::payload_too_large(bytes_max));
         }
         let announced = Amount::new(1, head.content_length().unwrap_or(0));
@@ -57,12 +84,23 @@ impl<D: Disk> Ingest<D> {
                 SourceRefusal::RateLimited,
                 traffic::is_signed(head),
             );
-            self.sample_refusal(Refused::at_head(head, Some(&source), "rate_limited"));
+            self.sample_refusal(Refused::at_head(
+                head,
+                Some(&source),
+                "rate_limited",
+                Cause::RateLimited,
+            ));
             return HeadDecision::Refuse(answers::limited(limited));
         }
         if let Some(reason) = source.rejects_head(head, &*self.host) {
             self.observer.ended(source.index, Outcome::Rejected, 0);
-            return HeadDecision::Refuse(self.reject(&source, head, head.content_length(), reason));
+            return HeadDecision::Refuse(self.reject(
+                &source,
+                head,
+                head.content_length(),
+                reason,
+                source.is_stray_head(head),
+            ));
         }
         HeadDecision::Body {
             bytes_max,
@@ -78,13 +116,7 @@ impl<D: Disk> Handler for Ingest<D> {
         let limit = self.limits.get().body_bytes_max;
         let route = self.sources.borrow().route(head.path());
         if matches!(route, Route::NotFound | Route::UnknownSource) {
-            refusals::log_not_found(head);
-            if (self.traffic).not_found(head, &route, &self.sources.borrow().all) {
-                self.sample_refusal(Refused {
-                    path: head.path(),
-                    ..Refused::at_head(head, None, "unknown_source")
-                });
-            }
+            self.note_not_found(head, &route);
         }
         let (admitted, bytes_max) = match route {
             Route::Source(source) => return self.admit(head, source),
@@ -132,7 +164,12 @@ impl<D: Disk> Handler for Ingest<D> {
         if let Admitted::Hook(source) = admitted {
             // The head is no longer available, so assume that the provider sent the request.
             (self.traffic).refused(source, SourceRefusal::PayloadTooLarge, true);
-            self.sample_refusal(Refused::new(Some(source), "payload_too_large", None));
+            self.sample_refusal(Refused::new(
+                Some(source),
+                "payload_too_large",
+                Impact::Gap(Cause::TooLarge),
+                None,
+            ));
             refusals::log_too_large(source, None, limit, self.limits.get().body_bytes_max);
         }
     }
@@ -148,6 +185,11 @@ impl<D: Disk> Handler for Ingest<D> {
         let reason = refusals::unserved(cause, client);
         self.traffic.unserved(reason);
         self.count_unserved(reason, is_client_verified);
+        if reason.is_limit() {
+            self.services
+                .gaps
+                .dropped(client, is_client_verified, self.host.wall_ms());
+        }
         if let Some(metrics) = &self.services.metrics {
             metrics.add_at(AddedMetric::IngestUnserved, reason as usize, 1);
         }

@@ -20,6 +20,7 @@ use ankusa_wal::{Disk, HookId, Host, TaskClass};
 use super::acceptor::Acceptor;
 use super::answers;
 use super::arrivals::Arrivals;
+use super::gaps::CoreGaps;
 use super::limits::{Limited, Limiter};
 use super::mint::Minter;
 use super::quarantine::Quarantine;
@@ -119,6 +120,7 @@ pub(crate) struct Services<D: Disk> {
     pub(crate) on_duplicate: Option<Box<dyn Fn(HookId)>>,
     /// Set if the history is kept on disk.
     pub(crate) arrivals: Option<Arrivals>,
+    pub(crate) gaps: CoreGaps,
 }
 
 /// The parts of an [`Ingest`] that commits to a WAL.
@@ -173,6 +175,7 @@ impl<D: Disk> Ingest<D> {
             replier: None,
             on_duplicate: None,
             arrivals: None,
+            gaps: CoreGaps::default(),
         };
         Ingest::with_acceptor(parts, services)
     }

@@ -230,7 +230,7 @@ impl<D: Disk> Ingest<D> {
         let waits = gets_reply || self.is_awaited(&hook.source, &hook.request).await;
         let submitted = match self.submit(hook).await {
             Ok(submitted) => submitted,
-            Err(not_stored) => return self.answer(not_stored),
+            Err(not_stored) => return self.answer(hook, not_stored),
         };
         let item = &submitted.item;
         // The sender of a flagged request may be anyone.
@@ -268,7 +268,7 @@ impl<D: Disk> Ingest<D> {
                 };
                 (Some(Outcome::Committed), answers::accepted(id))
             }
-            Err(not_stored) => self.answer(not_stored),
+            Err(not_stored) => self.answer(hook, not_stored),
         }
     }
 }

@@ -13,13 +13,21 @@ use super::counts::Sender;
 use super::reply::Answer;
 use super::{Ingest, Outcome};
 use crate::ingest::arrivals::Refused;
+use crate::ingest::gaps::Impact;
 use crate::ingest::screen::Screening;
 use crate::ingest::sources::Source;
 use crate::ingest::verify::{ADDRESS_NOT_ALLOWED, Reason};
 use crate::ingest::{answers, fingerprint, traffic};
 use crate::platform::budget::Amount;
+use crate::platform::gaps::Cause;
 use crate::platform::metrics::added::SourceRefusal;
 use crate::syntax::hops;
+
+/// What is known about a request, in case it is refused.
+struct Known {
+    sender: Sender,
+    impact: Impact,
+}
 
 impl<D: Disk> Ingest<D> {
     pub(super) async fn hook(&self, request: &mut Request, source: Rc<Source>) -> Response {
@@ -28,16 +36,20 @@ impl<D: Disk> Ingest<D> {
             throttle.admit(started_us).await;
         }
         let mut reply = None;
-        let mut sender = Sender::Unverified;
+        let mut known = Known {
+            sender: Sender::Unverified,
+            impact: Impact::Gap(Cause::Refused),
+        };
         let (outcome, response) = self
             .decide(
                 request,
                 Rc::clone(&source),
                 started_us,
-                &mut sender,
+                &mut known,
                 &mut reply,
             )
             .await;
+        let Known { sender, impact } = known;
         let micros = self.host.mono_us().saturating_sub(started_us);
         if let Some(outcome) = outcome {
             self.observer.ended(source.index, outcome, micros);
@@ -57,7 +69,7 @@ impl<D: Disk> Ingest<D> {
             Some(refusal) => {
                 self.sample_refusal(Refused {
                     sender,
-                    ..Refused::new(Some(&source), refusal.word(), Some(client))
+                    ..Refused::new(Some(&source), refusal.word(), impact, Some(client))
                 });
                 response
             }
@@ -66,13 +78,13 @@ impl<D: Disk> Ingest<D> {
         response
     }
 
-    /// Sets `sender` after the verification, and `reply` if the request is stored and only a sink may answer it.
+    /// Updates `known`, and sets `reply` if the request is stored and only a sink may answer it.
     async fn decide(
         &self,
         request: &mut Request,
         source: Rc<Source>,
         started_us: u64,
-        sender: &mut Sender,
+        known: &mut Known,
         reply: &mut Option<Answer>,
     ) -> (Option<Outcome>, Response) {
         let (ip, bytes) = (request.peer.ip(), request.body.len() as u64);
@@ -80,33 +92,57 @@ impl<D: Disk> Ingest<D> {
             && let Err(limited) =
                 self.check(|l| l.charge_address(&source, ip, Amount::new(0, bytes)))
         {
+            known.impact = Impact::unless_stray(source.is_stray(request), Cause::RateLimited);
             return (Some(Outcome::RateLimited), answers::limited(limited));
         }
         let received_at_ms = self.host.wall_ms();
         let screening = source.screen(request, received_at_ms / 1000, Some(&*self.host));
         let verification = match screening.await {
             Screening::Store(verification) => {
-                *sender = Sender::Verified;
+                known.sender = Sender::Verified;
+                self.services.gaps.verified(ip);
                 verification
             }
             Screening::Flag(reason) => {
                 self.report_failure(&source, ip, reason);
+                known.impact = Impact::unless_stray(source.is_stray(request), Cause::Verification);
                 Verification::Flagged
             }
             Screening::Quarantine(reason) => {
                 let reason = self.report_failure(&source, ip, reason);
+                let is_stray = source.is_stray(request);
+                known.impact = Impact::unless_stray(is_stray, Cause::Verification);
                 // Boxed, so that its state does not enlarge the future of every other request.
-                return Box::pin(self.hold(request, &source, received_at_ms, reason, reply)).await;
+                return Box::pin(self.hold(
+                    request,
+                    &source,
+                    received_at_ms,
+                    reason,
+                    is_stray,
+                    reply,
+                ))
+                .await;
             }
             Screening::Reject(reason) => {
-                let response = self.reject(&source, &request.head(), Some(bytes), reason);
+                let response = self.reject(
+                    &source,
+                    &request.head(),
+                    Some(bytes),
+                    reason,
+                    source.is_stray(request),
+                );
                 return (Some(Outcome::Rejected), response);
             }
             Screening::Respond(response) => {
                 if response.status() == 413 {
                     self.observer.refused("payload_too_large");
                     (self.traffic).refused(&source, SourceRefusal::PayloadTooLarge, true);
-                    self.sample_refusal(Refused::new(Some(&source), "payload_too_large", Some(ip)));
+                    self.sample_refusal(Refused::new(
+                        Some(&source),
+                        "payload_too_large",
+                        Impact::Gap(Cause::TooLarge),
+                        Some(ip),
+                    ));
                 }
                 return (None, *response);
             }
@@ -114,7 +150,12 @@ impl<D: Disk> Ingest<D> {
                 (self.traffic).refused(&source, SourceRefusal::ProviderUnavailable, true);
                 self.sample_refusal(Refused {
                     sender: Sender::Unchecked,
-                    ..Refused::new(Some(&source), "provider_unavailable", Some(ip))
+                    ..Refused::new(
+                        Some(&source),
+                        "provider_unavailable",
+                        Impact::Gap(Cause::ProviderKey),
+                        Some(ip),
+                    )
                 });
                 return (None, answers::provider_unavailable());
             }
@@ -123,7 +164,12 @@ impl<D: Disk> Ingest<D> {
         if hops::of(request.head().headers()) > hops::MAX {
             let refusal = SourceRefusal::DeliveryLoop;
             self.traffic.refused(&source, refusal, true);
-            self.sample_refusal(Refused::new(Some(&source), refusal.word(), Some(ip)));
+            self.sample_refusal(Refused::new(
+                Some(&source),
+                refusal.word(),
+                Impact::Gap(Cause::Refused),
+                Some(ip),
+            ));
             return (Some(Outcome::Rejected), answers::delivery_loop());
         }
         if let Err(refusal) = self.commit.admit() {
@@ -150,15 +196,20 @@ impl<D: Disk> Ingest<D> {
             verification,
             started_us,
             tags: None,
+            was_kept: false,
         };
-        match source.split() {
+        let answer = match source.split() {
             // Boxed, so that its state does not enlarge the future of every other request.
-            Some(rule) => Box::pin(self.accept_batch(hook, rule, &mut |_| true)).await,
+            Some(rule) => Box::pin(self.accept_batch(&mut hook, rule, &mut |_| true)).await,
             None if source.reply_rule().is_some() => {
                 Box::pin(self.accept_for_reply(&mut hook, reply)).await
             }
             None => self.accept(&mut hook).await,
+        };
+        if hook.was_kept {
+            known.impact = Impact::Kept;
         }
+        answer
     }
 
     /// Counts a failed verification, and returns its 401.
@@ -168,6 +219,7 @@ impl<D: Disk> Ingest<D> {
         head: &Head<'_>,
         body_bytes: Option<u64>,
         reason: Reason,
+        is_stray: bool,
     ) -> Response {
         let client = head.peer().ip();
         let reason = self.report_failure(source, client, reason);
@@ -175,7 +227,12 @@ impl<D: Disk> Ingest<D> {
         self.sample_refusal(Refused {
             body_bytes,
             sender: Sender::unverified(traffic::is_plausible(reason, head)),
-            ..Refused::new(Some(source), reason, Some(client))
+            ..Refused::new(
+                Some(source),
+                reason,
+                Impact::unless_stray(is_stray, Cause::Verification),
+                Some(client),
+            )
         });
         answers::verification_failed(
             reason,
@@ -201,6 +258,7 @@ impl<D: Disk> Ingest<D> {
         source: &Rc<Source>,
         received_at_ms: u64,
         reason: &'static str,
+        is_stray: bool,
         reply: &mut Option<Answer>,
     ) -> (Option<Outcome>, Response) {
         let Some(quarantine) = &self.services.quarantine else {
@@ -209,7 +267,7 @@ impl<D: Disk> Ingest<D> {
         // The source may have a dedupe key by the time the hook is released.
         let random = fingerprint::random_bits(&*self.host, &request.body).await;
         let id = self.minter.mint(received_at_ms, random);
-        let stored = quarantine.store(request, source, id, received_at_ms, reason);
+        let stored = quarantine.store(request, source, id, received_at_ms, reason, is_stray);
         match stored.await {
             Outcome::Quarantined => {
                 self.traffic.quarantined(source, reason, &request.head());

@@ -10,11 +10,12 @@ use crate::ingest::item::Kept;
 use crate::platform::names::SourceId;
 use crate::syntax::RAW_HEAD;
 
-/// The last part of the text of a rescued hook's row.
 const COPY: &[u8] = b"copy";
+const STRAY: &[u8] = b"stray";
 
 /// A row of the index. Its value is the time of receipt (8), the body size (8), and the text
-/// `tenant/source/reason`, with `/copy` after it if the hook was rescued from another node.
+/// `tenant/source/reason`, followed by `/copy` if the hook was rescued from another node, and by `/stray` if it
+/// has no mark of its source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Entry<'a> {
     pub id: HookId,
@@ -24,6 +25,7 @@ pub(crate) struct Entry<'a> {
     pub source: &'a [u8],
     pub reason: &'a [u8],
     pub is_copy: bool,
+    pub is_stray: bool,
 }
 
 impl<'a> Entry<'a> {
@@ -38,6 +40,7 @@ impl<'a> Entry<'a> {
             .concat();
         let mut names = vec![self.tenant, self.source, self.reason];
         names.extend(self.is_copy.then_some(COPY));
+        names.extend(self.is_stray.then_some(STRAY));
         value.extend(names.join(&b'/'));
         value
     }
@@ -56,7 +59,8 @@ impl<'a> Entry<'a> {
                 tenant: names.next()?,
                 source: names.next()?,
                 reason: names.next()?,
-                is_copy: names.next() == Some(COPY),
+                is_copy: names.clone().any(|flag| flag == COPY),
+                is_stray: names.any(|flag| flag == STRAY),
             })
         };
         parse().unwrap_or(Entry {

@@ -203,6 +203,7 @@ impl<D: Disk> Quarantine<D> {
         id: HookId,
         received_at_ms: u64,
         reason: &str,
+        is_stray: bool,
     ) -> Outcome {
         let config = (self.config)();
         if !limits::admit(
@@ -229,6 +230,7 @@ impl<D: Disk> Quarantine<D> {
             source: &source.name,
             reason: reason.as_bytes(),
             is_copy: false,
+            is_stray,
         };
         if !self.leaves_room(entry.size, &config) {
             return Outcome::QuarantineFull;

@@ -85,6 +85,7 @@ impl<D: Disk> Ingest<D> {
             verification,
             started_us: host.mono_us(),
             tags: None,
+            was_kept: false,
         };
         self.mark_decision(&mut hook).await;
         let mut elements = Vec::new();
@@ -95,7 +96,7 @@ impl<D: Disk> Ingest<D> {
         };
         let (outcome, _) = match source.split() {
             // The caller deletes the batch after its last element.
-            Some(rule) => self.accept_batch(hook, rule, &mut is_wanted).await,
+            Some(rule) => self.accept_batch(&mut hook, rule, &mut is_wanted).await,
             None => self.accept(&mut hook).await,
         };
         quarantine.releasing.borrow_mut().remove(&id);

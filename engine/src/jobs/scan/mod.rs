@@ -4,4 +4,5 @@ pub(crate) mod by_key;
 pub(crate) mod dead_letters;
 pub(crate) mod history;
 pub(crate) mod purge;
+pub(crate) mod unfinished;
 pub(crate) mod waiting;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// Why events may have been missed. Later releases can add causes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename = "GapCause", rename_all = "snake_case")]
 pub(crate) enum Cause {
@@ -24,6 +24,7 @@ pub(crate) enum Cause {
     Silence,
     QuarantineExpired,
     MissingSink,
+    #[default]
     #[serde(other)]
     Other,
 }
@@ -34,6 +35,12 @@ impl Cause {
     pub(crate) fn is_absence(self) -> bool {
         use Cause::{Crash, Restart, Restore, Stall, Stop, Unready};
         matches!(self, Restart | Stop | Crash | Restore | Stall | Unready)
+    }
+
+    /// Whether the report lists it under `down`.
+    pub(crate) fn is_down(self) -> bool {
+        use Cause::{Certificate, Crash, Restart, Restore, Stall, Stop};
+        matches!(self, Restart | Stop | Crash | Restore | Stall | Certificate)
     }
 
     /// Whether the node knows of it only from the requests that it has refused.

@@ -1,5 +1,74 @@
-//! Gaps: the periods in which an event may not have been stored.
+//! Gaps: the periods in which an event may not have been stored. Whatever notices a cause adds it to the node's
+//! [`Record`]. `records::uptime` saves that, `health::gaps` copies it into the backups, and `admin::verdict` judges it.
 
 mod cause;
+mod record;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, MutexGuard};
 
 pub(crate) use cause::Cause;
+pub(crate) use record::{Gap, Record, UNNAMED};
+
+use super::system::lock;
+
+/// The gaps of a node. No lock is held during I/O, so a core may use them.
+#[derive(Default)]
+pub(crate) struct Gaps {
+    record: Mutex<Record>,
+    /// Set by a failed readiness check, until the next sample.
+    pub(crate) was_unready: AtomicBool,
+    /// Whether a request was recently dropped before its verification. The cores then note their verified clients.
+    pub(crate) has_drops: AtomicBool,
+    pub(crate) missing: Mutex<Missing>,
+}
+
+/// What a newer stored configuration has, and the node's file lacks.
+#[derive(Clone, Default)]
+pub(crate) struct Missing {
+    pub(crate) sources: BTreeSet<String>,
+    /// The sources that lack a sink.
+    pub(crate) sinks_of: BTreeSet<String>,
+    /// Whether this node had them before, so that they are not merely being added to the fleet.
+    pub(crate) were_in_use: bool,
+}
+
+impl Gaps {
+    pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
+        lock(&self.record)
+    }
+}
+
+pub(crate) fn overlap(a: &Range<u64>, b: &Range<u64>) -> bool {
+    a.start < b.end && b.start < a.end
+}
+
+/// Sorts periods, and joins those that are at most `distance_ms` apart.
+pub(crate) fn join(mut periods: Vec<Range<u64>>, distance_ms: u64) -> Vec<Range<u64>> {
+    periods.sort_by_key(|period| period.start);
+    periods.dedup_by(|next, open| {
+        let is_near = next.start <= open.end.saturating_add(distance_ms);
+        if is_near {
+            open.end = open.end.max(next.end);
+        }
+        is_near
+    });
+    periods
+}
+
+/// The parts of `period` that are in none of `others`.
+pub(crate) fn subtract(period: Range<u64>, others: Vec<Range<u64>>) -> Vec<Range<u64>> {
+    let mut parts = Vec::new();
+    let mut start = period.start;
+    for other in join(others, 0) {
+        parts.push(start..other.start.min(period.end));
+        start = start.max(other.end);
+    }
+    parts.push(start..period.end);
+    parts.retain(|part| !part.is_empty());
+    parts
+}

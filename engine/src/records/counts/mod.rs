@@ -2,7 +2,7 @@
 //! module reads, checks and expires them.
 
 mod marks;
-pub(crate) mod refusals;
+mod refusals;
 mod sum;
 pub(crate) mod upkeep;
 
@@ -16,6 +16,7 @@ use crate::delivery::end::End;
 use crate::ingest::counts::REFUSAL_MINUTES;
 pub(crate) use crate::ingest::counts::Unverified;
 use crate::ingest::quarantine::Entry;
+use crate::platform::gaps::Record;
 use crate::platform::names::SinkId;
 use crate::routing::yield_if_due;
 use crate::shard::Shard;
@@ -32,6 +33,9 @@ type Rows = Vec<(SinkId, Vec<(u32, u8, u64)>)>;
 pub(crate) struct Saved {
     pub(crate) marks: Marks,
     pub(crate) rows: Rows,
+    /// The gaps of the node, in its first shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) gaps: Option<Record>,
 }
 
 /// A position in the counts of a shard.
@@ -155,6 +159,7 @@ impl Saved {
         Saved {
             marks: Marks::read(state, tally::hour_at(now_ms)),
             rows,
+            gaps: crate::health::gaps::copy::read(state),
         }
     }
 }

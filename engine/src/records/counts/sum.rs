@@ -10,19 +10,21 @@ use ankusa_wal::internal::tally::{
 use super::Rows;
 use super::Unverified;
 use super::marks::{Cause, Gap, Marks};
-use super::refusals::Refusals;
+use super::refusals;
 use crate::delivery::end::End;
-use crate::ingest::counts::{ACKNOWLEDGED, REFUSAL_MINUTES, REFUSED};
+use crate::ingest::counts::{ACKNOWLEDGED, EXPIRED_STRAY, REFUSAL_MINUTES, REFUSED};
 use crate::jobs::redrive::Wanted;
+use crate::platform::gaps::Record;
 use crate::platform::names::{SinkId, SourceId};
 
 /// The hooks or deliveries that a repair removed and then stored again, which counted them again.
 pub(super) const RESTORED: u8 = REFUSED + 1;
 
-#[derive(Clone, Copy, Debug, Default)]
+const COUNTERS: usize = EXPIRED_STRAY as usize + 1;
+
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Counts {
-    /// The counters below [`REFUSAL_MINUTES`], which cannot be added.
-    by_counter: [u64; REFUSAL_MINUTES as usize],
+    by_counter: [u64; COUNTERS],
     /// Summed over hours and shards, so that two differences do not cancel out.
     pub(crate) difference: u64,
 }
@@ -44,9 +46,18 @@ pub(crate) struct Sum {
     pub(crate) kept_from: u32,
     /// The counts of the sinks before the period. Only `WAITING` and `DEAD` are complete.
     pub(crate) older: Counts,
-    /// Includes those before the period.
-    pub(crate) refusals: Refusals,
+    /// The gaps that are stored with the counts, also those before the period.
+    pub(crate) record: Record,
     pub(crate) unverified: BTreeMap<Unverified, u64>,
+}
+
+impl Default for Counts {
+    fn default() -> Counts {
+        Counts {
+            by_counter: [0; COUNTERS],
+            difference: 0,
+        }
+    }
 }
 
 impl Counts {
@@ -132,14 +143,12 @@ impl Sum {
             for of_hour in entries.chunk_by(|a, b| a.0 == b.0) {
                 let (hour, mut counts) = (of_hour[0].0, Counts::default());
                 for &(_, counter, value) in of_hour {
-                    if let Some(count) = counts.by_counter.get_mut(usize::from(counter)) {
+                    if counter == REFUSAL_MINUTES {
+                        for gap in refusals::gaps(hour, value) {
+                            self.record.add(Some(SourceId::new(tenant, source)), gap);
+                        }
+                    } else if let Some(count) = counts.by_counter.get_mut(usize::from(counter)) {
                         *count += value;
-                    } else if counter == REFUSAL_MINUTES {
-                        let hours = self
-                            .refusals
-                            .entry(SourceId::owned(tenant, source))
-                            .or_default();
-                        *hours.entry(hour).or_default() |= value;
                     }
                 }
                 if hour < marks.kept_from.max(scope.hours.start) {

@@ -9,6 +9,7 @@ use ankusa_wal::{Disk, Host, State, TaskClass};
 use super::marks::{self, Marks, RETENTION_HOURS};
 use super::{Cursor, Scope, sum_by};
 use crate::cores::Core;
+use crate::health::gaps;
 use crate::host_loss::recent_losses::was_restore_lossy;
 use crate::platform::metrics::added::AddedMetric;
 use crate::records::uptime;
@@ -36,8 +37,8 @@ pub(crate) fn start(core: &Rc<Core>) {
         // A shard that this process has created can already have hooks from the intake log.
         let is_new =
             shard.report.fresh || (state.live_hooks() == 0 && state.finished().parts() == 0);
-        if marks::has_started(&state) {
-            uptime::get(&core.node).inspect(|uptime| uptime.note_earlier_run());
+        if let Some(uptime) = uptime::get(&core.node).filter(|_| shard.id.0 == 0) {
+            uptime.note_store(marks::has_started(&state), || gaps::copy::read(&state));
         }
         tally::add_live_sinks(&mut state);
         marks::start(
@@ -96,7 +97,7 @@ async fn run<D: Disk>(core: Rc<Core>, shard: Rc<Shard<D>>, mut hour: u32) {
         if saves_left == 0 {
             note_loss(&core, &mut shard.store.state_mut());
             expire(host, &shard, tally::hour_at(host.expiry_ms())).await;
-            check(host, &shard, now).await;
+            check(&core, &shard, now).await;
             saves_left = SAVES_PER_CHECK + tally::entries(&shard.store.state()) / ENTRIES_PER_SAVE;
         }
         saves_left -= 1;
@@ -127,8 +128,8 @@ async fn expire<D: Disk>(host: &dyn Host, shard: &Shard<D>, now: u32) {
     }
 }
 
-async fn check<D: Disk>(host: &dyn Host, shard: &Shard<D>, now: u32) {
-    let sum = sum_by(host, shard, &Scope::all(), Cursor::next_series).await;
+async fn check<D: Disk>(core: &Core, shard: &Shard<D>, now: u32) {
+    let sum = sum_by(&*core.host, shard, &Scope::all(), Cursor::next_series).await;
     let rows = sum
         .rows
         .into_iter()
@@ -141,20 +142,7 @@ async fn check<D: Disk>(host: &dyn Host, shard: &Shard<D>, now: u32) {
         found.clear();
     }
     shard.differences.replace(found);
-
-    let mut refusals = sum.refusals;
-    refusals.retain(|_, hours| {
-        hours
-            .keys()
-            .next_back()
-            .is_some_and(|hour| hour + VISIBLE_HOURS >= now)
-    });
-    let has_changed = refusals != *shard.refusals.borrow();
-    shard.refusals.replace(refusals);
-    // A node that refuses every hook writes no group that could carry the counts.
-    if has_changed && shard.commit.admit().is_ok() {
-        write_now(shard, &mut shard.store.state_mut());
-    }
+    core.node.gaps.record().load(sum.record);
 }
 
 #[cfg(test)]

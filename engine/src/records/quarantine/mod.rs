@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_wal::internal::tally;
 use ankusa_wal::{Disk, HookId, Host, State, TaskClass};
 
 pub(crate) use release::{Release, pending_release};
@@ -17,9 +18,11 @@ use crate::config::snapshot::QUARANTINE_RETENTION;
 use crate::cores::Core;
 use crate::delivery::end::{End, Ending};
 use crate::health::problems::drops::{self, Cause, Dropped, Drops};
+use crate::ingest::counts::EXPIRED_STRAY;
 use crate::ingest::quarantine::{Entry, Quarantine, QuarantineLimits, Usage};
 use crate::jobs::redrive::job::Selection;
 use crate::platform::disk::NodeDisk;
+use crate::platform::gaps::{self, Gap};
 use crate::platform::metrics::Metric;
 use crate::platform::runtime::next_tick;
 use crate::shard::Shard;
@@ -89,6 +92,7 @@ async fn expire(core: Rc<Core>) {
             if drops::record(&shard, &dropped).await.is_err() {
                 continue;
             }
+            add_gaps(&core, &shard.store.state(), &ids);
             // A failed deletion is repeated in the next round.
             if let Ok(Usage {
                 hooks: hooks @ 1.., ..
@@ -103,6 +107,24 @@ async fn expire(core: Rc<Core>) {
             }
         }
         core.host.sleep(EXPIRY_INTERVAL).await;
+    }
+}
+
+/// The gap of an expired hook lasts until its deletion, so that the daily check reports it.
+fn add_gaps(core: &Core, state: &State, expired: &[HookId]) {
+    let index = state.table(table::QUARANTINE);
+    let entries = expired
+        .iter()
+        .filter_map(|id| Some(Entry::read(&id.0, index.get(&id.0)?)));
+    for entry in entries.filter(|entry| !entry.is_stray) {
+        let gap = Gap::new(
+            gaps::Cause::QuarantineExpired,
+            entry.received_at_ms..core.host.wall_ms(),
+        );
+        core.node
+            .gaps
+            .record()
+            .add(Some(entry.names().as_deref()), gap);
     }
 }
 
@@ -217,8 +239,18 @@ pub(crate) async fn delete<D: Disk>(
                 tenant,
                 source,
                 size,
+                is_stray,
                 ..
             } = Entry::read(&id.0, &row);
+            if is_stray && matches!(end, End::Expired) {
+                let owner = tally::Owner::Source(tenant, source);
+                tally::add(
+                    &mut shard.store.state_mut(),
+                    owner,
+                    tally::hour_of(id),
+                    EXPIRED_STRAY,
+                );
+            }
             let ending = Ending::Hook {
                 id,
                 tenant,

@@ -1,0 +1,249 @@
+//! Decides for the gaps of a source whether their events will be sent again, and what to do.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use ankusa_wal::internal::tally::HOUR_MS;
+
+use crate::admin::api::{MissedEvents, MissedPeriod, Resend, Verdict};
+use crate::admin::status::PROBLEMS_MAX;
+use crate::config::providers::{Facts, Retries};
+use crate::host_loss::backup::text::duration;
+use crate::ingest::counts::MINUTE_MS;
+use crate::platform::gaps::{Cause, Gap, Record, join, overlap};
+use crate::platform::names::SourceId;
+
+const PERIODS_MAX: usize = 10;
+
+/// A source, and how its events are sent again.
+pub(in crate::admin) struct Rule {
+    pub(in crate::admin) names: SourceId,
+    pub(in crate::admin) facts: Facts,
+    /// How far back the source's backfill reaches, or 0.
+    pub(in crate::admin) backfill_ms: u64,
+    /// The node's gaps before this time do not affect the source.
+    pub(in crate::admin) created_ms: u64,
+}
+
+pub(in crate::admin) struct Judged {
+    pub(in crate::admin) gap: Gap,
+    /// The gap together with those that the same retries can have met.
+    pub(in crate::admin) outage: Range<u64>,
+    pub(in crate::admin) resend: Resend,
+}
+
+impl Resend {
+    pub(super) fn verdict(self) -> Verdict {
+        match self {
+            Resend::Provider | Resend::Backfill | Resend::Peer => Verdict::Pending,
+            Resend::Unknown | Resend::Manual => Verdict::Failed,
+        }
+    }
+}
+
+impl Rule {
+    /// The gaps of the source, apart from silences, which only all nodes together can judge.
+    pub(in crate::admin) fn judge(&self, record: &Record) -> Vec<Judged> {
+        let of_node = record
+            .of_node()
+            .filter(|gap| gap.until_ms > self.created_ms);
+        let mut gaps = Vec::from_iter(of_node.map(|gap| Gap {
+            from_ms: gap.from_ms.max(self.created_ms),
+            ..gap
+        }));
+        gaps.extend(record.of_source(self.names.as_deref()));
+        gaps.retain(|gap| match gap.cause {
+            Cause::Silence => false,
+            // Requests wait during a restart, unless the provider gives up first.
+            Cause::Restart => self
+                .facts
+                .timeout_ms
+                .is_some_and(|ms| length_ms(&gap.period()) >= ms),
+            _ => true,
+        });
+        let outages = self.outages(&gaps);
+        let judge = |gap: Gap| {
+            let joined = outages
+                .iter()
+                .find(|own| own.contains(&gap.from_ms) && !gap.is_covered);
+            let outage = joined.cloned().unwrap_or(gap.period());
+            let resend = match self.resend(length_ms(&outage)) {
+                _ if own_step(gap.cause).is_some() => Resend::Manual,
+                resend if gap.is_covered => resend.min(Resend::Peer),
+                resend => resend,
+            };
+            Judged {
+                gap,
+                outage,
+                resend,
+            }
+        };
+        gaps.into_iter().map(judge).collect()
+    }
+
+    fn outages(&self, gaps: &[Gap]) -> Vec<Range<u64>> {
+        // A source refuses only when the provider tries, and a backoff can pause for half of its period.
+        let pause_ms = match self.facts.retries {
+            Retries::For { period_ms } => period_ms / 2,
+            Retries::Never | Retries::Unknown => 0,
+        };
+        let gaps = gaps
+            .iter()
+            .filter(|gap| !gap.is_covered && own_step(gap.cause).is_none());
+        let refusals = gaps.clone().filter(|gap| gap.cause.is_refusal());
+        let mut periods = join(refusals.map(Gap::period).collect(), pause_ms);
+        periods.extend(gaps.map(Gap::period));
+        join(periods, MINUTE_MS)
+    }
+
+    fn resend(&self, length_ms: u64) -> Resend {
+        match self.facts.retries {
+            // The provider's period is approximate.
+            Retries::For { period_ms } if length_ms < period_ms / 10 * 9 => Resend::Provider,
+            _ if length_ms < self.backfill_ms => Resend::Backfill,
+            Retries::Unknown => Resend::Unknown,
+            Retries::For { .. } | Retries::Never => Resend::Manual,
+        }
+    }
+
+    fn next_step(&self, resend: Resend) -> String {
+        let rule = match self.facts.retries {
+            Retries::Unknown => "It is not known whether the provider retries".into(),
+            Retries::Never => "The provider does not retry".into(),
+            Retries::For { period_ms } => {
+                format!("The provider retries for {}", duration(period_ms))
+            }
+        };
+        match resend {
+            Resend::Provider => format!("{rule}, so it should resend them by itself."),
+            Resend::Backfill => "The source's backfill asks the provider to resend them.".into(),
+            Resend::Peer => format!(
+                "{rule}, but another node was running. Only requests that were sent to the absent node have failed."
+            ),
+            Resend::Unknown => {
+                format!("{rule}. Look for failed deliveries at the provider, and resend them.")
+            }
+            Resend::Manual => format!(
+                "{rule}. Resend the failed deliveries at the provider, or read the current state from its API."
+            ),
+        }
+    }
+
+    /// What the source may have missed in `period`.
+    pub(in crate::admin) fn missed(
+        &self,
+        record: &Record,
+        period: &Range<u64>,
+    ) -> Option<MissedEvents> {
+        let mut judged = self.judge(record);
+        judged.retain(|own| overlap(&own.gap.period(), period));
+        let worst = judged.iter().max_by_key(|own| own.resend)?;
+        let next_step =
+            own_step(worst.gap.cause).map_or_else(|| self.next_step(worst.resend), String::from);
+        let gaps = Vec::from_iter(judged.iter().map(|own| own.gap));
+        Some(describe(&self.names, &gaps, worst.resend, &next_step))
+    }
+}
+
+fn length_ms(period: &Range<u64>) -> u64 {
+    period.end.saturating_sub(period.start)
+}
+
+/// The next step for a cause that the provider's retries do not repair.
+pub(super) fn own_step(cause: Cause) -> Option<&'static str> {
+    Some(match cause {
+        Cause::TooLarge => {
+            "If the provider shows a 413, raise the body limit and resend those deliveries."
+        }
+        Cause::Silence => {
+            "Look for failed deliveries at the provider, and resend them. If the silence is normal, raise expect_every_ms."
+        }
+        Cause::QuarantineExpired => {
+            "The provider got 202 for them. If they were genuine, resend them there."
+        }
+        Cause::MissingSink => {
+            "If the sink is still wanted, restore it, and resend the hooks of this period to it from the archive."
+        }
+        _ => return None,
+    })
+}
+
+/// What happened, as a clause.
+pub(crate) fn explain(cause: Cause) -> &'static str {
+    match cause {
+        Cause::Restart => "a restart took longer than the provider waits",
+        Cause::Stop => "a node was stopped",
+        Cause::Crash => "a node crashed",
+        Cause::Restore => "a lost host left no record after its last backup",
+        Cause::Stall => "a node was suspended",
+        Cause::Certificate => "a node had no valid certificate",
+        Cause::Unready => "a node was not ready",
+        Cause::Dropped => "requests were dropped at a limit",
+        Cause::Refused => "verified requests were refused",
+        Cause::RateLimited => "requests exceeded the rate limit of their address",
+        Cause::Verification => "requests failed verification",
+        Cause::ProviderKey => "the provider's key was unavailable",
+        Cause::TooLarge => "requests were too large",
+        Cause::UnknownSource => "requests got 404, because no source had their path",
+        Cause::Silence => "no hook arrived within expect_every_ms",
+        Cause::QuarantineExpired => "hooks expired in quarantine",
+        Cause::MissingSink => "the node's file lacked a sink",
+        Cause::Other => "a newer release recorded a gap",
+    }
+}
+
+pub(super) fn describe(
+    names: &SourceId,
+    gaps: &[Gap],
+    resend: Resend,
+    next_step: &str,
+) -> MissedEvents {
+    let last_ms = gaps.iter().map(|gap| gap.until_ms).max().unwrap_or(0);
+    MissedEvents {
+        name: format!("{}/{}", names.tenant, names.source),
+        tenant: names.tenant.clone(),
+        source: names.source.clone(),
+        refused: 0,
+        periods: shorten(gaps.iter().map(Gap::period).collect()),
+        resend,
+        next_step: next_step.into(),
+        causes: Vec::from_iter(BTreeSet::from_iter(gaps.iter().map(|gap| gap.cause))),
+        // The period of a report starts at a whole hour.
+        daily_until: (last_ms.div_ceil(HOUR_MS) + 24).saturating_mul(HOUR_MS),
+    }
+}
+
+fn shorten(periods: Vec<Range<u64>>) -> Vec<MissedPeriod> {
+    let mut periods = join(periods, 0);
+    let rest = periods.split_off(periods.len().min(PERIODS_MAX - 1));
+    periods.extend(join(rest, u64::MAX));
+    periods.into_iter().map(MissedPeriod::from).collect()
+}
+
+pub(in crate::admin) fn keep_most_serious(all: &mut Vec<MissedEvents>) {
+    all.sort_by_key(|own| Reverse((own.resend, own.refused)));
+    all.truncate(PROBLEMS_MAX);
+}
+
+/// Adds the list of another node.
+pub(in crate::admin) fn merge(all: &mut Vec<MissedEvents>, others: Vec<MissedEvents>) {
+    for other in others {
+        let Some(own) = all.iter_mut().find(|own| own.name == other.name) else {
+            all.push(other);
+            continue;
+        };
+        let periods = own.periods.iter().chain(&other.periods);
+        own.periods = shorten(periods.map(MissedPeriod::range).collect());
+        own.refused = own.refused.saturating_add(other.refused);
+        own.daily_until = own.daily_until.max(other.daily_until);
+        own.causes.extend(other.causes);
+        own.causes.sort();
+        own.causes.dedup();
+        if other.resend > own.resend {
+            own.resend = other.resend;
+            own.next_step = other.next_step;
+        }
+    }
+    keep_most_serious(all);
+}

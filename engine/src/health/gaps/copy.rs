@@ -1,0 +1,77 @@
+//! The copy of the node's gaps in its first shard, through which they outlive the host. It is written before
+//! each backup.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ankusa_wal::{Disk, Host, State};
+use futures_lite::FutureExt;
+use serde_json::json;
+
+use crate::commit::rows::{Batch, RowError, table};
+use crate::cores::Core;
+use crate::health::problems::drops::may_write_unasked;
+use crate::platform::gaps::Record;
+use crate::routing::yield_if_due;
+use crate::shard::Shard;
+
+/// A store that cannot write delays a backup or a stop for at most this long.
+const TIMEOUT: Duration = Duration::from_secs(2);
+const BATCH_BYTES: usize = 32 << 10;
+
+/// `None` if the shard has no copy, or if it is incomplete.
+pub(crate) fn read(state: &State) -> Option<Record> {
+    let rows = state.table(table::GAPS);
+    rows.get(b"node")?;
+    let mut record = Record::default();
+    for (_, value) in rows.iter() {
+        record.load(serde_json::from_slice(value).ok()?);
+    }
+    Some(record)
+}
+
+/// Writes the rows that have changed, if this shard holds the copy.
+pub(crate) async fn write<D: Disk>(core: &Core, shard: &Shard<D>) {
+    // Before the node serves, its record lacks the stored copy.
+    if shard.id.0 != 0 || !core.is_serving() || !core.backups.is_on() || !may_write_unasked(core) {
+        return;
+    }
+    super::flush(core);
+    let record = core.node.gaps.record().clone();
+    let late = async {
+        core.host.sleep(TIMEOUT).await;
+        Err(RowError::Unavailable)
+    };
+    if let Err(error) = write_changes(&*core.host, shard, record).or(late).await {
+        tracing::warn!(%error, "this backup may lack the newest gaps of `ankusa report`; hooks are not affected");
+    }
+}
+
+async fn write_changes<D: Disk>(
+    host: &dyn Host,
+    shard: &Shard<D>,
+    record: Record,
+) -> Result<(), RowError> {
+    let mut batch = Batch::default();
+    let mut keys = BTreeSet::new();
+    for (key, part) in record.into_parts() {
+        let value = json!(part).to_string();
+        if shard.store.state().table(table::GAPS).get(key.as_bytes()) != Some(value.as_bytes()) {
+            batch.put(table::GAPS, &key, value);
+        }
+        keys.insert(key.into_bytes());
+        if batch.bytes() >= BATCH_BYTES {
+            shard.commit.write_rows(std::mem::take(&mut batch)).await?;
+        }
+        yield_if_due(host).await;
+    }
+    for (key, _) in shard.store.state().table(table::GAPS).iter() {
+        if !keys.contains(key) && batch.bytes() < BATCH_BYTES {
+            batch.delete(table::GAPS, key);
+        }
+    }
+    if batch.bytes() > 0 {
+        shard.commit.write_rows(batch).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! Keeps the node's record of gaps current: collects the refusals of all cores, samples the readiness, and notes
+//! new sources. Runs on core 0.
+
+pub(crate) mod copy;
+mod dropped;
+mod unready;
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use ankusa_wal::{Host, TaskClass};
+
+use self::dropped::Dropped;
+use self::unready::{Sample, Unready};
+use super::readiness;
+use crate::config::Config;
+use crate::cores::{Core, ask};
+use crate::platform::gaps::Record;
+use crate::platform::metrics::IngestOutcome;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Short enough to show whether requests still arrive.
+const UNREADY_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(crate) fn start(core: &Rc<Core>) {
+    if core.index == 0 {
+        core.host.start(TaskClass::Dispatch, run(Rc::clone(core)));
+    }
+}
+
+/// Moves the refusals of this core into the node's record.
+pub(crate) fn flush(core: &Core) {
+    if let Some(ingest) = core.ingest.borrow().as_ref() {
+        ingest.services.gaps.flush();
+    }
+}
+
+/// Notes the sources that the file has gained since the last call. The node must have begun to serve.
+pub(crate) fn note_sources(record: &mut Record, config: &Config, now_ms: u64) {
+    let Some(seen_ms) = record.sources_seen_ms else {
+        return;
+    };
+    record.sources_seen_ms = Some(now_ms);
+    for source in &config.catalog().in_file {
+        // In a fleet, the provider may have been sending to a source of another node.
+        if record.note_existence(source.name.clone(), seen_ms) && !config.sharing().is_shared {
+            record.forget_test_events(source.id());
+        }
+    }
+}
+
+async fn run(core: Rc<Core>) {
+    let gaps = &core.node.gaps;
+    let mut unready = Unready::new(core.host.wall_ms());
+    let mut dropped = Dropped::default();
+    loop {
+        core.host
+            .sleep(if unready.is_open() {
+                UNREADY_INTERVAL
+            } else {
+                INTERVAL
+            })
+            .await;
+        if gaps.record().sources_seen_ms.is_none() && !core.is_stopping() {
+            continue;
+        }
+        let answers = ask::every_core(&core, readiness::timeout(&core), |core| {
+            flush(&core);
+            let ingest = core.ingest.borrow();
+            let clients = ingest.as_ref().map(|own| own.services.gaps.clients.take());
+            Box::pin(std::future::ready((
+                readiness::is_undisturbed(&core),
+                clients,
+            )))
+        })
+        .await;
+        if core.is_stopping() {
+            return;
+        }
+        let sample = Sample {
+            at_ms: core.host.wall_ms(),
+            is_ready: !gaps.was_unready.swap(false, Relaxed)
+                && answers.iter().all(|answer| matches!(answer, Ok((true, _)))),
+            requests: verified_requests(&core),
+        };
+        let mut record = gaps.record();
+        // The stop that follows has its own gap.
+        if !core.ready.is_draining() {
+            unready.observe(sample, &mut record);
+        }
+        let clients = answers
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, clients)| clients);
+        dropped.observe(clients.collect(), sample.at_ms, &mut record);
+        gaps.has_drops.store(!dropped.is_empty(), Relaxed);
+        note_sources(&mut record, &core.config.borrow(), sample.at_ms);
+    }
+}
+
+/// The requests that have reached a commit. If one was not kept, it has its own gap.
+fn verified_requests(core: &Core) -> u64 {
+    use IngestOutcome::{Committed, Duplicate, IntakePending, IntakeUnavailable};
+    let registry = core.observer.metrics.registry();
+    let outcomes = [Committed, Duplicate, IntakePending, IntakeUnavailable];
+    outcomes
+        .into_iter()
+        .map(|outcome| registry.total_requests(outcome))
+        .sum()
+}

@@ -1,0 +1,134 @@
+//! Decides whether a period in which `/ready` fails is a gap. Pure.
+//!
+//! It is one, because a balancer may withhold requests, unless they kept arriving throughout. A balancer takes
+//! time to react, so the pause at the end of the period matters most.
+
+use crate::platform::gaps::{Cause, Gap, Record};
+
+/// A shorter time of readiness does not end a period.
+const RECOVERY_MS: u64 = 1000;
+/// The samples cannot tell a shorter pause from steady traffic.
+const PAUSE_MS_MIN: u64 = 500;
+
+#[derive(Clone, Copy)]
+pub(super) struct Sample {
+    pub(super) at_ms: u64,
+    pub(super) is_ready: bool,
+    /// The verified requests since the start.
+    pub(super) requests: u64,
+}
+
+pub(super) struct Unready {
+    last: Sample,
+    was_ready: bool,
+    open: Option<Period>,
+}
+
+struct Period {
+    gap: Gap,
+    /// The first unready sample.
+    first_ms: u64,
+    /// The last sample with a new request, or else `first_ms`.
+    arrival_ms: u64,
+    longest_pause_ms: u64,
+}
+
+impl Period {
+    fn has_steady_requests(&self, now_ms: u64) -> bool {
+        let last_pause_ms = now_ms.saturating_sub(self.arrival_ms);
+        let length_ms = now_ms.saturating_sub(self.first_ms);
+        last_pause_ms.max(self.longest_pause_ms) < length_ms / 2
+            && last_pause_ms <= PAUSE_MS_MIN.max(2 * self.longest_pause_ms)
+    }
+}
+
+impl Unready {
+    pub(super) fn new(at_ms: u64) -> Unready {
+        Unready {
+            last: Sample {
+                at_ms,
+                is_ready: true,
+                requests: 0,
+            },
+            was_ready: false,
+            open: None,
+        }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    pub(super) fn observe(&mut self, sample: Sample, record: &mut Record) {
+        let last = std::mem::replace(&mut self.last, sample);
+        self.was_ready |= sample.is_ready;
+        if let Some(open) = self
+            .open
+            .as_mut()
+            .filter(|_| sample.requests > last.requests)
+        {
+            let pause_ms = sample.at_ms.saturating_sub(open.arrival_ms);
+            open.longest_pause_ms = open.longest_pause_ms.max(pause_ms);
+            open.arrival_ms = sample.at_ms;
+        }
+        if sample.is_ready {
+            let has_ended =
+                |open: &mut Period| sample.at_ms.abs_diff(open.gap.until_ms) >= RECOVERY_MS;
+            if self.open.take_if(has_ended).is_some()
+                && let Some(gap) = record.unready.take()
+            {
+                record.add(None, gap);
+            }
+            return;
+        }
+        // A new node is not in service until it is ready, as after its first backup.
+        if !self.was_ready && sample.requests == 0 && record.of_node().next().is_none() {
+            return;
+        }
+        record.has_news |= self.open.is_none();
+        let open = self.open.get_or_insert(Period {
+            gap: Gap::new(Cause::Unready, last.at_ms..sample.at_ms),
+            first_ms: sample.at_ms,
+            arrival_ms: sample.at_ms,
+            longest_pause_ms: 0,
+        });
+        open.gap = Gap::new(Cause::Unready, open.gap.from_ms..sample.at_ms);
+        record.unready = (!open.has_steady_requests(sample.at_ms)).then_some(open.gap);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadiness_is_a_gap_unless_requests_kept_arriving() {
+        // One sample for each second of unreadiness. `x` has a request.
+        for (samples, is_gap) in [
+            (".", true),
+            ("x", true),
+            ("..........", true),
+            ("xxx.......", true),
+            ("xxxxxxxxxxxxxxxx...", true),
+            (".........x", true),
+            ("xxxxxxxxxx", false),
+            ("..x...x.x....x.....", false),
+        ] {
+            let mut record = Record::default();
+            let mut unready = Unready::new(0);
+            let mut requests = 0;
+            for (sample, second) in format!("R{samples}RR").chars().zip(1..) {
+                requests += u64::from(sample != '.');
+                let sample = Sample {
+                    at_ms: second * 1000,
+                    is_ready: sample == 'R',
+                    requests,
+                };
+                unready.observe(sample, &mut record);
+            }
+            let gap = Gap::new(Cause::Unready, 1000..1000 * (samples.len() as u64 + 1));
+            assert!(record.of_node().eq(is_gap.then_some(gap)), "{samples}");
+            assert!(record.unready.is_none());
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! What one core has noticed for the node's record of gaps. `health::gaps` collects it every second.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::platform::gaps::{Cause, Gap, Gaps, Record};
+use crate::platform::names::SourceId;
+
+/// The limit on each set of client addresses. Further clients count as strangers.
+pub(crate) const CLIENTS_MAX: usize = 4096;
+
+/// What a refusal means for the events of its source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Impact {
+    Gap(Cause),
+    /// The request is no event.
+    Stray,
+    /// The node has the hook nevertheless.
+    Kept,
+}
+
+impl Impact {
+    pub(super) fn unless_stray(is_stray: bool, cause: Cause) -> Impact {
+        if is_stray {
+            Impact::Stray
+        } else {
+            Impact::Gap(cause)
+        }
+    }
+}
+
+/// The clients of requests that were dropped at a limit, and of verified requests.
+#[derive(Default)]
+pub(crate) struct Clients {
+    /// With the time of the first dropped request.
+    pub(crate) dropped: BTreeMap<IpAddr, u64>,
+    pub(crate) verified: BTreeSet<IpAddr>,
+}
+
+#[derive(Default)]
+pub(crate) struct CoreGaps {
+    node: Arc<Gaps>,
+    new: RefCell<Record>,
+    pub(crate) clients: RefCell<Clients>,
+}
+
+impl CoreGaps {
+    pub(crate) fn of(node: &Arc<Gaps>) -> CoreGaps {
+        CoreGaps {
+            node: Arc::clone(node),
+            ..CoreGaps::default()
+        }
+    }
+
+    pub(super) fn refused(&self, source: &SourceId, cause: Cause, now_ms: u64) {
+        self.new
+            .borrow_mut()
+            .add(Some(source.as_deref()), Gap::of_request(cause, now_ms));
+    }
+
+    pub(super) fn dropped(&self, client: IpAddr, is_client_verified: bool, now_ms: u64) {
+        if is_client_verified {
+            return self
+                .new
+                .borrow_mut()
+                .add(None, Gap::of_request(Cause::Dropped, now_ms));
+        }
+        let dropped = &mut self.clients.borrow_mut().dropped;
+        if dropped.len() < CLIENTS_MAX {
+            dropped.entry(client.to_canonical()).or_insert(now_ms);
+        }
+        self.node.has_drops.store(true, Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn verified(&self, client: IpAddr) {
+        if self.node.has_drops.load(Relaxed) {
+            let verified = &mut self.clients.borrow_mut().verified;
+            if verified.len() < CLIENTS_MAX {
+                verified.insert(client.to_canonical());
+            }
+        }
+    }
+
+    /// Moves the new gaps into the node's record.
+    pub(crate) fn flush(&self) {
+        let new = self.new.take();
+        if new.has_news {
+            self.node.record().add_all(new);
+        }
+    }
+}

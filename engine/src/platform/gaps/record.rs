@@ -1,0 +1,301 @@
+//! The gaps of a node and of its sources, within fixed limits. Pure. Its JSON form is stored.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::Cause;
+use crate::platform::names::SourceId;
+
+/// Above these limits, the oldest two gaps of one cause become one.
+pub(super) const NODE_GAPS_MAX: usize = 200;
+pub(super) const SOURCE_GAPS_MAX: usize = 32;
+/// The gaps of further sources become gaps of the node.
+pub(super) const SOURCES_MAX: usize = 2000;
+/// Any client can choose the name of an unknown source. Further ones are recorded as [`UNNAMED`].
+pub(super) const UNKNOWN_SOURCES_MAX: usize = 64;
+/// A further source counts as having always existed.
+const CREATED_MAX: usize = 10_000;
+/// Refusals that are closer than this are one gap.
+const REFUSAL_DISTANCE_MS: u64 = 60_000;
+/// A provider may send this many test events before its source is added.
+const TEST_EVENTS_MAX: u64 = 2;
+
+/// Stands for the paths that name no source.
+pub(crate) const UNNAMED: SourceId<&str> = SourceId {
+    tenant: "default",
+    source: "*",
+};
+
+/// A period in which an event may not have been stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Gap {
+    pub(crate) from_ms: u64,
+    pub(crate) until_ms: u64,
+    pub(crate) cause: Cause,
+    /// Another node of the fleet was ready throughout.
+    #[serde(default)]
+    pub(crate) is_covered: bool,
+    /// At least this many requests were affected.
+    #[serde(default)]
+    pub(crate) requests: u64,
+}
+
+impl Gap {
+    /// If the clock went back, the gap is at the end of `period`.
+    pub(crate) fn new(cause: Cause, period: Range<u64>) -> Gap {
+        Gap {
+            from_ms: period.start.min(period.end.saturating_sub(1)),
+            until_ms: period.end,
+            cause,
+            is_covered: false,
+            requests: 0,
+        }
+    }
+
+    pub(crate) fn of_request(cause: Cause, at_ms: u64) -> Gap {
+        Gap {
+            requests: 1,
+            ..Gap::new(cause, at_ms..at_ms + 1)
+        }
+    }
+
+    pub(crate) fn period(&self) -> Range<u64> {
+        self.from_ms..self.until_ms
+    }
+
+    fn is_near(&self, other: &Gap) -> bool {
+        let distance_ms = if self.cause.is_refusal() {
+            REFUSAL_DISTANCE_MS
+        } else {
+            0
+        };
+        self.cause == other.cause
+            && self.from_ms < other.until_ms.saturating_add(distance_ms)
+            && other.from_ms < self.until_ms.saturating_add(distance_ms)
+    }
+
+    fn joined(self, other: Gap, count: Count) -> Gap {
+        assert_eq!(self.cause, other.cause);
+        let period = self.from_ms.min(other.from_ms)..self.until_ms.max(other.until_ms);
+        Gap {
+            is_covered: [self, other]
+                .iter()
+                .any(|own| own.is_covered && own.period() == period),
+            requests: count(self.requests, other.requests),
+            ..Gap::new(self.cause, period)
+        }
+    }
+}
+
+/// Combines the numbers of requests of two gaps.
+type Count = fn(u64, u64) -> u64;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// Earlier gaps are unknown.
+    pub(crate) kept_since_ms: u64,
+    /// The gaps that affect every source, by their start.
+    node: Vec<Gap>,
+    /// The present period of unreadiness. Further requests can still show that it is no gap.
+    pub(crate) unready: Option<Gap>,
+    /// By `TENANT/SOURCE`.
+    sources: BTreeMap<String, Vec<Gap>>,
+    /// Since when a source exists: by its name if it is in the file, and by `TENANT/SOURCE` if it is managed.
+    created_ms: BTreeMap<String, u64>,
+    /// When the sources of the file were last compared with `created_ms`.
+    #[serde(skip)]
+    pub(crate) sources_seen_ms: Option<u64>,
+    /// Whether a gap has begun or a source was added since the last save.
+    #[serde(skip)]
+    pub(crate) has_news: bool,
+}
+
+fn key(id: SourceId<&str>) -> String {
+    format!("{}/{}", id.tenant, id.source)
+}
+
+impl Record {
+    /// Adds a gap of one source, or else of the node.
+    pub(crate) fn add(&mut self, source: Option<SourceId<&str>>, gap: Gap) {
+        self.insert(source.map(key), gap, u64::saturating_add);
+    }
+
+    /// Adds gaps that this record does not have yet.
+    pub(crate) fn add_all(&mut self, other: Record) {
+        self.insert_all(other, u64::saturating_add);
+    }
+
+    /// Adds a stored record, which this one may already include.
+    pub(crate) fn load(&mut self, stored: Record) {
+        self.insert_all(stored, u64::max);
+    }
+
+    fn insert_all(&mut self, other: Record, count: Count) {
+        self.kept_since_ms = self.kept_since_ms.max(other.kept_since_ms);
+        for gap in other.of_node() {
+            self.insert(None, gap, count);
+        }
+        for (name, gaps) in other.sources {
+            for gap in gaps {
+                self.insert(Some(name.clone()), gap, count);
+            }
+        }
+        for (name, at_ms) in other.created_ms {
+            self.note_existence(name, at_ms);
+        }
+    }
+
+    fn insert(&mut self, name: Option<String>, mut gap: Gap, count: Count) {
+        let (gaps, limit) = match name.and_then(|name| self.place_of(name, gap.cause)) {
+            Some(name) => (self.sources.entry(name).or_default(), SOURCE_GAPS_MAX),
+            None => (&mut self.node, NODE_GAPS_MAX),
+        };
+        let before = gaps.len();
+        while let Some(at) = gaps.iter().position(|own| own.is_near(&gap)) {
+            gap = gap.joined(gaps.remove(at), count);
+        }
+        gaps.insert(gaps.partition_point(|own| own.from_ms <= gap.from_ms), gap);
+        self.has_news |= gaps.len() > before;
+        if gaps.len() > limit {
+            join_oldest(gaps);
+        }
+        assert!(gaps.len() <= limit, "there are fewer causes than gaps");
+    }
+
+    /// The name under which the limits allow a gap of this source, or `None` for the node.
+    fn place_of(&self, name: String, cause: Cause) -> Option<String> {
+        if self.sources.contains_key(&name) {
+            return Some(name);
+        }
+        let has_room = self.sources.len() < SOURCES_MAX;
+        if cause != Cause::UnknownSource {
+            return has_room.then_some(name);
+        }
+        let is_unknown = |gaps: &&Vec<Gap>| gaps.iter().any(|gap| gap.cause == cause);
+        match has_room && self.sources.values().filter(is_unknown).count() < UNKNOWN_SOURCES_MAX {
+            true => Some(name),
+            false => Some(key(UNNAMED)),
+        }
+    }
+
+    /// Notes that a source existed at this time, here or on another node. Returns whether it is new.
+    pub(crate) fn note_existence(&mut self, name: String, at_ms: u64) -> bool {
+        if let Some(created_ms) = self.created_ms.get_mut(&name) {
+            *created_ms = at_ms.min(*created_ms);
+            return false;
+        }
+        if self.created_ms.len() < CREATED_MAX {
+            self.created_ms.insert(name, at_ms);
+            self.has_news = true;
+        }
+        true
+    }
+
+    /// Removes the gaps of a new source that only a provider's test events have caused.
+    pub(crate) fn forget_test_events(&mut self, id: SourceId<&str>) {
+        if let Some(gaps) = self.sources.get_mut(&key(id))
+            && gaps.iter().map(|gap| gap.requests).sum::<u64>() <= TEST_EVENTS_MAX
+        {
+            gaps.retain(|gap| gap.cause != Cause::UnknownSource);
+        }
+    }
+
+    pub(crate) fn knows_sources(&self) -> bool {
+        !self.created_ms.is_empty()
+    }
+
+    /// 0 if it is not known.
+    pub(crate) fn created_ms(&self, id: SourceId<&str>, is_managed: bool) -> u64 {
+        let found = match is_managed {
+            true => self.created_ms.get(&key(id)),
+            false => self.created_ms.get(id.source),
+        };
+        found.copied().unwrap_or(0)
+    }
+
+    pub(crate) fn of_node(&self) -> impl Iterator<Item = Gap> {
+        self.node.iter().copied().chain(self.unready)
+    }
+
+    pub(crate) fn of_source(&self, id: SourceId<&str>) -> &[Gap] {
+        self.sources.get(&key(id)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The sources that have gaps of their own.
+    pub(crate) fn sources(&self) -> impl Iterator<Item = SourceId> {
+        let names = self.sources.keys().filter_map(|name| name.split_once('/'));
+        names.map(|(tenant, source)| SourceId::owned(tenant, source))
+    }
+
+    /// Notes that another node was ready for all of `period`.
+    pub(crate) fn cover(&mut self, period: Range<u64>) {
+        for gap in self.node.iter_mut().filter(|gap| gap.cause.is_absence()) {
+            gap.is_covered |= period.start <= gap.from_ms && gap.until_ms <= period.end;
+        }
+    }
+
+    /// Replaces every time, to correct those of a wrong clock.
+    pub(crate) fn correct_times(&mut self, correct: impl Fn(u64) -> u64) {
+        for gap in self.sources.values_mut().flatten().chain(&mut self.node) {
+            gap.until_ms = correct(gap.until_ms);
+            gap.from_ms = gap.from_ms.min(gap.until_ms.saturating_sub(1));
+        }
+        for at_ms in self.created_ms.values_mut() {
+            // A late creation would hide gaps.
+            if correct(*at_ms) != *at_ms {
+                *at_ms = 0;
+            }
+        }
+        self.kept_since_ms = correct(self.kept_since_ms);
+    }
+
+    /// Frees the places of sources, once the report has no counts for the time before `cutoff_ms`.
+    pub(crate) fn expire(&mut self, cutoff_ms: u64) {
+        self.sources
+            .retain(|_, gaps| gaps.iter().any(|gap| gap.until_ms >= cutoff_ms));
+        // A source of the file would count as new again.
+        self.created_ms
+            .retain(|name, at_ms| *at_ms >= cutoff_ms || !name.contains('/'));
+    }
+
+    /// Splits the record into small ones with distinct names. The last has the gaps of the node.
+    pub(crate) fn into_parts(mut self) -> impl Iterator<Item = (String, Record)> {
+        let gaps = std::mem::take(&mut self.sources).into_iter().map(|entry| {
+            let name = format!("gaps/{}", entry.0);
+            (
+                name,
+                Record {
+                    sources: [entry].into(),
+                    ..Record::default()
+                },
+            )
+        });
+        let created = std::mem::take(&mut self.created_ms)
+            .into_iter()
+            .map(|entry| {
+                let name = format!("created/{}", entry.0);
+                (
+                    name,
+                    Record {
+                        created_ms: [entry].into(),
+                        ..Record::default()
+                    },
+                )
+            });
+        gaps.chain(created).chain([("node".into(), self)])
+    }
+}
+
+/// Joins the two oldest gaps that have one cause, so that the recent ones stay exact.
+fn join_oldest(gaps: &mut Vec<Gap>) {
+    for second in 1..gaps.len() {
+        if let Some(first) = (0..second).find(|first| gaps[*first].cause == gaps[second].cause) {
+            let later = gaps.remove(second);
+            gaps[first] = gaps[first].joined(later, u64::saturating_add);
+            return;
+        }
+    }
+}

@@ -84,7 +84,7 @@ export async function deadLetters(context) {
   const list = new PagedList({
     load: pagesOf("dlq", { ...filter, details: true }),
     columns: [
-      ["Hook", hookLink],
+      ["Hook", (item) => [hookLink(item), item.decision && small("decision")]],
       ["Sink", fullName],
       ["Cause", (item) => [words(item.last_failure ?? item.reason), small(code(item.response || item.error))]],
       ["Attempts", (item) => number(item.attempts)],

@@ -21,9 +21,10 @@ const ERASE_IDS_MAX = 100;
  * A link to a hook that is named by its event type, above its key or id.
  * @param {HookEvent} event
  */
-export function eventLink({ id, event_type, dedupe_key, state, path }) {
+export function eventLink({ id, event_type, dedupe_key, state, path, decided_by }) {
   if (state === "refused") return [link("hook", { id }, "Refused request"), small(path)];
-  return [link("hook", { id }, event_type ?? code(id)), small(shortKey(dedupe_key) ?? (event_type && id))];
+  const detail = decided_by ? "decision" : (shortKey(dedupe_key) ?? (event_type && id));
+  return [link("hook", { id }, event_type ?? code(id)), small(detail)];
 }
 
 /** @param {HookEvent} event */

@@ -59,6 +59,13 @@ const KINDS = {
   },
 };
 
+/** @param {string} kind */
+const withoutDecisions = (kind) => (kind === "quarantine" ? {} : { skip_decisions: true });
+
+/** @param {number} decisions */
+const leftOut = (decisions) =>
+  decisions ? `This leaves out ${plural(decisions, "decision")}, which the handler would run again.` : "";
+
 /**
  * Selects exactly these rows: an id alone would match the hook's dead letters of every sink.
  * @param {HookSummary[]} items
@@ -107,8 +114,16 @@ async function start(context, kind, selections) {
  * @param {string} kind
  * @param {HookSummary[]} items
  */
-export function replaySelected(context, kind, items) {
-  return start(context, kind, selectionsOf(items));
+export async function replaySelected(context, kind, items) {
+  const selections = selectionsOf(items).map((selection) => ({ ...selection, ...withoutDecisions(kind) }));
+  let decisions = 0;
+  for (const selection of selections.filter(({ skip_decisions }) => skip_decisions)) {
+    /** @type {Api["DryRun"]} */
+    const count = await send("POST", "replays", { kind, ...selection, dry_run: true });
+    decisions += count.decisions;
+  }
+  if (decisions) toast(leftOut(decisions), "info");
+  return start(context, kind, selections);
 }
 
 /**
@@ -121,13 +136,16 @@ export function replaySelected(context, kind, items) {
  */
 export async function replayMatching(context, kind, entered, items) {
   const filter = items ? entered : await withTenant(entered);
-  const selection = { ...filter, ids: items?.map(({ id }) => id) };
+  const selection = { ...filter, ids: items?.map(({ id }) => id), ...withoutDecisions(kind) };
   const { verb, noun, effect, whySkipped } = KINDS[kind];
-  /** @type {{ matched: number, skipped: number, complete: boolean }} */
-  const { matched, skipped, complete } = await send("POST", "replays", { kind, ...selection, dry_run: true });
-  const skippedText = skipped ? `${plural(skipped, noun)} would be skipped: ${whySkipped}.` : "";
+  /** @type {Api["DryRun"]} */
+  const count = await send("POST", "replays", { kind, ...selection, dry_run: true });
+  const { matched, skipped, complete, decisions } = count;
+  const skippedText = [skipped && `${plural(skipped, noun)} would be skipped: ${whySkipped}.`, leftOut(decisions)]
+    .filter(Boolean)
+    .join(" ");
   if (complete && !matched) {
-    toast(skipped ? `Nothing can be sent. ${skippedText}` : "Nothing matches.", "info");
+    toast(skippedText ? `Nothing can be sent. ${skippedText}` : "Nothing matches.", "info");
     return false;
   }
   const object = `${complete ? "" : "at least "}${plural(matched, noun)}`;

@@ -13,14 +13,18 @@ use super::gather::every_shard;
 use super::reply::Refused;
 use crate::cores::Core;
 use crate::delivery::history::{Entry, EventKind};
+use crate::jobs::decisions::Finder;
 use crate::jobs::redrive::Wanted;
 use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::history::{EventView, events};
+use crate::platform::disk::NodeDisk;
 use crate::records::history::search::{Purpose, Search};
 use crate::shard::Shard;
 
 /// How long a shard may read hooks from disk for their keys. Later keys stay unknown.
 const READ_US: u64 = 100_000;
+/// The same for recognizing decisions.
+const DECISIONS_US: u64 = 1_000_000;
 
 struct Row {
     /// The position in the page.
@@ -49,8 +53,10 @@ pub(super) async fn of_page<'a>(
     });
     let mut found: Vec<_> = shards.await?.into_iter().flatten().collect();
     add_from_disk(core, &rows, &mut found).await;
+    let decisions = BTreeSet::from_iter(every_shard(core, rows, decisions).await?.concat());
     let found = found.into_iter().map(|(index, event)| {
         let details = Details {
+            decision: decisions.contains(&index),
             dedupe_key: event.dedupe_key,
             response: event.response.filter(|_| is_admin),
             error: event.error,
@@ -62,6 +68,29 @@ pub(super) async fn of_page<'a>(
         (index, details, last)
     });
     Ok(found.collect())
+}
+
+/// The positions of the shard's dead letters that are decisions.
+async fn decisions(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>, page: Arc<[Row]>) -> Vec<usize> {
+    let locate = |row: &Row| {
+        let state = shard.store.state();
+        let slot = state.slot_of_id(row.id)?;
+        let name = row.sink.as_ref()?.as_bytes();
+        let mut sinks = state.rows(slot).map(|own| state.row(own).sink);
+        let sink = sinks.find(|no| state.names().get(*no).is_some_and(|own| *own.name == *name))?;
+        Some((state.hook(slot)?.seq, sink))
+    };
+    let mut finder = Finder::new(&core.config.borrow(), &shard.store);
+    let end_us = core.host.mono_us() + DECISIONS_US;
+    let mut found = Vec::new();
+    for row in page.iter().take_while(|_| core.host.mono_us() < end_us) {
+        if let Some((seq, sink)) = locate(row)
+            && finder.is_decision(seq, sink).await == Some(true)
+        {
+            found.push(row.index);
+        }
+    }
+    found
 }
 
 /// Adds the failures that are no longer in memory, as after a restart.

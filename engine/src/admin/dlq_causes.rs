@@ -12,6 +12,7 @@ use super::input::Query;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::delivery::dispatch::{DeadReason, dead_code};
+use crate::jobs::decisions::Finder;
 use crate::jobs::redrive::Wanted;
 use crate::platform::disk::NodeDisk;
 use crate::routing::yield_if_due;
@@ -19,6 +20,16 @@ use crate::shard::Shard;
 
 const GROUPS_MAX: usize = 1000;
 const SLICE_ROWS: usize = 1024;
+/// How long a shard reads hooks to count the decisions.
+const READ_US: u64 = 500_000;
+
+/// The dead letters of one sink with one stored code.
+#[derive(Default)]
+struct Group {
+    count: u64,
+    decisions: u64,
+    newest_s: u32,
+}
 
 pub(super) async fn list(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Refused> {
     let mut groups = BTreeMap::<String, DeadLetterCause>::new();
@@ -29,10 +40,16 @@ pub(super) async fn list(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Re
     {
         let sum = groups.entry(part.group.clone()).or_default();
         let count = sum.count + part.count;
+        let decisions = sum
+            .decisions
+            .into_iter()
+            .chain(part.decisions)
+            .reduce(u64::saturating_add);
         if part.died_at >= sum.died_at {
             *sum = part;
         }
         sum.count = count;
+        sum.decisions = decisions;
     }
     Ok(reply::ok(&DeadLetterCauses {
         complete: groups.len() <= GROUPS_MAX,
@@ -46,8 +63,9 @@ async fn of_shard(
     shard: Rc<Shard<NodeDisk>>,
     wanted: Wanted,
 ) -> Vec<DeadLetterCause> {
-    // The count and the newest time, by sink and stored code.
-    let mut counts = BTreeMap::<(u16, u8), (u64, u32)>::new();
+    let mut groups = BTreeMap::<(SinkNo, u8), Group>::new();
+    let mut finder = Finder::new(&core.config.borrow(), &shard.store);
+    let reads_until_us = core.host.mono_us() + READ_US;
     let mut cursor = DeadCursor::NEWEST;
     loop {
         let rows;
@@ -55,19 +73,42 @@ async fn of_shard(
         if rows.is_empty() {
             break;
         }
-        for row in rows.into_iter().map(|row| shard.store.state().row(row)) {
-            if let RowState::Dead { at_s, reason } = row.state {
-                let (count, newest_s) = counts.entry((row.sink.0, reason)).or_default();
-                (*count, *newest_s) = (*count + 1, at_s.max(*newest_s));
+        let mut to_read = Vec::new();
+        for row in rows {
+            let state = shard.store.state();
+            let row = state.row(row);
+            let is_wanted = state
+                .names()
+                .get(row.sink)
+                .map_or(wanted.is_all(), |name| wanted.is(name));
+            if let RowState::Dead { at_s, reason } = row.state
+                && is_wanted
+            {
+                let group = groups.entry((row.sink, reason)).or_default();
+                group.count += 1;
+                group.newest_s = group.newest_s.max(at_s);
+                if finder.may_decide(row.sink) {
+                    to_read.extend(
+                        state
+                            .hook(row.slot)
+                            .map(|hook| (hook.seq, row.sink, reason)),
+                    );
+                }
+            }
+        }
+        for (seq, sink, reason) in to_read
+            .into_iter()
+            .take_while(|_| core.host.mono_us() < reads_until_us)
+        {
+            if finder.is_decision(seq, sink).await == Some(true) {
+                groups.entry((sink, reason)).or_default().decisions += 1;
             }
         }
         yield_if_due(&*core.host as &dyn Host).await;
     }
     let state = shard.store.state();
-    let view = |((sink, code), (count, newest_s)): ((u16, u8), (u64, u32))| {
-        let name = state.names().get(SinkNo(sink));
-        name.map_or(wanted.is_all(), |name| wanted.is(name))
-            .then_some(())?;
+    let view = |((sink, code), group): ((SinkNo, u8), Group)| {
+        let name = state.names().get(sink);
         let status = match dead_code::cause(code) {
             Some(cause) => cause
                 .status()
@@ -78,14 +119,15 @@ async fn of_shard(
         let parts = names
             .parts()
             .map(|part| part.as_deref().unwrap_or_default());
-        Some(DeadLetterCause {
+        DeadLetterCause {
             group: format!("{} {status}", parts.join("/")),
             names,
             status,
             reason: DeadReason::from_code(code).map(|reason| reason.word().into()),
-            count,
-            died_at: u64::from(newest_s) * 1000,
-        })
+            count: group.count,
+            decisions: finder.may_decide(sink).then_some(group.decisions),
+            died_at: u64::from(group.newest_s) * 1000,
+        }
     };
-    counts.into_iter().filter_map(view).collect()
+    groups.into_iter().map(view).collect()
 }

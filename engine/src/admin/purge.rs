@@ -16,6 +16,7 @@ use super::input::{invalid, name_of};
 use super::replays::check_known;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
+use crate::jobs::decisions::Finder;
 use crate::jobs::redrive::Wanted;
 use crate::jobs::redrive::job::sink_name;
 use crate::jobs::scan::purge::{Purge, discard};
@@ -48,7 +49,16 @@ pub async fn purge(
             core,
             input,
             |core, shard, (purge, cursors, end_us)| async move {
-                discard(&*core.host, &shard, &purge, cursors.of(shard.id.0), end_us).await
+                let finder = Finder::new(&core.config.borrow(), &shard.store);
+                discard(
+                    &*core.host,
+                    &shard,
+                    finder,
+                    &purge,
+                    cursors.of(shard.id.0),
+                    end_us,
+                )
+                .await
             },
         );
         shards
@@ -106,6 +116,7 @@ fn parse(body: &Map<String, Value>) -> Result<Purge, Refused> {
             .get("ids")
             .map_or(Some(Vec::new()), sorted_ids)
             .ok_or_else(|| invalid("ids"))?,
+        only_decisions: flag("only_decisions")?,
         dry_run: flag("dry_run")?,
     };
     // IMPORTANT: a purge cannot be undone, so a forgotten filter must not select everything.
@@ -126,7 +137,10 @@ pub(super) fn sorted_ids(list: &Value) -> Option<Vec<HookId>> {
 }
 
 fn selects_all(purge: &Purge) -> bool {
-    purge.ids.is_empty() && purge.filter.is_by_name() && purge.filter.wanted.is_all()
+    purge.ids.is_empty()
+        && !purge.only_decisions
+        && purge.filter.is_by_name()
+        && purge.filter.wanted.is_all()
 }
 
 fn audit_entry(purge: &Purge) -> AuditedAction {
@@ -146,7 +160,7 @@ fn audit_entry(purge: &Purge) -> AuditedAction {
             "tenant": wanted.tenant, "source": wanted.source, "sink": wanted.sink,
             "all": selects_all(purge), "since": filter.since, "until": filter.until,
             "status": filter.status.map(|status| status.to_string()),
-            "ids": ids, "ids_count": purge.ids.len(),
+            "ids": ids, "ids_count": purge.ids.len(), "only_decisions": purge.only_decisions,
         }),
     }
 }

@@ -247,6 +247,8 @@ async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused
         kind: kind.into(),
         matched: counts.iter().map(|count| count.matched).sum(),
         skipped: counts.iter().map(|count| count.skipped).sum(),
+        decisions: counts.iter().map(|count| count.decisions.found).sum(),
+        possible_decisions: counts.iter().map(|count| count.decisions.unread).sum(),
         complete: counts.iter().all(|count| count.is_complete),
         upgrades_store,
     }))

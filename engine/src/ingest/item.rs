@@ -78,7 +78,7 @@ impl IngestItem {
         .await
     }
 
-    fn deciding_sink(&self) -> Option<&str> {
+    pub(super) fn deciding_sink(&self) -> Option<&str> {
         self.tags.as_ref().filter(|tags| tags.is_decision)?;
         Some(&self.source.reply_rule()?.sink_name)
     }

@@ -27,6 +27,8 @@ pub(crate) struct Backlog {
     pub(crate) sink: String,
     pub(crate) waiting: u64,
     pub(crate) dead: u64,
+    /// Whether all waiting hooks can be delivered at once, so that a removal of the sink would wait for them.
+    pub(crate) keeps_up: bool,
 }
 
 impl Backlog {
@@ -73,6 +75,7 @@ pub(crate) fn of_core(core: &Core) -> Vec<Backlog> {
                     sink: text(&name.name),
                     waiting: counts.waiting,
                     dead: counts.dead,
+                    keeps_up: counts.waiting == 0 || shard.dispatch.keeps_up(name.sink),
                 });
             }
         }
@@ -97,6 +100,7 @@ pub(crate) fn sum(parts: impl Iterator<Item = Backlog>) -> Vec<Backlog> {
             .and_modify(|sum| {
                 sum.waiting += part.waiting;
                 sum.dead += part.dead;
+                sum.keeps_up &= part.keeps_up;
             })
             .or_insert(part);
     }
@@ -118,7 +122,7 @@ pub(crate) fn warnings(mut removed: Vec<Backlog>, file: Option<&Config>) -> Vec<
         let step = match sources.find(|s| s.name == backlog.source && s.tenant != backlog.tenant) {
             Some(moved) => format!(
                 "The file has this source in tenant {}, and a replay cannot change the tenant. \
-                 Configure it in tenant {} again, reload, and run `ankusa replay start {}`.",
+                 Configure it in tenant {} again, reload, and run `ankusa replay start {} --skip-decisions`.",
                 moved.tenant,
                 backlog.tenant,
                 names.source_id().name_options()
@@ -148,8 +152,10 @@ pub(crate) fn replay_step(names: SinkId<&str>) -> String {
     let source = format!("ankusa replay start {}", names.source_id().name_options());
     let sink = format!("ankusa replay start {}", names.name_options());
     let same_source = match names.sink.as_bytes() == NO_SOURCE {
-        true => format!("If the source is configured again, run `{source}`."),
-        false => format!("If the sink was renamed, run `{sink} --to-sink NEW`."),
+        true => format!("If the source is configured again, run `{source} --skip-decisions`."),
+        false => format!("If the sink was renamed, run `{sink} --to-sink NEW --skip-decisions`."),
     };
-    format!("{same_source} If the source was renamed, run `{source} --to-source NEW`.")
+    format!(
+        "{same_source} If the source was renamed, run `{source} --to-source NEW --skip-decisions`."
+    )
 }

@@ -3,6 +3,7 @@
 //! May import: `health` and the modules below it.
 
 pub(crate) mod backlog;
+pub(crate) mod decisions;
 pub mod redrive;
 pub mod revive;
 pub(crate) mod scan;

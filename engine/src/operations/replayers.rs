@@ -6,6 +6,7 @@ use std::rc::Rc;
 use ankusa_wal::Host;
 
 use crate::cores::Core;
+use crate::jobs::decisions::Tally;
 use crate::jobs::redrive::dead_letters::DeadLetters;
 use crate::jobs::redrive::job::{Kind, Page, Replayer, Selection, start_time};
 use crate::jobs::redrive::redirect::Redirect;
@@ -41,6 +42,7 @@ pub(crate) fn replayer(
 pub(crate) struct Count {
     pub matched: u64,
     pub skipped: u64,
+    pub decisions: Tally,
     pub is_complete: bool,
 }
 
@@ -57,7 +59,9 @@ pub(crate) async fn count(
         true => replayer(core, shard, &selection),
         false => {
             let reviver = Reviver::new(Rc::clone(host) as Rc<dyn Host>, source_exists(core));
-            Some(Rc::new(DeadLetters::new(Handles::of(shard), Some(reviver))) as _)
+            let mut own = DeadLetters::new(Handles::of(shard), Some(reviver));
+            own.core = Some((Rc::clone(core), Rc::clone(shard)));
+            Some(Rc::new(own) as _)
         }
     };
     let replayer = replayer.ok_or_else(|| format!("the {} is not configured", kind.word()))?;
@@ -66,6 +70,8 @@ pub(crate) async fn count(
         is_complete: !kind.runs_on(shard.id.0),
         ..Count::default()
     };
+    // Reading hooks must not keep the count of a large backlog from finishing.
+    let reads_until_us = host.mono_us().midpoint(deadline_us);
     while !count.is_complete && host.mono_us() < deadline_us {
         let page = Page {
             selection: Rc::clone(&selection),
@@ -74,11 +80,13 @@ pub(crate) async fn count(
             limit: STEP_HOOKS_MAX,
             dry_run: true,
             replay: None,
+            counts_decisions: host.mono_us() < reads_until_us,
         };
         let step = Rc::clone(&replayer).step(page).await?;
         has_gap |= step.has_gap;
         count.matched += step.moved;
         count.skipped += step.skipped;
+        count.decisions += step.decisions;
         (cursor, count.is_complete) = (step.cursor, step.is_end);
         host.yield_now().await;
     }

@@ -48,6 +48,9 @@ responses! {
         /// The result of the source's `group_by`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub group: Option<String>,
+        /// For a decision, the sink that decides it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub decided_by: Option<String>,
         /// For an element of a batch, the id of its request.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub batch_id: Option<String>,

@@ -69,6 +69,8 @@ responses! {
         /// The reason of the newest dead letter.
         pub reason: Option<String>,
         pub count: u64,
+        /// How many are decisions; a lower bound for a large group. Null if the sink decides nothing.
+        pub decisions: Option<u64>,
         /// The time of the newest failure.
         pub died_at: u64,
     }
@@ -81,6 +83,8 @@ responses! {
     }
 
     pub(crate) struct Details {
+        /// Whether it is a dead letter of a decision, which a replay would run again.
+        pub decision: bool,
         pub dedupe_key: Option<String>,
         /// The first 256 bytes of the response body. Null for the read-only token.
         pub response: Option<String>,

@@ -58,6 +58,10 @@ responses! {
         pub kind: String,
         pub matched: u64,
         pub skipped: u64,
+        /// The decisions that would go to the sink that decides them, or that `skip_decisions` leaves out.
+        pub decisions: u64,
+        /// Further dead letters that may be decisions, but could not be read in time.
+        pub possible_decisions: u64,
         /// False if counting stopped at its time limit, or could not examine some hooks.
         pub complete: bool,
         /// True if the job would upgrade the store to format 2, which release 0.1.0 cannot open. False for a

@@ -3,12 +3,13 @@
 mod consumers;
 mod remedy;
 
+use super::capacity::Limit;
 use crate::admin::api::{
     BackupStatus, IntakeStatus, SinkStatus, Status, StoreStatus, TenantAtQuota,
 };
 use crate::delivery::dispatch::LONG_PAUSE_MS;
 use crate::health::problems::{Code, Problem, Severity, Subject};
-use crate::host_loss::backup::text::{duration, time};
+use crate::host_loss::backup::text::{duration, size, time};
 use crate::jobs::backlog;
 use crate::platform::metrics::Metric;
 
@@ -24,6 +25,7 @@ struct Problems(Vec<Problem>);
 pub(super) fn find(
     status: &Status,
     silent_cores: usize,
+    limit: Limit,
     gauge: impl Fn(Metric) -> u64,
 ) -> Vec<Problem> {
     let mut found = Problems::default();
@@ -31,7 +33,7 @@ pub(super) fn find(
     status
         .store
         .iter()
-        .for_each(|store| found.check_store(store, has_large_quarantine));
+        .for_each(|store| found.check_store(store, limit, has_large_quarantine));
     status.intake.iter().for_each(|log| found.check_intake(log));
     if !status.ready
         && found
@@ -99,26 +101,36 @@ impl Problems {
         ));
     }
 
-    fn check_store(&mut self, store: &StoreStatus, has_large_quarantine: bool) {
+    fn check_store(&mut self, store: &StoreStatus, limit: Limit, has_large_quarantine: bool) {
         let free_space = match has_large_quarantine {
             true => {
-                "The quarantine takes much of the store. Run `ankusa quarantine list`, and release or purge its hooks."
+                "The quarantine takes much of the store. Run `ankusa quarantine list`, and release its hooks. Purge only those that are not genuine."
             }
-            false => "Free disk space, fix failing sinks, or purge dead letters.",
+            false => {
+                "Enlarge the volume, or fix failing sinks and replay their dead letters. Delete no file in the data directory."
+            }
         };
         let (free, min_free) = (store.free_bytes, store.min_free_bytes);
+        let usable = free.saturating_sub(min_free);
         match store.state.as_str() {
-            "full" => self.error(
-                Code::StoreFull,
-                "Hooks are refused: the disk or the memory is full, or wal.max_live_hooks is reached.",
-                free_space,
-            ),
-            "up" if free > 0 && free / 2 < min_free => self.warning(
+"full" => {
+let (cause, next_step) = match limit {
+Limit::Disk => ("the disk is full", free_space),
+Limit::Memory => ("the memory is full", "Fix failing sinks and replay their dead letters, or add memory and restart."),
+Limit::Hooks => ("wal.max_live_hooks is reached", "Fix failing sinks and replay their dead letters, or raise the limit and restart."),
+};
+self.error(Code::StoreFull, &format!("Hooks are refused: {cause}."), next_step);
+}
+"up" if free > 0 && free / 2 < min_free => self.warning(
                 Code::DiskLow,
                 "Free disk space is below twice wal.min_free_bytes.",
                 free_space,
             ),
-            "up" => {}
+            "up" if free > 0 && store.disk_bytes / 4 >= usable => self.warning(
+Code::DiskLow,
+&format!("The store has taken 80 % or more of the disk space that it can use. After another {}, hooks are refused.", size(usable)),
+free_space),
+"up" => {}
             state => self.error(
                 Code::StoreUnavailable,
                 &format!("The store is {state}."),
@@ -138,7 +150,7 @@ impl Problems {
             let next_step = if reason.starts_with(" (intake_") {
                 "Follow the message. docs/operate/host-loss.md explains its error code."
             } else {
-                "Check the intake log with `ankusa doctor`."
+                "Check the intake log with `ankusa doctor`. Do not restart the node during an outage: it recovers by itself, but cannot start without the log."
             };
             self.error(
                 Code::IntakeUnavailable,
@@ -186,7 +198,7 @@ impl Problems {
                 Code::TenantAtQuota,
                 Subject::Tenant(tenant.clone()),
                 format!("Hooks are refused: tenant {tenant} is at its {key} ({limit})."),
-                "Raise the limit, fix the tenant's sinks, or replay or purge its dead letters.",
+                "Raise the limit, fix the tenant's sinks, or replay its dead letters.",
             ));
         }
         for (id, error) in &status.blocked_replays {
@@ -335,7 +347,7 @@ impl Problems {
         }
         if let dead @ 1.. = view.dead {
             let mut next_step = format!(
-                "Run `ankusa dlq list {flags}`, then replay or purge them. `ankusa dlq causes` groups them by cause."
+                "Run `ankusa dlq list {flags}` to see why they failed. After the repair, run the commands that `ankusa dlq causes` prints."
             );
             if view.kind.is_none() {
                 let replay = backlog::replay_step(view.names());
@@ -400,7 +412,7 @@ mod tests {
     use super::*;
 
     fn find(status: &Status, silent_cores: usize, gauge: impl Fn(Metric) -> u64) -> Vec<Problem> {
-        let mut found = super::find(status, silent_cores, gauge);
+        let mut found = super::find(status, silent_cores, Limit::Disk, gauge);
         found.extend(status.sinks.iter().flat_map(|sink| of_sink(status, sink)));
         found
     }
@@ -483,6 +495,11 @@ mod tests {
             ),
             (
                 json!({ "store": { "state": "up", "free_bytes": 15, "min_free_bytes": 10 } }),
+                Code::DiskLow,
+                Warning,
+            ),
+            (
+                json!({ "store": { "state": "up", "disk_bytes": 800, "free_bytes": 210, "min_free_bytes": 10 } }),
                 Code::DiskLow,
                 Warning,
             ),

@@ -39,6 +39,9 @@ pub enum DlqCommand {
     Purge {
         #[command(flatten)]
         filter: DeadFilter,
+        /// Only decisions, whose providers no longer wait for an answer
+        #[arg(long, conflicts_with = "all")]
+        only_decisions: bool,
         #[command(flatten)]
         args: PurgeArgs,
         #[command(flatten)]
@@ -85,6 +88,12 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
                                 .and_then(|details| details.dedupe_key.as_deref()),
                         ),
                     ),
+                    text(
+                        item.details
+                            .as_ref()
+                            .filter(|details| details.decision)
+                            .map(|_| "decision"),
+                    ),
                 ]
             });
             let table = table(
@@ -96,6 +105,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
                     "ATTEMPTS",
                     "FAILURE",
                     "KEY",
+                    "KIND",
                 ],
                 rows,
             );
@@ -116,13 +126,16 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
         ),
         DlqCommand::Purge {
             filter,
+            only_decisions,
             args,
             format,
         } => {
             let mut filter = filter.into_filter();
-            args.check(&filter)?;
+            if !only_decisions {
+                args.check(&filter)?;
+            }
             context.resolve_tenant(&mut filter.names)?;
-            let count = purge(context, &filter, &args)?;
+            let count = purge(context, &filter, only_decisions, &args)?;
             let (value, text) = args.summary(count, "dead letter", &filter.names);
             context.print(format, &value, text)
         }
@@ -142,18 +155,35 @@ fn causes(context: &mut Context<'_>, names: Names, format: Format) -> Result<(),
             "unknown" => text(&group.reason),
             status => text(status),
         };
-        let command = format!(
-            "`ankusa replay start {} --status {}`",
-            name_options(&names),
-            group.status
-        );
-        format!(
-            "{}: {} with {cause}, the last at {}\n  {}",
+        let command = |action: &str, option: &str| {
+            let command = format!(
+                "`ankusa {action} {} --status {}{option}`",
+                name_options(&names),
+                group.status
+            );
+            text(context.config.in_commands(&command).trim_matches('`'))
+        };
+        let mut lines = vec![format!(
+            "{}: {} with {cause}, the last at {}",
             path(group.names.parts()),
             counted(group.count, "dead letter"),
-            date(group.died_at),
-            text(context.config.in_commands(&command).trim_matches('`'))
-        )
+            date(group.died_at)
+        )];
+        match group.decisions {
+            None => lines.push(command("replay start", "")),
+            Some(decisions) if decisions < group.count => {
+                lines.push(command("replay start", " --skip-decisions"))
+            }
+            Some(_) => {}
+        }
+        if let Some(decisions @ 1..) = group.decisions {
+            lines.push(format!(
+                "{} may have run already, and nobody waits for the answer. Review and delete:",
+                counted(decisions, "decision")
+            ));
+            lines.push(command("dlq purge", " --only-decisions"));
+        }
+        lines.join("\n  ")
     };
     let mut lines = Vec::from_iter(groups.into_iter().map(describe));
     lines.extend(lines.is_empty().then(|| "No dead letters.".into()));
@@ -164,11 +194,17 @@ fn causes(context: &mut Context<'_>, names: Names, format: Format) -> Result<(),
 }
 
 /// Counts the selected dead letters and, once confirmed, deletes them.
-fn purge(context: &Context<'_>, filter: &Filter, args: &PurgeArgs) -> Result<u64, Failure> {
+fn purge(
+    context: &Context<'_>,
+    filter: &Filter,
+    only_decisions: bool,
+    args: &PurgeArgs,
+) -> Result<u64, Failure> {
     let request = |dry_run| PurgeRequest {
         filter,
         ids: args.ids.as_deref(),
         all: args.all,
+        only_decisions: only_decisions.then_some(true),
         dry_run,
         cursor: None,
     };

@@ -61,11 +61,14 @@ pub(super) fn list(
         let node = node_of(&found.json, "items", row);
         let [id, received, source, event_type, state, result, _] = cells(item);
         let key = format.key(item.dedupe_key.as_deref());
-        [id, node, received, source, event_type, state, result, key]
+        let kind = text(item.decided_by.as_ref().map(|_| "decision"));
+        [
+            id, node, received, source, event_type, state, result, key, kind,
+        ]
     });
     let table = table(
         [
-            "ID", "NODE", "RECEIVED", "SOURCE", "TYPE", "STATE", "RESULT", "KEY",
+            "ID", "NODE", "RECEIVED", "SOURCE", "TYPE", "STATE", "RESULT", "KEY", "KIND",
         ],
         rows,
     );

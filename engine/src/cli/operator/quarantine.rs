@@ -31,6 +31,7 @@ pub enum QuarantineCommand {
         format: Format,
     },
     /// Verify hooks again with the current secrets, and deliver those that pass
+    #[command(mut_arg("skip_decisions", |arg| arg.hide(true)))]
     Release {
         #[command(flatten)]
         filter: QuarantineFilter,

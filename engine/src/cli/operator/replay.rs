@@ -7,7 +7,9 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::filters::{DeadFilter, ask, counted};
-use super::replay_checks::{check_match, needs_match, warn_if_skipped, warn_if_upgrade};
+use super::replay_checks::{
+    check_match, needs_match, note_decisions, warn_if_skipped, warn_if_upgrade,
+};
 use super::requests::{Filter, ReplayChange, ReplayRequest};
 use super::tenant::scope;
 use super::{Context, Failure, Format};
@@ -46,7 +48,7 @@ pub enum ReplayCommand {
     ///
     /// Without a filter, the command asks for confirmation if it runs on a terminal.
     ///
-    /// With --id, --since, --until, --status, --archive, --to-source or --to-sink, the replay
+    /// With --id, --since, --until, --status, --archive, --skip-decisions, --to-source or --to-sink, the replay
     /// permanently upgrades the store to format 2. See "Downgrading" in docs/operate/upgrading.md.
     Start {
         #[command(flatten)]
@@ -111,6 +113,9 @@ pub struct JobArgs {
     /// Hooks per second, 1 to 10000, or auto for as many as the consumer takes after new hooks [default: 200]
     #[arg(long, value_parser = rate)]
     rate: Option<Value>,
+    /// Send no decision, such as a Slack command, to the sink that decides it
+    #[arg(long)]
+    skip_decisions: bool,
     /// Only count what would be sent
     #[arg(long)]
     dry_run: bool,
@@ -193,6 +198,7 @@ pub(super) fn start(
         ));
     }
     context.resolve_tenant(&mut request.filter.names)?;
+    request.skip_decisions = args.skip_decisions.then_some(true);
     (request.ids, request.per_second) = (args.ids.clone(), args.rate.clone());
     if kind == "events" && asks && request.filter.until.is_none() {
         // Hooks that arrive during the confirmation were not counted.
@@ -246,6 +252,9 @@ pub(super) fn start(
     {
         check_match(context, &request, &count)?;
         warn_if_skipped(context, names, kind, count.skipped);
+    } else if kind == "archive" && !args.skip_decisions {
+        // Only for its warning of decisions.
+        let _ = count(context, &request);
     }
     let view = context.call("POST", ROUTE, &request)?;
     match args.wait {
@@ -262,12 +271,15 @@ fn matched(count: &DryRun, kind: &str) -> String {
     format!("{bound}{}", counted(count.matched, noun))
 }
 
-/// Makes a dry run. If nothing matches, warns of mistyped names.
+/// Makes a dry run. Warns of decisions and, if nothing matches, of mistyped names.
 fn count(context: &Context<'_>, request: &ReplayRequest) -> Result<Response<DryRun>, CallError> {
     let (mut progress, mut request) = (Progress::new("counting"), request.clone());
     request.dry_run = Some(true);
     let count = context.call::<DryRun>("POST", ROUTE, &request);
     progress.end();
+    if let Ok(count) = &count {
+        note_decisions(&request, count);
+    }
     if matches!(&count, Ok(count) if count.matched == 0)
         || matches!(count, Err(CallError::Refused { status: 404, .. }))
     {

@@ -1,5 +1,6 @@
 //! Explains why a replay or release would send fewer hooks than the operator expects.
 
+use super::filters::counted;
 use super::requests::{Filter, ReplayRequest};
 use super::{Context, Failure};
 use crate::admin::api::Status;
@@ -29,7 +30,7 @@ pub(super) fn check_match(
     let (matched, skipped, names) = (count.matched, count.skipped, &request.filter.names);
     let ids = request.ids.as_ref().map_or(0, Vec::len) as u64;
     if matched > 0 {
-        if matched + skipped < ids {
+        if matched + skipped + count.decisions < ids {
             eprintln!("warning: some of the ids match nothing; check them with `ankusa hook show`");
         }
         return Ok(());
@@ -40,10 +41,12 @@ pub(super) fn check_match(
     }
     Err(Failure::Failed(if skipped > 0 {
         "no job was started: every selected hook would be skipped"
+    } else if count.decisions > 0 {
+        "no job was started: only decisions match"
     } else if request.kind == "quarantine" {
         "no job was started: no quarantined hook matches"
     } else if request.kind == "events" {
-        "no job was started: no hook matches. For an id of the provider, use --key. For the archived hooks of other nodes, add --since or --id to `ankusa replay start --archive`"
+        "no job was started: no hook matches. For an id of the provider, use --key. For the archived hooks of other nodes, add --since or --id to `ankusa replay start --archive --skip-decisions`"
     } else if request.to_sink.is_some() && names.sink.is_none() {
         "no job was started: no dead letter of a removed sink matches. To move those of a configured sink, name it with --sink"
     } else if ids > 0 {
@@ -134,5 +137,20 @@ pub(super) fn warn_if_upgrade(count: &DryRun) {
             "warning: running this job permanently upgrades the store to format 2, which release \
              0.1.0 cannot open. A replay by --tenant, --source and --sink alone does not"
         );
+    }
+}
+
+pub(super) fn note_decisions(request: &ReplayRequest, count: &DryRun) {
+    let mut decisions = counted(count.decisions, "decision");
+    match (count.decisions, count.possible_decisions) {
+        (0, 0) => return,
+        (_, 0) => {}
+        (_, possible) => decisions += &format!(" and possibly up to {possible} more"),
+    }
+    match request.skip_decisions {
+        Some(true) => eprintln!("note: this leaves out {decisions}"),
+        _ => eprintln!(
+            "warning: this includes {decisions}, which the handler will run again. --skip-decisions leaves them out"
+        ),
     }
 }

@@ -47,6 +47,7 @@ pub(super) struct PurgeRequest<'a> {
     pub filter: &'a Filter,
     pub ids: Option<&'a [String]>,
     pub all: bool,
+    pub only_decisions: Option<bool>,
     pub dry_run: bool,
     pub cursor: Option<String>,
 }
@@ -57,6 +58,7 @@ pub(super) struct ReplayRequest {
     pub filter: Filter,
     pub to_source: Option<String>,
     pub to_sink: Option<String>,
+    pub skip_decisions: Option<bool>,
     pub kind: &'static str,
     pub ids: Option<Vec<String>>,
     pub per_second: Option<serde_json::Value>,

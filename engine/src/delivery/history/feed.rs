@@ -26,7 +26,7 @@ pub(crate) enum Fact {
     /// The last two texts are the dedupe key and the event's text. `is_known` means that the hook's
     /// arrival was reported, so that its key and size need not be repeated.
     Event { event: Event, is_known: bool },
-    /// The first two texts are [`Arrival::tags`].
+    /// The first three texts are [`Arrival::tags`].
     Tags,
     /// An operator erased the hook. There are no texts.
     Erased { at_ms: u64 },
@@ -125,10 +125,10 @@ impl Feed {
         let texts = [arrival.tenant, arrival.source, first, second];
         self.batch
             .push(arrival.id, Fact::Arrival { fate, body_bytes }, texts);
-        let [group, batch] = arrival.tags;
-        if !(group.is_empty() && batch.is_empty()) {
+        let [group, batch, decider] = arrival.tags;
+        if !(group.is_empty() && batch.is_empty() && decider.is_empty()) {
             self.batch
-                .push(arrival.id, Fact::Tags, [group, batch, &[], &[]]);
+                .push(arrival.id, Fact::Tags, [group, batch, decider, &[]]);
         }
     }
 

@@ -16,6 +16,7 @@ use super::split::{self, Splitter};
 use super::walk::Walk;
 use crate::cores::Core;
 use crate::delivery::dispatch::LaneState;
+use crate::jobs::decisions::Finder;
 use crate::jobs::revive::Reviver;
 use crate::jobs::scan::dead_letters::{died_ms, received_ms};
 use crate::platform::disk::NodeDisk;
@@ -30,8 +31,8 @@ pub(crate) struct DeadLetters<D: Disk> {
     shard: Handles<D>,
     /// Without it, hooks whose source was unknown are skipped.
     reviver: Option<Reviver>,
-    /// Without it, a batch that is stored whole is not split.
-    pub(super) core: Option<(Rc<Core>, Rc<Shard<NodeDisk>>)>,
+    /// Without it, a batch that is stored whole is not split, and decisions are not recognized.
+    pub(crate) core: Option<(Rc<Core>, Rc<Shard<NodeDisk>>)>,
     /// The number of steps, which is the cursor, and the position after them.
     position: RefCell<(u64, Walk)>,
 }
@@ -39,7 +40,24 @@ pub(crate) struct DeadLetters<D: Disk> {
 impl<D: Disk> Replayer for DeadLetters<D> {
     fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
         Box::pin(async move {
-            let (mut step, whole) = self.next_page(&page);
+            let (mut step, mut whole) = self.next_page(&page);
+            if let Some((core, _)) = &self.core {
+                let mut finder = Finder::new(&core.config.borrow(), &self.shard.store);
+                if let Some((seq, sinks)) =
+                    whole.as_mut().filter(|_| page.selection.skips_decisions)
+                {
+                    finder
+                        .retain(sinks, page.decisions(), |sink| (*seq, *sink))
+                        .await;
+                }
+                step.moved -= finder
+                    .retain(&mut step.made_due, page.decisions(), |row| *row)
+                    .await;
+                step.decisions = finder.tally;
+                whole = whole.filter(|(seq, sinks)| {
+                    !sinks.is_empty() && step.made_due.iter().any(|(own, _)| own == seq)
+                });
+            }
             if whole.is_some() && !page.dry_run {
                 self.shard.commit.room_for_moves().await?;
             }
@@ -119,6 +137,7 @@ impl<D: Disk> DeadLetters<D> {
             }
             step.made_due.push((hook.seq, row.sink));
             if let Some((core, _)) = &self.core
+                && !page.dry_run
                 && split::may_be_whole(core, (hook.id, &name.tenant, &name.source))
             {
                 let rows = state

@@ -15,6 +15,7 @@ pub(crate) use super::selection::{
 };
 use super::{Filter, Part, ReplayId, ReplayState, slot_for_new};
 use crate::commit::rows::{Batch, table};
+use crate::jobs::decisions::{Handling, Tally};
 use crate::jobs::scan::dead_letters::received_ms;
 
 /// A selection with `field` is stored inside this member. Release 0.4.0 then cannot run the job; it would
@@ -22,6 +23,8 @@ use crate::jobs::scan::dead_letters::received_ms;
 const WITH_FIELD: &str = "with_field";
 /// The same for a period of delivery, and release 0.5.0.
 const WITH_DELIVERY: &str = "with_delivery";
+/// The same for `skip_decisions`, and release 0.7.0.
+const WITHOUT_DECISIONS: &str = "without_decisions";
 
 /// The input of one step of a job.
 pub(crate) struct Page {
@@ -36,6 +39,18 @@ pub(crate) struct Page {
     pub dry_run: bool,
     /// The job; `None` in a dry run.
     pub replay: Option<ReplayId>,
+    /// A dry run has time left to read dead letters.
+    pub counts_decisions: bool,
+}
+
+impl Page {
+    pub(crate) fn decisions(&self) -> Handling {
+        match (self.selection.skips_decisions, self.counts_decisions) {
+            (true, _) => Handling::Skip,
+            (false, true) => Handling::Count,
+            (false, false) => Handling::Send,
+        }
+    }
 }
 
 /// The result of one step. The batch, the cursor and the counts are committed in one group.
@@ -45,6 +60,8 @@ pub(crate) struct Step {
     pub cursor: Vec<u8>,
     pub moved: u64,
     pub skipped: u64,
+    /// The decisions that match the other filters. With `skip_decisions`, they are in no other count.
+    pub decisions: Tally,
     /// A batch counts once in `moved`. Its further elements count here, against the job's rate.
     pub extra_hooks: usize,
     pub is_end: bool,
@@ -90,7 +107,9 @@ pub(crate) fn selection_of(state: &State, part: &Part) -> Option<Selection> {
     match state.table(table::REPLAYS).get(&key(part.id)) {
         Some(row) => {
             let row: Value = serde_json::from_slice(row).ok()?;
-            let inner = row.get(WITH_FIELD).or(row.get(WITH_DELIVERY));
+            let inner = [WITH_FIELD, WITH_DELIVERY, WITHOUT_DECISIONS]
+                .iter()
+                .find_map(|name| row.get(name));
             Selection::parse(inner.unwrap_or(&row).as_object()?).ok()
         }
         None => part.filter.wanted(state.names()).map(Selection::from),
@@ -149,7 +168,9 @@ pub(crate) fn create(
         part.filter = Filter::Nothing;
         let mut row = Value::Object(selection.filters());
         row["kind"] = selection.kind.word().into();
-        if selection.delivered_period().is_some() {
+        if selection.skips_decisions {
+            row = serde_json::json!({ WITHOUT_DECISIONS: row });
+        } else if selection.delivered_period().is_some() {
             row = serde_json::json!({ WITH_DELIVERY: row });
         } else if selection.field.is_some() {
             row = serde_json::json!({ WITH_FIELD: row });

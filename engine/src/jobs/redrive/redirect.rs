@@ -20,6 +20,7 @@ use crate::commit::rows::Batch;
 use crate::cores::Core;
 use crate::delivery::end::End;
 use crate::ingest::SourceTable;
+use crate::jobs::decisions::{Finder, remove_deciders};
 use crate::jobs::revive::Reviver;
 use crate::platform::disk::NodeDisk;
 use crate::platform::names::SourceId;
@@ -76,6 +77,14 @@ impl Redirect {
 
     async fn next_page(&self, page: Page) -> Result<Step, Box<dyn Error>> {
         let (moves, mut step) = self.search(&page)?;
+        let mut finder = Finder::new(&self.core.config.borrow(), &self.shard.store);
+        if page.dry_run {
+            finder
+                .retain(&mut step.made_due, page.decisions(), |row| *row)
+                .await;
+            step.moved = step.made_due.len() as u64;
+            step.decisions = finder.tally;
+        }
         let Some(replay) = page.replay.filter(|_| !moves.is_empty()) else {
             return Ok(step);
         };
@@ -83,17 +92,31 @@ impl Redirect {
         for (
             seq,
             Move {
-                from,
+                mut from,
                 to,
                 is_unrouted,
             },
         ) in moves
         {
+            finder
+                .retain(&mut from, page.decisions(), |sink| (seq, *sink))
+                .await;
+            if from.is_empty() {
+                continue;
+            }
             let Some(copy) = self.copy(seq, &page.selection).await? else {
                 step.skipped += from.len() as u64;
                 continue;
             };
             let mut to = Vec::from_iter(to);
+            if page.selection.skips_decisions {
+                remove_deciders(
+                    &self.core.config.borrow(),
+                    &self.home.store.state(),
+                    &copy,
+                    &mut to,
+                );
+            }
             if is_unrouted {
                 super::apply_filters(&self.core, &self.home, &copy, &mut to).await;
             }
@@ -121,7 +144,7 @@ impl Redirect {
         Ok(step)
     }
 
-    /// Finds the hooks of the next step. A dry run only counts them in the step.
+    /// Finds the hooks of the next step. A dry run only lists their dead letters in the step.
     fn search(&self, page: &Page) -> Result<(BTreeMap<Seq, Move>, Step), Box<dyn Error>> {
         let sources = self.core.ingest.borrow().as_ref().map(|i| i.sources());
         let sources = sources.ok_or("the node is starting")?;
@@ -140,7 +163,12 @@ impl Redirect {
             match self.target(&sources, page, row) {
                 Target::NotSelected => {}
                 Target::Missing => step.skipped += 1,
-                Target::Sinks(_) if page.dry_run => step.moved += 1,
+                Target::Sinks(_) if page.dry_run => {
+                    let state = self.shard.store.state();
+                    let row = state.row(row);
+                    step.made_due
+                        .extend(state.hook(row.slot).map(|hook| (hook.seq, row.sink)));
+                }
                 Target::Sinks(_) => {
                     let row = self.shard.store.state().row(row);
                     let hook = self.shard.store.state().hook(row.slot);

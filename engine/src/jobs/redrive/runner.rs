@@ -139,6 +139,7 @@ impl Runner {
 
     fn start<D: Disk>(&self, shard: &Shard<D>, id: ReplayId, selection: Selection) {
         let replayer = match &self.core {
+            None if selection.skips_decisions => return,
             _ if !selection.stores_cursor() => {
                 let mut own = DeadLetters::new(Handles::of(shard), self.reviver.clone());
                 own.core = self.core.clone().map(|(core, shard, _)| (core, shard));

@@ -120,6 +120,8 @@ pub(crate) struct Selection {
     /// The source and the sink that get the dead letters in place of their own, in the same tenant.
     pub to_source: Option<String>,
     pub to_sink: Option<String>,
+    /// Leaves out the delivery of a decision to the sink that decides it.
+    pub skips_decisions: bool,
     /// Patterns of event types, separated by commas.
     pub event_type: Option<String>,
     pub group: Option<String>,
@@ -252,6 +254,10 @@ impl Selection {
             })?,
             to_source: member(members, "to_source", target)?,
             to_sink: member(members, "to_sink", target)?,
+            skips_decisions: member(members, "skip_decisions", |v| {
+                v.as_bool().filter(|_| kind != Kind::Quarantine)
+            })?
+            .unwrap_or(false),
             event_type: member(members, "event_type", text)?,
             group: member(members, "group", text)?,
             batch: member(members, "batch", |v| {
@@ -292,6 +298,10 @@ impl Selection {
             ("status", json!(self.status.map(|s| s.to_string()))),
             ("to_source", json!(self.to_source)),
             ("to_sink", json!(self.to_sink)),
+            (
+                "skip_decisions",
+                json!(self.skips_decisions.then_some(true)),
+            ),
             ("event_type", json!(self.event_type)),
             ("group", json!(self.group)),
             ("batch", json!(self.batch)),

@@ -172,6 +172,7 @@ impl<D: Disk> Task<D> {
             limit: limit.min(room),
             dry_run: false,
             replay: Some(id),
+            counts_decisions: false,
         };
         let step = replayer.step(page).await?;
         // A skipped dead letter costs no read, so it does not count against the rate.

@@ -7,6 +7,7 @@ use ankusa_wal::{Disk, HookId, Host, State};
 
 use super::dead_letters::DeadFilter;
 use crate::delivery::end::{End, Ending};
+use crate::jobs::decisions::Finder;
 use crate::shard::Shard;
 
 /// How long the records of one slice may take to become durable.
@@ -20,6 +21,7 @@ pub(crate) struct Purge {
     pub filter: DeadFilter,
     /// Only these hooks, sorted. Empty: any hook.
     pub ids: Vec<HookId>,
+    pub only_decisions: bool,
     /// Only count.
     pub dry_run: bool,
 }
@@ -35,6 +37,7 @@ pub(crate) struct Done {
 pub(crate) async fn discard<D: Disk>(
     host: &dyn Host,
     shard: &Shard<D>,
+    mut finder: Finder<'_, D>,
     purge: &Purge,
     from: DeadCursor,
     end_us: u64,
@@ -45,7 +48,15 @@ pub(crate) async fn discard<D: Disk>(
         to: from,
     };
     while done.to.0 > 0 && host.mono_us() < end_us {
-        let (letters, next) = select(&shard.store.state(), purge, done.to);
+        let (mut letters, next) = select(&shard.store.state(), purge, done.to);
+        if purge.only_decisions {
+            for (hook, row) in std::mem::take(&mut letters) {
+                if finder.is_decision(hook.seq, row.sink).await == Some(true) {
+                    letters.push((hook, row));
+                }
+            }
+            letters.retain(|(hook, row)| finder.is_dead(hook.seq, row.sink));
+        }
         done.to = next;
         done.matched += letters.len() as u64;
         if !purge.dry_run && !write(host, shard, &letters).await {

@@ -20,6 +20,7 @@ use super::layout::{HOUR_MS, Listing, Period};
 use super::readers::read;
 use super::walk::{Next, Position, Walk};
 use crate::cores::{Core, ask};
+use crate::jobs::decisions::remove_deciders;
 use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
 use crate::jobs::redrive::split::{self, Splitter};
 use crate::jobs::scan::dead_letters::received_ms;
@@ -212,6 +213,21 @@ impl Target {
         for hook in hooks {
             let mut sinks = self.sinks_of(&hook, &page.selection);
             crate::jobs::redrive::apply_filters(&self.core, &self.shard, &hook, &mut sinks).await;
+            let mut others = sinks.clone();
+            remove_deciders(
+                &self.core.config.borrow(),
+                &self.shard.store.state(),
+                &hook,
+                &mut others,
+            );
+            if others != sinks {
+                step.decisions.found += 1;
+                match page.selection.skips_decisions {
+                    true if others.is_empty() => continue,
+                    true => sinks = others,
+                    false => {}
+                }
+            }
             if sinks.is_empty() {
                 step.skipped += 1;
             } else {

@@ -68,6 +68,7 @@ fn describe(hook: &Envelope<'_>, settings: Option<&RoutingConfig>) -> Trace {
         size: Some(hook.body.len() as u64),
         key: hook.dedupe_key.and_then(lossy),
         batch: batch.and_then(|(_, id)| lossy(id)),
+        decided_by: crate::ingest::reply::deciding_sink(hook).and_then(lossy),
         ..Trace::new(hook.id)
     };
     if let Some(settings) = settings {

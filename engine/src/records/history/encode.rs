@@ -98,6 +98,7 @@ impl Named {
             (",\"type\":", head.event_type),
             (",\"group\":", head.group),
             (",\"batch\":", head.batch),
+            (",\"decided_by\":", head.decided_by),
             (",\"quarantined\":", head.quarantined.as_bytes()),
             (",\"refused\":", head.refused.as_bytes()),
             (",\"client\":", head.client),
@@ -160,7 +161,7 @@ impl Named {
                         (head.key, head.size) = (first, Some(event.body_bytes.into()));
                     }
                 }
-                Fact::Tags => (head.group, head.batch) = (tenant, source),
+                Fact::Tags => (head.group, head.batch, head.decided_by) = (tenant, source, first),
                 Fact::Erased { at_ms } => head.erased_at = Some(*at_ms),
             }
         }
@@ -211,6 +212,7 @@ pub(crate) struct Head<'a> {
     pub(crate) event_type: &'a [u8],
     pub(crate) group: &'a [u8],
     pub(crate) batch: &'a [u8],
+    pub(crate) decided_by: &'a [u8],
     pub(crate) quarantined: &'a str,
     pub(crate) refused: &'a str,
     pub(crate) client: &'a [u8],

@@ -24,6 +24,7 @@ use super::{HistoryError, Writers, bodies};
 use crate::cores::{Core, ask};
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::LaneState;
+use crate::jobs::decisions::{Finder, Tally};
 use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
 use crate::jobs::redrive::split::Splitter;
 use crate::jobs::scan::dead_letters::received_ms;
@@ -308,9 +309,7 @@ impl Resend {
                 _ => step.skipped += 1,
             }
         }
-        let (count, sink) = (dead.len() as u64, page.selection.sink.clone());
-        let retried = retry(&self.core, dead.into(), sink, page.replay).await?;
-        (step.moved, step.skipped) = (retried, step.skipped + count - retried);
+        retry(&self.core, dead.into(), &page, &mut step).await?;
         self.target.add(copies, &page, &mut step).await?;
         Ok(step)
     }
@@ -326,41 +325,68 @@ fn fitting(rows: &[Row], bytes_max: u64) -> usize {
     rows.iter().take_while(fits).count().max(1)
 }
 
-/// Makes the dead letters of `ids` due, in every shard, and returns the number of their hooks. Without
-/// `replay`, it only counts.
+/// What one core has done with the dead letters of a step.
+#[derive(Default)]
+struct Retried {
+    /// The hooks that have a dead letter for a selected sink.
+    selected: HashSet<HookId>,
+    /// Those that were not left out as decisions.
+    admitted: HashSet<HookId>,
+    moved: HashSet<HookId>,
+    decisions: Tally,
+}
+
+/// Makes the dead letters of `ids` due, in every shard, and counts their hooks in `step`. A dry run only counts.
 async fn retry(
     core: &Rc<Core>,
     ids: Arc<[HookId]>,
-    sink: Option<String>,
-    replay: Option<ReplayId>,
-) -> Result<u64, HistoryError> {
+    page: &Page,
+    step: &mut Step,
+) -> Result<(), HistoryError> {
     if ids.is_empty() {
-        return Ok(0);
+        return Ok(());
     }
+    let count = ids.len();
+    let sink = page.selection.sink.clone();
+    let replay = page.replay;
+    let handling = page.decisions();
     let answers = ask::every_core(core, CORE_TIMEOUT, move |core| {
         let (ids, sink, shards) = (Arc::clone(&ids), sink.clone(), core.shards.borrow().clone());
         Box::pin(async move {
-            let mut hooks = Vec::new();
+            let mut done = Retried::default();
             for shard in shards {
                 let mut letters = dead_letters(&shard, &ids, sink.as_deref());
+                done.selected.extend(letters.iter().map(|(id, ..)| id));
+                let mut finder = Finder::new(&core.config.borrow(), &shard.store);
+                finder
+                    .retain(&mut letters, handling, |&(_, seq, sink)| (seq, sink))
+                    .await;
+                done.decisions += finder.tally;
+                done.admitted.extend(letters.iter().map(|(id, ..)| id));
                 if let Some(replay) = replay {
-                    hooks.extend(
+                    done.moved.extend(
                         Splitter::new(&core, &shard, replay)
                             .replace_among(&mut letters)
                             .await,
                     );
                     make_due(&*core.host, &shard, &mut letters, replay).await;
                 }
-                hooks.extend(letters.into_iter().map(|(id, ..)| id));
+                done.moved.extend(letters.into_iter().map(|(id, ..)| id));
             }
-            hooks
+            done
         })
     });
-    let mut hooks = HashSet::new();
+    let mut moved = HashSet::new();
+    let mut left_out = HashSet::new();
     for answer in answers.await {
-        hooks.extend(answer?);
+        let done = answer?;
+        left_out.extend(&done.selected - &done.admitted);
+        moved.extend(done.moved);
+        step.decisions += done.decisions;
     }
-    Ok(hooks.len() as u64)
+    step.moved = moved.len() as u64;
+    step.skipped += (count - moved.union(&left_out).count()) as u64;
+    Ok(())
 }
 
 /// The dead letters of `ids` whose sink is configured.

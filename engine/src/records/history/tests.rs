@@ -48,7 +48,7 @@ impl Events {
 
     fn arrive(&mut self, ms: u64, fate: Fate, details: [&[u8]; 2]) {
         self.0.feed.as_mut().unwrap().arrival(&Arrival {
-            tags: [&[]; 2],
+            tags: [&[]; 3],
             id: id(ms),
             fate,
             tenant: b"default",

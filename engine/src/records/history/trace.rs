@@ -37,6 +37,8 @@ pub(crate) struct Trace {
     pub(crate) group: Option<String>,
     /// The id of the request, for an element of a batch.
     pub(crate) batch: Option<String>,
+    /// For a decision, the sink that decides it.
+    pub(crate) decided_by: Option<String>,
     pub(crate) size: Option<u64>,
     /// How many sinks the hook has. Unknown until it is accepted.
     pub(crate) sinks: Option<u16>,
@@ -114,6 +116,7 @@ impl Trace {
             (&mut self.event_type, other.event_type),
             (&mut self.group, other.group),
             (&mut self.batch, other.batch),
+            (&mut self.decided_by, other.decided_by),
             (&mut self.quarantined, other.quarantined),
             (&mut self.refused, other.refused),
             (&mut self.client, other.client),

@@ -51,3 +51,8 @@ pub fn jetstream_retention_ms(log: &crate::jetstream::JetstreamLog) -> Option<u6
 pub fn probe_headers(node: &[u8]) -> [&[u8]; 3] {
     crate::record::probe_headers(node)
 }
+
+/// The replicas of the stream from which its leader has recently heard, including the leader.
+pub fn live_replicas(log: &crate::jetstream::JetstreamLog) -> crate::Asked<u32> {
+    log.live_replicas()
+}

@@ -4,11 +4,12 @@ pub(super) mod add;
 mod changes;
 mod chat;
 pub(super) mod config_command;
+mod discarded;
 mod dual;
-mod edit;
 mod file;
 mod handler;
 mod host;
+mod pull;
 pub(super) mod rehearse;
 mod request;
 mod secrets;
@@ -18,7 +19,7 @@ mod stored;
 mod system;
 pub(super) mod update;
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -161,6 +162,20 @@ pub(super) enum InitError {
     OwnFleet,
     #[error("the node has not stored its configuration. `ankusa status` shows the cause")]
     NotStored,
+    #[error("cancelled; nothing was changed")]
+    Cancelled,
+    #[error(
+        "nothing was changed, because the stored configuration needs other values of {0}. Set them for the node and for this command"
+    )]
+    Variables(String),
+    #[error(
+        "nothing was changed, because the node reads another file. If its container mounts only this file, mount the directory instead, and restart the container"
+    )]
+    NotRead,
+    #[error(
+        "the files are written, but the service was not started, because the brokers failed a check:\n{0}\nCorrect the brokers, or `intake` in {DEFAULT_FILE}. Then run:\n  sudo ankusa doctor && sudo systemctl enable ankusa && sudo systemctl restart ankusa"
+    )]
+    Brokers(String),
     #[error(transparent)]
     Rehearsal(#[from] rehearse::RehearsalError),
     #[error("{0}\nThe service keeps running. If an option was wrong, run init again.")]
@@ -284,6 +299,14 @@ pub(super) fn run(named: Option<&Path>, args: &InitArgs, out: &mut impl Write) -
     }
 }
 
+/// Fails if the operator declines. A script is not asked.
+fn confirm(question: &str) -> Result<(), InitError> {
+    match io::stderr().is_terminal() && super::operator::ask(question)? == Some(false) {
+        true => Err(InitError::Cancelled),
+        false => Ok(()),
+    }
+}
+
 /// Prints the error, if there is one.
 pub(super) fn exit(done: Result<(), InitError>) -> Exit {
     match done {
@@ -310,7 +333,12 @@ fn write_local(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(), 
         )?;
     }
     write!(out, "{}", args.dual.mark_directory())?;
-    write!(out, "{}", args.dual.prerequisites(args.record_bytes()))?;
+    write!(
+        out,
+        "{}",
+        args.dual
+            .prerequisites(args.record_bytes(), "start it with this configuration")
+    )?;
     let options = &args.options;
     for (_, name) in options.variables() {
         secrets::variable(&name).inspect(|value| secrets::note_mistake(&name, value));

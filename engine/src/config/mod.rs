@@ -30,7 +30,7 @@ mod load;
 pub(crate) mod managed;
 pub(crate) mod memory;
 mod no_wal;
-mod notes;
+pub(crate) mod notes;
 pub(crate) mod placeholder;
 pub(crate) mod preview;
 pub(crate) mod previous_keys;

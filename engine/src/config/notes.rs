@@ -70,6 +70,8 @@ pub(super) fn notes(
     out
 }
 
+pub(crate) const SEVERAL_SECRETS: &str = "has several secrets, and each gains the trust of the others: a hook that was verified with one is signed with another. List several only during a rotation, and give a provider's test mode its own source";
+
 fn sink_notes(config: &Config, source: &Source, env: &Env, note: &mut impl FnMut(String, String)) {
     let name = &source.name;
     let has_peers = config.sharing().is_shared || config.intake.is_some();
@@ -93,7 +95,10 @@ fn sink_notes(config: &Config, source: &Source, env: &Env, note: &mut impl FnMut
                 .as_ref()
                 .is_some_and(|keys| keys.len() > 1)
         }) {
-            note(format!("sources.{name}.sinks[{i}].sign_as"), "has several secrets, and each gains the trust of the others: a hook that was verified with one is signed with another. List several only during a rotation, and give a provider's test mode its own source".into());
+            note(
+                format!("sources.{name}.sinks[{i}].sign_as"),
+                SEVERAL_SECRETS.into(),
+            );
         }
         if let SinkKind::Http(http) = &sink.config.kind
             && splits_cloud_events

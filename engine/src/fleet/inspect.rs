@@ -81,3 +81,19 @@ pub(crate) fn peers_signed_with(
     }
     Ok(peers)
 }
+
+/// The nodes that an operator has retired, and that have not started since.
+pub(crate) fn retired(place: &Place) -> Result<Vec<String>, StoreError> {
+    let directory = Directory::of(place);
+    let mut found = Vec::new();
+    for (id, names) in directory.list()? {
+        if let Some(&number) = names.retirements.last()
+            && let Some(Ok(retirement)) = directory.retirement(&id, number)?
+            && !retirement.is_automatic
+            && !names.has_beat_after(retirement.heartbeat)
+        {
+            found.push(id);
+        }
+    }
+    Ok(found)
+}

@@ -72,6 +72,9 @@ impl Node<'_> {
         warnings.extend(self.removed_backlogs(Some(&old)));
         warnings.extend(reload::removed_urls(&old, &self.config));
         warnings.extend(self.data_dir_warning());
+        if !self.trials.is_empty() && self.config.sharing().is_shared {
+            warnings.push("`config pull` does not copy the keys of backup.store. Revoke an old key only after every host has the new one and has reloaded".into());
+        }
         self.wait_for_trials();
         for store in self.apply_passed_trials() {
             if !diff.live.iter().any(|key| key.starts_with(store)) {
@@ -90,6 +93,7 @@ impl Node<'_> {
         let restart = self.config.extensions().pending_restart.clone();
         Ok(Report {
             instance: self.config.node.name.clone(),
+            file_sha256: file.as_deref().and_then(reload::requests::file_sha256),
             file: file.map(|file| file.display().to_string()),
             summary: reload::summary(&old, &self.config, &diff.live),
             changed: diff.live,

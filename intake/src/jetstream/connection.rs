@@ -39,11 +39,15 @@ pub(super) struct Connection {
     lame_duck: Arc<Notify>,
 }
 
+/// A follower answers its leader every second.
+const FOLLOWER_SILENCE_MAX: Duration = Duration::from_secs(5);
+
 /// The stream as its leader describes it.
 pub(super) struct Stream {
     pub(super) identity: String,
     pub(super) bounds: Bounds,
     pub(super) config: Config,
+    pub(super) live_replicas: u32,
 }
 
 impl Connection {
@@ -246,6 +250,15 @@ impl Connection {
         let name = &self.settings.stream;
         let info = self.api("STREAM.INFO", json!({})).await?;
         let info: Info = serde_json::from_value(info).map_err(|e| unreachable("STREAM.INFO", e))?;
+        let followers = info.cluster.iter().flat_map(|cluster| &cluster.replicas);
+        // `current` is also false for a follower that is one message behind.
+        let live_followers = followers
+            .filter(|peer| {
+                !peer.offline
+                    && peer.active < FOLLOWER_SILENCE_MAX
+                    && (peer.current || !peer.active.is_zero())
+            })
+            .count();
         // Without a leader any replica answers, possibly with stale state.
         if info.cluster.is_some_and(|cluster| cluster.leader.is_none()) {
             return Err(unreachable(name, "the stream has no leader"));
@@ -262,6 +275,7 @@ impl Connection {
                 head: info.state.last_sequence,
             },
             config: info.config,
+            live_replicas: 1 + live_followers as u32,
         })
     }
 

@@ -102,6 +102,10 @@ impl JetstreamLog {
         asked
     }
 
+    pub(crate) fn live_replicas(&self) -> Asked<u32> {
+        self.ask(|connection| async move { Ok(connection.stream().await?.live_replicas) })
+    }
+
     fn start_replay(&self, request: ReplayRequest, with_sinks: bool) -> Box<dyn Replay> {
         let (mut feed, replay) = stream(2);
         let connection = Arc::clone(&self.connection);

@@ -1,5 +1,5 @@
 //! `doctor`: checks the host and every service in the configuration. It works with or without a
-//! running node, sends no hook and writes only test objects.
+//! running node, sends no hook and writes only test objects and a probe record.
 
 mod backup_history;
 mod destinations;

@@ -1,12 +1,12 @@
 //! Checks the intake log and the object stores with the node's own clients and credentials.
 
-use ankusa_intake::Verified;
+use ankusa_intake::{AskError, Verified};
 use ankusa_recovery::internal::Traffic;
 use futures_lite::future::block_on;
 
 use super::Check;
 use crate::commit::log::bucket::BucketLog;
-use crate::commit::log::{Adapter, Topic};
+use crate::commit::log::{Adapter, Topic, access};
 use crate::config::resolved::Log;
 use crate::config::{Config, IntakeConfig, WalType};
 use crate::host_loss::backup::stores::Stores;
@@ -30,14 +30,27 @@ pub(super) fn intake(config: &Config) -> Vec<Check> {
     let topic = Topic::of(config, intake);
     let verified = Adapter::open(config, intake).and_then(|adapter| {
         let verified = block_on(adapter.log().verify(topic.expected));
-        let verified = verified.map_err(|error| topic.what_to_do(&error))?;
-        Ok((verified, block_on(adapter.in_sync_replicas())))
+        let verified = verified
+            .map_err(|error| topic.what_to_do(&error) + security_hint(config, intake, &error))?;
+        Ok((verified, block_on(adapter.in_sync_replicas()), adapter))
     });
-    let (verified, in_sync) = match verified {
+    let (verified, in_sync, adapter) = match verified {
         Ok(found) => found,
         Err(error) => return vec![Check::failed(INTAKE, error)],
     };
     let mut checks = vec![replication(&topic.name, &verified, in_sync)];
+    if checks[0].result != "failed" {
+        let written = access::try_write(adapter.log(), &intake.node_id);
+        let read = access::try_read(adapter.log(), &intake.node_id);
+        for (action, result) in [("write to", written), ("read", read)] {
+            checks.extend(result.err().map(|error| {
+                Check::failed(
+                    INTAKE,
+                    format!("the node cannot {action} {}: {error}", topic.name),
+                )
+            }));
+        }
+    }
     checks.extend(verified.findings.iter().map(|finding| {
         if intake.verify_topic {
             Check::failed(INTAKE, finding)
@@ -52,6 +65,20 @@ pub(super) fn intake(config: &Config) -> Vec<Check> {
             .map(|finding| Check::warning(INTAKE, finding)),
     );
     checks
+}
+
+/// A broker that expects TLS or a login closes other connections, or never answers them.
+fn security_hint(config: &Config, intake: &IntakeConfig, error: &AskError) -> &'static str {
+    let kafka = &intake.kafka;
+    match (error, Log::of(config, intake)) {
+        (AskError::Unreachable(_), Log::Kafka) if kafka.ssl.is_none() || kafka.sasl.is_none() => {
+            ". If the brokers run, they may need intake.kafka.ssl and intake.kafka.sasl"
+        }
+        (AskError::Unreachable(_), Log::Jetstream) if intake.jetstream.tls.is_none() => {
+            ". If the servers run, they may need intake.jetstream.tls"
+        }
+        _ => "",
+    }
 }
 
 /// Creates no directory, because the node may run as another user.

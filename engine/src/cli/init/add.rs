@@ -8,16 +8,19 @@ use serde_json::Value;
 use super::file::{self, Values};
 use super::secrets::Secrets;
 use super::update::LockedFile;
-use super::{InitError, SourceArgs, edit};
+use super::{InitError, SourceArgs};
 use crate::cli::admin_client::{CallError, call};
-use crate::config::Config;
+use crate::config::{Config, edit};
 
 #[derive(Debug, Args)]
 #[command(mut_arg("provider", |arg| arg.required(true).default_value(None::<&'static str>)))]
 pub struct AddArgs {
     /// The name of the source, which is part of its URL
-    #[arg(value_parser = crate::cli::args::name)]
-    name: String,
+    #[arg(value_parser = crate::cli::args::name, required_unless_present = "source")]
+    name: Option<String>,
+    /// The same as NAME
+    #[arg(long, value_parser = crate::cli::args::name, conflicts_with = "name")]
+    source: Option<String>,
     #[command(flatten)]
     options: SourceArgs,
 }
@@ -27,7 +30,12 @@ pub(in crate::cli) fn run(
     args: &AddArgs,
     out: &mut dyn Write,
 ) -> Result<(), InitError> {
-    let AddArgs { name, options } = args;
+    let options = &args.options;
+    let name = &args
+        .name
+        .clone()
+        .or(args.source.clone())
+        .unwrap_or_default();
     let file = LockedFile::open(config)?;
     if file.written["sources"].get(name).is_some() {
         return Err(InitError::SourceExists(name.clone()));
@@ -59,7 +67,8 @@ pub(in crate::cli) fn run(
         &file.edited(allow.as_slice(), &Secrets::default())?,
         "sources",
         &source,
-    )?;
+    )
+    .ok_or(InitError::Layout("sources"))?;
     file.check(&new, &secrets)?;
     file.install(&new, &secrets, out)?;
     write!(

@@ -9,14 +9,13 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::changes::{self, Access, Changes};
-use super::stored::{self, Unpacked};
-use super::{InitError, host, system};
+use super::{InitError, host, stored, system};
 use crate::cli::admin_client::{CallError, call};
-use crate::cli::service::{Service, systemctl};
+use crate::cli::service::Service;
 use crate::config::edit::{Action, Edit};
 use crate::config::snapshot::DIRECTORY;
 use crate::config::{self, Config, Env};
-use crate::fleet::configuration::record::{FLEET_CERTIFICATE, Record, is_shared};
+use crate::fleet::configuration::record::{FLEET_CERTIFICATE, Record};
 use crate::fleet::place::Place;
 use crate::operations::reload::requests::Report;
 use crate::platform::flag_file::FlagFile;
@@ -32,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(in crate::cli) enum ConfigCommand {
     /// Store the configuration and its secrets in backup.store, now and after each change
     Push,
-    /// Apply the newest stored configuration to the installed service
+    /// Apply the newest stored configuration to this host, and keep a copy of the files that it replaces
     Pull,
     /// Declare that this node's configuration is right, although the stored one differs
     Keep,
@@ -56,7 +55,7 @@ pub(in crate::cli) fn run(
     }
     match command {
         ConfigCommand::Push => push(file, &config, out),
-        ConfigCommand::Pull => pull(file, &config, out),
+        ConfigCommand::Pull => super::pull::run(file, &config, out),
         ConfigCommand::Keep => keep(&config, out),
         ConfigCommand::Share { address } => share(file, &config, *address, out),
     }
@@ -71,7 +70,7 @@ fn load(file: &Path) -> Result<Config, InitError> {
     )?)
 }
 
-fn reload(config: &Config) -> Result<Report, CallError> {
+pub(super) fn reload(config: &Config) -> Result<Report, CallError> {
     Ok(call::<Report>(config, "POST", "/v1/config/reload", Some(&json!({})))?.body)
 }
 
@@ -108,6 +107,7 @@ fn wait_until_stored(config: &Config, out: &mut dyn Write) -> Result<(), InitErr
         let stored = record.snapshot.bundle.as_ref()?;
         (stored.yaml == own.yaml && stored.files == own.files).then_some(record)
     })?;
+    stored::warn_of_unstored_files(config);
     Ok(writeln!(
         out,
         "A replacement gets {record}.\n\n{KEY_NOTICE}"
@@ -179,62 +179,6 @@ fn share(
         shared.advertise_url()
     )?;
     Ok(())
-}
-
-fn pull(file: &Path, config: &Config, out: &mut dyn Write) -> Result<(), InitError> {
-    let access = Access::for_service(Service::of(file).ok_or(InitError::NotInstalled)?);
-    let _lock = changes::lock(file)?;
-    let place = Place::open(&System::REAL, config)?;
-    let own = config.snapshot();
-    let record = Record::find(&place, (!is_shared(own)).then(|| place.node()))?;
-    let dir = Path::new(DIRECTORY);
-    let mut variables = stored::read_variables()?;
-    variables.retain(|name, _| {
-        own.bundle
-            .as_ref()
-            .is_none_or(|own| !own.variables.contains_key(name))
-    });
-    let mut unpacked = Unpacked::new(&record, dir, variables, None)?;
-
-    let mut changes = Changes::default();
-    let previous = changes::read(file)?.unwrap_or_default();
-    unpacked.write(dir, &mut changes, access)?;
-    if changes::read(file)?.as_ref() != Some(&previous) {
-        changes.write(
-            &file.with_extension("yml.previous"),
-            &previous,
-            Access::PRIVATE,
-        )?;
-    }
-    unpacked.assign(dir, place.node())?;
-    let has_new_variables = stored::write_variables(&mut changes, &unpacked.variables, access)?;
-    let pulled = config::load(Some(file), &stored::environment(&unpacked.variables))?.config;
-    let is_running = systemctl("is-active")?;
-    // The old token reaches the node, but the old certificate is gone if the fleet has replaced it.
-    let certificate = |config: &Config| {
-        config
-            .snapshot()
-            .bundle
-            .as_ref()?
-            .files
-            .get(FLEET_CERTIFICATE)
-            .cloned()
-    };
-    let has_new_certificate = certificate(config) != certificate(&pulled);
-    let needs_restart = is_running
-        && (has_new_variables
-            || has_new_certificate
-            || !reload(config)
-                .map_err(InitError::Node)?
-                .restart_needed
-                .is_empty());
-    write!(out, "{}", changes.commit())?;
-    host::warn_of_local_sinks(&record.snapshot);
-    if needs_restart {
-        writeln!(out, "Restarting the service.")?;
-        system::start(&pulled)?;
-    }
-    Ok(writeln!(out, "This host has {record}.")?)
 }
 
 fn keep(config: &Config, out: &mut dyn Write) -> Result<(), InitError> {

@@ -281,8 +281,8 @@ impl DualArgs {
         }
     }
 
-    /// What must exist before the node starts.
-    pub(super) fn prerequisites(&self, record_bytes: Option<u64>) -> String {
+    /// What must exist before the node starts. `replacement` says how to set one up.
+    pub(super) fn prerequisites(&self, record_bytes: Option<u64>, replacement: &str) -> String {
         let bytes = record_bytes.unwrap_or(10_000_000);
         let mut text = match &self.dual {
             None => return String::new(),
@@ -306,7 +306,7 @@ impl DualArgs {
         let id = self.node_id();
         text += &format!(
             "\nThe ID of this node is {id}. A replacement must keep it, or it recovers none of this node's\n\
-             hooks: start it with this configuration, and do not run init --dual again.\n"
+             hooks: {replacement}, and do not run init --dual again.\n"
         );
         if let Some(brokers) = &self.kafka {
             text += &format!(

@@ -7,6 +7,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 
 use super::InitError;
 use super::changes::{Access, Changes};
@@ -14,6 +16,7 @@ use super::dual::{DualArgs, Store, store};
 use super::stored::{self, FILE_NAME, Remote, Unpacked};
 use crate::cli::restore_command;
 use crate::config::fit::volume::free_bytes;
+use crate::config::resolved::Log;
 use crate::config::{self, Config, Env};
 use crate::fleet::configuration::record::{FindError, Record};
 use crate::fleet::place::Place;
@@ -52,10 +55,41 @@ pub(in crate::cli) enum RehearsalError {
     Unreadable(u64),
     #[error("this file differs from {0}: {1}")]
     Outdated(String, String),
+    #[error("a replacement would not start on this host: {0}")]
+    Files(String),
+    #[error("node {0} is retired, so it needs no replacement")]
+    Retired(String),
+    #[error(
+        "a replacement would fail: {0}. Check the intake settings and the log's retention. If the node still serves, run `ankusa backup now` on its host. Otherwise see docs/operate/host-loss.md"
+    )]
+    Gap(String),
 }
 
 /// A private directory that is deleted when this is dropped.
 struct Scratch(PathBuf);
+
+impl Scratch {
+    /// The directory has decrypted secrets, so a signal deletes it too.
+    fn create(dir: PathBuf) -> Result<Scratch, InitError> {
+        let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&dir)
+            .map_err(|error| InitError::Write(dir.clone(), error))?;
+        let scratch = Scratch(dir.clone());
+        std::thread::Builder::new().spawn(move || {
+            if let Some(signal) = signals.forever().next() {
+                // The restore keeps creating files meanwhile.
+                while fs::remove_dir_all(&dir)
+                    .is_err_and(|error| error.kind() == std::io::ErrorKind::DirectoryNotEmpty)
+                {
+                }
+                let _ = signal_hook::low_level::emulate_default_handler(signal);
+            }
+        })?;
+        Ok(scratch)
+    }
+}
 
 impl Drop for Scratch {
     fn drop(&mut self) {
@@ -78,18 +112,19 @@ pub(in crate::cli) fn run(
     // /tmp is often in memory.
     let parent =
         std::path::absolute(super::secrets::variable("TMPDIR").unwrap_or("/var/tmp".into()))?;
-    let dir = parent.join(format!("ankusa-rehearsal-{}", std::process::id()));
-    DirBuilder::new()
-        .mode(0o700)
-        .create(&dir)
-        .map_err(|error| InitError::Write(dir.clone(), error))?;
-    let scratch = Scratch(dir);
+    let scratch = Scratch::create(parent.join(format!("ankusa-rehearsal-{}", std::process::id())))?;
     let mut config = match remote {
         Some(remote) => load_stored(remote, args, &scratch.0, out)?,
         None => load_local(file)?,
     };
     config.node.data_dir = scratch.0.join("data");
     config.fit_data_volume();
+    check_files(&config)?;
+    if matches!(config.intake_log(), Some(Log::Kafka | Log::Jetstream)) {
+        eprintln!(
+            "note: a rehearsal only reads the brokers. `ankusa doctor` also checks that the node may write"
+        );
+    }
     let place = Place::open(&System::REAL, &config)?;
     // A running node may need the same volume.
     let needed = 2 * place.backup_bytes().unwrap_or(0)
@@ -112,6 +147,9 @@ fn load_stored(
     out: &mut dyn Write,
 ) -> Result<Config, InitError> {
     let node = remote.choose(args.node_id.as_ref())?;
+    if remote.retired.contains(&node) {
+        return Err(RehearsalError::Retired(node).into());
+    }
     let record = remote.find(Some(&node))?;
     writeln!(out, "A replacement gets {record}.")?;
     let mut unpacked = Unpacked::new(
@@ -129,11 +167,25 @@ fn load_stored(
         &stored::environment(&unpacked.variables),
     )?
     .config;
-    let missing = config::files::missing(&config).into_iter();
-    for warning in missing.filter(|warning| warning.path != "node.data_dir") {
-        eprintln!("warning: {}: {}", warning.path, warning.text);
-    }
     Ok(config)
+}
+
+/// Fails for a file without which the node does not start.
+fn check_files(config: &Config) -> Result<(), RehearsalError> {
+    stored::warn_of_unstored_files(config);
+    let mut needed = Vec::new();
+    for fault in config::files::missing(config) {
+        let line = format!("{}: {}", fault.path, fault.text);
+        // Hooks wait for a file sink, and this user need not be able to write to a store.
+        match fault.path.starts_with("sources.") || fault.path.ends_with(".root") {
+            true => eprintln!("warning: {line}"),
+            false => needed.push(line),
+        }
+    }
+    match needed.is_empty() {
+        true => Ok(()),
+        false => Err(RehearsalError::Files(needed.join("; "))),
+    }
 }
 
 fn load_local(file: Option<&Path>) -> Result<Config, InitError> {
@@ -171,7 +223,13 @@ fn recover(config: Config, node: &str) -> Result<String, RehearsalError> {
             "A replacement of node {node} would recover {in_backup} hooks from {backup}, and lose all later ones."
         ));
     }
-    let summary = offline::count(config)?;
+    let summary = offline::count(config).map_err(|error| match error {
+        // The rest of that text is for a host that is already lost.
+        RecoverError::Log(text) if text.contains("--allow-gap") => {
+            RehearsalError::Gap(text.split(". ").next().unwrap_or_default().into())
+        }
+        error => error.into(),
+    })?;
     let counts = summary.counts;
     if let unreadable @ 1.. = counts.malformed + counts.held + summary.newer {
         return Err(RehearsalError::Unreadable(unreadable));

@@ -14,6 +14,7 @@ use crate::cli::args::name;
 use crate::cli::operator::source::SourceName;
 use crate::config::edit::{Action, Edit, items};
 use crate::config::managed::{SECRET_POINTERS, as_written};
+use crate::config::parse_url;
 
 /// Not the provider's variable, which usually still has the old secret.
 const NEW_SECRET: &str = "NEW_SECRET";
@@ -135,6 +136,8 @@ pub(in crate::cli) struct Current<'a> {
     pub(in crate::cli) settings: &'a Value,
     /// `None` for a managed source.
     pub(in crate::cli) file: Option<&'a Path>,
+    /// The preset as the configuration has resolved it. `None` for a managed source.
+    pub(in crate::cli) sender: Option<&'a str>,
 }
 
 #[derive(Default)]
@@ -148,6 +151,8 @@ pub(in crate::cli) struct Plan {
     pub(in crate::cli) moved_sink: Option<String>,
     /// What the user must do next.
     pub(in crate::cli) notes: String,
+    /// An effect that the user may not expect.
+    warning: Option<String>,
 }
 
 impl Change {
@@ -199,6 +204,7 @@ impl Change {
                     return Err(ChangeError::LastSink.into());
                 }
                 plan.push(format!("/sinks/{index}"), Action::Remove);
+                plan.warning = lost_answers(&current.sinks()[index]);
             }
             Change::RotateSecret(args) => plan.rotate(current, args, new_secret)?,
         }
@@ -219,7 +225,58 @@ fn header_key<'a>(sink: &'a Value, name: &str) -> Option<&'a str> {
     keys.find(|key| key.eq_ignore_ascii_case(name))
 }
 
+/// What the provider loses when `sink` is removed.
+fn lost_answers(sink: &Value) -> Option<String> {
+    let effect = match (&sink["decisions"], &sink["reply_timeout_ms"]) {
+        (Value::Null, Value::Null) => return None,
+        (Value::Null, _) => "the provider gets a fixed response",
+        _ => {
+            "the node answers every decision with a success, and other sinks retry it like an event"
+        }
+    };
+    Some(format!(
+        "sink {} answers the provider. Without it, {effect}. To move a handler, keep its sink and use `ankusa source set-url`",
+        sink_name(sink)
+    ))
+}
+
+/// Names the settings that may hold credentials, if `sink` moves to another host.
+fn following_credentials(sink: &Value, to: &HandlerUrl) -> Option<String> {
+    let host = |url: &str| parse_url(url).ok().map(|url| url.host);
+    if sink["url"].as_str().and_then(host) == host(&to.url) {
+        return None;
+    }
+    let is_kept_secret = |name: &&String| match name.to_ascii_lowercase().as_str() {
+        "authorization" => to.authorization.is_none(),
+        "host" | "content-type" | "user-agent" => false,
+        name => !name.starts_with("x-forwarded-"),
+    };
+    let headers = sink["headers"]
+        .as_object()
+        .into_iter()
+        .flat_map(|all| all.keys());
+    let mut keys = Vec::from_iter(
+        headers
+            .filter(is_kept_secret)
+            .map(|name| format!("headers.{name}")),
+    );
+    keys.extend(sink.get("auth").map(|_| "auth".into()));
+    keys.extend(sink.pointer("/tls/cert").map(|_| "tls.cert".into()));
+    (!keys.is_empty()).then(|| format!("the new host gets the sink's {}. If those credentials were only for the old host, remove them from the sink and replace them", keys.join(", ")))
+}
+
 impl Current<'_> {
+    fn provider(&self) -> String {
+        let written = self.settings["provider"].as_str();
+        written
+            .map_or("standard_webhooks", |written| {
+                self.sender.unwrap_or(written)
+            })
+            .trim()
+            .to_ascii_lowercase()
+            .replace('-', "_")
+    }
+
     fn sinks(&self) -> &[Value] {
         items(&self.settings["sinks"])
     }
@@ -243,6 +300,12 @@ impl Current<'_> {
 }
 
 impl Plan {
+    pub(in crate::cli) fn warn(&self) {
+        if let Some(warning) = &self.warning {
+            eprintln!("warning: {}", crate::cli::output::escape(warning));
+        }
+    }
+
     fn push(&mut self, at: impl Into<String>, action: Action) {
         self.edits.push(Edit::new(at, action));
     }
@@ -280,6 +343,7 @@ impl Plan {
         };
         if sink["type"] == "http" {
             let handler = HandlerUrl::parse(to).map_err(ChangeError::Url)?;
+            self.warning = following_credentials(sink, &handler);
             if let Some(value) = handler.authorization {
                 self.push(
                     format!("/sinks/{index}/headers/Authorization"),
@@ -329,10 +393,7 @@ impl Plan {
             return Err(ChangeError::SinkExists(args.sink.clone()).into());
         }
         let options = SourceArgs {
-            provider: current.settings["provider"]
-                .as_str()
-                .unwrap_or("standard_webhooks")
-                .into(),
+            provider: current.provider(),
             to: Some(args.to.clone()),
             sign_as: args.sign_as.clone(),
             handler_public_url: args.handler_public_url.clone(),
@@ -421,7 +482,7 @@ impl Plan {
                 "Both secrets are accepted. Switch the provider to the new one, and repeat this command with --finish.\n"
             }
             (false, true) => {
-                "Both secrets are accepted. Switch the provider to the new one. Then repeat this command with --finish,\nand give your handler the new secret.\n"
+                "Both secrets are accepted. Switch the provider to the new one. Then give it to your handler,\nand at once repeat this command with --finish.\n"
             }
             (true, false) => "Only the new secret is accepted.\n",
             (true, true) => {

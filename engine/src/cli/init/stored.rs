@@ -24,6 +24,7 @@ pub(super) type Variables = BTreeMap<String, String>;
 pub(super) struct Remote {
     place: Place,
     pub(super) nodes: Vec<String>,
+    pub(super) retired: Vec<String>,
     /// The variables that give access to it.
     pub(super) credentials: Variables,
     pub(super) signing_key: String,
@@ -56,6 +57,8 @@ impl Remote {
         // The URL is that of `--dual`, or that of a `backup.store` which `init` did not write.
         let (nodes, place) = open("backups").or_else(|error| open("").map_err(|_| error))?;
         Ok(Remote {
+            retired: crate::fleet::inspect::retired(&place)
+                .map_err(|error| FindError::Object(error.into()))?,
             place,
             nodes,
             credentials,
@@ -63,10 +66,17 @@ impl Remote {
         })
     }
 
-    /// The node to replace.
+    /// The node to replace. A retired one must be named, unless the store has no other.
     pub(super) fn choose(&self, named: Option<&String>) -> Result<String, FindError> {
-        match (named, &self.nodes[..]) {
-            (Some(node), nodes) if nodes.contains(node) => Ok(node.clone()),
+        let mut active = self.nodes.clone();
+        active.retain(|node| !self.retired.contains(node));
+        let offered = if active.is_empty() {
+            &self.nodes
+        } else {
+            &active
+        };
+        match (named, &offered[..]) {
+            (Some(node), _) if self.nodes.contains(node) => Ok(node.clone()),
             (None, [only]) => Ok(only.clone()),
             (_, nodes) => Err(FindError::Choose(nodes.join(", "))),
         }
@@ -100,9 +110,30 @@ pub(super) fn environment(variables: &Variables) -> Env {
     ))
 }
 
+/// Makes the paths in a text of a bundle refer to `dir`.
+pub(super) fn relocated(text: &str, dir: &Path) -> String {
+    match Path::new(text) == Path::new(DIRECTORY) && dir != Path::new(DIRECTORY) {
+        true => dir.to_string_lossy().into(),
+        false => text.replace(DIRECTORY, &dir.join("").to_string_lossy()),
+    }
+}
+
+pub(super) fn warn_of_unstored_files(config: &Config) {
+    for (key, path) in config
+        .snapshot()
+        .bundle
+        .iter()
+        .flat_map(|bundle| &bundle.unstored.0)
+    {
+        eprintln!(
+            "warning: {key}: {path} is not stored, so a replacement needs its own copy before it starts"
+        );
+    }
+}
+
 /// A stored configuration with its withheld values, ready to be written to a directory.
 pub(super) struct Unpacked {
-    files: BTreeMap<String, String>,
+    pub(super) files: BTreeMap<String, String>,
     pub(super) variables: Variables,
 }
 
@@ -119,8 +150,13 @@ impl Unpacked {
             mut files,
             variables: stored,
             withheld,
+            unstored: _,
         } = record.snapshot.bundle.clone().unwrap_or_default();
-        variables.extend(stored);
+        variables.extend(
+            stored
+                .into_iter()
+                .map(|(name, value)| (name, relocated(&value, dir))),
+        );
         for (input, label) in withheld {
             let (is_present, values, name) = match input {
                 Input::File(name) => (dir.join(&name).exists(), &mut files, name),
@@ -133,10 +169,7 @@ impl Unpacked {
             };
         }
         files.values_mut().for_each(|text| text.push('\n'));
-        files.insert(
-            FILE_NAME.into(),
-            yaml.replace(DIRECTORY, &dir.join("").to_string_lossy()),
-        );
+        files.insert(FILE_NAME.into(), relocated(&yaml, dir));
         match files
             .keys()
             .find(|name| name.contains('/') || dir.join(name).is_symlink())
@@ -144,6 +177,28 @@ impl Unpacked {
             Some(name) => Err(InitError::Outside(dir.join(name))),
             None => Ok(Unpacked { files, variables }),
         }
+    }
+
+    /// Keeps each reference of `previous` to a file in another directory, which another program may update.
+    pub(super) fn keep_references(&mut self, previous: &str, dir: &Path) {
+        let mut yaml = self.files.remove(FILE_NAME).unwrap_or_default();
+        let reference = |path: &Path| format!("${{file:{}}}", path.display());
+        self.files.retain(|name, stored| {
+            let original = dir.join(name.replace('%', "/"));
+            let is_used = name.contains('%') && previous.contains(&reference(&original));
+            let Some(Ok(own)) = is_used.then(|| std::fs::read_to_string(&original)) else {
+                return true;
+            };
+            if own.trim_end() != stored.trim_end() {
+                eprintln!(
+                    "warning: {} differs from the stored copy. Update it, and run `ankusa reload`",
+                    original.display()
+                );
+            }
+            yaml = yaml.replace(&reference(&dir.join(name)), &reference(&original));
+            false
+        });
+        self.files.insert(FILE_NAME.into(), yaml);
     }
 
     pub(super) fn write(

@@ -109,7 +109,12 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
     let mut secrets = Secrets::new(true);
     let yaml = file::configuration(file, args, &mut secrets)?;
     let variables = environment_file(args, &mut secrets)?;
-    write!(out, "{}", args.dual.prerequisites(args.record_bytes()))?;
+    write!(
+        out,
+        "{}",
+        args.dual
+            .prerequisites(args.record_bytes(), "set it up with `init --system --from`")
+    )?;
 
     let mut changes = Changes::default();
     secrets.write(&mut changes, Access::for_service(service))?;
@@ -122,7 +127,12 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
     let config = config::load_parts(Some(file), &Env::process(), &["admin", "http"])?;
     check_ports(&config, previous.as_ref())?;
     service.create_home()?;
-    check_as_service()?;
+    let failures = failed_checks()?;
+    // The brokers may need settings that `init` has no options for.
+    let is_of_brokers = |line: &String| args.dual.has_broker() && line.starts_with("intake log:");
+    if !failures.iter().all(is_of_brokers) {
+        return Err(InitError::Check(failures.join("\n")));
+    }
     last_run.commit();
     write!(out, "\n{}", changes.commit())?;
     write!(out, "{}", args.options.notes(args.room_mib()))?;
@@ -135,6 +145,9 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
     }
     write!(out, "{}", args.options.url_notes(&config, args.source()))?;
 
+    if !failures.is_empty() {
+        return Err(InitError::Brokers(failures.join("\n")));
+    }
     start(&config)?;
     if args.notify.is_some()
         && !own_command(&["status", "--test-notification"])?
@@ -161,15 +174,28 @@ fn lacks_certificate(config: &Config) -> bool {
         .is_some_and(|tls| !tls.cert.exists())
 }
 
+fn waits_for_brokers(config: &Config) -> bool {
+    config.intake.is_some()
+        && !config.has_bucket_log()
+        && !config
+            .node
+            .data_dir
+            .join(crate::fleet::configuration::NUMBER_FILE)
+            .exists()
+}
+
 /// The current configuration, if there is one. It must be the package's, or the unedited result of a run
-/// that got no certificate and therefore no hook.
+/// that got no certificate or never reached its brokers, and therefore got no hook.
 pub(super) fn replaceable(file: &Path) -> Result<Option<Config>, InitError> {
     let Some(yaml) = changes::read(file)? else {
         return Ok(None);
     };
     let is_last_run = changes::read(LAST_RUN_FILE.as_ref())?.is_some_and(|last| last == yaml);
     match config::load_parts(Some(file), &Env::process(), &[]) {
-        Ok(config) if yaml == PACKAGED || (is_last_run && lacks_certificate(&config)) => {
+        Ok(config)
+            if yaml == PACKAGED
+                || (is_last_run && (lacks_certificate(&config) || waits_for_brokers(&config))) =>
+        {
             Ok(Some(config))
         }
         _ => Err(InitError::Configured),
@@ -222,8 +248,15 @@ fn own_command(args: &[&str]) -> io::Result<Command> {
     Ok(command)
 }
 
-/// Runs `doctor`, which changes to the service user. A consumer may still be down, because hooks wait for it.
 pub(super) fn check_as_service() -> Result<(), InitError> {
+    match &failed_checks()?[..] {
+        [] => Ok(()),
+        failures => Err(InitError::Check(failures.join("\n"))),
+    }
+}
+
+/// Runs `doctor`, which changes to the service user. A consumer may still be down, because hooks wait for it.
+fn failed_checks() -> Result<Vec<String>, InitError> {
     let output = {
         let _progress = Progress::new("checking the host and the stores");
         own_command(&["doctor", "--json"])?.output()?
@@ -241,16 +274,17 @@ pub(super) fn check_as_service() -> Result<(), InitError> {
         if check["result"] == "ok" || name == "node" {
             continue;
         }
+        // The first node of a store has no backup yet.
+        if name == "restore" && check["result"] == "warning" && !line.contains("Other nodes") {
+            continue;
+        }
         let is_consumer = name.starts_with("sink ") || name.starts_with("broker ");
         match check["result"] == "failed" && !is_consumer {
             true => failures.push(line),
             false => eprintln!("warning: {line}"),
         }
     }
-    match failures.is_empty() {
-        true => Ok(()),
-        false => Err(InitError::Check(failures.join("\n"))),
-    }
+    Ok(failures)
 }
 
 /// Returns when the node serves, or has found that the owner of its ID runs.

@@ -11,13 +11,15 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::changes::{self, Access, Changes};
 use super::secrets::Secrets;
 use super::{InitError, file};
+use crate::admin::api::{Nodes, Status};
 use crate::cli::admin_client::{CallError, call};
 use crate::cli::reload_command::{self, is_data_dir_locked};
 use crate::cli::service::Service;
 use crate::config::edit::{Action, Edit, items};
 use crate::config::managed::as_written;
 use crate::config::{self, Config, Env, Fault, Origin, Problem};
-use crate::operations::reload::requests::Report;
+use crate::health::problems::Code;
+use crate::operations::reload::requests::{Report, file_sha256};
 
 /// Other commands that change the file wait until this is dropped.
 pub(in crate::cli) struct LockedFile<'a> {
@@ -27,6 +29,10 @@ pub(in crate::cli) struct LockedFile<'a> {
     /// The content, without expanding `${…}`.
     pub(in crate::cli) written: Value,
     pub(super) is_running: bool,
+    /// The command has `--yes`.
+    pub(in crate::cli) is_confirmed: bool,
+    /// The command lists several secrets on purpose.
+    pub(in crate::cli) is_rotation: bool,
     _lock: File,
 }
 
@@ -58,6 +64,8 @@ impl<'a> LockedFile<'a> {
             text,
             written,
             is_running,
+            is_confirmed: false,
+            is_rotation: false,
             _lock: lock,
         })
     }
@@ -118,6 +126,14 @@ impl<'a> LockedFile<'a> {
         secrets: &Secrets,
         mut out: &mut dyn Write,
     ) -> Result<(), InitError> {
+        let is_behind = self.is_behind();
+        if is_behind {
+            let warning = "this host lacks a newer configuration, and `ankusa config pull` would discard this change. Pull first, and then repeat this command";
+            eprintln!("warning: {}", self.config.in_commands(warning));
+            if !self.is_confirmed {
+                super::confirm("Change this host anyway?")?;
+            }
+        }
         // From here on, the command finishes, so that the file and the node agree.
         for signal in [SIGHUP, SIGINT, SIGTERM] {
             signal_hook::flag::register(signal, Arc::default())?;
@@ -149,10 +165,11 @@ impl<'a> LockedFile<'a> {
                 "The node is not running. It reads the change when it starts."
             )?,
         }
-        if crate::fleet::configuration::record::is_shared(self.config.snapshot()) {
-            writeln!(out, "Run `sudo ankusa config pull` on the other hosts.")?;
-        } else if self.config.sharing().is_shared {
-            writeln!(out, "Make the same change on the other nodes.")?;
+        if !is_behind && self.has_peers() {
+            match crate::fleet::configuration::record::is_shared(self.config.snapshot()) {
+                true => writeln!(out, "Run `sudo ankusa config pull` on the other hosts.")?,
+                false => writeln!(out, "Make the same change on the other nodes.")?,
+            }
         }
         if self.config.backup.enabled && !self.config.stores_configuration() {
             writeln!(
@@ -163,9 +180,30 @@ impl<'a> LockedFile<'a> {
         Ok(())
     }
 
+    fn is_behind(&self) -> bool {
+        self.config.stores_configuration()
+            && call::<Status>(self.config, "GET", "/v1/status", None).is_ok_and(|status| {
+                status
+                    .problems
+                    .iter()
+                    .any(|problem| problem.code == Code::ConfigurationOutdated.word())
+            })
+    }
+
+    /// Retired nodes do not count.
+    fn has_peers(&self) -> bool {
+        self.config.sharing().is_shared
+            && !call::<Nodes>(self.config, "GET", "/v1/fleet/nodes", None).is_ok_and(|nodes| {
+                nodes
+                    .items
+                    .iter()
+                    .all(|node| node.id == nodes.node || node.state == "retired")
+            })
+    }
+
     fn reload(&self) -> Result<Report, InitError> {
         let report = call::<Report>(self.config, "POST", "/v1/config/reload", Some(&json!({})));
-        let report = report.map_err(InitError::Node)?.body;
+        let mut report = report.map_err(InitError::Node)?.body;
         // A node in a container knows this file by another path.
         let read = report
             .file
@@ -173,6 +211,15 @@ impl<'a> LockedFile<'a> {
             .and_then(|file| Path::new(file).canonicalize().ok());
         if report.summary.is_empty() && read != self.path.canonicalize().ok() {
             return Err(InitError::NoFile);
+        }
+        // The mount of a single file keeps the content that was replaced.
+        if report.file_sha256.is_some() && report.file_sha256 != file_sha256(self.path) {
+            return Err(InitError::NotRead);
+        }
+        if self.is_rotation {
+            report
+                .warnings
+                .retain(|line| !line.contains(config::notes::SEVERAL_SECRETS));
         }
         Ok(report)
     }

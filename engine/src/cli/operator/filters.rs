@@ -170,7 +170,7 @@ impl EventFilter {
 }
 
 /// Asks a question on the terminal. Returns `None` if there is no terminal.
-pub(super) fn ask(question: &str) -> Result<Option<bool>, Failure> {
+pub(in crate::cli) fn ask(question: &str) -> io::Result<Option<bool>> {
     if !io::stdin().is_terminal() {
         return Ok(None);
     }

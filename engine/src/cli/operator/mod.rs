@@ -22,6 +22,8 @@ pub(super) mod status;
 mod stranded;
 mod tenant;
 
+pub(super) use filters::ask;
+
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 

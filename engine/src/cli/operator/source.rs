@@ -95,11 +95,23 @@ pub struct DeleteArgs {
 #[derive(Debug, Args)]
 pub struct SourceName {
     /// The source
-    #[arg(long, value_parser = source_name)]
-    pub(super) source: String,
+    #[arg(long, value_parser = source_name, required_unless_present = "name")]
+    source: Option<String>,
+    /// The same as --source
+    #[arg(value_parser = source_name, conflicts_with = "source")]
+    name: Option<String>,
     /// The tenant of the source; required if --source matches several
     #[arg(long, value_parser = name)]
     tenant: Option<String>,
+}
+
+impl SourceName {
+    pub(super) fn name(&self) -> &str {
+        self.source
+            .as_deref()
+            .or(self.name.as_deref())
+            .unwrap_or_default()
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -153,13 +165,10 @@ pub(super) fn route(tenant: &str, source: &str) -> String {
 }
 
 /// The tenant and the name.
-pub(super) fn resolve(
-    context: &Context<'_>,
-    SourceName { source, tenant }: &SourceName,
-) -> Result<[String; 2], Failure> {
+pub(super) fn resolve(context: &Context<'_>, source: &SourceName) -> Result<[String; 2], Failure> {
     let mut names = Names {
-        tenant: tenant.clone(),
-        source: Some(source.clone()),
+        tenant: source.tenant.clone(),
+        source: Some(source.name().into()),
         sink: None,
     };
     context.resolve_tenant(&mut names)?;
@@ -168,7 +177,7 @@ pub(super) fn resolve(
     }
     Ok([
         names.tenant.unwrap_or_else(|| "default".into()),
-        source.clone(),
+        source.name().into(),
     ])
 }
 

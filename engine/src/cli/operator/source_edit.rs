@@ -38,10 +38,10 @@ impl Found {
         let written = file.as_deref().and_then(as_written).unwrap_or_default();
         let [tenant, name] = match (
             resolve(context, source),
-            written["sources"].get(&source.source),
+            written["sources"].get(source.name()),
         ) {
             (Err(Failure::Admin(CallError::Unreachable(..))), Some(settings)) => {
-                [tenant_of(settings).into(), source.source.clone()]
+                [tenant_of(settings).into(), source.name().into()]
             }
             (resolved, _) => resolved?,
         };
@@ -121,6 +121,10 @@ pub(super) fn change(context: &mut Context<'_>, change: &Change) -> Result<(), F
         return Ok(());
     }
     if let Some(sink) = &plan.moved_sink {
+        let options =
+            crate::platform::names::SourceId::new(&*found.tenant, &*found.name).name_options();
+        let note = format!("`ankusa source show {options} --reveal` prints the whole URL");
+        eprintln!("note: {}", context.config.in_commands(&note));
         // If this fails, the hooks go to the new URL at their next scheduled attempt.
         let _ = context.call_json(
             "PATCH",
@@ -137,7 +141,9 @@ fn change_file(
     change: &Change,
     secret: Option<&str>,
 ) -> Result<Plan, Failure> {
-    let file = LockedFile::open(context.config)?;
+    let mut file = LockedFile::open(context.config)?;
+    file.is_rotation = matches!(change, Change::RotateSecret(_));
+    let resolved = context.config.source(&found.tenant, &found.name);
     let old = file.written["sources"]
         .get(&found.name)
         .ok_or_else(|| InitError::Edited(file.path.into()))?;
@@ -145,8 +151,10 @@ fn change_file(
         name: &found.name,
         settings: old,
         file: Some(file.path),
+        sender: resolved.as_ref().map(|source| &*source.options().sender),
     };
     let plan = change.plan(&current, secret)?;
+    plan.warn();
     let mut changes = described(old, &edited(old, &plan.edits)?);
     let in_source = |edit: &Edit| {
         Edit::new(
@@ -207,8 +215,10 @@ fn try_managed(
         name: &found.name,
         settings: &old,
         file: None,
+        sender: None,
     };
     let plan = change.plan(&current, secret)?;
+    plan.warn();
     let new = edited(&old, &plan.edits)?;
     let query = format!("keep_secrets=true&revision={revision}");
     let checked = context
@@ -245,7 +255,7 @@ fn wait_for_removed_sink(
     }
 }
 
-/// A sink that keeps up still gets the hooks that arrive between this check and its removal.
+/// A sink that keeps up still gets its hooks for a few seconds after its removal.
 fn wait_until_drained(
     context: &Context<'_>,
     found: &Found,
@@ -267,7 +277,7 @@ fn wait_until_drained(
                 && own.source == found.name
                 && sink.is_none_or(|sink| own.sink == sink)
         });
-        match own.map(|own| own.waiting).sum() {
+        match own.filter(|own| !own.keeps_up).map(|own| own.waiting).sum() {
             0 => return Ok(()),
             waiting if started.elapsed() > DRAIN_TIMEOUT => {
                 return Err(Failure::Waiting(counted(waiting, "hook")));
@@ -339,7 +349,8 @@ fn delete_from_file(
     args: &DeleteArgs,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let file = LockedFile::open(context.config)?;
+    let mut file = LockedFile::open(context.config)?;
+    file.is_confirmed = args.yes;
     let secrets = Default::default();
     let new = file.edited(
         &[Edit::new(

@@ -158,7 +158,8 @@ impl Adapter {
         match self {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log.in_sync_replicas().await.ok(),
-            Adapter::Memory(_) | Adapter::Jetstream(_) => None,
+            Adapter::Jetstream(log) => ankusa_intake::internal::live_replicas(log).await.ok(),
+            Adapter::Memory(_) => None,
             #[cfg(test)]
             Adapter::Simulated(_) => None,
         }

@@ -6,6 +6,7 @@
 //!
 //! [`Intake::open`] runs on the main thread before the cores are pinned. Core 0 updates the status.
 
+pub(crate) mod access;
 mod adapter;
 pub(crate) mod bucket;
 mod lazy_publisher;

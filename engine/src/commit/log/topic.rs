@@ -9,6 +9,9 @@ use super::adapter::jetstream_settings;
 use crate::config::resolved::Log;
 use crate::config::{Config, IntakeConfig};
 
+/// A new topic gives the operator at least this long to replace a lost host.
+const RETENTION_MS_MIN: u64 = 48 * 3_600_000;
+
 /// The topic that a configuration names.
 #[derive(Clone, Debug)]
 pub struct Topic {
@@ -31,7 +34,12 @@ impl Topic {
         };
         let nats = (Log::of(config, intake) == Log::Jetstream).then(|| jetstream_settings(intake));
         Topic {
-            stream_command: nats.as_ref().map(|nats| nats.create_command(expected)),
+            stream_command: nats.as_ref().map(|nats| {
+                nats.create_command(Expected {
+                    backup_max_age_ms: expected.backup_max_age_ms.max(RETENTION_MS_MIN / 2),
+                    ..expected
+                })
+            }),
             name: match nats {
                 Some(nats) => nats.stream,
                 None if config.has_bucket_log() => {
@@ -71,7 +79,11 @@ impl Topic {
         if let Some(command) = &self.stream_command {
             return command.clone();
         }
-        let retention_ms = self.expected.backup_max_age_ms.saturating_mul(2);
+        let retention_ms = self
+            .expected
+            .backup_max_age_ms
+            .saturating_mul(2)
+            .max(RETENTION_MS_MIN);
         format!(
             "kafka-topics.sh --bootstrap-server {} --create --topic {} --partitions 16 --replication-factor 3 --config min.insync.replicas=2 --config unclean.leader.election.enable=false --config cleanup.policy=delete --config retention.ms={retention_ms} --config retention.bytes=-1 --config max.message.bytes={} --config message.timestamp.type=LogAppendTime",
             self.brokers, self.name, self.expected.max_record_bytes

@@ -32,10 +32,45 @@ struct Splice {
 /// `yaml` must have passed the limits of the configuration's parser. `expected` is its meaning after the edit.
 pub(super) fn rewrite(yaml: &str, edit: &Edit, expected: &Value) -> Option<String> {
     let text = yaml.trim_start_matches('\u{feff}');
+    apply(yaml, &plan(text, &parse(text)?, edit, expected)?)
+}
+
+/// Makes `entry`, whose lines are indented by two spaces, the first member of a top-level key. `None` unless both
+/// the file and that key are in block style.
+pub(super) fn insert(yaml: &str, key: &str, entry: &str) -> Option<String> {
+    let text = yaml.trim_start_matches('\u{feff}');
+    let root = parse(text).filter(|root| matches!(root.style, Some(StructureStyle::Block)))?;
+    let Some(member) = root.members.iter().find(|member| member.name == key) else {
+        return apply(yaml, &append(text, &root, &format!("{key}:\n{entry}"))?);
+    };
+    let column = |member: &Member| member.start - line_start(text, member.start);
+    let indent = " ".repeat(match member.value.style {
+        Some(StructureStyle::Flow) => return None,
+        Some(StructureStyle::Block) => column(member.value.members.first()?),
+        None => column(member) + 2,
+    });
+    let at = line_end(text, member.start)?;
+    let lines = entry
+        .lines()
+        .map(|line| format!("\n{}", line.replacen("  ", &indent, 1)));
+    apply(
+        yaml,
+        &Splice {
+            bytes: at..at,
+            text: lines.collect(),
+        },
+    )
+}
+
+fn parse(text: &str) -> Option<Node> {
     let mut events = Parser::new_from_str(text).map_while(Result::ok);
     let first = events.find(|(event, _)| matches!(event, Event::MappingStart(..)))?;
-    let root = read(text, first, &mut events)?;
-    let splice = plan(text, &root, edit, expected)?;
+    read(text, first, &mut events)
+}
+
+/// The offsets of `splice` do not count a byte order mark.
+fn apply(yaml: &str, splice: &Splice) -> Option<String> {
+    let text = yaml.trim_start_matches('\u{feff}');
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
     let mark_bytes = yaml.len() - text.len();
     let before = yaml.get(..mark_bytes + splice.bytes.start)?;

@@ -70,6 +70,22 @@ impl Edit {
     }
 }
 
+/// Adds `entry`, one member whose lines are indented by two spaces, to a top-level key. Between braces, it loses
+/// its comments. `None` unless the result has exactly the intended meaning.
+pub(crate) fn insert(yaml: &str, key: &str, entry: &str) -> Option<String> {
+    let added = as_written(&format!("{key}:\n{entry}"))?;
+    let (name, value) = added[key].as_object()?.iter().next()?;
+    let edit = Edit::new(format!("/{key}/{name}"), Action::Set(value.clone()));
+    let mut expected = as_written(yaml)?;
+    edit.apply(&mut expected)?;
+    let is_intended = |edited: &String| as_written(edited).as_ref() == Some(&expected);
+    layout::insert(yaml, key, entry)
+        .filter(is_intended)
+        .or_else(|| edit.apply_to_yaml(yaml))
+        // A file without any key has no layout.
+        .or_else(|| Some(format!("{yaml}\n{key}:\n{entry}")).filter(is_intended))
+}
+
 /// An instruction for making the edit by hand.
 impl fmt::Display for Edit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

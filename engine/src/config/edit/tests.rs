@@ -85,3 +85,24 @@ fn a_value_that_an_alias_shares_is_not_edited() {
         }
     }
 }
+
+#[test]
+fn an_entry_is_added_in_the_layout_of_the_file() {
+    // The text between the bars is inserted.
+    for case in [
+        "a: 1|\nk:\n  b: c|",
+        "k: # é\r\n|    b: c\r\n|    d: e\r\n",
+        "k: {|b: c|} # why\n",
+        "k:\n|  b: c\n|a: 1\n",
+        "\u{feff}k:\n|  b: c\n|  d: e\n",
+        "\"k\":\n|  b: c\n|  'd': e\n",
+        "{\n\"k\": {\"d\": \"e\"|, b: c|}\n}\n",
+        "# empty\n|\nk:\n  b: c\n|",
+    ] {
+        let before = String::from_iter(case.split('|').step_by(2));
+        assert_eq!(
+            super::insert(&before, "k", "  b: c\n"),
+            Some(case.replace('|', ""))
+        );
+    }
+}

@@ -1,6 +1,6 @@
 //! The configuration file with the files and variables that it uses, as another host needs them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,19 @@ pub(crate) struct Bundle {
     pub(crate) variables: BTreeMap<String, String>,
     /// Where the values that are left out belong, each with the name by which a command asks for it.
     pub(crate) withheld: Vec<(Input, String)>,
+    #[serde(skip)]
+    pub(crate) unstored: Unstored,
+}
+
+/// The key and the path of each file that the node needs and the bundle lacks. This follows from the other fields, so
+/// it is neither stored nor compared.
+#[derive(Clone, Default)]
+pub(crate) struct Unstored(pub(crate) BTreeSet<(String, String)>);
+
+impl PartialEq for Unstored {
+    fn eq(&self, _: &Unstored) -> bool {
+        true
+    }
 }
 
 /// Whether a variable describes one host, so that no other host gets it.
@@ -136,16 +149,42 @@ impl Collector<'_> {
                 }
             }
         }
-        // TLS files in other directories belong to the programs that renew them.
-        let is_tls_file = [".ca", ".cert", ".key"]
+        let is_token = key.ends_with(".token_file");
+        let is_pem = [".ca", ".cert", ".key"]
             .iter()
             .any(|end| key.ends_with(end));
-        if is_tls_file && text.starts_with('/') && Path::new(text).parent() == self.directory {
-            let name = self.file(text);
-            self.bundle.yaml = self
-                .bundle
-                .yaml
-                .replace(text, &format!("{DIRECTORY}{name}"));
+        if (is_pem || is_token)
+            && let Ok(given) = expand(text, self.env)
+        {
+            // Tokens, and TLS files in other directories, belong to the programs that renew them.
+            if is_pem && Path::new(&given.text).parent() == self.directory {
+                self.tls_file(&given.text, &inputs);
+            } else if is_token
+                || [".tls.", ".ssl.", ".acme."]
+                    .iter()
+                    .any(|part| key.contains(part))
+            {
+                self.bundle.unstored.0.insert((key.into(), given.text));
+            }
+        }
+    }
+
+    /// Adds a file of the configuration's directory. `inputs` are the parts of its path that are not in the text.
+    fn tls_file(&mut self, path: &str, inputs: &[Input]) {
+        let moved = format!("{DIRECTORY}{}", self.file(path));
+        self.bundle.yaml = self.bundle.yaml.replace(path, &moved);
+        for input in inputs {
+            if let Input::Variable(name) = input
+                && let Some(value) = self.bundle.variables.get_mut(name)
+            {
+                if value == path {
+                    value.clone_from(&moved);
+                } else if Some(Path::new(value)) == self.directory
+                    && Path::new(value) != Path::new(DIRECTORY)
+                {
+                    *value = DIRECTORY.into();
+                }
+            }
         }
     }
 

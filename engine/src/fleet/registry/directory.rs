@@ -64,6 +64,10 @@ pub(in crate::fleet) struct Names {
 }
 
 impl Names {
+    pub(in crate::fleet) fn has_beat_after(&self, number: u64) -> bool {
+        self.beats.last().is_some_and(|beat| beat.number > number)
+    }
+
     /// The newest heartbeat in `nodes/`.
     pub(super) fn announcement(&self) -> Option<&Beat> {
         self.beats.iter().rfind(|beat| beat.hour.is_none())

@@ -132,6 +132,11 @@ pub(crate) fn count(config: Config) -> Result<Summary, RecoverError> {
             prefix.describe()
         )));
     }
+    // The dry run reads nothing if no record follows the backup.
+    if !matches!(adapter, Adapter::Memory(_)) {
+        crate::commit::log::access::try_read(adapter.log(), &intake.node_id)
+            .map_err(|error| RecoverError::Log(error.to_string()))?;
+    }
     let request = Request {
         dry_run: true,
         ..Request::default()

@@ -3,10 +3,12 @@
 //! A sender queues a request and then wakes the main thread as SIGHUP does. The main thread takes
 //! the queue before it reads the file, so a result always covers the edits made before the request.
 
+use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::SIGHUP;
 
@@ -26,6 +28,9 @@ pub(crate) struct Report {
     /// The absolute path of the file that the node read, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) file: Option<String>,
+    /// The SHA-256 of that file as the node sees it, in hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) file_sha256: Option<String>,
     /// The keys whose new values are in effect.
     pub(crate) changed: Vec<String>,
     /// `changed` as text, with added and removed sources and sinks named once.
@@ -39,6 +44,12 @@ pub(crate) struct Report {
     pub(crate) credentials_pending: Vec<String>,
     /// Warnings about the file, and about removed sinks that have a backlog.
     pub(crate) warnings: Vec<String>,
+}
+
+/// `None` unless it is a regular file. Blocking.
+pub(crate) fn file_sha256(file: &Path) -> Option<String> {
+    let bytes = file.is_file().then(|| std::fs::read(file).ok())??;
+    Some(hex::encode(digest(&SHA256, &bytes)))
 }
 
 /// Why a requested reload was not applied, or is not known to be.

@@ -145,7 +145,9 @@ impl Service {
         Some(match (self, cause) {
             (S3, NoSuchBucket) => "Create it, or correct s3.bucket",
             (_, NoSuchBucket | NoSuchContainer) => "Create it, or correct the url of the store",
-            (S3, Credentials(_)) => "Check s3.access_key_id and s3.secret_access_key",
+            (S3, Credentials(_)) => {
+                "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY on this host, or s3.access_key_id and s3.secret_access_key if the file has them"
+            }
             (S3, NoCredentials(_) | NoToken(_)) => {
                 "Set s3.access_key_id and s3.secret_access_key, or give the host an IAM role"
             }

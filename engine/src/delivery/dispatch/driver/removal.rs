@@ -10,6 +10,20 @@ const GRACE_MS: u64 = 5_000;
 /// A sink counts as failing for this long after a failed attempt.
 const FAILING_MS: u64 = 60_000;
 
+impl<B: Backlog + 'static> Dispatch<B> {
+    /// Whether the sink would finish its hooks if it were removed now. Those that wait for a rate, a retry or their
+    /// group could outlast [`GRACE_MS`].
+    pub(crate) fn keeps_up(&self, sink: SinkNo) -> bool {
+        let (_, in_flight) = self.sink_load(sink);
+        let waiting = self
+            .inner
+            .backlog
+            .with_state(|state| Some(state.sink_counts(sink).waiting));
+        self.inner.keeps_up(sink)
+            && waiting.is_none_or(|waiting| waiting <= 2 * u64::from(in_flight))
+    }
+}
+
 impl<B: Backlog + 'static> Inner<B> {
     pub(super) fn is_leaving(&self, sink: SinkNo) -> bool {
         self.leaving.borrow().contains_key(&sink)

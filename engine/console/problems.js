@@ -194,7 +194,16 @@ export function problemList(context, status, isChosen) {
    */
   const order = (problem) => 2 * rankOf(problem) + Number(!!problem.subject?.source === (problem.severity === "error"));
   problems.sort((a, b) => order(a) - order(b) || subjectOf(a).localeCompare(subjectOf(b)));
-  const rows = [...Map.groupBy(problems, subjectOf).values()].map((own) => subjectRow(context, status, own));
+  /**
+   * A problem that adds nothing to its cause is shown below that.
+   * @param {Problem} problem
+   */
+  const causeOf = ({ redundant, follows }) => (redundant ? problems.find(({ id }) => id === follows) : undefined);
+  const ordered = problems
+    .filter((problem) => !causeOf(problem))
+    .concat(problems.filter(causeOf));
+  const groups = Map.groupBy(ordered, (problem) => subjectOf(causeOf(problem) ?? problem));
+  const rows = [...groups.values()].map((own) => subjectRow(context, status, own));
   const rest = rows.splice(SUBJECTS_SHOWN);
   const omitted = status.problems_total - status.problems.length;
   const more = rest.length > 0 && h("details", { class: "more" }, h("summary", {}, `${rest.length} more`), rest);

@@ -44,6 +44,7 @@ export function fleetSinks({ sinks: all, now }) {
       pace: limited && {
         ...limited,
         per_second: sum(({ pace }) => pace?.per_second),
+        arrivals_per_second: sum(({ pace }) => pace?.arrivals_per_second),
         concurrency_limit: sum(({ pace }) => pace?.concurrency_limit),
         rate_limit: parts.every(({ pace }) => !pace || pace.rate_limit) ? sum(({ pace }) => pace?.rate_limit) : null,
         drain_ms: Math.max(...parts.map(({ pace }) => pace?.drain_ms ?? 0)),
@@ -67,12 +68,15 @@ function urgencyOf({ breaker, rejecting, waiting, last_failure_at, dead, paused 
 /** @param {Sink} sink */
 function paceOf({ pace }) {
   if (!pace?.limited_by) return null;
+  const { drain_ms, per_second, arrivals_per_second } = pace;
+  const spare = arrivals_per_second ? 1 - arrivals_per_second / per_second : 1;
   const rate = pace.rate_limit ? `${pace.rate_limit < 1 ? pace.rate_limit : number(pace.rate_limit)}/s, ` : "";
   return [
     small(
       `${number(pace.per_second)}/s, limited by ${pace.limited_by}: ${rate}${number(pace.concurrency_limit)} at once`,
     ),
-    !!pace.drain_ms && small(`drains in ${duration(pace.drain_ms)}`),
+    !!drain_ms &&
+      small(spare > 0 ? `drains in ${duration(drain_ms / spare)}` : `growing: ${number(arrivals_per_second)}/s arrive`),
   ];
 }
 

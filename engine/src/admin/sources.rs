@@ -72,6 +72,7 @@ impl SinkLoad {
         let round = |rate: f64| (rate * 10_000.0).round() / 10_000.0;
         self.pace.map(|pace| Pace {
             per_second: round(pace.delivered_per_second),
+            arrivals_per_second: round(pace.arrivals_per_second),
             rate_limit: pace.rate_limit().map(round),
             concurrency_limit: pace.concurrency_limit(),
             limited_by: pace.limited_by().map(|limit| limit.word().into()),

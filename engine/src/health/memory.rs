@@ -78,7 +78,7 @@ impl Limits {
                 self.memory.origin,
                 self.memory.bytes >> 20
             ),
-            "Fix failing sinks or purge dead letters, or add memory and restart. `ankusa doctor` names settings that need too much.",
+            "Fix failing sinks and replay their dead letters, or add memory and restart. `ankusa doctor` names settings that need too much.",
         ))
     }
 }

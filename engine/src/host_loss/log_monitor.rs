@@ -215,8 +215,14 @@ async fn question(core: &Rc<Core>, intake: &Arc<Intake>) {
                 .as_ref()
                 .ok()
                 .map(|verified| verified.identity.clone());
+            let needed = answer.as_ref().ok().map(|verified| verified.min_insync);
             judge(core, intake, answer, epoch);
             adopt_identity(core, identity).await;
+            if let Some(needed) = needed
+                && let Some(in_sync) = intake.adapter.in_sync_replicas().await
+            {
+                intake.status.set_lacks_replicas(in_sync < needed);
+            }
         }
     }
 }

@@ -113,7 +113,7 @@ impl Placement {
                     code,
                     Subject::Node,
                     message,
-                    format!("Move {key} to {place}."),
+                    format!("Move {key} to {place}. Copy its content while the node is stopped."),
                 ),
             ));
         };

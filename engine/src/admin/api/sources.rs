@@ -150,6 +150,8 @@ responses! {
     pub(crate) struct Pace {
         /// Deliveries per second in the last 5 to 10 seconds.
         pub per_second: f64,
+        /// New hooks per second in the same time.
+        pub arrivals_per_second: f64,
         /// The limit on attempts per second, configured or adaptive; null if there is none.
         pub rate_limit: Option<f64>,
         /// The limit on concurrent attempts, configured or adaptive.

@@ -222,6 +222,10 @@ responses! {
         pub subject: ProblemSubject,
         /// Set if acknowledged hooks are or may be lost.
         pub loss: Option<Loss>,
+        /// The id of the open problem from which this one follows. It can be a problem of another node.
+        pub follows: Option<String>,
+        /// True if it follows from a problem that is at least as severe, and reports no loss.
+        pub redundant: bool,
     }
 
     /// What a problem is about.
@@ -294,6 +298,11 @@ impl From<Listed> for Problem {
                 sink: owners.sink.cloned(),
             },
             loss: problem.loss,
+            redundant: problem
+                .cause
+                .as_ref()
+                .is_some_and(|cause| cause.is_redundant),
+            follows: problem.cause.map(|cause| cause.id),
         }
     }
 }

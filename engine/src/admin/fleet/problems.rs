@@ -48,7 +48,7 @@ pub(in crate::admin) fn find(nodes: &Nodes) -> Vec<Problem> {
             format!(
                 "The sources in the configuration file of {id} differ from those of other nodes."
             ),
-            "Give every node the same sources and secrets, and run `ankusa reload` there. On joined hosts, `sudo ankusa config pull` does both.",
+            "Give every node the same sources and secrets, and run `ankusa reload` there. On joined hosts, run `sudo ankusa config pull` on the one that reports configuration_outdated.",
         ));
     }
     found.extend(nodes.items.iter().filter_map(differing_settings));

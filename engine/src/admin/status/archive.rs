@@ -8,7 +8,7 @@ use crate::records::archive::Archive;
 use crate::records::archive::layout::DAY_MS;
 use crate::records::archive::volume::VolumeUsage;
 
-const MORE_SPACE: &str = "Move archive.store to another volume or a bucket, enlarge the volume, or lower archive.retention_days.";
+const MORE_SPACE: &str = "Move archive.store to another volume or a bucket, enlarge the volume, or lower archive.retention_days, which deletes older bodies.";
 /// Deleting a smaller archive would not help.
 const REPORTED_BYTES_MIN: u64 = 1 << 20;
 

@@ -7,6 +7,7 @@ use crate::config::{Config, DedupeScope};
 use crate::dedupe::window::window_s;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::host_loss::backup::text::{duration, size};
+use crate::platform::metrics::Metric;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -15,6 +16,31 @@ fn scale(amount: u64, numerator: u64, denominator: u64) -> u64 {
     (u128::from(amount) * u128::from(numerator) / u128::from(denominator.max(1)))
         .try_into()
         .unwrap_or(u64::MAX)
+}
+
+/// What can make the store full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Limit {
+    Disk,
+    Memory,
+    Hooks,
+}
+
+/// The limit that a full store has reached. The gauges lag, and shards reserve room for hooks in advance.
+pub(super) fn nearest_limit(
+    config: &Config,
+    is_memory_low: bool,
+    gauge: impl Fn(Metric) -> u64,
+) -> Limit {
+    let hooks_max = config.wal.max_live_hooks;
+    let is_disk_low = gauge(Metric::StoreFreeBytes) / 2 < gauge(Metric::StoreMinFreeBytes);
+    match gauge(Metric::StoreHooks) {
+        hooks if hooks >= hooks_max => Limit::Hooks,
+        _ if is_disk_low => Limit::Disk,
+        _ if is_memory_low => Limit::Memory,
+        hooks if hooks >= hooks_max / 2 => Limit::Hooks,
+        _ => Limit::Disk,
+    }
 }
 
 /// From 80 % of `wal.max_live_hooks`.
@@ -37,7 +63,7 @@ pub(super) fn backlog(status: &Status, config: &Config) -> Option<Problem> {
             "The store holds {hooks} hooks. At wal.max_live_hooks ({limit}), all sources get 503.{}",
             largest.unwrap_or_default()
         ),
-        "Fix the sink or purge its dead letters, give its tenant a max_queue, or raise wal.max_live_hooks and restart.",
+        "Fix the sink and replay its dead letters, or raise wal.max_live_hooks and restart. A max_queue for its tenant limits the refusals to that tenant.",
     ))
 }
 
@@ -85,6 +111,24 @@ pub(super) fn history(status: &Status, peak_bytes: u64, config: &Config) -> Opti
 mod tests {
     use super::*;
     use crate::admin::api::HistoryStatus;
+
+    #[test]
+    fn a_full_store_is_attributed_to_the_limit_that_it_has_reached() {
+        let config = crate::config::for_test("wal: { max_live_hooks: 10000 }");
+        for (hooks, free, is_memory_low, expected) in [
+            (10_000, 15, true, Limit::Hooks),
+            (9_900, 99, false, Limit::Hooks),
+            (9_000, 9, true, Limit::Disk),
+            (9_000, 99, true, Limit::Memory),
+        ] {
+            let gauge = |metric| match metric {
+                Metric::StoreHooks => hooks,
+                Metric::StoreFreeBytes => free,
+                _ => 10,
+            };
+            assert_eq!(nearest_limit(&config, is_memory_low, gauge), expected);
+        }
+    }
 
     #[test]
     fn the_advice_for_more_keys_names_the_memory() {

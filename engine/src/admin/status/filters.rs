@@ -90,7 +90,7 @@ fn matches_nothing(names: SinkId<&str>, sink: &SinkRouting, has_archive: bool) -
         ),
         match has_archive {
             true => format!(
-                "If that is unexpected, run `ankusa sink test {options} --last 5`, correct the filter, and replay from the archive."
+                "If that is unexpected, run `ankusa sink test {options} --last 5`, correct the filter, and replay from the archive with --sink and --skip-decisions."
             ),
             false => "If that is unexpected, correct the filter. Without the archive, skipped hooks are lost.".into(),
         },

@@ -89,7 +89,7 @@ fn problem(status: GroupStatus, is_draining: bool) -> Option<Problem> {
                 "Groups of sink {sink} that wait behind a dead letter: {count}. The oldest such hook is {id}."
             ),
             format!(
-                "See the cause with `ankusa dlq list {options}`. A replay or a purge of a dead letter lets its group continue."
+                "See the cause with `ankusa dlq list {options}`. A replay of a dead letter lets its group continue; so does a purge, which deletes the event."
             ),
         )
     } else if status.is_full {

@@ -30,7 +30,7 @@ pub(super) fn problems(core: &Core) -> impl Iterator<Item = Problem> + use<> {
             status.write_error,
             Code::HistoryFailing,
             "New events are not written to the history",
-            "Free disk space, or check the data directory. Hooks are still accepted and delivered.",
+            "Free disk space outside the data directory, or check its permissions. Hooks are still accepted and delivered.",
         ),
         (
             history::indexes(core)

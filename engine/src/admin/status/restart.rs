@@ -32,7 +32,7 @@ pub(super) fn problem(status: &Status, config: &Config) -> Option<Problem> {
         Code::RestartNeeded,
         Subject::Node,
         format!("These keys were changed and are not in effect until a restart: {keys}."),
-        "Restart the node, or change the file back and run `ankusa reload`.",
+        "Restart the node if `ankusa doctor` passes, or change the file back and run `ankusa reload`.",
     );
     if !unsafe_keys.is_empty() {
         problem.severity = Severity::Error;

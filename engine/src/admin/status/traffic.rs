@@ -89,7 +89,7 @@ fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
                     "Check that the source has the right provider, that the provider signs its hooks, and that no proxy removes the signature."
                 }
                 _ => {
-                    "Compare the source's secret with the provider's; `ankusa send` cannot check it. Correct it and reload."
+                    "Compare the source's secret with the provider's; `ankusa send` cannot check it. Correct it with `ankusa source rotate-secret`, which still accepts the current one."
                 }
             },
         ),
@@ -111,7 +111,7 @@ fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
         Cause::QuarantineLimit => (
             Code::QuarantineRefusing,
             "failed verification and were refused, because the quarantine is at a limit or the tenant has used its share".into(),
-            "Check the source's secret. Release or purge the quarantined hooks, or raise the limits in quarantine if the disk has room.",
+            "Check the source's secret. Release the quarantined hooks and purge only those that are not genuine, or raise the limits in quarantine if the disk has room.",
         ),
         Cause::DeliveryLoop => (
             Code::DeliveryLoop,

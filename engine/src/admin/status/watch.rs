@@ -122,6 +122,7 @@ pub(super) fn notice(node: &str, listed: Listed) -> Notice {
             "node": node, "id": problem.id, "code": problem.code, "scope": problem.scope,
             "severity": problem.severity, "message": problem.message, "next_step": problem.next_step,
             "subject": problem.subject, "loss": problem.loss,
+            "follows": problem.follows, "redundant": problem.redundant,
         }),
     }
 }

@@ -10,7 +10,8 @@ const SINK: &str = "  sinks:
     - name: chat
       type: http
       allow_unsigned: true
-      events: [io.ankusa.problem.*]";
+      events: [io.ankusa.problem.*]
+      when: not body.data.redundant # omits what follows from another open problem";
 
 const MESSAGE: &str = r#"(body.data.severity ~ " on " ~ body.data.node ~ ": " ~ body.data.message ~ "\nNext step: " ~ body.data.next_step
                   if event == "io.ankusa.problem.raised"

@@ -4,7 +4,7 @@ use super::filters::counted;
 use super::{Context, Failure, Format};
 use crate::admin::api::{
     AckLatency, Acknowledgement, BackupStatus, Counters, IntakeStatus, NodeStatus,
-    NotificationTest, Refusals, SinkStatus, SourceRefusals, Status, StoreStatus, UnknownPath,
+    NotificationTest, Pace, Refusals, SinkStatus, SourceRefusals, Status, StoreStatus, UnknownPath,
 };
 use crate::cli::admin_client::call;
 use crate::cli::output::{date, duration, fields, path, table, text};
@@ -166,7 +166,14 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
     } else {
         "\n"
     };
-    for (row, problem) in problems.iter().take(PROBLEMS_SHOWN).enumerate() {
+    let incidents = incidents(&status, &status.json)
+        .into_iter()
+        .take(PROBLEMS_SHOWN);
+    let shown = Vec::from_iter(
+        incidents.flat_map(|rows| rows.into_iter().take(PROBLEMS_SHOWN).enumerate()),
+    );
+    for &(place, row) in &shown {
+        let problem = &problems[row];
         let node = status.json["problems"][row]["node"].as_str();
         let node = node.filter(|_| !problem.code.starts_with("peer_"));
         let node = node
@@ -176,15 +183,20 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
         let id = Some(&problem.id).filter(|id| !id.is_empty());
         let id = id.map(|id| format!(" [{}]", text(id))).unwrap_or_default();
         let message = text(&problem.message);
-        screen += &match problem.acknowledged_until {
+        let lines = match problem.acknowledged_until {
             Some(until) => format!("\nacknowledged until {}{node}: {message}{id}", date(until)),
             None => format!(
                 "\n{}{node}: {message}{id}\n  {next_step}",
                 text(problem.severity)
             ),
         };
+        screen += &if place == 0 {
+            lines
+        } else {
+            lines.replace('\n', "\n    ")
+        };
     }
-    screen += &omitted(problems.len().max(status.problems_total), PROBLEMS_SHOWN);
+    screen += &omitted(problems.len().max(status.problems_total), shown.len());
     let printed = context.print(format, &status.json, screen);
     // A closed pipe must not hide the exit code.
     let is_node_healthy = status.node_healthy.unwrap_or(status.healthy);
@@ -394,8 +406,44 @@ fn pace_row(sink: &SinkStatus) -> Option<[String; 4]> {
             rate.unwrap_or_default(),
             pace.concurrency_limit
         ),
-        pace.drain_ms.map_or("unknown".into(), duration),
+        drain_time(pace),
     ])
+}
+
+/// Unlike `drain_ms`, allows for the hooks that keep arriving.
+fn drain_time(pace: &Pace) -> String {
+    let arrivals = pace.arrivals_per_second;
+    match pace.drain_ms {
+        None => "unknown".into(),
+        Some(drain_ms) if arrivals == 0.0 => duration(drain_ms),
+        Some(_) if arrivals >= pace.per_second => {
+            format!("growing: {} per second arrive", per_second(arrivals))
+        }
+        Some(drain_ms) => {
+            duration((drain_ms as f64 * pace.per_second / (pace.per_second - arrivals)) as u64)
+        }
+    }
+}
+
+/// The positions of the problems, each cause before those that follow from it. The most urgent group comes first.
+fn incidents(status: &Status, json: &serde_json::Value) -> Vec<Vec<usize>> {
+    let problems = &status.problems;
+    let node = |row: usize| &json["problems"][row]["node"];
+    let mut groups = Vec::<Vec<usize>>::new();
+    for (row, problem) in problems.iter().enumerate() {
+        let is_cause = |at: &usize| {
+            problems[*at].follows.is_none() && Some(&problems[*at].id) == problem.follows.as_ref()
+        };
+        let cause = (0..problems.len())
+            .filter(is_cause)
+            .min_by_key(|at| node(*at) != node(row));
+        let first = cause.unwrap_or(row);
+        match groups.iter_mut().find(|group| group[0] == first) {
+            Some(group) => group.extend(cause.map(|_| row)),
+            None => groups.push(cause.into_iter().chain([row]).collect()),
+        }
+    }
+    groups
 }
 
 fn per_second(rate: f64) -> f64 {

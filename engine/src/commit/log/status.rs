@@ -3,7 +3,7 @@
 //! Written by the core that monitors the log and read by every core. Not on the request path.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use ankusa_intake::Readiness;
 
@@ -32,6 +32,7 @@ pub struct Status {
     phase: AtomicU8,
     partition: AtomicU32,
     earliest: AtomicU64,
+    lacks_replicas: AtomicBool,
     /// Why startup is waiting or has refused to continue.
     boot: Mutex<Option<String>>,
     /// What is wrong with the topic.
@@ -44,6 +45,7 @@ impl Default for Status {
             phase: AtomicU8::new(Phase::Recovering as u8),
             partition: AtomicU32::new(NONE),
             earliest: AtomicU64::new(NOWHERE),
+            lacks_replicas: AtomicBool::new(false),
             boot: Mutex::default(),
             topic: Mutex::default(),
         }
@@ -92,6 +94,15 @@ impl Status {
         let is_changed = *now != why;
         *now = why;
         is_changed
+    }
+
+    /// Whether the last check found too few replicas in sync to confirm a record.
+    pub(crate) fn lacks_replicas(&self) -> bool {
+        self.lacks_replicas.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_lacks_replicas(&self, lacks: bool) {
+        self.lacks_replicas.store(lacks, Ordering::Release);
     }
 
     /// Records what is wrong with the topic. Returns true if the reason changed.

@@ -18,6 +18,7 @@ pub(crate) struct SinkPace {
     pub(super) pause_ms: u64,
     pub(super) lacks_token: bool,
     pub(crate) delivered_per_second: f64,
+    pub(crate) arrivals_per_second: f64,
     pub(super) due: u64,
     /// The attempts in flight on all shards, and the deliveries per second that each one stands for.
     pub(super) in_flight: u32,
@@ -31,6 +32,7 @@ impl SinkPace {
             is_stopped: self.is_stopped || other.is_stopped,
             is_stalled: self.is_stalled || other.is_stalled,
             delivered_per_second: self.delivered_per_second + other.delivered_per_second,
+            arrivals_per_second: self.arrivals_per_second + other.arrivals_per_second,
             due: self.due + other.due,
             in_flight: self.in_flight.max(other.in_flight),
             per_slot: self.per_slot.or(other.per_slot),

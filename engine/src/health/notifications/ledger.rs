@@ -76,7 +76,9 @@ impl Ledger {
                 (Some((old, _)), Some(new)) if old.is_error && !new.is_error => (old, false),
                 (_, Some(new)) if new.is_acknowledged => continue,
                 (Some((old, true)), Some(new))
-                    if old.is_error == new.is_error && !new.has_outgrown(old) =>
+                    if old.is_error == new.is_error
+                        && !new.has_outgrown(old)
+                        && !new.has_outlasted(old) =>
                 {
                     continue;
                 }
@@ -102,7 +104,18 @@ impl Ledger {
                 waits: 0,
                 due_ms,
             };
-            self.changes.insert(id.clone(), same.unwrap_or_else(new));
+            let mut change = same.unwrap_or_else(new);
+            if is_raised && notice.is_redundant() {
+                // A cause can appear after its effect. But a sink that was alerted must also get the all-clear, which
+                // has the data of the last event.
+                let was_alerted = self
+                    .known
+                    .get(id)
+                    .is_some_and(|(old, _)| !old.is_skipped && !old.is_redundant());
+                change.notice.data["follows"] = notice.data["follows"].clone();
+                change.notice.data["redundant"] = (!was_alerted).into();
+            }
+            self.changes.insert(id.clone(), change);
         }
     }
 
@@ -296,6 +309,42 @@ mod tests {
         let unanswered = vec![(false, None)];
         let waits = (0..100).position(|_| ledger.take_turn("a", &unanswered, 30) == Turn::Send);
         assert_eq!(waits, Some(WAITS_MAX as usize));
+    }
+
+    #[test]
+    fn a_redundant_problem_is_sent_if_it_outlasts_its_cause_and_an_alert_is_always_cleared() {
+        // One letter for each check: `w` is a warning, `r` a redundant warning, `R` a redundant error.
+        for (checks, to_filtered, to_others) in [
+            ("rrrr..", "", "+-"),
+            ("wrrrw..", "", "+-"),
+            ("rrww..", "+-", "+-"),
+            ("wwrrww..", "+-", "+-"),
+            ("wwRR..", "++-", "++-"),
+        ] {
+            for (has_filter, expected) in [(true, to_filtered), (false, to_others)] {
+                let mut ledger = Ledger::default();
+                let mut sent = String::new();
+                for (now_ms, state) in (0..).zip(checks.chars()) {
+                    let notice = Notice {
+                        is_error: state == 'R',
+                        is_acknowledged: false,
+                        is_skipped: false,
+                        count: 0,
+                        data: serde_json::json!({ "redundant": state != 'w' }),
+                    };
+                    let current = Notices::from_iter((state != '.').then(|| ("a".into(), notice)));
+                    ledger.observe(&current, now_ms, now_ms + 1);
+                    if let Some(mut change) = ledger.next(now_ms) {
+                        change.notice.is_skipped = has_filter && change.notice.is_redundant();
+                        if !change.notice.is_skipped {
+                            sent.push(if change.is_raised { '+' } else { '-' });
+                        }
+                        ledger.done(&change);
+                    }
+                }
+                assert_eq!(sent, expected, "{checks} {has_filter}");
+            }
+        }
     }
 
     #[test]

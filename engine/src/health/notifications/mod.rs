@@ -59,6 +59,16 @@ impl Notice {
         self.count / old.count.max(1) >= GROWTH_FACTOR
     }
 
+    /// Whether the alert of its cause says enough.
+    fn is_redundant(&self) -> bool {
+        self.data["redundant"] == true
+    }
+
+    /// Whether the sink's filter may have skipped `old` only because of a cause that has ended.
+    fn has_outlasted(&self, old: &Notice) -> bool {
+        old.is_skipped && old.is_redundant() && !self.is_redundant()
+    }
+
     fn node(&self) -> &str {
         self.data["node"].as_str().unwrap_or_default()
     }

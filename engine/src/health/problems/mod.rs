@@ -1,6 +1,7 @@
 //! A problem is a condition that needs an operator. It is identified by its code and its subject; its
 //! text is only for people. The checks in `admin::status` report all problems into one [`Set`].
 
+pub(crate) mod causes;
 mod code;
 pub(crate) mod drops;
 mod set;
@@ -50,6 +51,8 @@ pub(crate) struct Problem {
     pub(crate) former_id: Option<String>,
     /// The number of affected hooks, if its growth causes another notification. Otherwise 0.
     pub(crate) count: u64,
+    /// Set when all problems are known.
+    pub(crate) cause: Option<causes::Cause>,
 }
 
 impl Severity {
@@ -82,6 +85,7 @@ impl Problem {
             next_step: next_step.into(),
             loss: None,
             count: 0,
+            cause: None,
             former_id: code.was_an_id().then(|| code.word().into()),
         }
     }

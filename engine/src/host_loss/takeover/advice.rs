@@ -49,6 +49,16 @@ pub(super) fn explain(
     });
     match *refusal {
         Refusal::Truncated { wanted, earliest } => {
+            // `take-over` has raised the store's incarnation, and the other host has kept running since.
+            if let Some(Newest { manifest, .. }) = newest
+                && manifest.store.incarnation < store.incarnation
+                && manifest.offset().is_some_and(|at| at + 1 >= earliest)
+            {
+                return format!(
+                    "intake_truncated: this store needs the intake log from position {wanted}, but the log starts at {earliest}. Backup {} has the hooks in between. To copy them, stop this node, run `ankusa take-over`, even if you did before, and start the node at once. Only if that backup is damaged, {ALLOW_GAP}",
+                    manifest.number
+                );
+            }
             let has_its_offset = |n: &&Newest| n.manifest.offset().map_or(0, |at| at + 1) <= wanted;
             match newest.filter(has_its_offset).and_then(Newest::clean_stop) {
                 Some(stop) => format!(

@@ -17,14 +17,14 @@ use crate::host_loss::backup::last_run::RunInfo;
 use crate::host_loss::backup::stores::{Role, Stores, Unavailable};
 use crate::platform::flag_file::FlagFile;
 use crate::platform::objects::{Objects, StoreError};
-use crate::platform::system::System;
+use crate::platform::system::{Deadline, System};
 
 /// The start of the message of a node that waits.
 pub(crate) const OWNER_RUNNING: &str = "owner_running";
 /// How often the owner looks for a question.
 pub(crate) const ANSWER_INTERVAL: Duration = Duration::from_secs(3);
 /// An owner that has not answered for this long is replaced.
-const SILENCE: Duration = Duration::from_secs(15);
+pub(crate) const SILENCE: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an unavailable backup store delays the start of a node that has its data.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -95,7 +95,7 @@ pub(crate) fn may_displace_owner(system: &System, config: &Config) -> bool {
     })
 }
 
-/// Waits until the owner is silent, or the operator takes over. Fails if the store keeps failing before the
+/// Waits until the owner is silent while this node can write, or the operator takes over. Fails if the store keeps failing before the
 /// owner has answered once.
 pub(crate) fn wait(
     config: &Config,
@@ -105,7 +105,7 @@ pub(crate) fn wait(
     let system = &stores.system;
     let node = &stores.names.prefix;
     let prefix = own_prefix(stores);
-    let mut last_answer = None;
+    let mut asked = None;
     let mut has_answered = false;
     let mut silence = system.deadline(SILENCE);
     let mut outage = system.deadline(SILENCE);
@@ -113,11 +113,14 @@ pub(crate) fn wait(
         "checking for up to {SILENCE:?} whether another host runs node {node}"
     ));
     while !FlagFile::TakeOver.take(&config.node.data_dir) {
-        let result = poll(system, &prefix, &mut last_answer);
+        let slow = system.deadline(ANSWER_INTERVAL);
+        let result = poll(system, &prefix, &mut asked);
         if result.is_ok() {
             outage = system.deadline(SILENCE);
         }
         match result {
+            // The store's client has retried through a fault, which may have hit the owner too.
+            Ok(false) if has_answered && slow.has_passed() => silence = system.deadline(SILENCE),
             Ok(false) if silence.has_passed() => break,
             Ok(false) => {}
             Ok(true) => {
@@ -138,35 +141,55 @@ pub(crate) fn wait(
     Ok(())
 }
 
+/// The question that waits for an answer.
+struct Asked {
+    question: [u8; 16],
+    /// The answer to an earlier one.
+    last_answer: Vec<u8>,
+    repeat: Deadline,
+}
+
 /// Returns whether the answer has changed, and then asks again. Any change counts, because several nodes may ask.
-fn poll(
-    system: &System,
-    prefix: &Objects,
-    last_answer: &mut Option<Vec<u8>>,
-) -> Result<bool, StoreError> {
-    let answer = prefix.get(ANSWER)?.unwrap_or_default();
-    if last_answer.as_ref() == Some(&answer) {
+fn poll(system: &System, prefix: &Objects, asked: &mut Option<Asked>) -> Result<bool, StoreError> {
+    let last_answer = prefix.get(ANSWER)?.unwrap_or_default();
+    if let Some(asked) = asked
+        .as_mut()
+        .filter(|asked| asked.last_answer == last_answer)
+    {
+        // An owner cannot answer while the store fails only writes.
+        if asked.repeat.has_passed() {
+            prefix.replace(QUESTION, &asked.question)?;
+            asked.repeat = system.deadline(ANSWER_INTERVAL);
+        }
         return Ok(false);
     }
     let mut question = [0; 16];
     system.fill_random(&mut question);
     prefix.replace(QUESTION, &question)?;
-    Ok(last_answer.replace(answer).is_some())
+    let repeat = system.deadline(ANSWER_INTERVAL);
+    Ok(asked
+        .replace(Asked {
+            question,
+            last_answer,
+            repeat,
+        })
+        .is_some())
 }
 
-/// Answers a question other than `answered`, if the node is ready.
+/// Answers a question other than `answered`, if the node is ready. Returns whether another node waits; the first
+/// question may be an old one.
 pub(crate) fn answer(
     stores: &Stores,
     answered: &mut Vec<u8>,
     is_ready: impl FnOnce() -> bool,
-) -> Result<(), StoreError> {
+) -> Result<bool, StoreError> {
     let prefix = own_prefix(stores);
     if let Some(question) = prefix.get(QUESTION)?
         && question != *answered
         && is_ready()
     {
         prefix.replace(ANSWER, &question)?;
-        *answered = question;
+        return Ok(!std::mem::replace(answered, question).is_empty());
     }
-    Ok(())
+    Ok(false)
 }

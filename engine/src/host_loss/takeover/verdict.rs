@@ -5,8 +5,7 @@ use ankusa_wal::data_dir::StoreFacts;
 
 use crate::host_loss::DRAIN_THEN_RESTORE;
 
-const TAKE_BACK: &str =
-    "To take the ID back with the hooks of both, stop this node and run `ankusa take-over`";
+const TAKE_BACK: &str = "Only if the providers still send to this host, stop this node and run `ankusa take-over` instead. That keeps the hooks of both, and makes the other host refuse new ones";
 const STOP: &str = "Stop this node when it has no waiting hooks; the other one also recovers them from the intake log";
 const ONLY_COPY: &str = "This data directory may have the only copy of its hooks. Stop this node. To keep the hooks of both";
 
@@ -58,7 +57,7 @@ impl Superseded {
             ),
         };
         if shares_log && is_same_store {
-            step = format!("{TAKE_BACK}. Otherwise: {step}");
+            step = format!("{step}. {TAKE_BACK}");
         }
         format!(
             "intake_superseded: {self} has taken over intake.node_id `{node}` and its backups in \

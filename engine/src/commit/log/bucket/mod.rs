@@ -91,6 +91,8 @@ struct State {
     read_error: Option<AskError>,
     write_error: Option<String>,
     trim_fault: Option<String>,
+    /// When hooks last piled up behind an upload, and its bytes per second.
+    saturated: Option<(Instant, u64)>,
     /// The trims that have succeeded.
     trims: u64,
     node_log: Option<Arc<NodeLog>>,

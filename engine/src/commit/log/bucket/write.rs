@@ -27,6 +27,11 @@ const ATTEMPTS: u32 = 4;
 /// The size from which uploading a record twice delays other hooks.
 const LARGE_BYTES: usize = 1 << 20;
 
+/// An upload that takes this long leaves the hooks behind it little of their publish timeout.
+const SLOW: Duration = Duration::from_millis(500);
+/// How long such an upload explains refused hooks.
+const SATURATED_FOR: Duration = Duration::from_secs(600);
+
 const FAILURE: Failure = Failure {
     class: Class::Unavailable,
     reason: "an error of backup.store",
@@ -113,13 +118,30 @@ impl BucketLog {
             None => self.probe(),
         };
         let prefix = self.prefix();
+        let started = system.now();
         let first = self.write(&prefix, &mut draft);
+        let took = system.now().duration_since(started);
+        let bytes: usize = records.iter().map(|record| record.value().len()).sum();
+        if first.is_err() {
+            self.state().saturated = None;
+        } else if is_full || (took >= SLOW && bytes >= LARGE_BYTES) {
+            self.state().saturated = Some((
+                system.now(),
+                bytes as u64 * 1000 / (took.as_millis() as u64).max(1),
+            ));
+        }
         self.answer(&records, probes, &first);
         draft.discard_file(&prefix);
         if first.is_err() || !(is_full || records.is_empty()) {
             system.sleep(system.until(next_at));
         }
         true
+    }
+
+    /// The bytes per second of the upload, if it has recently limited the node.
+    pub(crate) fn saturated_rate(&self) -> Option<u64> {
+        let (at, rate) = self.state().saturated?;
+        (self.client.system.now() < at + SATURATED_FOR).then_some(rate)
     }
 
     fn probe(&self) -> Batch {

@@ -65,6 +65,9 @@ impl<B: Backlog + 'static> Inner<B> {
                 found.push((row, sink, due_ms))
             });
             for (row, sink, due_ms) in found.drain(..) {
+                if is_new {
+                    self.scheduler.borrow_mut().count_arrival(sink, now.mono_ms);
+                }
                 self.add(row, sink, due_ms, now, is_new);
             }
         }

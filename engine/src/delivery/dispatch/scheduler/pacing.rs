@@ -53,6 +53,7 @@ pub(in super::super) struct LanePace {
     timer_ms: Option<u64>,
     records: BTreeMap<u32, Record>,
     meter: Meter,
+    arrivals: Meter,
     last_replay: Option<ReplayId>,
     /// Set for a pull sink.
     pub(super) demand: Option<Arc<Demand>>,
@@ -315,6 +316,10 @@ impl Scheduler {
         self.lanes.get_mut(sink).pace.meter.count(0, now_ms);
     }
 
+    pub(crate) fn count_arrival(&mut self, sink: SinkNo, now_ms: u64) {
+        self.lanes.get_mut(sink).pace.arrivals.count(0, now_ms);
+    }
+
     /// This shard's view of the sink's pace. `None` if the sink is not configured.
     pub(crate) fn pace(&self, sink: SinkNo, now_ms: u64) -> Option<SinkPace> {
         let lane = self.lanes.get(sink)?;
@@ -335,6 +340,7 @@ impl Scheduler {
             pause_ms: gate.health.paused_until_ms().saturating_sub(now_ms),
             lacks_token: gate.health.pacer.lacks_token(),
             delivered_per_second: lane.pace.meter.per_second(now_ms),
+            arrivals_per_second: lane.pace.arrivals.per_second(now_ms),
             due: lane.ready.count().into(),
             in_flight: in_flight.max(lane.inflight.rows),
             per_slot: lane.pace.meter.per_slot(),

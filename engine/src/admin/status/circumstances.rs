@@ -1,0 +1,50 @@
+//! Collects what the problems of this node can have in common.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+
+use crate::admin::api::{SinkStatus, Status};
+use crate::config::{Config, SinkKind};
+use crate::cores::Core;
+use crate::fleet::{self, configuration};
+use crate::health::problems::Subject;
+use crate::health::problems::causes::Circumstances;
+use crate::routing::yield_if_due;
+
+/// The failures that do not depend on the path of a URL.
+const OF_SERVER: [&str; 5] = ["connect", "resolve", "tls", "status:502", "status:503"];
+
+pub(super) async fn of(core: &Core, config: &Config, view: &Status) -> Circumstances {
+    let mut servers_down = BTreeMap::new();
+    for sink in &view.sinks {
+        servers_down
+            .extend(server_down(config, sink).map(|server| (Subject::sink(sink.names()), server)));
+        yield_if_due(&*core.host).await;
+    }
+    let kind = |key| config.store(key).as_ref().map(discriminant);
+    Circumstances {
+        has_bucket_log: config.has_bucket_log(),
+        has_one_store: kind("archive.store") == kind("backup.store"),
+        is_peer_behind: fleet::shared(core)
+            .is_some_and(|fleet| configuration::is_peer_behind(fleet)),
+        servers_down,
+    }
+}
+
+fn server_down(config: &Config, sink: &SinkStatus) -> Option<String> {
+    sink.failure
+        .last_failure
+        .as_deref()
+        .filter(|failure| OF_SERVER.contains(failure))?;
+    match &config
+        .source(&sink.tenant, &sink.source)?
+        .sink(&sink.sink)?
+        .kind
+    {
+        SinkKind::Http(http) => Some(format!(
+            "{} {:?} {}",
+            sink.tenant, http.url.host, http.url.port
+        )),
+        _ => None,
+    }
+}

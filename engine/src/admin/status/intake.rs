@@ -1,0 +1,48 @@
+//! What the intake log adds to the problems of `status`.
+
+use crate::commit::log::Intake;
+use crate::health::problems::{Code, Listed, Problem, Subject};
+use crate::host_loss::backup::text::size;
+
+/// An idle node would notice this only with its next hook.
+pub(super) fn missing_replicas(intake: &Intake) -> Option<Problem> {
+    intake.status.lacks_replicas().then(|| {
+        Problem::warning(
+            Code::IntakeReplicasMissing,
+            Subject::Node,
+            format!(
+                "A partition of {} has too few replicas in sync to confirm hooks.",
+                intake.topic.name
+            ),
+            "Start the brokers that are down.",
+        )
+    })
+}
+
+/// Adds the cause to the problems about refused hooks, where the log knows it.
+pub(super) fn explain(intake: &Intake, all: &mut [Listed]) {
+    let upload_rate = intake.adapter.bucket().and_then(|log| log.saturated_rate());
+    for Listed { problem, .. } in all {
+        match (problem.code, upload_rate) {
+            // The replacement reports under the same node name.
+            (Code::IntakeUnavailable, _) if intake.log.overlap.is_superseded() => {
+                let host = crate::config::node::host_name();
+                problem.message = format!(
+                    "The host {host} was replaced, and only it is affected. {}",
+                    problem.message
+                );
+            }
+            (Code::IntakeUnavailable | Code::HooksUnavailable, Some(rate)) => {
+                problem.message += &format!(
+                    " Hooks arrived faster than the upload to backup.store, which carried {} per second.",
+                    size(rate)
+                );
+                problem.next_step.insert_str(
+                    0,
+                    "Use a closer bucket, add a host, or move the intake log to Kafka. ",
+                );
+            }
+            _ => {}
+        }
+    }
+}

@@ -23,6 +23,8 @@ RECORDED = Path(__file__).parent / "recorded"
 FORMAT_VERSION = 57
 # Crates that serve only the workspace, and can change in any release.
 INTERNAL_CRATES = {"ankusa_releases", "ankusa_ring", "ankusa_sim"}
+# Tools for tests and benchmarks. They keep their recorded paths, and get no new ones.
+TOOL_CRATES = {"ankusa_bench", "ankusa_drills", "ankusa_fuzzing", "ankusa_harness"}
 ELIDED = re.compile(r"&(?!')|'_")
 TYPE_KINDS = {"struct", "enum", "trait", "type_alias"}
 AUTO_TRAITS = {"Send", "Sync"}
@@ -71,6 +73,7 @@ class Api:
     """The public items of all crates, and every path that leads to each."""
 
     def __init__(self, directory: Path) -> None:
+        self.known = known_paths((RECORDED / "paths.rs").read_text())
         files = sorted(directory.glob("ankusa_*.json"))
         self.crates = {file.stem: json.loads(file.read_text()) for file in files}
         if {crate["format_version"] for crate in self.crates.values()} != {FORMAT_VERSION}:
@@ -128,6 +131,8 @@ class Api:
             path, module = queue.popleft()
             for (name, kind), key in sorted(self.members(module, with_hidden).items()):
                 if (name, kind) == ("internal", "module"):
+                    continue
+                if path.partition("::")[0] in TOOL_CRATES and (path, name) not in self.known:
                     continue
                 self.modules[path].add(name)
                 if key:
@@ -511,14 +516,17 @@ def signatures(api: Api, version: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def new_paths(api: Api, recorded: str) -> Iterator[str]:
-    known = {
+def known_paths(recorded: str) -> set[tuple[str, str]]:
+    return {
         (module, name)
         for module, names in re.findall(r"^paths!\((\S+) \{ (.*) \}\);$", recorded, re.MULTILINE)
         for name in names.split()
     }
+
+
+def new_paths(api: Api) -> Iterator[str]:
     for module, names in sorted(api.modules.items()):
-        if new := sorted(name for name in names if (module, name) not in known):
+        if new := sorted(name for name in names if (module, name) not in api.known):
             yield f"paths!({module} {{ {' '.join(new)} }});\n"
 
 
@@ -529,7 +537,7 @@ def main() -> None:
     (RECORDED / "signatures.rs").write_text(signatures(api, version))
     paths = RECORDED / "paths.rs"
     recorded = paths.read_text()
-    if added := "".join(new_paths(api, recorded)):
+    if added := "".join(new_paths(api)):
         paths.write_text(f"{recorded}\n// Since {version}\n{added}")
 
 

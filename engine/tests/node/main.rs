@@ -50,6 +50,7 @@ mod release_0_3;
 mod release_0_4;
 mod release_0_5;
 mod release_0_6;
+mod release_0_7;
 mod reload;
 mod reload_warnings;
 mod renames;

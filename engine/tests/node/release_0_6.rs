@@ -11,10 +11,12 @@ use super::harness::*;
 use super::release_0_3::{list, unpack};
 use super::reload::problem;
 
+pub(crate) const STRIPE_SECRET: &str = "whsec_the-secret-of-a-fixture";
+
 /// Starts a node with a file of the fixture, after moving it to free ports with `edit`.
-fn start(file: &Path, edit: impl FnOnce(String, u16, u16) -> String) -> Node {
+pub(crate) fn start(file: &Path, edit: impl FnOnce(String, u16, u16) -> String) -> Node {
     let env = [
-        ("STRIPE_SECRET", "whsec_the-secret-of-a-fixture"),
+        ("STRIPE_SECRET", STRIPE_SECRET),
         ("ANKUSA_NODE_CORES", "1"),
         ("ANKUSA_WAL_SEGMENT_BYTES", "2MiB"),
         ("ANKUSA_HTTP_MAX_BODY_BYTES", "4096"),

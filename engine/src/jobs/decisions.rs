@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ankusa_wal::state::{Row, RowState};
-use ankusa_wal::{Disk, Envelope, Seq, SinkName, SinkNo, State, Store};
+use ankusa_wal::{Disk, Envelope, Host, Seq, SinkName, SinkNo, Store};
 
 use crate::config::Config;
 use crate::ingest::reply::deciding_sink;
+use crate::routing::{self, Request};
 
 /// What a step of a job does with decisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,26 +45,25 @@ fn decides(config: &Config, sink: &SinkName) -> Option<bool> {
 }
 
 /// Whether the hook is a decision for this sink. Other sinks get it as an event.
-pub(crate) fn is_decided_by(config: &Config, envelope: &[u8], sink: &SinkName) -> bool {
+fn is_decided_by(config: &Config, envelope: &[u8], sink: &SinkName) -> bool {
     let name = Envelope::parse(envelope)
         .ok()
         .and_then(|hook| deciding_sink(&hook));
     name.is_some_and(|name| *name == *sink.name || decides(config, sink) == Some(true))
 }
 
-/// Removes the sinks for which the hook is a decision.
-pub(crate) fn remove_deciders(
-    config: &Config,
-    state: &State,
-    envelope: &[u8],
-    sinks: &mut Vec<SinkNo>,
-) {
-    sinks.retain(|no| {
-        state
-            .names()
-            .get(*no)
-            .is_none_or(|sink| !is_decided_by(config, envelope, sink))
-    });
+/// The sink whose `decisions` select a hook. Release 0.7.0 archived decisions without their mark, and like every
+/// decision they have no dedupe key.
+async fn decider_by_rule(host: &dyn Host, config: &Config, envelope: &[u8]) -> Option<String> {
+    let hook = Envelope::parse(envelope)
+        .ok()
+        .filter(|hook| hook.dedupe_key.is_none())?;
+    let source = config.source(hook.tenant, hook.source)?;
+    let reply = source.options().reply.as_ref()?;
+    let pause = || routing::yield_if_due(host);
+    routing::is_decision(reply.decisions.as_ref()?, Request::stored(&hook), pause)
+        .await
+        .then(|| reply.sink_name.clone())
 }
 
 /// Examines the dead letters of one shard.
@@ -82,6 +82,28 @@ impl<'a, D: Disk> Finder<'a, D> {
             sinks: BTreeMap::new(),
             tally: Tally::default(),
         }
+    }
+
+    /// Those of `sinks` for which a hook that is stored again is no decision.
+    pub(crate) async fn without_deciders(
+        &self,
+        host: &dyn Host,
+        envelope: &[u8],
+        sinks: &[SinkNo],
+    ) -> Vec<SinkNo> {
+        let by_rule = decider_by_rule(host, &self.config, envelope).await;
+        let is_decider = |sink: &SinkName| {
+            is_decided_by(&self.config, envelope, sink)
+                || by_rule
+                    .as_ref()
+                    .is_some_and(|name| *name.as_bytes() == *sink.name)
+        };
+        let state = self.store.state();
+        sinks
+            .iter()
+            .copied()
+            .filter(|no| !state.names().get(*no).is_some_and(is_decider))
+            .collect()
     }
 
     pub(crate) fn may_decide(&mut self, sink: SinkNo) -> bool {

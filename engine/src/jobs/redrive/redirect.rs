@@ -20,7 +20,7 @@ use crate::commit::rows::Batch;
 use crate::cores::Core;
 use crate::delivery::end::End;
 use crate::ingest::SourceTable;
-use crate::jobs::decisions::{Finder, remove_deciders};
+use crate::jobs::decisions::Finder;
 use crate::jobs::revive::Reviver;
 use crate::platform::disk::NodeDisk;
 use crate::platform::names::SourceId;
@@ -110,12 +110,8 @@ impl Redirect {
             };
             let mut to = Vec::from_iter(to);
             if page.selection.skips_decisions {
-                remove_deciders(
-                    &self.core.config.borrow(),
-                    &self.home.store.state(),
-                    &copy,
-                    &mut to,
-                );
+                let of_home = Finder::new(&self.core.config.borrow(), &self.home.store);
+                to = of_home.without_deciders(&*self.core.host, &copy, &to).await;
             }
             if is_unrouted {
                 super::apply_filters(&self.core, &self.home, &copy, &mut to).await;

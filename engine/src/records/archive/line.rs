@@ -12,7 +12,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ingest::is_kept;
-use crate::syntax::{BATCH_HEADERS, BATCH_SINGLE, TEST_MARK};
+use crate::syntax::{BATCH_HEADERS, BATCH_SINGLE, DECISION_MARK, TEST_MARK};
 
 /// The limit on a body for the faster escaping, which reserves six times its size.
 const FAST_ESCAPE_BYTES_MAX: usize = 256 << 10;
@@ -64,7 +64,7 @@ impl<'a> Line<'a> {
         let headers = hook.headers().filter(|(name, _)| {
             is_kept(name)
                 || BATCH_HEADERS.contains(name)
-                || [BATCH_SINGLE, TEST_MARK].contains(name)
+                || [BATCH_SINGLE, DECISION_MARK, TEST_MARK].contains(name)
         });
         Line {
             id: hook.id,

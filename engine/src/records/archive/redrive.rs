@@ -20,7 +20,7 @@ use super::layout::{HOUR_MS, Listing, Period};
 use super::readers::read;
 use super::walk::{Next, Position, Walk};
 use crate::cores::{Core, ask};
-use crate::jobs::decisions::remove_deciders;
+use crate::jobs::decisions::Finder;
 use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
 use crate::jobs::redrive::split::{self, Splitter};
 use crate::jobs::scan::dead_letters::received_ms;
@@ -210,16 +210,13 @@ impl Target {
             self.check_quotas(&hooks)?;
         }
         self.sinks.borrow_mut().clear();
+        let finder = Finder::new(&self.core.config.borrow(), &self.shard.store);
         for hook in hooks {
             let mut sinks = self.sinks_of(&hook, &page.selection);
             crate::jobs::redrive::apply_filters(&self.core, &self.shard, &hook, &mut sinks).await;
-            let mut others = sinks.clone();
-            remove_deciders(
-                &self.core.config.borrow(),
-                &self.shard.store.state(),
-                &hook,
-                &mut others,
-            );
+            let others = finder
+                .without_deciders(&*self.core.host, &hook, &sinks)
+                .await;
             if others != sinks {
                 step.decisions.found += 1;
                 match page.selection.skips_decisions {

@@ -326,6 +326,7 @@ const steps = {
       await other.screenshot("phone-purged");
       await site.restart();
       await other.page.setViewportSize({ width: 1280, height: 860 });
+      await tools.card("Balance").locator(".more > summary").press("Enter");
       await tools.see(/Source github may have missed events .* does not retry/, tools.card("Balance"));
       await other.screenshot("missed");
     } finally {

@@ -68,10 +68,11 @@ export function periodChoice(page, params) {
  * @param {Api["Report"]} report
  * @returns {Tone}
  */
-function toneOf(status, names, { verdict, strict_verdict, requests, deliveries, older, findings, missed, inexact }) {
-  if (verdict === "delivered" && (strict_verdict ?? verdict) === "delivered") {
-    // A refused request with a signature may have been a provider's.
-    return requests.refused > (requests.refused_unsigned ?? 0) ? "warn" : "good";
+function toneOf(status, names, report) {
+  const { verdict, strict_verdict, expected_verdict, requests, deliveries, older, findings, missed, inexact } = report;
+  // Running deliveries are normal.
+  if ((expected_verdict ?? strict_verdict ?? verdict) === "delivered") {
+    return verdict === "failed" ? "warn" : "good";
   }
   const hasError = status.problems.some(
     ({ severity, acknowledged_until, subject }) =>
@@ -87,10 +88,13 @@ function toneOf(status, names, { verdict, strict_verdict, requests, deliveries, 
 }
 
 /** @param {Api["MissedEvents"]} missed */
-function missedNote({ tenant, source, refused, periods, next_step }) {
+function missedNote({ tenant, source, refused, periods, next_step, causes = [], daily_until }) {
   const times = periods.map(({ from, until }) => `for ${duration(until - from)} from ${localTime(from)}`).join(", ");
   const refusals = refused ? ` It refused ${plural(refused, "verified request")}.` : "";
-  return `Source ${fullName({ tenant, source })} may have missed events ${times}.${refusals} ${next_step}`;
+  const subject = source === "*" ? "The node" : `Source ${fullName({ tenant, source })}`;
+  const why = causes.length ? ` (${causes.map(words).join(", ")})` : "";
+  const end = daily_until ? ` This leaves the daily check at ${minute(daily_until)}.` : "";
+  return `${subject} may have missed events ${times}${why}.${refusals} ${next_step}${end}`;
 }
 
 /**
@@ -160,11 +164,17 @@ export function balance(status, names, report) {
     h(
       "div",
       { class: "row spread" },
-      h("h2", { class: `dot ${tone}` }, report.summary),
+      h("h2", { class: `dot ${tone}` }, report.headline || report.summary),
       small(`Hooks received ${period}`),
     ),
     h("div", { class: "figures" }, h("div", {}, ofSources), h("div", {}, ofSinks)),
-    notes.length > 0 && h("div", { class: "padded" }, notes.map(small)),
+    notes.length > 0 &&
+      h(
+        "details",
+        { class: "more" },
+        h("summary", {}, plural(notes.length, "note")),
+        h("div", { class: "padded" }, notes.map(small)),
+      ),
   );
 }
 

@@ -111,7 +111,10 @@ fn older_hooks_that_wait_or_are_dead_fail_only_the_strict_check() {
     let plain = format!("report --check --since {later} --until {later}");
     let strict = format!("{plain} --strict");
     node.post("held", &json!(1));
-    expect(&node, &strict, 75, &["ankusa hook waiting"]);
+    expect(&node, &plain, 0, &["ankusa hook waiting"]);
+    // The command would first wait for the paused sink.
+    let path = format!("/v1/report?since={0}&until={0}", later.as_millisecond());
+    assert_eq!(node.get(&path).1["strict_verdict"], "pending");
     node.post("app", &json!(2));
     node.until_is("/v1/dlq", "/total", 1);
     expect(
@@ -129,7 +132,7 @@ fn older_hooks_that_wait_or_are_dead_fail_only_the_strict_check() {
 }
 
 #[test]
-fn unverified_requests_fail_the_strict_check_only_with_an_error_in_status() {
+fn a_wrong_signature_fails_the_strict_check_and_a_stray_request_does_not() {
     let kept = "  kept: { provider: github, secret: sixteen-byte-key, on_verify_failure: quarantine, sinks: [{ type: log }] }\n";
     let node = Node::start_as(free_port(), &[], "", &format!("{PROVIDERS}{kept}"));
     let send = |source: &str, headers: &str| {
@@ -137,6 +140,7 @@ fn unverified_requests_fail_the_strict_check_only_with_an_error_in_status() {
     };
     assert_eq!(send("pay", ""), 401);
     expect(&node, "report --check", 0, &["Refused requests: 1."]);
+    expect(&node, STRICT, 0, &[]);
     let wrong = format!(
         "stripe-signature: t={},v1={}\r\n",
         now_ms() / 1000,
@@ -144,14 +148,171 @@ fn unverified_requests_fail_the_strict_check_only_with_an_error_in_status() {
     );
     assert_eq!(send("pay", &wrong), 401);
     expect(&node, "report --check", 1, &["No hook was accepted"]);
-    expect(&node, STRICT, 0, &[]);
+    expect(
+        &node,
+        STRICT,
+        1,
+        &["failed verification", "leaves the daily check at"],
+    );
     assert_eq!(send("kept", ""), 202);
-    expect(&node, STRICT, 0, &["1 in quarantine"]);
+    let of_kept = format!("{STRICT} --source kept");
+    expect(&node, &of_kept, 0, &["1 in quarantine"]);
+    assert_eq!(send("kept", "x-github-event: push\r\n"), 202);
+    expect(&node, &of_kept, 75, &["Not delivered: 1 in quarantine"]);
 
     (0..10).for_each(|_| assert_eq!(send("pay", &wrong), 401));
     expect(&node, "status", 1, &[]);
     expect(&node, STRICT, 1, &["Compare the source's secret"]);
     expect(&node, &format!("{STRICT} --source shop"), 0, &[]);
+}
+
+/// The causes of the gaps of a source.
+fn causes(node: &Node, source: &str) -> Value {
+    node.get(&format!("/v1/report?source={source}")).1["missed"][0]["causes"].clone()
+}
+
+#[test]
+fn a_mark_in_the_headers_the_url_or_the_body_makes_a_gap() {
+    let key = "secret: sixteen-byte-key";
+    let token = |from: &str| format!("verify: {{ type: bearer, from: '{from}', {key} }}");
+    // The settings, and the query, headers and body of a request with a mark.
+    let cases = [
+        (
+            format!("verify: {{ type: bearer, {key} }}"),
+            "",
+            "authorization: Bearer x\r\n",
+            "",
+        ),
+        (token("query:t"), "?t=x", "", ""),
+        (token("form:token"), "", "", "token=x"),
+        (
+            format!("provider: mailgun, {key}"),
+            "",
+            "",
+            r#"{"signature":{"signature":"00"}}"#,
+        ),
+        (
+            format!("provider: github, {key}"),
+            "",
+            "X-GitHub-Delivery: 1\r\n",
+            "",
+        ),
+        (
+            "provider: stripe, secret: whsec_sixteen-byte-key".into(),
+            "",
+            "",
+            r#"{"id":"evt_1","type":"a"}"#,
+        ),
+    ];
+    let sources = cases
+        .iter()
+        .enumerate()
+        .map(|(n, case)| format!("  s{n}: {{ {}, sinks: [{{ type: log }}] }}\n", case.0));
+    let node = Node::start_as(free_port(), &[], "", &String::from_iter(sources));
+    for (n, (settings, query, headers, body)) in cases.iter().enumerate() {
+        let name = format!("s{n}");
+        for stray in ["", "a=b", r#"{"id":1}"#] {
+            assert_eq!(
+                post_to(
+                    node.ingest,
+                    &format!("/webhooks/{name}?a=b"),
+                    "",
+                    stray.as_bytes()
+                )
+                .0,
+                401
+            );
+        }
+        assert_eq!(causes(&node, &name), Value::Null, "{settings}");
+        assert_eq!(
+            post_to(
+                node.ingest,
+                &format!("/webhooks/{name}{query}"),
+                headers,
+                body.as_bytes()
+            )
+            .0,
+            401
+        );
+        assert_eq!(causes(&node, &name), json!(["verification"]), "{settings}");
+    }
+    // A source that gets nothing but unsigned requests may be behind a proxy that removes the marks.
+    (0..10).for_each(|_| drop(post_to(node.ingest, "/webhooks/s5", "", b"")));
+    expect(
+        &node,
+        &format!("{STRICT} --source s5"),
+        1,
+        &["no proxy removes"],
+    );
+}
+
+#[test]
+fn a_gap_outlives_a_crash_and_a_new_source_has_none() {
+    let mut node = Node::start_as(
+        free_port(),
+        &[],
+        "source_store: { type: persistent }\n",
+        PROVIDERS,
+    );
+    let signed = "stripe-signature: t=1,v1=00\r\n";
+    assert_eq!(post_to(node.ingest, "/webhooks/pay", signed, b"{}").0, 401);
+    let file = node.dir.path().join("data/uptime.json");
+    node.until("a saved gap", || {
+        fs::read_to_string(&file).is_ok_and(|text| text.contains("verification"))
+    });
+    node.kill();
+    node.start_again(&[]);
+    assert_eq!(causes(&node, "pay"), json!(["crash", "verification"]));
+
+    // The provider's test event comes before the source.
+    assert_eq!(
+        post_to(node.ingest, "/webhooks/acme/new", signed, b"{}").0,
+        404
+    );
+    assert_eq!(causes(&node, "new"), json!(["unknown_source"]));
+    let source = json!({ "name": "new", "verify": "none", "sinks": [{ "type": "log" }] });
+    let (status, body) = node.order("POST", "/v1/tenants/acme/sources", &source);
+    assert_eq!(status, 201, "{body}");
+    expect(&node, &format!("{STRICT} --tenant acme"), 0, &[]);
+
+    node.stop();
+    crate::reload::edit(&node, "  shop:", "  renamed:");
+    node.start_again(&[]);
+    expect(&node, &format!("{STRICT} --source renamed"), 0, &[]);
+    assert_eq!(causes(&node, "new"), json!(["stop"]));
+}
+
+#[test]
+fn the_strict_verdict_can_leave_out_later_hooks() {
+    let sink = Sink::start(422);
+    let node = Node::start(sink.address);
+    let before = node.get("/v1/report").1["now"].as_u64().unwrap();
+    node.until("a later time", || now_ms() > before + 50);
+    node.post("app", &json!(1));
+    node.until_is("/v1/report", "/strict_verdict", "failed");
+    let report = node.get(&format!("/v1/report?before={before}")).1;
+    assert_eq!(
+        [&report["verdict"], &report["strict_verdict"]],
+        ["failed", "delivered"]
+    );
+    assert_eq!(node.get("/v1/report?before=soon").1["key"], "before");
+}
+
+#[test]
+#[ignore = "slow: second tier"]
+fn a_hook_that_still_runs_after_the_wait_gives_75() {
+    let hanging = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let node = Node::start(hanging.local_addr().unwrap());
+    crate::reload::edit(&node, "type: http,", "type: http, timeout_ms: 5m,");
+    node.reload();
+    node.post("app", &json!(1));
+    let report = node.get("/v1/report").1;
+    assert_eq!(
+        [&report["strict_verdict"], &report["expected_verdict"]],
+        ["pending", "delivered"]
+    );
+    expect(&node, STRICT, 75, &["Not delivered: 1 waiting."]);
+    assert_eq!(node.get("/v1/report").1["expected_verdict"], "pending");
 }
 
 #[test]

@@ -342,6 +342,12 @@ fn a_store_and_a_backup_of_format_2_open_and_their_old_hooks_are_released_or_exp
     node.signal("-HUP");
     node.until_metric("ankusa_quarantine_expired_total", 1.0);
     assert_eq!(listed(&node, ""), [recent].into());
+    expect(
+        &node,
+        crate::missed::STRICT,
+        1,
+        &["hooks expired in quarantine"],
+    );
     node.kill();
     node.start_again(ENV);
     expect(

@@ -132,7 +132,7 @@ fn every_end_is_counted_and_listed_and_survives_a_stop_and_a_crash() {
         "shop/last": { "accepted": 4, "delivered": 1, "superseded": 3 },
         "signed": { "accepted": 2, "skipped": 1, "duplicates": 1, "quarantined": 5, "in_quarantine": 1, "released": 3, "purged": 1 },
         "signed/out": { "accepted": 2, "delivered": 1, "filtered": 1 },
-        "strict": { "refused": 1, "refused_unsigned": 1 },
+        "strict": { "refused": 1, "refused_unsigned": 1, "refused_stray": 1 },
     });
     let report = until_counts(&node, "hourly=true", &expected);
     let doc = serde_json::from_slice(&fs::read("src/admin/openapi.json").unwrap()).unwrap();

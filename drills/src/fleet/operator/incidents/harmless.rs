@@ -72,7 +72,8 @@ fn rotation(site: &mut Site) -> Result<()> {
 fn later_source(site: &mut Site) -> Result<()> {
     site.start()?;
     site.node.stop()?;
-    site.provider.await_events(PHASE_EVENTS)?;
+    // Longer than requests wait in a restart, because the node takes every socket of the drill for a kept one.
+    site.provider.await_events(160)?;
     site.node.start()?;
     site.must_fail("for the first source", "was stopped")?;
     site.node

@@ -11,6 +11,7 @@ use super::provider::{Endpoint, SECRET};
 use super::site::{PHASE_EVENTS, Site};
 use crate::fleet::host::output;
 use crate::fleet::operator::volume::Volume;
+use crate::fleet::until;
 
 pub(super) const ROWS: &[Row] = &[
     Row::disk("wrong-secret", wrong_secret),
@@ -97,14 +98,21 @@ fn silence(site: &mut Site) -> Result<()> {
     site.must_still_fail(CAUSE)
 }
 
+/// Allows smaller queues and segments.
+fn limit_bodies(site: &mut Site) -> Result<()> {
+    site.node
+        .variables
+        .insert("ANKUSA_HTTP_MAX_BODY_BYTES", "1MiB".into());
+    site.node
+        .edit("max_body_bytes: 25MiB", "max_body_bytes: 1MiB")
+}
+
 /// A new address of the provider sends more at once than the node's memory allows.
 fn dropped_burst(site: &mut Site) -> Result<()> {
     const FROM: &str = "x-forwarded-for: 192.0.2.7\r\n";
-    site.node
-        .edit("max_body_bytes: 25MiB", "max_body_bytes: 1MiB")?;
+    limit_bodies(site)?;
     site.node.variables.extend([
         ("ANKUSA_QUEUE_MAX_BYTES", "2000000".into()),
-        ("ANKUSA_HTTP_MAX_BODY_BYTES", "1MiB".into()),
         ("ANKUSA_HTTP_TRUSTED_PROXIES", "127.0.0.1".into()),
     ]);
     site.start()?;
@@ -121,18 +129,19 @@ fn dropped_burst(site: &mut Site) -> Result<()> {
 fn full_disk(site: &mut Site) -> Result<()> {
     const CAUSE: &str = "may have missed events";
     let dir = site.node.dir.join("volume");
-    let Some(volume) = Volume::mount(&dir, 600 << 20)? else {
+    let Some(volume) = Volume::mount(&dir, 60 << 20)? else {
         println!(
             "operator: a full disk is NOT TESTED: this host forbids mounts in a user namespace"
         );
         return Ok(());
     };
     let binary = std::mem::replace(&mut site.node.binary, volume.launcher.clone());
-    // The reserve exceeds the free space in the node's own segments.
-    site.node.variables.extend([
-        ("DRILL_BINARY", binary.display().to_string()),
-        ("ANKUSA_WAL_MIN_FREE_BYTES", "200MiB".into()),
-    ]);
+    site.node
+        .variables
+        .insert("DRILL_BINARY", binary.display().to_string());
+    limit_bodies(site)?;
+    site.node
+        .edit("segment_bytes: 32MiB", "segment_bytes: 2MiB")?;
     site.start()?;
     let filler = dir.join("filler").display().to_string();
     let mut fill = site
@@ -140,7 +149,11 @@ fn full_disk(site: &mut Site) -> Result<()> {
         .command(&format!("/dev/zero '{filler}' --sparse=never"));
     let filled = fill.env("DRILL_BINARY", "cp").output()?;
     ensure!(!filled.status.success(), "the volume has no limit");
-    site.node.problem("store_full")?;
+    // The hooks wait for the archive, which is on the same volume.
+    until("full segments", || {
+        site.provider.send("", 500_000, Duration::ZERO);
+        Ok(site.node.status()?["store"]["state"] == "full")
+    })?;
     site.must_fail(DURING, CAUSE)?;
     output(
         site.node

@@ -18,6 +18,10 @@ const GENUINE: &str = "the-genuine-secret";
 const WRONG: &str = "a-mistyped-secret";
 
 fn start(sink: &Sink, mode: &str, limits: &str) -> Node {
+    start_with(sink, mode, limits, ENV)
+}
+
+fn start_with(sink: &Sink, mode: &str, limits: &str, env: &[(&str, &str)]) -> Node {
     let intake = match mode {
         "dual" => "intake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }\n",
         _ => "",
@@ -37,7 +41,7 @@ fn start(sink: &Sink, mode: &str, limits: &str) -> Node {
         )
     };
     let sources = source("signed", "stripe") + &source("token", "bearer");
-    Node::start_as(sink.address, ENV, &settings, &sources)
+    Node::start_as(sink.address, env, &settings, &sources)
 }
 
 const ENV: &[(&str, &str)] = &[("ANKUSA_HTTP_MAX_BODY_BYTES", "400000")];
@@ -228,10 +232,12 @@ fn a_release_blocked_by_the_quota_is_reported_and_its_hooks_cannot_be_purged() {
 #[test]
 fn limits_refuse_new_hooks_until_a_purge_frees_space() {
     let sink = Sink::start(200);
-    let node = start(
+    // The first backup would upgrade the store, to write the node's gaps.
+    let node = start_with(
         &sink,
         "disk",
         "rate: 1, burst: 20, max_hooks: 3, max_bytes: 500000",
+        &[ENV[0], ("ANKUSA_BACKUP_ENABLED", "false")],
     );
     let (to, large) = (node.ingest, "x".repeat(300_000));
     let format = || {

@@ -3,6 +3,7 @@
 `drills/install routine` runs it in a container's network, which has only loopback. The arguments are the process ID of
 the container's systemd, the seed, and the packages. The first package sets the host up, and the page's upgrade installs
 the last. Those between them are installed first, because the page needs the commands of the current release.
+SECOND_HOST can name the systemd of another container, which joins the first and gets hooks too.
 """
 
 import random
@@ -14,9 +15,9 @@ from pathlib import Path
 
 from production import ANSWERS, DOMAIN, ENVIRONMENT, SERVERS, code_blocks, run, start_servers, wait_for
 
-from . import bucket_keys
+from . import bucket_keys, second_host
 from .handlers import APP, MOVED_APP, Handlers
-from .page import ROOT, sections
+from .page import HOSTS, SECOND, TWO_HOSTS, root_of, sections
 from .provider import Provider
 from .tasks import FIRST_KEY, NEW_DOMAIN, TASKS, World
 
@@ -26,8 +27,10 @@ QUIET_SECONDS = 45
 
 def prepare_host() -> None:
     """Makes the page's names, public CA and Amazon S3 refer to the drill's servers."""
-    run(f"hostname web-1; echo 127.0.0.1 localhost web-1 {DOMAIN} {NEW_DOMAIN} app.internal billing.internal >/etc/hosts")
-    (ROOT / "etc/sudoers.d/endpoint").write_text("Defaults env_keep += AWS_ENDPOINT_URL\n")
+    for number, host in enumerate(HOSTS, 1):
+        names = f"localhost web-{number} {DOMAIN} {NEW_DOMAIN} app.internal billing.internal"
+        run(f"hostname web-{number}; echo 127.0.0.1 {names} >/etc/hosts", host=host)
+        (root_of(host) / "etc/sudoers.d/endpoint").write_text("Defaults env_keep += AWS_ENDPOINT_URL\n")
     ENVIRONMENT.update(CURL_CA_BUNDLE="/root/issuer.pem", AWS_ENDPOINT_URL=bucket_keys.ENDPOINT)
 
 
@@ -47,6 +50,9 @@ def set_up(world: World) -> None:
     run(init + SERVERS)
     ANSWERS["SIGNING_KEY"] = run(show_key).split()[-1]
     take_test_alert(world.handlers)
+    if SECOND:
+        second_host.join()
+        world.provider.addresses.append(second_host.ADDRESS)
 
 
 def check(world: World) -> None:
@@ -65,7 +71,7 @@ def perform(heading: str, world: World) -> Iterator[str]:
 
 
 def perform_page(world: World, order: random.Random) -> None:
-    assert sections().keys() == TASKS.keys(), "the page and the drill have different tasks"
+    assert sections().keys() == {*TASKS, TWO_HOSTS}, "the page and the drill have different tasks"
     while len(world.packages) > 1:
         list(perform("Upgrade", world))
     unfinished = {heading: perform(heading, world) for heading in TASKS}
@@ -95,8 +101,10 @@ def main() -> None:
         # The silence counts only if an alert can still reach the chat.
         run("sudo ankusa status --test-notification")
         take_test_alert(handlers)
+        if SECOND:
+            second_host.retire()
     print(
-        f"ok: {len(TASKS)} tasks with seed {seed}, starting from {Path(packages[0]).name}: {len(provider.sent)} hooks were "
+        f"ok: {len(TASKS)} tasks on {len(HOSTS)} host(s) with seed {seed}, starting from {Path(packages[0]).name}: {len(provider.sent)} hooks were "
         f"accepted within {provider.slowest_seconds:.1f} s each and delivered, without an alarm"
     )
 

@@ -19,18 +19,19 @@ def new_event(customer: str = "cus_1") -> bytes:
     return json.dumps(event).encode()
 
 
-async def post(source: str, domain: str, secret: str, body: bytes, reuses: bool = False) -> bytes:
+async def post(source: str, domain: str, secret: str, body: bytes, reuses: bool = False, address: str = "127.0.0.1") -> bytes:
     headers = f"content-type: application/json\r\n{sign(source, secret, body)}"
     if source == "code":
         headers += f"\r\nx-github-event: push\r\nx-github-delivery: {uuid.uuid4()}"
-    return await asyncio.wait_for(request(source, headers, body, reuses, "127.0.0.1", domain), TIMEOUT_SECONDS)
+    return await asyncio.wait_for(request(source, headers, body, reuses, address, domain), TIMEOUT_SECONDS)
 
 
 class Provider:
-    """Uses each combination of its domains and secrets in turn, on a new and on a kept connection."""
+    """Uses each combination of its hosts, domains and secrets in turn, on a new and on a kept connection."""
 
     def __init__(self) -> None:
         self.domains = [DOMAIN]
+        self.addresses = ["127.0.0.1"]
         self.secrets = {"payments": [SECRET]}
         self.sent: list[tuple[str, bytes]] = []
         self.refused: list[str] = []
@@ -55,27 +56,27 @@ class Provider:
             if not self.is_sending:
                 return
             sources = [(source, secret) for source, secrets in list(self.secrets.items()) for secret in secrets]
-            choices = list(itertools.product(sources, self.domains, [False, True]))
-            (source, secret), domain, reuses = choices[number % len(choices)]
-            task = loop.create_task(self.send(source, domain, secret, new_event(), reuses))
+            choices = list(itertools.product(sources, self.domains, [False, True], self.addresses))
+            (source, secret), domain, reuses, address = choices[number % len(choices)]
+            task = loop.create_task(self.send(source, domain, secret, new_event(), reuses, address))
             self.pending.add(task)
             task.add_done_callback(self.pending.discard)
             await asyncio.sleep(start + number / RATE - loop.time())
 
-    async def send(self, source: str, domain: str, secret: str, body: bytes, reuses: bool) -> None:
+    async def send(self, source: str, domain: str, secret: str, body: bytes, reuses: bool, address: str) -> None:
         self.sent.append((source, body))
         start = loop.time()
         try:
-            response = await post(source, domain, secret, body, reuses)
+            response = await post(source, domain, secret, body, reuses, address)
         except (OSError, EOFError, asyncio.TimeoutError) as error:
             response = repr(error).encode()
         self.slowest_seconds = max(self.slowest_seconds, loop.time() - start)
         if not response.startswith(b"http/1.1 201"):
-            self.refused.append(f"{domain}/webhooks/{source}: {response!r}")
+            self.refused.append(f"{domain}/webhooks/{source} at {address}: {response!r}")
 
     def send_for(self, customer: str) -> bytes:
         body = new_event(customer)
-        sending = self.send("payments", self.domains[0], self.secrets["payments"][0], body, False)
+        sending = self.send("payments", self.domains[0], self.secrets["payments"][0], body, False, self.addresses[-1])
         asyncio.run_coroutine_threadsafe(sending, loop).result()
         return body
 

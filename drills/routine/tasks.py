@@ -14,7 +14,7 @@ from production import ANSWERS, CURL, SECRET, run, wait_for
 
 from . import bucket_keys
 from .handlers import APP, BILLING, CODE, MOVED_APP, Handlers
-from .page import ROOT, Section
+from .page import FIRST, HOSTS, SECOND, TWO_HOSTS, Section, root_of, sections
 from .provider import RATE, Provider
 
 NEW_DOMAIN = "events.example.com"
@@ -30,7 +30,8 @@ class World:
 
     def download_package(self) -> Path:
         package = self.packages.pop(0)
-        shutil.copy(package, ROOT / "root/ankusa_test.deb")
+        for host in HOSTS:
+            shutil.copy(package, root_of(host) / "root/ankusa_test.deb")
         return package
 
     def wait_for_payments(self) -> None:
@@ -94,7 +95,9 @@ def rotate_secret(section: Section, world: World) -> Iterator[None]:
 def rotate_bucket_keys(section: Section, _: World) -> Iterator[None]:
     new = ("NEW_KEY_ID", "NEW_SECRET_KEY")
     bucket_keys.create(*new)
-    section.run(2)
+    assert ("every host has the new one" in section.run(2)) == bool(SECOND)
+    if SECOND:
+        sections()["Rotate the bucket's keys"].run(2, host=SECOND)
     ANSWERS["AWS_ACCESS_KEY_ID"], ANSWERS["AWS_SECRET_ACCESS_KEY"] = new
     # Another task must not come first, because its restart would also apply the new key.
     bucket_keys.revoke(*FIRST_KEY)
@@ -105,9 +108,12 @@ def rotate_bucket_keys(section: Section, _: World) -> Iterator[None]:
 def give_read_access(section: Section, _: World) -> Iterator[None]:
     section.run(3)
     run("useradd --create-home colleague; install -m 600 -o colleague /etc/ankusa/ankusa.support-token /home/colleague/token")
+    if SECOND:
+        section.steps = sections()[TWO_HOSTS].steps[2:]
+        section.run(2)
+    pause = section.steps[0].command.replace("status", "sink pause --source payments --sink app")
     section.run(user="colleague")
     yield
-    pause = "ankusa sink pause --source payments --sink app --url http://127.0.0.1:4002 --token @token"
     run(f"runuser --login colleague --command '{pause}'", "read_only", code=1)
 
 
@@ -152,14 +158,16 @@ def rehearse(section: Section, _: World) -> Iterator[None]:
 
 
 def upgrade(section: Section, world: World) -> Iterator[None]:
-    files = "sha256sum /etc/ankusa/*"
+    files = "find /etc/ankusa -type f | sort | xargs sha256sum"
     process = "systemctl show --property MainPID ankusa"
-    before, node = run(files), run(process)
     package = world.download_package()
-    assert "Configuration file" not in section.run()
-    assert run(files) == before, f"{package.name} changed the configuration"
-    assert run(process) != node, f"{package.name} did not restart the node"
-    section.run()
+    for host in HOSTS:
+        steps = section if host == FIRST else sections()["Upgrade"]
+        before, node = run(files, host=host), run(process, host=host)
+        assert "Configuration file" not in steps.run(2, host=host)
+        assert run(files, host=host) == before, f"{package.name} changed the configuration"
+        assert run(process, host=host) != node, f"{package.name} did not restart the node"
+        steps.run(host=host)
     yield
 
 

@@ -1,6 +1,7 @@
 //! The operator commands, run against a real node.
 
 mod config_text;
+mod decisions;
 mod events;
 mod history;
 pub(crate) mod init;

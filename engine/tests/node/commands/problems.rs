@@ -126,3 +126,17 @@ fn dead_letters_are_grouped_by_cause_with_a_command_that_replays_the_group() {
     );
     assert_eq!(node.get("/").0 / 100, 3);
 }
+
+#[test]
+fn a_growing_backlog_is_not_said_to_drain() {
+    let sink = Sink::start(200);
+    let source = format!(
+        "  slow: {{ verify: none, sinks: [{{ type: http, url: 'http://{}/', allow_unsigned: true, rate: 0.1 }}] }}\n",
+        sink.address
+    );
+    let node = Node::start_as(sink.address, &[], "", &source);
+    for number in 0..20 {
+        node.post("slow", &number.into());
+    }
+    super::expect(&node, "status", 0, &["DRAINS IN", "growing: "]);
+}

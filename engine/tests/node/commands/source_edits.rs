@@ -337,3 +337,94 @@ fn a_doubtful_secret_is_noted_when_it_is_entered() {
         );
     }
 }
+
+#[test]
+fn a_change_names_the_credentials_and_the_answers_that_it_affects() {
+    let sink = Sink::start(200);
+    let node = start(&sink);
+    write(&node, "env", &format!("SLACK_SECRET={OLD}\n"));
+    let handler = format!(
+        "--sign-as provider --to http://user:password@{}/",
+        sink.address
+    );
+    expect(
+        &node,
+        &format!("source add --source bot --provider slack --env-file env {handler}"),
+        0,
+        &[],
+    );
+    for (host, warns) in [
+        ("127.0.0.1", false),
+        ("a:b@localhost", false),
+        ("localhost", true),
+    ] {
+        let text = expect(
+            &node,
+            &format!("source set-url bot --dry-run --to http://{host}:1/"),
+            0,
+            &[],
+        );
+        assert_eq!(
+            text.contains("gets the sink's headers.Authorization"),
+            warns,
+            "{text}"
+        );
+    }
+    crate::reload::edit(&node, "provider: slack", "provider: Slack");
+    expect(
+        &node,
+        &format!("source add-sink bot --sink new {handler}"),
+        0,
+        &["sinks.new.sign_as: provider"],
+    );
+    expect(
+        &node,
+        "source remove-sink bot --sink app",
+        0,
+        &["answers every decision with a success", "set-url"],
+    );
+    write(&node, "env", &format!("NEW_SECRET={NEW}\n"));
+    assert!(
+        !expect(&node, "source rotate-secret bot --env-file env", 0, &[])
+            .contains("several secrets")
+    );
+}
+
+#[test]
+fn a_change_fails_if_the_node_keeps_reading_the_old_content() {
+    let sink = Sink::start(200);
+    let node = start(&sink);
+    // Like the mount of a single file, a hard link does not follow the replacement of the file.
+    fs::hard_link(node.file(), node.dir.path().join("outside.yml")).unwrap();
+    crate::reload::edit(&node, "outage_ms: 4d", "outage_ms: 5d");
+    let line = "source rotate-secret git --tenant default --replace --env-file env -c outside.yml";
+    let output = binary()
+        .args(line.split(' '))
+        .current_dir(&node.dir)
+        .output()
+        .unwrap();
+    assert!(
+        !output.status.success()
+            && String::from_utf8_lossy(&output.stderr).contains("mount the directory"),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn a_sink_whose_deliveries_are_all_running_can_be_removed() {
+    let gate = std::sync::Arc::new(Mutex::new(()));
+    let closed = gate.lock().unwrap();
+    let own = std::sync::Arc::clone(&gate);
+    let busy = respond_with(move |_| {
+        drop(own.lock());
+        (200, String::new(), String::new())
+    });
+    let source = format!(
+        "  two: {{ verify: none, sinks: [{{ type: log }}, {{ name: busy, type: http, url: 'http://{busy}/', allow_unsigned: true, timeout_ms: 1m }}] }}\n"
+    );
+    let node = Node::start_as(busy, &[], "", &source);
+    let id = node.post("two", &Value::Null);
+    expect(&node, "source remove-sink two --sink busy", 0, &[]);
+    drop(closed);
+    super::until_state(&node, &id, "delivered");
+}

@@ -10,7 +10,7 @@ const REACH: &str = "log since backup";
 #[ignore = "needs nats-server"]
 fn a_log_that_does_not_reach_back_to_the_backup_is_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(dir.path(), 3, "max_payload: 10000000").unwrap();
+    let mut cluster = Cluster::start(dir.path(), 3, "max_payload: 10000000").unwrap();
     cluster.create_stream("default").unwrap();
     let settings = format!(
         "wal: {{ type: dual, segment_bytes: 2 MiB }}\n\
@@ -27,11 +27,19 @@ fn a_log_that_does_not_reach_back_to_the_backup_is_reported() {
 
     cluster.api("STREAM.PURGE.default", "", "success").unwrap();
     expect_checks(&node, &[(REACH, "failed", "intake_truncated")]);
+    let advice = crate::commands::expect(&node, "rehearse", 1, &["ankusa backup now"]);
+    assert!(!advice.contains("--allow-gap"), "{advice}");
     cluster.delete_stream("default").unwrap();
     cluster.create_stream("default").unwrap();
     expect_checks(&node, &[(REACH, "warning", "intake_recreated")]);
     fs::remove_dir_all(node.dir.path().join("data")).unwrap();
     expect_checks(&node, &[(REACH, "failed", "intake_recreated")]);
+    cluster.kill(2).unwrap();
+    node.until("a missing replica", || {
+        crate::commands::json_of(&node, "doctor")
+            .to_string()
+            .contains("2 of 3 replicas")
+    });
 }
 
 #[test]

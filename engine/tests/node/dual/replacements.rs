@@ -54,6 +54,18 @@ impl Move {
         assert_eq!(files(), before);
     }
 
+    /// A node that can store its configuration.
+    fn with_key_file() -> Move {
+        let site = Move::with_bucket("enabled: true", WAITS);
+        fs::write(site.path("key"), OLD_KEY).unwrap();
+        edit(
+            site.node(),
+            OLD_KEY,
+            &format!("'${{file:{}}}'", site.path("key").display()),
+        );
+        site
+    }
+
     fn until_outdated(&self) -> String {
         self.node().until_some("the differences", || {
             problem(self.node(), "configuration_outdated")["message"]
@@ -71,6 +83,11 @@ fn an_empty_or_outdated_spare_waits_and_one_command_moves_the_id_with_the_hooks_
         site.ack_and_back_up();
         let mut spare = site.start_spare(copied);
         spare.0.until_logged("owner_running");
+        if copied.is_empty() {
+            site.node().until("the owner's warning", || {
+                !problem(site.node(), "replacement_waiting").is_null()
+            });
+        }
         site.ack();
         expect(site.node(), "take-over", 1, &["already accepts hooks"]);
 
@@ -219,4 +236,133 @@ fn a_rehearsal_needs_only_the_store_and_the_key_and_names_bad_input() {
         1,
         "SIGNING_KEY_2 is not set",
     );
+}
+
+#[test]
+fn a_rehearsal_needs_the_tls_files_of_other_directories_and_has_those_of_variables() {
+    let mut site = Move::with_key_file();
+    site.dual.0.stop();
+    let signed = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let [cert, key] = ["certbot/cert.pem", "key.pem"].map(|name| site.path(name));
+    fs::create_dir(site.path("certbot")).unwrap();
+    fs::write(&cert, signed.cert.pem()).unwrap();
+    fs::write(&key, signed.signing_key.serialize_pem()).unwrap();
+    let pull = format!(
+        "pull: {{ port: {}, tls: {{ cert: {cert:?} }} }}\nsources:\n",
+        free_port().port()
+    );
+    edit(site.node(), "sources:\n", &pull);
+    site.dual
+        .0
+        .start_again(&[("ANKUSA_PULL_TLS_KEY", key.to_str().unwrap())]);
+    fs::write(site.path("env"), format!("ANKUSA_PULL_TLS_KEY={key:?}")).unwrap();
+    let named = "certbot/cert.pem is not stored";
+    expect(site.node(), "config push --env-file env", 0, &[named]);
+    site.dual.0.stop();
+    fs::remove_file(key).unwrap();
+    site.rehearse("backup", OLD_KEY, 0, named);
+    fs::remove_file(cert).unwrap();
+    site.rehearse(
+        "backup",
+        OLD_KEY,
+        1,
+        "would not start on this host: pull.tls",
+    );
+}
+
+#[test]
+fn an_interrupted_rehearsal_leaves_no_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let yaml = format!(
+        "backup: {{ enabled: true, signing_key: {OLD_KEY}, store: {{ type: s3, s3: {{ bucket: hooks, region: r, endpoint: 'http://{}', access_key_id: a, secret_access_key: b }} }} }}",
+        silent.local_addr().unwrap()
+    );
+    fs::write(dir.path().join("a.yml"), yaml).unwrap();
+    let mut child = binary()
+        .args(["rehearse", "-c", "a.yml"])
+        .current_dir(&dir)
+        .env("TMPDIR", dir.path())
+        .spawn()
+        .unwrap();
+    let entries = || fs::read_dir(&dir).unwrap().count();
+    while entries() == 1 {
+        assert!(child.try_wait().unwrap().is_none());
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    run(Command::new("kill").args(["-INT", &child.id().to_string()]));
+    assert_eq!((child.wait().unwrap().code(), entries()), (None, 1));
+}
+
+#[test]
+fn a_pull_names_and_keeps_what_it_discards_and_leaves_a_reference_to_another_directory() {
+    let mut site = Move::with_key_file();
+    let outside = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&outside, SECRET).unwrap();
+    let source = format!(
+        "sources:\n  code: {{ provider: github, secret: '${{file:{}}}', sinks: [{{ type: log }}] }}\n",
+        outside.path().display()
+    );
+    edit(site.node(), "sources:\n", &source);
+    expect(site.node(), "config push", 0, &[]);
+    let pushed = fs::read_to_string(site.node().file()).unwrap();
+    site.dual.0.stop();
+    fs::remove_dir_all(site.path("data")).unwrap();
+    edit(site.node(), "X-Id", "X-Old");
+    site.dual.restart();
+    site.until_outdated();
+
+    fs::write(site.path("env"), "STRIPE_SECRET=whsec_only-for-a-test").unwrap();
+    expect(
+        site.node(),
+        "source add pay --provider stripe --env-file env",
+        0,
+        &["would discard this change"],
+    );
+    let edited = fs::read(site.node().file()).unwrap();
+    expect(
+        site.node(),
+        "config pull",
+        0,
+        &[
+            "removes sources.pay, an edit of this host",
+            "removes the file pay.secret",
+            "now get 404",
+        ],
+    );
+    assert_eq!(fs::read_to_string(site.node().file()).unwrap(), pushed);
+    let copy = fs::read_dir(site.path("before-pull"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
+    assert_eq!(fs::read(copy.join("ankusa.yml")).unwrap(), edited);
+    assert!(copy.join("pay.secret").exists() && !site.path("pay.secret").exists());
+    site.node().until("the end of the warning", || {
+        problem(site.node(), "configuration_outdated").is_null()
+    });
+}
+
+#[test]
+fn a_late_start_after_take_over_is_told_to_repeat_it() {
+    let mut site = Move::with_bucket("enabled: true", WAITS);
+    site.ack_and_back_up();
+    site.dual.0.stop();
+    let mut spare = site.start_spare(&[]);
+    spare.until_ready();
+    spare.run_command(&["backup", "now"]);
+    site.dual.run_command(&["take-over"]);
+    let id = spare.0.post("app", &json!(site.acked));
+    site.acked += 1;
+    spare.0.until("a trimmed log", || {
+        spare.run_command(&["backup", "now"]);
+        site.log_object("backup", &id).is_none()
+    });
+    spare.kill();
+    let message = site.refused_start("intake_truncated");
+    site.follow(&message, "take-over");
+    site.open_sink();
+    site.dual.restart();
+    site.assert_nothing_is_lost();
 }

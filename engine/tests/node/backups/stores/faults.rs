@@ -84,6 +84,14 @@ fn an_upload_that_outlasts_the_publish_timeout_is_not_repeated() {
     });
     let uploaded = proxy.uploaded() - before;
     assert!((7_500_000..8_000_000).contains(&uploaded), "{uploaded}");
+
+    site.node.until("a problem that names the upload", || {
+        site.node
+            .call(site.node.ingest, "POST", "/webhooks/app", Some(&body));
+        site.node.get("/v1/status").1["problems"]
+            .to_string()
+            .contains("faster than the upload")
+    });
 }
 
 #[test]

@@ -92,7 +92,17 @@ pub(super) async fn add(
             .map(Gap::period);
         let silent = Vec::from_iter(silences.filter(|own| overlap(own, &period)));
         if expect_every_ms.is_some() || !silent.is_empty() {
-            let active = subtract(rule.created_ms..ran_until_ms, silent.clone());
+            let mut active = subtract(rule.created_ms..ran_until_ms, silent.clone());
+            // An outage explains a silence, and is judged by the provider's retries.
+            let others = rule
+                .judge(record)
+                .into_iter()
+                .filter(|own| !own.gap.is_covered);
+            active.extend(
+                others
+                    .map(|own| own.gap.period())
+                    .filter(|own| overlap(own, &period)),
+            );
             report.watched.push(WatchedSource {
                 tenant: tenant.clone(),
                 source: source.clone(),

@@ -283,6 +283,16 @@ fn a_gap_outlives_a_crash_and_a_new_source_has_none() {
 }
 
 #[test]
+fn stray_requests_in_quarantine_do_not_hide_a_silence() {
+    let quiet = "  quiet: { provider: github, secret: sixteen-byte-key, expect_every_ms: 3s, on_verify_failure: quarantine, sinks: [{ type: log }] }\n";
+    let node = Node::start_as(free_port(), &[], "quarantine: { rate: 1000 }\n", quiet);
+    node.until("the silence", || {
+        assert_eq!(post_to(node.ingest, "/webhooks/quiet", "", b"").0, 202);
+        causes(&node, "quiet") == json!(["silence"])
+    });
+}
+
+#[test]
 fn the_strict_verdict_can_leave_out_later_hooks() {
     let sink = Sink::start(422);
     let node = Node::start(sink.address);

@@ -129,7 +129,7 @@ responses! {
         pub expect_every_ms: u64,
         /// The periods without a hook that were longer than `expect_every_ms`.
         pub silent: Vec<MissedPeriod>,
-        /// The other periods in which the node had the source.
+        /// The other periods in which the node had the source, and the gaps that explain a silence.
         pub active: Vec<MissedPeriod>,
     }
 

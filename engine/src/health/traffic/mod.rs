@@ -140,7 +140,9 @@ impl TrafficMonitor {
                 self.add_gap(&name, Cause::MissingSink, RECENT_MS, delta.all.accepted);
             }
             self.count(&config, &name, &delta.all);
-            if delta.all.accepted > 0 || delta.all.quarantined > 0 {
+            // A request with 503 was kept or has its own gap. A scanner must not hide a silence.
+            let unavailable = delta.all.refused(RefusalCause::Unavailable);
+            if delta.all.accepted + delta.all.quarantined_plausible + unavailable > 0 {
                 self.watches.borrow_mut().record_hook(&name, wall_ms);
             }
             histories.entry(name).or_default().record(now_ms, &delta);

@@ -53,6 +53,9 @@ lint_scripts() {
       docs/examples/stripe_handler.py | */provider_libraries/*.py)
         { ruff check --no-cache "$file" && mypy --strict --no-site-packages --ignore-missing-imports --cache-dir target/mypy-providers "$file"; } || status=1
         ;;
+      */comparison/*_app.py)
+        { ruff check --no-cache "$file" && mypy --check-untyped-defs --no-site-packages --ignore-missing-imports --cache-dir target/mypy-providers "$file"; } || status=1
+        ;;
       */tests/*.py | drills/read-topic.py)
         { ruff check --no-cache "$file" && mypy --check-untyped-defs --ignore-missing-imports --cache-dir target/mypy-tests "$file"; } || status=1
         ;;

@@ -93,7 +93,7 @@ impl Endpoints for Handle {
                     ));
                 }
                 (Answer::Confirmed, _) => &[200],
-                (Answer::Failed, false) => &[503, 503, 500, 429, 409, 0],
+                (Answer::Failed, false) => &[503, 502, 500, 429, 409, 307, 0],
                 (Answer::Failed, true) => &[503, 404, 200],
                 (Answer::Rejected, false) => &[422, 404],
                 (Answer::Rejected, true) => &[422, 409],
@@ -106,6 +106,12 @@ serde_json::json!({ "id": id.to_string(), "sink": sink.name, "reply_to": events_
 } else { "no".into()
             }
             .into();
+            if response.status == 307 {
+                response.location = Some(b"/next"[..].into());
+                response.body = serde_json::json!({ "id": id.to_string() })
+                    .to_string()
+                    .into();
+            }
             if response.status == 0 {
                 world.sleep_ms(timeout_ms).await;
                 return Err(CallError::Timeout(timeout_ms));

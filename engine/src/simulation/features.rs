@@ -26,6 +26,7 @@ const FEATURES: &[(&str, u64)] = &[
     ("frequent_backups", 20),
     ("slow_backups", 20),
     ("outage_ms", 30),
+    ("probes", 70),
     ("skew", 35),
     ("old_hooks", 50),
     ("managed", 30),

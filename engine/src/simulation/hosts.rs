@@ -140,6 +140,8 @@ impl World {
     pub(super) fn start(&self, at: usize, file: File) {
         let mut config = parse_text(&self.file_text(at, file));
         config.origin = Origin::File(self.file_path(at));
+        // The file's short breaker periods would turn probes off, as they do again after a reload.
+        config.delivery.has_breaker_periods = !self.setup.choices.has("probes");
         self.start_with(at, file, config);
     }
 

@@ -14,7 +14,7 @@ const NOT_DRAWN: [(&str, &str); 8] = [
     ),
     (
         "they change only a response or a warning",
-        "response expect_every_ms dedupe.on_mismatch sinks[].reply_headers",
+        "response expect_every_ms dedupe.on_mismatch",
     ),
     (
         "they stand for other keys",

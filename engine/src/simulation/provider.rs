@@ -169,7 +169,8 @@ impl World {
             .and_then(|response| serde_json::from_slice::<Value>(response.body()).ok())
             .unwrap_or_default();
         let id = |name: &str| body[name].as_str().and_then(HookId::parse);
-        let ack = (status / 100 == 2).then(|| Ack {
+        // The provider does not follow a redirect of the handler, and does not send the event again.
+        let ack = (status / 100 == 2 || status == 307).then(|| Ack {
             id: id("id").unwrap(),
             batch: id("batch_id"),
             is_quarantined: status == 202,

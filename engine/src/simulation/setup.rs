@@ -407,7 +407,7 @@ impl Source {
         add(
             &mut source["sinks"][0],
             self.replies(),
-            json!({ "reply_timeout_ms": choices.pick("reply", &[10, 100]) }),
+            json!({ "reply_timeout_ms": choices.pick("reply", &[10, 100]), "reply_headers": ["location"] }),
         );
         add(
             &mut source["retry"],

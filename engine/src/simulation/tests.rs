@@ -15,7 +15,7 @@ const DEFAULT_SEEDS: u64 = 4;
 /// The seeds of the gate's second tier.
 const COVERING_SEEDS: u64 = 100;
 /// What the covering seeds must reach.
-const REACHED: &str = "reply, duplicate, limited, pulled, postponed, late delete, reload, takeover, retire, maintenance, unseen return, \
+const REACHED: &str = "reply, probe, duplicate, limited, pulled, postponed, late delete, reload, takeover, retire, maintenance, unseen return, \
     exact node report, exact fleet report, all-clear, alarm, lost with the power, lost in a sync, \
     spare, other ID, once dual, rescuer without log, unmounted store, log without heartbeat, \
     strict all-clear, kept, stall, small volume, slow upload, two replacements, \

@@ -102,8 +102,9 @@ pub(super) struct Lane {
     pub(super) ready: ReadyRows,
     pub(super) persistence: Persistence,
     pub(super) outage: Outage,
-    /// When a row of the backlog last started, or the backlog began.
-    pub(super) moved_ms: u64,
+    /// When the backlog began, and when a row of it last started.
+    pub(super) waiting_since_ms: u64,
+    pub(super) started_ms: u64,
     /// Whether the sink's source has `group_by`.
     pub(super) is_grouped: bool,
     pub(super) is_ordered: bool,
@@ -127,7 +128,8 @@ impl Lane {
             ready: ReadyRows::default(),
             persistence: Persistence::default(),
             outage: Outage::default(),
-            moved_ms: 0,
+            waiting_since_ms: 0,
+            started_ms: 0,
             is_grouped: false,
             is_ordered: false,
             retries_inflight: 0,
@@ -187,7 +189,7 @@ impl Lane {
     /// Call it before a row becomes ready.
     pub(super) fn note_arrival(&mut self, now_ms: u64) {
         if self.ready.count() == 0 {
-            self.moved_ms = self.moved_ms.max(now_ms);
+            self.waiting_since_ms = self.waiting_since_ms.max(now_ms);
         }
     }
 

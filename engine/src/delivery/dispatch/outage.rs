@@ -203,9 +203,13 @@ impl Outage {
             .down
             .as_ref()
             .is_some_and(ProbeResult::is_unavailable);
-        let fails_like_hook = matches!(result, ProbeResult::Response { status, .. } if Some(status) == failures.last_status)
-            && self.usual.as_ref() != Some(&result)
-            && (was_unavailable || failures.down.as_ref().is_none_or(|down| *down == result));
+        let fails_like_hook = match (&failures.down, &result) {
+            (Some(down), _) => *down == result,
+            (None, ProbeResult::Response { status, .. }) => {
+                Some(*status) == failures.last_status && self.usual.as_ref() != Some(&result)
+            }
+            (None, _) => false,
+        };
         if result.is_unavailable() || fails_like_hook {
             if failures.had_succeeded != Some(true) {
                 failures.down = Some(result);
@@ -245,7 +249,8 @@ mod tests {
         for (history, early_retries) in [
             ("h502 p405 h502 p405", 0),
             ("h502 p502 p503 p405 p405", 1),
-            ("h502 p502 p404", 1),
+            ("h502 p502 h404 p404", 1),
+            ("h404 p404 h500 p404 . p404", 0),
             ("h502 p502 p501", 1),
             ("h502 p502 . p502", 1),
             ("h404 p404 p404 p200", 1),

@@ -639,7 +639,7 @@ impl Scheduler {
         self.lanes.charge(sink, facts.bytes);
         let lane = self.lanes.get_mut(sink);
         if !is_awaited(queue) {
-            lane.moved_ms = self.now_ms;
+            lane.started_ms = self.now_ms;
         }
         let probe = lane.gate.state() == BreakerState::HalfOpen;
         let ticket = lane.gate.start(is_retry(queue));

@@ -12,8 +12,9 @@ pub(crate) struct SinkPace {
     pub(super) adaptive: Adaptive,
     /// The sink is paused, or its breaker is not closed.
     pub(super) is_stopped: bool,
-    /// No waiting delivery has started for a long time.
-    pub(super) is_stalled: bool,
+    pub(super) has_old_backlog: bool,
+    /// A delivery of the backlog has started recently.
+    pub(super) is_moving: bool,
     /// The remaining time of a `Retry-After`, or of the wait for a token.
     pub(super) pause_ms: u64,
     pub(super) lacks_token: bool,
@@ -30,7 +31,8 @@ impl SinkPace {
     pub(crate) fn plus(self, other: SinkPace) -> SinkPace {
         SinkPace {
             is_stopped: self.is_stopped || other.is_stopped,
-            is_stalled: self.is_stalled || other.is_stalled,
+            has_old_backlog: self.has_old_backlog || other.has_old_backlog,
+            is_moving: self.is_moving || other.is_moving,
             delivered_per_second: self.delivered_per_second + other.delivered_per_second,
             arrivals_per_second: self.arrivals_per_second + other.arrivals_per_second,
             due: self.due + other.due,
@@ -42,7 +44,11 @@ impl SinkPace {
 
     /// Whether attempts that get no response hold up the other deliveries.
     pub(crate) fn is_hanging(&self) -> bool {
-        self.is_stalled && self.in_flight > 0 && !self.is_stopped && self.pause_ms == 0
+        self.has_old_backlog
+            && !self.is_moving
+            && self.in_flight > 0
+            && !self.is_stopped
+            && self.pause_ms == 0
     }
 
     /// The limit on attempts per second that is in force.

@@ -114,10 +114,10 @@ mod tests {
 
     #[test]
     fn the_page_names_every_header_that_never_goes_on() {
-        let page = include_str!("../../../../docs/guides/consumers.md");
+        let page = include_str!("../../../../docs/reference/deliveries.md");
         let row = page
             .lines()
-            .find(|l| l.starts_with("| Never forwarded"))
+            .find(|l| l.starts_with("The node never forwards"))
             .unwrap();
         let named: Vec<&str> = row.split('`').skip(1).step_by(2).collect();
         for never in NEVER {

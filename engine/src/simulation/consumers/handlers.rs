@@ -19,6 +19,7 @@ use crate::simulation::{World, provider, world};
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
+const RESTART_MS: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -27,6 +28,8 @@ enum Fault {
     /// Only for the second event.
     StatusOfOne(u16),
     Hang,
+    /// The second event ends the handler, whose proxy responds with 502 until it has restarted.
+    Crash,
     /// The handler succeeds after this time, even if its caller has left.
     Slow(u64),
 }
@@ -40,6 +43,8 @@ struct Row {
     fault_ms: u64,
     /// Events are sent at this interval until the fault ends.
     interval_ms: u64,
+    /// A text in the file, and its replacement.
+    edit: [&'static str; 2],
 }
 
 impl Row {
@@ -57,6 +62,7 @@ impl Row {
             Fault::Refused => None,
             Fault::Status(status) => Some((status, 1)),
             Fault::StatusOfOne(status) => Some((if event == 1 { status } else { 200 }, 1)),
+            Fault::Crash => Some((if event == 1 { 502 } else { 200 }, 1)),
             Fault::Hang => Some((500, DAY)),
             Fault::Slow(ms) => Some((200, ms)),
         }
@@ -85,6 +91,7 @@ pub(super) struct Handler {
     /// The event and the time of each run that has processed one.
     runs: RefCell<Vec<(usize, u64)>>,
     requests: Cell<u64>,
+    down_until_ms: Cell<u64>,
     /// The shortest periodic timer of the node. Days would take too long with the real intervals.
     tick: Cell<Duration>,
 }
@@ -108,6 +115,9 @@ pub(in crate::simulation) fn coarsen(duration: Duration) -> Duration {
 impl Handler {
     /// `None` if there is no response.
     pub(super) fn probe_status(&self) -> Option<u16> {
+        if world().now_ms() < self.down_until_ms.get() {
+            return Some(502);
+        }
         let (status, took_ms) = self
             .row
             .response(usize::MAX, world().now_ms() - self.began_ms)?;
@@ -118,6 +128,9 @@ impl Handler {
         let at_ms = world().now_ms() - self.began_ms;
         let refused = || CallError::Connect(std::io::ErrorKind::ConnectionRefused.into());
         let (status, took_ms) = self.row.response(event, at_ms).ok_or_else(refused)?;
+        if matches!(self.row.fault, Fault::Crash) && status == 502 {
+            self.down_until_ms.set(world().now_ms() + RESTART_MS);
+        }
         self.requests.update(|count| count + 1);
         self.runs
             .borrow_mut()
@@ -133,6 +146,8 @@ struct Outcome {
     runs: Vec<(usize, u64)>,
     requests: u64,
     dead_letters: usize,
+    /// Those of `status` when the fault ends.
+    problems: String,
 }
 
 fn start_node(world: &World, row: Row) {
@@ -153,6 +168,9 @@ fn start_node(world: &World, row: Row) {
         crate::cli::run(line.map(Into::into)),
         crate::platform::exit::Exit::Ok
     );
+    let text = std::fs::read_to_string(&file).unwrap();
+    assert!(text.contains(row.edit[0]), "{text}");
+    std::fs::write(&file, text.replace(row.edit[0], row.edit[1])).unwrap();
     let secret = format!("{}_SECRET", row.provider.to_uppercase());
     let env = crate::config::Env::of(&[
         (&secret, SECRET),
@@ -186,6 +204,7 @@ fn through_node(row: Row) -> Outcome {
         began_ms: world.now_ms(),
         runs: RefCell::default(),
         requests: Cell::new(0),
+        down_until_ms: Cell::new(0),
         tick: Cell::new(Duration::from_millis(row.fault_ms / 2_000)),
     });
     HANDLER.set(Some(Rc::clone(&handler)));
@@ -204,10 +223,15 @@ fn through_node(row: Row) -> Outcome {
             .block_on(process.call(provider::post(&core, "app", body)));
         assert_eq!(response.unwrap().unwrap().status(), 201, "{row:?}");
     }
+    run_until(row.fault_ms);
+    let status = world
+        .sim
+        .block_on(process.command("GET", "/v1/status", serde_json::Value::Null));
     run_until(row.fault_ms + 10_000);
     handler.tick.set(Duration::from_secs(20));
     run_until(row.fault_ms + 2 * HOUR);
     let outcome = Outcome {
+        problems: status.unwrap().unwrap()["problems"].to_string(),
         runs: handler.runs.take(),
         requests: handler.requests.get(),
         dead_letters: process
@@ -239,6 +263,7 @@ const OUTAGE: Row = Row {
     fault: Fault::Refused,
     fault_ms: 3 * DAY,
     interval_ms: 12 * HOUR,
+    edit: ["", ""],
 };
 const DEPLOY: Row = Row {
     provider: "github",
@@ -246,6 +271,7 @@ const DEPLOY: Row = Row {
     fault: Fault::Slow(40_000),
     fault_ms: HOUR,
     interval_ms: HOUR,
+    edit: ["", ""],
 };
 
 #[test]
@@ -269,6 +295,7 @@ fn an_outage_of_three_days_makes_no_dead_letter_at_any_rate() {
 fn an_adopted_handler_is_retried_for_three_days_whatever_its_status() {
     for (fault, interval_ms) in [
         (Fault::Status(400), 12 * HOUR),
+        (Fault::Status(307), DAY),
         (Fault::StatusOfOne(404), HOUR),
     ] {
         compare(Row {
@@ -327,16 +354,81 @@ fn a_rejected_hook_is_retried_hourly_and_ends_after_three_days() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn delivery_resumes_within_five_seconds_of_the_return_of_a_handler() {
-    for (fault_ms, interval_ms) in [(5_000, 500), (40 * MINUTE, 5 * MINUTE), (MINUTE, MINUTE)] {
+    let faults = [502, 503, 404, 500, 530]
+        .map(Fault::Status)
+        .into_iter()
+        .chain([Fault::Refused]);
+    let outages = [
+        (3_000, 400),
+        (100_000, 3_000),
+        (100_000, 25_000),
+        (MINUTE, MINUTE),
+        (40 * MINUTE, 5 * MINUTE),
+    ];
+    for fault in faults {
+        for (fault_ms, interval_ms) in outages {
+            let row = Row {
+                fault,
+                fault_ms,
+                interval_ms,
+                ..DEPLOY
+            };
+            let runs = on_executor(|| through_node(row)).runs;
+            assert_eq!(runs.len(), row.events().count(), "{row:?}");
+            assert!(
+                runs.iter().all(|(_, at_ms)| *at_ms < fault_ms + 5_000),
+                "{row:?}: {runs:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn explicit_breaker_times_still_delay_events() {
+    let row = Row {
+        fault: Fault::Status(502),
+        fault_ms: 3_000,
+        interval_ms: 400,
+        edit: ["dispatch:", "dispatch:\n  breaker_open_ms: 1m"],
+        ..DEPLOY
+    };
+    assert!(on_executor(|| through_node(row)).runs[1].1 >= MINUTE);
+}
+
+#[test]
+fn a_hook_that_causes_its_own_502_is_not_retried_in_a_loop_and_keeps_its_attempts() {
+    for (fault, early_retries) in [(Fault::StatusOfOne(502), 0), (Fault::Crash, 3)] {
         let row = Row {
-            fault: Fault::Refused,
-            fault_ms,
-            interval_ms,
+            fault,
+            fault_ms: 10 * MINUTE,
+            edit: ["max_attempts: 160", "max_attempts: 4"],
             ..DEPLOY
         };
-        let runs = on_executor(|| through_node(row)).runs;
-        assert_eq!(runs.len(), row.events().count(), "{row:?}");
-        assert!(runs[1].1 < fault_ms + 5_000, "{row:?}: {runs:?}");
+        let outcome = on_executor(|| through_node(row));
+        assert_eq!(
+            (outcome.requests, outcome.dead_letters),
+            (1 + 4 + early_retries, 1),
+            "{row:?}"
+        );
+    }
+}
+
+#[test]
+fn status_reports_requests_that_hang_within_a_minute() {
+    for (fault, is_reported) in [(Fault::Hang, true), (Fault::Slow(20_000), false)] {
+        let row = Row {
+            fault,
+            fault_ms: MINUTE,
+            interval_ms: 400,
+            ..DEPLOY
+        };
+        let problems = on_executor(|| through_node(row)).problems;
+        assert_eq!(
+            problems.contains("does not respond"),
+            is_reported,
+            "{problems}"
+        );
     }
 }

@@ -2,7 +2,9 @@
 //! `cases` has the handlers that say no, and `simulation::handlers` the rows that take minutes or days.
 
 mod cases;
+mod deployed;
 mod pair;
+mod with_frameworks;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -42,6 +44,10 @@ fn mac(algorithm: hmac::Algorithm, text: &str) -> hmac::Tag {
 
 fn sha256(text: &str) -> String {
     hex::encode(mac(hmac::HMAC_SHA256, text))
+}
+
+fn first_seed() -> u64 {
+    std::env::var("ANKUSA_SIM_SEED").map_or(1, |seed| seed.parse().unwrap())
 }
 
 fn now_s() -> u64 {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ankusa_harness::http::{self, Message};
 
-/// `respond` returns the status, the header lines and the body.
+/// `respond` returns the status, the header lines and the body. Status 0 closes the connection.
 pub(super) fn serve(
     respond: impl Fn(Message) -> (u16, &'static str, String) + Send + Sync + 'static,
 ) -> SocketAddr {
@@ -25,6 +25,9 @@ pub(super) fn serve_on(
             let respond = Arc::clone(&respond);
             std::thread::spawn(move || {
                 let (status, headers, body) = respond(Message::read(&mut BufReader::new(&stream))?);
+                if status == 0 {
+                    return Ok(());
+                }
                 let length = body.len();
                 let text = format!(
                     "HTTP/1.1 {status} X\r\nconnection: close\r\n{headers}content-length: {length}\r\n\r\n{body}"

@@ -16,7 +16,9 @@ fn rejecting_most_hooks_is_an_error_and_dead_letters_that_multiply_are_notified_
     let raised = |code: &str| {
         let seen = chat.seen.lock().unwrap();
         seen.iter()
-            .filter(|(_, body)| String::from_utf8_lossy(body).contains(code))
+            .filter(|(_, body)| {
+                String::from_utf8_lossy(body).contains(&format!(r#""code":"{code}""#))
+            })
             .count()
     };
     node.post("app", &json!({}));

@@ -56,6 +56,18 @@ impl Server {
         Server::start(&["haproxy", "-db", "-f"], &config, dir, address)
     }
 
+    /// `settings` go in the section `http`.
+    pub(super) fn nginx(settings: &str) -> Server {
+        Server::with_config(
+            &["nginx", "-e", "stderr", "-p", ".", "-c"],
+            &format!(
+                "daemon off; master_process off; user root; pid pid; events {{}} http {{ access_log off; \
+                 client_body_temp_path t; proxy_temp_path t; fastcgi_temp_path t; uwsgi_temp_path t; \
+                 scgi_temp_path t; {settings} }}"
+            ),
+        )
+    }
+
     /// Runs `command` with a file that holds `config`, in which `PORT` stands for a free port.
     pub(crate) fn with_config(command: &[&str], config: &str) -> Server {
         let address = free_port();
@@ -63,7 +75,12 @@ impl Server {
         Server::start(command, &config, tempfile::tempdir().unwrap(), address)
     }
 
-    fn start(command: &[&str], config: &str, dir: TempDir, address: SocketAddr) -> Server {
+    pub(super) fn start(
+        command: &[&str],
+        config: &str,
+        dir: TempDir,
+        address: SocketAddr,
+    ) -> Server {
         fs::write(dir.path().join("config"), config).unwrap();
         let child = Command::new(command[0])
             .args(&command[1..])
@@ -81,6 +98,19 @@ impl Server {
 
     pub(crate) fn until_listening(&self, node: &Node) {
         node.until("the server", || TcpStream::connect(self.address).is_ok());
+    }
+
+    /// Stops the server together with its workers, and returns its log.
+    pub(super) fn stop(mut self) -> String {
+        assert!(
+            Command::new("kill")
+                .arg(self.child.id().to_string())
+                .status()
+                .unwrap()
+                .success()
+        );
+        self.child.wait().unwrap();
+        self.log()
     }
 
     pub(crate) fn log(&self) -> String {

@@ -40,16 +40,11 @@ http.server.ThreadingHTTPServer(("127.0.0.1", PORT), Consumer).serve_forever()
 fn common_servers_receive_every_hook_whole_and_once() {
     let js = Server::with_config(&["node"], NODE_CONSUMER);
     let python = Server::with_config(&["python3"], PYTHON_CONSUMER);
-    let nginx = Server::with_config(
-        &["nginx", "-e", "stderr", "-p", ".", "-c"],
-        &format!(
-            "daemon off; master_process off; user root; pid pid; events {{}} http {{ access_log off; \
-             client_body_temp_path t; proxy_temp_path t; fastcgi_temp_path t; uwsgi_temp_path t; \
-             scgi_temp_path t; client_max_body_size 4m; keepalive_requests 3; \
-             server {{ listen 127.0.0.1:PORT; location / {{ proxy_pass http://{}; }} }} }}",
-            js.address
-        ),
-    );
+    let nginx = Server::nginx(&format!(
+        "client_max_body_size 4m; keepalive_requests 3; \
+         server {{ listen 127.0.0.1:PORT; location / {{ proxy_pass http://{}; }} }}",
+        js.address
+    ));
     let haproxy = Server::with_config(
         &["haproxy", "-db", "-f"],
         &format!(

@@ -331,7 +331,8 @@ impl Scheduler {
         let is_blocked = (lane.ready.count() > 0 && lane.pace.waiting == Waiting::None)
             || (lane.is_ordered && lane.inflight.rows > 0);
         Some(SinkPace {
-            is_stalled: is_blocked && now_ms >= lane.moved_ms + STALL_MS,
+            has_old_backlog: is_blocked && now_ms >= lane.waiting_since_ms + STALL_MS,
+            is_moving: now_ms < lane.started_ms + STALL_MS,
             rate: lane.pace.rate.map(|(rate, _)| rate),
             concurrency: lane.concurrency(config),
             is_auto: lane.pace.auto.is_some(),

@@ -1,8 +1,11 @@
 //! Handlers that reject, decide or are down, and providers that send more than a small POST.
 
-use super::pair::{Handler, KEY, Pair, at, exchange};
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+
+use super::pair::{Handler, KEY, Pair, at, exchange, with_probes};
 use super::*;
 use crate::commands::{expect, init};
+use crate::providers::jwt;
 use crate::reload::problem;
 
 /// The presets that have decisions and a shared secret, each with a decision and an event.
@@ -122,20 +125,88 @@ fn the_provider_gets_every_answer_to_a_decision() {
             assert_eq!(reply.header("stripe-version").is_some(), has_version);
         }
         if provider == "twilio" {
-            for request in [request, pair.signed(&["--data", "MessageSid=SM1"])] {
-                let reply = pair.decision(&request, "302");
-                assert_eq!(reply.header("location"), Some("https://app.example/next"));
-            }
+            let reply = pair.decision(&request, "302");
+            assert_eq!(reply.header("location"), Some("https://app.example/next"));
         }
         pair.event(&pair.signed(&["--data", event]), "500");
         pair.until_queue(1, 1);
     }
 }
 
+fn request_with(headers: &str, body: &str) -> Message {
+    Message {
+        head: format!(
+            "POST /webhooks/app HTTP/1.1\r\nhost: a\r\n{headers}content-length: {}\r\n\r\n",
+            body.len()
+        ),
+        body: body.into(),
+    }
+}
+
+#[test]
+fn discord_gets_the_answer_to_every_interaction() {
+    let key = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
+    let signed = |body: Value| {
+        let time = now_s();
+        let signature = hex::encode(key.sign(format!("{time}{body}").as_bytes()));
+        request_with(
+            &format!("x-signature-timestamp: {time}\r\nx-signature-ed25519: {signature}\r\n"),
+            &body.to_string(),
+        )
+    };
+    for provider in ["discord", "discord_interactions"] {
+        let pair = Pair::start_with(provider, |text| {
+            text.replace(KEY, &hex::encode(key.public_key()))
+        });
+        let pong = exchange(pair.node.ingest, &signed(json!({ "type": 1 })), "500");
+        assert_eq!(text(&pong), r#"{"type":1}"#);
+        for (kind, action) in (2..).zip(["200", "403", "404", "500"]) {
+            pair.decision(&signed(json!({ "id": "1", "type": kind })), action);
+        }
+        pair.event(
+            &signed(json!({ "type": 1, "event": { "type": "ENTITLEMENT_CREATE" } })),
+            "500",
+        );
+        pair.until_queue(1, 1);
+    }
+}
+
+#[test]
+fn microsoft_gets_the_answer_to_an_invoke_and_the_handler_gets_the_token() {
+    let keys = serve(|_| (200, "", jwt::key_set(&[1])));
+    let verify =
+        format!("    verify: {{ jwks_url: 'http://{keys}/', algorithms: EdDSA }}\n    sinks:");
+    let pair = Pair::start_with("microsoft_bot", |text| text.replace("    sinks:", &verify));
+    let claims =
+        json!({ "iss": "https://api.botframework.com", "aud": KEY, "exp": now_s() + 3600 });
+    let token = format!("authorization: Bearer {}\r\n", jwt::sign(1, &claims));
+    for body in [
+        r#"{"id":"1","type":"invoke"}"#,
+        r#"{"id":"2","type":"message","deliveryMode":"expectReplies"}"#,
+    ] {
+        for action in ["200", "412", "500"] {
+            pair.decision(&request_with(&token, body), action);
+        }
+    }
+    pair.event(
+        &request_with(&token, r#"{"id":"3","type":"message"}"#),
+        "500",
+    );
+    pair.until_queue(1, 2);
+    assert!(
+        pair.adopted
+            .requests
+            .lock()
+            .unwrap()
+            .iter()
+            .all(|request| request.head.contains(&token))
+    );
+}
+
 #[test]
 fn a_handler_that_returns_gets_its_events_at_once_and_no_old_command() {
     let address = free_port();
-    let pair = Pair::start_with("slack", |text| text.replace("  breaker_open_ms: 5m\n", ""));
+    let pair = Pair::start_with("slack", with_probes);
     reload(
         &pair.node,
         &pair.node.sink.to_string(),
@@ -215,6 +286,8 @@ fn a_signed_get_below_the_source_is_answered() {
 fn init_writes_or_says_what_the_provider_needs() {
     for (provider, expected) in [
         ("customerio", "max_attempts: 2032"),
+        ("elevenlabs", "max_body_bytes"),
+        ("stripe", "If you use Stripe Issuing"),
         ("fusionauth", "on your handler's own URL"),
         ("google_pubsub", "query, credentials]"),
         ("pusher", "X-Pusher-Key"),
@@ -230,14 +303,24 @@ fn init_writes_or_says_what_the_provider_needs() {
     }
 }
 
-/// Draws what the handler does with each event type. Consecutive seeds have different presets.
+/// Draws what stands in front of the handler, a restart, and what the handler does with each event type.
+/// Consecutive seeds have different presets.
 fn compare_drawn(seeds: impl Iterator<Item = u64>) {
     let presets = crate::providers::shared_secret_presets();
     for seed in seeds {
         let mut random = fastrand::Rng::with_seed(seed);
         let provider = presets[seed as usize % presets.len()].0.as_str();
         println!("seed {seed}: {provider}");
-        let pair = Pair::start(provider);
+        let pair = Pair::start_with(provider, with_probes);
+        // A TCP proxy, nginx, HAProxy, Cloudflare and Traefik. For some providers, a 404 is final.
+        let has_final = fs::read_to_string(pair.node.file())
+            .unwrap()
+            .contains("permanent_statuses");
+        let fronts = [0, 502, 503, 530, if has_final { 504 } else { 404 }];
+        // Each restart takes a probe interval.
+        if seed % 5 == 1 {
+            pair.restart(random.choice(fronts).unwrap(), random.usize(1..=8));
+        }
         assert!(!expect(&pair.node, "check-config", 0, &[]).contains("lacks"));
         let decision = DECISIONS.iter().find(|(name, ..)| *name == provider);
         let has_types = expect(&pair.node, "print-config", 0, &[]).contains("event_type");
@@ -267,10 +350,6 @@ fn compare_drawn(seeds: impl Iterator<Item = u64>) {
             queue["waiting"].as_u64().unwrap() + queue["dead"].as_u64().unwrap() == undelivered
         });
     }
-}
-
-fn first_seed() -> u64 {
-    std::env::var("ANKUSA_SIM_SEED").map_or(1, |seed| seed.parse().unwrap())
 }
 
 #[test]

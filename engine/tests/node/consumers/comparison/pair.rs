@@ -11,7 +11,16 @@ pub(super) const KEY: &str = "00112233445566778899aabbccddeeff";
 const REPLY_HEADERS: &str = "content-type: text/xml\r\nstripe-version: 2025-01-27\r\n\
     location: https://app.example/next\r\nretry-after: 3600\r\n";
 
+/// What stands in front of a handler.
+#[derive(Default)]
+struct Front {
+    /// Its status while the handler is down.
+    status: Option<u16>,
+    failed_probes: usize,
+}
+
 pub(super) struct Handler {
+    front: Arc<Mutex<Front>>,
     address: SocketAddr,
     pub(super) requests: Arc<Mutex<Vec<Message>>>,
 }
@@ -20,12 +29,26 @@ impl Handler {
     pub(super) fn start(address: SocketAddr) -> Handler {
         let requests = Arc::<Mutex<Vec<Message>>>::default();
         let shared = Arc::clone(&requests);
+        let front = Arc::<Mutex<Front>>::default();
+        let own_front = Arc::clone(&front);
         serve_on(TcpListener::bind(address).unwrap(), move |request| {
+            let is_probe = request.head.starts_with("OPTIONS ") && request.body.is_empty();
+            let mut front = own_front.lock().unwrap();
+            if let Some(status) = front.status {
+                front.failed_probes += usize::from(is_probe);
+                return (status, "", String::new());
+            }
+            drop(front);
+            if is_probe {
+                return (405, "", String::new());
+            }
             let action = request.header("x-do").unwrap_or("200").to_owned();
             shared.lock().unwrap().push(request);
             match action.as_str() {
                 "slow" => std::thread::sleep(Duration::from_millis(200)),
                 "hang" => std::thread::sleep(WAIT_TIMEOUT),
+                "unhandled" => return (404, "", r#"{"error": "unhandled request"}"#.into()),
+                "maintenance" => return (503, "retry-after: 600\r\n", action),
                 _ => {}
             }
             let status = action.parse().unwrap_or(200);
@@ -35,7 +58,11 @@ impl Handler {
                 action,
             )
         });
-        Handler { address, requests }
+        Handler {
+            front,
+            address,
+            requests,
+        }
     }
 
     /// What distinguishes each request, sorted.
@@ -98,11 +125,12 @@ impl Pair {
         }
     }
 
-    /// The request that `ankusa send` makes with these options.
+    /// The request that `ankusa send` makes with these options, but from another user agent.
     pub(super) fn signed(&self, options: &[&str]) -> Message {
         let mut command = binary();
         command
             .args(["send", "-c", "ankusa.yml", "--source", "app"])
+            .args(["-H", "user-agent: provider"])
             .args(options);
         command.env("ANKUSA_HTTP_PORT", self.direct.address.port().to_string());
         let output = command.current_dir(&self.node.dir).output().unwrap();
@@ -121,6 +149,30 @@ impl Pair {
         assert_eq!(self.adopted.seen(), expected);
         self.node.until_is("/v1/status", "/queue/in_flight", 0);
         responses
+    }
+
+    /// Events arrive during a restart, in which the front responds with `status`. The direct handler gets them from
+    /// the provider's retries.
+    pub(super) fn restart(&self, status: u16, events: usize) {
+        let requests = Vec::from_iter((0..events).map(|_| self.signed(&[])));
+        let front = || self.adopted.front.lock().unwrap();
+        *front() = Front {
+            status: Some(status),
+            failed_probes: 0,
+        };
+        for request in &requests {
+            for to in [self.direct.address, self.node.ingest] {
+                assert!(matches!(
+                    exchange(to, request, "200").status(),
+                    Some(200..300)
+                ));
+            }
+        }
+        self.node.until("a probe", || front().failed_probes > 0);
+        self.node.until_is("/v1/status", "/queue/in_flight", 0);
+        front().status = None;
+        self.until_queue(0, 0);
+        assert_eq!(self.adopted.seen(), self.direct.seen());
     }
 
     /// The provider must get a success, whatever the handler does.
@@ -170,4 +222,8 @@ pub(super) fn at(request: &Message, suffix: &str) -> Message {
             .replacen(" HTTP/", &format!("{suffix} HTTP/"), 1),
         body: request.body.clone(),
     }
+}
+
+pub(super) fn with_probes(text: String) -> String {
+    text.replace("  breaker_open_ms: 5m\n", "")
 }

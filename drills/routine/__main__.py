@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
-from production import ANSWERS, DOMAIN, ENVIRONMENT, SERVERS, code_blocks, run, start_servers, wait_for
+from production import ANSWERS, DOMAIN, ENVIRONMENT, SECRET, SERVERS, code_blocks, run, start_servers, wait_for
 
 from . import bucket_keys, second_host
 from .handlers import APP, MOVED_APP, Handlers
@@ -101,6 +101,8 @@ def main() -> None:
         # The silence counts only if an alert can still reach the chat.
         run("sudo ankusa status --test-notification")
         take_test_alert(handlers)
+        # This comes last, because the report takes a request with the revoked secret for a missed event.
+        assert provider.probe(SECRET).startswith(b"http/1.1 401")
         if SECOND:
             second_host.retire()
     print(

@@ -68,7 +68,7 @@ def edited(text: str, diff: list[str]) -> str:
     old = "".join(rf"^ *{line_pattern(line[1:])}\n" for line in diff if line.startswith("-"))
     new = "".join(f"{line[1:]}\n" for line in diff if line.startswith("+"))
     start = diff[0][1:].removesuffix("…")
-    result, count = re.subn(old, lambda found: new.replace("…\n", found[0].removeprefix(start)), text, flags=re.MULTILINE)
+    result, count = re.compile(old, re.MULTILINE).subn(lambda found: new.replace("…\n", found[0].removeprefix(start)), text)
     assert count == 1, f"the file has the lines of this edit {count} times: {diff}"
     return result
 

@@ -89,7 +89,6 @@ def rotate_secret(section: Section, world: World) -> Iterator[None]:
     world.provider.secrets["payments"] = [new]
     world.provider.send_more()
     section.run()
-    assert world.provider.probe(SECRET).startswith(b"http/1.1 401")
 
 
 def rotate_bucket_keys(section: Section, _: World) -> Iterator[None]:

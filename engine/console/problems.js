@@ -199,9 +199,7 @@ export function problemList(context, status, isChosen) {
    * @param {Problem} problem
    */
   const causeOf = ({ redundant, follows }) => (redundant ? problems.find(({ id }) => id === follows) : undefined);
-  const ordered = problems
-    .filter((problem) => !causeOf(problem))
-    .concat(problems.filter(causeOf));
+  const ordered = problems.filter((problem) => !causeOf(problem)).concat(problems.filter(causeOf));
   const groups = Map.groupBy(ordered, (problem) => subjectOf(causeOf(problem) ?? problem));
   const rows = [...groups.values()].map((own) => subjectRow(context, status, own));
   const rest = rows.splice(SUBJECTS_SHOWN);

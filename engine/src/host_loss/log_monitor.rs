@@ -98,6 +98,7 @@ async fn probe(intake: &Intake, host: &dyn Host) {
 async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
     let registry = Arc::clone(core.observer.metrics.registry());
     let mut last = None;
+    let mut was_ready = true;
     let (mut logged_days, mut logged_unknown) = (None, 0);
     let mut logged_errors = Vec::new();
     let (mut peak_ms, mut peak_until_us) = (0, 0);
@@ -143,6 +144,15 @@ async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
         }
         let sums = intake.log.pending();
         let is_ready = intake.word() == "up" && intake.log.is_up();
+        // The bucket is back, so a backup that has failed need not wait for its retry.
+        if is_ready
+            && !was_ready
+            && intake.adapter.bucket().is_some()
+            && core.backups.runs().2.error.is_some()
+        {
+            core.backups.now();
+        }
+        was_ready = is_ready;
         registry.node_set(Metric::IntakeReady, u64::from(is_ready));
         registry.node_set(Metric::IntakePendingRecords, sums.records);
         registry.node_set(Metric::IntakePendingBytes, sums.bytes);

@@ -4,10 +4,13 @@
 //! `report --check --strict` must not pass while an event is missing at the handler, and must pass if the
 //! incident was harmless.
 
+mod advice;
 mod harmless;
 mod losses;
 mod node;
+mod on_call;
 mod provider;
+mod rejections;
 mod site;
 
 use anyhow::{Result, ensure};
@@ -17,7 +20,7 @@ use super::OperatorOptions;
 use crate::fleet::{Wal, in_directory};
 use crate::power::host::Interrupt;
 
-const TABLES: &[&[Row]] = &[harmless::ROWS, losses::ROWS];
+const TABLES: &[&[Row]] = &[harmless::ROWS, losses::ROWS, advice::ROWS, rejections::ROWS];
 
 struct Row {
     name: &'static str,

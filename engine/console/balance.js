@@ -14,7 +14,7 @@ const INEXACT = {
   data_loss: "lost stored data, so hooks may be missing or counted twice",
   not_counted: "has no complete counts",
 };
-/** @type {Record<Api["DownCause"], string>} */
+/** @type {Record<Api["DownPeriod"]["cause"], string>} */
 const DOWN = {
   restart: "restarted, and requests waited",
   stop: "was stopped",

@@ -224,6 +224,13 @@ impl World {
             .unwrap_or(0)
     }
 
+    /// Whether the run has made the process's disk or log fail, so that `/ready` may have failed.
+    pub(super) fn may_have_been_unready(&self, process: &Process) -> bool {
+        process.device.fails_until_ms.get() > 0
+            || self.log_fault_ms(process) > 0
+            || self.hosts[process.host].failed_write_ms.get() > 0
+    }
+
     fn is_taken_down(&self, process: &Process) -> bool {
         process.is_dead.get()
             || (process.is_leaving() && !process.is_serving())

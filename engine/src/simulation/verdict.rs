@@ -9,6 +9,7 @@ use super::ledger::{Attempt, Request};
 use super::process::Process;
 use super::setup::Mode;
 use crate::admin::api::{Report, Verdict, to_value};
+use crate::platform::gaps::Cause;
 
 const DAY_MS: u64 = 86_400_000;
 /// How long the nodes may take to notice that a node is absent, and to rescue it.
@@ -60,7 +61,7 @@ impl World {
             let is_explained = !stored.is_empty() || self.may_have_failed(&report);
             let json = to_value(&report);
             let is_complete = missing.is_none() && !is_explained;
-            let must_pass = is_complete && self.was_undisturbed();
+            let must_pass = is_complete && self.was_undisturbed() && !self.explains_gaps(&report);
             if report.passes_strict() {
                 self.count("strict all-clear");
                 if let Some(event) = self.missed_event().or(missing.as_ref().map(|own| own.0)) {
@@ -126,6 +127,18 @@ impl World {
                 || request.sends.iter().any(|send| send.excuse.is_some()) && !may_be_kept(request)
         });
         missed.map(|request| request.events.start)
+    }
+
+    /// Whether the only gaps are of an unready node, and the run has caused that. A node cannot know that no
+    /// balancer withheld a request.
+    fn explains_gaps(&self, report: &Report) -> bool {
+        let processes = self.processes.borrow();
+        !report.missed.is_empty()
+            && report
+                .missed
+                .iter()
+                .all(|own| own.causes == [Cause::Unready])
+            && processes.iter().any(|own| self.may_have_been_unready(own))
     }
 
     /// Whether no node was ever down, and every request was verified and acknowledged.

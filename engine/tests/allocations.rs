@@ -143,7 +143,7 @@ fn a_hook_needs_few_allocations() {
         "log": { "level": "error" },
         "http": { "ip": "127.0.0.1", "port": ingest.port() },
         "admin": { "port": admin.port() },
-        "wal": { "segment_bytes": 16 << 20 },
+        "wal": { "segment_bytes": 16 << 20, "allow_unsafe_filesystem": true },
         "egress": { "allow": ["127.0.0.1"] },
         "sources": { "app": {
             "provider": "github",

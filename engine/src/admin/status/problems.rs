@@ -30,10 +30,14 @@ pub(super) fn find(
 ) -> Vec<Problem> {
     let mut found = Problems::default();
     let has_large_quarantine = gauge(Metric::QuarantineBytes) > gauge(Metric::StoreLiveBytes) / 4;
-    status
-        .store
-        .iter()
-        .for_each(|store| found.check_store(store, limit, has_large_quarantine));
+    status.store.iter().for_each(|store| {
+        found.check_store(
+            store,
+            limit,
+            gauge(Metric::StoreLiveBytes),
+            has_large_quarantine,
+        )
+    });
     status.intake.iter().for_each(|log| found.check_intake(log));
     if !status.ready
         && found
@@ -101,7 +105,13 @@ impl Problems {
         ));
     }
 
-    fn check_store(&mut self, store: &StoreStatus, limit: Limit, has_large_quarantine: bool) {
+    fn check_store(
+        &mut self,
+        store: &StoreStatus,
+        limit: Limit,
+        live_bytes: u64,
+        has_large_quarantine: bool,
+    ) {
         let free_space = match has_large_quarantine {
             true => {
                 "The quarantine takes much of the store. Run `ankusa quarantine list`, and release its hooks. Purge only those that are not genuine."
@@ -112,12 +122,14 @@ impl Problems {
         };
         let (free, min_free) = (store.free_bytes, store.min_free_bytes);
         let usable = free.saturating_sub(min_free);
+        // After a backlog has drained, a small volume consists mostly of spare segments.
+        let is_filled = live_bytes >= store.disk_bytes / 4;
         match store.state.as_str() {
 "full" => {
 let (cause, next_step) = match limit {
 Limit::Disk => ("the disk is full", free_space),
 Limit::Memory => ("the memory is full", "Fix failing sinks and replay their dead letters, or add memory and restart."),
-Limit::Hooks => ("wal.max_live_hooks is reached", "Fix failing sinks and replay their dead letters, or raise the limit and restart."),
+Limit::Hooks => ("wal.max_live_hooks is reached", "Fix failing sinks and replay their dead letters, or raise the limit and reload."),
 };
 self.error(Code::StoreFull, &format!("Hooks are refused: {cause}."), next_step);
 }
@@ -126,7 +138,7 @@ self.error(Code::StoreFull, &format!("Hooks are refused: {cause}."), next_step);
                 "Free disk space is below twice wal.min_free_bytes.",
                 free_space,
             ),
-            "up" if free > 0 && store.disk_bytes / 4 >= usable => self.warning(
+            "up" if free > 0 && is_filled && store.disk_bytes / 4 >= usable => self.warning(
 Code::DiskLow,
 &format!("The store has taken 80 % or more of the disk space that it can use. After another {}, hooks are refused.", size(usable)),
 free_space),
@@ -479,6 +491,26 @@ mod tests {
     }
 
     #[test]
+    fn the_disk_warning_appears_at_80_percent_unless_the_segments_are_spare() {
+        for (free, live, warns) in [(211, 700, false), (210, 700, true), (210, 0, false)] {
+            let store = json!({ "state": "up", "disk_bytes": 800, "free_bytes": free, "min_free_bytes": 10 });
+            let found = find(
+                &status_with(&json!({ "store": store })),
+                0,
+                |metric| match metric {
+                    Metric::StoreLiveBytes => live,
+                    _ => 0,
+                },
+            );
+            assert_eq!(
+                found.iter().any(|problem| problem.code == Code::DiskLow),
+                warns,
+                "{free} {live}"
+            );
+        }
+    }
+
+    #[test]
     fn each_fault_is_reported_once_with_its_severity() {
         let sink = |paused| json!({ "sinks": [{ "type": "http", "breaker": "open", "paused": paused, "waiting": 1 }] });
         for (status, code, severity) in [
@@ -495,11 +527,6 @@ mod tests {
             ),
             (
                 json!({ "store": { "state": "up", "free_bytes": 15, "min_free_bytes": 10 } }),
-                Code::DiskLow,
-                Warning,
-            ),
-            (
-                json!({ "store": { "state": "up", "disk_bytes": 800, "free_bytes": 210, "min_free_bytes": 10 } }),
                 Code::DiskLow,
                 Warning,
             ),

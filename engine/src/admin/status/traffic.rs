@@ -139,6 +139,10 @@ fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
     };
     let next_step = match found.cause {
         Cause::DeliveryLoop => remedy.into(),
+        // The hooks may have been kept.
+        Cause::Unavailable => {
+            format!("{remedy} `ankusa report` says whether events must be resent.")
+        }
         _ => format!("{remedy} Then resend from the provider what it does not retry."),
     };
     Problem::new(

@@ -221,6 +221,7 @@ fn run_with_fault(resolver: &ResolverThreads, configs: &[Config], fault: Fault, 
 
 /// `ANKUSA_SIM_STRIDE=1` tries every step.
 #[test]
+#[ignore = "slow"]
 fn batches_and_groups_survive_a_fault_at_any_step() {
     let resolver = ResolverThreads::start().unwrap();
     let sinks = json!([

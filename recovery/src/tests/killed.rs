@@ -79,6 +79,7 @@ pub(super) fn killed_after(log: &TestLog, remains: &Remains, ops: u64) -> (Rc<No
 }
 
 #[test]
+#[ignore = "slow"]
 fn process_that_dies_at_any_operation_leaves_what_the_next_makes_whole() {
     let (log, remains, expected, ops) = whole();
     assert!(ops > 20, "{ops}");

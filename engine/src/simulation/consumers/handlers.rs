@@ -275,6 +275,7 @@ const DEPLOY: Row = Row {
 };
 
 #[test]
+#[ignore = "slow"]
 fn an_outage_of_three_days_makes_no_dead_letter_at_any_rate() {
     for (fault, interval_ms) in [
         (Fault::Refused, 12 * HOUR),

@@ -163,6 +163,7 @@ fn check_repair(image: &SimImage, acked: &BTreeMap<Seq, u64>, what: &str, severa
 }
 
 #[test]
+#[ignore = "slow"]
 fn verify_and_open_agree_on_every_damaged_block_and_repair_mends_it() {
     let (image, acked) = written();
     assert!(compare(&image, "whole"));

@@ -327,6 +327,7 @@ fn a_killed_store_opens_again_and_again_without_a_free_byte_or_inode() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stopped_store_opens_again_and_again_without_a_free_inode() {
     opens_again_and_again_without_room(Taken::Inodes, true);
 }

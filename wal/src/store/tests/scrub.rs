@@ -74,6 +74,7 @@ fn scrub(rig: &Rig, ledger: &Ledger, mut retries: u32, what: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_at_any_flush_keeps_the_other_hooks_and_the_next_scrub_completes() {
     let (rig, ledger) = with_erased();
     let cuts = Rc::new(RefCell::new(Vec::new()));

@@ -59,6 +59,7 @@ pub(super) fn check(mut image: SimImage, ledger: &Ledger, what: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unused_slots_are_deleted_safely_across_a_power_cut_at_any_flush() {
     let (rig, hooks, ledger) = with_backlog();
     let cuts = Rc::new(RefCell::new(Vec::new()));

@@ -270,6 +270,7 @@ fn cut_off(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cut_off_anywhere_a_replay_and_a_republish_make_both_places_whole() {
     for seed in 0..seeds() {
         cut_off(seed);

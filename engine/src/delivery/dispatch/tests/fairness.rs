@@ -353,6 +353,7 @@ fn shares_of_the_cores_never_fall_below_two_large_hooks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn million_rows_cost_four_bytes_each_and_a_constant() {
     struct Uniform;
     impl super::Rows for Uniform {

@@ -5,10 +5,11 @@ use std::io;
 use std::rc::Rc;
 
 use ankusa_intake::Verified;
-use ankusa_wal::{Disk, Host, Record, State, StoreConfig};
+use ankusa_wal::{BackupSource, Disk, Host, Record, State, StoreConfig};
 
 pub use crate::apply::routes::SinkFilter;
-use crate::backup::SigningKey;
+pub use crate::backup::shard_copy::{CopiedShard, ShardCopy};
+use crate::backup::{Prefix, Run, SendError, SigningKey};
 pub use crate::objects::bucket::is_in_cold_storage;
 use crate::objects::{S3Settings, S3Store};
 use crate::restore::{self, RestoreError, Trail};
@@ -71,8 +72,39 @@ pub async fn stamp_and_amend<D: Disk>(
     restore::stamp_and_amend(disk, host, config, incarnation, trail, amend).await
 }
 
+/// The part of [`Run::shard`] before the copy. Sends no request.
+pub fn plan_shard(run: &mut Run<'_>, source: &BackupSource) -> Result<ShardCopy, SendError> {
+    run.plan_shard(source)
+}
+
+/// The part of [`Run::shard`] after the copy.
+pub fn add_shard(
+    run: &mut Run<'_>,
+    copied: Result<CopiedShard, SendError>,
+) -> Result<(), SendError> {
+    run.add_shard(copied)
+}
+
+/// Copies the segments and dedupe files of the shards that `add_shards` adds, so that the next backup
+/// has little left to read and write. Writes no manifest, so no backup expires.
+pub fn copy_ahead<E: From<SendError>>(
+    prefix: &mut Prefix,
+    now_ms: u64,
+    add_shards: impl FnOnce(&mut Run<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut run = prefix.begin(now_ms)?;
+    run.is_ahead = true;
+    add_shards(&mut run)?;
+    Ok(run.end_ahead()?)
+}
+
+/// Leaves the deletion of expired backups to the backup after `run`.
+pub fn defer_pruning(run: &mut Run<'_>) {
+    run.defers_pruning = true;
+}
+
 /// Whether the last complete backup has deleted all expired ones, with their objects.
-pub fn is_pruned(prefix: &crate::backup::Prefix) -> bool {
+pub fn is_pruned(prefix: &Prefix) -> bool {
     prefix.is_pruned
 }
 

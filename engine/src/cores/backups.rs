@@ -102,6 +102,8 @@ pub(crate) enum BackupRequest {
     Now,
     /// Take a backup as soon as the rate limit of the trigger allows.
     Early(Trigger),
+    /// Copy what the shards have so far, because the final backup follows soon.
+    PrepareLast(SyncSender<()>),
     /// Take the final backup before shutdown.
     Last(SyncSender<()>),
 }
@@ -249,13 +251,30 @@ impl Backups {
     /// Takes the final backup of the closed shards in every store at once, and calls `tick` while it
     /// waits. Returns true if at least one store completed the backup within `timeout`.
     pub fn last(&self, timeout: Duration, tick: impl FnMut()) -> bool {
-        self.last_on(&System::REAL, timeout, tick)
+        self.last_on(&System::REAL, timeout, || (), tick)
     }
 
+    /// Shortens the final backup by copying what the open shards have so far. Waits for at most `timeout`.
+    pub(crate) fn prepare_last(&self, system: &System, timeout: Duration, mut tick: impl FnMut()) {
+        let end = system.now() + timeout;
+        let pending = Vec::from_iter(self.stores().filter_map(|store| {
+            store.shared.is_hurried.store(true, Ordering::SeqCst);
+            let (done, is_done) = sync_channel(1);
+            store
+                .send(BackupRequest::PrepareLast(done))
+                .then_some(is_done)
+        }));
+        for done in pending {
+            wait(system, &done, end, &mut tick);
+        }
+    }
+
+    /// Like [`Backups::last`]. If backups are enabled, `meanwhile` runs during the backup.
     pub(crate) fn last_on(
         &self,
         system: &System,
         timeout: Duration,
+        meanwhile: impl FnOnce(),
         mut tick: impl FnMut(),
     ) -> bool {
         if !self.is_on() {
@@ -266,6 +285,7 @@ impl Backups {
             .stores()
             .map(|store| store.request_last(system))
             .collect();
+        meanwhile();
         let mut has_succeeded = false;
         for (store, done) in self.stores().zip(pending) {
             let has_ended = wait(system, &done, end, &mut tick);

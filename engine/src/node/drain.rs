@@ -6,7 +6,27 @@ use std::time::Duration;
 use super::{BACKUP_TIMEOUT, Node, SHUTDOWN_MARGIN, signals, systemd};
 use crate::cores::message::Event;
 
+/// How long a shutdown waits for the preparation of the final backup, which then continues beside it.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
+
 impl Node<'_> {
+    /// Does most of the final backup while hooks are still accepted, unless the drain was interrupted or
+    /// no restart follows.
+    pub(super) fn prepare_last_backup(&mut self) {
+        let is_retiring = self.fleet().is_some_and(|fleet| fleet.is_retiring());
+        if !self.may_back_up() || !self.held.is_empty() || is_retiring {
+            return;
+        }
+        systemd::stopping();
+        for core in 0..self.cores {
+            self.call(core, |core| core.ready.begin_drain());
+        }
+        self.backups
+            .prepare_last(&self.state.system, PREPARE_TIMEOUT, || {
+                self.watchdog.ping_if_due(&self.beats)
+            });
+    }
+
     /// Drains until `node.drain_ms` has passed, a second stop signal arrives or a core fails.
     pub(super) fn drain(&mut self) {
         let drain_ms = self.config.extensions().drain_ms;

@@ -80,7 +80,7 @@ use systemd::Watchdog;
 /// Timeout for writing the last log lines at exit.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the last backup of a clean stop may take.
+/// How long the last backup of a clean stop may take, with its preparation.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Extra time after `node.shutdown_ms` before the process exits without waiting for its cores.
@@ -395,7 +395,12 @@ impl Node<'_> {
                     if serving > 0 {
                         self.drain();
                     }
-                    return self.stop();
+                    let backup_end = self.state.system.now() + BACKUP_TIMEOUT;
+                    if serving == self.cores {
+                        self.prepare_last_backup();
+                    }
+                    let backup_timeout = self.state.system.until(backup_end);
+                    return self.stop(backup_timeout);
                 }
                 Event::Signal(_) if serving < self.cores => {
                     tracing::warn!("reload: the node is still starting; send the signal again");
@@ -485,7 +490,7 @@ impl Node<'_> {
         self.mesh.send_blocking(&self.state.system, core, message());
     }
 
-    fn stop(mut self) -> Exit {
+    fn stop(mut self, backup_timeout: Duration) -> Exit {
         tracing::info!("stopping: hooks are accepted until the running deliveries end");
         systemd::stopping();
         if self.fleet().is_some_and(|fleet| fleet.is_retiring()) {
@@ -521,10 +526,7 @@ impl Node<'_> {
                 Err(_) => {}
             }
         }
-        if let Some(history) = self.state.services.get::<Arc<history::History>>() {
-            history::close(history);
-        }
-        self.last_backup();
+        self.last_backup(backup_timeout);
         uptime::get(&self.state).inspect(|uptime| uptime.save());
         self.fleet().inspect(|fleet| fleet::registry::stop(fleet));
         match self
@@ -540,18 +542,28 @@ impl Node<'_> {
         }
     }
 
-    /// Takes the final backup. The shards are closed, but their cores still answer the backup's requests.
-    fn last_backup(&mut self) {
-        // A backup takes over the prefix, which would supersede a node that is serving.
+    /// A backup takes over the prefix, which would supersede a node that is serving.
+    fn may_back_up(&self) -> bool {
         let is_serving = |intake: &Arc<Intake>| intake.status.phase() == Phase::Serving;
-        if !self.backups.is_on() || !self.intake.iter().all(is_serving) {
-            return;
+        self.backups.is_on() && self.intake.iter().all(is_serving)
+    }
+
+    /// Closes the history and takes the final backup. The shards are closed, but their cores still answer
+    /// the backup's requests.
+    fn last_backup(&mut self, timeout: Duration) {
+        let close_history = || {
+            if let Some(history) = self.state.services.get::<Arc<history::History>>() {
+                history::close(history);
+            }
+        };
+        if !self.may_back_up() {
+            return close_history();
         }
         tracing::info!("taking the final backup");
         let (watchdog, beats) = (&mut self.watchdog, &self.beats);
         if !self
             .backups
-            .last_on(&self.state.system, BACKUP_TIMEOUT, || {
+            .last_on(&self.state.system, timeout, close_history, || {
                 watchdog.ping_if_due(beats)
             })
         {

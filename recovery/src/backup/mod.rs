@@ -22,6 +22,8 @@ pub mod prefix;
 
 pub mod send;
 
+pub(crate) mod shard_copy;
+
 mod error;
 
 mod prune;

@@ -42,6 +42,8 @@ pub struct Prefix {
     pub(super) rollback: RollbackGuard,
     /// See [`Prefix::set_newer_backup`].
     pub(super) newer_backup: Option<Manifest>,
+    /// What the last run has read and written, if it only copied ahead.
+    pub(super) copied_ahead: Option<Known>,
 }
 
 impl Prefix {
@@ -63,6 +65,7 @@ impl Prefix {
             node_name: None,
             rollback: RollbackGuard::default(),
             newer_backup: None,
+            copied_ahead: None,
         }
     }
 
@@ -125,7 +128,8 @@ impl Prefix {
             entries: BTreeMap::new(),
             dirty: BTreeSet::new(),
             sent: Sent::default(),
-            buffer: vec![0; super::send::COPY_BYTES],
+            is_ahead: false,
+            defers_pruning: false,
             prefix: self,
         })
     }
@@ -141,12 +145,14 @@ impl Prefix {
             });
         }
         let io = |doing, error| SendError::io(doing, &place, error);
+        let copied_ahead = self.copied_ahead.take();
         let found = owner::read(folder)?;
         let mut is_reset = false;
         // A superseded copy of this store may have taken a prefix that was emptied.
         let is_older = |o: &Owner| o.store == self.me.store && o.incarnation < self.me.incarnation;
         self.claimed &= !found.as_ref().is_some_and(is_older);
         match &found {
+            Some(found) if self.claimed && found.writer == self.me.writer => {}
             Some(_) if self.claimed => owner::check(folder, &self.me)?,
             Some(found) => {
                 // A store that was lost before its first backup must not block its replacement.
@@ -176,7 +182,11 @@ impl Prefix {
                 self.claimed = false;
             }
         }
-        let known = Known::read(folder, &self.key, &self.me)?;
+        // Only the owner adds manifests, and no other process restores this one's ownership.
+        let known = match copied_ahead.filter(|_| self.claimed) {
+            Some(known) => known,
+            None => Known::read(folder, &self.key, &self.me)?,
+        };
         if !self.claimed || self.is_row_old {
             folder.make_dir("").map_err(|e| io("creating", e))?;
             owner::replace(folder, found.as_ref(), &self.me)?;
@@ -200,6 +210,7 @@ impl Prefix {
 }
 
 /// The existing content of the prefix.
+#[derive(Default)]
 pub(super) struct Known {
     /// The highest number of a manifest, readable or not.
     pub(super) last_number: u64,
@@ -253,6 +264,17 @@ impl Known {
             known.base.get_or_insert(manifest);
         }
         Ok(known)
+    }
+
+    /// Only the files of one shard.
+    pub(super) fn of_shard(&self, shard: u16) -> Known {
+        let files = self.files.iter().filter(|((own, _), _)| *own == shard);
+        Known {
+            files: files
+                .map(|(key, file)| (key.clone(), file.clone()))
+                .collect(),
+            ..Known::default()
+        }
     }
 
     /// Lists the existing objects of a shard.

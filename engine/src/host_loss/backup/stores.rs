@@ -3,6 +3,7 @@
 //! Runs at boot, on a backup thread and offline.
 
 use std::io;
+use std::sync::Arc;
 
 use ankusa_recovery::backup::SigningKey;
 use ankusa_recovery::internal::Traffic;
@@ -40,7 +41,7 @@ pub(crate) struct Unavailable {
 /// An open backup store.
 pub(crate) struct Store {
     pub(crate) role: Role,
-    pub(crate) objects: Box<dyn BackupStore>,
+    pub(crate) objects: Arc<dyn BackupStore>,
 }
 
 /// The backup stores of a node, primary first, and what is needed to read them.
@@ -71,7 +72,7 @@ impl Role {
 impl Store {
     pub(crate) fn open(system: &System, config: &Config, role: Role) -> Result<Store, SetupError> {
         if let Some(simulator) = system.simulator() {
-            let objects = simulator.backup_store();
+            let objects = simulator.backup_store().into();
             return Ok(Store { role, objects });
         }
         config
@@ -80,7 +81,10 @@ impl Store {
         let objects = config
             .open_store(role.key(), Traffic::Background)
             .map_err(|error| SetupError::Client(role.key(), error))?;
-        Ok(Store { role, objects })
+        Ok(Store {
+            role,
+            objects: objects.into(),
+        })
     }
 
     pub(crate) fn unavailable(&self, cause: &dyn std::error::Error) -> Unavailable {

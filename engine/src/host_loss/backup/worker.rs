@@ -1,4 +1,4 @@
-//! The thread that takes the backups of one store: waits until one is due, copies each shard in turn
+//! The thread that takes the backups of one store: waits until one is due, copies the shards
 //! and writes the manifest. Blocking; runs at a lower priority than the cores.
 
 use std::collections::VecDeque;
@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use ankusa_recovery::backup::{
     MANIFEST_FORMAT, Manifest, Owner, Prefix, SendError, Sent, SigningKey, hex,
 };
+use ankusa_recovery::internal::{copy_ahead, defer_pruning};
 use ankusa_recovery::restore::search::newest_in_other_prefix;
-use ankusa_wal::{Seq, ShardId};
+use ankusa_wal::{Seq, mutations};
 
-use super::copy::{PIN_TIMEOUT, ShardEnd, Throttle, copy_shard};
+use super::copy::{Copies, PIN_TIMEOUT, ShardEnd};
 use super::early::EarlyBackups;
 use super::last_run::{self, RunInfo};
 use super::stores::{Role, SetupError, Store, names_of, prefix_of};
@@ -62,6 +63,8 @@ pub(super) enum RunError {
         minutes = PIN_TIMEOUT.as_secs() / 60
     )]
     TooSlow(u16),
+    #[error("shard {0}: cannot run the thread that copies it: {1}")]
+    Thread(u16, std::io::Error),
 }
 
 impl RunError {
@@ -70,6 +73,7 @@ impl RunError {
             RunError::Send(error) => error.word(),
             RunError::Checkpoint(..) => "checkpoint",
             RunError::TooSlow(_) => "backup_too_slow",
+            RunError::Thread(..) => "io",
         }
     }
 }
@@ -134,6 +138,8 @@ struct Worker {
     early: EarlyBackups,
     /// The next backup is the final one of a clean stop.
     is_final: bool,
+    /// The node is stopping, and a later process can delete the expired backups.
+    expects_restart: bool,
     is_run_recorded: bool,
 }
 
@@ -168,6 +174,7 @@ impl Worker {
             kept_runs: VecDeque::new(),
             early: EarlyBackups::default(),
             is_final: false,
+            expects_restart: false,
             is_run_recorded: false,
             prefix,
             parts,
@@ -204,6 +211,16 @@ impl Worker {
                     if self.parts.shared.requested[trigger as usize].load(Ordering::SeqCst) {
                         self.early.request(trigger, self.parts.system.now());
                     }
+                }
+                Ok(BackupRequest::PrepareLast(done)) => {
+                    self.expects_restart = true;
+                    self.prepare_last();
+                    let _ = done.try_send(());
+                }
+                Ok(BackupRequest::Last(_))
+                    if self.expects_restart && mutations::is("stop_only_copies_ahead") =>
+                {
+                    return;
                 }
                 Ok(BackupRequest::Last(done)) => {
                     self.is_final = true;
@@ -279,6 +296,23 @@ impl Worker {
                 (parts.store, parts.config) = (store, config);
             }
             Err(error) => tracing::error!("{error}. The previous credentials stay in use"),
+        }
+    }
+
+    /// Copies ahead for the final backup, which repeats whatever fails here.
+    fn prepare_last(&mut self) {
+        // Without a successful backup, this process may not own the prefix, or the store may hang.
+        if self.last_ends.is_empty() {
+            return;
+        }
+        self.apply_reload();
+        self.prefix.set_facts(&self.parts.home.facts());
+        self.prefix.set_newer_backup(None);
+        let copied = copy_ahead(&mut self.prefix, self.parts.system.wall_ms(), |run| {
+            Copies::new(&self.parts, run).add_changed(&self.last_ends)
+        });
+        if let Err(error) = copied {
+            tracing::warn!("cannot prepare the final backup: {error}");
         }
     }
 
@@ -365,14 +399,10 @@ impl Worker {
         prefix.set_newer_backup(newer.flatten());
         last_ends.resize(usize::from(facts.shards), None);
         let mut run = prefix.begin(began_at_ms)?;
-        let mut throttle = Throttle::new(
-            &parts.system,
-            parts.config.fixed().backup_bytes_per_s,
-            &parts.shared,
-        );
-        for (shard, last) in (0..facts.shards).map(ShardId).zip(last_ends) {
-            *last = Some(copy_shard(parts, &mut run, shard, *last, &mut throttle)?);
+        if self.is_final && self.expects_restart {
+            defer_pruning(&mut run);
         }
+        Copies::new(parts, &mut run).add_all(last_ends)?;
         // The store can have been upgraded while the shards were copied.
         facts.format = parts.home.facts().format;
         let sent = run.finish(&facts, parts.system.wall_ms())?;

@@ -179,13 +179,17 @@ impl Fleet {
     /// Reads the erasures that can concern the hooks of `node`, whether or not it has had `fleet.shared`.
     /// Blocking.
     pub(super) fn load_erasures_of(&self, node: &str) -> Result<(), ErasuresError> {
-        let loaded = [SHARED, node].map(|prefix| match self.erasures.load(&self.place(), prefix) {
+        let loaded = [SHARED, node].map(|prefix| self.load_optional_erasures(prefix));
+        loaded.into_iter().collect()
+    }
+
+    fn load_optional_erasures(&self, prefix: &str) -> Result<(), ErasuresError> {
+        match self.erasures.load(&self.place(), prefix) {
             Err(ErasuresError::Store(error)) if error.is_denied() => Ok(()),
             // A fleet with another key can use the same store.
             Err(ErasuresError::Invalid(..)) if prefix == SHARED && !self.is_shared => Ok(()),
             loaded => loaded.map(drop),
-        });
-        loaded.into_iter().collect()
+        }
     }
 }
 
@@ -200,10 +204,13 @@ pub(super) fn run(fleet: &Fleet) {
             if fleet.is_shared {
                 fleet.check_store(&place)?;
             }
-            if is_first {
-                fleet.load_erasures_of(&fleet.id)?;
-            }
-            service.load(&place, prefix)
+            // The node may have run with the other value of `fleet.shared`.
+            let other = if fleet.is_shared { &fleet.id } else { SHARED };
+            let earlier = match is_first {
+                true => fleet.load_optional_erasures(other),
+                false => Ok(()),
+            };
+            earlier.and(service.load(&place, prefix))
         };
         let names = read();
         is_first &= names.is_err();

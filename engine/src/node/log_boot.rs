@@ -62,7 +62,9 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
         let (system, backups) = (core.node.system.clone(), core.backups.clone());
         log.spawn(move |log| crate::host_loss::log_trim::run(&system, log, &backups));
     }
-    let mut stored = core.facts.intake_partition;
+    // A log in a bucket has one partition.
+    let is_bucket = intake.adapter.bucket().is_some();
+    let mut stored = core.facts.intake_partition.filter(|_| !is_bucket);
     if stored.is_some() {
         let topic = retry_until_ok(core, intake, |log| log.verify(intake.topic.expected)).await;
         stored = existing_partition(stored, &topic);
@@ -76,12 +78,16 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     intake.status.set_partition(partition);
     let (config, facts) = (Arc::clone(&core.config.borrow()), core.keeper.facts());
     let prefix = PrefixClient::start(&core.node.system).map_err(StartError::Thread)?;
+    if is_bucket {
+        // Lists the log during the survey. The recovery then only checks that the head has not moved.
+        drop(intake.adapter.log().bounds(partition));
+    }
     let survey = prefix.survey(&*core.host, &config).await;
     if let Some(reason) = survey.supersedes(&facts) {
         takeover::stop_acking(core, intake, reason, survey.shares_log(&facts)).await;
     }
     // IMPORTANT: nobody would look for the hooks of an ID that only the brokers know.
-    if facts.intake_log.is_none() && intake.adapter.bucket().is_none() {
+    if facts.intake_log.is_none() && !is_bucket {
         let current = || Arc::clone(&core.config.borrow());
         while let Err(error) = prefix.register(&*core.host, current()).await {
             waits(intake, &format!("cannot register the new node ID: {error}"));
@@ -159,7 +165,8 @@ fn same_partition(stored: Option<u32>, publishing: u32) -> Result<(), StartError
 
 /// Problems with the topic's settings that are only warnings in the startup line.
 async fn warnings(intake: &Intake) -> Vec<String> {
-    if !intake.is_verifying || intake.adapter.is_on_this_host() {
+    if !intake.is_verifying || intake.adapter.is_on_this_host() || intake.adapter.bucket().is_some()
+    {
         return Vec::new();
     }
     let verified = intake.adapter.log().verify(intake.topic.expected).await;

@@ -14,8 +14,9 @@ mod transfer;
 mod transport;
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
 
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
@@ -38,6 +39,8 @@ const WRITE_CHECK: &str = "write-check";
 const START_AFTER: &str = "start-after";
 /// The removals between two writes of [`START_AFTER`], each of which leaves a version.
 const START_AFTER_INTERVAL: u64 = 256;
+/// How long a missing [`START_AFTER`] is not read again. A listing without it is complete.
+const START_AFTER_RECHECK: Duration = Duration::from_secs(5);
 
 /// The objects below one key prefix of a bucket.
 #[derive(Clone)]
@@ -174,6 +177,29 @@ impl S3Store {
         }
     }
 
+    /// The content of [`START_AFTER`] in `dir`.
+    fn start_of_series(&self, dir: &str) -> io::Result<Option<Vec<u8>>> {
+        let key = self.below(dir).key(START_AFTER);
+        let missing = || {
+            self.client
+                .shared
+                .series_without_start
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        let was_missing = missing()
+            .as_ref()
+            .is_some_and(|(last, at)| *last == key && at.elapsed() < START_AFTER_RECHECK);
+        if was_missing && !self.keeps_versions() {
+            return Ok(None);
+        }
+        let found = self.read_versioned(&key)?;
+        if found.is_none() {
+            *missing() = Some((key, Instant::now()));
+        }
+        Ok(found.map(|(name, _)| name))
+    }
+
     /// Replaces an object if it still has `version`. Some stores, such as Ceph, reject a matching ETag
     /// unless it is sent without its quotes.
     fn replace(&self, key: &Path, bytes: &[u8], version: UpdateVersion) -> io::Result<bool> {
@@ -286,7 +312,7 @@ impl Folder for S3Store {
 
     fn list_series(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
         // A new client does not know yet whether the bucket has versioning.
-        if let Some((removed, _)) = self.read_versioned(&self.below(dir).key(START_AFTER))? {
+        if let Some(removed) = self.start_of_series(dir)? {
             let files = self.files(dir, str::from_utf8(&removed).ok())?;
             // Otherwise the series may have started again with lower names.
             if files.iter().any(|(name, _)| name.len() == removed.len()) {

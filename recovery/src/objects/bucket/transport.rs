@@ -53,6 +53,8 @@ pub(super) struct Shared {
     pub(super) keeps_versions: AtomicBool,
     /// Counts the files that were removed from a series.
     pub(super) removals: AtomicU64,
+    /// The last series that had no start for its listings, and when that was read.
+    pub(super) series_without_start: Mutex<Option<(object_store::path::Path, std::time::Instant)>>,
 }
 
 impl std::fmt::Debug for Shared {

@@ -53,7 +53,8 @@ pub(super) fn replay(
         below,
         cause: Invalid::Missing,
     };
-    reader.read_short_range()?;
+    // Providers wait for the replay of a start, which asks for the sinks.
+    reader.read_short_range(with_sinks)?;
     if reader.at < below {
         reader.read_listed()?;
     }
@@ -84,13 +85,24 @@ impl Reader<'_> {
     }
 
     /// Each object gives the name of the next. Stops at one that is missing, damaged or large.
-    fn read_short_range(&mut self) -> Result<(), AskError> {
+    /// With `reads_ahead`, all possible names are requested at once.
+    fn read_short_range(&mut self, reads_ahead: bool) -> Result<(), AskError> {
         if self.below > self.at + SHORT_POSITIONS {
             return Ok(());
         }
-        for position in self.at..self.below {
+        let prefix = self.prefix;
+        let load = |position: &u64| prefix.load((*position, SHORT_BYTES));
+        let positions = Vec::from_iter(self.at..self.below);
+        let ahead = if reads_ahead { &positions[..] } else { &[] };
+        let mut ahead = prefix
+            .system
+            .map_in_parallel(ahead, load)
+            .map_err(no_thread)?
+            .into_iter();
+        for position in positions {
+            let loaded = ahead.next();
             if position == self.at
-                && let Ok(body) = self.prefix.load((position, SHORT_BYTES))?
+                && let Ok(body) = loaded.unwrap_or_else(|| load(&position))?
             {
                 self.take(vec![(position, Ok(body))])?;
             }

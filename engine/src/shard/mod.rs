@@ -304,7 +304,7 @@ impl<D: Disk> Shard<D> {
             restore(slice);
             rest().await;
         }
-        router.flush_restored();
+        router.end_restore();
         Ok(())
     }
 

@@ -3,9 +3,11 @@
 //! Indexing keys in file order costs a cache miss per key. A batch is indexed table by table instead.
 //! For one shard, the result is the same as that of [`Claims::restore`] for each row in order. The rows of
 //! several shards arrive in no order of age, so they are sorted before any is evicted, and at the end.
+//! They are indexed only then, unless a lookup or a removal needs them earlier.
 
 use ankusa_wal::HookId;
 
+use super::table::CHUNK_ROWS;
 use super::{Claims, KeyHash};
 
 /// Rows in a batch. A full batch takes 56 MiB while it is indexed.
@@ -15,6 +17,8 @@ pub(super) const BATCH_ROWS: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Loader {
     rows: Vec<(KeyHash, HookId, u32)>,
+    /// The rows of several shards that precede `rows`, in runs of [`CHUNK_ROWS`].
+    runs: Vec<Vec<(KeyHash, HookId, u32)>>,
     now_s: u32,
     /// Whether the rows come from more than one shard.
     pub(super) is_mixed: bool,
@@ -39,8 +43,16 @@ impl Loader {
             claims.restore(key, id, expiry_s, now_s);
         } else if expiry_s > now_s {
             self.rows.push(row);
-            if claims.rows.would_overflow(self.rows.len()) {
+            if claims
+                .rows
+                .would_overflow(self.runs.len() * CHUNK_ROWS + self.rows.len())
+            {
                 self.sort(claims);
+            } else if self.is_mixed && self.rows.len() == CHUNK_ROWS {
+                self.runs.push(std::mem::replace(
+                    &mut self.rows,
+                    Vec::with_capacity(CHUNK_ROWS),
+                ));
             } else if self.rows.len() == BATCH_ROWS {
                 self.flush(claims);
             }
@@ -49,15 +61,25 @@ impl Loader {
 
     /// Moves the pending rows into the table, and leaves it in order of age and within its limit.
     pub(super) fn sort(&mut self, claims: &mut Claims) {
-        self.flush(claims);
-        if self.is_mixed {
-            self.rows.shrink_to_fit();
-            claims.rows.keep_newest(self.now_s);
+        if !self.is_mixed {
+            return self.flush(claims);
         }
+        self.runs.push(std::mem::take(&mut self.rows));
+        claims
+            .rows
+            .keep_newest(std::mem::take(&mut self.runs), self.now_s);
     }
 
     /// Moves the pending rows into the table.
     pub(super) fn flush(&mut self, claims: &mut Claims) {
+        while !self.runs.is_empty() {
+            let batch = self
+                .runs
+                .drain(..self.runs.len().min(BATCH_ROWS / CHUNK_ROWS));
+            claims
+                .rows
+                .load_all(&Vec::from_iter(batch.flatten()), self.now_s);
+        }
         claims.rows.load_all(&self.rows, self.now_s);
         self.rows.clear();
     }

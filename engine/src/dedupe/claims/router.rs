@@ -266,6 +266,13 @@ impl ClaimRouter {
         }
     }
 
+    /// Ends the keys of one shard. Those of several cores are loaded together, when all are done.
+    pub(crate) fn end_restore(&self) {
+        if self.cores == 1 {
+            self.flush_restored();
+        }
+    }
+
     /// Loads the restored keys that are still in a batch.
     pub(crate) fn flush_restored(&self) {
         if let Some(loader) = &mut *self.loader.borrow_mut() {
@@ -320,6 +327,7 @@ impl ClaimRouter {
                 ClaimMessage::Row(key, id, expiry_s) => {
                     return loader.push(&mut claims, (key, id, expiry_s), now_s);
                 }
+                ClaimMessage::RowsDone(_) => {}
                 _ => loader.flush(&mut claims),
             }
         }
@@ -673,6 +681,19 @@ mod tests {
             }
             assert_eq!(held(), own[count - 50..], "{cores} cores");
         }
+    }
+
+    #[test]
+    fn the_keys_of_several_cores_are_indexed_at_the_end() {
+        let (routers, wire) = routers(2);
+        routers[1].begin_restore(1);
+        routers[1].restore(KEY, id(7), 100, 0);
+        routers[1].end_restore();
+        routers[1].rows_done();
+        assert_eq!(routers[1].claims.borrow().key_count(), 0);
+        routers[0].rows_done();
+        pump(&routers, &wire);
+        assert_eq!(routers[1].claims.borrow().key_count(), 1);
     }
 
     #[test]

@@ -479,3 +479,28 @@ fn busy_sources_evict_neither_a_quiet_source_nor_a_smaller_tenant() {
         Some(400)
     );
 }
+
+#[test]
+fn repeated_and_removed_keys_of_several_shards_evict_no_other_key() {
+    for removed in [None, Some(7)] {
+        let mut claims = Claims::new(2500);
+        let mut loader = loader::Loader::mixed();
+        for (count, hook) in [(2500, 1), (500, 2), (100, 0)] {
+            for key in (0..count).map(wide_key) {
+                loader.push(&mut claims, (key, id(hook), 10), 5);
+            }
+        }
+        if let Some(key) = removed {
+            loader.push(&mut claims, (wide_key(key), id(2), 0), 5);
+        }
+        loader.sort(&mut claims);
+        assert_eq!(claims.evicted_count(), 0);
+        for key in 0..2500 {
+            let newest = id(if key < 500 { 2 } else { 1 });
+            assert_eq!(
+                claims.rows.get(wide_key(key), 5),
+                (Some(key) != removed).then_some(newest)
+            );
+        }
+    }
+}

@@ -21,12 +21,24 @@ impl KeyTable {
         self.len() + more >= self.keys_max + (self.keys_max / 8).max(CHUNK_ROWS)
     }
 
-    /// Sorts the rows by age, and evicts the oldest beyond the limit. It merges the chunks into a new table
-    /// and frees each one that is empty. Only for startup: it does not yield.
-    pub(in super::super) fn keep_newest(&mut self, now_s: u32) {
+    /// Adds `pending`, sorts the rows by age, and evicts the oldest beyond the limit. It merges the chunks into
+    /// a new table and frees each one that is empty. Only for startup: it does not yield.
+    pub(in super::super) fn keep_newest(
+        &mut self,
+        pending: Vec<Vec<(KeyHash, HookId, u32)>>,
+        now_s: u32,
+    ) {
         let old = std::mem::replace(self, KeyTable::new(self.keys_max));
         drop(old.index);
         let mut runs: Vec<Vec<Row>> = old.chunks.0.into_iter().map(|chunk| chunk.rows).collect();
+        for run in pending {
+            let rows = run.into_iter().map(|(key, id, expiry_s)| Row {
+                key: key.0,
+                id: id.0,
+                expiry_s,
+            });
+            runs.push(rows.collect());
+        }
         let mut oldest = BinaryHeap::new();
         for (at, run) in runs.iter_mut().enumerate() {
             run.retain(|row| row.expiry_s > now_s);
@@ -47,13 +59,23 @@ impl KeyTable {
             }
             Some((KeyHash(row.key), HookId(row.id), row.expiry_s))
         });
-        let excess = count.saturating_sub(self.keys_max);
-        let evicted = rows.by_ref().take(excess).last().map(|row| row.1);
-        self.evicted_count = old.evicted_count + excess as u64;
-        self.newest_evicted = old.newest_evicted.max(evicted);
+        self.evicted_count = old.evicted_count;
+        self.newest_evicted = old.newest_evicted;
         self.reserve(count);
-        for _ in 0..(count - excess).div_ceil(BATCH_ROWS) {
-            self.load_all(&Vec::from_iter(rows.by_ref().take(BATCH_ROWS)), now_s);
+        // Only the index shows which rows repeat a key, so the excess is not known before. Small batches
+        // at the limit keep the index at its size.
+        loop {
+            let batch = Vec::from_iter(
+                rows.by_ref()
+                    .take(self.room().clamp(CHUNK_ROWS, BATCH_ROWS)),
+            );
+            if batch.is_empty() {
+                return;
+            }
+            self.load_all(&batch, now_s);
+            while self.len() > self.keys_max {
+                self.evict_oldest(now_s);
+            }
         }
     }
 }

@@ -104,6 +104,22 @@ pub(crate) fn release_freed() {
 #[cfg(not(target_env = "gnu"))]
 pub(crate) fn release_freed() {}
 
+/// With little memory, makes glibc return each large buffer to the kernel when it is freed. By default it
+/// keeps them after the first, which saves CPU time and can take hundreds of megabytes.
+#[cfg(target_env = "gnu")]
+#[expect(unsafe_code, reason = "std cannot configure the allocator")]
+pub(crate) fn fit_allocator(limit: MemoryLimit) {
+    const SMALL_LIMIT_BYTES: u64 = 1 << 30;
+    const LARGE_BUFFER_BYTES: libc::c_int = 128 << 10;
+    if limit.bytes <= SMALL_LIMIT_BYTES {
+        // SAFETY: the function takes no pointer. It sets a number that `free` also changes on any thread.
+        unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, LARGE_BUFFER_BYTES) };
+    }
+}
+
+#[cfg(not(target_env = "gnu"))]
+pub(crate) fn fit_allocator(_: MemoryLimit) {}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -40,6 +40,14 @@ struct Usage {
 }
 
 impl Limits {
+    fn of(config: &Config, memory: MemoryLimit) -> Limits {
+        Limits {
+            memory,
+            index_bytes: config.index_bytes_max(),
+            hooks: config.wal.max_live_hooks,
+        }
+    }
+
     fn is_above(&self, usage: Usage, percent: u64) -> bool {
         usage.bytes >= self.memory.bytes / 100 * percent
     }
@@ -84,7 +92,7 @@ impl Limits {
 }
 
 struct Watch {
-    limits: Limits,
+    limits: Mutex<Limits>,
     usage: Mutex<Usage>,
 }
 
@@ -98,13 +106,9 @@ pub(crate) fn start(
         return Ok(());
     };
     registry.node_set_series(AddedMetric::MemoryLimit, 0, limit.bytes);
-    let limits = Limits {
-        memory: limit,
-        index_bytes: config.index_bytes_max(),
-        hooks: config.wal.max_live_hooks,
-    };
+    memory::fit_allocator(limit);
     let watch = Arc::new(Watch {
-        limits,
+        limits: Mutex::new(Limits::of(config, limit)),
         usage: Mutex::default(),
     });
     state.services.insert(Arc::clone(&watch));
@@ -115,6 +119,7 @@ pub(crate) fn start(
     state.system.spawn("memory", move || {
         let mut until_trim = 0u32;
         loop {
+            let limits = *lock(&watch.limits);
             let usage = Usage {
                 bytes: memory::anonymous_bytes().unwrap_or(0),
                 hooks: registry.total(Metric::StoreHooks, 0),
@@ -140,10 +145,22 @@ pub(crate) fn start(
     })
 }
 
+/// Applies a reloaded `wal.max_live_hooks`.
+pub(crate) fn reload(state: &NodeState, config: &Config) {
+    let mut hooks = config.wal.max_live_hooks;
+    if let Some(watch) = state.services.get::<Arc<Watch>>() {
+        let mut limits = lock(&watch.limits);
+        *limits = Limits::of(config, limits.memory);
+        hooks = hooks.min(limits.capacity(*lock(&watch.usage)));
+    }
+    let budget = state.limits.budgets.get(Resource::LiveHooks);
+    budget.set_limit(Amount::new(hooks, u64::MAX));
+}
+
 pub(crate) fn problem(core: &Core) -> Option<Problem> {
     let watch = core.service::<Arc<Watch>>()?;
     let usage = *lock(&watch.usage);
-    watch.limits.problem(usage)
+    lock(&watch.limits).problem(usage)
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ankusa_wal::data_dir::{StoreFacts, shard_dir};
-use ankusa_wal::{Host, OpenError, ShardId, mutations};
+use ankusa_wal::state::HOOKS_ADMITTED_MAX;
+use ankusa_wal::{Host, OpenError, ShardId, StoreConfig, mutations};
 
 use super::error::StartError;
 use crate::config::Config;
@@ -71,7 +72,11 @@ async fn open_shard(
     let shard = Shard::open(ShardParts {
         disk,
         host: Rc::clone(&core.host) as Rc<dyn Host>,
-        store: shard::store_config(&config, facts, id, 1),
+        store: StoreConfig {
+            // The node's budget enforces `wal.max_live_hooks`, which a reload can raise.
+            max_live_hooks: HOOKS_ADMITTED_MAX.into(),
+            ..shard::store_config(&config, facts, id, 1)
+        },
         queue: shard::queue_limits(&config, 1),
         group: shard::group_limits(&config),
         deliveries,

@@ -190,6 +190,7 @@ impl Node<'_> {
         self.log
             .inspect(|log| log.set_level(level(config.log.level)));
         self.acme().inspect(|acme| acme.retry());
+        crate::health::memory::reload(&self.state, &config);
         self.backups.reload(&config);
         self.pull().inspect(|port| port.reload(&config));
         self.fleet().inspect(|fleet| fleet.reload(&config));

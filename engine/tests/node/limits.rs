@@ -177,6 +177,12 @@ fn one_connection_to_eight_cores_uses_the_whole_of_each_limit() {
     let ready = || node.call(node.ingest, "GET", "/ready", None).0;
     node.until("not ready", || ready() == 503);
 
+    crate::reload::edit(&node, "max_live_hooks: 1000", "max_live_hooks: 1010");
+    node.signal("-HUP");
+    node.until("the reloaded limit", || ready() == 200);
+    assert!((0..10).all(|_| send(&mut streams[0], "app", "").0 == 201));
+    assert_eq!(send(&mut streams[0], "app", "").1["error"], "store_full");
+
     node.order("PATCH", SINK, &json!({ "paused": false }));
     node.until("five deliveries at once", || most.load(SeqCst) == 5);
     drop(closed);

@@ -63,7 +63,7 @@ pub(super) fn backlog(status: &Status, config: &Config) -> Option<Problem> {
             "The store holds {hooks} hooks. At wal.max_live_hooks ({limit}), all sources get 503.{}",
             largest.unwrap_or_default()
         ),
-        "Fix the sink and replay its dead letters, or raise wal.max_live_hooks and restart. A max_queue for its tenant limits the refusals to that tenant.",
+        "Fix the sink and replay its dead letters, or raise wal.max_live_hooks and reload. A max_queue for its tenant limits the refusals to that tenant.",
     ))
 }
 
@@ -80,7 +80,7 @@ pub(super) fn dedupe(evicted: Option<HookId>, config: &Config, now_ms: u64) -> O
             Code::DedupeWindowShort,
             Subject::Node,
             format!("Dedupe keys were evicted at dedupe.max_keys ({limit}). The largest source's retries are recognized for {} instead of {}; a later one is delivered again.", duration(kept_s * 1000), duration(ttl_s * 1000)),
-            format!("At this rate, the TTL needs about {keys} keys and a node with {} of memory{}. Raise dedupe.max_keys and restart, or lower the sources' dedupe.ttl_seconds.", size(memory), shortage.unwrap_or_default()),
+            format!("At this rate, the TTL needs about {keys} keys and a node with {} of memory{}. Lower the sources' dedupe.ttl_seconds. Raise dedupe.max_keys and restart only if providers can wait longer: every start loads all keys.", size(memory), shortage.unwrap_or_default()),
         )
     })
 }

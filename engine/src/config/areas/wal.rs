@@ -130,7 +130,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         "Maximum undelivered hooks on the node. Above it, hooks get 503 `store_full`. One \
          shard holds at most 33,554,432.",
     )
-    .or("20000000"),
+    .or("20000000").live(),
     Key::int(
         "wal.stall_ms",
         100,

@@ -204,7 +204,9 @@ fn merge(old: &Config, mut new: Config, diff: &Diff) -> Config {
     if diff.restart.iter().any(|path| path == "admin.token") {
         new.admin.token.clone_from(&old.admin.token);
     }
+    let max_live_hooks = new.wal.max_live_hooks;
     new.wal.clone_from(&old.wal);
+    new.wal.max_live_hooks = max_live_hooks;
     new.queue.clone_from(&old.queue);
     new.dedupe.clone_from(&old.dedupe);
     new.intake.clone_from(&old.intake);

@@ -134,6 +134,13 @@ const GROUPS_SIM: NoticedBy =
 
 const ADDED: &[Mutation] = &[
     of(
+        "stop_only_copies_ahead",
+        Test(
+            "simulation::bucket::tests::the_final_backup_has_the_hooks_that_arrive_during_its_preparation",
+        ),
+        "takes the preparation of the final backup for that backup",
+    ),
+    of(
         "ack_before_other_syncs",
         Sim(2_000),
         "acks while the failed flush of another shard is not reported yet",

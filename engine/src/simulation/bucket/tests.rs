@@ -21,7 +21,7 @@ use crate::config::Config;
 use crate::platform::system::System;
 use crate::simulation::groups::{Consumers, FILE};
 use crate::simulation::process::Handle;
-use crate::simulation::setup::{http_sink, node_settings, to_yaml};
+use crate::simulation::setup::{File, http_sink, node_settings, to_yaml};
 use crate::simulation::tests::on_executor;
 use crate::simulation::{hosts, provider, world};
 
@@ -439,4 +439,61 @@ fn a_dedupe_mismatch_fails_the_report_of_its_day_after_a_month_and_a_restore() {
         });
         assert_eq!(verdicts, ["delivered", "failed", "delivered"]);
     });
+}
+
+#[test]
+fn the_final_backup_has_the_hooks_that_arrive_during_its_preparation() {
+    // In `disk` mode, only the backup has the hooks.
+    let mut settings = node_settings(0, false, false);
+    settings["backup"]["interval_ms"] = "1h".into();
+    settings["sources"] = json!({ "app": { "verify": "none", "sinks": [http_sink("out", json!({ "paused": true }))] } });
+    let config = hosts::parse_text(&to_yaml(&settings));
+    let file = File { cores: 3, ..FILE };
+    // The longer stall outlasts the time for the preparation.
+    for stall_ms in [0, 8_000] {
+        with_nodes(0, "1h", |world, _| {
+            world.start_with(0, file, config.clone());
+            world.run_until("the start", || !world.serving().is_empty());
+            let process = Handle(0).process();
+            let cores = process.cores.borrow().clone();
+            world.run_until("a backup", || cores[0].backups.newest().is_some());
+            let ack_on_each_core = || {
+                for core in &cores {
+                    let response = wait(process.call(provider::post(
+                        core,
+                        "app",
+                        json!({ "n": 0 }).to_string(),
+                    )));
+                    assert_eq!(response.unwrap().status(), 201);
+                }
+            };
+            ack_on_each_core();
+            let segments = || {
+                world
+                    .objects
+                    .borrow()
+                    .keys()
+                    .filter(|key| key.contains("/segment-"))
+                    .count()
+            };
+            let stored = segments();
+            process.has_sigterm.set(true);
+            process
+                .events
+                .send(crate::cores::message::Event::Signal(libc::SIGTERM))
+                .unwrap();
+            world.run_until("an upload", || segments() > stored);
+            world.freeze(0, |_| true);
+            ack_on_each_core();
+            pass_ms(stall_ms);
+            world.freeze(0, |_| false);
+            world.run_until("the exit", || process.is_dead.get());
+
+            world.replace_disk(0);
+            world.start_with(0, file, config.clone());
+            world.run_until("the replacement", || !world.serving().is_empty());
+            let wal = wait(world.command("GET", "/v1/wal", Value::Null)).unwrap();
+            assert_eq!(wal["wal"]["hooks"], 6, "{stall_ms} ms");
+        });
+    }
 }

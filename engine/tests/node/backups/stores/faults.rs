@@ -10,7 +10,7 @@ use super::*;
 use crate::backups::minio::{Minio, SECRET, USER};
 use crate::harness::respond_with;
 
-fn behind_proxy() -> (Site, StoreProxy) {
+pub(super) fn behind_proxy() -> (Site, StoreProxy) {
     let proxy = StoreProxy::start(gcs::start()).unwrap();
     (
         Site::init("gs://hooks", gcs::variables(proxy.address, gcs::ACCOUNT)),
@@ -145,7 +145,7 @@ fn post_and_trim(site: &Site) -> [String; 2] {
     ids
 }
 
-fn record_heads(proxy: &StoreProxy) -> Receiver<String> {
+pub(super) fn record_heads(proxy: &StoreProxy) -> Receiver<String> {
     let (seen, heads) = channel();
     proxy.set_rule(move |request, _| {
         let _ = seen.send(request.head.clone());

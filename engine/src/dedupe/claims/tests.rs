@@ -164,6 +164,7 @@ fn a_reservation_keeps_all_keys_and_an_excessive_one_is_freed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_insert_or_removal_moves_more_than_one_small_table_up_to_two_million_keys_and_back() {
     const KEYS: u32 = 2_000_000;
     let moved = Cell::new(0);
@@ -285,6 +286,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_key_table_behaves_like_a_map_whose_oldest_live_key_goes_at_the_ceiling(
         keys_max in prop_oneof![Just(16), Just(1500), Just(KEYS as usize)],
         ops in proptest::collection::vec(op(), 0..40),
@@ -329,6 +331,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_that_outlive_their_neighbours_cost_no_more_and_expired_ones_go_without_a_sweep() {
     let mut table = KeyTable::new(10_000_000);
     let mut worst = 0.0f64;

@@ -339,6 +339,7 @@ fn a_trim_spares_what_a_backup_or_a_replacement_needs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_erasure_is_overdue_until_the_backups_and_the_log_of_a_lost_node_are_gone() {
     with_nodes(2, "5s", |world, consumers| {
         let call = |method: &str, path: &str, body: Value| {

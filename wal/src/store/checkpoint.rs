@@ -156,6 +156,15 @@ impl<D: Disk> Inner<D> {
         let since = self.writer.borrow().since_checkpoint;
         let is_long = since.0 >= self.config.checkpoint_log_bytes
             || since.1 >= self.config.checkpoint_segments;
+        // Otherwise the checkpoints of a large backlog would write more than the WAL does.
+        let spanned_bytes = since.0.max(u64::from(since.1) * self.config.segment_bytes);
+        let checkpoint_bytes = self
+            .maintenance
+            .borrow()
+            .newest
+            .as_ref()
+            .map_or(0, |named| named.bytes);
+        let is_long = is_long && spanned_bytes >= checkpoint_bytes;
         let is_short = self.is_short_of_space.get() || self.is_slotless.get();
         let is_rested = self.host.mono_us() >= self.maintenance.borrow().rest_until_us;
         let wants_slot = is_short || self.is_reuse_cheaper(since.0);

@@ -456,3 +456,28 @@ fn a_few_stragglers_hold_no_segment() {
     let live = ledger.borrow().0.len() as u64;
     assert!((live..=live + 1).contains(&again.report.live_hooks));
 }
+
+#[test]
+fn a_checkpoint_waits_until_the_wal_exceeds_its_size() {
+    let config = crate::StoreConfig {
+        checkpoint_log_bytes: 4 << 10,
+        segment_bytes: 1 << 20,
+        ..config()
+    };
+    let rig = open_image(1, None, SimDiskConfig::new(1), config).unwrap();
+    let checkpoints = || {
+        let mut names = as_seen(&rig).names();
+        names.retain(|name| name.ends_with(".ckpt"));
+        names
+    };
+    let write = |bytes| {
+        rig.run(put(&rig.store, 0..1, bytes));
+        rig.world.run_for(Duration::from_secs(60));
+    };
+    rig.run(rig.store.checkpoint()).unwrap();
+    let first = checkpoints();
+    write(100);
+    assert_eq!(checkpoints(), first);
+    write(30_000);
+    assert_ne!(checkpoints(), first);
+}

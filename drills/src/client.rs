@@ -13,6 +13,9 @@ use crate::ledger::{Answer, Ledger, MARK, body, content_type, mark, number_of};
 /// The read and write timeout of a connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The hooks that each connection of a paced load sends at full speed.
+const UNPACED_HOOKS: u64 = 50;
+
 /// The settings of a load.
 #[derive(Clone, Debug)]
 pub struct LoadPlan {
@@ -35,12 +38,22 @@ pub struct Load {
 impl Load {
     /// Starts sending. Sharing the counter `numbers` keeps request numbers unique across loads.
     pub fn start(plan: LoadPlan, ledger: Ledger, numbers: Arc<AtomicU64>) -> Load {
+        Load::start_paced(plan, ledger, numbers, Duration::ZERO)
+    }
+
+    /// Like [`Load::start`]. After its first [`UNPACED_HOOKS`], each connection pauses between two hooks.
+    pub(crate) fn start_paced(
+        plan: LoadPlan,
+        ledger: Ledger,
+        numbers: Arc<AtomicU64>,
+        pause: Duration,
+    ) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let threads = (0..plan.connections)
             .map(|_| {
                 let (plan, ledger) = (plan.clone(), ledger.clone());
                 let (stop, numbers) = (Arc::clone(&stop), Arc::clone(&numbers));
-                std::thread::spawn(move || send_until(&plan, &ledger, &numbers, &stop))
+                std::thread::spawn(move || send_until(&plan, &ledger, &numbers, &stop, pause))
             })
             .collect();
         Load { stop, threads }
@@ -55,9 +68,18 @@ impl Load {
     }
 }
 
-fn send_until(plan: &LoadPlan, ledger: &Ledger, numbers: &AtomicU64, stop: &AtomicBool) {
+fn send_until(
+    plan: &LoadPlan,
+    ledger: &Ledger,
+    numbers: &AtomicU64,
+    stop: &AtomicBool,
+    pause: Duration,
+) {
     let mut connection = None;
-    while !stop.load(Ordering::Relaxed) {
+    for sent in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        if sent >= UNPACED_HOOKS {
+            std::thread::sleep(pause);
+        }
         let number = numbers.fetch_add(1, Ordering::Relaxed);
         let keyed = plan.keyed_every > 0 && number.is_multiple_of(plan.keyed_every);
         let key = keyed.then(|| format!("key-{number}"));

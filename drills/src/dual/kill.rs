@@ -28,6 +28,9 @@ use crate::sink::Sink;
 const BODY_BYTES: usize = 600;
 /// The load's connections. A hook in flight on each at a kill may be delivered without an ack.
 const CONNECTIONS: usize = 16;
+/// The pause between two hooks of a connection. An unlimited load starves the backup, which has a low
+/// priority, above all if the cores share CPUs.
+const PAUSE_PER_CORE: Duration = Duration::from_millis(5);
 /// The redeliveries allowed per kill: deliveries in flight, plus results that are not yet written.
 const AGAIN_PER_KILL: u64 = 2 * 4096;
 /// Every n-th kill also deletes the data directory.
@@ -106,6 +109,11 @@ pub fn run(plan: &DualPlan) -> Result<DualReport> {
         run.round(round).with_context(|| format!("round {round}"))?;
         run.named_points(round, plan.kills)
             .with_context(|| format!("after round {round}"))?;
+        eprintln!(
+            "kill --dual: round {round} of {}: acked={}",
+            plan.kills,
+            run.ledger.acked_count()
+        );
     }
     run.log_made_anew()?;
     run.publish_again()?;
@@ -155,7 +163,12 @@ impl Run<'_> {
             body_bytes: BODY_BYTES,
             keyed_every: 3,
         };
-        Load::start(load, self.ledger.clone(), Arc::clone(&self.numbers))
+        Load::start_paced(
+            load,
+            self.ledger.clone(),
+            Arc::clone(&self.numbers),
+            PAUSE_PER_CORE * self.plan.cores as u32,
+        )
     }
 
     /// Sets the test log's behavior by replacing its control file.

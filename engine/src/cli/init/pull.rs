@@ -10,12 +10,12 @@ use super::changes::{self, Access, Changes};
 use super::config_command::reload;
 use super::stored::{self, FILE_NAME, Unpacked, Variables};
 use super::{InitError, confirm, discarded, host, system};
+use crate::cli::output::escape;
 use crate::cli::reload_command::{self, is_data_dir_locked};
 use crate::cli::service::{ENV_FILE, Service, systemctl};
 use crate::config::{self, Config};
 use crate::fleet::configuration::record::{FLEET_CERTIFICATE, Record, is_shared};
 use crate::fleet::place::Place;
-use crate::cli::output::escape;
 use crate::platform::system::System;
 
 /// The present content of the files that a pull replaces or deletes, by name.

@@ -104,9 +104,8 @@ fn save(fleet: &Fleet, id: &str, shard: u16, object: Object) {
             .create(&path(&key), &place.keys.sign(&path(&key), &object))
             .map(drop)
     };
-    if fleet.is_shared
-        && let Err(error) = write()
-    {
+    // Also without `fleet.shared`, because the rescuer may join a fleet later.
+    if let Err(error) = write() {
         tracing::warn!(
             node = id,
             "cannot save the counts of a node for the report: {error}"

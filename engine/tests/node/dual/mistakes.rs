@@ -213,6 +213,15 @@ fn a_replacement_with_another_id_names_the_hooks_in_a_backup_or_only_in_a_log() 
         site.assert_nothing_is_lost();
         site.restart();
         expect(site.node(), "report --check", 0, &["Every accepted hook"]);
+        // The report of a fleet also needs the counts of the rescued node.
+        edit(
+            site.node(),
+            "\nsources:",
+            "\nfleet: { shared: true }\nsources:",
+        );
+        site.restart();
+        site.node()
+            .until_is("/v1/report?scope=fleet", "/verdict", "delivered");
     }
 }
 

@@ -123,7 +123,16 @@ fn status_asks_for_a_resend_for_a_day_after_a_restore_in_disk_mode() {
     const CODE: &str = "hooks_may_be_lost";
     let backup = SETTINGS.lines().last().unwrap();
     let settings = format!("wal: {{ segment_bytes: 2 MiB }}\n{backup}\n");
-    let mut node = Node::start_as(free_port(), &[], &settings, "");
+    // The store must stay in format 1, so that the warning is only in the file that this test ages.
+    let mut node = Node::start_as(
+        free_port(),
+        &[("ANKUSA_BACKUP_ENABLED", "false")],
+        &settings,
+        "",
+    );
+    node.stop();
+    fs::remove_file(node.dir.path().join("data/created-by")).unwrap();
+    node.start_again(&[]);
     node.ask(&["backup", "now"]);
     assert!(problem(&node, CODE).is_null());
     replace_host(&mut node);

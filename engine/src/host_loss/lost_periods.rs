@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::recent_losses::RecentLoss;
 use crate::config::{Config, DedupeScope};
 use crate::dedupe::fleet::{
-    Fleet, Period, Periods, RecordComparison, Registration, unique_id, wall_ms,
+    Fleet, FleetError, Period, Periods, RecordComparison, Registration, unique_id, wall_ms,
 };
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
@@ -347,17 +347,18 @@ pub(crate) fn announce_set_aside(config: &Config) {
 }
 
 /// Publishes the loss of hooks that an incomplete rescue could not copy.
-pub(crate) fn publish_of_peer(system: &System, config: &Config, node: &str, loss: Loss) {
+pub(crate) fn publish_of_peer(
+    system: &System,
+    config: &Config,
+    node: &str,
+    loss: Loss,
+) -> Result<(), FleetError> {
     let periods = LostPeriods::default()
         .with_host(node, loss, system.wall_ms())
         .periods;
-    if let (DedupeScope::Fleet, Some(url)) = (config.dedupe.scope, &config.dedupe.redis_url)
-        && let Err(error) = Fleet::publish(system, url, &config.dedupe, periods)
-    {
-        tracing::warn!(
-            "cannot write the lost period to Redis: {error}. Resent events are dropped as \
-             duplicates until `ankusa node rescue` has been run again"
-        );
+    match (config.dedupe.scope, &config.dedupe.redis_url) {
+        (DedupeScope::Fleet, Some(url)) => Fleet::publish(system, url, &config.dedupe, periods),
+        _ => Ok(()),
     }
 }
 

@@ -56,6 +56,10 @@ pub(crate) enum RescueError {
     Wal(#[from] RowError),
     #[error("the store has reached its limit of sink names")]
     SinkNames,
+    #[error(
+        "cannot write the lost period to Redis, so resent events would be dropped as duplicates: {0}"
+    )]
+    Redis(#[from] crate::dedupe::fleet::FleetError),
     #[error("the rescuer cannot read the settings log")]
     Settings,
     #[error(transparent)]
@@ -184,7 +188,7 @@ pub(crate) fn request(fleet: &Fleet, id: &str, allow_gap: bool) -> Result<(), Re
                     backup_ms: Some(stop_ms),
                     oldest_quarantined: None,
                 };
-                lost_periods::publish_of_peer(&fleet.system, &fleet.config(), id, loss);
+                lost_periods::publish_of_peer(&fleet.system, &fleet.config(), id, loss)?;
             }
             // Another node, or this one after a repair, may be able to read what was missing.
             if !lease.record.faults.is_empty() && !lease.record.is_gap_allowed {

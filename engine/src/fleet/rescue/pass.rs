@@ -283,10 +283,14 @@ fn copy_all(
     for warning in unfinished.iter().flat_map(Unfinished::warnings) {
         writer.add_warning(None, warning);
     }
-    if writer.has_faults() {
+    let published = match writer.has_faults() {
         // Otherwise Redis would make all nodes drop the events that the providers send again.
-        lost_periods::publish_of_peer(&fleet.system, &config, &id, loss);
-    }
+        true => lost_periods::publish_of_peer(&fleet.system, &config, &id, loss),
+        false => Ok(()),
+    };
+    // Without Redis, the hooks are still delivered. The next pass continues after them.
+    writer.save_copies()?;
+    published?;
     writer.finish()
 }
 

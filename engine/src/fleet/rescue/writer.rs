@@ -269,8 +269,8 @@ impl<'a, 'f> Writer<'a, 'f> {
         self.lease.record.copied == self.stored.copied
     }
 
-    /// Waits until a backup has every copy, and marks the rescue complete.
-    pub(super) fn finish(mut self) -> Result<(), RescueError> {
+    /// Waits until a backup has every copy.
+    pub(super) fn save_copies(&mut self) -> Result<(), RescueError> {
         self.flush()?;
         while !self.deferred.is_empty() {
             self.retry_deferred()?;
@@ -281,6 +281,12 @@ impl<'a, 'f> Writer<'a, 'f> {
             self.poll(None)?;
             self.lease.fleet.system.sleep(POLL_INTERVAL);
         }
+        Ok(())
+    }
+
+    /// Marks the rescue complete.
+    pub(super) fn finish(self) -> Result<(), RescueError> {
+        assert!(self.group.is_empty() && self.is_saved());
         let record = &mut self.lease.record;
         (record.stage, record.cursor.next, record.paused) = (Stage::Complete, None, None);
         record.total = record.copied;

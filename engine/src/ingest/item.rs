@@ -48,6 +48,8 @@ pub struct IngestItem {
     pub(super) dedupe: Option<Dedupe>,
     pub(super) verification: Verification,
     pub(super) is_kept_in_outage: bool,
+    /// It comes from the quarantine.
+    pub(super) is_released: bool,
     pub(super) claim: Option<Claim>,
     pub(super) claims: Rc<dyn ClaimStore>,
     /// The intake log half of the shard's commit, in `dual` mode.
@@ -276,6 +278,10 @@ impl Item for IngestItem {
 
     fn is_kept_in_outage(&self) -> bool {
         self.is_kept_in_outage
+    }
+
+    fn is_background(&self) -> bool {
+        self.is_released
     }
 
     fn prefetch(&self) {

@@ -171,12 +171,12 @@ impl<D: Disk> Commit<D> {
             .usage
             .borrow_mut()
             .as_mut()
-            .is_none_or(|usage| usage.reserve(bytes));
+            .is_none_or(|usage| usage.reserve(&*item, bytes));
         let offer = || {
             inner
                 .committer
                 .borrow_mut()
-                .offer(item, since_us, admitted.is_some())
+                .offer_sized(item, bytes, since_us, admitted.is_some())
         };
         if !fits || offer().is_err() {
             inner.update_usage();

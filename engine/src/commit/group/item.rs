@@ -57,6 +57,13 @@ pub trait Item {
         false
     }
 
+    /// Whether a job has submitted the hook. A job limits its own hooks, so that the queue's limits are left to
+    /// requests. Not offered to other programs.
+    #[doc(hidden)]
+    fn is_background(&self) -> bool {
+        false
+    }
+
     /// Loads what [`Item::settle`] will look up into the CPU cache. Called for a whole group in a tight
     /// loop, so that the cache misses overlap. Not offered to other programs.
     #[doc(hidden)]

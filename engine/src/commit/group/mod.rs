@@ -38,7 +38,7 @@ use std::rc::Rc;
 
 use ankusa_wal::{LogOffset, Lsn, Outcome, Seq, mutations};
 
-use crate::platform::budget::Lease;
+use crate::platform::budget::{Amount, Lease};
 pub use item::{Carried, Carry, InFlight, Item, LogOutcome, Open, Remains, Verdict};
 use join::{BUILDING, Entry, Group, Half, abandon_if_late, free, join};
 
@@ -58,6 +58,8 @@ pub struct QueueLimits {
 struct Waiting {
     item: Rc<dyn Item>,
     bytes: usize,
+    /// What the hook uses of the queue's limits.
+    limited: Amount,
     since_us: u64,
     /// The hook was admitted to the intake log, and counts against the pending limits.
     logged: bool,
@@ -72,6 +74,8 @@ pub struct Committer {
     limits: QueueLimits,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
+    /// The waiting hooks of requests, to which the limits apply.
+    limited: Amount,
     /// The backlog reservations of the group that is being built.
     reservations: Vec<Lease>,
     groups: VecDeque<Group>,
@@ -91,6 +95,7 @@ impl Committer {
             limits,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
+            limited: Amount::default(),
             reservations: Vec::new(),
             groups: VecDeque::new(),
             last_local: Lsn(0),
@@ -110,15 +115,33 @@ impl Committer {
         logged: bool,
     ) -> Result<(), Rc<dyn Item>> {
         let bytes = item.record_bytes();
-        let over = self.waiting.len() >= self.limits.records_max
-            || (self.waiting_bytes + bytes > self.limits.bytes_max && !self.waiting.is_empty());
-        if over {
-            return Err(item);
+        self.offer_sized(item, bytes, since_us, logged)
+    }
+
+    /// Like [`Committer::offer`], for a caller that already has the item's [`Item::record_bytes`].
+    fn offer_sized(
+        &mut self,
+        item: Rc<dyn Item>,
+        bytes: usize,
+        since_us: u64,
+        logged: bool,
+    ) -> Result<(), Rc<dyn Item>> {
+        let mut limited = Amount::default();
+        if !item.is_background() {
+            limited = Amount::new(1, bytes as u64);
+            let total = self.limited.plus(limited);
+            if total.count > self.limits.records_max as u64
+                || (total.bytes > self.limits.bytes_max as u64 && total.count > 1)
+            {
+                return Err(item);
+            }
+            self.limited = total;
         }
         self.waiting_bytes += bytes;
         self.waiting.push_back(Waiting {
             item,
             bytes,
+            limited,
             since_us,
             logged,
             skips_publish: false,
@@ -202,6 +225,7 @@ impl Committer {
             return;
         };
         self.waiting_bytes -= next.bytes;
+        self.limited = self.limited.minus(next.limited);
         self.reservations.extend(next.reservation);
         let seq = encode(next.item.as_ref());
         let Some(group) = self.groups.back_mut().filter(|g| g.lsn == BUILDING) else {
@@ -466,6 +490,7 @@ impl Committer {
                 let late = is_late(waiting.since_us);
                 if late {
                     *bytes -= waiting.bytes;
+                    self.limited = self.limited.minus(waiting.limited);
                     free(freed, waiting.logged, waiting.bytes);
                     waiting
                         .item
@@ -506,6 +531,7 @@ impl Committer {
     /// was written or published.
     pub fn refuse_waiting(&mut self, verdict: Verdict) {
         self.waiting_bytes = 0;
+        self.limited = Amount::default();
         for waiting in self.waiting.drain(..) {
             free(&mut self.freed, waiting.logged, waiting.bytes);
             waiting.item.settle(Seq(0), verdict, Remains::Nothing);

@@ -9,6 +9,7 @@ use std::cell::{Cell, RefCell};
 #[derive(Default)]
 struct Probe {
     bytes: usize,
+    is_background: bool,
     settled: RefCell<Vec<(Seq, Verdict, Remains)>>,
     abandoned: RefCell<u32>,
     cuts: Cell<u32>,
@@ -18,6 +19,9 @@ impl Item for Probe {
     fn draft(&self, _f: &mut dyn FnMut(&HookDraft<'_>)) {}
     fn record_bytes(&self) -> usize {
         self.bytes
+    }
+    fn is_background(&self) -> bool {
+        self.is_background
     }
     fn settle(&self, seq: Seq, verdict: Verdict, remains: Remains) {
         self.settled.borrow_mut().push((seq, verdict, remains));
@@ -68,6 +72,28 @@ fn answer(confirmed: bool) -> LogOutcome {
         true => LogOutcome::Confirmed,
         false => LogOutcome::Failed { is_own: false },
     }
+}
+
+#[test]
+fn released_hooks_leave_the_whole_queue_to_requests() {
+    let mut c = committer();
+    for _ in 0..5 {
+        let released = Rc::new(Probe {
+            bytes: 600,
+            is_background: true,
+            ..Probe::default()
+        });
+        assert!(c.offer(released, 0, false).is_ok());
+    }
+    for _ in 0..4 {
+        assert!(c.offer(probe(250), 0, false).is_ok());
+    }
+    start(&mut c, 1, &[1, 2, 3, 4, 5]);
+    assert!(c.offer(probe(1), 0, false).is_err());
+    start(&mut c, 2, &[6]);
+    assert!(c.offer(probe(250), 0, false).is_ok());
+    c.expire(100);
+    assert_eq!(c.limited, Amount::default());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ankusa_wal::{SinkNo, State};
 
-use super::Committer;
+use super::{Committer, Item};
 use crate::platform::budget::{Amount, Budgets, Lease, Resource};
 
 const ONE_HOOK: Amount = Amount::new(1, 0);
@@ -57,15 +57,15 @@ impl Usage {
     }
 
     /// Reserves room for one hook. If it is not queued after all, call [`Usage::update`].
-    pub(super) fn reserve(&mut self, bytes: usize) -> bool {
-        self.queue.take(Amount::new(1, bytes as u64)) && self.live.take(ONE_HOOK)
+    pub(super) fn reserve(&mut self, item: &dyn Item, bytes: usize) -> bool {
+        (item.is_background() || self.queue.take(Amount::new(1, bytes as u64)))
+            && self.live.take(ONE_HOOK)
     }
 
     pub(super) fn update(&mut self, committer: &mut Committer, state: &mut State) {
         let waiting = committer.waiting() as u64;
         let building = committer.building().map_or(0, |group| group.entries.len());
-        self.queue
-            .set(Amount::new(waiting, committer.waiting_bytes() as u64));
+        self.queue.set(committer.limited);
         self.live.set(Amount::new(
             state.live_hooks() + waiting + building as u64,
             0,

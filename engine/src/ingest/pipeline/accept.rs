@@ -168,6 +168,7 @@ impl<D: Disk> Ingest<D> {
             received_at_ms: hook.received_at_ms,
             source: Rc::clone(&hook.source),
             is_kept_in_outage: hook.is_kept_in_outage(),
+            is_released: hook.is_released,
             tags: hook.tags.take(),
             skipped: decision.as_ref().map(Decision::skipped).unwrap_or_default(),
             dedupe,

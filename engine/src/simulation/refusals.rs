@@ -153,7 +153,7 @@ impl World {
             Excuse::Disk => follows(process.device.fails_until_ms.get(), DISK_RECOVERY_MS),
             Excuse::Log => {
                 follows(self.log_fault_ms(process), LOG_RECOVERY_MS)
-                    || follows(host.failed_write_ms.get(), PUBLISH_TIMEOUT_MS)
+                    || follows(self.republish_ms(request, send), PUBLISH_TIMEOUT_MS)
             }
             Excuse::Redis => {
                 source.settings(&self.setup, conditions.file)["dedupe"]["on_fleet_down"] == "refuse"
@@ -246,6 +246,18 @@ impl World {
             true => host.log.0.get(),
             false => 0,
         }
+    }
+
+    /// When the node could begin to repeat its last failed write to the log, or 0. A hook of that write is published
+    /// again after its local half has ended, which a stalled disk delays. Until then its retry cannot be acknowledged.
+    fn republish_ms(&self, request: &Request, own: &Attempt) -> u64 {
+        let failed_ms = self.hosts[own.process.host].failed_write_ms.get();
+        let interrupted = request.sends.iter().find(|send| {
+            Rc::ptr_eq(&send.process, &own.process)
+                && send.excuse == Some(Excuse::Log)
+                && (send.began_ms..=send.ended_ms).contains(&failed_ms)
+        });
+        interrupted.map_or(failed_ms, |send| send.ended_ms)
     }
 
     /// The hooks of the requests that overlap `own` on its node. The first hook of `own` decides for its batch.

@@ -148,7 +148,8 @@ impl Choices {
         match SWITCHES.iter().find(|(name, _)| name == feature) {
             Some((_, is_on)) => *is_on,
             None if DOWNTIME.contains(&feature) && !self.has("downtime") => false,
-            None => self.of(feature).0 % 100 < percent(feature),
+            None => super::mistakes::required(self.0, feature)
+                .unwrap_or_else(|| self.of(feature).0 % 100 < percent(feature)),
         }
     }
 

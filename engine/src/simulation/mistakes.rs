@@ -1,6 +1,7 @@
 //! An operator's mistake with which a run can begin. The operator then does what the node advises, and
 //! every acknowledged event must be accounted for before the usual rounds start.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use serde_json::{Value, json};
@@ -14,6 +15,35 @@ use crate::host_loss::DRAIN_THEN_RESTORE;
 
 const TIMEOUT_MS: u64 = 30_000;
 
+/// These seeds make the mistakes of [`MISTAKES`], one each. The others draw theirs.
+pub(super) const ASSIGNED_SEEDS: Range<u64> = 3..3 + MISTAKES.len() as u64;
+pub(super) const MISTAKES: [&str; 6] = [
+    "spare",
+    "unmounted store",
+    "other ID",
+    "once dual",
+    "rescuer without log",
+    "log without heartbeat",
+];
+
+fn assigned_mistake(seed: u64) -> Option<&'static str> {
+    let index = seed.checked_sub(ASSIGNED_SEEDS.start)?;
+    MISTAKES.get(index as usize).copied()
+}
+
+/// Whether a seed must have or lack a feature to make its assigned mistake.
+pub(super) fn required(seed: u64, feature: &str) -> Option<bool> {
+    let mistake = assigned_mistake(seed)?;
+    match feature {
+        "downtime" | "mistake" | "dual" => Some(true),
+        "managed" => Some(false),
+        "spare" => Some(mistake == "spare"),
+        "unmounted_store" => Some(mistake == "unmounted store"),
+        "bucket_log" if mistake == "unmounted store" => Some(true),
+        _ => None,
+    }
+}
+
 impl World {
     /// No node runs before or after it.
     pub(super) async fn make_mistake(&self) {
@@ -22,18 +52,15 @@ impl World {
         if !choices.has("mistake") || !self.setup.is_dual || choices.has("managed") {
             return;
         }
-        let with_any_log = [
-            "other ID",
-            "once dual",
-            "rescuer without log",
-            "log without heartbeat",
-        ];
+        let [_spare, _unmounted_store, with_any_log @ ..] = MISTAKES;
         let mistake = if choices.has("spare") {
             "spare"
         } else if self.has_bucket_log() && choices.has("unmounted_store") {
             "unmounted store"
         } else {
-            choices.pick("kind of mistake", &with_any_log)
+            assigned_mistake(choices.0)
+                .filter(|mistake| with_any_log.contains(mistake))
+                .unwrap_or_else(|| choices.pick("kind of mistake", &with_any_log))
         };
         self.note(mistake, "");
         self.behavior.set(Behavior::Offline);

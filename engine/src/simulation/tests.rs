@@ -8,16 +8,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ankusa_net::dns::ResolverThreads;
 
 use super::Report;
+use super::mistakes::{ASSIGNED_SEEDS, MISTAKES};
 
 const THREADS: usize = 2;
 /// The seeds of `cargo test`. The gate runs more.
-const DEFAULT_SEEDS: u64 = 4;
+const DEFAULT_SEEDS: u64 = ASSIGNED_SEEDS.end - 1;
 /// The seeds of the gate's second tier.
 const COVERING_SEEDS: u64 = 100;
 /// What the covering seeds must reach.
 const REACHED: &str = "reply, probe, duplicate, limited, pulled, postponed, late delete, reload, takeover, retire, maintenance, unseen return, \
     exact node report, exact fleet report, all-clear, alarm, lost with the power, lost in a sync, \
-    spare, other ID, once dual, rescuer without log, unmounted store, log without heartbeat, \
     strict all-clear, kept, stall, small volume, slow upload, two replacements, \
     show hit, list hit, resend hit, erase hit, tenant show hit, tenant list hit, tenant resend hit, tenant erase hit, \
     end: delivered, end: erased, end: superseded, end: discarded, end: lost, end: quarantined, end: dead, end: blocked";
@@ -96,7 +96,13 @@ fn the_fleet_keeps_its_invariants() {
     let percent = 100.0 * excused as f64 / requests.max(1) as f64;
     println!("excused {excused} of {requests} requests ({percent:.1} %)");
     assert!(failures.is_empty(), "these seeds fail: {failures:?}");
-    if is_mutated || first != 1 || seeds < COVERING_SEEDS || super::features::are_switched() {
+    if is_mutated || first != 1 || seeds < DEFAULT_SEEDS || super::features::are_switched() {
+        return;
+    }
+    for mistake in MISTAKES {
+        assert!(counts.contains_key(mistake), "no seed has made `{mistake}`");
+    }
+    if seeds < COVERING_SEEDS {
         return;
     }
     // Each deletion leaves a marker in a versioned bucket, and `nodes/` is listed forever.

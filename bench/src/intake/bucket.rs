@@ -18,7 +18,7 @@ use crate::hostfacts;
 use crate::ingest::node_subject;
 use crate::load::{Pace, Stop};
 use crate::measure::{Measured, measure};
-use crate::peers::minio::{self, LOGIN};
+use crate::peers::minio;
 use crate::peers::server::free_address;
 use crate::pipeline::delay::DelayProxy;
 use crate::report::{Figure, Report};
@@ -105,8 +105,8 @@ impl Run<'_> {
     fn start(&self, id: &str, log: &str) -> Result<Node> {
         let mut plan = self.plan(id);
         plan.env.push(("ANKUSA_WAL_TYPE".into(), "dual".into()));
-        let s3 = json!({ "bucket": "bench", "region": "us-east-1", "endpoint": self.endpoint, "access_key_id": LOGIN, "secret_access_key": LOGIN });
-        let backup = json!({ "enabled": true, "interval_ms": "1d", "max_age_ms": "2d", "bytes_per_s": "64 KiB", "signing_key": LOGIN, "store": { "type": "s3", "s3": s3 } });
+        let mut backup = minio::backup(&self.endpoint);
+        backup["bytes_per_s"] = json!("64 KiB");
         let yaml = format!(
             "intake: {{ node_id: {id}, publish_timeout_ms: 10s, {log} }}\nbackup: {backup}\n{}",
             plan.sources()

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use serde_json::{Value, json};
 
 use super::server::Server;
 use crate::boot::BOOT_PATIENCE;
@@ -31,6 +32,12 @@ pub(crate) fn start(
     };
     ankusa_harness::poll(BOOT_PATIENCE, is_ready).context("MinIO is not ready")?;
     Ok(server)
+}
+
+/// The `backup` settings of a node that takes a daily backup to the bucket `bench`.
+pub(crate) fn backup(endpoint: &str) -> Value {
+    let s3 = json!({ "bucket": "bench", "region": "us-east-1", "endpoint": endpoint, "access_key_id": LOGIN, "secret_access_key": LOGIN });
+    json!({ "enabled": true, "interval_ms": "1d", "max_age_ms": "2d", "signing_key": LOGIN, "store": { "type": "s3", "s3": s3 } })
 }
 
 /// Sends signed PUT requests with these further arguments of curl, and returns its output.

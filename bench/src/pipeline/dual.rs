@@ -108,7 +108,8 @@ fn alternate(rig: &Rig<'_>, report: &mut Report, label: &str, subjects: &[Runnin
     Ok(())
 }
 
-fn measure_round(
+/// Adds one round to `series`.
+pub(super) fn measure_round(
     report: &mut Report,
     label: &str,
     running: &Running,

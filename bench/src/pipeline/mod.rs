@@ -14,7 +14,9 @@ mod fleet;
 mod groups;
 mod history;
 mod inbox;
+mod instructions;
 mod latency;
+mod modes;
 mod nginx;
 pub(crate) mod page;
 mod pull;
@@ -44,8 +46,14 @@ use rig::Rig;
 enum Part {
     /// Hooks accepted and delivered per second
     Throughput,
-    /// The highest rate that is held for --hold with a flat backlog; with --kafka also in dual mode
+    /// The highest rate that is held for --hold with a flat backlog, on an allocated store and on a new one; with --kafka also in dual mode
     Sustained,
+    /// Ack latency at the last of --rates for --hold, on a new store and on one that has allocated its slots
+    NewStore,
+    /// Throughput, CPU time, and ack latency at the first of --rates, in disk mode, on Kafka and on a bucket; needs --kafka and about 4096 --connections
+    Modes,
+    /// Instructions per hook, with a fixed load; needs valgrind, and exits with 1 above a limit
+    Instructions,
     /// Ack latency at each of --rates
     Latency,
     /// Ack latency at the last of --rates while the sink is paused
@@ -160,7 +168,7 @@ pub(crate) struct PipelineArgs {
     /// Network delays between the node and the brokers in the part `dual`, at most 1s; 0 is plain loopback
     #[arg(long, default_value = "0,3ms", value_delimiter = ',', value_name = "TIME", value_parser = parse_round_trip)]
     round_trips: Vec<Duration>,
-    /// How long a rate must be held in the part `sustained`, at least 1s; its probes last --duration
+    /// How long a rate must be held in the parts `sustained` and `new-store`, at least 1s; probes last --duration
     #[arg(long, default_value = "60s", value_name = "TIME", value_parser = parse_hold)]
     hold: Duration,
 }
@@ -217,6 +225,9 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
     let result = args.parts.iter().try_for_each(|part| match part {
         Part::Throughput => throughput::run(&rig, &mut report),
         Part::Sustained => sustained::run(&rig, &mut report, args),
+        Part::NewStore => sustained::new_store(&rig, &mut report, args.hold),
+        Part::Modes => modes::run(&rig, &mut report, args),
+        Part::Instructions => instructions::run(&rig, &mut report),
         Part::Latency => latency::delivering(&rig, &mut report).map(drop),
         Part::Backlog => latency::backlog(&rig, &mut report),
         Part::Replies => replies::run(&rig, &mut report),

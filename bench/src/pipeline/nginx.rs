@@ -73,7 +73,7 @@ impl Nginx {
         let (upstream, action) = match upstream {
             Some(to) => (
                 format!(
-                    "upstream consumer {{ server {to}; keepalive 1024; keepalive_requests 1000000000; }}"
+                    "upstream consumer {{ server {to}; keepalive 8192; keepalive_requests 1000000000; }}"
                 ),
                 format!(
                     "proxy_pass {scheme}://consumer; proxy_http_version 1.1; proxy_set_header Connection '';"
@@ -83,7 +83,7 @@ impl Nginx {
         };
         let config = format!(
             "daemon off; master_process off; user root; pid nginx.pid; error_log stderr;
-events {{ worker_connections 8192; }}
+events {{ worker_connections 20000; }}
 http {{
   access_log off; keepalive_requests 1000000000; keepalive_timeout 1h;
   client_max_body_size 0; client_body_buffer_size 1m; client_body_temp_path tmp;

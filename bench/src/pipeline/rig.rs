@@ -55,7 +55,7 @@ enum Process {
     },
 }
 
-struct RemoveOnDrop(PathBuf);
+pub(super) struct RemoveOnDrop(pub(super) PathBuf);
 
 impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
@@ -74,6 +74,7 @@ pub(super) fn source(consumer: SocketAddr) -> Value {
 
 impl<'a> Rig<'a> {
     pub(super) fn start(args: &'a CommonArgs) -> Result<Rig<'a>> {
+        crate::sys::raise_open_files().context("raising the limit on open files")?;
         let plan = args.node.plan(args.bench.server_core)?;
         let consumer = Nginx::start(
             &args.nginx,

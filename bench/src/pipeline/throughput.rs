@@ -18,7 +18,7 @@ const TOGETHER_HOOKS_PER_S: f64 = 10_000.0;
 #[derive(Clone, Default)]
 pub(super) struct Rounds {
     pub(super) rate: Vec<f64>,
-    cpu_us: Vec<f64>,
+    pub(super) cpu_us: Vec<f64>,
     /// Seconds from the last delivery until the subject was idle.
     pub(super) settle_s: Vec<f64>,
 }

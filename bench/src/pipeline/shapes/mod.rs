@@ -1,7 +1,7 @@
 //! CPU time and ack latency for traffic like that of production: random arrivals, JSON bodies, TLS, new
 //! connections and a slow consumer.
 
-mod traffic;
+pub(super) mod traffic;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -20,7 +20,7 @@ use super::Shape;
 use crate::pipeline::rig::{PROVIDER_SECRET, TIMEOUT};
 use crate::sys::Pinned;
 
-pub(super) struct Traffic {
+pub(in crate::pipeline) struct Traffic {
     pub(super) consumer: SocketAddr,
     shape: Shape,
     core: usize,
@@ -33,7 +33,11 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    pub(super) fn start(shape: Shape, pem: Option<&Path>, core: usize) -> Result<Traffic> {
+    pub(in crate::pipeline) fn start(
+        shape: Shape,
+        pem: Option<&Path>,
+        core: usize,
+    ) -> Result<Traffic> {
         let (mut client, mut tls) = (reqwest::Client::builder().no_proxy().timeout(TIMEOUT), None);
         if let Some(pem) = pem.map(std::fs::read).transpose()? {
             let identity = CurrentIdentity::from(Identity::from_pem(&pem, &pem)?);
@@ -95,6 +99,17 @@ impl Traffic {
             Shape::Large => (500.0, 100_000),
             _ => (2_000.0, 8_000),
         };
+        self.send_at(to, duration, rate, bytes)
+    }
+
+    /// Like [`Traffic::send`], with another rate and body size than the shape's.
+    pub(in crate::pipeline) fn send_at(
+        &self,
+        to: SocketAddr,
+        duration: Duration,
+        rate: f64,
+        bytes: usize,
+    ) -> Result<Vec<Duration>> {
         let _pinned = Pinned::to_core(self.core)?;
         let key = hmac::Key::new(hmac::HMAC_SHA256, PROVIDER_SECRET.as_bytes());
         let (mut due, mut tasks) = (Instant::now(), Vec::new());

@@ -47,9 +47,16 @@ pub(super) fn highest<T, E>(
     if passed == 0.0 {
         return Ok(None);
     }
-    let mut rate = passed * PROBE_MARGIN;
+    step_down(passed * PROBE_MARGIN, |rate| trial(rate, Length::Full))
+}
+
+/// Lowers the rate until a trial passes, and returns that trial.
+pub(super) fn step_down<T, E>(
+    mut rate: f64,
+    mut trial: impl FnMut(f64) -> Result<Option<T>, E>,
+) -> Result<Option<T>, E> {
     for _ in 0..FULL_TRIALS_MAX {
-        if let Some(held) = trial(rate, Length::Full)? {
+        if let Some(held) = trial(rate)? {
             return Ok(Some(held));
         }
         rate *= STEP_DOWN;

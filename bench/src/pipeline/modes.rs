@@ -1,0 +1,106 @@
+//! The whole job in disk mode, on Kafka and on a bucket, beside nginx, in the same rounds.
+//!
+//! All threads of a subject share one core. MinIO's data is in memory, because a real bucket does not share the
+//! node's disk.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use serde_json::json;
+
+use super::delay::DelayProxy;
+use super::latency::Series;
+use super::rig::{RemoveOnDrop, Rig, Running};
+use super::{PipelineArgs, dual, ratio, throughput};
+use crate::args::fresh_dir;
+use crate::intake::rig::{BROKERS, Brokers};
+use crate::peers::minio;
+use crate::peers::server::free_address;
+use crate::report::{Report, Summary};
+use crate::sys::Pinned;
+
+const LABEL: &str = "modes";
+const MODES: [&str; 3] = ["disk", "Kafka", "bucket"];
+const BUCKET_DELAY: Duration = Duration::from_millis(50);
+
+pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Result<()> {
+    let script = args.kafka.as_deref();
+    let brokers = Brokers::new(script.context("the part `modes` needs --kafka")?)?;
+    let core = rig.args.bench.load_core;
+    let dir = RemoveOnDrop(fresh_dir("/dev/shm/ankusa-bench-modes".as_ref())?);
+    let server = minio::start(&args.minio, &dir.0, free_address()?, core)?;
+    minio::put(&[format!("http://{}/bench", server.address)])?;
+    let front = free_address()?;
+    let _proxy = {
+        let _inherited = Pinned::to_core(core)?;
+        DelayProxy::start(front, server.address, BUCKET_DELAY)?
+    };
+    let mut topics = Vec::new();
+    let [disk, mut kafka, mut bucket] = MODES.map(|mode| {
+        let mut setups = rig.setups();
+        for setup in &mut setups {
+            setup.name = format!("{} ({mode})", setup.name);
+        }
+        setups
+    });
+    for setup in &mut kafka {
+        topics.push(dual::enable(setup, &brokers, BROKERS)?);
+        setup.plan.is_floating = false;
+    }
+    for (index, setup) in bucket.iter_mut().enumerate() {
+        setup
+            .plan
+            .env
+            .push(("ANKUSA_WAL_TYPE".into(), "dual".into()));
+        setup.config["intake"] = json!({ "type": "bucket", "node_id": format!("bench-{index}") });
+        setup.config["backup"] = minio::backup(&format!("http://{front}"));
+    }
+    let subjects = rig.beside_proxy([disk, kafka, bucket].into_iter().flatten().collect())?;
+    at_full_speed(rig, report, &subjects)?;
+    at_constant_rate(rig, report, &subjects)
+}
+
+/// `subjects` has the builds of each mode in turn, and then nginx.
+fn at_full_speed(rig: &Rig<'_>, report: &mut Report, subjects: &[Running]) -> Result<()> {
+    let all = throughput::alternate(rig, report, LABEL, subjects, rig.args.bodies[0])?;
+    let name = |index: usize| &subjects[index].subject.name;
+    let nginx = subjects.len() - 1;
+    let builds = nginx / MODES.len();
+    for index in 0..nginx {
+        let build = index % builds;
+        // Over disk mode of the same build, this build over another in the same mode, and over nginx.
+        for (over, under) in [(index, build), (index - build, index), (index, nginx)] {
+            if over != under {
+                let title = |what| format!("{LABEL}, {} over {}: {what}", name(over), name(under));
+                report.figure(ratio(title("rate"), &all[over].rate, &all[under].rate));
+                report.figure(ratio(title("CPU"), &all[over].cpu_us, &all[under].cpu_us));
+            }
+        }
+    }
+    for (index, rounds) in all.iter().enumerate() {
+        let percent = Summary::of(&rounds.rate).median * Summary::of(&rounds.cpu_us).median / 1e4;
+        if percent < 80.0 {
+            report.warn(format!(
+                "{} used {percent:.0} % of its core, so the limit may be --connections, the disk or the generator's core",
+                name(index)
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn at_constant_rate(rig: &Rig<'_>, report: &mut Report, subjects: &[Running]) -> Result<()> {
+    let rate = rig.args.rates[0];
+    let series = |running: &Running| Series::new(&running.subject.name, rate);
+    let mut all: Vec<Series> = subjects.iter().map(series).collect();
+    for mut round in rig.rounds() {
+        // Enough for a wait of half a second. With more, many requests would be the first on their connection.
+        round.connections = round.connections.min(rate.div_ceil(2) as usize);
+        for (running, series) in subjects.iter().zip(&mut all) {
+            dual::measure_round(report, LABEL, running, series, round)?;
+        }
+    }
+    all.iter()
+        .for_each(|series| series.summarize(report, LABEL));
+    Ok(())
+}

@@ -117,6 +117,11 @@ full_soak() {
     target/release/ankusa-drills soak --binary target/release/ankusa --rate 5000
 }
 
+count_instructions() {
+  cargo build --release --locked --package=ankusa-{engine,bench} &&
+    EXPECTED_IO_BACKEND=epoll target/release/ankusa-bench pipeline --parts instructions --data target/bench-data --out $logs/instructions
+}
+
 readme_build() {
   cargo build --locked --profile quick --no-default-features &&
     ANKUSA_BINARY=target/quick/ankusa some_tests on_backend python3 -B -m unittest discover --verbose --start-directory drills/manual

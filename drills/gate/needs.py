@@ -14,7 +14,7 @@ PACKAGE_OF_PROGRAM = {
     "mvn": "maven",
     "node": "nodejs",
     "tinyproxy": "tinyproxy-bin",
-    **{name: name for name in ("chromium", "faketime", "jq", "lintian", "npm", "podman", "shellcheck", "strace", "zstd")},
+    **{name: name for name in ("chromium", "faketime", "jq", "lintian", "npm", "podman", "shellcheck", "strace", "valgrind", "zstd")},
 }
 # These go to target/python.
 PYTHON_LIBRARIES = {

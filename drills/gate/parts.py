@@ -192,6 +192,7 @@ FLEET_DRILLS = Lane([
          ignored("with_collector"), needs="go"),
     Part("rolling upgrade", LONG, "with_release ce498686 run_tests", ignored("with_old_release::nodes_of_both_releases"), permits=[Permit.IO_URING]),
     Part("rolling upgrade, 0.3.0", LONG, "with_release b1ef08a7 run_tests", ignored("with_old_release"), permits=[Permit.IO_URING]),
+    Part("rolling upgrade, 0.7.0", LONG, "with_release cb1121a9 run_tests", ignored("with_old_release::nodes_of_both_releases")),
 ])
 
 BUSY = Lane([
@@ -216,6 +217,7 @@ BUSY = Lane([
 SOAK = Lane([Part("soak", LONG, "full_soak")])
 
 LAST = Lane([
+    Part("instructions", LONG, "count_instructions", needs="valgrind nginx", permits=[Permit.PTRACE]),
     Part("strangers, long", LONG, "cargo build --release --locked && strangers", needs=f"{DISKS} httpcore h2", permits=[Permit.IO_URING, *SMALL_HOST]),
     Part("strangers, long, epoll", LONG, "cargo build --release --locked && strangers", needs=f"{DISKS} httpcore h2", permits=SMALL_HOST, on_epoll=True),
     Part("power-fuse, dual, ext4", LONG, f"root_drill power-fuse --dual {FEW_CUTS} --fs ext4 --without-faults",
@@ -234,7 +236,7 @@ LAST = Lane([
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING]),
     Part("install, routine", LONG, f"drills/install routine {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING]),
-    Part("install, routine, from 0.6.0", LONG, f"drills/install upgraded --seed 2 {BINARY}",
+    Part("install, routine, from 0.7.0", LONG, f"drills/install upgraded --seed 2 {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING]),
     Part("install, routine, two hosts", LONG, f"drills/install pair --seed 3 {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING]),

@@ -14,7 +14,7 @@ pub(super) const ANY_MEMBER: &str = "*";
 const UNKNOWN_NAME: &str =
     "`unknown_source` or `unknown_sink`: the store has no record of that name.";
 const NEXT: &str = "The `next` value of the previous response. Any other value can get 400.";
-const SOURCE_ERROR: &str = "An error. docs/guides/tenants.md lists the codes.";
+const SOURCE_ERROR: &str = "An error. docs/reference/admin-api.md lists the codes.";
 
 #[rustfmt::skip]
 pub(super) fn operation(action: Action) -> Operation {

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_S
 
 use crate::config::scheme::Scheme;
 use crate::config::{HmacHash, SignatureEncoding};
+use crate::syntax::all_bytes;
 use crate::syntax::template::Field;
 
 pub(super) const HUBSPOT_V3: &str = "x-hubspot-signature-v3";
@@ -35,13 +36,26 @@ pub(super) const COMPANIONS: &[Companion] = &[
     Companion { of: "x-square-hmacsha256-signature", header: "x-square-signature", hashes: &[HmacHash::Sha1], prefix: "", is_always_sent: false },
 ];
 
+/// The first signature with this prefix in the `old` value, or the last if there is no prefix. It may be empty.
+pub(super) fn signature_after<'a>(prefix: &str, old: &'a str) -> &'a str {
+    if prefix.is_empty() {
+        return old.rsplit(',').next().unwrap_or_default();
+    }
+    let start = memchr::memmem::find(old.as_bytes(), prefix.as_bytes());
+    let rest = start.map_or("", |start| &old[start + prefix.len()..]);
+    &rest[..memchr::memchr3(b',', b';', b' ', rest.as_bytes()).unwrap_or(rest.len())]
+}
+
 /// Encodes a signature like the `old` one, which is empty if there is none.
 pub(super) fn encode(scheme: &Scheme, old: &str, tag: &[u8]) -> String {
     if scheme.encoding == SignatureEncoding::Hex {
-        return match old.contains(|c: char| c.is_ascii_uppercase()) {
-            true => hex::encode_upper(tag),
-            false => hex::encode(tag),
-        };
+        let mut digits = vec![0; 2 * tag.len()];
+        // The length is right, and the digits are ASCII.
+        let _ = hex::encode_to_slice(tag, &mut digits);
+        if !all_bytes(old.as_bytes(), |byte| !byte.is_ascii_uppercase()) {
+            digits.make_ascii_uppercase();
+        }
+        return String::from_utf8(digits).unwrap_or_default();
     }
     let is_padded = old.ends_with('=') || (old.is_empty() && !scheme.is_url_safe);
     // A quarter of all signatures are valid in both alphabets. Those without padding are usually URL-safe.

@@ -3,6 +3,7 @@
 
 mod dialect;
 mod draft;
+mod schemes;
 
 use std::borrow::Cow;
 
@@ -13,23 +14,17 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::json;
 
 pub(crate) use self::draft::{Draft, FORM_TYPE};
+pub(crate) use self::schemes::{Schemes, expects_form, fields, header_list, header_names};
+use self::schemes::{TWINS, has_twins, is_in};
 use crate::config::jwt::JwtConfig;
-use crate::config::scheme::{Proof, Scheme, SchemeKeys};
-use crate::config::{
-    CustomVerify, HmacHash, Secret, SignatureParse, SignatureScheme, SignedPart, VerifyConfig,
-};
-use crate::ingest::verify::{hmac_algorithm, hmac_scheme};
+use crate::config::scheme::{Proof, Scheme};
+use crate::config::{CustomVerify, HmacHash, Secret, SignatureParse, VerifyConfig};
+use crate::ingest::verify::hmac_algorithm;
 use crate::syntax::template::{Field, Part, listed_headers};
 use crate::syntax::{JsonPath, document, target};
 
 /// Bytes hashed between two chances to yield.
 const SLICE_BYTES: usize = 64 << 10;
-/// The headers of Standard Webhooks, each with its older name. Libraries read one or the other.
-const TWINS: [[&str; 2]; 3] = [
-    ["webhook-id", "svix-id"],
-    ["webhook-timestamp", "svix-timestamp"],
-    ["webhook-signature", "svix-signature"],
-];
 const JWT_LIFETIME_S: u64 = 300;
 
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +42,7 @@ impl SignError {
 }
 
 pub(crate) struct Signer<'a> {
+    pub schemes: Option<&'a Schemes>,
     /// Decoded. Only the first is used, unless the scheme has a list of signatures.
     pub keys: &'a [Secret],
     /// The HMAC-SHA256 of the body with the only key, if it is known and the scheme signs nothing else.
@@ -65,92 +61,6 @@ pub(crate) async fn pause(host: Option<&dyn Host>) {
     if let Some(host) = host {
         crate::routing::yield_if_due(host).await;
     }
-}
-
-/// The HMAC scheme that the source verifies.
-fn scheme_of(verify: &VerifyConfig) -> Option<Scheme> {
-    match verify {
-        VerifyConfig::Custom(custom) => custom
-            .schemes()
-            .iter()
-            .find(|scheme| scheme.keys == SchemeKeys::Secrets)
-            .cloned(),
-        _ => hmac_scheme(verify).map(|(scheme, hash)| generalize(scheme, hash)),
-    }
-}
-
-fn companions(scheme: &Scheme) -> impl Iterator<Item = &dialect::Companion> {
-    (dialect::COMPANIONS.iter()).filter(|companion| is_in(scheme, companion.of))
-}
-
-fn is_in(scheme: &Scheme, header: &str) -> bool {
-    matches!(&scheme.signature_from[..], [Field::Header(name)] if name == header)
-}
-
-fn has_twins(scheme: &Scheme) -> bool {
-    is_in(scheme, "webhook-signature")
-        && matches!(scheme.parse, SignatureParse::SpaceVersions { .. })
-}
-
-/// The fields that hold a signature or are covered by it.
-pub(crate) fn fields(verify: &VerifyConfig) -> Vec<Field> {
-    let mut fields = Vec::new();
-    if let Some(scheme) = scheme_of(verify) {
-        let mut others = Vec::from_iter(companions(&scheme).map(|companion| companion.header));
-        others.extend(scheme.header_list());
-        if is_in(&scheme, dialect::HUBSPOT_V3) {
-            others.extend([dialect::HUBSPOT_OLD, dialect::HUBSPOT_OLD_VERSION]);
-        } else if is_in(&scheme, dialect::LINEAR) {
-            others.push(dialect::LINEAR_TIME);
-        }
-        fields.extend(others.into_iter().map(|name| Field::Header(name.into())));
-        let twins = TWINS.iter().filter(|_| has_twins(&scheme));
-        fields.extend(twins.map(|names| Field::Header(names[1].into())));
-        fields.extend(
-            scheme
-                .signature_from
-                .into_iter()
-                .chain(scheme.timestamp_from),
-        );
-        fields.extend(scheme.signed.into_iter().filter_map(|part| match part {
-            Part::Field(field) | Part::Lower(field) => Some(field),
-            _ => None,
-        }));
-    }
-    fields
-}
-
-/// Every header that signing reads or sets.
-pub(crate) fn header_names(verify: &VerifyConfig) -> Vec<String> {
-    let names = fields(verify).into_iter().filter_map(|field| match field {
-        Field::Header(name) => Some(name),
-        _ => None,
-    });
-    names
-        .chain(verify.signature_headers())
-        .chain(verify.token_header().map(String::from))
-        .collect()
-}
-
-/// The header that lists further signed headers.
-pub(crate) fn header_list(verify: &VerifyConfig) -> Option<String> {
-    scheme_of(verify)?.header_list().map(String::from)
-}
-
-/// Whether the source's verification reads form fields.
-pub(crate) fn expects_form(verify: &VerifyConfig) -> bool {
-    let VerifyConfig::Custom(custom) = verify else {
-        return false;
-    };
-    let reads_form = |scheme: &Scheme| {
-        scheme.signed.iter().any(|part| {
-            matches!(
-                part,
-                Part::Form | Part::Field(Field::Form(_)) | Part::Lower(Field::Form(_))
-            )
-        }) || matches!(scheme.timestamp_from, Some(Field::Form(_)))
-    };
-    matches!(custom.proof, Proof::Token(Field::Form(_))) || custom.schemes().iter().any(reads_form)
 }
 
 impl Signer<'_> {
@@ -224,9 +134,9 @@ impl Signer<'_> {
             }) => self.sign_jwt(jwt, secret()?, draft).await,
             _ => {
                 secret()?;
-                let scheme = scheme_of(verify).ok_or(SignError::NoSecret)?;
-                self.sign_hmac(&scheme, draft).await?;
-                self.sign_companions(&scheme, draft).await
+                let schemes = self.schemes.ok_or(SignError::NoSecret)?;
+                self.sign_hmac(&schemes.verified, draft).await?;
+                self.sign_companions(schemes, draft).await
             }
         }
     }
@@ -234,20 +144,15 @@ impl Signer<'_> {
     /// Renews the headers that the node does not verify, but a handler may.
     async fn sign_companions(
         &self,
-        scheme: &Scheme,
+        schemes: &Schemes,
         draft: &mut Draft<'_>,
     ) -> Result<(), SignError> {
-        for companion in companions(scheme) {
+        for (companion, scheme) in &schemes.companions {
             if companion.is_always_sent || draft.headers.contains_key(companion.header) {
-                let scheme = Scheme {
-                    hashes: companion.hashes,
-                    signature_from: vec![Field::Header(companion.header.into())],
-                    sig_prefix: companion.prefix.into(),
-                    ..scheme.clone()
-                };
-                self.sign_hmac(&scheme, draft).await?;
+                self.sign_hmac(scheme, draft).await?;
             }
         }
+        let scheme = &schemes.verified;
         if is_in(scheme, dialect::LINEAR) {
             (draft.headers).insert(dialect::LINEAR_TIME.into(), self.now_ms.to_string());
         } else if is_in(scheme, dialect::HUBSPOT_V3) {
@@ -374,21 +279,22 @@ impl Signer<'_> {
             scheme.hashes.last()
         };
         let algorithm = hmac_algorithm(hash.copied().unwrap_or(HmacHash::Sha256));
-        let prefix = format!("{label}{}", scheme.sig_prefix);
-        let old_signature = match prefix.as_str() {
-            "" => old.rsplit(',').next(),
-            prefix => old
-                .split_once(prefix)
-                .and_then(|(_, rest)| rest.split([',', ';', ' ']).next()),
+        let prefix = label + &scheme.sig_prefix;
+        let old_signature = dialect::signature_after(&prefix, &old);
+        let entry = |tag: &[u8]| {
+            [
+                prefix.as_str(),
+                &dialect::encode(scheme, old_signature, tag),
+            ]
+            .concat()
         };
-        let encode = |tag: &[u8]| dialect::encode(scheme, old_signature.unwrap_or_default(), tag);
         for key in keys {
             if let (Some(tag), Some(HmacHash::Sha256)) = (&self.body_hmac, hash) {
                 debug_assert!(matches!(
                     (&scheme.signed[..], self.keys),
                     ([Part::Body], [_])
                 ));
-                entries.push(format!("{prefix}{}", encode(tag)));
+                entries.push(entry(tag));
                 continue;
             }
             let mut context = hmac::Context::with_key(&hmac::Key::new(algorithm, key.expose()));
@@ -396,7 +302,7 @@ impl Signer<'_> {
                 let piece = self.piece(part, scheme, &time, draft).await;
                 self.feed(&piece, |slice| context.update(slice)).await;
             }
-            entries.push(format!("{prefix}{}", encode(context.sign().as_ref())));
+            entries.push(entry(context.sign().as_ref()));
         }
         for (at, field) in scheme.signature_from.iter().enumerate() {
             if at == 0 || draft.get(field).is_some() {
@@ -528,37 +434,5 @@ impl Signer<'_> {
             Part::Form | Part::Hmac(_) => String::new(),
         };
         text.into_bytes().into()
-    }
-}
-
-/// Converts a header-only scheme to the general form.
-fn generalize(scheme: SignatureScheme, hash: HmacHash) -> Scheme {
-    let signed = scheme.signed.into_iter().map(|part| match part {
-        SignedPart::Literal(text) => Part::Literal(text),
-        SignedPart::Body => Part::Body,
-        SignedPart::Header(name) => Part::Field(Field::Header(name)),
-        SignedPart::Timestamp => Part::Timestamp,
-    });
-    Scheme {
-        keys: SchemeKeys::Secrets,
-        hashes: match hash {
-            HmacHash::Sha1 => &[HmacHash::Sha1],
-            HmacHash::Sha256 => &[HmacHash::Sha256],
-            HmacHash::Sha512 => &[HmacHash::Sha512],
-        },
-        signature_from: vec![Field::Header(scheme.signature_header)],
-        parse: scheme.parse,
-        is_positional: false,
-        is_url_safe: false,
-        sig_prefix: scheme.sig_prefix,
-        encoding: scheme.encoding,
-        signed: signed.collect(),
-        timestamp_from: scheme.timestamp_header.map(Field::Header),
-        timestamp_key: None,
-        seconds_only: true,
-        tolerance_s: scheme.tolerance_seconds,
-        audience: Vec::new(),
-        audience_from: None,
-        body_hash_from: None,
     }
 }

@@ -61,6 +61,8 @@ pub(super) struct Rewriter {
     routing: Option<Arc<RoutingConfig>>,
     forward: ForwardRule,
     verify: VerifyConfig,
+    schemes: Option<signing::Schemes>,
+    signed_fields: Vec<Field>,
     keys: Option<Vec<Secret>>,
     /// The headers that the source's scheme reads, if the sink signs in it.
     scheme_headers: Vec<String>,
@@ -99,12 +101,11 @@ impl Rewritten<'_> {
     /// Whether the provider's header of this name is dropped. That includes a header whose expression has no value.
     pub(super) fn hides(&self, name: &[u8]) -> bool {
         let rewriter = self.rewriter;
-        let own = (rewriter.rules.header_names.iter())
-            .chain(&rewriter.scheme_headers)
-            .chain(self.headers.keys());
-        own.map(String::as_str)
-            .chain(rewriter.proxy_headers.iter().map(|(name, _)| *name))
-            .any(|own| same_name(own.as_bytes(), name))
+        let is = |own: &str| same_name(own.as_bytes(), name);
+        rewriter.rules.header_names.iter().any(|own| is(own))
+            || rewriter.scheme_headers.iter().any(|own| is(own))
+            || self.headers.keys().any(|own| is(own))
+            || rewriter.proxy_headers.iter().any(|(own, _)| is(own))
     }
 
     pub(super) fn signs_as_provider(&self) -> bool {
@@ -128,6 +129,8 @@ impl Rewriter {
             || (rules.provider_keys.is_some() && verify.signs_url()))
             && sink.source.forward_headers.is_none();
         Some(Box::new(Rewriter {
+            schemes: signing::Schemes::of(&verify),
+            signed_fields: signing::fields(&verify),
             header_list: signing::header_list(&verify),
             fixed_headers: Vec::from_iter(
                 headers.clone().map(|(name, _)| name.to_ascii_lowercase()),
@@ -242,6 +245,7 @@ impl Rewriter {
             self.restore(&stored, &received, &mut draft)?;
             let hashed = hashed.filter(|_| std::ptr::eq(stored.body, &*draft.body));
             let signer = Signer {
+                schemes: self.schemes.as_ref(),
                 keys,
                 body_hmac: hashed.and_then(|hashed| self.verified_hmac(&stored, hashed)),
                 method,
@@ -351,9 +355,11 @@ impl Rewriter {
                     .or_insert_with(|| String::from_utf8_lossy(value.trim_ascii()).into());
             }
         }
-        for field in signing::fields(&self.verify) {
-            if let (Field::Query(_), Some(value)) = (&field, received.get(&field)) {
-                draft.set_if_absent(&field, &value)?;
+        for field in &self.signed_fields {
+            if let Field::Query(_) = field
+                && let Some(value) = received.get(field)
+            {
+                draft.set_if_absent(field, &value)?;
             }
         }
         if is_element

@@ -206,7 +206,9 @@ pub(crate) fn prepare(
             draft.headers.entry(name.into()).or_insert(value);
         }
     }
+    let schemes = signing::Schemes::of(&source.verify);
     let signer = Signer {
+        schemes: schemes.as_ref(),
         body_hmac: None,
         keys: secrets.get(..1).unwrap_or_default(),
         method,

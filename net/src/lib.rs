@@ -11,6 +11,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod byte_check;
 pub mod client;
 pub mod dns;
 mod hyper_io;
@@ -30,6 +31,7 @@ pub use server as http1;
 /// change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::byte_check::all_bytes;
     pub use ankusa_ring::lock;
     pub use hyper::body::{Body, Bytes, Frame, SizeHint};
 
@@ -99,7 +101,7 @@ pub mod internal {
     pub fn take_request(request: &mut crate::server::Request) -> crate::server::Request {
         crate::server::Request {
             head: std::mem::take(&mut request.head),
-            parsed: request.parsed.clone(),
+            parsed: request.parsed.take(),
             body: std::mem::take(&mut request.body),
             peer: request.peer,
         }

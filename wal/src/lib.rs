@@ -144,7 +144,8 @@ pub mod internal {
     }
 
     /// The lower-case hex digits of each byte. Uses no table, so that the compiler handles many bytes per instruction.
-    #[inline]
+    /// Inlined, it would handle them one by one.
+    #[inline(never)]
     pub fn hex_pairs<const N: usize>(bytes: &[u8; N]) -> [[u8; 2]; N] {
         let mut pairs = [[0; 2]; N];
         for (pair, byte) in pairs.iter_mut().zip(bytes) {

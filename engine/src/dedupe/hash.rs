@@ -5,9 +5,8 @@
 //! keyed with the store's random key to keep senders from searching for one. The result is written to disk,
 //! so this definition is part of the storage format.
 
-use std::hash::Hasher as _;
-
-use siphasher::sip128::{Hasher128 as _, SipHasher24};
+use siphasher::sip128::SipHasher24;
+use smallvec::SmallVec;
 
 /// Bytes of the hash.
 pub const DEDUPE_HASH_BYTES: usize = 16;
@@ -19,10 +18,10 @@ pub fn dedupe_hash(
     source: &[u8],
     key: &[u8],
 ) -> [u8; DEDUPE_HASH_BYTES] {
-    let mut hasher = SipHasher24::new_with_key(hash_key);
+    let mut input = SmallVec::<[u8; 512]>::new();
     for part in [tenant, source, key] {
-        hasher.write(&(part.len() as u64).to_le_bytes());
-        hasher.write(part);
+        input.extend_from_slice(&(part.len() as u64).to_le_bytes());
+        input.extend_from_slice(part);
     }
-    hasher.finish128().as_bytes()
+    SipHasher24::new_with_key(hash_key).hash(&input).as_bytes()
 }

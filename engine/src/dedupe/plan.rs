@@ -115,8 +115,9 @@ fn first_of<'h>(mut values: impl Iterator<Item = Lookup<'h>>) -> Option<DedupeKe
 /// `delivery:hook`. All webhooks and apps that receive an event get the same delivery id, and their
 /// payloads can differ.
 fn github<'h>(headers: impl Fn(&str) -> Lookup<'h>) -> Option<DedupeKey> {
-    let delivery = headers("x-github-delivery");
-    first_of([delivery].into_iter())?;
+    let delivery @ Lookup::One([_, ..]) = headers("x-github-delivery") else {
+        return None;
+    };
     join_present(&[delivery, headers("x-github-hook-id")])
 }
 
@@ -192,9 +193,10 @@ impl DedupeKey {
 
 /// Whether `raw` reaches a sink unchanged, both in a header and in a JSON string.
 fn passes_unchanged(raw: &[u8]) -> bool {
-    (raw.is_ascii() || std::str::from_utf8(raw).is_ok())
-        && raw.trim_ascii().len() == raw.len()
-        && crate::syntax::all_bytes(raw, |byte| (byte >= b' ') & (byte != 0x7f))
+    crate::syntax::all_bytes(raw, |byte| byte.is_ascii_graphic())
+        || (std::str::from_utf8(raw).is_ok()
+            && raw.trim_ascii().len() == raw.len()
+            && !raw.iter().any(u8::is_ascii_control))
 }
 
 /// The key that sinks dedupe by: `tenant:source:key` (the tenant being `default` when there is

@@ -25,6 +25,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub(crate) use minijinja::Value;
+use minijinja::value::ValueKind;
 use minijinja::{Environment, ErrorKind};
 
 pub(crate) use json::{from_json, to_json};
@@ -154,6 +155,8 @@ pub(crate) struct Expression {
     inputs: Vec<Input>,
     /// The last is the whole expression.
     parts: Arc<[Part]>,
+    /// The expression is only one input, such as `body.items[0].id`.
+    is_input: bool,
 }
 
 impl Expression {
@@ -177,6 +180,7 @@ impl Expression {
         environment: &'static Environment<'static>,
     ) -> Result<Expression, SyntaxError> {
         let (codes, inputs) = rewrite::rewrite(text, variables)?;
+        let is_input = matches!(&codes[..], [code] if code.text == "v0");
         let parts: Result<_, _> = codes
             .into_iter()
             .map(|code| Part::compile(code, environment))
@@ -184,6 +188,7 @@ impl Expression {
         Ok(Expression {
             text: text.into(),
             inputs,
+            is_input,
             parts: parts.map_err(|error| SyntaxError::at(text, 0, message_of(&error)))?,
         })
     }
@@ -225,9 +230,14 @@ impl Expression {
     ) -> Result<Value, E> {
         let mut budget = InputBudget(DATA_BYTES_MAX);
         let values = self.inputs.iter().map(|input| read(input, &mut budget));
+        let inputs: Vec<Value> = values.collect::<Result<_, E>>()?;
+        // The interpreter turns an invalid value into its error.
+        if self.is_input && inputs[0].kind() != ValueKind::Invalid {
+            return Ok(inputs[0].clone());
+        }
         let scope = Scope {
             parts: Arc::clone(&self.parts),
-            inputs: values.collect::<Result<_, E>>()?,
+            inputs: inputs.into(),
             item: Value::UNDEFINED,
         };
         let result = scope.run(self.parts.len() - 1);

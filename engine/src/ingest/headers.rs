@@ -36,6 +36,7 @@ pub fn is_kept(name: &[u8]) -> bool {
 pub struct HopByHop<'a> {
     /// The values of the `Connection` headers. Any beyond the first four are ignored.
     values: [&'a [u8]; 4],
+    count: usize,
 }
 
 impl<'a> HopByHop<'a> {
@@ -51,17 +52,18 @@ impl<'a> HopByHop<'a> {
         });
         for (place, value) in found.values.iter_mut().zip(named) {
             *place = value;
+            found.count += 1;
         }
         found
     }
 
     /// Whether `Connection` lists the header `name`.
+    #[inline]
     pub fn names(&self, name: &[u8]) -> bool {
-        self.values
-            .iter()
-            .filter(|value| !value.is_empty())
-            .flat_map(|value| value.split(|b| *b == b','))
-            .any(|word| word.trim_ascii().eq_ignore_ascii_case(name))
+        self.values[..self.count].iter().any(|value| {
+            let mut words = value.split(|b| *b == b',');
+            words.any(|word| word.trim_ascii().eq_ignore_ascii_case(name))
+        })
     }
 }
 

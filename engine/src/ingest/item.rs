@@ -162,9 +162,14 @@ pub(super) struct Kept<'a> {
 
 impl<'a> Kept<'a> {
     pub(super) fn of(request: &'a Request, source: &'a Source) -> Kept<'a> {
+        Kept::new(request, source, HeaderSet::kept(request, source))
+    }
+
+    /// `set` is the result of [`HeaderSet::kept`].
+    pub(super) fn new(request: &'a Request, source: &'a Source, set: HeaderSet) -> Kept<'a> {
         Kept {
             head: request.head(),
-            set: HeaderSet::kept(request, source),
+            set,
             source,
             element: None,
             deciding_sink: None,

@@ -7,12 +7,13 @@ use ankusa_wal::Host;
 use ankusa_wal::hook::Verification;
 use futures_util::FutureExt as _;
 
-use super::item::{IngestItem, Kept};
+use super::item::{HeaderSet, IngestItem, Kept};
 use super::pipeline::accept::NewHook;
 use super::sources::Source;
 use crate::config::routing::RoutingConfig;
 use crate::platform::metrics::CoreMetrics;
 use crate::routing::{self, Decision, GroupKey, RoutingError};
+use crate::syntax::field_scan::FoundFields;
 
 /// A committed hook that no sink wants.
 pub(crate) struct SkippedHook<'a> {
@@ -34,6 +35,8 @@ pub(crate) struct RouteLog {
 pub(super) struct Route {
     pub(super) group: Option<Result<GroupKey, RoutingError>>,
     pub(super) decision: Option<Decision>,
+    /// Set if the whole body was scanned.
+    pub(super) found: Option<FoundFields>,
 }
 
 /// Applies `group_by`, and the filters if `has_filters`. Yields when other tasks are due.
@@ -42,28 +45,30 @@ pub(super) async fn route(
     config: &RoutingConfig,
     has_filters: bool,
     hook: &NewHook,
+    kept: HeaderSet,
 ) -> Route {
     let give_up = || async {
         if host.must_yield() {
             pending::<()>().await;
         }
     };
-    if let Some(route) = read(config, has_filters, hook, give_up).now_or_never() {
+    if let Some(route) = read(config, has_filters, hook, kept, give_up).now_or_never() {
         return route;
     }
     let pause = || routing::yield_if_due(host);
     // Boxed, so that its state does not enlarge the future of every other request.
-    Box::pin(read(config, has_filters, hook, pause)).await
+    Box::pin(read(config, has_filters, hook, kept, pause)).await
 }
 
 async fn read<F: Future<Output = ()>>(
     config: &RoutingConfig,
     has_filters: bool,
     hook: &NewHook,
+    kept: HeaderSet,
     pause: impl Fn() -> F,
 ) -> Route {
     let source = &hook.source;
-    let headers = Kept::of(&hook.request, source).with(hook.tags.as_deref());
+    let headers = Kept::new(&hook.request, source, kept).with(hook.tags.as_deref());
     let head = hook.request.head();
     let target = source.endpoint.stored_target(head.target());
     let content_type = head.header("content-type").unwrap_or_default();
@@ -85,7 +90,11 @@ async fn read<F: Future<Output = ()>>(
     if let Some(decision) = &mut decision {
         reading.add_event(decision, &pause).await;
     }
-    Route { group, decision }
+    Route {
+        group,
+        decision,
+        found: reading.into_found(),
+    }
 }
 
 impl RouteLog {

@@ -412,6 +412,7 @@ async fn serve(
         quarantine: crate::records::quarantine::start(core, Arc::clone(&listener.quarantine)),
         route_log: home.map(|home| home.route_log(Rc::clone(metrics))),
         hashed_keys: home.map(|home| home.dispatch.hashed_keys()),
+        body_scans: home.map(|home| Rc::clone(&home.body_scans)),
         throttle: home.map(|home| Rc::clone(home.dispatch.throttle())),
         replier: home.map(|home| Rc::new(home.dispatch.clone()) as _),
         on_duplicate: home.map(|_| crate::operations::duplicates::listener(core)),

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::{Request, RoutingError, Unreadable, form};
 use crate::dedupe::{Chunks, MissingKey};
 use crate::expression::{self, DATA_BYTES_MAX, EvalError, Input, InputBudget, Value};
-use crate::syntax::field_scan::{FieldScan, FieldSet};
+use crate::syntax::field_scan::{FieldScan, FieldSet, FoundFields};
 
 /// The limit on a decompressed body, which is held in memory.
 const DECOMPRESSED_BYTES_MAX: usize = 4 << 20;
@@ -44,6 +44,19 @@ impl<'a> Body<'a> {
         }
     }
 
+    /// The positions of all fields, if the body is JSON as it is stored, and has been checked.
+    pub(super) fn into_found(self) -> Option<FoundFields> {
+        let is_as_stored = matches!(self.raw, Cow::Borrowed(_)) && self.payload.is_none();
+        (is_as_stored && self.format == Some(Ok(Format::Json))).then(|| self.scan.finish())
+    }
+
+    /// Takes the result of [`Body::into_found`] for the same body and the same fields.
+    pub(super) fn reuse(&mut self, found: &FoundFields) {
+        if found.body_bytes == self.raw.len() {
+            self.scan.reuse(found.clone());
+        }
+    }
+
     pub(super) fn set_unreadable(&mut self, why: Unreadable) {
         self.decoded = Some(Err(why));
     }
@@ -70,6 +83,9 @@ impl<'a> Body<'a> {
         &mut self,
         pause: &impl Fn() -> F,
     ) -> Result<(), Unreadable> {
+        if self.format.is_some() {
+            return Ok(());
+        }
         self.decode(pause).await?;
         let is_form = self.payload.is_none() && is_form(self.content_type, &self.raw);
         self.format = Some(match is_form {

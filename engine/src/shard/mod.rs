@@ -62,6 +62,7 @@ pub struct Shard<D: Disk> {
     /// By how much the hourly counts do not add up, by `tenant/source` and sink.
     pub(crate) differences: RefCell<Vec<((String, String), u64)>>,
     pub(crate) archived: RefCell<archived::ArchivedSeqs>,
+    pub(crate) body_scans: Rc<crate::routing::BodyScans>,
     work: Option<Rc<Work<D>>>,
     /// Dedupe rows of hooks that are not confirmed in the intake log.
     deferred: RefCell<Vec<DedupeRow>>,
@@ -206,6 +207,7 @@ impl<D: Disk> Shard<D> {
             sink_users: Default::default(),
             differences: RefCell::default(),
             archived: RefCell::default(),
+            body_scans: Rc::default(),
             listener,
         })
     }

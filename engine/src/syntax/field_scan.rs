@@ -100,6 +100,14 @@ pub(crate) struct FieldScan<'a> {
     fault: Option<Absence>,
 }
 
+/// The result of a scan that has reached the end of a valid body.
+#[derive(Clone)]
+pub(crate) struct FoundFields {
+    spans: SmallVec<[Range<usize>; 8]>,
+    firsts: SmallVec<[Range<usize>; 8]>,
+    pub(crate) body_bytes: usize,
+}
+
 impl<'a> FieldScan<'a> {
     /// A scan of the whole body.
     pub(crate) fn whole(fields: &'a FieldSet) -> FieldScan<'a> {
@@ -117,6 +125,26 @@ impl<'a> FieldScan<'a> {
             current: Some(ROOT),
             fault: None,
         }
+    }
+
+    /// Call it only after [`FieldScan::step`] has returned true.
+    pub(crate) fn finish(self) -> FoundFields {
+        debug_assert!(self.depth == 0 && self.fault.is_none());
+        FoundFields {
+            spans: self.spans,
+            firsts: self.firsts,
+            body_bytes: self.at,
+        }
+    }
+
+    /// Ends the scan with the result of another one, of the same body and the same fields.
+    pub(crate) fn reuse(&mut self, found: FoundFields) {
+        assert_eq!(found.spans.len(), self.spans.len());
+        debug_assert_eq!(self.at, 0, "the scan has not begun");
+        self.spans = found.spans;
+        self.firsts = found.firsts;
+        self.at = found.body_bytes;
+        self.expect = Expect::CommaOrEnd;
     }
 
     /// Like [`FieldScan::step`], but ends once [`FieldScan::first`] knows `path`. The scan can then be continued.
@@ -370,17 +398,23 @@ pub(crate) fn skip_string(bytes: &[u8], at: &mut usize) -> bool {
 }
 
 /// The length of the number, `true`, `false` or `null` at the start of `bytes`.
-#[inline]
+#[inline(always)]
 pub(crate) fn word_len(bytes: &[u8]) -> Option<usize> {
-    match bytes {
-        [b't', b'r', b'u', b'e', ..] | [b'n', b'u', b'l', b'l', ..] => Some(4),
-        [b'f', b'a', b'l', b's', b'e', ..] => Some(5),
-        [b'-' | b'0'..=b'9', ..] => {
-            let is_part = |b: &&u8| matches!(b, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
-            let part = bytes.iter().take(NUMBER_BYTES_MAX + 1).take_while(is_part);
-            Some(part.count()).filter(|len| *len <= NUMBER_BYTES_MAX)
+    match bytes.first()? {
+        b'-' | b'0'..=b'9' => {
+            let bytes = &bytes[..bytes.len().min(NUMBER_BYTES_MAX + 1)];
+            // Most numbers are integers, whose test is faster.
+            let mut len = 1;
+            while let Some(b'0'..=b'9') = bytes.get(len) {
+                len += 1;
+            }
+            while let Some(b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E') = bytes.get(len) {
+                len += 1;
+            }
+            (len <= NUMBER_BYTES_MAX).then_some(len)
         }
-        _ => None,
+        b'f' => bytes.starts_with(b"false").then_some(5),
+        _ => (bytes.starts_with(b"true") || bytes.starts_with(b"null")).then_some(4),
     }
 }
 

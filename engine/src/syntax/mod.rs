@@ -5,13 +5,13 @@
 
 #[cfg(test)]
 mod agreement_tests;
-mod byte_check;
 mod digits;
 pub(crate) mod document;
 pub(crate) mod field_scan;
 mod form_scan;
 mod headers;
 pub(crate) mod hops;
+mod json_text;
 pub(crate) mod jwks;
 mod keys;
 mod path;
@@ -24,12 +24,13 @@ pub(crate) mod target;
 pub(crate) mod template;
 pub(crate) mod wildcard;
 
-pub(crate) use byte_check::all_bytes;
+pub(crate) use ankusa_net::internal::all_bytes;
 pub(crate) use form_scan::FormScan;
 #[cfg(test)]
 pub(crate) use headers::NEVER;
 pub(crate) use headers::is_signature_name;
 pub use headers::{Lookup, is_ours, may_be_set, may_never_go, same_name};
+pub(crate) use json_text::{as_json_text, is_plain_json};
 pub(crate) use keys::{BASE64, PublicKey};
 pub use keys::{decode_base64, public_key};
 pub use path::{JsonPath, PathError};

@@ -89,6 +89,9 @@ pub(crate) fn without<'a>(query: &'a str, other: &str) -> Vec<&'a str> {
 
 /// The query `first`, followed by the parameters of `second` that have other names.
 pub(crate) fn merge(first: &str, second: &str) -> String {
+    if second.is_empty() {
+        return first.into();
+    }
     let first_pairs = Some(first).filter(|first| !first.is_empty());
     Vec::from_iter(first_pairs.into_iter().chain(without(second, first))).join("&")
 }

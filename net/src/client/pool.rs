@@ -47,7 +47,7 @@ pub enum Scheme {
 }
 
 /// The host and address to call. Calls to equal destinations share connections.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destination {
     /// Plain or TLS.
     pub scheme: Scheme,
@@ -57,6 +57,14 @@ pub struct Destination {
     pub port: u16,
     /// The address to dial, resolved and checked by the caller.
     pub ip: IpAddr,
+}
+
+/// Few destinations differ only in their scheme or address.
+impl std::hash::Hash for Destination {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        state.write(self.host.as_bytes());
+        state.write_u16(self.port);
+    }
 }
 
 /// The value of the `Host` header for a destination.

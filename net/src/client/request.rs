@@ -6,6 +6,7 @@
 use hyper::header::HeaderValue;
 use hyper::{Method, Uri};
 
+use crate::byte_check::all_bytes;
 use crate::server::head::{TOKEN_LOWER, is_token};
 
 /// A request that borrows all its parts.
@@ -102,7 +103,6 @@ impl Headers<'_> {
     #[inline(always)]
     fn add_valid(&mut self, name: &'static str, value: &[u8]) {
         debug_assert!(is_name(name.as_bytes()));
-        self.0.reserve(name.len() + value.len() + 4);
         self.0.extend_from_slice(name.as_bytes());
         self.0.extend_from_slice(b": ");
         self.0.extend_from_slice(value);
@@ -110,7 +110,7 @@ impl Headers<'_> {
     }
 
     /// Like [`Headers::add`], for a decimal number.
-    #[inline]
+    #[inline(always)]
     pub fn add_number(&mut self, name: &'static str, value: u64) {
         self.add_valid(name, itoa::Buffer::new().format(value).as_bytes());
     }
@@ -160,27 +160,11 @@ fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| is_token(*byte))
 }
 
-/// Checks blocks of a fixed size, which take a few instructions each. The last block overlaps the others.
 fn is_value(value: &[u8]) -> bool {
-    #[inline(always)]
-    fn is_valid(block: &[u8]) -> bool {
-        let is_control = |byte: u8| (byte < b' ') & (byte != b'\t') | (byte == 0x7f);
-        !block
+    all_bytes(value, |byte| (b' '..=b'~').contains(&byte))
+        || !value
             .iter()
-            .fold(false, |found, byte| found | is_control(*byte))
-    }
-    match (value.last_chunk::<16>(), value.last_chunk::<8>()) {
-        (Some(last), _) => {
-            is_valid(last)
-                && value
-                    .as_chunks::<16>()
-                    .0
-                    .iter()
-                    .all(|block| is_valid(block))
-        }
-        (_, Some(last)) => is_valid(last) && is_valid(&value[..8]),
-        _ => is_valid(value),
-    }
+            .any(|byte| byte.is_ascii_control() && *byte != b'\t')
 }
 
 #[cfg(test)]

@@ -195,6 +195,8 @@ impl<'a> ResponseReader<'a> {
             } else if is("transfer-encoding") {
                 let last = items().next_back().unwrap_or_default();
                 is_chunked = Some(last.eq_ignore_ascii_case(b"chunked"));
+            } else if is("connection") && header.value == b"keep-alive" {
+                has_keep_alive = true;
             } else if is("connection") {
                 has_close |= items().any(|item| item.eq_ignore_ascii_case(b"close"));
                 has_keep_alive |= items().any(|item| item.eq_ignore_ascii_case(b"keep-alive"));

@@ -189,6 +189,16 @@ pub struct ParsedHead {
     pub keep_alive: bool,
 }
 
+impl ParsedHead {
+    /// Moves the head out, and leaves one without headers.
+    pub(crate) fn take(&mut self) -> ParsedHead {
+        ParsedHead {
+            headers: std::mem::take(&mut self.headers),
+            ..*self
+        }
+    }
+}
+
 /// A request head, which the handler sees before the body is read.
 #[derive(Clone, Copy)]
 pub struct Head<'a> {
@@ -432,7 +442,11 @@ fn decimal(value: &[u8]) -> Option<u64> {
 }
 
 fn is_host_byte(b: u8) -> bool {
-    b.is_ascii_alphanumeric() || b"-._~%:[]!$&'()*+;=".contains(&b)
+    b.is_ascii_alphanumeric()
+        || matches!(
+            b,
+            b'!' | b'$'..=b'+' | b'-' | b'.' | b':' | b';' | b'=' | b'[' | b']' | b'_' | b'~'
+        )
 }
 
 pub(crate) fn is_token(b: u8) -> bool {

@@ -347,15 +347,13 @@ pub struct HeaderPairs<'a> {
 impl<'a> Iterator for HeaderPairs<'a> {
     type Item = (&'a [u8], &'a [u8]);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        let mut take = Take::new(self.rest);
-        let name_bytes = take.u32().ok()? as usize;
-        let value_bytes = take.u32().ok()? as usize;
-        let name = take.bytes(name_bytes).ok()?;
-        let value = take.bytes(value_bytes).ok()?;
-        self.rest = self
-            .rest
-            .get(HEADER_FIXED_BYTES + name_bytes + value_bytes..)?;
+        let (name_bytes, rest) = self.rest.split_first_chunk()?;
+        let (value_bytes, rest) = rest.split_first_chunk()?;
+        let (name, rest) = rest.split_at_checked(u32::from_le_bytes(*name_bytes) as usize)?;
+        let (value, rest) = rest.split_at_checked(u32::from_le_bytes(*value_bytes) as usize)?;
+        self.rest = rest;
         Some((name, value))
     }
 }

@@ -76,6 +76,7 @@ impl PackedRow {
         ])
     }
 
+    #[inline]
     pub(super) fn unpack(self) -> RowFields {
         let [a, b, c] = self.0;
         RowFields {
@@ -203,6 +204,7 @@ impl RowSlab {
         }
     }
 
+    #[inline]
     pub(super) fn get(&self, row: RowId) -> RowFields {
         let chunk = self.chunks.get((row.0 >> CHUNK_BITS) as usize);
         match chunk.and_then(Option::as_ref) {

@@ -327,7 +327,9 @@ impl KeyTable {
     /// Removes expired rows among the next `rows_max`, and closes the gaps. Moves at most `rows_max` rows
     /// plus one chunk.
     pub fn sweep(&mut self, now_s: u32, rows_max: usize) {
-        for _ in 0..rows_max {
+        let mut left = rows_max;
+        while left > 0 {
+            left -= 1;
             let (at, offset) = self.sweep_at;
             let Some(&number) = self.queues[self.sweep_queue].order.get(at) else {
                 (self.sweep_queue, self.sweep_at) =
@@ -337,14 +339,20 @@ impl KeyTable {
                 }
                 continue;
             };
-            let Some(row) = self.chunks.0[number as usize].rows.get(offset) else {
+            let Some(rows @ [_, ..]) = self.chunks.0[number as usize].rows.get(offset..) else {
                 self.sweep_at = (at + 1, 0);
                 self.close_gaps(at);
                 continue;
             };
-            self.sweep_at.1 += 1;
-            if row.expiry_s != 0 && row.expiry_s <= now_s {
-                self.remove(KeyHash(row.key));
+            let rows = &rows[..rows.len().min(left + 1)];
+            let expired = rows
+                .iter()
+                .position(|row| (1..=now_s).contains(&row.expiry_s));
+            let last = expired.unwrap_or(rows.len() - 1);
+            self.sweep_at.1 += last + 1;
+            left -= last;
+            if expired.is_some() {
+                self.remove(KeyHash(rows[last].key));
             }
         }
     }

@@ -194,7 +194,7 @@ impl Lane {
     }
 
     fn may_start(&self) -> bool {
-        self.next_queue().is_some()
+        self.ready.count() > 0 && self.next_queue().is_some()
     }
 
     /// The queue whose first row may start now.

@@ -50,17 +50,17 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
+    #[inline]
     pub(crate) fn push(&mut self, id: HookId, fact: Fact, texts: [&[u8]; 4]) {
         if self.items.len() >= ITEMS_MAX && !matches!(fact, Fact::Erased { .. }) {
             self.dropped += 1;
             return;
         }
         let start = self.text.len() as u32;
-        let lengths = texts.map(|text| {
-            let text = &text[..text.len().min(TEXT_BYTES_MAX)];
-            self.text.extend_from_slice(text);
-            text.len() as u16
-        });
+        let lengths = texts.map(|text| text.len().min(TEXT_BYTES_MAX) as u16);
+        for (text, length) in texts.into_iter().zip(lengths) {
+            self.text.extend_from_slice(&text[..usize::from(length)]);
+        }
         self.items.push(Item {
             id,
             fact,
@@ -69,6 +69,7 @@ impl Batch {
         });
     }
 
+    #[inline]
     pub(crate) fn texts(&self, item: &Item) -> [&[u8]; 4] {
         let mut end = item.start as usize;
         item.lengths.map(|length| {

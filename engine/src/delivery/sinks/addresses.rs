@@ -34,6 +34,10 @@ pub(super) struct Dial {
 impl Addresses {
     /// Orders the `resolved` addresses for an attempt with a timeout of `timeout_ms`.
     pub(super) fn dial(&self, resolved: &[IpAddr], timeout_ms: u64) -> Dial {
+        if resolved.len() == 1 {
+            let all = AddressList::from_slice(resolved);
+            return Dial { all, timeout_ms };
+        }
         let is_first_family = |ip: &&IpAddr| ip.is_ipv4() == resolved[0].is_ipv4();
         let mut first = resolved.iter().filter(is_first_family);
         let mut second = resolved.iter().filter(|ip| !is_first_family(ip));

@@ -258,6 +258,11 @@ impl HttpSink {
             self.sign_for_aws(added, &[], &digests.sha256, out);
         };
         let line = match added.request {
+            Some(own)
+                if own.method == self.method && self.target(added) == self.url.path_and_query =>
+            {
+                None
+            }
             Some(own) => match (
                 own.method.parse::<Method>(),
                 self.target(added).parse::<Uri>(),

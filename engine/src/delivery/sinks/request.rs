@@ -146,7 +146,8 @@ impl RequestHead<'_> {
             if self.forward.trace.is_some() && (is("traceparent") || is("tracestate")) {
                 continue;
             }
-            let shadowed = is_signed && SIGNED.iter().chain(&SIGNED_TWINS).any(|s| is(s));
+            let shadowed =
+                is_signed && (SIGNED.iter().any(|s| is(s)) || SIGNED_TWINS.iter().any(|s| is(s)));
             // The provider must not add parameters to a request that carries the sink's AWS signature.
             let overruled = own.names.iter().any(|own| is(own))
                 || self.added.hides(name)

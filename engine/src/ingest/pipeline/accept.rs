@@ -117,7 +117,8 @@ impl<D: Disk> Ingest<D> {
 
     /// Claims the hook's dedupe key and queues it for the commit. Takes its request and tags.
     pub(super) async fn submit(&self, hook: &mut NewHook) -> Result<Submitted, NotStored> {
-        let decision = self.group_and_filter(hook).await;
+        let kept = HeaderSet::kept(&hook.request, &hook.source);
+        let decision = self.group_and_filter(hook, kept).await;
         self.note_signature(hook);
         let batch = hook.tags.as_mut().and_then(|tags| tags.admission.take());
         let (source, id, started_us) = (&hook.source, hook.id, hook.started_us);
@@ -163,7 +164,7 @@ impl<D: Disk> Ingest<D> {
         }
         let item = Rc::new(IngestItem {
             id,
-            kept: HeaderSet::kept(&hook.request, &hook.source),
+            kept,
             request: take_request(&mut hook.request),
             received_at_ms: hook.received_at_ms,
             source: Rc::clone(&hook.source),

@@ -18,7 +18,7 @@ use super::{Ingest, Outcome};
 use crate::config::routing::RoutingConfig;
 use crate::config::split::Split;
 use crate::ingest::element::{self, Element};
-use crate::ingest::item::Kept;
+use crate::ingest::item::{HeaderSet, Kept};
 use crate::ingest::mint::Minter;
 use crate::ingest::sources::Source;
 use crate::ingest::tags::Tags;
@@ -176,12 +176,16 @@ impl<D: Disk> Ingest<D> {
     }
 
     /// Finds the hook's group, puts its bucket into the id, and applies the filters.
-    pub(super) async fn group_and_filter(&self, hook: &mut NewHook) -> Option<routing::Decision> {
+    pub(super) async fn group_and_filter(
+        &self,
+        hook: &mut NewHook,
+        kept: HeaderSet,
+    ) -> Option<routing::Decision> {
         // Without a WAL, the acceptor applies the filters, because it has its own list of sinks.
         let has_filters = hook.source.filters.is_some() && self.commit.wal().is_some();
-        let config =
-            (hook.source.routing()).filter(|config| has_filters || config.group_by.is_some())?;
-        let route = routes::route(&*self.host, config, has_filters, hook).await;
+        let config = hook.source.endpoint.config.options.routing.as_ref();
+        let config = config.filter(|config| has_filters || config.group_by.is_some())?;
+        let route = routes::route(&*self.host, config, has_filters, hook, kept).await;
         if let Some(rule) = &config.group_by {
             let tags = hook.tags.get_or_insert_default();
             match route.group.transpose() {
@@ -194,6 +198,13 @@ impl<D: Disk> Ingest<D> {
             if !hook.is_released {
                 hook.id = tags.group.mark(hook.id);
             }
+        }
+        // A released hook keeps its id, although a new `split` can give it another body.
+        if let Some((scans, found)) = self.services.body_scans.as_ref().zip(route.found)
+            && hook.source.archive
+            && !hook.is_released
+        {
+            scans.insert(hook.id, config, found);
         }
         route.decision
     }

@@ -113,6 +113,7 @@ pub(crate) struct Services<D: Disk> {
     pub(crate) quarantine: Option<Rc<Quarantine<D>>>,
     pub(crate) route_log: Option<RouteLog>,
     pub(crate) hashed_keys: Option<Rc<crate::dedupe::HashedKeys>>,
+    pub(crate) body_scans: Option<Rc<crate::routing::BodyScans>>,
     pub(crate) metrics: Option<Rc<crate::platform::metrics::CoreMetrics>>,
     /// The dispatcher of the home shard.
     pub(crate) replier: Option<Rc<dyn reply::Replier>>,
@@ -171,6 +172,7 @@ impl<D: Disk> Ingest<D> {
             quarantine: None,
             route_log: None,
             hashed_keys: None,
+            body_scans: None,
             metrics: None,
             replier: None,
             on_duplicate: None,

@@ -8,12 +8,18 @@ pub(crate) fn has_part(stored: &[u8], key: &[u8]) -> bool {
 }
 
 pub(crate) fn parts(key: &[u8]) -> impl Iterator<Item = &[u8]> {
-    key.split(|byte| *byte == b':')
+    let mut rest = Some(key);
+    std::iter::from_fn(move || {
+        let text = rest?;
+        let end = memchr::memchr(b':', text).unwrap_or(text.len());
+        rest = text.get(end + 1..);
+        Some(&text[..end])
+    })
 }
 
 /// A part of a composite key, as the provider sent it.
 pub(crate) fn unescape(part: &[u8]) -> std::borrow::Cow<'_, [u8]> {
-    match part.contains(&b'%') {
+    match memchr::memchr(b'%', part).is_some() {
         true => String::from_utf8_lossy(part)
             .replace("%3A", ":")
             .replace("%25", "%")

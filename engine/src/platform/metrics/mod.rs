@@ -384,12 +384,10 @@ impl CoreMetrics {
 
     fn observe_at(&self, metric: Metric, label: usize, value: u64) {
         debug_assert!(matches!(metric.family().kind, Kind::Histogram(_)));
-        let bucket = histogram::bucket_of(value);
-        if let Some(cell) = self.cell(metric, label, bucket) {
-            bump(cell, 1);
-        }
-        if let Some(cell) = self.cell(metric, label, BUCKETS_COUNT) {
-            bump(cell, value);
+        if let Some(at) = self.registry.at(metric, label) {
+            let cells = &self.registry.cores[self.core];
+            bump(cells.cell(at + histogram::bucket_of(value)), 1);
+            bump(cells.cell(at + BUCKETS_COUNT), value);
         }
     }
 

@@ -77,7 +77,8 @@ async fn feed(core: &Core, writer: &Writer) {
         // A replay of the intake log can add shards.
         for shard in core.shards.borrow().iter().skip(feeders.len()) {
             let host = Rc::clone(&core.host) as Rc<dyn Host>;
-            feeders.push(Feeder::new(shard.commit.clone(), host));
+            let feeder = Feeder::new(shard.commit.clone(), host);
+            feeders.push(feeder.with_body_scans(Rc::clone(&shard.body_scans)));
         }
         let mut has_more = false;
         for (at, feeder) in feeders.iter_mut().enumerate() {

@@ -19,6 +19,7 @@ use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::element_id::covers;
 use crate::platform::system::System;
 use crate::records::index::{Extractor, Index};
+use crate::routing::BodyScan;
 
 /// The limit on open objects. There is one for each hour that the current hooks belong to.
 const OPEN_MAX: usize = 8;
@@ -119,9 +120,15 @@ impl OpenObject {
     }
 
     /// Returns the uncompressed size of the hook.
-    fn push(&mut self, hook: &Envelope<'_>, config: &Config) -> io::Result<usize> {
+    fn push(
+        &mut self,
+        hook: &Envelope<'_>,
+        scan: Option<&BodyScan>,
+        config: &Config,
+    ) -> io::Result<usize> {
         self.ids.push(hook.id);
-        self.terms.add_request(hook, self.builder.frame, config);
+        self.terms
+            .add_scanned_request(hook, scan, self.builder.frame, config);
         self.builder.push(&Line::of(hook))
     }
 
@@ -148,7 +155,7 @@ impl Object {
             let envelope = line?.to_envelope();
             let hook = Envelope::parse(&envelope).map_err(io::Error::other)?;
             if !covers(erased, hook.id) {
-                rest.push(&hook, config)?;
+                rest.push(&hook, None, config)?;
             }
         }
         *self = rest.finish()?;
@@ -179,8 +186,9 @@ impl Encoder {
             match self.system.recv_timeout(batches, timeout) {
                 Ok(batch) => {
                     let config = self.index.config();
-                    for envelope in batch.envelopes() {
-                        self.add(envelope, batch.receipt(), &config)?;
+                    for (at, envelope) in batch.envelopes().enumerate() {
+                        let scan = batch.scans.get(&at).map(Box::as_ref);
+                        self.add(envelope, scan, batch.receipt(), &config)?;
                     }
                     self.queue
                         .bytes
@@ -201,7 +209,13 @@ impl Encoder {
         }
     }
 
-    fn add(&mut self, envelope: &[u8], receipt: &Receipt, config: &Config) -> io::Result<()> {
+    fn add(
+        &mut self,
+        envelope: &[u8],
+        scan: Option<&BodyScan>,
+        receipt: &Receipt,
+        config: &Config,
+    ) -> io::Result<()> {
         let hook = Envelope::parse(envelope).map_err(io::Error::other)?;
         if self.open.is_empty() {
             self.opened_at = self.system.now();
@@ -210,7 +224,7 @@ impl Encoder {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert((OpenObject::new()?, Vec::new())),
         };
-        self.open_bytes += object.push(&hook, config)?;
+        self.open_bytes += object.push(&hook, scan, config)?;
         receipts.push(receipt.clone());
         if self.open_bytes >= self.config.roll_bytes || self.open.len() == OPEN_MAX {
             self.roll()?;

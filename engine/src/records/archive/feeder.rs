@@ -4,6 +4,7 @@
 //! a restart, shows as a difference in the counts and is then found by a scan. Code that stores a
 //! hook therefore never has to notify the archive. Runs on the shard's core.
 
+use std::collections::BTreeMap;
 use std::collections::{BinaryHeap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use ankusa_wal::{Disk, Host, ReadError, Record, Seq, State, Store};
 
 use crate::commit::group::driver::Commit;
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::routing::{BodyScan, BodyScans};
 use crate::shard::archived::ArchivedSeqs;
 
 /// A batch ends with the hook that reaches this size.
@@ -42,6 +44,8 @@ pub trait Outlet {
 pub struct Batch {
     bytes: Vec<u8>,
     ends: Vec<usize>,
+    /// The scans that some hooks have, by their position in the batch.
+    pub(super) scans: BTreeMap<usize, Box<BodyScan>>,
     receipt: Receipt,
 }
 
@@ -67,7 +71,7 @@ impl Batch {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.bytes.capacity()
+        self.bytes.capacity() + self.scans.len() * size_of::<BodyScan>()
     }
 
     /// The encoded envelopes.
@@ -128,6 +132,7 @@ pub struct Feeder<D: Disk> {
     backlog: Vec<Seq>,
     scan_at_us: u64,
     taken: Vec<Taken>,
+    body_scans: Rc<BodyScans>,
 }
 
 impl<D: Disk> Feeder<D> {
@@ -141,7 +146,12 @@ impl<D: Disk> Feeder<D> {
             backlog: Vec::new(),
             scan_at_us: 0,
             taken: Vec::new(),
+            body_scans: Rc::default(),
         }
+    }
+
+    pub(super) fn with_body_scans(self, body_scans: Rc<BodyScans>) -> Feeder<D> {
+        Feeder { body_scans, ..self }
     }
 
     /// Releases confirmed hooks and sends at most one batch. Returns true if more work is ready.
@@ -294,6 +304,9 @@ impl<D: Disk> Feeder<D> {
             };
             match store.read(seq).await {
                 Ok(envelope) => {
+                    if let Some(scan) = self.body_scans.take(hook.id) {
+                        batch.scans.insert(batch.ends.len(), scan);
+                    }
                     batch.push(&envelope);
                     sent.add(&hook);
                 }

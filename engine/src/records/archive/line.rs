@@ -12,7 +12,9 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ingest::is_kept;
-use crate::syntax::{BATCH_HEADERS, BATCH_SINGLE, DECISION_MARK, TEST_MARK};
+use crate::syntax::{
+    BATCH_HEADERS, BATCH_SINGLE, DECISION_MARK, TEST_MARK, as_json_text, is_plain_json,
+};
 
 /// The limit on a body for the faster escaping, which reserves six times its size.
 const FAST_ESCAPE_BYTES_MAX: usize = 256 << 10;
@@ -32,8 +34,9 @@ pub(crate) struct Line<'a> {
     #[serde(with = "VerificationName")]
     pub(crate) verification: Verification,
     pub(crate) client: SocketAddr,
+    /// [`Line::write`] appends the headers and the body.
+    #[serde(skip_serializing)]
     pub(crate) headers: Vec<(Text<'a>, Text<'a>)>,
-    /// [`Line::write`] appends it.
     #[serde(skip_serializing)]
     pub(crate) body: Text<'a>,
 }
@@ -88,14 +91,16 @@ impl<'a> Line<'a> {
     pub(super) fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
         serde_json::to_writer(&mut *out, self)?;
         assert_eq!(out.pop(), Some(b'}'));
-        out.extend_from_slice(b",\"body\":");
-        match self.body.as_str() {
-            // This is faster than `serde_json`, and gives the same bytes.
-            Some(text) if text.len() <= FAST_ESCAPE_BYTES_MAX => {
-                json_escape_simd::escape_into(text, out)
-            }
-            _ => serde_json::to_writer(&mut *out, &self.body)?,
+        out.extend_from_slice(b",\"headers\":[");
+        for (at, (name, value)) in self.headers.iter().enumerate() {
+            out.extend_from_slice(if at == 0 { b"[" } else { b",[" });
+            name.write(out)?;
+            out.push(b',');
+            value.write(out)?;
+            out.push(b']');
         }
+        out.extend_from_slice(b"],\"body\":");
+        self.body.write(out)?;
         out.push(b'}');
         Ok(())
     }
@@ -134,21 +139,26 @@ impl Headers for Line<'_> {
 }
 
 impl Text<'_> {
-    fn as_str(&self) -> Option<&str> {
-        // JSON needs six bytes for such a character. Unlike `any`, this loop is vectorized.
-        let is_control =
-            |byte: u8| (byte < b' ') & (byte != b'\t') & (byte != b'\n') & (byte != b'\r');
-        let has_control = self
-            .0
-            .iter()
-            .fold(false, |found, byte| found | is_control(*byte));
-        std::str::from_utf8(&self.0).ok().filter(|_| !has_control)
+    /// This is faster than `serde_json`, and gives the same bytes.
+    fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
+        if is_plain_json(&self.0) {
+            out.push(b'"');
+            out.extend_from_slice(&self.0);
+            out.push(b'"');
+        } else if self.0.len() <= FAST_ESCAPE_BYTES_MAX
+            && let Some(text) = as_json_text(&self.0)
+        {
+            json_escape_simd::escape_into(text, out);
+        } else {
+            serde_json::to_writer(out, self)?;
+        }
+        Ok(())
     }
 }
 
 impl Serialize for Text<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        match self.as_str() {
+        match as_json_text(&self.0) {
             Some(text) => to.serialize_str(text),
             None => Encoded::Binary {
                 base64: STANDARD.encode(&self.0),

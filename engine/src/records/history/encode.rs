@@ -91,21 +91,17 @@ impl Named {
         json.raw(&text);
         json.raw(b"\"");
         // Values that differ from line to line come first, so that the rest compresses as one match.
-        for (name, text) in [
-            (",\"key\":", head.key),
-            (",\"tenant\":", head.tenant),
-            (",\"source\":", head.source),
-            (",\"type\":", head.event_type),
-            (",\"group\":", head.group),
-            (",\"batch\":", head.batch),
-            (",\"decided_by\":", head.decided_by),
-            (",\"quarantined\":", head.quarantined.as_bytes()),
-            (",\"refused\":", head.refused.as_bytes()),
-            (",\"client\":", head.client),
-            (",\"path\":", head.path),
-        ] {
-            json.text(name, text);
-        }
+        json.text(",\"key\":", head.key);
+        json.text(",\"tenant\":", head.tenant);
+        json.text(",\"source\":", head.source);
+        json.text(",\"type\":", head.event_type);
+        json.text(",\"group\":", head.group);
+        json.text(",\"batch\":", head.batch);
+        json.text(",\"decided_by\":", head.decided_by);
+        json.text(",\"quarantined\":", head.quarantined.as_bytes());
+        json.text(",\"refused\":", head.refused.as_bytes());
+        json.text(",\"client\":", head.client);
+        json.text(",\"path\":", head.path);
         json.number(",\"size\":", head.size);
         json.number(",\"sinks\":", head.sinks);
         json.number(",\"erased_at\":", head.erased_at);
@@ -222,7 +218,7 @@ pub(crate) struct Head<'a> {
     pub(crate) erased_at: Option<u64>,
 }
 
-/// Appends members. A `name` includes its punctuation.
+/// Appends members. A `name` includes its punctuation. Inlining gives its copy a known length.
 struct Json<'a>(&'a mut Vec<u8>);
 
 impl Json<'_> {
@@ -230,6 +226,7 @@ impl Json<'_> {
         self.0.extend_from_slice(bytes);
     }
 
+    #[inline(always)]
     fn number(&mut self, name: &str, value: Option<impl itoa::Integer>) {
         if let Some(value) = value {
             self.raw(name.as_bytes());
@@ -237,7 +234,7 @@ impl Json<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn text(&mut self, name: &str, value: &[u8]) {
         if !value.is_empty() {
             self.raw(name.as_bytes());
@@ -246,8 +243,7 @@ impl Json<'_> {
     }
 
     fn string(&mut self, value: &[u8]) {
-        let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) & (byte != b'"') & (byte != b'\\');
-        if crate::syntax::all_bytes(value, is_plain) {
+        if crate::syntax::is_plain_json(value) {
             self.raw(b"\"");
             self.raw(value);
             self.raw(b"\"");

@@ -18,7 +18,7 @@ use crate::records::archive::layout::DAY_MS;
 use crate::records::history::Head;
 use crate::records::history::times::time;
 use crate::records::history::trace::id_of;
-use crate::routing::{self, Request, never_yield};
+use crate::routing::{self, BodyScan, Request, never_yield};
 use crate::syntax::BATCH_ID;
 
 /// Two occurrences of a term share a posting if they are within this many lines and milliseconds.
@@ -80,6 +80,14 @@ fn widen(period: &mut [u32; 2], ms: u32) {
     *period = [period[0].min(ms), period[1].max(ms)];
 }
 
+/// A search compares values as text, in which invalid UTF-8 is replaced.
+fn term_of_text(kind: Kind, value: &[u8]) -> Term {
+    match value.is_ascii() {
+        true => term(kind, value),
+        false => term(kind, String::from_utf8_lossy(value).as_bytes()),
+    }
+}
+
 impl Extractor {
     fn start_line(&mut self, at_ms: u64) {
         (self.line, self.at_ms) = (self.line + 1, (at_ms % DAY_MS) as u32);
@@ -109,15 +117,11 @@ impl Extractor {
         *line = self.line;
     }
 
-    /// A search compares values as text, in which invalid UTF-8 is replaced.
     fn term(&mut self, kind: Kind, value: &[u8]) -> Term {
         let (last, own) = &mut self.recent[kind as usize];
         if last[..] != *value {
             value.clone_into(last);
-            *own = match value.is_ascii() {
-                true => term(kind, value),
-                false => term(kind, String::from_utf8_lossy(value).as_bytes()),
-            };
+            *own = term_of_text(kind, value);
         }
         *own
     }
@@ -130,7 +134,12 @@ impl Extractor {
     }
 
     fn add_key(&mut self, key: &[u8]) {
-        parts(&unescape(key)).for_each(|part| self.add(Kind::KeyPart, part));
+        if key.is_empty() {
+            return;
+        }
+        for part in parts(&unescape(key)).filter(|part| !part.is_empty()) {
+            self.add_term(term_of_text(Kind::KeyPart, part));
+        }
     }
 
     fn add_type(&mut self, event_type: &[u8]) {
@@ -198,6 +207,17 @@ impl Extractor {
 
     /// Adds an archived request, which is in the frame with this number.
     pub(crate) fn add_request(&mut self, hook: &Envelope<'_>, frame: usize, config: &Config) {
+        self.add_scanned_request(hook, None, frame, config);
+    }
+
+    /// Like [`Extractor::add_request`], with the scan of the body that was made at its arrival.
+    pub(crate) fn add_scanned_request(
+        &mut self,
+        hook: &Envelope<'_>,
+        scan: Option<&BodyScan>,
+        frame: usize,
+        config: &Config,
+    ) {
         self.start_line(time(hook.id));
         self.frames.resize(frame + 1, [self.at_ms; 2]);
         widen(&mut self.frames[frame], self.at_ms);
@@ -212,6 +232,9 @@ impl Extractor {
         }
         let Some(settings) = settings else { return };
         let mut reading = routing::Reading::new(&settings, Request::stored(hook));
+        if let Some(scan) = scan {
+            reading.reuse(scan);
+        }
         if let Ok(event) = block_on(reading.event_type(never_yield)) {
             self.add_type(event.as_str().as_bytes());
         }

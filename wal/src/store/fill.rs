@@ -1,7 +1,7 @@
 //! Fills a new slot with zeros while commits go on.
 //!
 //! A commit's sync waits for the zeros that were written before it. While groups are being written,
-//! the fill therefore uses small writes with pauses, as long as the slot will be ready in time. If
+//! the fill therefore pauses between its writes, and makes them as small as the growth of the WAL allows. If
 //! hooks arrive faster than the disk can fill slots, they wait for the slot.
 
 use std::io;
@@ -17,7 +17,7 @@ use crate::error::Refusal;
 use crate::host::Host;
 use crate::writer::io::write_all;
 
-/// Size of a paced write.
+/// The smallest write.
 const PACED_BYTES: usize = 128 << 10;
 
 /// Pause before a paced write.
@@ -66,35 +66,65 @@ pub(crate) fn unpaced(host: &dyn Host) -> impl AsyncFnMut(u64) -> usize {
     }
 }
 
+/// The zeros that must be written before the current segment is full.
+struct FillWork {
+    zeros: u64,
+    /// The unused bytes of that segment, and its size.
+    room: u64,
+    capacity: u64,
+}
+
+impl FillWork {
+    /// The size of the next write, if the WAL has `grown` by that much since the last one. At this ratio, the work ends
+    /// while half of the segment is unused; hooks wait when only a quarter is. `None` if there is no time for a pause.
+    fn paced_bytes(&self, grown: u64) -> Option<usize> {
+        let spare_room = self.room.checked_sub(self.capacity / 2)?;
+        let due = grown.saturating_mul(self.zeros).checked_div(spare_room)?;
+        (due <= IO_BYTES_MAX as u64 / 2)
+            .then(|| (due as usize).next_power_of_two().max(PACED_BYTES))
+    }
+}
+
 impl<D: Disk> Inner<D> {
     /// The pace of a fill in an open store.
     pub(super) fn fill_pace(&self) -> impl AsyncFnMut(u64) -> usize {
         let mut groups = self.writer.borrow().stats.groups;
         let mut busy_until_us = 0;
+        let mut last_room = self.writer.borrow().current.room() as u64;
         async move |left| {
             let now_us = self.host.mono_us();
             let latest = self.writer.borrow().stats.groups;
             if std::mem::replace(&mut groups, latest) != latest {
                 busy_until_us = now_us + IDLE_US;
             }
-            if left > 0 && now_us < busy_until_us && self.fill_has_time(left) {
+            let work = self.fill_work(left);
+            let grown = std::mem::replace(&mut last_room, work.room).saturating_sub(work.room);
+            let is_urgent = self.is_fencing.get() || self.is_closed.get() || self.is_slotless.get();
+            if left > 0
+                && now_us < busy_until_us
+                && !is_urgent
+                && let Some(bytes) = work.paced_bytes(grown)
+            {
                 self.host.sleep(PAUSE).await;
-                return PACED_BYTES;
+                return bytes;
             }
             self.host.yield_now().await;
             IO_BYTES_MAX
         }
     }
 
-    /// Whether a fill with `left` bytes to go is on schedule to end while three eighths of the
-    /// current segment are unused. Hooks wait when only a quarter is.
-    fn fill_has_time(&self, left: u64) -> bool {
+    fn fill_work(&self, left: u64) -> FillWork {
         let current = &self.writer.borrow().current;
-        let is_urgent = self.is_fencing.get() || self.is_closed.get() || self.is_slotless.get();
         // Without an empty slot, another fill follows this one.
-        !is_urgent
-            && self.slots.borrow().has_empty()
-            && current.room() as u64 > current.capacity / 8 * 3 + left / 2
+        let next = match self.slots.borrow().has_empty() {
+            true => 0,
+            false => self.config.segment_bytes,
+        };
+        FillWork {
+            zeros: left + next,
+            room: current.room() as u64,
+            capacity: current.capacity,
+        }
     }
 
     /// Whether hooks need a slot that is being prepared.
@@ -118,5 +148,37 @@ impl<D: Disk> Store<D> {
             return Poll::Pending;
         }
         Poll::Ready(!self.inner.is_last_room())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fill_ends_in_time_with_writes_in_proportion_to_the_load() {
+        const SEGMENT: u64 = 128 << 20;
+        for (slots, grown_kib, largest_kib) in [
+            (1, 4, 128),
+            (2, 4, 128),
+            (1, 100, 256),
+            (2, 100, 512),
+            (1, 400, 1024),
+        ] {
+            let mut work = FillWork {
+                zeros: slots * SEGMENT,
+                room: SEGMENT,
+                capacity: SEGMENT,
+            };
+            let mut largest = 0;
+            while work.zeros > 0 {
+                let bytes = work.paced_bytes(grown_kib << 10).unwrap_or(IO_BYTES_MAX);
+                largest = bytes.max(largest);
+                work.zeros = work.zeros.saturating_sub(bytes as u64);
+                work.room -= grown_kib << 10;
+            }
+            assert_eq!(largest, largest_kib << 10);
+            assert!(work.room > SEGMENT / 8 * 3);
+        }
     }
 }

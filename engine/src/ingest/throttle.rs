@@ -15,6 +15,8 @@ use ankusa_wal::Host;
 
 /// A sink is behind if it has more ready deliveries than this. A smaller burst is never held.
 const BEHIND_ROWS: u32 = 1000;
+/// The same for their size. Hooks that have left the WAL's cache of 16 MiB cost more to deliver.
+const BEHIND_BYTES: u64 = 4 << 20;
 /// A sink that has confirmed nothing for this long is not waiting for the core.
 const WORKING_US: u64 = 10_000;
 const HOLD_US_MAX: u64 = 250_000;
@@ -42,9 +44,15 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// Reports a delivery to a sink that has `ready` more. `sinks` returns the number of the hook's sinks.
-    pub(crate) fn delivered(&self, ready: u32, now_us: u64, sinks: impl FnOnce() -> u16) {
-        if ready > BEHIND_ROWS {
+    /// Reports a delivery of `bytes` to a sink that has `ready` more. `sinks` returns the number of the hook's sinks.
+    pub(crate) fn delivered(
+        &self,
+        ready: u32,
+        bytes: u32,
+        now_us: u64,
+        sinks: impl FnOnce() -> u16,
+    ) {
+        if ready > BEHIND_ROWS || u64::from(ready) * u64::from(bytes) > BEHIND_BYTES {
             self.delivered_us.set(Some(now_us));
         }
         if self.silent_us(now_us) < WORKING_US {
@@ -115,11 +123,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_sink_with_large_hooks_is_behind_before_they_leave_the_cache() {
+        let cache_bytes = ankusa_wal::StoreConfig::default().cache_bytes_max as u32;
+        let throttle = Throttle::default();
+        throttle.delivered(cache_bytes / 2 / 20_000, 20_000, 0, || 1);
+        assert!(throttle.admit(0).now_or_never().is_none());
+    }
+
+    #[test]
     fn requests_follow_the_deliveries_of_a_working_sink_that_is_behind() {
         let throttle = Throttle::default();
-        throttle.delivered(BEHIND_ROWS, 0, || 1);
+        throttle.delivered(BEHIND_ROWS, 1000, 0, || 1);
         assert!(throttle.admit(0).now_or_never().is_some());
-        throttle.delivered(BEHIND_ROWS + 1, 0, || 1);
+        throttle.delivered(BEHIND_ROWS + 1, 1000, 0, || 1);
         assert!(throttle.admit(WORKING_US).now_or_never().is_some());
         let mut waiting = Vec::from_iter((0..300).map(|n| throttle.admit(n / 200)));
         waiting.retain_mut(|request| request.now_or_never().is_none());
@@ -131,7 +147,7 @@ mod tests {
             (HOLD_US_MAX, 1, 1, 100),
             (HOLD_US_MAX + 1, 1, 1, 0),
         ] {
-            (0..deliveries).for_each(|_| throttle.delivered(5000, now_us, || sinks));
+            (0..deliveries).for_each(|_| throttle.delivered(5000, 1000, now_us, || sinks));
             assert_eq!(throttle.release(now_us), left > 0);
             waiting.retain_mut(|request| request.now_or_never().is_none());
             assert_eq!(waiting.len(), left);

@@ -159,7 +159,7 @@ impl<D: Disk> Inner<D> {
         let from = (at.offset - start) as usize;
         if ahead
             && span <= ALONE_BYTES
-            && let Some((buf, begin)) = self.read_ahead(file, blocks).await
+            && let Some((buf, begin)) = self.read_ahead(file, blocks, at.len.into()).await
         {
             return Ok((Bytes::Span(buf), (at.offset - begin) as usize));
         }

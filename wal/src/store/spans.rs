@@ -2,7 +2,7 @@
 //!
 //! Delivering a backlog in seq order reads its segments sequentially, and with direct I/O each hook would
 //! cost one device request. A read that continues an earlier one therefore fetches a *span* of
-//! [`SPAN_BYTES`], which serves the following hooks.
+//! about [`SPAN_HOOKS`] hooks, which serves the following reads.
 //!
 //! Invariant: a span contains only data that was durable when its read began. Such data never changes,
 //! because a reused slot holds a different segment. Memory is limited to [`SPANS_MAX`] spans, plus those that
@@ -13,13 +13,14 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::inner::Inner;
-use crate::disk::{BLOCK_BYTES, Disk};
+use crate::disk::{BLOCK_BYTES, Disk, IO_BYTES_MAX};
 use crate::ids::SegmentId;
 use crate::record::Location;
 use crate::writer::notify::Progress;
 
-/// The size of one read-ahead.
-const SPAN_BYTES: usize = 128 << 10;
+/// A read queues behind the commits, so it must fetch enough hooks for deliveries to keep up with them.
+const SPAN_HOOKS: u64 = 64;
+const SPAN_BYTES_MIN: u64 = 128 << 10;
 
 /// Limit on cached spans.
 const SPANS_MAX: usize = 4;
@@ -27,9 +28,6 @@ const SPANS_MAX: usize = 4;
 /// Limit on the sequential runs of reads that are tracked. Each sink can be at a different position in a
 /// backlog.
 const RUNS_MAX: usize = 4;
-
-/// A read that starts within this distance after the end of a run continues that run.
-const NEAR_BYTES: u64 = 256 << 10;
 
 /// A block-aligned byte range of a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -114,13 +112,13 @@ impl<D: Disk> Spans<D> {
         self.reading.borrow().iter().any(|r| r.holds(wanted))
     }
 
-    /// Records a read. Returns true if it continues a sequential run.
-    fn continues_run(&self, wanted: &Blocks) -> bool {
+    /// Records a read. Returns true if it continues a sequential run, within `near_bytes` of its end.
+    fn continues_run(&self, wanted: &Blocks, near_bytes: u64) -> bool {
         let mut runs = self.runs.borrow_mut();
         let near = |&(segment, end): &(SegmentId, u64)| {
             // Adjacent records share a block, so a read may start one block before the end of the run.
             let is_behind = wanted.start + BLOCK_BYTES as u64 >= end;
-            segment == wanted.segment && is_behind && wanted.start <= end + NEAR_BYTES
+            segment == wanted.segment && is_behind && wanted.start <= end + near_bytes
         };
         let run = runs.iter().position(near).and_then(|at| runs.remove(at));
         if run.is_none() && runs.len() >= RUNS_MAX {
@@ -158,6 +156,7 @@ impl<D: Disk> Inner<D> {
         &self,
         file: &D::File,
         wanted: Blocks,
+        hook_bytes: u64,
     ) -> Option<(Rc<D::Buf>, u64)> {
         let spans = &self.spans;
         let Blocks {
@@ -169,10 +168,11 @@ impl<D: Disk> Inner<D> {
         if let Some(found) = spans.take(wanted).await {
             return Some(found);
         }
-        if !spans.continues_run(&wanted) {
+        let span_bytes = (SPAN_HOOKS * hook_bytes).clamp(SPAN_BYTES_MIN, IO_BYTES_MAX as u64);
+        if !spans.continues_run(&wanted, 2 * span_bytes) {
             return None;
         }
-        let until = self.durable_until(segment)?.min(start + SPAN_BYTES as u64);
+        let until = self.durable_until(segment)?.min(start + span_bytes);
         let until = until / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
         if until <= end {
             return None;

@@ -152,6 +152,7 @@ impl<B: Backlog + 'static> Inner<B> {
         // Only the shard that opens or closes the breaker logs it.
         scheduler.sync(sink, now_ms);
         let before = scheduler.breaker(sink);
+        let bytes = start.bytes;
         let seq_now = self.backlog.seq_of(row);
         // A row that was erased during its attempt must not be scheduled again.
         let is_due = outcome == Outcome::Delivered || self.backlog.facts(row).is_some();
@@ -199,7 +200,7 @@ impl<B: Backlog + 'static> Inner<B> {
             Verdict::Delivered => {
                 let ready = self.scheduler.borrow().sink_load(sink).0;
                 self.throttle
-                    .delivered(ready, now_ms * 1000, || self.backlog.sink_count(row));
+                    .delivered(ready, bytes, now_ms * 1000, || self.backlog.sink_count(row));
                 self.end_row(row, sink, attempt, End::Delivered, None, now.wall_ms);
             }
             Verdict::RetryIn { attempts, delay_ms } => {

@@ -132,12 +132,36 @@ const BUCKET_LOG: [Mutation; 15] = [
 const GROUPS_SIM: NoticedBy =
     Test("simulation::groups::batches_and_groups_survive_a_fault_at_any_step");
 
+const FINAL_BACKUP: NoticedBy = Test(
+    "simulation::bucket::tests::the_final_backup_has_the_hooks_that_arrive_during_its_preparation",
+);
+
 const ADDED: &[Mutation] = &[
     of(
-        "stop_only_copies_ahead",
+        "backup_outruns_a_copy",
+        FINAL_BACKUP,
+        "ends a backup while a shard is still being copied",
+    ),
+    of(
+        "deferred_pruning_counts_as_done",
         Test(
-            "simulation::bucket::tests::the_final_backup_has_the_hooks_that_arrive_during_its_preparation",
+            "backup::tests::ahead::the_final_backup_copies_only_the_rest_and_the_next_process_prunes",
         ),
+        "reports expired backups as deleted",
+    ),
+    of(
+        "bucket_reads_ahead_out_of_order",
+        FLEET_SIM,
+        "replays the objects of a short range at the wrong positions",
+    ),
+    of(
+        "start_drops_keys_of_other_cores",
+        FLEET_SIM,
+        "does not pass stored dedupe keys to their core",
+    ),
+    of(
+        "stop_only_copies_ahead",
+        FINAL_BACKUP,
         "takes the preparation of the final backup for that backup",
     ),
     of(

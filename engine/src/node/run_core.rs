@@ -186,23 +186,34 @@ async fn live(
     Ok(faults)
 }
 
+fn claim_router(config: &Config, index: usize, port: &Rc<Port<Message>>) -> ClaimRouter {
+    let for_claims = Rc::clone(port);
+    let for_keys = Rc::clone(port);
+    let router = ClaimRouter::new(
+        index as u16,
+        port.cores(),
+        (config.dedupe.max_keys as usize).div_ceil(port.cores()),
+        config.http.limits.request_deadline_ms * 1000,
+        Box::new(move |to, message| for_claims.send(to, Message::Claim(message))),
+    );
+    router.with_send_keys(Box::new(move |to, keys| {
+        let receive = move |there: &Rc<Core>| {
+            let now_s = (there.host.steady_ms() / 1000) as u32;
+            there.desk.receive_keys(&keys, now_s);
+        };
+        for_keys.send(to, Message::Call(Box::new(receive)));
+    }))
+}
+
 /// Creates the core's state, opens its shards and restores their dedupe keys. Without an intake log, also
 /// waits for the keys of all other cores.
 async fn open(start: &Start, node: Arc<NodeState>) -> Result<(Rc<Core>, Rc<Flag>), StartError> {
     let config = Arc::clone(&start.config);
     let host = CoreHost::on(&node.system);
     let port = Rc::new(Port::new(start.mesh.clone(), start.index));
-    let cores = port.cores();
     let observer =
         CoreObserver::new(&start.registry, start.index, &config).map_err(StartError::Message)?;
-    let send = Rc::clone(&port);
-    let desk = Rc::new(ClaimRouter::new(
-        start.index as u16,
-        cores,
-        (config.dedupe.max_keys as usize).div_ceil(cores),
-        config.http.limits.request_deadline_ms * 1000,
-        Box::new(move |to, message| send.send(to, Message::Claim(message))),
-    ));
+    let desk = Rc::new(claim_router(&config, start.index, &port));
     let direct = (!config.has_wal()).then(|| {
         let host = Rc::clone(&host) as Rc<dyn Host>;
         let budgets = &node.limits.budgets;
@@ -255,6 +266,9 @@ async fn open(start: &Start, node: Arc<NodeState>) -> Result<(Rc<Core>, Rc<Flag>
 
     if let Some(intake) = &core.intake {
         create_publisher(&core, intake);
+        if let Some(log) = intake.adapter.bucket().filter(|_| core.index == 0) {
+            log.check_ahead();
+        }
     }
     let sinks = core.sinks_of(&config, &config.catalog().in_file);
     let sinks = Rc::new(sinks.map_err(StartError::Message)?);

@@ -271,16 +271,17 @@ impl<D: Disk> Shard<D> {
         router.begin_restore(rows.rows_max(now_s) + newest.len());
         let mut last = None;
         let mut restore = |rows: &[DedupeRow]| {
-            for row in rows {
+            let usable = rows.iter().filter(|row| {
                 if self.is_given_up(row, &mut last) {
-                    continue;
+                    return false;
                 }
-                if self.is_unconfirmed(row.seq) {
-                    self.deferred.borrow_mut().push(*row);
-                } else {
-                    restore_row(router, row, now_s);
+                let is_unconfirmed = self.is_unconfirmed(row.seq);
+                if is_unconfirmed {
+                    self.deferred.borrow_mut().push(**row);
                 }
-            }
+                !is_unconfirmed
+            });
+            restore_rows(router, usable, now_s);
         };
         while let Some(block) = rows.next_block(now_s).await {
             match block {
@@ -341,11 +342,11 @@ impl<D: Disk> Shard<D> {
             if log.halves(row.id).is_some() || log.parked(row.seq).is_some() {
                 stuck.push(row);
             } else if !log.lacks(row.seq) {
-                restore_row(router, &row, now_s);
+                restore_rows(router, std::iter::once(&row), now_s);
             }
         }
         for row in stuck {
-            restore_row(router, &row, now_s);
+            restore_rows(router, std::iter::once(&row), now_s);
             let (key, id) = (KeyHash(row.hash), row.id);
             router.carry(Claim { key, id });
         }
@@ -364,12 +365,15 @@ impl<D: Disk> Shard<D> {
     }
 }
 
-fn restore_row(router: &ClaimRouter, row: &DedupeRow, now_s: u64) {
+fn restore_rows<'a>(router: &ClaimRouter, rows: impl Iterator<Item = &'a DedupeRow>, now_s: u64) {
     if mutations::is("forget_keys") {
         return;
     }
-    let expiry_s = u32::try_from(row.expires_at_s).unwrap_or(u32::MAX);
-    router.restore(KeyHash(row.hash), row.id, expiry_s, now_s as u32);
+    let keys = rows.map(|row| {
+        let expiry_s = u32::try_from(row.expires_at_s).unwrap_or(u32::MAX);
+        (KeyHash(row.hash), row.id, expiry_s)
+    });
+    router.restore_all(keys, now_s as u32);
 }
 
 /// Forwards the committer's events to the dispatcher and the core's metrics.

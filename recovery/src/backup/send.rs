@@ -217,7 +217,7 @@ impl Run<'_> {
         self.sent.bytes_whole = manifest.bytes();
         self.prefix.is_clean = true;
         if self.defers_pruning {
-            self.prefix.is_pruned = false;
+            self.prefix.is_pruned = mutations::is("deferred_pruning_counts_as_done");
             return Ok(self.sent);
         }
         let prefix = &*self.prefix;

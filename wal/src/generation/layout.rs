@@ -77,6 +77,7 @@ pub(super) fn encode_row(row: &DedupeRow, put: &mut Put<'_>) {
     put.u32(u32::try_from(row.expires_at_s).unwrap_or(u32::MAX));
 }
 
+#[inline]
 pub(super) fn decode_row(take: &mut Take<'_>) -> Result<DedupeRow, FormatError> {
     Ok(DedupeRow {
         hash: take.array()?,

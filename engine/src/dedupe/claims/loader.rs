@@ -8,17 +8,21 @@
 use ankusa_wal::HookId;
 
 use super::table::CHUNK_ROWS;
+use super::table::reorder::sort_by_age;
 use super::{Claims, KeyHash};
 
-/// Rows in a batch. A full batch takes 56 MiB while it is indexed.
-pub(super) const BATCH_ROWS: usize = 1 << 20;
+/// Rows that are indexed together, which takes 60 MiB.
+pub(super) const BATCH_ROWS: usize = 3 << 20;
+
+/// A key, its hook, and its expiry in Unix seconds. An expiry of 0 removes the key.
+pub(crate) type StoredKey = (KeyHash, HookId, u32);
 
 /// Rows that were read but are not in the table yet.
 #[derive(Debug, Default)]
 pub(super) struct Loader {
-    rows: Vec<(KeyHash, HookId, u32)>,
-    /// The rows of several shards that precede `rows`, in runs of [`CHUNK_ROWS`].
-    runs: Vec<Vec<(KeyHash, HookId, u32)>>,
+    rows: Vec<StoredKey>,
+    /// The rows that precede `rows`, in runs of [`CHUNK_ROWS`].
+    runs: Vec<Vec<StoredKey>>,
     now_s: u32,
     /// Whether the rows come from more than one shard.
     pub(super) is_mixed: bool,
@@ -33,30 +37,36 @@ impl Loader {
         }
     }
 
+    fn len(&self) -> usize {
+        self.runs.len() * CHUNK_ROWS + self.rows.len()
+    }
+
     /// Adds a row. It takes effect by the next [`Loader::flush`] at the latest.
-    pub(super) fn push(&mut self, claims: &mut Claims, row: (KeyHash, HookId, u32), now_s: u32) {
+    #[inline]
+    pub(super) fn push(&mut self, claims: &mut Claims, row: StoredKey, now_s: u32) {
         let (key, id, expiry_s) = row;
         self.now_s = now_s;
         // A removal or an eviction depends on the rows before it.
-        if expiry_s == 0 || !self.is_mixed && self.rows.len() >= claims.rows.room() {
+        if expiry_s == 0 || !self.is_mixed && self.len() >= claims.rows.room() {
             self.flush(claims);
             claims.restore(key, id, expiry_s, now_s);
         } else if expiry_s > now_s {
             self.rows.push(row);
-            if claims
-                .rows
-                .would_overflow(self.runs.len() * CHUNK_ROWS + self.rows.len())
-            {
+            if claims.rows.would_overflow(self.len()) {
                 self.sort(claims);
-            } else if self.is_mixed && self.rows.len() == CHUNK_ROWS {
-                self.runs.push(std::mem::replace(
-                    &mut self.rows,
-                    Vec::with_capacity(CHUNK_ROWS),
-                ));
-            } else if self.rows.len() == BATCH_ROWS {
-                self.flush(claims);
+            } else if self.rows.len() == CHUNK_ROWS {
+                self.end_run();
             }
         }
+    }
+
+    /// Sorts a mixed run now, while it is in the CPU cache.
+    fn end_run(&mut self) {
+        let mut run = std::mem::replace(&mut self.rows, Vec::with_capacity(CHUNK_ROWS));
+        if self.is_mixed {
+            sort_by_age(&mut run);
+        }
+        self.runs.push(run);
     }
 
     /// Moves the pending rows into the table, and leaves it in order of age and within its limit.
@@ -64,7 +74,7 @@ impl Loader {
         if !self.is_mixed {
             return self.flush(claims);
         }
-        self.runs.push(std::mem::take(&mut self.rows));
+        self.end_run();
         claims
             .rows
             .keep_newest(std::mem::take(&mut self.runs), self.now_s);
@@ -72,15 +82,15 @@ impl Loader {
 
     /// Moves the pending rows into the table.
     pub(super) fn flush(&mut self, claims: &mut Claims) {
+        if !self.runs.is_empty() {
+            claims.rows.reserve(self.len());
+        }
         while !self.runs.is_empty() {
             let batch = self
                 .runs
                 .drain(..self.runs.len().min(BATCH_ROWS / CHUNK_ROWS));
-            claims
-                .rows
-                .load_all(&Vec::from_iter(batch.flatten()), self.now_s);
+            claims.rows.load_all(batch.flatten(), self.now_s);
         }
-        claims.rows.load_all(&self.rows, self.now_s);
-        self.rows.clear();
+        claims.rows.load_all(self.rows.drain(..), self.now_s);
     }
 }

@@ -22,6 +22,7 @@ use std::collections::{HashMap, VecDeque};
 use ankusa_wal::HookId;
 
 pub use held::{Held, Hold};
+pub(crate) use loader::StoredKey;
 pub use router::{Claim, ClaimMessage, ClaimRouter, Claimed};
 pub use store::ClaimStore;
 pub use table::{KeyTable, ROW_BYTES};

@@ -12,10 +12,10 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use ankusa_wal::HookId;
+use ankusa_wal::{HookId, mutations};
 
 use super::loader::Loader;
-use super::{Answer, Claims, KeyHash, Reply, SourceTag, Ticket};
+use super::{Answer, Claims, KeyHash, Reply, SourceTag, StoredKey, Ticket};
 use crate::dedupe::fleet::FleetClient;
 
 /// Messages between cores about claims.
@@ -91,7 +91,12 @@ pub struct ClaimRouter {
     ttl_max_s: Cell<u32>,
     pub(super) fleet: OnceCell<Rc<FleetClient>>,
     send: Box<dyn Fn(usize, ClaimMessage)>,
+    /// Without it, each stored key is a message of its own.
+    send_keys: Option<SendKeys>,
 }
+
+/// Calls [`ClaimRouter::receive_keys`] on another core, in order with the other messages.
+type SendKeys = Box<dyn Fn(usize, Vec<StoredKey>)>;
 
 impl ClaimRouter {
     /// Creates the router of `core` out of `cores`. `send` must deliver every message, in order.
@@ -116,7 +121,13 @@ impl ClaimRouter {
             ttl_max_s: Cell::new(u32::MAX),
             fleet: OnceCell::new(),
             send,
+            send_keys: None,
         }
+    }
+
+    pub(crate) fn with_send_keys(mut self, send_keys: SendKeys) -> ClaimRouter {
+        self.send_keys = Some(send_keys);
+        self
     }
 
     /// Enables fleet scope for the claims made through [`super::ClaimStore`].
@@ -255,14 +266,55 @@ impl ClaimRouter {
         self.settle(key, now_s, message);
     }
 
+    /// Like [`ClaimRouter::restore`] for each key, with one message to each core.
+    pub(crate) fn restore_all(&self, keys: impl Iterator<Item = StoredKey>, now_s: u32) {
+        let Some(send_keys) = &self.send_keys else {
+            return keys.for_each(|(key, id, expiry_s)| self.restore(key, id, expiry_s, now_s));
+        };
+        let latest_s = now_s.saturating_add(self.ttl_max_s.get());
+        let share = keys.size_hint().1.unwrap_or(0) / self.cores;
+        let mut by_owner = Vec::new();
+        by_owner.resize_with(self.cores, || Vec::with_capacity(share + share / 8));
+        for (key, id, expiry_s) in keys {
+            by_owner[key.owner(self.cores)].push((key, id, expiry_s.min(latest_s)));
+        }
+        for (owner, keys) in by_owner.into_iter().enumerate() {
+            if owner == usize::from(self.core) {
+                self.receive_keys(&keys, now_s);
+            } else if !keys.is_empty() && !mutations::is("start_drops_keys_of_other_cores") {
+                send_keys(owner, keys);
+            }
+        }
+    }
+
+    /// Takes stored keys that this core owns.
+    pub(crate) fn receive_keys(&self, keys: &[StoredKey], now_s: u32) {
+        if let Some(loader) = &mut *self.loader.borrow_mut() {
+            let mut claims = self.claims.borrow_mut();
+            return keys
+                .iter()
+                .for_each(|key| loader.push(&mut claims, *key, now_s));
+        }
+        for &(key, id, expiry_s) in keys {
+            self.receive(ClaimMessage::Row(key, id, expiry_s), now_s);
+        }
+    }
+
     /// Prepares for about `keys` keys of one shard. From now until all cores have read their rows,
     /// restored keys are loaded in batches.
     pub(crate) fn begin_restore(&self, keys: usize) {
-        self.claims.borrow_mut().rows.reserve(keys);
+        // The keys of several cores get a new index at the end.
+        if self.cores == 1 {
+            self.claims.borrow_mut().rows.reserve(keys);
+        }
         if !self.has_all_rows() {
             let mut loader = self.loader.borrow_mut();
             let has_other_shards = loader.is_some();
-            loader.get_or_insert_default().is_mixed = has_other_shards;
+            let loader = loader.get_or_insert_default();
+            if has_other_shards && !loader.is_mixed {
+                loader.flush(&mut self.claims.borrow_mut());
+                loader.is_mixed = true;
+            }
         }
     }
 

@@ -9,14 +9,14 @@
 //! compacts each chunk that it has passed. The oldest chunk is not compacted: if all keys have the same TTL,
 //! it is the only chunk with gaps and will soon be empty. An empty chunk is freed at once. Pure.
 
-mod reorder;
+pub(super) mod reorder;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use ankusa_wal::HookId;
 use ankusa_wal::internal::{Compact, Index};
 
-use super::{KeyHash, SourceTag};
+use super::{KeyHash, SourceTag, StoredKey};
 
 /// Bytes of one row; the index adds at most 9.
 pub const ROW_BYTES: usize = 36;
@@ -165,10 +165,9 @@ impl KeyTable {
 
     /// Adds unexpired rows at startup. Of two rows with the same key, the newer hook's is kept. If the
     /// rows exceed [`KeyTable::room`], [`KeyTable::keep_newest`] must follow.
-    pub(super) fn load_all(&mut self, rows: &[(KeyHash, HookId, u32)], now_s: u32) {
+    pub(super) fn load_all(&mut self, rows: impl Iterator<Item = StoredKey>, now_s: u32) {
         let positions: Vec<u32> = rows
-            .iter()
-            .map(|&(key, id, expiry_s)| self.push_row(UNKNOWN, key, id, expiry_s))
+            .map(|(key, id, expiry_s)| self.push_row(UNKNOWN, key, id, expiry_s))
             .collect();
         let hash_of = |p| self.chunks.row(p).hash();
         for (hash, position) in self.index.sorted_by_table(&positions, hash_of) {
@@ -203,6 +202,7 @@ impl KeyTable {
     }
 
     /// Appends a row without indexing it, and returns its position.
+    #[inline]
     fn push_row(&mut self, queue: usize, key: KeyHash, id: HookId, expiry_s: u32) -> u32 {
         self.queues[queue].keys += 1;
         let last = self.queues[queue].order.back().copied();

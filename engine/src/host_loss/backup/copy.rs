@@ -119,7 +119,7 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
 
     /// IMPORTANT: no copy may outlast its run, even a failed one. The next run deletes leftovers.
     fn finish(mut self, started: Result<(), RunError>) -> Result<(), RunError> {
-        let ended = self.wait_until_running(0);
+        let ended = self.wait_until_running(usize::from(mutations::is("backup_outruns_a_copy")));
         started.and(ended)
     }
 

@@ -184,6 +184,17 @@ impl BucketLog {
         }
     }
 
+    /// Checks the bucket's conditional writes while the shards open. [`BucketLog::attach`] repeats the check unless it
+    /// has passed, and reports its failure. A directory is not checked, because it may not be mounted.
+    pub(crate) fn check_ahead(&self) {
+        self.spawn(|log| {
+            let prefix = log.prefix();
+            if prefix.objects().is_bucket() {
+                let _ = log.check_once(&prefix);
+            }
+        });
+    }
+
     /// Prepares the log for a store that last used the log `known`. Until a backup has the store's
     /// `incarnation`, no older process of this ID trims what the store has not read.
     pub(crate) fn attach(

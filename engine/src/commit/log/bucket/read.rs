@@ -100,7 +100,10 @@ impl Reader<'_> {
             .map_err(no_thread)?
             .into_iter();
         for position in positions {
-            let loaded = ahead.next();
+            let loaded = match mutations::is("bucket_reads_ahead_out_of_order") {
+                true => ahead.next_back(),
+                false => ahead.next(),
+            };
             if position == self.at
                 && let Ok(body) = loaded.unwrap_or_else(|| load(&position))?
             {

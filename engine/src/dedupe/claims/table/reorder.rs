@@ -6,13 +6,17 @@ use std::collections::binary_heap::PeekMut;
 
 use ankusa_wal::HookId;
 
-use super::super::KeyHash;
 use super::super::loader::BATCH_ROWS;
-use super::{CHUNK_ROWS, KeyTable, Row};
+use super::super::{KeyHash, StoredKey};
+use super::{CHUNK_ROWS, KeyTable};
 
 /// Hook ids increase with time.
-fn newest_first(row: &Row) -> Reverse<u128> {
-    Reverse(u128::from_be_bytes(row.id))
+fn age_order((_, id, _): &StoredKey) -> u128 {
+    u128::from_be_bytes(id.0)
+}
+
+pub(in super::super) fn sort_by_age(run: &mut [StoredKey]) {
+    run.sort_by_key(age_order);
 }
 
 impl KeyTable {
@@ -21,58 +25,48 @@ impl KeyTable {
         self.len() + more >= self.keys_max + (self.keys_max / 8).max(CHUNK_ROWS)
     }
 
-    /// Adds `pending`, sorts the rows by age, and evicts the oldest beyond the limit. It merges the chunks into
+    /// Adds the sorted `runs`, sorts all rows by age, and evicts the oldest beyond the limit. It merges the chunks into
     /// a new table and frees each one that is empty. Only for startup: it does not yield.
-    pub(in super::super) fn keep_newest(
-        &mut self,
-        pending: Vec<Vec<(KeyHash, HookId, u32)>>,
-        now_s: u32,
-    ) {
+    pub(in super::super) fn keep_newest(&mut self, mut runs: Vec<Vec<StoredKey>>, now_s: u32) {
         let old = std::mem::replace(self, KeyTable::new(self.keys_max));
         drop(old.index);
-        let mut runs: Vec<Vec<Row>> = old.chunks.0.into_iter().map(|chunk| chunk.rows).collect();
-        for run in pending {
-            let rows = run.into_iter().map(|(key, id, expiry_s)| Row {
-                key: key.0,
-                id: id.0,
-                expiry_s,
-            });
-            runs.push(rows.collect());
-        }
-        let mut oldest = BinaryHeap::new();
-        for (at, run) in runs.iter_mut().enumerate() {
-            run.retain(|row| row.expiry_s > now_s);
-            run.sort_by_key(newest_first);
-            oldest.extend(run.last().map(|row| (newest_first(row), at)));
+        for chunk in old.chunks.0 {
+            let live = chunk.rows.into_iter().filter(|row| row.expiry_s > now_s);
+            let mut run =
+                Vec::from_iter(live.map(|row| (KeyHash(row.key), HookId(row.id), row.expiry_s)));
+            sort_by_age(&mut run);
+            runs.push(run);
         }
         let count: usize = runs.iter().map(Vec::len).sum();
+        let mut oldest = BinaryHeap::new();
+        for (at, run) in runs.iter().enumerate() {
+            debug_assert!(run.is_sorted_by_key(age_order));
+            oldest.extend(run.first().map(|row| (Reverse(age_order(row)), at)));
+        }
+        let mut runs = Vec::from_iter(runs.into_iter().map(Vec::into_iter));
         let mut rows = std::iter::from_fn(|| {
             let mut top = oldest.peek_mut()?;
             let run = &mut runs[top.1];
-            let row = run.pop()?;
-            match run.last() {
-                Some(next) => top.0 = newest_first(next),
+            let row = run.next()?;
+            match run.as_slice().first() {
+                Some(next) => top.0 = Reverse(age_order(next)),
                 None => {
-                    run.shrink_to_fit();
+                    drop(std::mem::take(run));
                     PeekMut::pop(top);
                 }
             }
-            Some((KeyHash(row.key), HookId(row.id), row.expiry_s))
+            Some(row)
         });
         self.evicted_count = old.evicted_count;
         self.newest_evicted = old.newest_evicted;
         self.reserve(count);
         // Only the index shows which rows repeat a key, so the excess is not known before. Small batches
         // at the limit keep the index at its size.
-        loop {
-            let batch = Vec::from_iter(
-                rows.by_ref()
-                    .take(self.room().clamp(CHUNK_ROWS, BATCH_ROWS)),
-            );
-            if batch.is_empty() {
-                return;
-            }
-            self.load_all(&batch, now_s);
+        let mut left = count;
+        while left > 0 {
+            let batch = self.room().clamp(CHUNK_ROWS, BATCH_ROWS).min(left);
+            left -= batch;
+            self.load_all(rows.by_ref().take(batch), now_s);
             while self.len() > self.keys_max {
                 self.evict_oldest(now_s);
             }

@@ -13,8 +13,19 @@ pub fn all_bytes(bytes: &[u8], is_valid: impl Fn(u8) -> bool) -> bool {
 
 #[inline(always)]
 fn all_blocks<const N: usize>(bytes: &[u8], is_valid: impl Fn(u8) -> bool) -> bool {
-    let all = |block: &[u8; N]| block.iter().fold(true, |all, byte| all & is_valid(*byte));
-    bytes.last_chunk().is_some_and(all) && bytes.as_chunks().0.iter().all(all)
+    bytes
+        .last_chunk::<N>()
+        .is_some_and(|last| all_of(last, &is_valid))
+        && bytes
+            .as_chunks::<N>()
+            .0
+            .iter()
+            .all(|block| all_of(block, &is_valid))
+}
+
+#[inline(always)]
+fn all_of(block: &[u8], is_valid: impl Fn(u8) -> bool) -> bool {
+    block.iter().fold(true, |all, byte| all & is_valid(*byte))
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use minijinja::value::{DynObject, Enumerator, Object, ObjectRepr, ValueKind};
 
 use super::{DATA_BYTES_MAX, EvalError, InputBudget, VALUE_BYTES, Value};
 use crate::syntax::all_bytes;
-use crate::syntax::field_scan::{FieldScan, FieldSet, plain_len, skip_string, unescape, word_len};
+use crate::syntax::field_scan::{FieldScan, FieldSet, unescape};
+use crate::syntax::tokens::{plain_len, skip_string, word_len};
 
 /// A number whose text no machine number reproduces, such as `19.90` or an integer beyond 128 bits.
 #[derive(Debug)]

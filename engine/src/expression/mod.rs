@@ -27,6 +27,7 @@ use std::sync::Arc;
 pub(crate) use minijinja::Value;
 use minijinja::value::ValueKind;
 use minijinja::{Environment, ErrorKind};
+use smallvec::SmallVec;
 
 pub(crate) use json::{from_json, to_json};
 pub(crate) use key::is_incomplete;
@@ -229,15 +230,18 @@ impl Expression {
         mut read: impl FnMut(&Input, &mut InputBudget) -> Result<Value, E>,
     ) -> Result<Value, E> {
         let mut budget = InputBudget(DATA_BYTES_MAX);
-        let values = self.inputs.iter().map(|input| read(input, &mut budget));
-        let inputs: Vec<Value> = values.collect::<Result<_, E>>()?;
-        // The interpreter turns an invalid value into its error.
-        if self.is_input && inputs[0].kind() != ValueKind::Invalid {
-            return Ok(inputs[0].clone());
+        let mut inputs = SmallVec::<[Value; 4]>::new();
+        for input in &self.inputs {
+            let value = read(input, &mut budget)?;
+            // The interpreter turns an invalid value into its error.
+            if self.is_input && value.kind() != ValueKind::Invalid {
+                return Ok(value);
+            }
+            inputs.push(value);
         }
         let scope = Scope {
             parts: Arc::clone(&self.parts),
-            inputs: inputs.into(),
+            inputs: inputs[..].into(),
             item: Value::UNDEFINED,
         };
         let result = scope.run(self.parts.len() - 1);

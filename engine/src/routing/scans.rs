@@ -48,7 +48,7 @@ impl Reading<'_> {
 
     /// Call it before anything is read.
     pub(crate) fn reuse(&mut self, scan: &BodyScan) {
-        if scan.config.fields == self.config.fields {
+        if std::ptr::eq(&*scan.config, self.config) || scan.config.fields == self.config.fields {
             self.body.reuse(&scan.found);
         }
     }

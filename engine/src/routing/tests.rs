@@ -504,3 +504,47 @@ fn with_an_envelope_the_dedupe_key_must_be_in_the_element() {
         }
     }
 }
+
+#[test]
+fn a_reused_scan_gives_the_same_fields() {
+    let with_index = |paths: &str| {
+        let mut source = source(json!({ "json": "type" }), json!({ "when": "body.a" }));
+        source["index"] = json!({ "field": paths });
+        load(&source).unwrap()
+    };
+    let at_arrival = with_index("body.a, body['a'], body.b[1].c");
+    let reloaded = with_index("body.a, body.d[1].c");
+    for (body, is_kept) in [
+        (
+            r#"{"type":"t","a":1,"b":[{},{"c":"x"}],"d":[0,{"c":"y"}],"a":2} "#,
+            true,
+        ),
+        ("\u{feff}{\"a\":{}}", true),
+        (r#"{"type":"t","a":1,"b":["#, false),
+        ("payload=%7B%22a%22%3A1%7D", false),
+    ] {
+        let request = request(FORM, body.as_bytes());
+        let mut first = Reading::new(&at_arrival, request);
+        block_on(first.select(never_yield));
+        let scans = BodyScans::default();
+        let id = ankusa_wal::HookId([1; 16]);
+        if let Some(found) = first.into_found() {
+            scans.insert(id, &at_arrival, found);
+        }
+        let scan = scans.take(id);
+        assert_eq!(scan.is_some(), is_kept, "{body}");
+        for config in [&at_arrival, &reloaded] {
+            let read = |scan: Option<&BodyScan>| {
+                let mut reading = Reading::new(config, request);
+                if let Some(scan) = scan {
+                    reading.reuse(scan);
+                }
+                (
+                    block_on(reading.event_type(never_yield)),
+                    reading.field_values("*"),
+                )
+            };
+            assert_eq!(read(scan.as_deref()), read(None), "{body}");
+        }
+    }
+}

@@ -1,4 +1,15 @@
-//! Decodes a SHA-256 from hex. Pure.
+//! Decodes a SHA-256 from hex, and writes an IPv4 address. Pure.
+
+use std::net::Ipv4Addr;
+
+/// Gives the same text as `Display`, without a formatter.
+pub(crate) fn write_ipv4(ip: Ipv4Addr, out: &mut Vec<u8>) {
+    for octet in ip.octets() {
+        out.extend_from_slice(itoa::Buffer::new().format(octet).as_bytes());
+        out.push(b'.');
+    }
+    out.pop();
+}
 
 /// Has no branch per digit, so that the compiler handles many digits per instruction.
 pub(crate) fn decode_hex(digits: &[u8; 64]) -> Option<[u8; 32]> {

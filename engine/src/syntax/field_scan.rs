@@ -10,10 +10,9 @@ use std::ops::Range;
 use smallvec::{SmallVec, smallvec};
 
 use super::skip::Skipper;
+use super::tokens::{skip_string, word_len};
 use super::{Absence, DEPTH_MAX, SCAN_STEP_BYTES};
 
-/// The longest number.
-const NUMBER_BYTES_MAX: usize = 512;
 /// A longer member name with escapes is not decoded, and equals no name of a path.
 const ESCAPED_NAME_BYTES_MAX: usize = 64 * 1024;
 
@@ -236,6 +235,7 @@ impl<'a> FieldScan<'a> {
                 {
                     at = start + len;
                     self.expect = Expect::CommaOrEnd;
+                    at += self.skip_elements(&window[at..], &mut skipper);
                 }
                 (b'{' | b'[', _) => {
                     self.open(byte, start)?;
@@ -273,6 +273,34 @@ impl<'a> FieldScan<'a> {
             }
         }
         (self.spans[node].clone(), &[])
+    }
+
+    /// In an array of which only some elements are wanted, passes the containers before the next of those. `text`
+    /// follows an element. Returns the bytes passed.
+    fn skip_elements(&mut self, text: &[u8], skipper: &mut Skipper) -> usize {
+        let Some((array, index)) = self.container().filter(|_| self.open & 1 == 0) else {
+            return 0;
+        };
+        let children = &self.fields.0[array].children;
+        // The commas of an array without children may have to be reported.
+        if children.is_empty() {
+            return 0;
+        }
+        let wanted = children
+            .iter()
+            .filter_map(|child| self.fields.0[*child].element);
+        let next_wanted = wanted.filter(|wanted| *wanted > index).min();
+        let mut len = 0;
+        let mut last = index;
+        while Some(last + 1) != next_wanted
+            && let [b',', b'{' | b'[', ..] = text[len..]
+            && let Some(more) = skipper.container_len(&text[len + 1..], self.depth)
+        {
+            len += 1 + more;
+            last += 1;
+        }
+        self.trail[self.depth - 1].1 = last;
+        len
     }
 
     /// The innermost container, if it is a node.
@@ -358,64 +386,6 @@ impl<'a> FieldScan<'a> {
 /// The length of the byte order mark, or 0.
 pub(crate) fn bom_len(body: &[u8]) -> usize {
     3 * usize::from(body.starts_with(b"\xEF\xBB\xBF"))
-}
-
-/// The number of bytes before the first quote or backslash.
-#[inline(always)]
-pub(crate) fn plain_len(bytes: &[u8]) -> usize {
-    const ONES: u64 = u64::MAX / 255;
-    // Sets the high bit of the first byte of `word` that equals `byte`, and possibly of later ones.
-    let marks = |word: u64, byte: u8| {
-        let rest = word ^ (ONES * u64::from(byte));
-        rest.wrapping_sub(ONES) & !rest & (ONES << 7)
-    };
-    // Many strings are so short that the call of the vector search would cost more than it saves.
-    if let Some(word) = bytes.first_chunk() {
-        let word = u64::from_le_bytes(*word);
-        let found = marks(word, b'"') | marks(word, b'\\');
-        if found != 0 {
-            return found.trailing_zeros() as usize / 8;
-        }
-    }
-    memchr::memchr2(b'"', b'\\', bytes).unwrap_or(bytes.len())
-}
-
-/// Moves `at` past the closing quote of a string. Returns false if `bytes` ends first; `at` is then
-/// where to continue.
-#[inline(always)]
-pub(crate) fn skip_string(bytes: &[u8], at: &mut usize) -> bool {
-    loop {
-        *at += plain_len(bytes.get(*at..).unwrap_or_default());
-        match bytes.get(*at) {
-            None => return false,
-            Some(b'\\') => *at += 2,
-            Some(_) => {
-                *at += 1;
-                return true;
-            }
-        }
-    }
-}
-
-/// The length of the number, `true`, `false` or `null` at the start of `bytes`.
-#[inline(always)]
-pub(crate) fn word_len(bytes: &[u8]) -> Option<usize> {
-    match bytes.first()? {
-        b'-' | b'0'..=b'9' => {
-            let bytes = &bytes[..bytes.len().min(NUMBER_BYTES_MAX + 1)];
-            // Most numbers are integers, whose test is faster.
-            let mut len = 1;
-            while let Some(b'0'..=b'9') = bytes.get(len) {
-                len += 1;
-            }
-            while let Some(b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E') = bytes.get(len) {
-                len += 1;
-            }
-            (len <= NUMBER_BYTES_MAX).then_some(len)
-        }
-        b'f' => bytes.starts_with(b"false").then_some(5),
-        _ => (bytes.starts_with(b"true") || bytes.starts_with(b"null")).then_some(4),
-    }
 }
 
 /// Decodes the text between the quotes of a JSON string. A lone surrogate becomes U+FFFD. Returns
@@ -521,6 +491,20 @@ mod tests {
     }
 
     #[test]
+    fn an_element_is_found_after_skipped_ones_in_any_step() {
+        let item = |n: usize| match n % 50 {
+            49 => format!(" {n}"),
+            _ => format!(r#"{{"n":{n},"p":"{}\""}}"#, "x".repeat(n)),
+        };
+        let body = format!("[{}]", Vec::from_iter((0..300).map(item)).join(","));
+        assert!(body.len() > SCAN_STEP_BYTES);
+        for n in (0..3).chain(48..52).chain(235..255).chain([299, 300]) {
+            let expected = (n < 300).then(|| item(n).trim().into());
+            assert_eq!(find(body.as_bytes(), &n.to_string(), false), Ok(expected));
+        }
+    }
+
+    #[test]
     fn escapes_are_decoded() {
         let text = unescape(br"\ud83d\ude00\u00e9\n\ud83d\u0041\ude00").unwrap();
         assert_eq!(text, "\u{1f600}\u{e9}\n\u{fffd}A\u{fffd}");
@@ -545,8 +529,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_scan_agrees_with_a_parser(value in json(), path in "[ab01](\\.[ab01]){0,2}") {
-            let body = serde_json::to_vec_pretty(&value).unwrap();
+        fn the_scan_agrees_with_a_parser(value in json(), path in "[ab013](\\.[ab013]){0,2}", is_pretty: bool) {
+            let body = if is_pretty { format!("{value:#}") } else { value.to_string() }.into_bytes();
             let expected = value.pointer(&format!("/{}", path.replace('.', "/")));
             for stops in [false, true] {
                 let found = find(&body, &path, stops).unwrap();

@@ -73,8 +73,10 @@ pub fn same_name(a: &[u8], b: &[u8]) -> bool {
 /// Whether the name matches `x-ankusa-*`, which only the node may set.
 #[inline]
 pub fn is_ours(name: &[u8]) -> bool {
-    name.get(..9)
-        .is_some_and(|start| same_name(start, b"x-ankusa-"))
+    matches!(name, [b'x' | b'X', b'-' | b'_', b'a' | b'A', ..])
+        && name
+            .get(..9)
+            .is_some_and(|start| same_name(start, b"x-ankusa-"))
 }
 
 /// Whether the header is never forwarded, regardless of the configuration.

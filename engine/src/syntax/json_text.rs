@@ -17,7 +17,7 @@ pub(crate) fn as_json_text(bytes: &[u8]) -> Option<&str> {
     // The minimum is the faster test, and decides for compact JSON.
     let is_text =
         bytes.iter().copied().fold(u8::MAX, u8::min) >= b' ' || all_bytes(bytes, is_allowed);
-    str::from_utf8(bytes).ok().filter(|_| is_text)
+    simdutf8::basic::from_utf8(bytes).ok().filter(|_| is_text)
 }
 
 #[cfg(test)]
@@ -28,8 +28,8 @@ mod tests {
     fn every_byte_is_classified_as_serde_writes_it() {
         for byte in 0..=u8::MAX {
             let bytes = [&[b'a'; 40][..], &[byte], b"z"].concat();
-            let json = serde_json::to_vec(&String::from_utf8_lossy(&bytes)).unwrap();
-            let is_unchanged = json[1..json.len() - 1] == bytes;
+            let json = serde_json::Value::from(String::from_utf8_lossy(&bytes)).to_string();
+            let is_unchanged = json.as_bytes()[1..json.len() - 1] == bytes;
             assert_eq!(is_plain_json(&bytes), is_unchanged && byte != 0x7f);
             assert_eq!(
                 as_json_text(&bytes).is_some(),

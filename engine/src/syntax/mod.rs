@@ -22,6 +22,7 @@ mod scan;
 mod skip;
 pub(crate) mod target;
 pub(crate) mod template;
+pub(crate) mod tokens;
 pub(crate) mod wildcard;
 
 pub(crate) use ankusa_net::internal::all_bytes;
@@ -40,7 +41,7 @@ pub use scan::{Absence, DEPTH_MAX, JsonScan, SCAN_STEP_BYTES, ScanStep};
 
 /// The longest dedupe key that is stored unchanged. A longer key is replaced by its SHA-256.
 pub const KEY_BYTES_MAX: usize = 200;
-pub(crate) use digits::decode_hex;
+pub(crate) use digits::{decode_hex, write_ipv4};
 pub(crate) use headers::{
     BATCH_CONTEXT, BATCH_HEADERS, BATCH_ID, BATCH_ITEM, BATCH_SINGLE, CLOUD_EVENT,
     CLOUD_EVENT_BATCH, CREDENTIAL, DECISION_MARK, RAW_HEAD, TEST_AGENT, TEST_FIELD, TEST_MARK,

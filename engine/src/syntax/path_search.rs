@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::field_scan::{skip_string, word_len};
+use super::tokens::{skip_string, word_len};
 
 const STEP_BYTES: usize = 16 * 1024;
 const DEPTH_MAX: usize = 128;

@@ -11,10 +11,10 @@
 //!
 //! Pure; no input causes a panic.
 
-use super::field_scan::plain_len;
 use super::path::JsonPath;
 use super::scalar::{Scalar, Value};
 use super::skip::Skipper;
+use super::tokens::plain_len;
 
 /// Bytes scanned between two chances to yield. This takes well under half a millisecond.
 pub const SCAN_STEP_BYTES: usize = 32 * 1024;

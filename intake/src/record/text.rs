@@ -31,16 +31,7 @@ pub(super) fn parse_decimal(text: &[u8]) -> Option<u64> {
 
 /// Writes the hyphenated form of an id.
 pub(super) fn write_id(id: [u8; 16], out: &mut [u8; 36]) {
-    let mut at = 0;
-    for (i, byte) in id.iter().enumerate() {
-        if matches!(i, 4 | 6 | 8 | 10) {
-            out[at] = b'-';
-            at += 1;
-        }
-        out[at] = DIGITS[usize::from(byte >> 4)];
-        out[at + 1] = DIGITS[usize::from(byte & 15)];
-        at += 2;
-    }
+    ankusa_wal::HookId(id).write_text(out);
 }
 
 /// Parses a hook id. Only the hyphenated form is accepted.

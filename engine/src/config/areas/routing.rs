@@ -61,7 +61,8 @@ pub(in crate::config) const KEYS: &[Key] = &[
 
 /// Whether `text` can be an event type. It must fit in a header.
 pub(crate) fn is_event_type(text: &str) -> bool {
-    (1..=EVENT_TYPE_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control)
+    (1..=EVENT_TYPE_BYTES_MAX).contains(&text.len())
+        && (crate::syntax::is_plain_json(text.as_bytes()) || !text.contains(char::is_control))
 }
 
 /// The settings of one source. All cores share one value.

@@ -41,8 +41,10 @@ pub(super) fn signature_after<'a>(prefix: &str, old: &'a str) -> &'a str {
     if prefix.is_empty() {
         return old.rsplit(',').next().unwrap_or_default();
     }
-    let start = memchr::memmem::find(old.as_bytes(), prefix.as_bytes());
-    let rest = start.map_or("", |start| &old[start + prefix.len()..]);
+    let rest = old
+        .strip_prefix(prefix)
+        .or_else(|| Some(old.split_once(prefix)?.1));
+    let rest = rest.unwrap_or_default();
     &rest[..memchr::memchr3(b',', b';', b' ', rest.as_bytes()).unwrap_or(rest.len())]
 }
 

@@ -51,7 +51,10 @@ impl Draft<'_> {
                 .finish()
         };
         match field {
-            Field::Header(name) => drop(self.headers.insert(name.clone(), value.into())),
+            Field::Header(name) => match self.headers.get_mut(name) {
+                Some(old) => value.clone_into(old),
+                None => drop(self.headers.insert(name.clone(), value.into())),
+            },
             Field::Query(name) => {
                 let pair = format!("{}={}", target::component(name), target::component(value));
                 self.query = target::merge(&target::without(&self.query, &pair).join("&"), &pair);

@@ -1,5 +1,7 @@
 //! The HMAC schemes with which a source's provider signs, and the fields that they use. Pure.
 
+use std::collections::BTreeSet;
+
 use super::dialect;
 use crate::config::scheme::{Proof, Scheme, SchemeKeys};
 use crate::config::{HmacHash, SignatureParse, SignatureScheme, SignedPart, VerifyConfig};
@@ -98,10 +100,10 @@ pub(crate) fn header_names(verify: &VerifyConfig) -> Vec<String> {
         Field::Header(name) => Some(name),
         _ => None,
     });
-    names
+    let names = names
         .chain(verify.signature_headers())
-        .chain(verify.token_header().map(String::from))
-        .collect()
+        .chain(verify.token_header().map(String::from));
+    Vec::from_iter(BTreeSet::from_iter(names))
 }
 
 /// The header that lists further signed headers.

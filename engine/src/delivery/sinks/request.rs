@@ -253,13 +253,7 @@ fn write_origin(out: &mut Headers<'_>, origin: &Origin<'_>) {
         out.add("x-ankusa-query", query);
     }
     out.add_with("x-ankusa-client-ip", |value| match origin.client_ip {
-        std::net::IpAddr::V4(ip) => {
-            for octet in ip.octets() {
-                value.extend(itoa::Buffer::new().format(octet).bytes());
-                value.push(b'.');
-            }
-            value.pop();
-        }
+        std::net::IpAddr::V4(ip) => crate::syntax::write_ipv4(ip, value),
         ip => drop(write!(value, "{ip}")),
     });
 }

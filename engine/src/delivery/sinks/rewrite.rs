@@ -204,7 +204,7 @@ impl Rewriter {
         if let Some(sub_path) = origin.sub_path.filter(|_| rules.forwards_sub_path) {
             path = target::join(&path, &target::received(sub_path), "");
         }
-        if target::may_leave(&path) {
+        if !path.is_empty() && target::may_leave(&path) {
             return Err(RewriteError::DotSegment);
         }
         let received = Draft {
@@ -224,7 +224,7 @@ impl Rewriter {
         let content_type = || {
             self.content_type
                 .clone()
-                .unwrap_or_else(|| String::from_utf8_lossy(hook.content_type).into())
+                .unwrap_or_else(|| lossy(hook.content_type))
         };
         draft
             .headers
@@ -352,7 +352,7 @@ impl Rewriter {
                 draft
                     .headers
                     .entry(name.clone())
-                    .or_insert_with(|| String::from_utf8_lossy(value.trim_ascii()).into());
+                    .or_insert_with(|| lossy(value.trim_ascii()));
             }
         }
         for field in &self.signed_fields {
@@ -492,6 +492,11 @@ fn query_of(map: &Value) -> Result<(String, String), RewriteError> {
     }
     query.pop();
     Ok((query, names.join("&")))
+}
+
+/// The strict conversion is much faster, so it is tried first.
+fn lossy(bytes: &[u8]) -> String {
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into(), String::from)
 }
 
 fn is_absent(value: &Value) -> bool {

@@ -111,10 +111,18 @@ pub(crate) struct SourceSinkLabel(u32);
 /// The label value of sources and sinks that have no series of their own.
 pub const OTHER: &str = "other";
 
+/// Where a family's cells are in a block.
+#[derive(Clone, Copy)]
+struct FamilyPlace {
+    start: usize,
+    series: usize,
+    cells_each: usize,
+}
+
 /// Every series of the node.
 pub struct Registry {
-    /// Where a family's cells start in a block; `None` when it is not registered.
-    starts: Vec<Option<usize>>,
+    /// By family; `None` when it is not registered.
+    places: Vec<Option<FamilyPlace>>,
     sources: Slots<String>,
     sinks: Slots<String>,
     /// Has as many slots as `sinks`.
@@ -139,19 +147,23 @@ impl Registry {
         };
         let (sources, sinks) = (with_other(config.sources), with_other(config.sinks));
         let mut cells = 0;
-        let starts = MetricId::all()
+        let places = MetricId::all()
             .map(|metric| {
                 let family = metric.family();
                 (config.with_intake || !family.only_with_intake).then(|| {
-                    let start = cells;
-                    cells += family.series_count(sources.len(), sinks.len()) * family.cells_each();
-                    start
+                    let place = FamilyPlace {
+                        start: cells,
+                        series: family.series_count(sources.len(), sinks.len()),
+                        cells_each: family.cells_each(),
+                    };
+                    cells += place.series * place.cells_each;
+                    place
                 })
             })
             .collect();
         Arc::new(Registry {
             event_types: event_types::EventTypes::new(config.cores.max(1), sources.len()),
-            starts,
+            places,
             sources,
             sinks,
             source_sinks,
@@ -227,11 +239,13 @@ impl Registry {
     /// The first cell of a series, `None` when the family is not registered.
     fn at(&self, metric: impl Into<MetricId>, label: usize) -> Option<usize> {
         let metric = metric.into();
-        let family = metric.family();
-        let series = family.series_count(self.sources.len(), self.sinks.len());
-        debug_assert!(label < series, "{} has no series {label}", family.name);
-        let start = (*self.starts.get(metric.index())?)?;
-        (label < series).then(|| start + label * family.cells_each())
+        let place = (*self.places.get(metric.index())?)?;
+        debug_assert!(
+            label < place.series,
+            "{} has no series {label}",
+            metric.family().name
+        );
+        (label < place.series).then(|| place.start + label * place.cells_each)
     }
 }
 

@@ -52,9 +52,9 @@ impl Renderer {
             _ => SLICE_SERIES,
         };
         let end = (self.at + slice).min(series);
-        if let Some(start) = registry.starts[metric.index()] {
+        if let Some(place) = registry.places[metric.index()] {
             // Writing to a string cannot fail.
-            _ = write_series(registry, family, start, self.at..end, out);
+            _ = write_series(registry, family, place.start, self.at..end, out);
         }
         self.at = end;
         if end == series {

@@ -20,9 +20,9 @@ use crate::syntax::{
 const FAST_ESCAPE_BYTES_MAX: usize = 256 << 10;
 
 /// The field names are part of the object format.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Deserialize)]
 pub(crate) struct Line<'a> {
-    #[serde(serialize_with = "write_id", deserialize_with = "read_id")]
+    #[serde(deserialize_with = "read_id")]
     pub(crate) id: HookId,
     pub(crate) received_at: u64,
     pub(crate) tenant: Text<'a>,
@@ -34,10 +34,7 @@ pub(crate) struct Line<'a> {
     #[serde(with = "VerificationName")]
     pub(crate) verification: Verification,
     pub(crate) client: SocketAddr,
-    /// [`Line::write`] appends the headers and the body.
-    #[serde(skip_serializing)]
     pub(crate) headers: Vec<(Text<'a>, Text<'a>)>,
-    #[serde(skip_serializing)]
     pub(crate) body: Text<'a>,
 }
 
@@ -64,11 +61,13 @@ impl<'a> Line<'a> {
     pub(super) fn of(hook: &Envelope<'a>) -> Line<'a> {
         let text = |bytes: &'a [u8]| Text(bytes.into());
         // Credentials are never archived, even if the WAL has them.
-        let headers = hook.headers().filter(|(name, _)| {
+        let kept = hook.headers().filter(|(name, _)| {
             is_kept(name)
                 || BATCH_HEADERS.contains(name)
                 || [BATCH_SINGLE, DECISION_MARK, TEST_MARK].contains(name)
         });
+        let mut headers = Vec::with_capacity(hook.headers().count());
+        headers.extend(kept.map(|(name, value)| (text(name), text(value))));
         Line {
             id: hook.id,
             received_at: hook.received_at_ms,
@@ -80,17 +79,40 @@ impl<'a> Line<'a> {
             dedupe_key: hook.dedupe_key.map(text),
             verification: hook.verification,
             client: hook.client,
-            headers: headers
-                .map(|(name, value)| (text(name), text(value)))
-                .collect(),
+            headers,
             body: text(hook.body),
         }
     }
 
     /// Appends the line, without a line feed.
     pub(super) fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
-        serde_json::to_writer(&mut *out, self)?;
-        assert_eq!(out.pop(), Some(b'}'));
+        let mut id = [0; 36];
+        self.id.write_text(&mut id);
+        out.extend_from_slice(b"{\"id\":\"");
+        out.extend_from_slice(&id);
+        out.extend_from_slice(b"\",\"received_at\":");
+        serde_json::to_writer(&mut *out, &self.received_at)?;
+        for (name, text) in [
+            (",\"tenant\":", Some(&self.tenant)),
+            (",\"source\":", Some(&self.source)),
+            (",\"method\":", Some(&self.method)),
+            (",\"target\":", Some(&self.target)),
+            (",\"content_type\":", Some(&self.content_type)),
+            (",\"dedupe_key\":", self.dedupe_key.as_ref()),
+        ] {
+            out.extend_from_slice(name.as_bytes());
+            match text {
+                Some(text) => text.write(out)?,
+                None => out.extend_from_slice(b"null"),
+            }
+        }
+        out.extend_from_slice(b",\"verification\":");
+        VerificationName::serialize(
+            &self.verification,
+            &mut serde_json::Serializer::new(&mut *out),
+        )?;
+        out.extend_from_slice(b",\"client\":");
+        write_address(self.client, out)?;
         out.extend_from_slice(b",\"headers\":[");
         for (at, (name, value)) in self.headers.iter().enumerate() {
             out.extend_from_slice(if at == 0 { b"[" } else { b",[" });
@@ -177,8 +199,16 @@ impl<'de> Deserialize<'de> for Text<'_> {
     }
 }
 
-fn write_id<S: Serializer>(id: &HookId, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_str(id)
+fn write_address(address: SocketAddr, out: &mut Vec<u8>) -> serde_json::Result<()> {
+    let SocketAddr::V4(address) = address else {
+        return serde_json::to_writer(out, &address);
+    };
+    out.push(b'"');
+    crate::syntax::write_ipv4(*address.ip(), out);
+    out.push(b':');
+    serde_json::to_writer(&mut *out, &address.port())?;
+    out.push(b'"');
+    Ok(())
 }
 
 fn read_id<'de, D: Deserializer<'de>>(from: D) -> Result<HookId, D::Error> {

@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 use super::SplitError;
 use crate::dedupe::MissingKey;
 use crate::syntax::SCAN_STEP_BYTES;
-use crate::syntax::field_scan::{FieldScan, FieldSet, skip_string};
+use crate::syntax::field_scan::{FieldScan, FieldSet};
+use crate::syntax::tokens::skip_string;
 
 static ROOT: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::new([&[][..]]));
 

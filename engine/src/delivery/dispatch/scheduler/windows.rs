@@ -41,11 +41,14 @@ impl Windows {
         let Some(leases) = self.sinks.get_mut(&sink) else {
             return;
         };
-        [&mut self.node, &mut leases.attempts]
-            .into_iter()
-            .chain(self.tenants.get_mut(&leases.tenant))
-            .chain(is_retry.then_some(&mut leases.retries))
-            .for_each(visit);
+        visit(&mut self.node);
+        visit(&mut leases.attempts);
+        if let Some(tenant) = self.tenants.get_mut(&leases.tenant) {
+            visit(tenant);
+        }
+        if is_retry {
+            visit(&mut leases.retries);
+        }
     }
 
     /// The sink's deliveries that are in flight or have reserved a place, on all shards.

@@ -15,14 +15,14 @@ use callgrind::{Callgrind, Counts};
 
 /// The limits per hook, for `cargo build --release` on x86-64.
 const PLAIN_MAX: Counts = Counts {
-    other: 71_000,
+    other: 64_000,
     sha: 110_000,
     copies: 7_000,
 };
 const PRODUCTION_MAX: Counts = Counts {
-    other: 620_000,
+    other: 460_000,
     sha: 1_040_000,
-    copies: 85_000,
+    copies: 80_000,
 };
 
 /// The warm-up has this many hooks, and the measurement four times as many.

@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use crate::admin::api::{Resend, Status};
-use crate::admin::verdict::MANY_REFUSALS;
 use crate::admin::verdict::missed::Judged;
 use crate::admin::{Admin, gaps};
 use crate::health::problems::{Code, Problem, Subject};
@@ -94,7 +93,8 @@ fn unrecovered(mut judged: Vec<Judged>, times: &Times) -> Vec<Range<u64>> {
                 // The last two have problems of their own.
                 Cause::Restart | Cause::QuarantineExpired | Cause::MissingSink => false,
                 cause if cause.is_absence() => gap.until_ms >= gap.from_ms + RESTART_MS,
-                cause => !cause.is_unverified() || gap.requests >= MANY_REFUSALS,
+                // So do unverified requests, which must not let a stranger cause further alerts.
+                cause => !cause.is_unverified(),
             };
             let needs_operator = match resend {
                 Resend::Manual => true,
@@ -178,11 +178,16 @@ mod tests {
     }
 
     #[test]
-    fn a_few_forged_requests_do_not_notify() {
-        for (requests, expected) in [(9, 0), (10, 1)] {
+    fn forged_requests_add_no_second_alert() {
+        for (cause, expected) in [
+            (Cause::Verification, 0),
+            (Cause::TooLarge, 0),
+            (Cause::UnknownSource, 0),
+            (Cause::Refused, 1),
+        ] {
             let gap = Gap {
-                requests,
-                ..Gap::new(Cause::Verification, 0..9)
+                requests: 1000,
+                ..Gap::new(cause, 0..9)
             };
             assert_eq!(reported("github", &[gap], 999_000).len(), expected);
         }

@@ -12,7 +12,7 @@ use super::api::Verdict::{self, Delivered, Failed, Pending};
 use super::api::{Report, Unfinished};
 
 /// `status` takes fewer unverified requests for stray ones.
-pub(super) const MANY_REFUSALS: u64 = 10;
+const MANY_REFUSALS: u64 = 10;
 
 /// What a report covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -156,7 +156,7 @@ const ADDED: &[Mutation] = &[
     ),
     of(
         "start_drops_keys_of_other_cores",
-        FLEET_SIM,
+        Test("simulation::bucket::tests::a_start_restores_every_key_on_the_core_that_owns_it"),
         "does not pass stored dedupe keys to their core",
     ),
     of(

@@ -498,3 +498,28 @@ fn the_final_backup_has_the_hooks_that_arrive_during_its_preparation() {
         });
     }
 }
+
+#[test]
+fn a_start_restores_every_key_on_the_core_that_owns_it() {
+    const EVENTS: usize = 24;
+    let mut settings = node_settings(0, false, false);
+    let sinks = [http_sink("out", json!({ "paused": true }))];
+    settings["sources"] =
+        json!({ "app": { "verify": "none", "dedupe": { "json": "n" }, "sinks": sinks } });
+    let config = hosts::parse_text(&to_yaml(&settings));
+    with_nodes(0, "1h", |world, _| {
+        for cores in [3, 3, 2, 1] {
+            world.start_with(0, File { cores, ..FILE }, config.clone());
+            world.run_until("the start", || !world.serving().is_empty());
+            let process = world.hosts[0].process().unwrap();
+            for n in 0..EVENTS {
+                let body = json!({ "n": n }).to_string();
+                let request = provider::post(&process.cores.borrow()[n % cores], "app", body);
+                assert!(wait(process.call(request)).unwrap().status() < 300);
+            }
+            let wal = wait(world.command("GET", "/v1/wal", Value::Null)).unwrap();
+            assert_eq!(wal["wal"]["hooks"], EVENTS, "{cores} cores");
+            wait(world.stop(&process));
+        }
+    });
+}

@@ -158,12 +158,14 @@ async def post(reuses: bool, address: str = "127.0.0.1") -> float:
 
 def run_with_traffic(command: str) -> None:
     """Sends at a fixed rate, whatever the response time. Every other hook has a new connection."""
+    delays: list[float] = []
 
     async def send() -> list[float | BaseException]:
         posts: list[asyncio.Task[float]] = []
         start = loop.time()
         running = loop.run_in_executor(None, run, f"sleep 3; {command}; sleep 2")
         while not running.done():
+            delays.append(loop.time() - start - len(posts) / RATE)
             while len(posts) < (loop.time() - start) * RATE:
                 posts.append(loop.create_task(asyncio.wait_for(post(len(posts) % 2 == 0), 30)))
             await asyncio.sleep(1 / RATE)
@@ -172,6 +174,8 @@ def run_with_traffic(command: str) -> None:
 
     results = asyncio.run_coroutine_threadsafe(send(), loop).result()
     refused = [(number, result) for number, result in enumerate(results) if not isinstance(result, float)]
+    # A stopping node closes a connection that has been silent for three seconds.
+    print(f"the sender was up to {max(delays):.1f} s behind its schedule")
     assert not refused, f"{len(refused)} of {len(results)} hooks were refused: {refused[:20]}"
     print(f"ok: {len(results)} hooks accepted within {max(r for r in results if isinstance(r, float)):.1f} s each")
 

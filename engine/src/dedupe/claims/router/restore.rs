@@ -1,0 +1,127 @@
+//! Passes the keys that a core reads at startup to the cores that own them.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use ankusa_wal::{HookId, mutations};
+
+use super::{ClaimMessage, ClaimRouter};
+use crate::dedupe::claims::{KeyHash, StoredKey};
+
+/// Calls [`ClaimRouter::receive_keys`] on another core, in order with the other messages.
+pub(super) type SendKeys = Box<dyn Fn(usize, Vec<StoredKey>)>;
+
+impl ClaimRouter {
+    pub(crate) fn with_send_keys(mut self, send_keys: SendKeys) -> ClaimRouter {
+        self.send_keys = Some(send_keys);
+        self
+    }
+
+    /// Limits the remaining TTL of restored rows. A row that was written while the clock was ahead would
+    /// otherwise hold its key too long.
+    pub fn set_ttl_max(&self, ttl_max_s: u32) {
+        self.ttl_max_s.set(ttl_max_s);
+    }
+
+    /// Passes a durable row read at startup to the core that owns its key.
+    pub fn restore(&self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) {
+        let latest_s = now_s.saturating_add(self.ttl_max_s.get());
+        let message = ClaimMessage::Row(key, id, expiry_s.min(latest_s));
+        self.settle(key, now_s, message);
+    }
+
+    /// Like [`ClaimRouter::restore`] for each key, with one message to each core.
+    pub(crate) fn restore_all(&self, keys: impl Iterator<Item = StoredKey>, now_s: u32) {
+        let Some(send_keys) = &self.send_keys else {
+            return keys.for_each(|(key, id, expiry_s)| self.restore(key, id, expiry_s, now_s));
+        };
+        let latest_s = now_s.saturating_add(self.ttl_max_s.get());
+        let share = keys.size_hint().1.unwrap_or(0) / self.cores;
+        let mut by_owner = Vec::new();
+        by_owner.resize_with(self.cores, || Vec::with_capacity(share + share / 8));
+        for (key, id, expiry_s) in keys {
+            by_owner[key.owner(self.cores)].push((key, id, expiry_s.min(latest_s)));
+        }
+        for (owner, keys) in by_owner.into_iter().enumerate() {
+            if owner == usize::from(self.core) {
+                self.receive_keys(&keys, now_s);
+            } else if !keys.is_empty() && !mutations::is("start_drops_keys_of_other_cores") {
+                send_keys(owner, keys);
+            }
+        }
+    }
+
+    /// Takes stored keys that this core owns.
+    pub(crate) fn receive_keys(&self, keys: &[StoredKey], now_s: u32) {
+        if let Some(loader) = &mut *self.loader.borrow_mut() {
+            let mut claims = self.claims.borrow_mut();
+            return keys
+                .iter()
+                .for_each(|key| loader.push(&mut claims, *key, now_s));
+        }
+        for &(key, id, expiry_s) in keys {
+            self.receive(ClaimMessage::Row(key, id, expiry_s), now_s);
+        }
+    }
+
+    /// Prepares for about `keys` keys of one shard. From now until all cores have read their rows,
+    /// restored keys are loaded in batches.
+    pub(crate) fn begin_restore(&self, keys: usize) {
+        // The keys of several cores get a new index at the end.
+        if self.cores == 1 {
+            self.claims.borrow_mut().rows.reserve(keys);
+        }
+        if !self.has_all_rows() {
+            let mut loader = self.loader.borrow_mut();
+            let has_other_shards = loader.is_some();
+            let loader = loader.get_or_insert_default();
+            if has_other_shards && !loader.is_mixed {
+                loader.flush(&mut self.claims.borrow_mut());
+                loader.is_mixed = true;
+            }
+        }
+    }
+
+    /// Ends the keys of one shard. Those of several cores are loaded together, when all are done.
+    pub(crate) fn end_restore(&self) {
+        if self.cores == 1 {
+            self.flush_restored();
+        }
+    }
+
+    /// Loads the restored keys that are still in a batch.
+    pub(crate) fn flush_restored(&self) {
+        if let Some(loader) = &mut *self.loader.borrow_mut() {
+            loader.flush(&mut self.claims.borrow_mut());
+        }
+    }
+
+    /// Tells every core, this one included, that this core has read all its rows.
+    pub fn rows_done(&self) {
+        for core in 0..self.cores {
+            let message = ClaimMessage::RowsDone(self.core);
+            if core == usize::from(self.core) {
+                self.receive(message, 0);
+            } else {
+                (self.send)(core, message);
+            }
+        }
+    }
+
+    /// Whether every core has read all its rows. Before that, a claim could miss a duplicate.
+    pub fn has_all_rows(&self) -> bool {
+        self.rows_done.borrow().iter().all(|done| *done)
+    }
+
+    /// Completes when every core has read all its rows. Only one task may wait.
+    pub(crate) async fn wait_for_all_rows(&self) {
+        poll_fn(|cx| {
+            if self.has_all_rows() {
+                return Poll::Ready(());
+            }
+            self.rows_waker.set(Some(cx.waker().clone()));
+            Poll::Pending
+        })
+        .await;
+    }
+}

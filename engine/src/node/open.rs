@@ -188,9 +188,9 @@ pub(super) async fn all_claims(core: &Rc<Core>) {
     core.desk.wait_for_all_rows().await;
 }
 
-/// Applies backpressure: waits until the rows in this core's outboxes are sent, then yields if due.
+/// Applies backpressure: waits until the other cores have room for more keys, then yields if due.
 async fn backpressure(core: &Rc<Core>) {
-    while core.port.held_back() > 0 {
+    while core.port.held_back() > 0 || core.desk.must_pause_restore() {
         core.port.flush();
         core.host.sleep(Duration::from_millis(1)).await;
     }

@@ -196,10 +196,10 @@ fn claim_router(config: &Config, index: usize, port: &Rc<Port<Message>>) -> Clai
         config.http.limits.request_deadline_ms * 1000,
         Box::new(move |to, message| for_claims.send(to, Message::Claim(message))),
     );
-    router.with_send_keys(Box::new(move |to, keys| {
+    router.with_send_keys(Box::new(move |to, block| {
         let receive = move |there: &Rc<Core>| {
             let now_s = (there.host.steady_ms() / 1000) as u32;
-            there.desk.receive_keys(&keys, now_s);
+            there.desk.receive_keys(block.keys(), now_s);
         };
         for_keys.send(to, Message::Call(Box::new(receive)));
     }))

@@ -14,6 +14,8 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::task::{Poll, Waker};
 
 use ankusa_wal::HookId;
@@ -98,6 +100,8 @@ pub struct ClaimRouter {
     send: Box<dyn Fn(usize, ClaimMessage)>,
     /// Without it, each stored key is a message of its own.
     send_keys: Option<SendKeys>,
+    /// The stored keys that this core has sent, and that their owners have not taken yet.
+    keys_in_transit: Arc<AtomicUsize>,
 }
 
 impl ClaimRouter {
@@ -124,6 +128,7 @@ impl ClaimRouter {
             fleet: OnceCell::new(),
             send,
             send_keys: None,
+            keys_in_transit: Arc::default(),
         }
     }
 

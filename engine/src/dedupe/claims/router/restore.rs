@@ -1,6 +1,9 @@
 //! Passes the keys that a core reads at startup to the cores that own them.
 
 use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
 use ankusa_wal::{HookId, mutations};
@@ -8,8 +11,39 @@ use ankusa_wal::{HookId, mutations};
 use super::{ClaimMessage, ClaimRouter};
 use crate::dedupe::claims::{KeyHash, StoredKey};
 
+/// A core stops reading while this many of its keys wait for other cores. They take about 5 MiB. The limit of an inbox
+/// does not bound them, because it counts messages.
+pub(super) const KEYS_IN_TRANSIT_MAX: usize = 128 << 10;
+
+/// Stored keys for another core. They count as in transit until the block is dropped.
+pub(crate) struct KeyBlock {
+    keys: Vec<StoredKey>,
+    in_transit: Arc<AtomicUsize>,
+}
+
+impl KeyBlock {
+    fn new(keys: Vec<StoredKey>, in_transit: &Arc<AtomicUsize>) -> KeyBlock {
+        in_transit.fetch_add(keys.len(), Relaxed);
+        KeyBlock {
+            keys,
+            in_transit: Arc::clone(in_transit),
+        }
+    }
+
+    pub(crate) fn keys(&self) -> &[StoredKey] {
+        &self.keys
+    }
+}
+
+impl Drop for KeyBlock {
+    fn drop(&mut self) {
+        let before = self.in_transit.fetch_sub(self.keys.len(), Relaxed);
+        debug_assert!(before >= self.keys.len(), "the keys were counted");
+    }
+}
+
 /// Calls [`ClaimRouter::receive_keys`] on another core, in order with the other messages.
-pub(super) type SendKeys = Box<dyn Fn(usize, Vec<StoredKey>)>;
+pub(super) type SendKeys = Box<dyn Fn(usize, KeyBlock)>;
 
 impl ClaimRouter {
     pub(crate) fn with_send_keys(mut self, send_keys: SendKeys) -> ClaimRouter {
@@ -46,9 +80,14 @@ impl ClaimRouter {
             if owner == usize::from(self.core) {
                 self.receive_keys(&keys, now_s);
             } else if !keys.is_empty() && !mutations::is("start_drops_keys_of_other_cores") {
-                send_keys(owner, keys);
+                send_keys(owner, KeyBlock::new(keys, &self.keys_in_transit));
             }
         }
+    }
+
+    /// Whether the caller must wait for the other cores before it restores more keys.
+    pub(crate) fn must_pause_restore(&self) -> bool {
+        self.keys_in_transit.load(Relaxed) >= KEYS_IN_TRANSIT_MAX
     }
 
     /// Takes stored keys that this core owns.

@@ -183,6 +183,24 @@ fn the_newest_keys_survive_whichever_shard_loads_first() {
 }
 
 #[test]
+fn a_restore_pauses_until_the_owner_has_taken_its_keys() {
+    const BLOCK_KEYS: usize = 4096;
+    let blocks = Rc::new(RefCell::new(VecDeque::new()));
+    let sent = Rc::clone(&blocks);
+    let router = ClaimRouter::new(0, 2, 100, 1000, Box::new(|_, _| {}))
+        .with_send_keys(Box::new(move |_, block| sent.borrow_mut().push_back(block)));
+    for _ in 0..restore::KEYS_IN_TRANSIT_MAX / BLOCK_KEYS {
+        assert!(!router.must_pause_restore());
+        router.restore_all(std::iter::repeat_n((KEY, id(1), 100), BLOCK_KEYS), 0);
+    }
+    assert!(router.must_pause_restore());
+    let block = blocks.borrow_mut().pop_front().unwrap();
+    assert_eq!(block.keys().len(), BLOCK_KEYS);
+    drop(block);
+    assert!(!router.must_pause_restore());
+}
+
+#[test]
 fn the_keys_of_several_cores_are_indexed_at_the_end() {
     let (routers, wire) = routers(2);
     routers[1].begin_restore(1);

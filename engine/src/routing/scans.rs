@@ -12,7 +12,7 @@ use crate::config::routing::RoutingConfig;
 use crate::syntax::field_scan::FoundFields;
 
 /// The limit on the scans of one shard. The archive takes them every 50 ms.
-const SCANS_MAX: usize = 1024;
+pub(super) const SCANS_MAX: usize = 1024;
 
 /// Where the fields of `config` are in one body.
 pub(crate) struct BodyScan {

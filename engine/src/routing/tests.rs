@@ -548,3 +548,27 @@ fn a_reused_scan_gives_the_same_fields() {
         }
     }
 }
+
+#[test]
+fn scans_that_nobody_takes_are_dropped_at_the_limit() {
+    let config = load(&source(
+        json!({ "json": "type" }),
+        json!({ "when": "body.a" }),
+    ))
+    .unwrap();
+    let mut reading = Reading::new(&config, request(FORM, br#"{"type":"t","a":1}"#));
+    block_on(reading.select(never_yield));
+    let found = reading.into_found().unwrap();
+    let id = |number: usize| ankusa_wal::HookId((number as u128).to_be_bytes());
+    for (count, expected) in [
+        (scans::SCANS_MAX, scans::SCANS_MAX),
+        (scans::SCANS_MAX + 1, 1),
+    ] {
+        let scans = BodyScans::default();
+        for number in 0..count {
+            scans.insert(id(number), &config, found.clone());
+        }
+        let kept = Vec::from_iter((0..count).filter(|number| scans.take(id(*number)).is_some()));
+        assert_eq!(kept, Vec::from_iter(count - expected..count));
+    }
+}

@@ -34,3 +34,47 @@ impl Dropped {
             .retain(|_, period| now_ms.abs_diff(period.end) < MEMORY_MS);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    fn client(number: usize) -> IpAddr {
+        Ipv4Addr::from(number as u32).into()
+    }
+
+    fn drop_requests(dropped: &mut Dropped, numbers: Range<usize>, now_ms: u64) {
+        let clients = Clients {
+            dropped: numbers.map(|number| (client(number), now_ms)).collect(),
+            ..Clients::default()
+        };
+        dropped.observe(vec![clients], now_ms, &mut Record::default());
+    }
+
+    /// Whether a verified request of the client makes a gap.
+    fn makes_gap(dropped: &mut Dropped, number: usize, now_ms: u64) -> bool {
+        let clients = Clients {
+            verified: [client(number)].into(),
+            ..Clients::default()
+        };
+        let mut record = Record::default();
+        dropped.observe(vec![clients], now_ms, &mut record);
+        record.has_news
+    }
+
+    #[test]
+    fn a_full_table_keeps_its_clients_and_has_room_again_after_a_minute() {
+        let mut dropped = Dropped::default();
+        drop_requests(&mut dropped, 0..CLIENTS_MAX + 1, 0);
+        assert!(!makes_gap(&mut dropped, CLIENTS_MAX, 1));
+        // A client that the full table has is still renewed.
+        drop_requests(&mut dropped, 0..1, MEMORY_MS);
+        assert!(!makes_gap(&mut dropped, 1, MEMORY_MS));
+        drop_requests(&mut dropped, CLIENTS_MAX..CLIENTS_MAX + 1, MEMORY_MS);
+        assert!(makes_gap(&mut dropped, 0, MEMORY_MS + 1));
+        assert!(makes_gap(&mut dropped, CLIENTS_MAX, MEMORY_MS + 1));
+        assert!(dropped.is_empty());
+    }
+}

@@ -1,4 +1,4 @@
-//! Tests which data an open can skip, and data that neither an open nor the offline tools can read.
+//! Tests the read-ahead, which data an open can skip, and data that neither an open nor the offline tools can read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +26,39 @@ fn dedupe(rig: &Rig) -> (BTreeMap<[u8; 16], HookId>, bool) {
     rig.run(run);
     found.extend(newest.iter().map(|row| (row.hash, row.id)));
     (found, is_told)
+}
+
+#[test]
+fn the_read_ahead_grows_with_the_size_of_the_hooks() {
+    const HOOKS: u64 = 256;
+    let large = StoreConfig {
+        segment_bytes: 8 << 20,
+        group_bytes_max: 128 << 10,
+        ..config()
+    };
+    for bytes in [2_000, 15_000] {
+        let rig = open_image(1, None, SimDiskConfig::new(1), large.clone()).unwrap();
+        let mut ledger = Ledger::default();
+        for first in (0..HOOKS).step_by(4) {
+            ledger.add(&rig.run(put(&rig.store, first..first + 4, bytes)).0, bytes);
+        }
+        // A new store has no cached hooks.
+        let rig = open_image(
+            1,
+            Some(&as_seen(&rig)),
+            SimDiskConfig::new(1),
+            large.clone(),
+        )
+        .unwrap();
+        let before = done_of(&rig.disk, OpKind::Read);
+        ledger.check(&rig, "the backlog");
+        let reads = done_of(&rig.disk, OpKind::Read) - before;
+        // A span holds fewer than 64 hooks, because each group is padded. Spans of 128 KiB would hold 8 large ones.
+        assert!(
+            (1..=HOOKS / 16).contains(&reads),
+            "{reads} reads for hooks of {bytes} bytes"
+        );
+    }
 }
 
 #[test]

@@ -88,7 +88,7 @@ fn failure_of(test: &str, mutation: &str, seed: Option<u64>) -> Result<Option<St
     command
         .args([
             "test",
-            "--tests",
+            "--lib",
             "--test",
             "node",
             "--",

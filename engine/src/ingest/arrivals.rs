@@ -298,6 +298,11 @@ impl<D: Disk> Ingest<D> {
         if let Some(source) = refused.source {
             self.count_refused(source, refused.sender, refused.impact);
         }
+        self.sample_uncounted(refused);
+    }
+
+    /// Adds a refusal to the history's sample, but not to the report's counts.
+    pub(super) fn sample_uncounted(&self, refused: Refused<'_>) {
         let Some(arrivals) = &self.services.arrivals else {
             return;
         };

@@ -106,6 +106,15 @@ impl Source {
         self.marks_heads() && !self.trusts(head.peer().ip()) && !self.has_mark_in(head)
     }
 
+    /// For a request that is refused for its method or its HTTP syntax. Browsers and scanners try every URL, so a method
+    /// without a body needs a mark even if the source expects none in the head.
+    pub(super) fn is_stray_invalid(&self, head: &Head<'_>) -> bool {
+        match head.method() {
+            b"POST" | b"PUT" | b"PATCH" => self.is_stray_head(head),
+            _ => !self.has_mark_in(head),
+        }
+    }
+
     pub(super) fn is_stray(&self, request: &Request) -> bool {
         let marks = self.marks();
         let fields = Fields::new(request);

@@ -1,6 +1,8 @@
 //! `report --check --strict`, and what the chat is told about missed events and waiting hooks.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
 
 use serde_json::{Value, json};
 
@@ -244,6 +246,97 @@ fn a_mark_in_the_headers_the_url_or_the_body_makes_a_gap() {
         1,
         &["no proxy removes"],
     );
+}
+
+#[test]
+fn an_invalid_or_incomplete_request_makes_a_gap_unless_it_is_stray() {
+    let signature = format!("x-hub-signature-256: sha256={}\r\n", "0".repeat(64));
+    let many_headers = "a: b\r\n".repeat(200) + "\r\n";
+    let large_header = format!("a: {}\r\n\r\n", "b".repeat(40_000));
+    // The method, the rest of the request after its signature, and the error.
+    let cases = [
+        ("PUT", "content-length: 2\r\n\r\n{}", "method_not_allowed"),
+        // What a client makes of a POST after a redirect.
+        ("GET", "\r\n", "method_not_allowed"),
+        ("POST", &many_headers, "headers_too_large"),
+        ("POST", &large_header, "headers_too_large"),
+        (
+            "POST",
+            "content-length: 2, 2\r\n\r\n{}",
+            "malformed_request",
+        ),
+        (
+            "POST",
+            "transfer-encoding: chunked\r\n\r\n{}\r\n",
+            "malformed_request",
+        ),
+        ("POST", "content-le", "request_timeout"),
+        ("POST", "content-length: 2\r\n\r\n{", "request_timeout"),
+        (
+            "POST",
+            "transfer-encoding: chunked\r\n\r\n2\r\n{",
+            "request_timeout",
+        ),
+        ("POST", "content-length: 2\r\n\r\n{", "body_read_failed"),
+    ];
+    let source = |n| {
+        format!(
+            "  s{n}: {{ provider: github, secret: sixteen-byte-key, sinks: [{{ type: log }}] }}\n"
+        )
+    };
+    let sources = String::from_iter((0..cases.len()).map(source))
+        + "  open: { verify: none, sinks: [{ type: log }] }\n";
+    let timeouts = [
+        ("ANKUSA_HTTP_LIMITS_HEAD_TIMEOUT_MS", "1000"),
+        ("ANKUSA_HTTP_LIMITS_BODY_TIMEOUT_MS", "1000"),
+    ];
+    let node = Node::start_as(free_port(), &timeouts, "", &sources);
+    let send = |method: &str, source: &str, rest: &str, error: &str| {
+        let request = format!("{method} /webhooks/{source} HTTP/1.1\r\nhost: a\r\n{rest}");
+        let mut stream = TcpStream::connect(node.ingest).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        if error != "request_timeout" {
+            stream.shutdown(Shutdown::Write).unwrap();
+        }
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.contains(error), "{source}: {response}");
+    };
+    for (n, (method, rest, error)) in cases.into_iter().enumerate() {
+        let name = format!("s{n}");
+        // A body of unknown length is not read without a signature.
+        let is_chunked = rest.contains("chunked");
+        let stray_error = if is_chunked {
+            "verification_failed"
+        } else {
+            error
+        };
+        send(method, &name, rest, stray_error);
+        assert_eq!(causes(&node, &name), Value::Null, "{name}");
+        send(method, &name, &format!("{signature}{rest}"), error);
+        assert_eq!(causes(&node, &name), json!(["invalid_request"]), "{name}");
+        node.until("the refusal in the history", || {
+            let path = format!("/v1/events?state=refused&source={name}");
+            node.get(&path).1.to_string().contains(error)
+        });
+    }
+    expect(
+        &node,
+        STRICT,
+        1,
+        &["wrong method", "Resend the failed deliveries"],
+    );
+    expect(&node, "report --check", 0, &[]);
+
+    send("GET", "open", "\r\n", "method_not_allowed");
+    assert_eq!(causes(&node, "open"), Value::Null);
+    send(
+        "PUT",
+        "open",
+        "content-length: 2\r\n\r\n{}",
+        "method_not_allowed",
+    );
+    assert_eq!(causes(&node, "open"), json!(["invalid_request"]));
 }
 
 #[test]

@@ -48,6 +48,17 @@ enum Stop {
 }
 
 impl Stop {
+    /// The refusal that describes it, even if no response is sent.
+    fn refusal(&self) -> Refusal {
+        match self {
+            Stop::Refuse(refusal) => *refusal,
+            Stop::HeadTooLarge(_) => Refusal::HeadTooLarge,
+            Stop::Quiet(End::Eof | End::Broken | End::Closed) => Refusal::BodyCut,
+            Stop::Quiet(End::Expired) => Refusal::Timeout,
+            Stop::Quiet(End::Dropped) => Refusal::Overload,
+        }
+    }
+
     /// `limit` is the limit that the failed step enforces.
     fn of_head(fault: HeadFault, limit: HeadLimit) -> Stop {
         match fault {
@@ -77,6 +88,9 @@ pub(super) async fn run<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
             Ok(first) => Box::pin(connection.exchange_while_busy(first)).await,
             Err(stop) => Err(stop),
         };
+        if let Err(stop) = &outcome {
+            connection.report_unreadable(stop);
+        }
         match outcome {
             Ok(true) => ankusa_ring::yield_if_needed().await,
             Ok(false) => break connection.linger().await,
@@ -263,6 +277,11 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
 
     fn core(&self) -> &Rc<Core> {
         self.entry.core()
+    }
+
+    fn report_unreadable(&self, stop: &Stop) {
+        let core = self.core();
+        core.report_unreadable(&*self.handler, &self.buffer, self.peer, stop.refusal());
     }
 
     fn count_refusal(&self, refusal: Refusal) {

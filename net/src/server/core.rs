@@ -15,6 +15,7 @@ use super::account::{Account, Activity, Held, Hold, Resource};
 use super::buffers::Buffers;
 use super::clock::Clock;
 use super::group::Member;
+use super::head::salvage;
 use super::limits::SWEEP_MS;
 use super::table::Table;
 use super::{Gauges, Handler, Head, Limits, Refusal, Transport};
@@ -367,6 +368,24 @@ impl Core {
             Refusal::Timeout => gauges.refused_timeout.add(1),
             Refusal::Overload => gauges.refused_overload.add(1),
             Refusal::BodyCut => gauges.bodies_cut.add(1),
+        }
+    }
+
+    /// Calls [`Handler::unreadable`] for the request at the start of `bytes`.
+    #[cold]
+    pub(super) fn report_unreadable(
+        &self,
+        handler: &impl Handler,
+        bytes: &[u8],
+        peer: SocketAddr,
+        refusal: Refusal,
+    ) {
+        // These two have their own calls.
+        if !matches!(refusal, Refusal::BodyTooLarge { .. } | Refusal::Overload)
+            && let Some(parsed) = salvage(bytes)
+        {
+            let client = self.client(&Head::new(bytes, &parsed, peer));
+            handler.unreadable(&Head::new(bytes, &parsed, client), refusal);
         }
     }
 

@@ -12,6 +12,10 @@ use std::net::SocketAddr;
 
 use smallvec::SmallVec;
 
+mod salvage;
+
+pub(super) use salvage::salvage;
+
 /// The highest configurable limit on header lines.
 pub const HEADERS_MAX: usize = 128;
 

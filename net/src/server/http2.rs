@@ -292,7 +292,9 @@ async fn exchange<H: Handler>(
 ) -> Result<Response, Refusal> {
     let core = streams.entry.core();
     let head = head.ok_or(Refusal::Malformed(Doubt::Header))?;
+    let report = |refusal| core.report_unreadable(&*streams.handler, &head, streams.peer, refusal);
     let too_large = |limit| {
+        report(Refusal::HeadTooLarge);
         core.count_refusal(Refusal::HeadTooLarge);
         Ok(streams.handler.head_too_large(limit))
     };
@@ -301,7 +303,10 @@ async fn exchange<H: Handler>(
     }
     let mut parsed = match head::parse(&head, core.limits.headers_max) {
         Ok(parsed) => parsed,
-        Err(HeadFault::Malformed(doubt)) => return Err(Refusal::Malformed(doubt)),
+        Err(HeadFault::Malformed(doubt)) => {
+            report(Refusal::Malformed(doubt));
+            return Err(Refusal::Malformed(doubt));
+        }
         Err(HeadFault::TooLarge) => return too_large(HeadLimit::Headers(core.limits.headers_max)),
     };
     if parsed.body == BodyFraming::Length(0) && !body.is_end_stream() {
@@ -337,6 +342,7 @@ async fn exchange<H: Handler>(
             .or(late)
             .await
             .inspect_err(|refusal| {
+                report(*refusal);
                 if let Refusal::BodyTooLarge { limit } = refusal {
                     streams.handler.body_too_large(&admitted, *limit);
                 }

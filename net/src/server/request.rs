@@ -145,6 +145,11 @@ pub trait Handler: 'static {
     #[doc(hidden)]
     fn unserved(&self, _cause: Unserved, _client: IpAddr, _is_client_verified: bool) {}
 
+    /// Reports a request that was invalid, was incomplete or had too large a head. `head` is what could be read of it,
+    /// without any validation. Not offered to other programs.
+    #[doc(hidden)]
+    fn unreadable(&self, _head: &Head<'_>, _refusal: Refusal) {}
+
     /// The answer to a request that the server itself refuses.
     fn refusal(&self, refusal: Refusal) -> Response;
 }

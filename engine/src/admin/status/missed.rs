@@ -183,6 +183,7 @@ mod tests {
             (Cause::Verification, 0),
             (Cause::TooLarge, 0),
             (Cause::UnknownSource, 0),
+            (Cause::InvalidRequest, 0),
             (Cause::Refused, 1),
         ] {
             let gap = Gap {

@@ -186,6 +186,7 @@ pub(crate) fn explain(cause: Cause) -> &'static str {
         Cause::ProviderKey => "the provider's key was unavailable",
         Cause::TooLarge => "requests were too large",
         Cause::UnknownSource => "requests got 404, because no source had their path",
+        Cause::InvalidRequest => "requests had a wrong method, or were invalid or incomplete",
         Cause::Silence => "no hook arrived within expect_every_ms",
         Cause::QuarantineExpired => "hooks expired in quarantine",
         Cause::MissingSink => "the node's file lacked a sink",

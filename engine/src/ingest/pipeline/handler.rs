@@ -15,8 +15,21 @@ use crate::ingest::{answers, handshake, refusals, traffic};
 use crate::platform::budget::Amount;
 use crate::platform::gaps::Cause;
 use crate::platform::metrics::added::{AddedMetric, SourceRefusal};
+use crate::platform::names::SourceId;
 
 const NOT_ALLOWED: &str = "method_not_allowed";
+
+/// The name of a refusal in the metrics and the history.
+fn reason_of(refusal: Refusal) -> &'static str {
+    match refusal {
+        Refusal::Malformed(_) => "malformed_request",
+        Refusal::HeadTooLarge => "headers_too_large",
+        Refusal::BodyTooLarge { .. } => "payload_too_large",
+        Refusal::Timeout => "request_timeout",
+        Refusal::BodyCut => "body_read_failed",
+        Refusal::Overload => "overload",
+    }
+}
 
 impl<D: Disk> Ingest<D> {
     fn refuse(&self, word: &'static str, response: Response) -> HeadDecision<Admitted> {
@@ -44,6 +57,19 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
+    /// Records a gap for a request to `source` that has a wrong method or cannot be read, unless it is stray.
+    fn note_invalid(&self, head: &Head<'_>, source: &Source, reason: &'static str) {
+        if source.is_stray_invalid(head) {
+            return;
+        }
+        let cause = Cause::InvalidRequest;
+        self.sample_uncounted(Refused::at_head(head, Some(source), reason, cause));
+        let names = SourceId::lossy(&source.tenant, &source.name);
+        self.services
+            .gaps
+            .refused(&names, cause, self.host.wall_ms());
+    }
+
     /// Checks the method, the announced length and the client's rate limit for a request to a source.
     fn admit(&self, head: &Head<'_>, source: Rc<Source>) -> HeadDecision<Admitted> {
         let endpoint = &source.endpoint;
@@ -53,7 +79,10 @@ impl<D: Disk> Ingest<D> {
             }
             b"HEAD" => return HeadDecision::Refuse(answers::source_exists()),
             method if endpoint.has_handshake(method) => handshake::BODY_BYTES_MAX as u64,
-            _ => return self.refuse(NOT_ALLOWED, endpoint.with_allow(answers::wrong_method())),
+            _ => {
+                self.note_invalid(head, &source, NOT_ALLOWED);
+                return self.refuse(NOT_ALLOWED, endpoint.with_allow(answers::wrong_method()));
+            }
         };
         let of_tenant = self
             .services
@@ -200,20 +229,19 @@ impl<D: Disk> Handler for Ingest<D> {
         refusals::head_too_large(limit)
     }
 
+    fn unreadable(&self, head: &Head<'_>, refusal: Refusal) {
+        let route = self.sources.borrow().route(head.path());
+        if let Route::Source(source) = route {
+            self.note_invalid(head, &source, reason_of(refusal));
+        }
+    }
+
     fn refusal(&self, refusal: Refusal) -> Response {
+        self.observer.refused(reason_of(refusal));
         match refusal {
-            Refusal::Malformed(doubt) => {
-                self.observer.refused("malformed_request");
-                self.observer.malformed(doubt);
-            }
-            Refusal::HeadTooLarge => self.observer.refused("headers_too_large"),
-            Refusal::BodyTooLarge { .. } => self.observer.refused("payload_too_large"),
-            Refusal::Timeout => {
-                self.observer.refused("request_timeout");
-                refusals::log_timeout();
-            }
-            Refusal::BodyCut => self.observer.refused("body_read_failed"),
-            Refusal::Overload => self.observer.refused("overload"),
+            Refusal::Malformed(doubt) => self.observer.malformed(doubt),
+            Refusal::Timeout => refusals::log_timeout(),
+            _ => {}
         }
         answers::refusal(refusal)
     }

@@ -21,6 +21,7 @@ pub(crate) enum Cause {
     ProviderKey,
     TooLarge,
     UnknownSource,
+    InvalidRequest,
     Silence,
     QuarantineExpired,
     MissingSink,
@@ -50,10 +51,12 @@ impl Cause {
 
     /// Whether a sender without the secret can cause it.
     pub(crate) fn is_unverified(self) -> bool {
-        use Cause::{ProviderKey, RateLimited, TooLarge, UnknownSource, Verification};
+        use Cause::{
+            InvalidRequest, ProviderKey, RateLimited, TooLarge, UnknownSource, Verification,
+        };
         matches!(
             self,
-            RateLimited | Verification | ProviderKey | TooLarge | UnknownSource
+            RateLimited | Verification | ProviderKey | TooLarge | UnknownSource | InvalidRequest
         )
     }
 }

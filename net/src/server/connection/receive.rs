@@ -77,7 +77,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         }
     }
 
-    /// Reads the body. Returns the bytes of the head and of the body.
+    /// Reads the body. Returns the bytes of the head and of the body. After an error, `buffer` starts with the head.
     pub(super) async fn read_body(
         &mut self,
         head_len: usize,
@@ -89,7 +89,12 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
             BodyFraming::Length(length) => length,
             BodyFraming::Chunked => {
                 self.begin_body(client);
-                return self.read_chunks(head_len, parsed, bytes_max).await;
+                let mut head = self.buffer.split_to(head_len).freeze();
+                let body = self.read_chunks(&mut head, parsed, bytes_max).await;
+                if body.is_err() {
+                    self.buffer = BytesMut::from(&head[..]);
+                }
+                return Ok((head, body?));
             }
         };
         if length > bytes_max {
@@ -156,13 +161,13 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         buffers.grow(&mut self.buffer, capacity);
     }
 
-    pub(super) async fn read_chunks(
+    /// Returns the body. Copies `head` out of the slab before it waits for the client.
+    async fn read_chunks(
         &mut self,
-        head_len: usize,
+        head: &mut Bytes,
         parsed: &ParsedHead,
         bytes_max: u64,
-    ) -> Result<(Bytes, Bytes), Stop> {
-        let mut head = self.buffer.split_to(head_len).freeze();
+    ) -> Result<Bytes, Stop> {
         let mut decoder = ChunkDecoder::new(bytes_max);
         let mut body = BytesMut::new();
         let mut began = false;
@@ -179,13 +184,13 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
             // Chunk framing is discarded, so it does not count against the memory limit.
             self.hold((body.len() - before) as u64).await?;
             if decoder.is_done() {
-                return Ok((head, body.freeze()));
+                return Ok(body.freeze());
             }
             // All input was consumed. Release the slab before waiting for the client.
             self.buffer = BytesMut::new();
             if !began {
                 began = true;
-                head = Bytes::copy_from_slice(&head);
+                *head = Bytes::copy_from_slice(head);
                 if parsed.expects_continue && taken == 0 {
                     self.write(CONTINUE.to_vec()).await.map_err(Stop::Quiet)?;
                 }

@@ -23,6 +23,7 @@ struct Service {
     gate: Cell<bool>,
     finished: Cell<u32>,
     seen: RefCell<Vec<String>>,
+    unreadable: RefCell<Vec<Refusal>>,
 }
 
 impl Handler for Service {
@@ -54,6 +55,12 @@ impl Handler for Service {
         self.finished.set(self.finished.get() + 1);
         let sum: u64 = request.body.iter().map(|b| u64::from(*b)).sum();
         Response::json(201, format_args!("{} {sum}", request.body.len()))
+    }
+
+    fn unreadable(&self, head: &Head<'_>, refusal: Refusal) {
+        if head.path() == b"/hook" && head.header("x-sig").is_some() {
+            self.unreadable.borrow_mut().push(refusal);
+        }
     }
 
     fn refusal(&self, refusal: Refusal) -> Response {
@@ -241,6 +248,7 @@ fn requests_reach_the_same_handler() {
             send(&sender, wide).await.0,
             StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE
         );
+        assert_eq!(live.service.unreadable.take(), [Refusal::HeadTooLarge]);
         assert_eq!(live.server.gauges().body_bytes_held.get(), 0);
         drop(sender);
         assert_eq!(
@@ -298,6 +306,24 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 #[test]
+fn a_stream_that_is_reset_during_its_body_is_reported() {
+    on_core(async {
+        let live = Live::start(Limits::default());
+        let mut sender = live.connect().await;
+        let gauges = live.server.gauges();
+        let stalled = Upload {
+            stalls: true,
+            ..Upload::new(b"abc".to_vec())
+        };
+        let response = sender.send_request(request(Method::POST, "/hook", stalled));
+        until(|| gauges.body_bytes_held.get() == 3).await;
+        drop(response);
+        until(|| gauges.body_bytes_held.get() == 0).await;
+        assert_eq!(live.service.unreadable.take(), [Refusal::BodyCut]);
+    });
+}
+
+#[test]
 fn idle_connections_and_slow_bodies_meet_their_deadlines() {
     let limits = Limits::default();
     for (body_rate_min, timeout_ms) in [(0, limits.body_ms), (1024, limits.body_rate_grace_ms + 1)]
@@ -322,6 +348,7 @@ fn idle_connections_and_slow_bodies_meet_their_deadlines() {
                 response.await.unwrap().status(),
                 StatusCode::REQUEST_TIMEOUT
             );
+            assert_eq!(live.service.unreadable.take(), [Refusal::Timeout]);
             live.clock.advance(limits.idle_ms);
             until(|| gauges.connections_open.get() == 0).await;
         });

@@ -19,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from threading import Thread
+from threading import Event, Thread, get_native_id
 
 DOMAIN = "hooks.example.com"
 SECRET = 'whsec_0123456789$"\\abcdef'
@@ -95,6 +95,15 @@ def code_blocks(page: str, language: str = "sh") -> list[list[str]]:
     return [block.splitlines() for block in re.findall(rf"```{language}\n(.*?)```", text.replace("\\\n", ""), re.DOTALL)]
 
 
+def run_loop() -> None:
+    """Runs the provider and the consumer ahead of other work, as if they had their own host.
+
+    After a restart, this one thread must finish the handshakes of all waiting requests within the node's timeout.
+    """
+    os.setpriority(os.PRIO_PROCESS, get_native_id(), -20)
+    loop.run_forever()
+
+
 def start_servers(
     stack: ExitStack,
     address: str = "127.0.0.1",
@@ -120,7 +129,7 @@ def start_servers(
     run(f"{CURL} --cacert ca.pem https://{address}:15000/roots/0 -o issuer.pem")
     tls.load_verify_locations("root/root/issuer.pem")
     loop.run_until_complete(asyncio.start_server(consumer, address, 8080, backlog=1024))
-    Thread(target=loop.run_forever, daemon=True).start()
+    Thread(target=run_loop, daemon=True).start()
     return server
 
 
@@ -159,22 +168,25 @@ async def post(reuses: bool, address: str = "127.0.0.1") -> float:
 def run_with_traffic(command: str) -> None:
     """Sends at a fixed rate, whatever the response time. Every other hook has a new connection."""
     delays: list[float] = []
+    has_ended = Event()
 
     async def send() -> list[float | BaseException]:
         posts: list[asyncio.Task[float]] = []
         start = loop.time()
-        running = loop.run_in_executor(None, run, f"sleep 3; {command}; sleep 2")
-        while not running.done():
+        while not has_ended.is_set():
             delays.append(loop.time() - start - len(posts) / RATE)
             while len(posts) < (loop.time() - start) * RATE:
                 posts.append(loop.create_task(asyncio.wait_for(post(len(posts) % 2 == 0), 30)))
             await asyncio.sleep(1 / RATE)
-        await running
         return await asyncio.gather(*posts, return_exceptions=True)
 
-    results = asyncio.run_coroutine_threadsafe(send(), loop).result()
+    sending = asyncio.run_coroutine_threadsafe(send(), loop)
+    try:
+        run(f"sleep 3; {command}; sleep 2")
+    finally:
+        has_ended.set()
+    results = sending.result()
     refused = [(number, result) for number, result in enumerate(results) if not isinstance(result, float)]
-    # A stopping node closes a connection that has been silent for three seconds.
     print(f"the sender was up to {max(delays):.1f} s behind its schedule")
     assert not refused, f"{len(refused)} of {len(results)} hooks were refused: {refused[:20]}"
     print(f"ok: {len(results)} hooks accepted within {max(r for r in results if isinstance(r, float)):.1f} s each")

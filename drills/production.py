@@ -19,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from threading import Event, Thread, get_native_id
+from threading import Event, Thread
 
 DOMAIN = "hooks.example.com"
 SECRET = 'whsec_0123456789$"\\abcdef'
@@ -95,15 +95,6 @@ def code_blocks(page: str, language: str = "sh") -> list[list[str]]:
     return [block.splitlines() for block in re.findall(rf"```{language}\n(.*?)```", text.replace("\\\n", ""), re.DOTALL)]
 
 
-def run_loop() -> None:
-    """Runs the provider and the consumer ahead of other work, as if they had their own host.
-
-    After a restart, this one thread must finish the handshakes of all waiting requests within the node's timeout.
-    """
-    os.setpriority(os.PRIO_PROCESS, get_native_id(), -20)
-    loop.run_forever()
-
-
 def start_servers(
     stack: ExitStack,
     address: str = "127.0.0.1",
@@ -129,7 +120,11 @@ def start_servers(
     run(f"{CURL} --cacert ca.pem https://{address}:15000/roots/0 -o issuer.pem")
     tls.load_verify_locations("root/root/issuer.pem")
     loop.run_until_complete(asyncio.start_server(consumer, address, 8080, backlog=1024))
-    Thread(target=run_loop, daemon=True).start()
+    thread = Thread(target=loop.run_forever, daemon=True)
+    thread.start()
+    # After a restart, this one thread must finish the handshakes of all waiting requests within the node's timeout.
+    assert thread.native_id is not None
+    os.setpriority(os.PRIO_PROCESS, thread.native_id, -20)
     return server
 
 

@@ -9,6 +9,7 @@ mod dual;
 mod file;
 mod handler;
 mod host;
+mod other_nodes;
 mod pull;
 pub(super) mod rehearse;
 mod request;
@@ -321,6 +322,7 @@ pub(super) fn exit(done: Result<(), InitError>) -> Exit {
 fn write_local(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(), InitError> {
     let mut secrets = secrets::Secrets::new(false);
     let yaml = file::configuration(file, args, &mut secrets)?;
+    other_nodes::check_local(&args.dual)?;
     let mut changes = Changes::default();
     // The configuration is private too, because the URL of the sink may contain a token.
     changes.create(file, &yaml, Access::PRIVATE)?;

@@ -70,6 +70,9 @@ pub(super) fn notes(
     out
 }
 
+/// Precedes every advice and prompt to change a source's secret.
+pub(crate) const SECOND_SENDER: &str = "A provider's test mode or a second sender needs its own source: with its secret in this one, its events would pass as live ones.";
+
 pub(crate) const SEVERAL_SECRETS: &str = "has several secrets, and each gains the trust of the others: a hook that was verified with one is signed with another. List several only during a rotation, and give a provider's test mode its own source";
 
 fn sink_notes(config: &Config, source: &Source, env: &Env, note: &mut impl FnMut(String, String)) {

@@ -31,6 +31,7 @@ mod sinks;
 mod tenant;
 mod traffic;
 mod watch;
+mod wrong_secret;
 
 pub(super) use acknowledged::acknowledge;
 pub(super) use watch::Watch;

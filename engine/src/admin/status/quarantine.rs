@@ -1,5 +1,6 @@
 //! Reports the quarantined hooks of each source. Pure.
 
+use crate::config::notes::SECOND_SENDER;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::health::traffic::Report;
 use crate::platform::names::SourceId;
@@ -31,7 +32,7 @@ pub(super) fn failing_source(names: SourceId<&str>, traffic: &Report) -> Option<
             names.full_name()
         ),
         format!(
-            "Correct the source's secret and reload, then run `ankusa quarantine release {}`.",
+            "{SECOND_SENDER} Otherwise correct the source's secret and reload, then run `ankusa quarantine release {}`.",
             names.name_options()
         ),
     ))

@@ -45,12 +45,12 @@ pub(super) fn view(report: &Report) -> Refusals {
 pub(super) fn problems(report: &Report) -> impl Iterator<Item = Problem> {
     let of_sources = report.sources.iter();
     let mut findings: Vec<_> = of_sources
-        .flat_map(|source| source.findings.iter().map(|found| (&source.name, found)))
+        .flat_map(|source| source.findings.iter().map(move |found| (source, found)))
         .collect();
     findings.sort_by_key(|(_, found)| Reverse((found.is_ongoing, found.refused)));
     let refusing = findings.into_iter();
     let misdirected = report.unknown_paths.iter().filter(|path| path.is_problem);
-    (refusing.map(|(name, found)| refusing_source(name, found)))
+    (refusing.map(|(source, found)| refusing_source(&source.name, found, source.window.accepted)))
         .chain(report.silent.iter().map(silent_source))
         .chain(misdirected.map(|path| unknown_path(path, report.accepted)))
         .chain(dropped_requests(report))
@@ -73,7 +73,9 @@ fn dropped_requests(report: &Report) -> Option<Problem> {
     })
 }
 
-fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
+fn refusing_source(names: &SourceId, found: &Finding, accepted: u64) -> Problem {
+    let others_verify = !found.is_ongoing && accepted > 0;
+    let wrong_secret = super::wrong_secret::next_step(others_verify);
     let (code, result, remedy) = match found.cause {
         Cause::Verification => (
             Code::VerificationFailing,
@@ -88,9 +90,7 @@ fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
                 Refusal::MissingSignature | Refusal::MalformedSignature | Refusal::BadScheme => {
                     "Check that the source has the right provider, that the provider signs its hooks, and that no proxy removes the signature."
                 }
-                _ => {
-                    "Compare the source's secret with the provider's; `ankusa send` cannot check it. Correct it with `ankusa source rotate-secret`, which still accepts the current one."
-                }
+                _ => wrong_secret.as_str(),
             },
         ),
         Cause::TooLarge => (

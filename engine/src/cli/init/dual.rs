@@ -119,18 +119,35 @@ impl DualArgs {
         matches!(self.dual, Some(Store::Directory { .. }))
     }
 
+    /// Whether this command can read the store without a prompt or a host's role.
+    pub(super) fn is_accessible(&self) -> bool {
+        match &self.dual {
+            Some(Store::Directory { root, .. }) => Path::new(root).join("backups").exists(),
+            _ => self
+                .key_variables()
+                .is_some_and(|(_, key)| variable(key).is_some()),
+        }
+    }
+
+    /// The prefix of the variables with the store's credentials, and the usual one of them.
+    fn key_variables(&self) -> Option<(&'static str, &'static str)> {
+        // AWS_SESSION_TOKEN is not copied, because it would expire.
+        match self.dual.as_ref()? {
+            Store::Bucket { .. } => Some(("AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY_ID")),
+            Store::Google { .. } => Some(("GOOGLE_", "GOOGLE_APPLICATION_CREDENTIALS")),
+            Store::Azure { .. } => Some(("AZURE_", "AZURE_STORAGE_KEY")),
+            Store::Directory { .. } => None,
+        }
+    }
+
     pub(super) fn has_broker(&self) -> bool {
         self.kafka.is_some() || self.nats.is_some()
     }
 
     /// The variables with which the service reaches the store, from the environment or a prompt.
     pub(super) fn credentials(&self) -> Result<BTreeMap<String, String>, InitError> {
-        // AWS_SESSION_TOKEN is not copied, because it would expire.
-        let (prefix, key) = match self.dual {
-            Some(Store::Bucket { .. }) => ("AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY_ID"),
-            Some(Store::Google { .. }) => ("GOOGLE_", "GOOGLE_APPLICATION_CREDENTIALS"),
-            Some(Store::Azure { .. }) => ("AZURE_", "AZURE_STORAGE_KEY"),
-            _ => return Ok(BTreeMap::new()),
+        let Some((prefix, key)) = self.key_variables() else {
+            return Ok(BTreeMap::new());
         };
         let mut found: BTreeMap<String, String> = std::env::vars_os()
             .filter_map(|(name, _)| name.into_string().ok())

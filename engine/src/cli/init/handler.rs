@@ -37,6 +37,12 @@ pub(super) fn notes(args: &SourceArgs) -> String {
     if facts.retries == Retries::Never && args.is_signed() {
         notes += "\nThis provider never retries, but the node does: after a failure or a timeout, your handler\nwill see repeats of an event.\n";
     }
+    if facts.retries == Retries::Never {
+        notes += "\nThis provider does not send a refused event again. So that a wrong secret loses none, add\n`on_verify_failure: quarantine` to the source; see docs/guides/verification.md.\n";
+    }
+    if args.provider == "github" {
+        notes += "With `backfill`, the node also asks GitHub for missed events; see docs/guides/backfill.md.\n";
+    }
     if facts.reads_replies {
         notes += match is_http(args) {
             true => {

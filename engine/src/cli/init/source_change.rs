@@ -174,6 +174,7 @@ impl Change {
         if !matches!(self, Change::RotateSecret(Rotate { finish: false, .. })) {
             return Ok(None);
         }
+        eprintln!("warning: {}", crate::config::notes::SECOND_SENDER);
         let secret =
             secrets::variable(NEW_SECRET).map_or_else(|| secrets::require(NEW_SECRET), Ok)?;
         secrets::note_mistake(NEW_SECRET, &secret);

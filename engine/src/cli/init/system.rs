@@ -116,23 +116,37 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
             .prerequisites(args.record_bytes(), "set it up with `init --system --from`")
     )?;
 
-    let mut changes = Changes::default();
-    secrets.write(&mut changes, Access::for_service(service))?;
-    if let Some(variables) = variables {
-        changes.write(ENV_FILE.as_ref(), &variables, Access::for_service(service))?;
-    }
-    let mut last_run = Changes::default();
-    last_run.write(LAST_RUN_FILE.as_ref(), &yaml, Access::PRIVATE)?;
-    changes.write(file, &yaml, Access::for_service(service))?;
+    let write_files = || -> Result<(Changes, Changes), InitError> {
+        let mut changes = Changes::default();
+        secrets.write(&mut changes, Access::for_service(service))?;
+        if let Some(variables) = &variables {
+            changes.write(ENV_FILE.as_ref(), variables, Access::for_service(service))?;
+        }
+        let mut last_run = Changes::default();
+        last_run.write(LAST_RUN_FILE.as_ref(), &yaml, Access::PRIVATE)?;
+        changes.write(file, &yaml, Access::for_service(service))?;
+        Ok((changes, last_run))
+    };
+    let mut written = write_files()?;
     let config = config::load_parts(Some(file), &Env::process(), &["admin", "http"])?;
     check_ports(&config, previous.as_ref())?;
     service.create_home()?;
-    let failures = failed_checks()?;
+    let Checked {
+        failures,
+        other_nodes,
+    } = run_doctor()?;
     // The brokers may need settings that `init` has no options for.
     let is_of_brokers = |line: &String| args.dual.has_broker() && line.starts_with("intake log:");
     if !failures.iter().all(is_of_brokers) {
         return Err(InitError::Check(failures.join("\n")));
     }
+    if let Some(nodes) = other_nodes {
+        // Ctrl-C at the question must leave no file, or `--from` would refuse to run.
+        drop(written);
+        super::other_nodes::confirm(&nodes)?;
+        written = write_files()?;
+    }
+    let (changes, last_run) = written;
     last_run.commit();
     write!(out, "\n{}", changes.commit())?;
     write!(out, "{}", args.options.notes(args.room_mib()))?;
@@ -249,14 +263,21 @@ fn own_command(args: &[&str]) -> io::Result<Command> {
 }
 
 pub(super) fn check_as_service() -> Result<(), InitError> {
-    match &failed_checks()?[..] {
+    match &run_doctor()?.failures[..] {
         [] => Ok(()),
         failures => Err(InitError::Check(failures.join("\n"))),
     }
 }
 
+#[derive(Default)]
+struct Checked {
+    failures: Vec<String>,
+    /// The nodes in the store, if this one has no backup there.
+    other_nodes: Option<String>,
+}
+
 /// Runs `doctor`, which changes to the service user. A consumer may still be down, because hooks wait for it.
-fn failed_checks() -> Result<Vec<String>, InitError> {
+fn run_doctor() -> Result<Checked, InitError> {
     let output = {
         let _progress = Progress::new("checking the host and the stores");
         own_command(&["doctor", "--json"])?.output()?
@@ -266,7 +287,7 @@ fn failed_checks() -> Result<Vec<String>, InitError> {
             String::from_utf8_lossy(&output.stderr).trim_end().into(),
         ));
     };
-    let mut failures = Vec::new();
+    let mut checked = Checked::default();
     for check in report["checks"].as_array().into_iter().flatten() {
         let name = text(&check["name"]);
         let line = format!("{name}: {}", text(&check["detail"]));
@@ -274,17 +295,20 @@ fn failed_checks() -> Result<Vec<String>, InitError> {
         if check["result"] == "ok" || name == "node" {
             continue;
         }
-        // The first node of a store has no backup yet.
-        if name == "restore" && check["result"] == "warning" && !line.contains("Other nodes") {
-            continue;
+        // A new node has no backup yet.
+        if name == "restore" && check["result"] == "warning" {
+            let Some((_, nodes)) = line.split_once("Other nodes in the store: ") else {
+                continue;
+            };
+            checked.other_nodes = Some(nodes.into());
         }
         let is_consumer = name.starts_with("sink ") || name.starts_with("broker ");
         match check["result"] == "failed" && !is_consumer {
-            true => failures.push(line),
+            true => checked.failures.push(line),
             false => eprintln!("warning: {line}"),
         }
     }
-    Ok(failures)
+    Ok(checked)
 }
 
 /// Returns when the node serves, or has found that the owner of its ID runs.

@@ -129,7 +129,7 @@ fn change_everything<'a, 'b: 'a>(
     );
     node.until("the new sink", || second.ids().len() > 0);
 
-    change("rotate-secret", &["~ secret", "--finish"]);
+    change("rotate-secret", &["test mode", "~ secret", "--finish"]);
     provider().send();
     provider().secret = NEW;
     provider().send();

@@ -33,7 +33,7 @@ pub(crate) mod model;
 mod names;
 mod rows;
 mod segments;
-mod sink_counts;
+pub(crate) mod sink_counts;
 mod table;
 pub(crate) mod tally;
 #[cfg(test)]

@@ -4,6 +4,8 @@ use super::rows::{RowFields, RowTag};
 use super::{State, tally};
 use crate::ids::SinkNo;
 
+const REPEATED_FAILURES_MIN: u16 = 3;
+
 /// The unfinished deliveries of one sink in one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SinkCounts {
@@ -16,8 +18,16 @@ pub struct SinkCounts {
 #[derive(Clone, Copy, Default)]
 pub(super) struct SinkRows {
     unfinished: SinkCounts,
+    /// See [`repeatedly_failed`].
+    repeatedly_failed: u64,
     /// The rows of live hooks, including finished rows.
     pub(super) rows: u64,
+}
+
+/// The number of waiting deliveries of `sink` that have failed at least three times. Takes constant time.
+pub fn repeatedly_failed(state: &State, sink: SinkNo) -> u64 {
+    let rows = state.by_sink.get(usize::from(sink.0));
+    rows.map_or(0, |rows| rows.repeatedly_failed)
 }
 
 impl State {
@@ -36,6 +46,9 @@ impl State {
         }
         let sink = &mut self.by_sink[index];
         sink.rows = sink.rows.saturating_add_signed(change);
+        if row.attempts >= REPEATED_FAILURES_MIN && row.tag == RowTag::Due {
+            sink.repeatedly_failed = sink.repeatedly_failed.saturating_add_signed(change);
+        }
         let count = match row.tag {
             RowTag::Due => &mut sink.unfinished.waiting,
             RowTag::Dead => &mut sink.unfinished.dead,

@@ -36,6 +36,9 @@ pub struct OperatorOptions {
     /// The ankusa binary
     #[arg(long)]
     binary: PathBuf,
+    /// Compare the binary with this earlier one, in fixed and random incidents
+    #[arg(long, value_name = "BINARY", conflicts_with_all = ["only", "real_servers"])]
+    against: Option<PathBuf>,
     /// The seed of the first random sequence
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -90,6 +93,7 @@ pub fn run(options: &OperatorOptions) -> Result<bool> {
     let refusals = &Refusals::default();
     let only = options
         .only
+        .or(options.against.as_ref().map(|_| Kind::Incidents))
         .or(options.incidents.first().map(|_| Kind::Incidents));
     let runs = |kind| only.is_none_or(|only| only == kind);
     if runs(Kind::Store) && !options.real_servers {
@@ -98,7 +102,9 @@ pub fn run(options: &OperatorOptions) -> Result<bool> {
     if runs(Kind::Traffic) && !options.real_servers {
         results.extend(traffic::run_sequences(options, refusals)?);
     }
-    if runs(Kind::Incidents) && !options.real_servers && !options.random_only {
+    if let Some(old) = &options.against {
+        results.extend(incidents::comparison::run(options, old)?);
+    } else if runs(Kind::Incidents) && !options.real_servers && !options.random_only {
         results.extend(incidents::run(options)?);
     }
     if runs(Kind::Features) {

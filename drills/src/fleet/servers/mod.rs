@@ -4,6 +4,7 @@ pub(super) mod haproxy;
 pub(super) mod kafka;
 pub(super) mod minio;
 pub(super) mod nats;
+pub(super) mod nginx;
 pub(super) mod valkey;
 
 use std::net::SocketAddr;

@@ -5,6 +5,7 @@
 //! incident was harmless.
 
 mod advice;
+pub(super) mod comparison;
 mod harmless;
 mod losses;
 mod node;

@@ -1,0 +1,57 @@
+//! The intended differences from earlier releases. Each quotes its upgrade note.
+
+use super::counts::Measure;
+use super::scenario::{Failure, Incident, Scenario};
+
+struct Listed {
+    /// The releases that were better.
+    releases: &'static [&'static str],
+    measures: &'static [Measure],
+    applies: fn(&Scenario) -> bool,
+    note: &'static str,
+}
+
+const LISTED: &[Listed] = &[Listed {
+    releases: &["0.8.0"],
+    measures: &[Measure::MedianDelaySeconds, Measure::LongestDelaySeconds],
+    applies: has_outage_with_responses,
+    note: "Delivery can resume later after an outage",
+}];
+
+/// A connection cannot show the end of such an outage.
+fn has_outage_with_responses(scenario: &Scenario) -> bool {
+    match scenario.incident {
+        Incident::Outage { failure, .. } => {
+            failure == Failure::Errors || scenario.handler.has_proxy
+        }
+        _ => false,
+    }
+}
+
+/// `old_version` is the output of `ankusa version`.
+pub(super) fn note(
+    old_version: &str,
+    measure: Measure,
+    scenario: &Scenario,
+) -> Option<&'static str> {
+    let version = old_version.split_whitespace().nth(1)?;
+    let excuses = |listed: &&Listed| {
+        listed.releases.contains(&version.trim_end_matches("-dev"))
+            && listed.measures.contains(&measure)
+            && (listed.applies)(scenario)
+    };
+    LISTED.iter().find(excuses).map(|listed| listed.note)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_listed_difference_has_its_upgrade_note() {
+        let page = include_str!("../../../../../../docs/operate/upgrading.md");
+        for listed in LISTED {
+            assert!(page.contains(listed.note), "{}", listed.note);
+        }
+    }
+}

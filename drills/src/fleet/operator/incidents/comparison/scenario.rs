@@ -1,0 +1,256 @@
+//! The site, the handler and the incident of a comparison. Pure.
+
+use std::time::Duration;
+
+use super::senders::Sender;
+use crate::fleet::Wal;
+use crate::rng::Rng;
+
+/// Traffic goes on for a few seconds after an outage.
+pub(super) const OUTAGE: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Scenario {
+    pub(super) sources: usize,
+    /// The sources have these in turn.
+    pub(super) senders: [Sender; 3],
+    pub(super) body_bytes: usize,
+    pub(super) cores: u32,
+    pub(super) memory_mib: Option<u32>,
+    /// `dual` mode keeps its log in a directory.
+    pub(super) wal: Wal,
+    /// The new binary gets the file that the old one's `init` writes.
+    pub(super) keeps_old_file: bool,
+    pub(super) handler: Habits,
+    pub(super) incident: Incident,
+    /// They are spread evenly over the incident and the sources. Each source has had one more before.
+    pub(super) events: usize,
+}
+
+/// All sources deliver to one application.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Habits {
+    pub(super) workers: u64,
+    pub(super) work_ms: u64,
+    pub(super) has_proxy: bool,
+    pub(super) ignores_method: bool,
+    /// Further requests in a second get 429.
+    pub(super) rate_max: Option<u32>,
+    /// The first event of the incident always gets 500.
+    pub(super) fails_one_event: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Incident {
+    Burst,
+    /// After a restart of the node, the backlog is only on its disk.
+    Outage {
+        failure: Failure,
+        restarts_node: bool,
+    },
+    Restart,
+    Command(Routine),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    Stopped,
+    /// Every request gets 500.
+    Errors,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Routine {
+    Reload,
+    AddSource,
+    SetUrl,
+    RotateSecret,
+    /// After the last event, while its deliveries may still run.
+    RemoveSink,
+}
+
+impl Incident {
+    pub(super) fn duration(self) -> Duration {
+        match self {
+            Incident::Burst => Duration::from_secs(4),
+            Incident::Outage { .. } => OUTAGE + Duration::from_secs(4),
+            Incident::Restart | Incident::Command(_) => Duration::from_secs(10),
+        }
+    }
+}
+
+const SHOP: Habits = Habits {
+    workers: 4,
+    work_ms: 200,
+    has_proxy: true,
+    ignores_method: false,
+    rate_max: None,
+    fails_one_event: false,
+};
+const SCRIPT: Habits = Habits {
+    workers: 16,
+    work_ms: 2_500,
+    ignores_method: true,
+    ..SHOP
+};
+const SERVICE: Habits = Habits {
+    workers: 256,
+    work_ms: 1_000,
+    has_proxy: false,
+    ..SHOP
+};
+const DEPLOY: Scenario = Scenario {
+    sources: 1,
+    senders: [Sender::Github; 3],
+    body_bytes: 1_000,
+    cores: 2,
+    memory_mib: None,
+    wal: Wal::Disk,
+    keeps_old_file: false,
+    handler: SCRIPT,
+    incident: Incident::Outage {
+        failure: Failure::Stopped,
+        restarts_node: false,
+    },
+    events: 1,
+};
+const SALE: Scenario = Scenario {
+    senders: [Sender::StripeCheckout; 3],
+    handler: SHOP,
+    incident: Incident::Burst,
+    events: 300,
+    ..DEPLOY
+};
+
+/// Ordinary sites that every comparison includes.
+pub(super) const ROWS: [(&str, Scenario); 7] = [
+    ("deploy-script", DEPLOY),
+    (
+        "broken-script",
+        Scenario {
+            incident: Incident::Outage {
+                failure: Failure::Errors,
+                restarts_node: false,
+            },
+            ..DEPLOY
+        },
+    ),
+    ("sale", SALE),
+    (
+        "busy-bot",
+        Scenario {
+            senders: [Sender::Telegram; 3],
+            handler: SERVICE,
+            ..SALE
+        },
+    ),
+    (
+        "backlog",
+        Scenario {
+            sources: 40,
+            senders: [Sender::Stripe; 3],
+            body_bytes: 16_000,
+            cores: 1,
+            memory_mib: Some(512),
+            handler: SERVICE,
+            incident: Incident::Outage {
+                failure: Failure::Stopped,
+                restarts_node: true,
+            },
+            events: 1_000,
+            ..DEPLOY
+        },
+    ),
+    (
+        "shared-application",
+        Scenario {
+            sources: 3,
+            senders: [Sender::Github, Sender::Stripe, Sender::Shopify],
+            handler: Habits {
+                has_proxy: false,
+                ..SHOP
+            },
+            events: 120,
+            ..DEPLOY
+        },
+    ),
+    (
+        "removed-sink",
+        Scenario {
+            handler: Habits {
+                fails_one_event: true,
+                ..SCRIPT
+            },
+            incident: Incident::Command(Routine::RemoveSink),
+            ..DEPLOY
+        },
+    ),
+];
+
+fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.range(0, choices.len() as u64 - 1) as usize]
+}
+
+impl Scenario {
+    pub(super) fn draw(seed: u64) -> Scenario {
+        let rng = &mut Rng::new(seed);
+        let handler = Habits {
+            has_proxy: rng.one_in(2),
+            ignores_method: rng.one_in(2),
+            rate_max: rng.one_in(4).then_some(10),
+            fails_one_event: rng.one_in(3),
+            ..pick(rng, &[SHOP, SHOP, SCRIPT, SERVICE])
+        };
+        let outage = Incident::Outage {
+            failure: pick(rng, &[Failure::Stopped, Failure::Errors]),
+            restarts_node: rng.one_in(3),
+        };
+        let routines = [
+            Routine::Reload,
+            Routine::AddSource,
+            Routine::SetUrl,
+            Routine::RotateSecret,
+            Routine::RemoveSink,
+        ];
+        let command = Incident::Command(pick(rng, &routines));
+        let incident = pick(
+            rng,
+            &[Incident::Burst, outage, outage, Incident::Restart, command],
+        );
+        // Only a burst exceeds the handler's capacity.
+        let per_second =
+            (handler.workers * 1_000 / handler.work_ms).min(handler.rate_max.unwrap_or(40).into());
+        let capacity = (per_second * incident.duration().as_secs()) as usize;
+        let events = match incident {
+            Incident::Burst => capacity * rng.range(2, 4) as usize,
+            _ => pick(rng, &[1, 8, capacity / 4, capacity / 2]),
+        };
+        let sources_max = pick(rng, &[1, 3, 10, 40]);
+        Scenario {
+            sources: rng.range(u64::div_ceil(sources_max, 2), sources_max) as usize,
+            senders: [(); 3].map(|()| pick(rng, &Sender::ALL)),
+            body_bytes: pick(rng, &[200, 2_000, 16_000, 40_000]),
+            cores: pick(rng, &[1, 2, 2, 4]),
+            memory_mib: pick(rng, &[None, Some(512), Some(1_024)]),
+            wal: pick(rng, &[Wal::Disk, Wal::Disk, Wal::Dual]),
+            keeps_old_file: rng.one_in(2),
+            handler,
+            incident,
+            events,
+        }
+    }
+
+    pub(super) fn sender_of(&self, source: usize) -> Sender {
+        self.senders[source % self.senders.len()]
+    }
+
+    /// The number of the event that always fails.
+    pub(super) fn bad_event(&self) -> Option<usize> {
+        self.handler.fails_one_event.then_some(self.sources)
+    }
+}
+
+/// No name contains another.
+pub(super) fn source_name(source: usize) -> String {
+    format!("site{source:02}")
+}

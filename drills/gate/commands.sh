@@ -98,6 +98,8 @@ with_release() {
     ANKUSA_OLD_BINARY=$old/target/debug/ankusa "${@:2}"
 }
 
+compare_with_release() { drill operator --against "$ANKUSA_OLD_BINARY" "$@"; }
+
 # Cargo compiles a dependency again if another package asks for other features of it.
 one_release_build() {
   local tree=(cargo tree --locked --edges "normal,build" --prefix none --no-dedupe --format '{p} {f}' --package) other

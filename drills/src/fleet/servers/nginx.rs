@@ -17,6 +17,7 @@ pub(crate) fn start(root: &Path, handler: SocketAddr, timeout: Duration) -> Resu
     let config = format!(
         "daemon off;
 master_process off;
+user root;
 pid nginx.pid;
 events {{ worker_connections 4096; }}
 http {{

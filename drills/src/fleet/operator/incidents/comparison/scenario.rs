@@ -147,7 +147,7 @@ pub(super) const ROWS: [(&str, Scenario); 7] = [
     (
         "backlog",
         Scenario {
-            sources: 40,
+            sources: 20,
             senders: [Sender::Stripe; 3],
             body_bytes: 16_000,
             cores: 1,
@@ -157,7 +157,7 @@ pub(super) const ROWS: [(&str, Scenario); 7] = [
                 failure: Failure::Stopped,
                 restarts_node: true,
             },
-            events: 1_000,
+            events: 1_500,
             ..DEPLOY
         },
     ),

@@ -309,6 +309,10 @@ impl Side {
     }
 
     fn count_results(&mut self) -> Result<()> {
+        // Its warning would fail the strict check.
+        self.node
+            .variables
+            .remove("ANKUSA_WAL_ALLOW_UNSAFE_FILESYSTEM");
         for command in ["check-config --strict", "report --check"] {
             self.count_exit(command, "")?;
         }

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::ops::{Deref, Range};
-use std::rc::Rc;
 
 use super::Store;
 use super::inner::Inner;
@@ -24,8 +23,7 @@ const ALONE_BYTES: usize = 32 << 10;
 enum Bytes<D: Disk> {
     Group(GroupBytes<D>),
     Buf(D::Buf),
-    Span(Rc<D::Buf>),
-    Large(Vec<u8>),
+    Copy(Vec<u8>),
 }
 
 /// The envelope of a stored hook; dereferences to its bytes ([`crate::Envelope::parse`] reads them in
@@ -42,8 +40,7 @@ impl<D: Disk> Deref for StoredHook<D> {
         let bytes = match &self.bytes {
             Bytes::Group(group) => group.frame(),
             Bytes::Buf(buf) => buf.as_ref(),
-            Bytes::Span(buf) => (**buf).as_ref(),
-            Bytes::Large(bytes) => bytes,
+            Bytes::Copy(bytes) => bytes,
         };
         &bytes[self.envelope.clone()]
     }
@@ -96,10 +93,10 @@ impl<D: Disk> Inner<D> {
         let failed = |source: io::Error| ReadError::Io { seq, source };
         // Try the read-ahead buffers first, which does not require opening the file.
         let mut is_ahead = true;
-        if let Some((buf, begin)) = self.spans.take(Blocks::of(at)).await {
-            match envelope_range((*buf).as_ref(), (at.offset - begin) as usize, at.len, seq) {
+        if let Some(record) = self.spans.take(at).await {
+            match envelope_range(&record, 0, at.len, seq) {
                 Ok(envelope) => {
-                    let bytes = Bytes::Span(buf);
+                    let bytes = Bytes::Copy(record);
                     return Ok(StoredHook { bytes, envelope });
                 }
                 // The data on disk may be intact, so drop the buffer and read the hook on its own.
@@ -139,8 +136,7 @@ impl<D: Disk> Inner<D> {
         let (bytes, from) = self.read_span(file, at, ahead).await?;
         let slice = match &bytes {
             Bytes::Buf(buf) => buf.as_ref(),
-            Bytes::Span(buf) => (**buf).as_ref(),
-            Bytes::Large(bytes) => bytes,
+            Bytes::Copy(bytes) => bytes,
             Bytes::Group(group) => group.frame(),
         };
         let envelope = envelope_range(slice, from, at.len, seq);
@@ -159,9 +155,9 @@ impl<D: Disk> Inner<D> {
         let from = (at.offset - start) as usize;
         if ahead
             && span <= ALONE_BYTES
-            && let Some((buf, begin)) = self.read_ahead(file, blocks, at.len.into()).await
+            && let Some(record) = self.read_ahead(file, at).await
         {
-            return Ok((Bytes::Span(buf), (at.offset - begin) as usize));
+            return Ok((Bytes::Copy(record), 0));
         }
         if span <= IO_BYTES_MAX {
             let (buf, got) = self.disk.read_at(file, start, span).await?;
@@ -182,7 +178,7 @@ impl<D: Disk> Inner<D> {
             }
             bytes.extend_from_slice(&buf.as_ref()[..got]);
         }
-        Ok((Bytes::Large(bytes), from))
+        Ok((Bytes::Copy(bytes), from))
     }
 }
 

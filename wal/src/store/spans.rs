@@ -1,16 +1,16 @@
 //! Read-ahead: adjacent hooks are read from disk in one request.
 //!
 //! Delivering a backlog in seq order reads its segments sequentially, and with direct I/O each hook would
-//! cost one device request. A read that continues an earlier one therefore fetches a *span* of
-//! about [`SPAN_HOOKS`] hooks, which serves the following reads.
+//! cost one device request. A read that continues an earlier one therefore fetches a *span*, which serves the
+//! following reads. Sinks whose hooks alternate on disk use little of a span, so spans grow only while most of the
+//! previous one was used.
 //!
 //! Invariant: a span contains only data that was durable when its read began. Such data never changes,
-//! because a reused slot holds a different segment. Memory is limited to [`SPANS_MAX`] spans, plus those that
-//! deliveries in progress still refer to. Runs on the shard core.
+//! because a reused slot holds a different segment. Memory is limited to [`SPANS_MAX`] spans and those being
+//! read: a reader gets a copy of its record. Runs on the shard core.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::Rc;
 
 use super::inner::Inner;
 use crate::disk::{BLOCK_BYTES, Disk, IO_BYTES_MAX};
@@ -55,14 +55,48 @@ impl Blocks {
     fn holds(&self, other: &Blocks) -> bool {
         self.segment == other.segment && self.start <= other.start && other.end <= self.end
     }
+
+    /// Copies the record at `at` out of `bytes`, which are the content of these blocks.
+    fn copy(&self, bytes: &[u8], at: Location) -> Vec<u8> {
+        bytes[(at.offset - self.start) as usize..][..at.len as usize].to_vec()
+    }
+}
+
+/// The last disk read of a sequential run of reads.
+struct Run {
+    /// The blocks of the hook that caused it.
+    wanted: Blocks,
+    span: Blocks,
+    /// The size of the records that were requested from `span`.
+    used_bytes: u64,
+}
+
+impl Run {
+    fn is_continued_by(&self, next: &Blocks) -> bool {
+        let near_end = self.span.end.max(self.wanted.end + SPAN_BYTES_MIN) + SPAN_BYTES_MIN;
+        // Adjacent records share a block, so a read may start one block before the end of the last.
+        let is_behind = next.start + BLOCK_BYTES as u64 >= self.wanted.end;
+        next.segment == self.span.segment && is_behind && next.start <= near_end
+    }
+
+    fn next_span_bytes(&self, hook_bytes: u64) -> u64 {
+        let bytes = self.span.bytes() as u64;
+        let is_mostly_used = 2 * self.used_bytes > bytes;
+        let wanted = if is_mostly_used {
+            (4 * bytes).min(SPAN_HOOKS * hook_bytes)
+        } else {
+            0
+        };
+        wanted.clamp(SPAN_BYTES_MIN, IO_BYTES_MAX as u64)
+    }
 }
 
 /// The cached spans and the read-aheads in progress.
 pub(crate) struct Spans<D: Disk> {
-    ready: RefCell<VecDeque<(Blocks, Rc<D::Buf>)>>,
+    ready: RefCell<VecDeque<(Blocks, D::Buf)>>,
     reading: RefCell<Vec<Blocks>>,
-    /// The end position of each sequential run of reads, with the most recent last.
-    runs: RefCell<VecDeque<(SegmentId, u64)>>,
+    /// The most recent is last.
+    runs: RefCell<VecDeque<Run>>,
     changed: Progress,
 }
 
@@ -78,26 +112,39 @@ impl<D: Disk> Default for Spans<D> {
 }
 
 impl<D: Disk> Spans<D> {
-    fn find(&self, wanted: &Blocks) -> Option<(Rc<D::Buf>, u64)> {
+    fn find(&self, at: Location) -> Option<Vec<u8>> {
         let ready = self.ready.borrow();
-        let (range, buf) = ready.iter().find(|(range, _)| range.holds(wanted))?;
-        Some((Rc::clone(buf), range.start))
+        let (range, buf) = ready
+            .iter()
+            .find(|(range, _)| range.holds(&Blocks::of(at)))?;
+        Some(range.copy(buf.as_ref(), at))
     }
 
-    /// Returns the span that contains these blocks, and its start offset. Waits if the span is being read.
+    /// Returns the record at `at`, if a span contains it. Waits if that span is being read.
     ///
     /// # Cancel safety
     /// The future may be dropped at any point.
-    pub(crate) async fn take(&self, wanted: Blocks) -> Option<(Rc<D::Buf>, u64)> {
-        if let Some(found) = self.find(&wanted) {
-            return Some(found);
-        }
-        if !self.is_reading(&wanted) {
+    pub(crate) async fn take(&self, at: Location) -> Option<Vec<u8>> {
+        let wanted = Blocks::of(at);
+        let found = self.find(at);
+        if found.is_none() && !self.is_reading(&wanted) {
             return None;
+        }
+        // The use counts before the wait, because concurrent deliveries may begin the next span meanwhile.
+        self.count_use(at);
+        if found.is_some() {
+            return found;
         }
         let is_over = || !self.is_reading(&wanted);
         self.changed.until(|| is_over().then_some(())).await;
-        self.find(&wanted)
+        self.find(at)
+    }
+
+    fn count_use(&self, at: Location) {
+        let mut runs = self.runs.borrow_mut();
+        if let Some(run) = runs.iter_mut().rfind(|run| run.span.holds(&Blocks::of(at))) {
+            run.used_bytes += u64::from(at.len);
+        }
     }
 
     /// Drops the spans that contain this offset. Returns false if there are none.
@@ -112,20 +159,25 @@ impl<D: Disk> Spans<D> {
         self.reading.borrow().iter().any(|r| r.holds(wanted))
     }
 
-    /// Records a read. Returns true if it continues a sequential run, within `near_bytes` of its end.
-    fn continues_run(&self, wanted: &Blocks, near_bytes: u64) -> bool {
+    /// Records a read from disk. If it continues a sequential run, returns the span to read, which ends by
+    /// `durable_end`.
+    fn plan(&self, at: Location, durable_end: u64) -> Option<Blocks> {
+        let wanted = Blocks::of(at);
         let mut runs = self.runs.borrow_mut();
-        let near = |&(segment, end): &(SegmentId, u64)| {
-            // Adjacent records share a block, so a read may start one block before the end of the run.
-            let is_behind = wanted.start + BLOCK_BYTES as u64 >= end;
-            segment == wanted.segment && is_behind && wanted.start <= end + near_bytes
-        };
-        let run = runs.iter().position(near).and_then(|at| runs.remove(at));
-        if run.is_none() && runs.len() >= RUNS_MAX {
+        let continued = runs.iter().rposition(|run| run.is_continued_by(&wanted));
+        let mut span = wanted;
+        if let Some(run) = continued.and_then(|index| runs.remove(index)) {
+            let end = durable_end.min(wanted.start + run.next_span_bytes(at.len.into()));
+            span.end = wanted.end.max(end - end % BLOCK_BYTES as u64);
+        } else if runs.len() >= RUNS_MAX {
             runs.pop_front();
         }
-        runs.push_back((wanted.segment, wanted.end));
-        run.is_some()
+        runs.push_back(Run {
+            wanted,
+            span,
+            used_bytes: at.len.into(),
+        });
+        (span != wanted).then_some(span)
     }
 }
 
@@ -147,56 +199,33 @@ impl<D: Disk> Drop for Reading<'_, D> {
 }
 
 impl<D: Disk> Inner<D> {
-    /// Reads ahead from the `wanted` blocks within the durable part of their segment. Returns the span and
-    /// its start offset, or `None` if the caller should read only those blocks.
+    /// Reads ahead from `at` within the durable part of its segment. Returns the record, or `None` if the
+    /// caller should read it alone.
     ///
     /// # Cancel safety
     /// If the future is dropped, the tasks that wait for this span do their own reads.
-    pub(crate) async fn read_ahead(
-        &self,
-        file: &D::File,
-        wanted: Blocks,
-        hook_bytes: u64,
-    ) -> Option<(Rc<D::Buf>, u64)> {
+    pub(crate) async fn read_ahead(&self, file: &D::File, at: Location) -> Option<Vec<u8>> {
         let spans = &self.spans;
-        let Blocks {
-            segment,
-            start,
-            end,
-        } = wanted;
         // Another task may have started to read this span while the file was being opened.
-        if let Some(found) = spans.take(wanted).await {
+        if let Some(found) = spans.take(at).await {
             return Some(found);
         }
-        let span_bytes = (SPAN_HOOKS * hook_bytes).clamp(SPAN_BYTES_MIN, IO_BYTES_MAX as u64);
-        if !spans.continues_run(&wanted, 2 * span_bytes) {
-            return None;
-        }
-        let until = self.durable_until(segment)?.min(start + span_bytes);
-        let until = until / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
-        if until <= end {
-            return None;
-        }
-        let range = Blocks {
-            segment,
-            start,
-            end: until,
-        };
+        let range = spans.plan(at, self.durable_until(at.segment)?)?;
         spans.reading.borrow_mut().push(range);
         let _reading = Reading { spans, range };
-        let read = self.disk.read_at(file, start, (until - start) as usize);
+        let read = self.disk.read_at(file, range.start, range.bytes());
         // NOTE: an unreadable block may belong to another hook, so on error the caller reads only its own.
         let (buf, got) = read.await.ok()?;
-        if (got as u64) < until - start {
+        if got < range.bytes() {
             return None;
         }
-        let buf = Rc::new(buf);
+        let record = range.copy(buf.as_ref(), at);
         let mut ready = spans.ready.borrow_mut();
         if ready.len() >= SPANS_MAX {
             ready.pop_front();
         }
-        ready.push_back((range, Rc::clone(&buf)));
-        Some((buf, start))
+        ready.push_back((range, buf));
+        Some(record)
     }
 
     /// The end offset of the part of the segment that can no longer change.

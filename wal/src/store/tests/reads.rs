@@ -28,28 +28,45 @@ fn dedupe(rig: &Rig) -> (BTreeMap<[u8; 16], HookId>, bool) {
     (found, is_told)
 }
 
-#[test]
-fn the_read_ahead_grows_with_the_size_of_the_hooks() {
-    const HOOKS: u64 = 256;
+const HOOKS: u64 = 256;
+
+/// A store whose hooks are only on disk.
+fn backlog(bytes: usize) -> (Rig, Ledger) {
     let large = StoreConfig {
         segment_bytes: 8 << 20,
         group_bytes_max: 128 << 10,
         ..config()
     };
+    let rig = open_image(1, None, SimDiskConfig::new(1), large.clone()).unwrap();
+    let mut ledger = Ledger::default();
+    for first in (0..HOOKS).step_by(4) {
+        ledger.add(&rig.run(put(&rig.store, first..first + 4, bytes)).0, bytes);
+    }
+    let rig = open_image(1, Some(&as_seen(&rig)), SimDiskConfig::new(1), large).unwrap();
+    (rig, ledger)
+}
+
+#[test]
+fn the_read_ahead_stays_small_for_sinks_whose_hooks_alternate() {
+    for (sinks, read_bytes_max) in [(10, 128 << 10), (40, 20 << 10)] {
+        let (rig, mut ledger) = backlog(15_000);
+        ledger.0.retain(|number, _| number % sinks == 0);
+        let before = rig.disk.log().len();
+        ledger.check(&rig, "one sink's backlog");
+        let log = rig.disk.log();
+        let reads = log.iter().skip(before).filter(|op| op.kind == OpKind::Read);
+        let largest = reads.map(|op| op.bytes).max().unwrap();
+        assert!(
+            largest <= read_bytes_max,
+            "{largest} bytes with {sinks} sinks"
+        );
+    }
+}
+
+#[test]
+fn the_read_ahead_grows_with_the_size_of_the_hooks() {
     for bytes in [2_000, 15_000] {
-        let rig = open_image(1, None, SimDiskConfig::new(1), large.clone()).unwrap();
-        let mut ledger = Ledger::default();
-        for first in (0..HOOKS).step_by(4) {
-            ledger.add(&rig.run(put(&rig.store, first..first + 4, bytes)).0, bytes);
-        }
-        // A new store has no cached hooks.
-        let rig = open_image(
-            1,
-            Some(&as_seen(&rig)),
-            SimDiskConfig::new(1),
-            large.clone(),
-        )
-        .unwrap();
+        let (rig, ledger) = backlog(bytes);
         let before = done_of(&rig.disk, OpKind::Read);
         ledger.check(&rig, "the backlog");
         let reads = done_of(&rig.disk, OpKind::Read) - before;

@@ -131,9 +131,13 @@ pub(crate) fn warnings(mut removed: Vec<Backlog>, file: Option<&Config>) -> Vec<
         };
         let count = backlog.hooks();
         let plural = if count == 1 { "" } else { "s" };
+        let condition = match backlog.waiting > 0 && backlog.keeps_up {
+            true => " unless their running deliveries succeed",
+            false => "",
+        };
         format!(
             "{subject} is not in the configuration and has {count} undelivered hook{plural}, \
-             which the node keeps as dead letters. {step}"
+             which the node keeps as dead letters{condition}. {step}"
         )
     };
     let mut lines: Vec<String> = removed.iter().map(describe).collect();

@@ -12,6 +12,7 @@ use super::secrets::{self, Secrets};
 use super::{Destination, InitError, SourceArgs, destination};
 use crate::cli::args::name;
 use crate::cli::operator::source::SourceName;
+use crate::cli::output::escape;
 use crate::config::edit::{Action, Edit, items};
 use crate::config::managed::{SECRET_POINTERS, as_written};
 use crate::config::parse_url;
@@ -153,6 +154,8 @@ pub(in crate::cli) struct Plan {
     pub(in crate::cli) notes: String,
     /// An effect that the user may not expect.
     warning: Option<String>,
+    /// The `Host` header that a sink keeps although its URL gets another host.
+    kept_host: Option<String>,
 }
 
 impl Change {
@@ -241,10 +244,14 @@ fn lost_answers(sink: &Value) -> Option<String> {
     ))
 }
 
+fn changes_host(sink: &Value, to: &HandlerUrl) -> bool {
+    let host = |url: &str| parse_url(url).ok().map(|url| url.host);
+    sink["url"].as_str().and_then(host) != host(&to.url)
+}
+
 /// Names the settings that may hold credentials, if `sink` moves to another host.
 fn following_credentials(sink: &Value, to: &HandlerUrl) -> Option<String> {
-    let host = |url: &str| parse_url(url).ok().map(|url| url.host);
-    if sink["url"].as_str().and_then(host) == host(&to.url) {
+    if !changes_host(sink, to) {
         return None;
     }
     let is_kept_secret = |name: &&String| match name.to_ascii_lowercase().as_str() {
@@ -301,10 +308,21 @@ impl Current<'_> {
 }
 
 impl Plan {
-    pub(in crate::cli) fn warn(&self) {
+    /// Fails if the operator declines at a terminal.
+    pub(in crate::cli) fn warn(&self, dry_run: bool) -> Result<(), InitError> {
         if let Some(warning) = &self.warning {
-            eprintln!("warning: {}", crate::cli::output::escape(warning));
+            eprintln!("warning: {}", escape(warning));
         }
+        if let Some(host) = &self.kept_host {
+            eprintln!(
+                "warning: the sink keeps sending `Host: {}`, so a proxy at the new URL may pass its hooks to the old application. --handler-public-url changes that header",
+                escape(host)
+            );
+            if !dry_run {
+                super::confirm("Keep this Host header?")?;
+            }
+        }
+        Ok(())
     }
 
     fn push(&mut self, at: impl Into<String>, action: Action) {
@@ -345,6 +363,10 @@ impl Plan {
         if sink["type"] == "http" {
             let handler = HandlerUrl::parse(to).map_err(ChangeError::Url)?;
             self.warning = following_credentials(sink, &handler);
+            if args.handler_public_url.is_none() && changes_host(sink, &handler) {
+                let host = header_key(sink, "Host").and_then(|key| sink["headers"][key].as_str());
+                self.kept_host = host.map(String::from);
+            }
             if let Some(value) = handler.authorization {
                 self.push(
                     format!("/sinks/{index}/headers/Authorization"),

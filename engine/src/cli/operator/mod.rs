@@ -9,6 +9,7 @@ pub(super) mod hook;
 mod hook_view;
 pub(super) mod node;
 pub(super) mod quarantine;
+mod removal;
 pub(super) mod replay;
 mod replay_checks;
 pub(super) mod report;

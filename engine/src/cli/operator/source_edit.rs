@@ -1,14 +1,14 @@
 //! Applies the `source` commands to a source of the configuration file, or through the admin API to a managed one.
 
 use std::io::{self, Write};
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::filters::{confirm_deletion, counted};
+use super::filters::confirm_deletion;
+use super::removal::wait_until_drained;
 use super::source::{DeleteArgs, SourceName, describe, resolve, route};
 use super::{Context, Failure, List};
-use crate::admin::api::{Backlogs, Sink, Source, SourceChange, SourcePlan, SourceSummary};
+use crate::admin::api::{Sink, Source, SourceChange, SourcePlan, SourceSummary};
 use crate::cli::admin_client::CallError;
 use crate::cli::init::InitError;
 use crate::cli::init::source_change::{Change, Current, Plan};
@@ -19,9 +19,6 @@ use crate::config::managed::{as_written, differences, redact_literals};
 
 /// How often a change is planned, if other clients keep changing the source.
 const ATTEMPTS_MAX: usize = 20;
-/// How long a removal waits for the hooks that are being delivered.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-const DRAIN_POLL: Duration = Duration::from_millis(50);
 
 /// The source that a command names.
 pub(super) struct Found {
@@ -80,7 +77,7 @@ fn tenant_of(settings: &Value) -> &str {
     settings["tenant"].as_str().unwrap_or("default")
 }
 
-fn has_code(error: &CallError, wanted: &str) -> bool {
+pub(super) fn has_code(error: &CallError, wanted: &str) -> bool {
     matches!(error, CallError::Refused { code: Some(code), .. } if code == wanted)
 }
 
@@ -154,7 +151,7 @@ fn change_file(
         sender: resolved.as_ref().map(|source| &*source.options().sender),
     };
     let plan = change.plan(&current, secret)?;
-    plan.warn();
+    plan.warn(change.target().dry_run)?;
     let mut changes = described(old, &edited(old, &plan.edits)?);
     let in_source = |edit: &Edit| {
         Edit::new(
@@ -218,7 +215,7 @@ fn try_managed(
         sender: None,
     };
     let plan = change.plan(&current, secret)?;
-    plan.warn();
+    plan.warn(change.target().dry_run)?;
     let new = edited(&old, &plan.edits)?;
     let query = format!("keep_secrets=true&revision={revision}");
     let checked = context
@@ -252,38 +249,6 @@ fn wait_for_removed_sink(
             wait_until_drained(context, found, Some(&args.sink))
         }
         _ => Ok(()),
-    }
-}
-
-/// A sink that keeps up still gets its hooks for a few seconds after its removal.
-fn wait_until_drained(
-    context: &Context<'_>,
-    found: &Found,
-    sink: Option<&str>,
-) -> Result<(), Failure> {
-    let started = Instant::now();
-    loop {
-        let backlogs = match context.get::<Backlogs>("/v1/backlog") {
-            Err(error) if has_code(&error, "wal_disabled") => return Ok(()),
-            Err(CallError::Unreachable(..)) => {
-                return Err(Failure::Failed(
-                    "the node is not running, so its waiting deliveries cannot be counted; start it, or add --dead-letter",
-                ));
-            }
-            result => result?.body.items.into_iter().map(|item| item.backlog),
-        };
-        let own = backlogs.filter(|own| {
-            own.tenant == found.tenant
-                && own.source == found.name
-                && sink.is_none_or(|sink| own.sink == sink)
-        });
-        match own.filter(|own| !own.keeps_up).map(|own| own.waiting).sum() {
-            0 => return Ok(()),
-            waiting if started.elapsed() > DRAIN_TIMEOUT => {
-                return Err(Failure::Waiting(counted(waiting, "hook")));
-            }
-            _ => std::thread::sleep(DRAIN_POLL),
-        }
     }
 }
 

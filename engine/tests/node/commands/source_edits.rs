@@ -411,20 +411,61 @@ fn a_change_fails_if_the_node_keeps_reading_the_old_content() {
 }
 
 #[test]
-fn a_sink_whose_deliveries_are_all_running_can_be_removed() {
-    let gate = std::sync::Arc::new(Mutex::new(()));
-    let closed = gate.lock().unwrap();
-    let own = std::sync::Arc::clone(&gate);
-    let busy = respond_with(move |_| {
-        drop(own.lock());
-        (200, String::new(), String::new())
-    });
-    let source = format!(
-        "  two: {{ verify: none, sinks: [{{ type: log }}, {{ name: busy, type: http, url: 'http://{busy}/', allow_unsigned: true, timeout_ms: 1m }}] }}\n"
+fn a_removal_waits_for_running_deliveries_and_is_refused_if_they_fail() {
+    for (line, status, code, state) in [
+        ("source remove-sink two --sink busy", 200, 0, "delivered"),
+        ("source remove-sink two --sink busy", 500, 1, "waiting"),
+        ("source delete two --yes", 500, 1, "waiting"),
+    ] {
+        let busy = respond_with(move |_| {
+            std::thread::sleep(std::time::Duration::from_secs(1));
+            (status, String::new(), String::new())
+        });
+        let source = format!(
+            "  two: {{ verify: none, sinks: [{{ type: log }}, {{ name: busy, type: http, url: 'http://{busy}/', allow_unsigned: true, timeout_ms: 1m }}] }}\n"
+        );
+        let node = Node::start_as(
+            busy,
+            &[("ANKUSA_DISPATCH_RETRY_MAX_ATTEMPTS", "1000")],
+            "",
+            &source,
+        );
+        let id = node.post("two", &Value::Null);
+        let text = expect(&node, line, code, &[]);
+        assert!(!text.contains("as dead letters"), "{text}");
+        super::until_state(&node, &id, state);
+    }
+}
+
+#[test]
+fn a_new_url_warns_of_the_old_host_header_and_asks_only_at_a_terminal() {
+    let sink = Sink::start(200);
+    let node = start(&sink);
+    let set_url = "source set-url git --tenant default";
+    let warning = "keeps sending `Host: old.example`";
+    for options in [
+        "--handler-public-url https://old.example/",
+        "--to http://127.0.0.1:1/",
+    ] {
+        assert!(!expect(&node, &format!("{set_url} {options}"), 0, &[]).contains(warning));
+    }
+    let line = format!("{set_url} --to http://localhost:1/");
+    write(&node, "answer", "n\n");
+    let typed = format!("'{}' {line} -c ankusa.yml", env!("CARGO_BIN_EXE_ankusa"));
+    let declined = std::process::Command::new("script")
+        .args(["--quiet", "--return", "--command", &typed, "/dev/null"])
+        .stdin(fs::File::open(node.dir.path().join("answer")).unwrap())
+        .current_dir(&node.dir)
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&declined.stdout).contains("cancelled"),
+        "{declined:?}"
     );
-    let node = Node::start_as(busy, &[], "", &source);
-    let id = node.post("two", &Value::Null);
-    expect(&node, "source remove-sink two --sink busy", 0, &[]);
-    drop(closed);
-    super::until_state(&node, &id, "delivered");
+    expect(
+        &node,
+        &line,
+        0,
+        &[warning, "--handler-public-url", "updated"],
+    );
 }

@@ -12,7 +12,6 @@ use super::process::{Handle, Process};
 use super::provider::events_in;
 use super::setup::{DISCARD_AFTER_MS, SINK_SECRET, Sink, Source};
 use super::{World, world};
-use crate::delivery::dispatch::{Probe, ProbeResult};
 use crate::delivery::sinks::simulated::Endpoints;
 
 /// What all consumers do at present.
@@ -36,24 +35,10 @@ pub(super) const BEHAVIORS: [Behavior; 5] = [
 ];
 
 impl Endpoints for Handle {
-    fn probe(&self, probe: Probe) -> ProbeResult {
-        let status = match (handlers::current(), world().behavior.get()) {
-            (Some(handler), _) => handler.probe_status(),
-            (None, Behavior::Offline) => None,
-            (None, Behavior::Fail) => Some(502),
-            (None, Behavior::Mixed) => world().pick(&[404, 405, 503]),
-            (None, Behavior::Confirm | Behavior::Reject) => Some(405),
-        };
-        match (status, probe) {
-            (None, _) => ProbeResult::Failed,
-            (Some(_), Probe::Connection) => ProbeResult::Connected,
-            (Some(status), Probe::Request) => {
-                world().count("probe");
-                ProbeResult::Response {
-                    status,
-                    content_type: Vec::new(),
-                }
-            }
+    fn can_connect(&self) -> bool {
+        match handlers::current() {
+            Some(handler) => handler.is_listening(),
+            None => world().behavior.get() != Behavior::Offline,
         }
     }
 

@@ -96,6 +96,11 @@ impl DecisionRule {
     }
 }
 
+/// Whether a sink with replies gives them for events as well as for decisions.
+pub(super) fn includes_events(sink: &Reader<'_>, source: &Reader<'_>) -> bool {
+    !sink.has("decisions") || providers::facts(&source.text("provider")).reads_replies
+}
+
 impl ReplyRule {
     pub(in crate::config) fn read(source: &Reader<'_>) -> Option<ReplyRule> {
         let sinks = source.at("sinks");
@@ -135,8 +140,7 @@ impl ReplyRule {
                     .collect(),
                 decisions: DecisionRule::read(&sink, &provider),
                 awaited: AwaitedEvent::of(&provider),
-                replies_to_events: !sink.has("decisions")
-                    || providers::facts(&provider).reads_replies,
+                replies_to_events: includes_events(&sink, source),
             });
         }
         rule

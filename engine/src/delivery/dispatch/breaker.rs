@@ -6,7 +6,7 @@
 //! | closed | failure, below the limit of consecutive failures | closed |
 //! | closed | failure that reaches the limit | open for the first period |
 //! | closed | success | closed, failure count reset |
-//! | open | the period ends, or a probe without a hook succeeds | half open |
+//! | open | the period ends, or a connection succeeds again | half open |
 //! | open | an older attempt succeeds or fails | open, unchanged |
 //! | half open | a probe starts | probing |
 //! | half open | an older attempt succeeds or fails | half open, unchanged |
@@ -104,6 +104,11 @@ impl Breaker {
             self.state = BreakerState::HalfOpen;
         }
         ended
+    }
+
+    /// The length of the last open period.
+    pub(super) fn period_ms(&self) -> u64 {
+        self.period_ms
     }
 
     /// Allows a probe now. The sink may still be starting, so the next periods are short.

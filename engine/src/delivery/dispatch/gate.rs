@@ -133,6 +133,11 @@ impl Gate {
         self.hold.is_some() || ticket.closings != self.closings
     }
 
+    /// Whether the attempt is a retry that probes the sink sooner than `policy` would.
+    pub(super) fn is_early_probe(&self, ticket: Ticket, policy: &BreakerPolicy) -> bool {
+        ticket.is_probe && ticket.is_retry && self.breaker.period_ms() < policy.open_ms
+    }
+
     /// Whether the row has failed before, and no delivery has succeeded since.
     pub(super) fn has_counted(&self, row: RowId) -> bool {
         self.counted.contains(&row)

@@ -8,6 +8,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::outage::SharedRun;
 use super::pace::Pacer;
 use super::results::Results;
 
@@ -28,6 +29,7 @@ pub struct SinkHealth {
     reconnects: AtomicU64,
     pub(super) pacer: Pacer,
     pub(super) results: Results,
+    pub(super) run: SharedRun,
 }
 
 /// The deliveries that an open breaker holds back.

@@ -19,6 +19,7 @@ use super::health::Hold;
 use super::links::{Fifo, Links};
 use super::outage::Outage;
 use super::ready::{AWAITED, DECISIONS, ReadyRows};
+use super::scheduler::awaited::AwaitedAttempts;
 use super::scheduler::pacing::{LanePace, Waiting};
 use super::verdict::Persistence;
 
@@ -102,6 +103,7 @@ pub(super) struct Lane {
     pub(super) ready: ReadyRows,
     pub(super) persistence: Persistence,
     pub(super) outage: Outage,
+    pub(super) awaited: AwaitedAttempts,
     /// When the backlog began, and when a row of it last started.
     pub(super) waiting_since_ms: u64,
     pub(super) started_ms: u64,
@@ -128,6 +130,7 @@ impl Lane {
             ready: ReadyRows::default(),
             persistence: Persistence::default(),
             outage: Outage::default(),
+            awaited: AwaitedAttempts::default(),
             waiting_since_ms: 0,
             started_ms: 0,
             is_grouped: false,

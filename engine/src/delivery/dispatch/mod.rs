@@ -49,7 +49,6 @@ pub use driver::Dispatch;
 pub use gauges::Gauges;
 pub use health::SinkHealth;
 pub use lanes::{LaneConfig, LaneState, Load, TenantNo};
-pub(crate) use outage::{Probe, ProbeResult};
 pub use outcome::{Cause, Outcome};
 pub(crate) use pace::{AutoShare, OriginLimit};
 pub use plan::{Attempt, Plan, SinkTable, Target, limits};

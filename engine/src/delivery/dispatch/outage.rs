@@ -1,87 +1,78 @@
-//! Decides when a sink's outage is over, and which rows need not wait for their next retry. Pure.
+//! Decides which rows need not wait for their next retry, because their sink is back. Pure.
 //!
-//! A 502 or a 404 can come from a proxy whose handler is down, or from a handler that has acted on the hook.
-//! A probe carries no hook, so if it fails too, the hook was not the cause. A row is retried early only if a
-//! probe has failed, and a later one has succeeded.
+//! A handler gets no request that is not a hook, so only two things show the end of an outage:
+//!
+//! - A connection succeeds after one was refused.
+//! - An adopted handler accepts a hook after several have failed in a row. A single one may be at fault itself.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::RowId;
 use super::outcome::{Cause, Outcome};
 use super::verdict::Persistence;
+use crate::platform::system::lock;
 
 /// The limit of each set of rows. Further rows keep their delay.
 const ROWS_MAX: usize = 4096;
 /// A hook that crashes its handler causes an outage and a recovery with each attempt.
 const EARLY_FAILURES_MAX: u8 = 3;
+/// A run of this many failed hooks is an outage.
+const OUTAGE_HOOKS_MIN: u64 = 2;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Probe {
-    /// A connection without a request.
-    Connection,
-    /// An `OPTIONS` request.
-    Request,
+/// The hooks that have failed since a sink's last success.
+#[derive(Clone, Copy, Debug, Default)]
+struct Run {
+    number: u64,
+    hooks: u64,
+    /// The earlier runs that were outages.
+    outages_before: u64,
 }
 
-impl Probe {
-    /// The probe that follows an attempt.
-    pub(super) fn after(outcome: Outcome, sink: &Persistence) -> Option<Probe> {
-        let cause = outcome.failure().filter(|_| sink.is_probed)?;
-        if outcome == Outcome::retry(Cause::Connect) {
-            return Some(Probe::Connection);
+/// A sink's current [`Run`] on all shards. Deliveries to a working sink only read the flag.
+#[derive(Debug, Default)]
+pub(super) struct SharedRun {
+    has_begun: AtomicBool,
+    run: Mutex<Run>,
+}
+
+impl SharedRun {
+    fn add_hook(&self) -> Run {
+        let mut run = lock(&self.run);
+        self.has_begun.store(true, Relaxed);
+        run.hooks += 1;
+        *run
+    }
+
+    fn end(&self) {
+        if self.has_begun.load(Relaxed) {
+            let mut run = lock(&self.run);
+            self.has_begun.store(false, Relaxed);
+            *run = Run {
+                number: run.number + 1,
+                hooks: 0,
+                outages_before: run.outages_before + u64::from(run.hooks >= OUTAGE_HOOKS_MIN),
+            };
         }
-        // Some proxies remove the route of a handler that is down, and then respond with 404.
-        let may_be_down = matches!(
-            cause,
-            Cause::Status(404 | 500..600)
+    }
+}
+
+/// Whether a handler that is down can cause this. A rejection and `Retry-After` have their own delays.
+fn may_be_outage(outcome: Outcome) -> bool {
+    let is_unavailable = matches!(
+        outcome.failure(),
+        Some(
+            Cause::Status(500..600)
                 | Cause::Connect
                 | Cause::Resolve
                 | Cause::Tls
                 | Cause::Protocol
                 | Cause::Timeout
-        );
-        (may_be_down && sink.handler.is_adopted && outcome.requested_pause_ms().unwrap_or(0) == 0)
-            .then_some(Probe::Request)
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ProbeResult {
-    Failed,
-    Connected,
-    /// The content type often distinguishes a proxy's 404 from the handler's.
-    Response {
-        status: u16,
-        content_type: Vec<u8>,
-    },
-}
-
-impl ProbeResult {
-    /// Cloudflare uses the statuses from 520.
-    fn is_unavailable(&self) -> bool {
-        matches!(self, ProbeResult::Failed | ProbeResult::Response { status: 502..=504 | 520..=530, .. })
-    }
-}
-
-/// The failures that the current probes examine.
-struct Failures {
-    probe: Probe,
-    last_status: Option<u16>,
-    rows: BTreeSet<RowId>,
-    /// The last result that showed the sink to be down.
-    down: Option<ProbeResult>,
-    has_opened_breaker: bool,
-    /// A delivery has succeeded since the last failure.
-    has_succeeded: bool,
-    /// The value of `has_succeeded` when the current probe began. `None` after a newer failure.
-    had_succeeded: Option<bool>,
-}
-
-/// The end of an outage.
-pub(super) struct Recovery {
-    pub(super) rows: BTreeSet<RowId>,
-    /// No delivery has succeeded yet.
-    pub(super) is_untried: bool,
+        )
+    );
+    is_unavailable && outcome.requested_pause_ms().unwrap_or(0) == 0
 }
 
 #[derive(Default)]
@@ -94,9 +85,13 @@ struct EarlyRetries {
 #[derive(Default)]
 pub(super) struct Outage {
     pub(super) has_task: bool,
-    failures: Option<Box<Failures>>,
-    /// The working handler's response to a probe, if that looks like a failure.
-    usual: Option<ProbeResult>,
+    /// The rows whose connection was refused. `None` if no probe is needed.
+    unconnected: Option<BTreeSet<RowId>>,
+    /// The rows that have failed in `run`, and whether their last attempt allows an early retry.
+    failed: BTreeMap<RowId, bool>,
+    run: Run,
+    /// The rows whose outage is over, until the scheduler takes them.
+    pub(super) recovered: BTreeSet<RowId>,
     early: BTreeMap<RowId, EarlyRetries>,
     /// The rows that only `outage_ms` keeps from becoming dead letters.
     pub(super) suspended: BTreeSet<RowId>,
@@ -104,7 +99,11 @@ pub(super) struct Outage {
 
 impl Outage {
     pub(super) fn needs_task(&self) -> bool {
-        self.failures.is_some() || !self.suspended.is_empty()
+        self.needs_probe() || !self.failed.is_empty() || !self.suspended.is_empty()
+    }
+
+    pub(super) fn needs_probe(&self) -> bool {
+        self.unconnected.is_some()
     }
 
     pub(super) fn suspend(&mut self, row: RowId) {
@@ -127,114 +126,91 @@ impl Outage {
         early.is_pending
     }
 
-    /// Forgets the rows that were finished without an attempt.
+    /// Forgets the early retries of the rows that were finished without an attempt.
     pub(super) fn prune(&mut self, is_due: impl Fn(RowId) -> bool) {
         self.early.retain(|row, _| is_due(*row));
     }
 
-    /// Records any attempt.
-    pub(super) fn note_attempt(&mut self, row: RowId, outcome: Outcome, is_retried: bool) {
+    /// Stops looking for the end of an outage if neither a row nor the breaker waits for it.
+    pub(super) fn end_if_idle(&mut self, is_breaker_open: bool, is_due: impl Fn(RowId) -> bool) {
+        self.unconnected
+            .take_if(|rows| !is_breaker_open && !rows.iter().copied().any(&is_due));
+        if !self.failed.keys().copied().any(&is_due) {
+            self.failed.clear();
+        }
+    }
+
+    pub(super) fn note_attempt(
+        &mut self,
+        row: RowId,
+        outcome: Outcome,
+        is_retried: bool,
+        sink: &Persistence,
+        shared: &SharedRun,
+    ) {
+        if outcome == Outcome::Delivered {
+            shared.end();
+        }
+        self.follow(shared);
+        self.recovered.remove(&row);
+        if sink.is_probed && outcome == Outcome::retry(Cause::Connect) {
+            let rows = self.unconnected.get_or_insert_default();
+            if rows.len() < ROWS_MAX {
+                rows.insert(row);
+            }
+        } else if let Some(rows) = &mut self.unconnected {
+            rows.remove(&row);
+        }
+        if sink.recovers_early() && outcome != Outcome::Delivered {
+            self.note_failure(row, outcome, shared);
+        }
         if !is_retried {
             self.early.remove(&row);
+            self.failed.remove(&row);
             self.suspended.remove(&row);
         } else if let Some(early) = self.early.get_mut(&row) {
             let was_sent = outcome.failure().is_some_and(Cause::may_depend_on_hook);
             early.failures += u8::from(std::mem::take(&mut early.is_pending) && was_sent);
         }
-        if let Some(failures) = &mut self.failures {
-            failures.rows.remove(&row);
-            failures.has_succeeded |= outcome == Outcome::Delivered;
-        }
     }
 
-    /// Also records an attempt that `probe` follows. `row` is `None` if it is not retried.
-    pub(super) fn note_failure(
-        &mut self,
-        row: Option<RowId>,
-        cause: Cause,
-        probe: Probe,
-        has_opened_breaker: bool,
-    ) {
-        let failures = self.failures.get_or_insert_with(|| {
-            Box::new(Failures {
-                probe,
-                last_status: None,
-                rows: BTreeSet::new(),
-                down: None,
-                has_opened_breaker,
-                has_succeeded: false,
-                had_succeeded: None,
-            })
-        });
-        failures.probe = probe;
-        failures.last_status = cause.status();
-        failures.has_opened_breaker |= has_opened_breaker;
-        failures.has_succeeded = false;
-        failures.had_succeeded = None;
-        if probe == Probe::Connection {
-            failures.down = Some(ProbeResult::Failed);
-        }
+    fn note_failure(&mut self, row: RowId, outcome: Outcome, shared: &SharedRun) {
         // After a timeout, the handler may still be processing the hook.
-        if cause != Cause::Timeout && failures.rows.len() < ROWS_MAX {
-            failures.rows.extend(row);
+        let allows_early = may_be_outage(outcome) && outcome.failure() != Some(Cause::Timeout);
+        if let Some(known) = self.failed.get_mut(&row) {
+            *known = allows_early;
+        } else if may_be_outage(outcome) && self.failed.len() < ROWS_MAX {
+            self.enter(shared.add_hook());
+            self.failed.insert(row, allows_early);
         }
     }
 
-    pub(super) fn stop_probes(&mut self) {
-        self.failures = None;
+    /// Catches up with the successes of all shards.
+    pub(super) fn follow(&mut self, shared: &SharedRun) {
+        if !self.failed.is_empty() {
+            let run = *lock(&shared.run);
+            self.enter(run);
+        }
     }
 
-    /// Returns the probe to send, if a row or the breaker waits for one.
-    pub(super) fn begin_probe(
-        &mut self,
-        is_breaker_open: bool,
-        is_due: impl Fn(RowId) -> bool,
-    ) -> Option<Probe> {
-        self.failures
-            .take_if(|failures| !is_breaker_open && !failures.rows.iter().copied().any(is_due));
-        let failures = self.failures.as_mut()?;
-        failures.had_succeeded = Some(failures.has_succeeded);
-        Some(failures.probe)
+    fn enter(&mut self, run: Run) {
+        let before = std::mem::replace(&mut self.run, run);
+        if run.outages_before != before.outages_before {
+            let allowed = self
+                .failed
+                .iter()
+                .filter(|(_, allows_early)| **allows_early);
+            self.recovered.extend(allowed.map(|(row, _)| *row));
+        }
+        if run.number != before.number {
+            self.failed.clear();
+        }
     }
 
-    pub(super) fn end_probe(&mut self, result: ProbeResult) -> Option<Recovery> {
-        let failures = self.failures.as_mut()?;
-        let was_unavailable = failures
-            .down
-            .as_ref()
-            .is_some_and(ProbeResult::is_unavailable);
-        let fails_like_hook = match (&failures.down, &result) {
-            (Some(down), _) => *down == result,
-            (None, ProbeResult::Response { status, .. }) => {
-                Some(*status) == failures.last_status && self.usual.as_ref() != Some(&result)
-            }
-            (None, _) => false,
-        };
-        if result.is_unavailable() || fails_like_hook {
-            if failures.had_succeeded != Some(true) {
-                failures.down = Some(result);
-                return None;
-            }
-            // Hooks succeed, so this is how the handler treats probes.
-            failures.down.take_if(|_| !was_unavailable);
-            self.usual = Some(result);
-        }
-        if failures.down.is_none() && failures.had_succeeded.is_none() {
-            // An outage may have begun during this probe.
-            return None;
-        }
-        let failures = self.failures.take()?;
-        match failures.down {
-            Some(_) => Some(Recovery {
-                rows: failures.rows,
-                is_untried: !failures.has_succeeded,
-            }),
-            // A proxy may answer probes by itself. Then only the breaker can find the end of the outage.
-            None => failures.has_opened_breaker.then(|| Recovery {
-                rows: BTreeSet::new(),
-                is_untried: false,
-            }),
-        }
+    /// Records that a probe has connected.
+    pub(super) fn note_connection(&mut self) {
+        self.recovered
+            .extend(self.unconnected.take().into_iter().flatten());
     }
 }
 
@@ -242,46 +218,73 @@ impl Outage {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_row_is_retried_early_only_after_a_probe_has_failed_and_one_has_succeeded() {
-        // `h` is a status for the hook, and a dot the success of another. `p` and `j` are responses to
-        // probes, with different content types.
-        for (history, early_retries) in [
-            ("h502 p405 h502 p405", 0),
-            ("h502 p502 p503 p405 p405", 1),
-            ("h502 p502 h404 p404", 1),
-            ("h404 p404 h500 p404 . p404", 0),
-            ("h502 p502 p501", 1),
-            ("h502 p502 . p502", 1),
-            ("h404 p404 p404 p200", 1),
-            ("h404 p404 j404", 1),
-            ("h404 p404 . p404 h404 p404 p200", 0),
-            ("h500 p200", 0),
-            (&"h502 p502 p200 ".repeat(10), 3),
-        ] {
-            let mut outage = Outage::default();
-            let mut count = 0;
-            for step in history.split_whitespace() {
-                let (kind, status) = step.split_at(1);
-                let status = status.parse().unwrap_or(200);
-                if kind == "." {
-                    outage.note_attempt(RowId(2), Outcome::Delivered, false);
-                } else if kind == "h" {
-                    let cause = Cause::Status(status);
-                    outage.note_attempt(RowId(1), Outcome::retry(cause), true);
-                    outage.note_failure(Some(RowId(1)), cause, Probe::Request, false);
-                } else if outage.begin_probe(false, |_| true).is_some() {
-                    let content_type = kind.into();
-                    let recovery = outage.end_probe(ProbeResult::Response {
-                        status,
-                        content_type,
-                    });
-                    let rows = recovery.into_iter().flat_map(|recovery| recovery.rows);
-                    count += rows.filter(|row| outage.allow_early(*row)).count();
-                }
+    /// Each step is a hook's letter and its result. Hooks `a` and `c` are on one shard, and `b` and `d` on another.
+    /// Returns the hooks that are retried early.
+    fn early_retries(history: &str, sink: &Persistence) -> String {
+        let shared = SharedRun::default();
+        let mut shards = [Outage::default(), Outage::default()];
+        let mut retried = String::new();
+        for step in history.split_whitespace() {
+            let hook = step.as_bytes()[0];
+            let outcome = match &step[1..] {
+                "200" => Outcome::Delivered,
+                "-late" => Outcome::retry(Cause::Timeout),
+                "-pause" => Outcome::Retry {
+                    cause: Cause::Status(503),
+                    retry_after_ms: Some(1_000),
+                },
+                status => Outcome::retry(Cause::Status(status.parse().expect("a status"))),
+            };
+            let is_retried = outcome != Outcome::Delivered;
+            shards[usize::from(hook - b'a') % 2].note_attempt(
+                RowId(hook.into()),
+                outcome,
+                is_retried,
+                sink,
+                &shared,
+            );
+            for shard in &mut shards {
+                shard.follow(&shared);
+                let rows = std::mem::take(&mut shard.recovered).into_iter();
+                retried.extend(
+                    rows.filter(|row| shard.allow_early(*row))
+                        .map(|row| char::from(row.0 as u8)),
+                );
             }
-            assert_eq!(count, early_retries, "{history}");
-            assert!(!outage.needs_task(), "{history}");
+        }
+        assert!(!shards.iter().any(Outage::needs_task), "{history}");
+        retried
+    }
+
+    #[test]
+    fn a_success_releases_hooks_only_if_several_have_failed_in_a_row() {
+        let plain = Persistence {
+            is_probed: true,
+            ..Persistence::default()
+        };
+        let mut adopted = plain;
+        adopted.handler.is_adopted = true;
+        let with_breaker_times = Persistence {
+            is_probed: false,
+            ..adopted
+        };
+        for (history, expected) in [
+            ("a502 b500 c200", "ab"),
+            ("a502 b502 a200", "b"),
+            ("a500 a500 a500 c200", ""),
+            ("a500 a-late a500 c200", ""),
+            ("a500 c200 b500 d200", ""),
+            ("a500 c200 b500 d500 c200", "bd"),
+            ("a404 b400 c200", ""),
+            ("a-pause b429 c200", ""),
+            ("a-late b502 c200", "b"),
+            ("a502 b502 a400 c200", "b"),
+            (&"a500 b500 c200 ".repeat(10), "ababab"),
+        ] {
+            assert_eq!(early_retries(history, &adopted), expected, "{history}");
+            for other in [plain, with_breaker_times] {
+                assert_eq!(early_retries(history, &other), "", "{history}");
+            }
         }
     }
 }

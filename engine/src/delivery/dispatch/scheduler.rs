@@ -33,7 +33,7 @@ use super::turns::NO_GROUP;
 use super::verdict::{Persistence, Verdict, rejection_delay_ms};
 use super::wheel::Wheel;
 
-mod awaited;
+pub(super) mod awaited;
 mod gates;
 mod handler;
 pub(super) mod pacing;
@@ -365,9 +365,13 @@ impl Scheduler {
                 self.lanes.charge(no, 0);
                 return Some(Decision::SinkGone(row, no));
             }
-            match self.room(no, queue, facts.bytes) {
+            let exemption = self.exemption(no, queue);
+            match self.room(no, queue, exemption.is_some(), facts.bytes) {
                 Room::Yes => {
                     if let Some(permit) = self.admit(no, queue) {
+                        if let Some(exemption) = exemption {
+                            self.lanes.get_mut(no).awaited.start(row, exemption);
+                        }
                         let bucket = self.bucket(row, no, rows);
                         return Some(Decision::Start(
                             self.start(row, queue, facts, permit, bucket),
@@ -423,6 +427,7 @@ impl Scheduler {
         });
         let lane = self.lanes.get_mut(sink);
         lane.inflight.remove(bytes);
+        lane.awaited.finish(row);
         if let Some(auto) = &lane.pace.auto {
             auto.finish(1);
         }
@@ -476,16 +481,18 @@ impl Scheduler {
             // One bad hook also stops all successes of an ordered sink, so that needs an open breaker.
             if verdict.is_exhausted()
                 && (was_failing || !start.has_followers)
-                && results
-                    .outage_ms(retry.max_ms, now_ms)
-                    .is_some_and(|ms| ms < lane.persistence.outage_ms)
+                && let Some(failing_ms) = results.outage_ms(retry.max_ms, now_ms)
+                && failing_ms < lane.persistence.outage_ms
             {
+                // Waiting for as long as the outage has lasted doubles the delay.
                 verdict = verdict
                     .without_limit(&retry, random)
-                    .not_before(retry.max_ms);
+                    .not_before(failing_ms.min(retry.max_ms));
                 lane.outage.suspend(row);
             }
-            if lane.outage.is_early(row) {
+            let is_early_probe = lane.persistence.recovers_early()
+                && lane.gate.is_early_probe(start.ticket, &self.limits.breaker);
+            if is_early_probe || lane.outage.is_early(row) {
                 verdict = verdict.without_limit(&retry, random).uncounted(attempt);
             }
             if outcome.failure() == Some(Cause::Timeout) {
@@ -686,8 +693,7 @@ impl Scheduler {
     }
 
     /// Checks the limits against this shard's deliveries, then reserves the node's budgets.
-    fn room(&mut self, sink: SinkNo, queue: usize, bytes: u32) -> Room {
-        let is_exempt = self.may_exceed_limit(sink, queue);
+    fn room(&mut self, sink: SinkNo, queue: usize, is_exempt: bool, bytes: u32) -> Room {
         let (sink_bytes, (tenant_rows, tenant_bytes)) = self.isolation_limits();
         let (node_rows, node_bytes) = (self.limits.inflight_max, self.limits.inflight_bytes_max);
         let lane = self.lanes.get_mut(sink);

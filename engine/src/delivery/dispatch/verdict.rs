@@ -11,6 +11,8 @@ use crate::config::handler::HandlerRules;
 pub(super) const QUICK_RETRIES: u32 = 5;
 /// The later ones are this many times `retry.max_ms` apart, and at most an hour.
 const SLOW_RETRY_FACTOR: u64 = 12;
+/// The first open period of an adopted sink's breaker. Most outages are deploys of a few seconds.
+const ADOPTED_OPEN_MS: u64 = 1_000;
 
 /// The retry settings of a sink that [`RetryPolicy`] does not have.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,8 +22,23 @@ pub(crate) struct Persistence {
     /// The shortest delay after a timeout, because the consumer may still be processing the hook.
     pub(crate) timeout_delay_ms: u64,
     pub(crate) handler: HandlerRules,
-    /// Whether the node probes the sink without a hook during an outage.
+    /// Whether the node looks for the end of an outage. If not, the operator's breaker times apply.
     pub(crate) is_probed: bool,
+}
+
+impl Persistence {
+    /// Whether hooks are tried early to find the end of an outage, and retried early after it.
+    pub(super) fn recovers_early(&self) -> bool {
+        self.is_probed && self.handler.is_adopted
+    }
+
+    /// The sink's breaker settings, given the node's.
+    pub(super) fn breaker(&self, mut node: BreakerPolicy) -> BreakerPolicy {
+        if self.recovers_early() {
+            node.open_ms = ADOPTED_OPEN_MS;
+        }
+        node
+    }
 }
 
 /// The change to persist for a row.

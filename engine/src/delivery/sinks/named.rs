@@ -15,8 +15,7 @@ use super::{Delivery, Sink};
 use crate::config::delivery::SinkPacing;
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::{
-    Attempt, AutoShare, Cause, Demand, Outcome, Parsed, Persistence, Probe, ProbeResult, Report,
-    SinkHealth, Target,
+    Attempt, AutoShare, Cause, Demand, Outcome, Parsed, Persistence, Report, SinkHealth, Target,
 };
 use crate::ingest::reply::deciding_sink;
 use crate::routing::yield_if_due;
@@ -79,10 +78,10 @@ impl NamedSink {
             && memchr::memmem::find(hook.body, TEST_FIELD.as_bytes()).is_some()
     }
 
-    pub(crate) async fn probe(&self, probe: Probe) -> ProbeResult {
+    pub(crate) async fn can_connect(&self) -> bool {
         match &self.sink {
-            Sink::Http(http) => http.probe(probe).await,
-            _ => ProbeResult::Failed,
+            Sink::Http(http) => http.can_connect().await,
+            _ => false,
         }
     }
 

@@ -72,13 +72,6 @@ impl OwnHeaders {
         lines.filter_map(|(name, value)| str::from_utf8(name).ok().zip(str::from_utf8(value).ok()))
     }
 
-    pub(super) fn write_for_probe(&self, out: &mut Headers<'_>) {
-        out.extend(&self.lines);
-        if !self.has("user-agent") {
-            out.add("user-agent", AGENT.as_bytes());
-        }
-    }
-
     fn has(&self, name: &str) -> bool {
         self.names.iter().any(|own| own == name)
     }

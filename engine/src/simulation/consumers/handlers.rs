@@ -1,6 +1,9 @@
 //! Sends the same events to a handler twice: directly, by the provider's rules, and through a node with the
 //! file that `init` writes. These rows take minutes or days. The node tests compare requests and replies.
 
+mod load;
+mod recovery;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -19,7 +22,7 @@ use crate::simulation::{World, provider, world};
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
-const RESTART_MS: u64 = 1_000;
+const PROXY_TIMEOUT_MS: u64 = 30_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -27,9 +30,16 @@ enum Fault {
     Status(u16),
     /// Only for the second event.
     StatusOfOne(u16),
+    /// Also for the first event, so that the node has seen no success.
+    StatusOfAll(u16),
     Hang,
-    /// The second event ends the handler, whose proxy responds with 502 until it has restarted.
-    Crash,
+    /// Every second event hangs, and the others take a second.
+    HangOfHalf,
+    /// Requests queue for the workers, behind a proxy with a timeout. This does not end with the fault.
+    Workers {
+        count: usize,
+        work_ms: u64,
+    },
     /// The handler succeeds after this time, even if its caller has left.
     Slow(u64),
 }
@@ -43,6 +53,7 @@ struct Row {
     fault_ms: u64,
     /// Events are sent at this interval until the fault ends.
     interval_ms: u64,
+    event_type: &'static str,
     /// A text in the file, and its replacement.
     edit: [&'static str; 2],
 }
@@ -58,12 +69,16 @@ impl Row {
     /// The status and the duration of a request. `None` if the connection is refused.
     fn response(self, event: usize, at_ms: u64) -> Option<(u16, u64)> {
         match self.fault {
+            Fault::StatusOfAll(status) => {
+                Some((if at_ms < self.fault_ms { status } else { 200 }, 1))
+            }
+            Fault::Workers { work_ms, .. } => Some((200, work_ms)),
             _ if event == 0 || at_ms >= self.fault_ms => Some((200, 1)),
             Fault::Refused => None,
             Fault::Status(status) => Some((status, 1)),
             Fault::StatusOfOne(status) => Some((if event == 1 { status } else { 200 }, 1)),
-            Fault::Crash => Some((if event == 1 { 502 } else { 200 }, 1)),
-            Fault::Hang => Some((500, DAY)),
+            Fault::HangOfHalf if event.is_multiple_of(2) => Some((200, 1_000)),
+            Fault::Hang | Fault::HangOfHalf => Some((500, DAY)),
             Fault::Slow(ms) => Some((200, ms)),
         }
     }
@@ -91,7 +106,9 @@ pub(super) struct Handler {
     /// The event and the time of each run that has processed one.
     runs: RefCell<Vec<(usize, u64)>>,
     requests: Cell<u64>,
-    down_until_ms: Cell<u64>,
+    /// When each request that has queued for a worker ends, in order.
+    ends_ms: RefCell<Vec<u64>>,
+    open_max: Cell<usize>,
     /// The shortest periodic timer of the node. Days would take too long with the real intervals.
     tick: Cell<Duration>,
 }
@@ -113,28 +130,36 @@ pub(in crate::simulation) fn coarsen(duration: Duration) -> Duration {
 }
 
 impl Handler {
-    /// `None` if there is no response.
-    pub(super) fn probe_status(&self) -> Option<u16> {
-        if world().now_ms() < self.down_until_ms.get() {
-            return Some(502);
-        }
-        let (status, took_ms) = self
-            .row
-            .response(usize::MAX, world().now_ms() - self.began_ms)?;
-        (took_ms < DAY).then_some(status)
+    pub(super) fn is_listening(&self) -> bool {
+        let at_ms = world().now_ms() - self.began_ms;
+        self.row.response(usize::MAX, at_ms).is_some()
+    }
+
+    /// Queues a request for the workers, and returns the time until it ends.
+    fn enqueue(&self, workers: usize, work_ms: u64, at_ms: u64) -> u64 {
+        let mut ends_ms = self.ends_ms.borrow_mut();
+        let free_ms = ends_ms.iter().nth_back(workers - 1).copied().unwrap_or(0);
+        let end_ms = free_ms.max(at_ms) + work_ms;
+        ends_ms.push(end_ms);
+        let open = ends_ms.len() - ends_ms.partition_point(|ms| *ms <= at_ms);
+        self.open_max.update(|max| max.max(open));
+        end_ms - at_ms
     }
 
     pub(super) async fn receive(&self, event: usize, timeout_ms: u64) -> Result<u16, CallError> {
         let at_ms = world().now_ms() - self.began_ms;
         let refused = || CallError::Connect(std::io::ErrorKind::ConnectionRefused.into());
-        let (status, took_ms) = self.row.response(event, at_ms).ok_or_else(refused)?;
-        if matches!(self.row.fault, Fault::Crash) && status == 502 {
-            self.down_until_ms.set(world().now_ms() + RESTART_MS);
-        }
+        let (mut status, mut took_ms) = self.row.response(event, at_ms).ok_or_else(refused)?;
         self.requests.update(|count| count + 1);
         self.runs
             .borrow_mut()
             .extend((status == 200).then_some((event, at_ms)));
+        if let Fault::Workers { count, work_ms } = self.row.fault {
+            took_ms = self.enqueue(count, work_ms, at_ms).min(PROXY_TIMEOUT_MS);
+            if took_ms == PROXY_TIMEOUT_MS {
+                status = 504;
+            }
+        }
         world().sleep_ms(took_ms.min(timeout_ms)).await;
         (took_ms < timeout_ms)
             .then_some(status)
@@ -145,6 +170,8 @@ impl Handler {
 struct Outcome {
     runs: Vec<(usize, u64)>,
     requests: u64,
+    open_max: usize,
+    replies: usize,
     dead_letters: usize,
     /// Those of `status` when the fault ends.
     problems: String,
@@ -204,7 +231,8 @@ fn through_node(row: Row) -> Outcome {
         began_ms: world.now_ms(),
         runs: RefCell::default(),
         requests: Cell::new(0),
-        down_until_ms: Cell::new(0),
+        ends_ms: RefCell::default(),
+        open_max: Cell::new(0),
         tick: Cell::new(Duration::from_millis(row.fault_ms / 2_000)),
     });
     HANDLER.set(Some(Rc::clone(&handler)));
@@ -214,23 +242,42 @@ fn through_node(row: Row) -> Outcome {
         ))
     };
     let process = world.hosts[0].process().unwrap();
+    let statuses = Rc::<RefCell<Vec<u16>>>::default();
     for (event, at_ms) in row.events() {
         run_until(at_ms);
         let core = Rc::clone(&process.cores.borrow()[0]);
-        let body = format!(r#"{{"id":"<event {event}>"}}"#);
-        let response = world
-            .sim
-            .block_on(process.call(provider::post(&core, "app", body)));
-        assert_eq!(response.unwrap().unwrap().status(), 201, "{row:?}");
+        let body = format!(r#"{{"id":"<event {event}>","type":"{}"}}"#, row.event_type);
+        let receiver = Rc::clone(&process);
+        let responses = Rc::clone(&statuses);
+        world.sim.spawn(async move {
+            let response = receiver.call(provider::post(&core, "app", body)).await;
+            responses.borrow_mut().push(response.unwrap().status());
+        });
+        if event == 0 {
+            world
+                .sim
+                .run_until(|| !statuses.borrow().is_empty())
+                .unwrap();
+        }
     }
     run_until(row.fault_ms);
     let status = world
         .sim
         .block_on(process.command("GET", "/v1/status", serde_json::Value::Null));
-    run_until(row.fault_ms + 10_000);
+    run_until(row.fault_ms + 70_000);
     handler.tick.set(Duration::from_secs(20));
     run_until(row.fault_ms + 2 * HOUR);
+    let count = |status| {
+        statuses
+            .borrow()
+            .iter()
+            .filter(|own| **own == status)
+            .count()
+    };
+    assert_eq!(count(200) + count(201), row.events().count(), "{row:?}");
     let outcome = Outcome {
+        replies: count(200),
+        open_max: handler.open_max.get(),
         problems: status.unwrap().unwrap()["problems"].to_string(),
         runs: handler.runs.take(),
         requests: handler.requests.get(),
@@ -263,6 +310,7 @@ const OUTAGE: Row = Row {
     fault: Fault::Refused,
     fault_ms: 3 * DAY,
     interval_ms: 12 * HOUR,
+    event_type: "update",
     edit: ["", ""],
 };
 const DEPLOY: Row = Row {
@@ -271,6 +319,7 @@ const DEPLOY: Row = Row {
     fault: Fault::Slow(40_000),
     fault_ms: HOUR,
     interval_ms: HOUR,
+    event_type: "update",
     edit: ["", ""],
 };
 
@@ -352,68 +401,6 @@ fn a_rejected_hook_is_retried_hourly_and_ends_after_three_days() {
     let rejections = outcome.requests - outcome.runs.len() as u64;
     assert!((72..100).contains(&rejections), "{rejections}");
     assert_eq!(outcome.dead_letters, 1);
-}
-
-#[test]
-#[ignore = "slow"]
-fn delivery_resumes_within_five_seconds_of_the_return_of_a_handler() {
-    let faults = [502, 503, 404, 500, 530]
-        .map(Fault::Status)
-        .into_iter()
-        .chain([Fault::Refused]);
-    let outages = [
-        (3_000, 400),
-        (100_000, 3_000),
-        (100_000, 25_000),
-        (MINUTE, MINUTE),
-        (40 * MINUTE, 5 * MINUTE),
-    ];
-    for fault in faults {
-        for (fault_ms, interval_ms) in outages {
-            let row = Row {
-                fault,
-                fault_ms,
-                interval_ms,
-                ..DEPLOY
-            };
-            let runs = on_executor(|| through_node(row)).runs;
-            assert_eq!(runs.len(), row.events().count(), "{row:?}");
-            assert!(
-                runs.iter().all(|(_, at_ms)| *at_ms < fault_ms + 5_000),
-                "{row:?}: {runs:?}"
-            );
-        }
-    }
-}
-
-#[test]
-fn explicit_breaker_times_still_delay_events() {
-    let row = Row {
-        fault: Fault::Status(502),
-        fault_ms: 3_000,
-        interval_ms: 400,
-        edit: ["dispatch:", "dispatch:\n  breaker_open_ms: 1m"],
-        ..DEPLOY
-    };
-    assert!(on_executor(|| through_node(row)).runs[1].1 >= MINUTE);
-}
-
-#[test]
-fn a_hook_that_causes_its_own_502_is_not_retried_in_a_loop_and_keeps_its_attempts() {
-    for (fault, early_retries) in [(Fault::StatusOfOne(502), 0), (Fault::Crash, 3)] {
-        let row = Row {
-            fault,
-            fault_ms: 10 * MINUTE,
-            edit: ["max_attempts: 160", "max_attempts: 4"],
-            ..DEPLOY
-        };
-        let outcome = on_executor(|| through_node(row));
-        assert_eq!(
-            (outcome.requests, outcome.dead_letters),
-            (1 + 4 + early_retries, 1),
-            "{row:?}"
-        );
-    }
 }
 
 #[test]

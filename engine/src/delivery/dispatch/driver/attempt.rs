@@ -166,8 +166,12 @@ impl<B: Backlog + 'static> Inner<B> {
         };
         let after = scheduler.breaker(sink);
         self.count_transitions(&scheduler);
-        let must_watch = scheduler.note_attempt(row, sink, outcome, verdict, before);
+        let must_watch = scheduler.note_attempt(row, sink, outcome, verdict);
+        let has_recovered = scheduler.has_recovered(sink);
         drop(scheduler);
+        if has_recovered {
+            self.release_recovered(sink);
+        }
         if must_watch {
             self.watch_outage(sink);
         }

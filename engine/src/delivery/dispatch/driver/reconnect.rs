@@ -1,8 +1,10 @@
-//! Watches for the end of a sink's outage. A probe carries no hook and uses no attempt. Runs on the shard's core.
+//! Watches for the end of a sink's outage. A probe is a connection without a request. Runs on the shard's core.
 
 use super::*;
 
-const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL_MS: u64 = 2_000;
+/// How soon a shard notices the success of another.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<B: Backlog + 'static> Inner<B> {
     /// The first probe is sent at once, so that it also sees a short outage.
@@ -10,39 +12,55 @@ impl<B: Backlog + 'static> Inner<B> {
         let own = Weak::clone(&self.own);
         let host = Rc::clone(&self.host);
         let task = async move {
+            let mut next_probe_ms = 0;
             while let Some(inner) = own.upgrade() {
-                if inner.is_stopping.get() || !inner.scheduler.borrow_mut().keeps_watching(sink) {
+                if inner.is_stopping.get()
+                    || !inner
+                        .scheduler
+                        .borrow_mut()
+                        .keeps_watching(sink, &inner.backlog)
+                {
                     return;
                 }
-                let has_released = (inner.scheduler.borrow_mut()).release_suspended(
-                    sink,
-                    inner.now_ms(),
-                    &inner.backlog,
-                );
-                if inner.probe(sink).await || has_released {
-                    inner.wake();
+                let needs_probe = inner.scheduler.borrow_mut().needs_probe(sink);
+                if needs_probe && inner.now_ms() >= next_probe_ms {
+                    inner.probe(sink).await;
+                    next_probe_ms = inner.now_ms() + PROBE_INTERVAL_MS;
                 }
+                inner.release_recovered(sink);
                 drop(inner);
-                host.sleep(PROBE_INTERVAL).await;
+                host.sleep(WATCH_INTERVAL).await;
             }
         };
         self.host.spawn(TaskClass::Dispatch, Box::pin(task));
     }
 
-    /// Sends a probe if one is needed. Returns true if the sink is back.
-    async fn probe(&self, sink: SinkNo) -> bool {
-        let probe = self.scheduler.borrow_mut().begin_probe(sink, &self.backlog);
+    /// Makes the rows due whose outage is over, oldest first.
+    pub(super) fn release_recovered(&self, sink: SinkNo) {
+        let mut scheduler = self.scheduler.borrow_mut();
+        let mut rows = scheduler.take_recovered(sink, self.now_ms(), &self.backlog);
+        rows.sort_by_cached_key(|row| self.backlog.seq_of(*row));
+        scheduler.end_delays(sink, &rows, &self.backlog);
+        drop(scheduler);
+        if !rows.is_empty() {
+            self.wake();
+        }
+    }
+
+    async fn probe(&self, sink: SinkNo) {
         let plan = self
             .plans
             .borrow()
             .get(usize::from(sink.0))
             .cloned()
             .flatten();
-        let target = plan.as_ref().and_then(|plan| plan.target.as_named_sink());
-        let Some((probe, target)) = probe.zip(target) else {
-            return false;
-        };
-        let result = target.probe(probe).await;
-        (self.scheduler.borrow_mut()).end_probe(sink, result, self.now_ms(), &self.backlog)
+        if let Some(target) = plan.as_ref().and_then(|plan| plan.target.as_named_sink())
+            && target.can_connect().await
+        {
+            self.scheduler
+                .borrow_mut()
+                .note_connection(sink, self.now_ms());
+            self.wake();
+        }
     }
 }

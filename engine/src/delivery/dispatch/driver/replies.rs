@@ -101,6 +101,9 @@ impl<B: Backlog + 'static> Inner<B> {
         let Some(row) = waiter.row else { return };
         self.scheduler.borrow_mut().requeue(row, UNTRIED);
         if !waiter.terms.is_decision {
+            self.scheduler
+                .borrow_mut()
+                .note_missed_wait(row, waiter.sink);
             return;
         }
         if self.scheduler.borrow().is_in_flight(row) {
@@ -162,6 +165,9 @@ impl<B: Backlog + 'static> Inner<B> {
             .as_ref()
             .map(|reply| reply.status())
             .map_err(|missed| *missed);
+        if status.is_ok() {
+            self.scheduler.borrow_mut().note_reply(sink);
+        }
         let _ = waiter.reply.send(reply);
         status
     }

@@ -14,6 +14,8 @@ use crate::platform::system::lock;
 const CAP_MIN: u32 = 2;
 /// How long a cap lasts after the last slow decision.
 const CAP_MS: u64 = 60_000;
+/// The attempts by which awaited events may exceed the limit.
+const RESERVE: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct OriginLimit {
@@ -26,6 +28,17 @@ pub(crate) struct OriginLimit {
     inflight: AtomicU32,
     /// The sinks with attempts in flight.
     busy_sinks: AtomicU32,
+    /// The places of the reserve that are taken.
+    reserved: AtomicU32,
+}
+
+/// A place in the reserve of an origin. Dropping it frees the place.
+pub(crate) struct ReservedPlace(Arc<OriginLimit>);
+
+impl Drop for ReservedPlace {
+    fn drop(&mut self) {
+        self.0.reserved.fetch_sub(1, Relaxed);
+    }
 }
 
 /// One sink's part of an [`OriginLimit`], for all shards. The default has a limit of its own.
@@ -74,6 +87,15 @@ impl AutoShare {
             .saturating_sub(others)
             .max(with_excess.min(equal_share))
             .max(1)
+    }
+
+    pub(in super::super) fn take_reserve(&self) -> Option<ReservedPlace> {
+        let take = |taken| (taken < RESERVE).then_some(taken + 1);
+        self.origin
+            .reserved
+            .try_update(Relaxed, Relaxed, take)
+            .ok()?;
+        Some(ReservedPlace(Arc::clone(&self.origin)))
     }
 
     pub(in super::super) fn start(&self, attempts: u32) {

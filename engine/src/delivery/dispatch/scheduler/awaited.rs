@@ -1,13 +1,50 @@
-//! The rows whose requests wait for a reply. They obey what the operator and the consumer have asked for: a
-//! pause, `Retry-After`, `rate` and a fixed `concurrency`. They pass the limits that the node has estimated,
-//! because the provider would have sent these requests to the consumer directly. A decision cannot be made later, so it
-//! also passes `Retry-After`.
+//! The rows whose requests wait. They go ahead of the backlog, and obey what the operator and the consumer have
+//! asked for: a pause, `Retry-After`, `rate` and a fixed `concurrency`. A decision cannot be made later, so it
+//! passes `Retry-After`.
+//!
+//! A decision also passes the automatic limit, and its attempt ends with its wait. An event's attempt goes on,
+//! so a burst could fill the handler's queue. Events therefore exceed the limit only by a reserve, unless that
+//! would cost a reply that the handler gives in time.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use ankusa_wal::SinkNo;
 
 use super::pacing::Waiting;
 use super::{LaneState, Place, RowId, Scheduler};
-use crate::delivery::dispatch::ready::{is_awaited, is_retry};
+use crate::delivery::dispatch::pace::ReservedPlace;
+use crate::delivery::dispatch::ready::{DECISIONS, is_awaited, is_retry};
+
+/// With this many late attempts of one shard, the handler no longer replies in time.
+const LATE_MAX: usize = 16;
+
+/// Why an attempt may exceed the automatic limit.
+pub(super) enum Exemption {
+    Reply,
+    Reserve(ReservedPlace),
+}
+
+/// A lane's running attempts for which a request waits, or has waited.
+#[derive(Default)]
+pub(in super::super) struct AwaitedAttempts {
+    places: BTreeMap<RowId, ReservedPlace>,
+    /// Those that have outlasted their wait since the last reply.
+    late: BTreeSet<RowId>,
+}
+
+impl AwaitedAttempts {
+    pub(super) fn start(&mut self, row: RowId, exemption: Exemption) {
+        if let Exemption::Reserve(place) = exemption {
+            let other = self.places.insert(row, place);
+            assert!(other.is_none(), "a row is in flight once");
+        }
+    }
+
+    pub(super) fn finish(&mut self, row: RowId) {
+        self.places.remove(&row);
+        self.late.remove(&row);
+    }
+}
 
 impl Scheduler {
     /// Moves a ready, untried row to the queue `to`: ahead of its sink's backlog, or behind it again.
@@ -54,10 +91,31 @@ impl Scheduler {
         }
     }
 
-    /// Whether the first row of `queue` may exceed the automatic limit of its sink.
-    pub(super) fn may_exceed_limit(&mut self, sink: SinkNo, queue: usize) -> bool {
+    /// Records that an event's request no longer waits.
+    pub(crate) fn note_missed_wait(&mut self, row: RowId, sink: SinkNo) {
+        if self.is_in_flight(row) {
+            self.lanes.get_mut(sink).awaited.late.insert(row);
+        }
+    }
+
+    /// Records a reply in time. The late attempts then do not delay others.
+    pub(crate) fn note_reply(&mut self, sink: SinkNo) {
+        self.lanes.get_mut(sink).awaited.late.clear();
+    }
+
+    /// `None` if the first row of `queue` must obey the automatic limit of its sink.
+    pub(super) fn exemption(&mut self, sink: SinkNo, queue: usize) -> Option<Exemption> {
+        if !is_awaited(queue) {
+            return None;
+        }
         let max = self.auto_limit_max();
-        is_awaited(queue)
-            && (self.lanes.get_mut(sink).pace.auto.as_ref()).is_some_and(|auto| auto.level() < max)
+        let lane = self.lanes.get_mut(sink);
+        let auto = lane.pace.auto.as_ref().filter(|auto| auto.level() < max)?;
+        let expects_reply =
+            lane.persistence.handler.replies_to_events && lane.awaited.late.len() < LATE_MAX;
+        match queue == DECISIONS || expects_reply {
+            true => Some(Exemption::Reply),
+            false => auto.take_reserve().map(Exemption::Reserve),
+        }
     }
 }

@@ -120,8 +120,9 @@ impl Scheduler {
         let lane = self.lanes.get_mut(sink);
         let gate = &mut lane.gate;
         let (state, wake_ms, closings) = (gate.state(), gate.wake_ms(), gate.closings());
-        change(gate, &self.limits.breaker);
-        gate.sync(&self.limits.breaker, now_ms);
+        let policy = lane.persistence.breaker(self.limits.breaker);
+        change(gate, &policy);
+        gate.sync(&policy, now_ms);
         if gate.closings() != closings {
             lane.ready.mark_overdue();
         }

@@ -1,30 +1,16 @@
-//! Tests whether an HTTP sink is back, without sending a hook.
+//! Tests whether an HTTP sink is back, without sending a request.
 
 use std::time::Duration;
 
 use ankusa_net::client::Route;
-use ankusa_net::internal::{Headers, Response, try_connect};
+use ankusa_net::internal::try_connect;
 use futures_lite::FutureExt;
-use hyper::Method;
 
 use super::HttpSink;
-use crate::delivery::dispatch::{Probe, ProbeResult};
 
 const PROBE_TIMEOUT_MS: u64 = 2_000;
 
 impl HttpSink {
-    pub(in super::super) async fn probe(&self, probe: Probe) -> ProbeResult {
-        #[cfg(test)]
-        if let Some(endpoints) = self.context.files.registry.endpoints.get() {
-            return endpoints.probe(probe);
-        }
-        let result = match probe {
-            Probe::Connection => self.can_connect().await.then_some(ProbeResult::Connected),
-            Probe::Request => self.send_options().or(self.timeout(PROBE_TIMEOUT_MS)).await,
-        };
-        result.unwrap_or(ProbeResult::Failed)
-    }
-
     async fn timeout<T>(&self, after_ms: u64) -> Option<T> {
         self.context
             .host
@@ -33,21 +19,12 @@ impl HttpSink {
         None
     }
 
-    async fn send_options(&self) -> Option<ProbeResult> {
-        let line = self.line_for(&Method::OPTIONS, &self.url.path_and_query.parse().ok()?);
-        let headers = |out: &mut Headers<'_>| self.own.write_for_probe(out);
-        let mut response = Response::default();
-        self.exchange(Some(&line), &headers, b"", &mut response)
-            .await
-            .ok()?;
-        Some(ProbeResult::Response {
-            status: response.status,
-            content_type: response.content_type,
-        })
-    }
-
     /// Whether a permitted address accepts a connection. Sends no request.
-    async fn can_connect(&self) -> bool {
+    pub(in super::super) async fn can_connect(&self) -> bool {
+        #[cfg(test)]
+        if let Some(endpoints) = self.context.files.registry.endpoints.get() {
+            return endpoints.can_connect();
+        }
         let Ok(allowed) = self.router.addresses(&self.url).await else {
             return false;
         };

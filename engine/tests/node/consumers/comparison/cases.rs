@@ -311,16 +311,13 @@ fn compare_drawn(seeds: impl Iterator<Item = u64>) {
         let mut random = fastrand::Rng::with_seed(seed);
         let provider = presets[seed as usize % presets.len()].0.as_str();
         println!("seed {seed}: {provider}");
-        let pair = Pair::start_with(provider, with_probes);
-        // A TCP proxy, nginx, HAProxy, Cloudflare and Traefik. For some providers, a 404 is final.
-        let has_final = fs::read_to_string(pair.node.file())
-            .unwrap()
-            .contains("permanent_statuses");
-        let fronts = [0, 502, 503, 530, if has_final { 504 } else { 404 }];
-        // Each restart takes a probe interval.
         if seed % 5 == 1 {
-            pair.restart(random.choice(fronts).unwrap(), random.usize(1..=8));
+            // A TCP proxy, nginx, HAProxy and Cloudflare.
+            let front = random.choice([0, 502, 503, 530]).unwrap();
+            Pair::start_with(provider, with_probes).restart(front, random.usize(2..=8));
         }
+        // The handlers must see the same requests, so two failed hooks must not be retried early.
+        let pair = Pair::start(provider);
         assert!(!expect(&pair.node, "check-config", 0, &[]).contains("lacks"));
         let decision = DECISIONS.iter().find(|(name, ..)| *name == provider);
         let has_types = expect(&pair.node, "print-config", 0, &[]).contains("event_type");
@@ -350,6 +347,16 @@ fn compare_drawn(seeds: impl Iterator<Item = u64>) {
             queue["waiting"].as_u64().unwrap() + queue["dead"].as_u64().unwrap() == undelivered
         });
     }
+}
+
+#[test]
+fn a_handler_gets_no_request_that_is_not_a_hook() {
+    let pair = Pair::start_with("github", with_probes);
+    // Each event compares all requests so far with those of the direct handler.
+    for action in ["500", "200", "404", "200", "502", "200"] {
+        pair.event(&pair.signed(&[]), action);
+    }
+    pair.until_queue(3, 0);
 }
 
 #[test]

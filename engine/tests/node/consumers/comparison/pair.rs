@@ -16,7 +16,7 @@ const REPLY_HEADERS: &str = "content-type: text/xml\r\nstripe-version: 2025-01-2
 struct Front {
     /// Its status while the handler is down.
     status: Option<u16>,
-    failed_probes: usize,
+    failures: usize,
 }
 
 pub(super) struct Handler {
@@ -32,16 +32,12 @@ impl Handler {
         let front = Arc::<Mutex<Front>>::default();
         let own_front = Arc::clone(&front);
         serve_on(TcpListener::bind(address).unwrap(), move |request| {
-            let is_probe = request.head.starts_with("OPTIONS ") && request.body.is_empty();
             let mut front = own_front.lock().unwrap();
             if let Some(status) = front.status {
-                front.failed_probes += usize::from(is_probe);
+                front.failures += 1;
                 return (status, "", String::new());
             }
             drop(front);
-            if is_probe {
-                return (405, "", String::new());
-            }
             let action = request.header("x-do").unwrap_or("200").to_owned();
             shared.lock().unwrap().push(request);
             match action.as_str() {
@@ -93,7 +89,7 @@ impl Pair {
         Pair::start_with(provider, |text| text)
     }
 
-    /// Neither a retry nor a probe comes during a test, and no reply is late because of a busy host. So a hook
+    /// No retry comes during a test, nor is a reply late because of a busy host. So a hook
     /// that another one delays never arrives.
     pub(super) fn start_with(provider: &str, edit: impl Fn(String) -> String) -> Pair {
         let [direct, adopted] = [free_port(), free_port()].map(Handler::start);
@@ -152,25 +148,28 @@ impl Pair {
     }
 
     /// Events arrive during a restart, in which the front responds with `status`. The direct handler gets them from
-    /// the provider's retries.
+    /// the provider's retries, and the other one when a later event has succeeded.
     pub(super) fn restart(&self, status: u16, events: usize) {
         let requests = Vec::from_iter((0..events).map(|_| self.signed(&[])));
         let front = || self.adopted.front.lock().unwrap();
         *front() = Front {
             status: Some(status),
-            failed_probes: 0,
+            failures: 0,
         };
-        for request in &requests {
+        let send = |request: &Message| {
             for to in [self.direct.address, self.node.ingest] {
                 assert!(matches!(
                     exchange(to, request, "200").status(),
                     Some(200..300)
                 ));
             }
-        }
-        self.node.until("a probe", || front().failed_probes > 0);
+        };
+        requests.iter().for_each(send);
+        self.node
+            .until("two failed hooks", || front().failures >= 2);
         self.node.until_is("/v1/status", "/queue/in_flight", 0);
         front().status = None;
+        send(&self.signed(&[]));
         self.until_queue(0, 0);
         assert_eq!(self.adopted.seen(), self.direct.seen());
     }

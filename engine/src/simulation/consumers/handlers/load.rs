@@ -1,0 +1,72 @@
+//! A handler gets only as many hooks as it can take, also while their requests wait.
+
+use super::*;
+
+/// Three times what the handler can process.
+const SALE: Row = Row {
+    signs_as_provider: true,
+    fault: Fault::Workers {
+        count: 4,
+        work_ms: 400,
+    },
+    fault_ms: 20_000,
+    interval_ms: 33,
+    event_type: "checkout.session.completed",
+    ..OUTAGE
+};
+/// Every event then waits for a reply, for 1.9 seconds.
+const WITH_REPLIES: [&str; 2] = ["decisions: provider", ""];
+
+#[test]
+#[ignore = "slow"]
+fn a_sale_runs_no_checkout_twice() {
+    let awaited = on_executor(|| through_node(SALE));
+    let plain = on_executor(|| {
+        through_node(Row {
+            event_type: "invoice.paid",
+            ..SALE
+        })
+    });
+    assert_eq!(awaited.runs.len(), SALE.events().count());
+    assert!(
+        awaited.open_max <= plain.open_max + 4,
+        "{} and {}",
+        awaited.open_max,
+        plain.open_max
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn events_whose_replies_are_late_do_not_fill_the_queue_of_the_handler() {
+    let row = Row {
+        edit: WITH_REPLIES,
+        ..SALE
+    };
+    let outcome = on_executor(|| through_node(row));
+    assert_eq!(outcome.runs.len(), row.events().count());
+    // The provider itself waits for 58 at a time.
+    assert!(outcome.open_max < 100, "{}", outcome.open_max);
+}
+
+#[test]
+fn a_reply_in_time_is_returned_in_a_burst_and_beside_events_that_hang() {
+    let many_workers = Fault::Workers {
+        count: 100,
+        work_ms: 1_800,
+    };
+    for (fault, replies) in [(many_workers, 101), (Fault::HangOfHalf, 51)] {
+        let row = Row {
+            fault,
+            fault_ms: 4_000,
+            interval_ms: 40,
+            edit: WITH_REPLIES,
+            ..SALE
+        };
+        assert_eq!(
+            on_executor(|| through_node(row)).replies,
+            replies,
+            "{row:?}"
+        );
+    }
+}

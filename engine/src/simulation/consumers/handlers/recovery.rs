@@ -1,0 +1,125 @@
+//! How soon hooks arrive after an outage, and what the handler gets meanwhile.
+
+use super::*;
+
+/// The time at which the last event is processed. Each must be processed once.
+fn last_run_ms(row: Row) -> u64 {
+    let runs = on_executor(|| through_node(row)).runs;
+    assert_eq!(runs.len(), row.events().count(), "{row:?}");
+    runs.last().unwrap().1
+}
+
+#[test]
+#[ignore = "slow"]
+fn delivery_resumes_within_five_seconds_of_the_first_accepted_connection() {
+    for (fault_ms, interval_ms) in [
+        (3_000, 400),
+        (100_000, 3_000),
+        (100_000, 25_000),
+        (MINUTE, MINUTE),
+        (40 * MINUTE, 5 * MINUTE),
+    ] {
+        let row = Row {
+            fault: Fault::Refused,
+            fault_ms,
+            interval_ms,
+            ..DEPLOY
+        };
+        assert!(last_run_ms(row) < fault_ms + 5_000, "{row:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn after_errors_the_breaker_waits_about_as_long_as_the_outage_has_lasted() {
+    for fault in [502, 503, 500, 530].map(Fault::Status) {
+        for (fault_ms, interval_ms) in [(3_000, 400), (20_000, 2_500), (MINUTE, 3_000)] {
+            let row = Row {
+                signs_as_provider: true,
+                fault,
+                fault_ms,
+                interval_ms,
+                ..OUTAGE
+            };
+            let last_ms = last_run_ms(row);
+            assert!(last_ms < 2 * fault_ms + 5_000, "{row:?}: {last_ms}");
+        }
+    }
+}
+
+#[test]
+fn the_first_success_releases_the_failed_hooks_oldest_first() {
+    let row = Row {
+        fault: Fault::Status(500),
+        fault_ms: 100_000,
+        interval_ms: 25_000,
+        edit: ["concurrency: auto", "concurrency: 1"],
+        ..DEPLOY
+    };
+    let runs = on_executor(|| through_node(row)).runs;
+    assert_eq!(runs.len(), 5);
+    assert!(
+        runs[2..].is_sorted() && runs[4].1 < runs[1].1 + 1_000,
+        "{runs:?}"
+    );
+}
+
+#[test]
+fn a_lone_hook_that_fails_gets_only_its_attempts() {
+    for status in [500, 502] {
+        let row = Row {
+            fault: Fault::StatusOfOne(status),
+            fault_ms: 10 * MINUTE,
+            edit: ["max_attempts: 160", "max_attempts: 4"],
+            ..DEPLOY
+        };
+        let outcome = on_executor(|| through_node(row));
+        assert_eq!(
+            (outcome.requests, outcome.dead_letters),
+            (1 + 4, 1),
+            "{row:?}"
+        );
+    }
+}
+
+#[test]
+fn the_short_periods_of_the_breaker_use_no_attempts() {
+    let row = Row {
+        fault: Fault::Refused,
+        fault_ms: 50_000,
+        edit: [
+            "base_ms: 10s, max_ms: 60m, max_attempts: 160",
+            "base_ms: 100, max_ms: 60m, max_attempts: 7",
+        ],
+        ..DEPLOY
+    };
+    assert!(last_run_ms(row) < MINUTE);
+}
+
+#[test]
+fn the_delays_beyond_the_last_attempt_double() {
+    for (fault_ms, requests_max) in [(10_000, 2 * 12), (HOUR, 2 * 30)] {
+        let row = Row {
+            fault: Fault::StatusOfAll(500),
+            fault_ms,
+            edit: ["outage_ms: 4d", "outage_ms: 4d, max_attempts: 2"],
+            ..OUTAGE
+        };
+        let outcome = on_executor(|| through_node(row));
+        let latest_ms = fault_ms + fault_ms.min(5 * MINUTE) + 5_000;
+        assert!(outcome.runs[1].1 < latest_ms, "{:?}", outcome.runs);
+        assert!(outcome.requests <= requests_max, "{}", outcome.requests);
+    }
+}
+
+#[test]
+fn explicit_breaker_times_still_delay_events() {
+    let row = Row {
+        fault: Fault::Status(502),
+        fault_ms: 3_000,
+        interval_ms: 400,
+        edit: ["dispatch:", "dispatch:\n  breaker_open_ms: 1m"],
+        ..DEPLOY
+    };
+    assert!(on_executor(|| through_node(row)).runs[1].1 >= MINUTE);
+}

@@ -199,6 +199,31 @@ const steps = {
     await until("the delivery", () => site.consumer.delivered.has(`/app ${id}`));
   },
 
+  async "waiting deliveries are cancelled, and replayed"() {
+    site.run("sink", "pause", "--source", "payments", "--sink", "app");
+    const ids = [];
+    for (const n of [1, 2, 3]) ids.push(await site.post("payments", `evt_cancelled_${n}`));
+    await queueHas("waiting", 3);
+    /** @type {(label: string, left: number) => Promise<void>} */
+    const cancel = async (label, left) => {
+      await press(label);
+      await see(/Stop 1 delivery\?.*dead letters/, page.locator("dialog"));
+      await press("Stop");
+      await queueHas("waiting", left);
+      await idle();
+    };
+    await page.goto(`${site.admin}console/#/hook?id=${ids[0]}`);
+    await cancel("Cancel deliveries…", 2);
+    await see("cancelled", card("Deliveries"));
+    await page.goto(`${site.admin}console/#/waiting?source=payments`);
+    await rows.filter({ hasText: ids[1] }).getByRole("checkbox").press("Space");
+    await cancel("Cancel selected…", 1);
+    await cancel("Cancel all matching…", 0);
+    site.run("sink", "resume", "--source", "payments", "--sink", "app");
+    await site.send("replays", { kind: "dlq", reason: "cancelled" });
+    for (const id of ids) await until("the replay", () => site.consumer.delivered.has(`/app ${id}`));
+  },
+
   async "the list of sources shows hooks for an unknown path"() {
     await assert.rejects(site.post("paymnts", "evt_misdirected"), /404/);
     await open("o", "Overview");

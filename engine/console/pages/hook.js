@@ -2,6 +2,7 @@
 
 import { get, path } from "../api.js";
 import { decode, fromBase64 } from "../body.js";
+import { cancel } from "../cancel.js";
 import { h } from "../dom.js";
 import { bytes, duration, fullName, number, words } from "../format.js";
 import {
@@ -80,10 +81,12 @@ export async function hook(context) {
       const { method, target: uri, content_type, client, verification } = story;
       story = { method, target: uri, content_type, client, verification, ...(await get(target)) };
     }
+    const waiting = story.deliveries.filter(({ waits_for }) => waits_for).map(({ sink }) => sink);
     const actions = [
       story.state === "dead" && primary("Replay", () => replaySelected(context, "dlq", [story])),
       story.state === "quarantined" && primary("Release", () => replaySelected(context, "quarantine", [story])),
       hasBody && context.status.has_archive && !UNFINISHED.includes(story.state) && primary("Resend…", resend),
+      waiting.length > 0 && button("Cancel deliveries…", () => cancel(context, [{ ids: [story.id], tenant: story.tenant }], `Sinks: ${waiting.join(", ")}.`)),
       context.isAdmin && story.state !== "erased" && button("Erase…", eraseHook, { class: "bad" }),
     ];
     return [heading(story.event_type ?? "Hook", code(story.id), context.canAct && actions), summary(context, story)];

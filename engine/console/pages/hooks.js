@@ -1,11 +1,14 @@
 // Lists of hooks: search results, recent attempts and waiting deliveries.
 
 import { ApiError, get, path, queryString } from "../api.js";
+import { cancel } from "../cancel.js";
 import { fill, h } from "../dom.js";
 import { Filters } from "../filters.js";
-import { duration, fullName, number, words } from "../format.js";
+import { describeFilter, describeRows, duration, fullName, number, words } from "../format.js";
 import { PagedList, slicePage } from "../list.js";
-import { badge, buttonLink, code, heading, hookLink, notice, row, small, time } from "../widgets.js";
+import { withTenant } from "../tenants.js";
+import { badge, button, buttonLink, code, heading, hookLink, notice, row, small, time } from "../widgets.js";
+import { selectionsOf } from "./replays.js";
 
 const HOOK_ID = /^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i;
 /** These lists have no cursor, so this many items are loaded and paged in the browser. */
@@ -76,8 +79,14 @@ export async function waiting(context) {
       ["Due", (item) => time(item.due_at)],
     ],
     whenEmpty: filters.isSet ? "No deliveries match this filter." : "No deliveries are waiting.",
+    actions: context.canAct ? [{ label: "Cancel selected…", style: "bad", run: (items) => cancel(context, selectionsOf(items), describeRows(items)) }] : [],
   });
-  return [heading("Waiting", `The ${ITEMS_MAX} oldest unfinished deliveries.`), filters.element, await list.show()];
+  const cancelAll = async () => {
+    const filter = await withTenant(filters.values);
+    if (await cancel(context, [filter], describeFilter(filter))) await list.show([]);
+  };
+  const bulk = context.canAct && filters.isSet && button("Cancel all matching…", cancelAll, { class: "bad" });
+  return [heading("Waiting", `The ${ITEMS_MAX} oldest unfinished deliveries.`, bulk), filters.element, await list.show()];
 }
 
 /**

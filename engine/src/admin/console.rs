@@ -26,6 +26,7 @@ const FILES: &[(&str, &str)] = embed![
     "api.js",
     "balance.js",
     "body.js",
+    "cancel.js",
     "chart.js",
     "counts.js",
     "dom.js",

@@ -11,7 +11,7 @@ use super::gather::every_shard;
 use super::input::Query;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
-use crate::delivery::dispatch::{DeadReason, dead_code};
+use crate::delivery::dispatch::dead_code;
 use crate::jobs::decisions::Finder;
 use crate::jobs::redrive::Wanted;
 use crate::platform::disk::NodeDisk;
@@ -123,7 +123,7 @@ async fn of_shard(
             group: format!("{} {status}", parts.join("/")),
             names,
             status,
-            reason: DeadReason::from_code(code).map(|reason| reason.word().into()),
+            reason: dead_code::reason_word(code).map(String::from),
             count: group.count,
             decisions: finder.may_decide(sink).then_some(group.decisions),
             died_at: u64::from(group.newest_s) * 1000,

@@ -12,6 +12,7 @@ mod archive;
 mod audit;
 mod backfill;
 mod backups;
+mod cancel;
 mod compat;
 mod console;
 mod details;
@@ -246,6 +247,7 @@ impl Admin {
             Action::Notifications => status::notifications::list(self),
             Action::OpenApi => reply::json_text(StatusCode::OK, OPENAPI.into()),
             Action::Purge
+            | Action::Cancel
             | Action::Erase
             | Action::SourcePlan
             | Action::DraftPreview
@@ -297,6 +299,7 @@ impl Admin {
         let _guard = ActionGuard(&self.is_changing);
         let name = names.first().copied().unwrap_or_default();
         match route.action {
+            Action::Cancel => cancel::cancel(core, &self.trail, &caller, &body).await,
             Action::Purge => purge::purge(core, &self.trail, &caller, &body).await,
             Action::Acknowledge => status::acknowledge(core, &self.trail, &caller, &body).await,
             Action::NotificationTest => {

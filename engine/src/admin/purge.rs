@@ -19,10 +19,10 @@ use crate::cores::Core;
 use crate::jobs::decisions::Finder;
 use crate::jobs::redrive::Wanted;
 use crate::jobs::redrive::job::sink_name;
-use crate::jobs::scan::purge::{Purge, discard};
+use crate::jobs::scan::purge::{Selection, discard};
 
 /// How long one request works before it returns a cursor.
-const WORK_US: u64 = 500_000;
+pub(super) const WORK_US: u64 = 500_000;
 const IDS_MAX: usize = 1000;
 /// The audit trail is kept in memory, so a row lists only this many ids.
 const AUDITED_IDS_MAX: usize = 100;
@@ -35,13 +35,7 @@ pub async fn purge(
     body: &Map<String, Value>,
 ) -> Result<Reply, Refused> {
     let purge = parse(body)?;
-    let cursors = match body.get("cursor") {
-        None => Cursors::default(),
-        Some(text) => text
-            .as_str()
-            .and_then(Cursors::parse)
-            .ok_or_else(|| invalid("cursor"))?,
-    };
+    let cursors = cursors(body)?;
     check_known(core, &purge.filter.wanted).await?;
     let work = async {
         let input = (purge.clone(), cursors, core.host.mono_us() + WORK_US);
@@ -91,7 +85,17 @@ pub async fn purge(
     }))
 }
 
-fn parse(body: &Map<String, Value>) -> Result<Purge, Refused> {
+pub(super) fn cursors(body: &Map<String, Value>) -> Result<Cursors, Refused> {
+    match body.get("cursor") {
+        None => Ok(Cursors::default()),
+        Some(text) => text
+            .as_str()
+            .and_then(Cursors::parse)
+            .ok_or_else(|| invalid("cursor")),
+    }
+}
+
+pub(super) fn parse(body: &Map<String, Value>) -> Result<Selection, Refused> {
     let wanted = Wanted {
         tenant: name_of(body, "tenant")?,
         source: name_of(body, "source")?,
@@ -110,7 +114,7 @@ fn parse(body: &Map<String, Value>) -> Result<Purge, Refused> {
             .map_or(Some(false), Value::as_bool)
             .ok_or_else(|| invalid(key))
     };
-    let purge = Purge {
+    let purge = Selection {
         filter: dlq::filter(wanted, |key| body.get(key).map(text))?,
         ids: body
             .get("ids")
@@ -136,14 +140,14 @@ pub(super) fn sorted_ids(list: &Value) -> Option<Vec<HookId>> {
     (1..=IDS_MAX).contains(&ids.len()).then_some(ids)
 }
 
-fn selects_all(purge: &Purge) -> bool {
+fn selects_all(purge: &Selection) -> bool {
     purge.ids.is_empty()
         && !purge.only_decisions
         && purge.filter.is_by_name()
         && purge.filter.wanted.is_all()
 }
 
-fn audit_entry(purge: &Purge) -> AuditedAction {
+pub(super) fn audit_entry(purge: &Selection) -> AuditedAction {
     let (filter, wanted) = (&purge.filter, &purge.filter.wanted);
     let ids: Vec<_> = purge
         .ids

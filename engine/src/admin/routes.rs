@@ -32,6 +32,7 @@ pub enum Action {
     DeadLetterCauses,
     Purge,
     Waiting,
+    Cancel,
     Hook,
     HookHistory,
     History,
@@ -210,6 +211,9 @@ const PURGE: &[&str] = &[
     "dry_run",
     "only_decisions",
 ];
+const CANCEL: &[&str] = &[
+    "tenant", "source", "sink", "all", "cursor", "ids", "since", "until", "dry_run",
+];
 const REPLAY: &[&str] = &[
     "kind",
     "tenant",
@@ -302,6 +306,7 @@ pub const ROUTES: &[Route] = &[
     route("GET", "/v1/dlq/causes", NAMES, Action::DeadLetterCauses).allow(Viewer, Filter),
     with_body("POST", "/v1/dlq/purge", PURGE, Action::Purge).allow(Admin, Filter),
     route("GET", "/v1/hooks", WAITING, Action::Waiting).allow(Viewer, Filter),
+    with_body("POST", "/v1/hooks/cancel", CANCEL, Action::Cancel).allow(Operator, Filter),
     route("GET", "/v1/hooks/{id}", &["body"], Action::Hook).allow(Viewer, Owner),
     route(
         "GET",

@@ -60,7 +60,7 @@ pub async fn list(core: &Rc<Core>, query: &Query<'_>, is_admin: bool) -> Result<
     Ok(reply::page(&*core.host, &api::Waiting::default(), items).await)
 }
 
-fn view<D: Disk>(
+pub(super) fn view<D: Disk>(
     host: &dyn Host,
     shard: &Shard<D>,
     received_ms: u64,

@@ -40,6 +40,8 @@ const EXAMPLES: &[&str] = &[
     "hook find --source payments --key evt_1042",
     "hook show 019b5414-7a10-7000-8c3f-5d2e9a41b7c6 --body",
     "hook waiting --source payments",
+    "hook cancel 019b5414-7a10-7000-8c3f-5d2e9a41b7c6",
+    "hook cancel --source payments --sink app --until 1h --dry-run",
     "dlq list --source payments --status 5xx --since 2h",
     "dlq causes --source payments",
     "dlq purge --source payments --until 30d --dry-run",

@@ -17,7 +17,7 @@ const AGING_MS: i64 = 20 * 60 * 1000;
 /// The default of `wal.stall_ms`.
 const DISK_STALL_MS: u64 = 2_000;
 /// The features that are actions, with their weights.
-const ACTIONS: [(&str, usize); 21] = [
+const ACTIONS: [(&str, usize); 22] = [
     ("lose", 3),
     ("kill", 2),
     ("power_cut", 3),
@@ -32,6 +32,7 @@ const ACTIONS: [(&str, usize); 21] = [
     ("redis_reset", 1),
     ("erase", 3),
     ("purge", 1),
+    ("cancel", 3),
     ("replay", 1),
     ("resend", 2),
     ("release", 3),
@@ -164,7 +165,15 @@ impl World {
         self.perform(action, &process).await;
         // What a command has just changed is in no backup.
         let fault = self.pick(&["lose", "lose", "kill", "power_cut"]).unwrap();
-        if ["erase", "replay", "release", "reload", "disk_errors"].contains(&action)
+        if [
+            "erase",
+            "cancel",
+            "replay",
+            "release",
+            "reload",
+            "disk_errors",
+        ]
+        .contains(&action)
             && self.below(3) == 0
             && actions.contains(&fault)
         {
@@ -244,6 +253,7 @@ impl World {
             "erase" => self.erase().await,
             "resend" => self.resend().await,
             "purge" => self.purge().await,
+            "cancel" => self.cancel(process).await,
             "replay" => self.replay("dlq").await,
             "release" => self.release(process).await,
             "reload" => self.reload(process, self.any_file()).await,

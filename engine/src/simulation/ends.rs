@@ -124,6 +124,7 @@ impl World {
             || (sink.is_pull && source.choices.has("few_attempts"))
             || (sink.choices.has("transform") && !ledger.request_of(event).is_regular(source))
             || sink.is_added
+            || seen.cancelled.iter().any(|name| name == sink.name)
     }
 
     /// Whether the event was sent to a disk that is gone, and `status` has named that node and time. In `dual`

@@ -84,6 +84,7 @@ const FEATURES: &[(&str, u64)] = &[
     ("redis_reset", 30),
     ("erase", 60),
     ("purge", 30),
+    ("cancel", 50),
     ("replay", 70),
     ("resend", 50),
     ("release", 85),

@@ -88,6 +88,8 @@ pub(super) struct Event {
     pub(super) is_unwanted: bool,
     /// The sinks for which the operator has tried to purge it.
     pub(super) purged: Vec<&'static str>,
+    /// Likewise, to cancel it.
+    pub(super) cancelled: Vec<String>,
     /// The index of the first send after the operator asked for it again. Earlier ones no longer count.
     pub(super) resent_from: Option<usize>,
 }

@@ -9,6 +9,7 @@
 
 mod actions;
 mod bucket;
+mod cancel;
 mod consumers;
 mod decisions;
 pub(crate) mod disk;

@@ -76,6 +76,21 @@ responses! {
         pub next: Option<String>,
     }
 
+    pub(crate) struct Cancellation {
+        /// The waiting deliveries that this request has selected.
+        pub matched: u64,
+        /// Those that are dead letters now.
+        pub cancelled: u64,
+        /// Those with a running attempt or a lease. Each becomes a dead letter unless that attempt succeeds or
+        /// the node restarts first.
+        pub running: u64,
+        /// When the newest selected hook was received. As a filter, it excludes hooks that arrive after a dry run.
+        pub until: Option<u64>,
+        /// In a dry run, up to 20 of each node's selected deliveries.
+        pub examples: Vec<super::WaitingDelivery>,
+        pub next: Option<String>,
+    }
+
     pub(crate) struct QuarantinePurge {
         pub deleted: u64,
         pub bytes: u64,

@@ -79,6 +79,7 @@ pub(in crate::admin) fn rule(action: Action) -> Option<Rule> {
         }
         Action::DraftPreview => Rule::Hook,
         Action::Purge => Totals(fold::<api::DeadLetterPurge>),
+        Action::Cancel => Totals(fold::<api::Cancellation>),
         Action::Erase => Totals(fold::<api::Erasure>),
         Action::QuarantinePurge => Totals(fold::<api::QuarantinePurge>),
         Action::ReplayStart => Totals(job_or_dry_run),

@@ -91,6 +91,7 @@ totals! {
     }
     ReplayShards { sum: running paused done cancelled }
     DryRun { first: dry_run kind, sum: matched skipped decisions possible_decisions, all: complete, any: upgrades_store }
+    Cancellation { sum: matched cancelled running, max: until, extend: examples, some: next }
     DeadLetterPurge { sum: purged matched, some: next }
     QuarantinePurge { sum: deleted bytes, any: more }
     Erasure { sorted_union: ids kept_by, max: cleared_by expires_at, sum: removed, any: marked incomplete, first: search, extend: debounced }

@@ -34,7 +34,7 @@ pub(super) fn members(schemas: &mut SchemaGenerator) -> Vec<Member> {
     let ids = |description: &str| json!({ "type": "array", "items": { "type": "string" }, "description": description });
     vec![
         ("scope", schemas.subschema_for::<Scope>().into(), &[
-            "DeadLetterCauses", "DeadLetterPurge", "DeadLetters", "DryRun", "Erasure", "Error", "Events", "History", "Hook", "HookHistory",
+            "Cancellation", "DeadLetterCauses", "DeadLetterPurge", "DeadLetters", "DryRun", "Erasure", "Error", "Events", "History", "Hook", "HookHistory",
             "Preview", "Quarantine", "QuarantinePurge", "Quarantined", "Replay", "Replays", "Search", "Sink", "Status",
             "Report", "Tenants", "Timeline", "Traffic", "Waiting",
         ]),
@@ -43,7 +43,7 @@ pub(super) fn members(schemas: &mut SchemaGenerator) -> Vec<Member> {
             "WaitingDelivery",
         ]),
         ("nodes", ids("With `scope=fleet`: the nodes whose counts are included."), &[
-            "DeadLetterCause", "DeadLetterPurge", "DryRun", "Erasure", "QuarantinePurge", "Replay", "ReportSource", "Sink", "Tenant", "Timeline",
+            "Cancellation", "DeadLetterCause", "DeadLetterPurge", "DryRun", "Erasure", "QuarantinePurge", "Replay", "ReportSource", "Sink", "Tenant", "Timeline",
         ]),
         ("nodes", json!({ "type": "array", "items": schemas.subschema_for::<NodeStatus>() }), &["Status"]),
         ("not_applied", ids("After a change with `fleet.shared`: the nodes that have not applied it yet."), &[

@@ -62,6 +62,10 @@ pub(super) fn operation(action: Action) -> Operation {
             .fails("404", UNKNOWN_NAME),
         A::Waiting => ok::<Waiting>("List waiting deliveries, oldest hook first")
             .details("Scans all live hooks. Do not poll it."),
+        A::Cancel => ok::<Cancellation>("Turn waiting deliveries into dead letters")
+            .details("A replay sends them again, but a provider's duplicate does not. While `next` is not null, \
+                repeat the request with it as `cursor`.")
+            .fails("404", UNKNOWN_NAME),
         A::Hook => ok::<Hook>("Get a live hook, its deliveries and its commit state")
             .fails("404", "The hook was delivered, purged, or never received by this node."),
         A::HookHistory => ok::<HookHistory>("Show what happened to a hook"),

@@ -192,17 +192,25 @@ pub(super) fn confirm_deletion(question: &str, usage: &'static str) -> Result<()
     }
 }
 
+/// `usage` is the error for a command that selects nothing.
+pub(super) fn require_filter_or_all(
+    filter: &Filter,
+    ids: Option<&[String]>,
+    all: bool,
+    usage: &'static str,
+) -> Result<(), Failure> {
+    match (*filter != Filter::default() || ids.is_some(), all) {
+        (false, false) => Err(Failure::Usage(usage)),
+        (true, true) => Err(Failure::Usage("--all cannot be combined with a filter")),
+        _ => Ok(()),
+    }
+}
+
 impl PurgeArgs {
     /// Requires either a filter or `--all`.
     pub(super) fn check(&self, filter: &Filter) -> Result<(), Failure> {
-        let has_filter = *filter != Filter::default();
-        match (has_filter || self.ids.is_some(), self.all) {
-            (false, false) => Err(Failure::Usage(
-                "give a filter such as --source or --id, or --all",
-            )),
-            (true, true) => Err(Failure::Usage("--all cannot be combined with a filter")),
-            _ => Ok(()),
-        }
+        let usage = "give a filter such as --source or --id, or --all";
+        require_filter_or_all(filter, self.ids.as_deref(), self.all, usage)
     }
 
     pub(super) fn confirm(&self, what: &str, names: &Names) -> Result<(), Failure> {

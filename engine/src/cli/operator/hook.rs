@@ -1,4 +1,4 @@
-//! `hook list | tail | find | show | waiting | resend | erase`.
+//! `hook list | tail | find | show | waiting | cancel | resend | erase`.
 
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
@@ -84,6 +84,10 @@ pub enum HookCommand {
         #[command(flatten)]
         format: Format,
     },
+    /// Stop retrying waiting deliveries, and keep them as dead letters
+    ///
+    /// A replay sends them again, but a provider's duplicate does not. A running attempt ends first.
+    Cancel(Box<super::cancel::CancelArgs>),
     /// Count the hooks that `hook list` shows with these filters, ask, and resend them
     ///
     /// If a hook has dead letters, only those are retried. A waiting hook is skipped. Any other hook
@@ -152,6 +156,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Re
             replay::start(context, request, &job)?;
             is_complete.then_some(()).ok_or(replay::INCOMPLETE)
         }
+        HookCommand::Cancel(args) => super::cancel::run(context, *args),
         HookCommand::Erase { ids, filter, args } => {
             events::erase(context, ids, filter.into_filter(), &args)
         }
@@ -359,10 +364,20 @@ fn waiting(
         }
         return Ok(write!(context.out, "{}", key_value_lines(&page.json))?);
     }
-    let rows = page.items.iter().enumerate().map(|(row, item)| {
+    context.print_list(
+        format,
+        &page,
+        &names,
+        waiting_table(&page.items, &page.json),
+    )
+}
+
+/// `response` has the node of each item, if that is known.
+pub(super) fn waiting_table(items: &[WaitingDelivery], response: &Value) -> String {
+    let rows = items.iter().enumerate().map(|(row, item)| {
         [
             text(&item.id),
-            crate::cli::scope::node_of(&page.json, "items", row),
+            crate::cli::scope::node_of(response, "items", row),
             path(item.names.parts()),
             date(item.received_at),
             text(item.attempts),
@@ -371,7 +386,7 @@ fn waiting(
             text(item.details.as_ref().map(|details| &details.dedupe_key)),
         ]
     });
-    let table = table(
+    table(
         [
             "ID",
             "NODE",
@@ -383,6 +398,5 @@ fn waiting(
             "KEY",
         ],
         rows,
-    );
-    context.print_list(format, &page, &names, table)
+    )
 }

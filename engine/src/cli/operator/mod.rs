@@ -1,6 +1,7 @@
 //! The commands that query or control a running node through its admin API.
 
 mod backfill;
+mod cancel;
 pub(super) mod console;
 pub(super) mod dlq;
 mod events;
@@ -105,6 +106,12 @@ pub(super) enum Failure {
     SeveralTenants(String),
     #[error("the purge stopped after deleting at least {0}; run it again to finish: {1}")]
     PartialPurge(u64, CallError),
+    #[error("some deliveries may not be cancelled; run the command again: {0}")]
+    PartialCancel(CallError),
+    #[error(
+        "some attempts are still running. If the node restarts before they end, run the command again"
+    )]
+    StillRunning,
 }
 
 /// The members that all lists have.
@@ -142,7 +149,7 @@ pub(super) fn run<A>(
                 Failure::NoHook(_) | Failure::NoKey(_) if super::scope::is_partial() => {
                     SpecialExit::Partial.into()
                 }
-                Failure::Pending => SpecialExit::Partial.into(),
+                Failure::Pending | Failure::StillRunning => SpecialExit::Partial.into(),
                 _ => Exit::Failure,
             })
         }

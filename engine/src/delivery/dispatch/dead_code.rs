@@ -3,7 +3,7 @@
 //!
 //! | Byte | Meaning |
 //! |---|---|
-//! | 1 to 15 | A [`DeadReason`] alone |
+//! | 1 to 15 | A [`DeadReason`] alone, or [`CANCELLED`] |
 //! | 16 to 135 | `permanent`, plus the index of the failure |
 //! | 136 to 255 | `attempts_exhausted`, plus the index of the failure |
 //!
@@ -14,6 +14,8 @@ use std::ops::RangeInclusive;
 
 use super::{Cause, DeadReason, added_cause};
 
+/// An operator has cancelled the delivery. Releases up to 0.8.0 show such a dead letter without a reason.
+pub(crate) const CANCELLED: u8 = 6;
 const PERMANENT: u8 = 16;
 const EXHAUSTED: u8 = 136;
 
@@ -64,6 +66,14 @@ pub(super) fn reason_code(code: u8) -> u8 {
         EXHAUSTED.. => DeadReason::AttemptsExhausted.code(),
         PERMANENT..EXHAUSTED => DeadReason::Permanent.code(),
         _ => code,
+    }
+}
+
+/// The reason in a stored byte, as operators see it.
+pub(crate) fn reason_word(code: u8) -> Option<&'static str> {
+    match code {
+        CANCELLED => Some("cancelled"),
+        _ => DeadReason::from_code(code).map(DeadReason::word),
     }
 }
 

@@ -47,6 +47,7 @@ use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLa
 mod activity;
 mod attempt;
 mod batching;
+mod cancel;
 mod configure;
 mod discard;
 mod end;
@@ -65,6 +66,7 @@ mod status;
 mod stopping;
 mod workers;
 
+pub(crate) use cancel::Cancelled;
 pub(crate) use sequences::GroupStatus;
 pub(crate) use sink_gauges::SinkGauges;
 pub(crate) use status::Failure;
@@ -121,6 +123,7 @@ struct Inner<B: Backlog> {
     /// The sinks with `debounce` or `ordered`.
     sequences: RefCell<BTreeMap<SinkNo, Rc<sequences::Sequenced>>>,
     leases: RefCell<Leases>,
+    cancellations: RefCell<cancel::Cancellations>,
     waiters: RefCell<replies::Waiters>,
     shard: Cell<ankusa_wal::ShardId>,
     history: RefCell<History>,
@@ -172,6 +175,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 failures: RefCell::default(),
                 activity: RefCell::default(),
                 leases: RefCell::default(),
+                cancellations: RefCell::default(),
                 waiters: RefCell::default(),
                 shard: Cell::default(),
                 history: RefCell::default(),
@@ -257,6 +261,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
 
     /// Schedules a dead letter that the store has made due again.
     pub(crate) fn made_due(&self, seq: Seq, sink: SinkNo) {
+        let cancellations = &self.inner.cancellations;
+        cancellations.borrow_mut().unapplied.remove(&(seq, sink));
         if self.inner.named.borrow().is_some() {
             // The running scan will skip this hook, so all of its rows must be scheduled here.
             return self.durable(seq);

@@ -45,6 +45,7 @@ pub use backlog::{Backlog, StoreBacklog};
 pub use backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
 pub use breaker::{Breaker, BreakerPolicy, BreakerState};
 pub(crate) use demand::Demand;
+pub(crate) use driver::Cancelled;
 pub use driver::Dispatch;
 pub use gauges::Gauges;
 pub use health::SinkHealth;

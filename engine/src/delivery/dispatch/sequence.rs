@@ -218,6 +218,27 @@ impl Sequence {
         self.steps.pop_front()
     }
 
+    /// Prepares a waiting row to become a dead letter: it takes no part in a burst, but keeps a place in the
+    /// order. Returns whether the row waits here.
+    pub(super) fn withdraw(&mut self, seq: Seq) -> bool {
+        if let Some(is_new) = self.unread.get_mut(&seq) {
+            *is_new = false;
+            return true;
+        }
+        let Some(key) = self.members.get(&seq).cloned() else {
+            return false;
+        };
+        if let Some(burst) = self.bursts.get_mut(&key)
+            && let Some(at) = burst.hooks.iter().position(|(_, own)| *own == seq)
+        {
+            burst.hooks.swap_remove(at);
+            if self.rules.blocks {
+                self.pass(seq, key);
+            }
+        }
+        !self.blocked.contains(&seq)
+    }
+
     /// Records that a row is finished, or is a dead letter.
     pub(super) fn end(&mut self, seq: Seq, is_dead: bool) {
         let key = self.members.get(&seq).cloned();
@@ -319,6 +340,17 @@ mod tests {
 
     fn steps(sequence: &mut Sequence, now_ms: u64) -> Vec<Step> {
         std::iter::from_fn(|| sequence.next(now_ms, |_| true)).collect()
+    }
+
+    #[test]
+    fn a_cancelled_hook_supersedes_nothing() {
+        let s = &mut Sequence::new(DEBOUNCED);
+        (1..=3).for_each(|n| arrive(s, n, "a", 0));
+        assert!(s.withdraw(Seq(3)));
+        s.end(Seq(3), true);
+        assert!(!s.withdraw(Seq(3)));
+        assert_eq!(steps(s, 10), [Supersede(Seq(1), id(2)), Deliver(Seq(2))]);
+        assert_eq!(s.waiting(), 0);
     }
 
     #[test]

@@ -7,8 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::Wanted;
 use crate::config::is_name;
-use crate::delivery::dispatch::DeadReason;
-use crate::delivery::dispatch::dead_code::StatusFilter;
+use crate::delivery::dispatch::dead_code::{StatusFilter, reason_word};
 use crate::ingest::verify::reason_labels;
 use crate::jobs::NO_SOURCE;
 use crate::platform::element_id;
@@ -82,10 +81,7 @@ impl Kind {
     /// The valid values of the `reason` filter.
     pub(crate) fn reasons(self) -> Vec<&'static str> {
         match self {
-            Kind::Dlq => (1..=u8::MAX)
-                .map_while(DeadReason::from_code)
-                .map(DeadReason::word)
-                .collect(),
+            Kind::Dlq => (1..=u8::MAX).map_while(reason_word).collect(),
             Kind::Quarantine => reason_labels(),
             Kind::Archive | Kind::Events => Vec::new(),
         }
@@ -419,7 +415,7 @@ impl Selection {
 
     /// Whether a dead letter with this stored reason code matches.
     pub(super) fn has_dead_code(&self, code: u8) -> bool {
-        let reason = DeadReason::from_code(code).map_or("", DeadReason::word);
+        let reason = reason_word(code).unwrap_or_default();
         self.has_reason(reason.as_bytes()) && self.status.is_none_or(|status| status.matches(code))
     }
 }

@@ -33,12 +33,17 @@ impl DeadFilter {
         let RowState::Dead { reason, .. } = row.state else {
             return false;
         };
+        self.has_hook_and_sink(state, hook, row)
+            && self.status.is_none_or(|status| status.matches(reason))
+    }
+
+    /// Whether the names and the time of receipt match, whatever the state of the delivery.
+    pub(super) fn has_hook_and_sink(&self, state: &State, hook: &Hook, row: &Row) -> bool {
         // A repair can discard the name of a sink.
         let name = state.names().get(row.sink);
         name.map_or(self.wanted.is_all(), |name| self.wanted.is(name))
             && (self.since.unwrap_or(0)..=self.until.unwrap_or(u64::MAX))
                 .contains(&received_ms(&hook.id.0))
-            && self.status.is_none_or(|status| status.matches(reason))
     }
 }
 

@@ -16,14 +16,22 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Dead letters examined between two yields.
 const SLICE: usize = 256;
 
+/// The deliveries of a purge or a cancellation.
 #[derive(Clone)]
-pub(crate) struct Purge {
+pub(crate) struct Selection {
     pub filter: DeadFilter,
     /// Only these hooks, sorted. Empty: any hook.
     pub ids: Vec<HookId>,
     pub only_decisions: bool,
     /// Only count.
     pub dry_run: bool,
+}
+
+impl Selection {
+    /// Callers scan rather than look up the ids, because an archive replay can store one id twice.
+    pub(super) fn has_id(&self, id: HookId) -> bool {
+        self.ids.is_empty() || self.ids.binary_search(&id).is_ok()
+    }
 }
 
 /// The progress of a purge in one shard.
@@ -38,7 +46,7 @@ pub(crate) async fn discard<D: Disk>(
     host: &dyn Host,
     shard: &Shard<D>,
     mut finder: Finder<'_, D>,
-    purge: &Purge,
+    purge: &Selection,
     from: DeadCursor,
     end_us: u64,
 ) -> Result<Done, &'static str> {
@@ -68,14 +76,12 @@ pub(crate) async fn discard<D: Disk>(
 }
 
 /// The selected dead letters of one slice, and the cursor of the next slice.
-fn select(state: &State, purge: &Purge, from: DeadCursor) -> (Vec<(Hook, Row)>, DeadCursor) {
+fn select(state: &State, purge: &Selection, from: DeadCursor) -> (Vec<(Hook, Row)>, DeadCursor) {
     let (rows, next) = state.dead_letters(from, SLICE);
-    // A scan rather than a lookup by id, because an archive replay can store one id twice.
-    let is_listed = |id| purge.ids.is_empty() || purge.ids.binary_search(&id).is_ok();
     let selected = |row: RowId| {
         let row = state.row(row);
         let hook = state.hook(row.slot)?;
-        (is_listed(hook.id) && purge.filter.matches(state, &hook, &row)).then_some((hook, row))
+        (purge.has_id(hook.id) && purge.filter.matches(state, &hook, &row)).then_some((hook, row))
     };
     (rows.into_iter().filter_map(selected).collect(), next)
 }

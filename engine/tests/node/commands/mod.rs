@@ -1,5 +1,6 @@
 //! The operator commands, run against a real node.
 
+mod cancel;
 mod config_text;
 mod decisions;
 mod events;

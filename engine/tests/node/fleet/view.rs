@@ -10,6 +10,19 @@ use super::super::described::agrees;
 use super::*;
 
 #[test]
+fn any_node_cancels_for_all_and_names_one_that_does_not_answer() {
+    let fleet = Fleet::new(500);
+    let [a, mut b] = fleet.pair();
+    let ids = [&a, &b].map(|node| node.post("app", &json!({})));
+    expect(&a, "hook cancel --source app --yes", 0, &[&ids[0], &ids[1]]);
+    for node in [&a, &b] {
+        assert_eq!(node.get("/v1/dlq").1["items"][0]["reason"], "cancelled");
+    }
+    b.kill();
+    expect(&a, "hook cancel --source app --yes", 75, &["node b"]);
+}
+
+#[test]
 fn any_node_lists_replays_and_purges_for_all_and_names_one_that_does_not_answer() {
     let fleet = Fleet::new(422);
     let [a, mut b] = fleet.pair();

@@ -158,7 +158,7 @@ impl Route<'_> {
         let mut body = match (self.operation.get("requestBody"), self.path) {
             (None, _) => Value::Null,
             (_, "/v1/replays/{id}") => json!({ "state": "running" }),
-            (_, "/v1/replays" | "/v1/dlq/purge") => json!({ "dry_run": 0 }),
+            (_, "/v1/replays" | "/v1/dlq/purge" | "/v1/hooks/cancel") => json!({ "dry_run": 0 }),
             _ => json!({ "unknown": 0 }),
         };
         match (

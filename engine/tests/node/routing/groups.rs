@@ -208,6 +208,22 @@ fn a_dead_letter_blocks_its_group_until_it_is_replayed_or_purged() {
 }
 
 #[test]
+fn a_cancelled_delivery_blocks_its_group_only_if_dead_letters_do() {
+    for (key, order) in [("", [1, 3, 2]), (", on_dead_letter: block", [1, 2, 3])] {
+        let rig = Rig::start(&format!("ordered: true, paused: true{key}"));
+        let ids = [1, 2, 3].map(|id| rig.send("a", [id]));
+        expect(&rig.node, &format!("hook cancel {} --yes", ids[1]), 0, &[]);
+        expect(&rig.node, "sink resume --source pay", 0, &[]);
+        rig.node.until("the third hook's turn", || {
+            rig.confirmed.lock().unwrap().len() == 2
+                || problem(&rig.node, "sink_groups_blocked").is_object()
+        });
+        replay(&rig.node, &json!({ "kind": "dlq" }));
+        assert_eq!(rig.until_confirmed(3), order);
+    }
+}
+
+#[test]
 fn replays_and_resends_of_several_steps_keep_the_order() {
     let rig = Rig::start("ordered: true");
     let make_dead_letters = |ids: std::ops::Range<u64>| {

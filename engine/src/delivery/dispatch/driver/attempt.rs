@@ -210,6 +210,7 @@ impl<B: Backlog + 'static> Inner<B> {
             Verdict::RetryIn { attempts, delay_ms } => {
                 let due_ms = now.wall_ms.saturating_add(delay_ms);
                 self.write(row, sink, attempts, DeliveryState::Due, due_ms, 0);
+                self.cancel_if_requested(row, sink);
                 self.wake();
             }
             Verdict::Dead { attempts, .. }
@@ -220,7 +221,10 @@ impl<B: Backlog + 'static> Inner<B> {
             Verdict::Dead { attempts, reason } => {
                 self.make_dead_letter(row, sink, attempts, reason, outcome.failure())
             }
-            Verdict::Unchanged => self.wake(),
+            Verdict::Unchanged => {
+                self.cancel_if_requested(row, sink);
+                self.wake();
+            }
         }
     }
 
@@ -252,12 +256,15 @@ impl<B: Backlog + 'static> Inner<B> {
         attempts: u32,
         state: DeliveryState,
         due_ms: u64,
-        reason: u8,
+        mut reason: u8,
     ) {
         let Some(seq) = self.backlog.seq_of(row) else {
             return;
         };
         if state == DeliveryState::Dead {
+            if self.take_cancellation(seq, sink) {
+                reason = dead_code::CANCELLED;
+            }
             if let Some(own) = self.sequence(sink) {
                 own.change(|sequence| sequence.end(seq, true));
             }

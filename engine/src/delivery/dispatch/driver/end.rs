@@ -36,6 +36,7 @@ impl<B: Backlog + 'static> Inner<B> {
                     return false;
                 }
                 self.replayed.forget(seq, sink);
+                self.take_cancellation(seq, sink);
                 drop(self.take_waiter(Some(seq), sink));
                 // The history has the successful attempt, hides an erased hook, and follows a moved one.
                 if !matches!(end, End::Delivered | End::Erased | End::Moved) {

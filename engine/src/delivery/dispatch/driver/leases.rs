@@ -331,6 +331,7 @@ impl<B: Backlog + 'static> Inner<B> {
                 .borrow_mut()
                 .add(row, left_ms, now_ms, &self.backlog);
         }
+        self.cancel_if_requested(row, sink);
     }
 
     fn store_due(&self, message: Message, attempts: u32, left_ms: u64) {

@@ -8,6 +8,7 @@ use ankusa_wal::{Envelope, HookId, SinkName};
 use futures_lite::FutureExt;
 
 use super::*;
+use crate::delivery::dispatch::dead_code::CANCELLED;
 use crate::delivery::dispatch::plan::Grouping;
 use crate::delivery::dispatch::sequence::{Sequence, Step};
 use crate::ingest::reply::deciding_sink;
@@ -261,11 +262,21 @@ impl<B: Backlog + 'static> Inner<B> {
         }
     }
 
+    /// A cancelled row is dead even before the store has applied that.
     pub(super) fn row_state(&self, seq: Seq, sink: SinkNo) -> Option<(RowId, RowState)> {
+        let is_cancelled = self.cancellations.borrow().unapplied.contains(&(seq, sink));
         self.backlog.with_state(|state| {
-            state
-                .row_of(seq, sink)
-                .map(|row| (row, state.row(row).state))
+            let row = state.row_of(seq, sink)?;
+            Some(match state.row(row).state {
+                RowState::Due { .. } if is_cancelled => (
+                    row,
+                    RowState::Dead {
+                        at_s: 0,
+                        reason: CANCELLED,
+                    },
+                ),
+                stored => (row, stored),
+            })
         })
     }
 

@@ -93,6 +93,7 @@ function acknowledgement(context, { id, severity, acknowledged_until }) {
 function adviceOf({ tenants }, { next_step }) {
   const text = next_step.replace(/`ankusa source show .*? --reveal` prints/, "Show URLs on the source's page gives");
   const sentences = text.split(/(?<=\.) (?=[A-Z])/).map((sentence) => {
+    if (sentence.includes("`ankusa hook cancel")) return "If an event cannot be processed, cancel it under Waiting.";
     if (!CONSOLE_COMMAND.test(sentence)) return sentence;
     const [before, after] = sentence.split(/,? (?:then|or|and) run /);
     if (after && !CONSOLE_COMMAND.test(before)) return `${before}.`;

@@ -178,6 +178,10 @@ responses! {
         /// Most recent hooks were rejected, and some are still waiting or dead. Also true if the last 20 decisions
         /// were refused.
         pub rejecting: bool,
+        /// The waiting deliveries that have failed at least three times.
+        pub repeatedly_failed: u64,
+        /// The last attempt has failed, or retries fail while other hooks succeed.
+        pub still_failing: bool,
         /// Up to 20 event types that fail at an adopted handler while others succeed.
         pub failing_event_types: Vec<String>,
         /// Those of them that have got a 4xx, and have not succeeded since the node started.
@@ -204,6 +208,10 @@ responses! {
         #[cfg_attr(test, schemars(extend("enum" = ["failed", "timeout", "held", "incomplete"])))]
         pub last_reason: String,
         pub last_at: u64,
+        /// Those of `count` that needed no reply, because only a buyer waited for the first attempt.
+        pub checkouts: u64,
+        /// The time of the last of the others.
+        pub last_reply_at: Option<u64>,
     }
 
     pub(crate) struct Problem {

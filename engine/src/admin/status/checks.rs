@@ -156,6 +156,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     if let Some(intake) = core.intake.as_deref().filter(|_| view.tenants.is_none()) {
         super::intake::explain(intake, &mut all);
     }
+    super::credentials::advise(&config, &mut all);
     crate::health::problems::causes::link(
         &mut all,
         &super::circumstances::of(core, &config, view).await,

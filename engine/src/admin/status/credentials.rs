@@ -1,7 +1,9 @@
-//! Reports credentials that expire soon, and new ones that a store has not accepted. Pure.
+//! Reports credentials that expire soon, and new ones that a store has not accepted, and says how to replace
+//! them. Pure.
 
 use crate::config::Config;
-use crate::health::problems::{Code, Problem, Subject};
+use crate::config::resolved::Store;
+use crate::health::problems::{Code, Listed, Problem, Subject};
 
 pub(super) fn problems(config: &Config, now_ms: u64) -> impl Iterator<Item = Problem> {
     let expiring = config.expiry_warning(now_ms).map(|message| {
@@ -18,4 +20,20 @@ pub(super) fn problems(config: &Config, now_ms: u64) -> impl Iterator<Item = Pro
         )
     });
     expiring.into_iter().chain(pending)
+}
+
+/// Adds to the problems of a bucket that the node keeps its old key, although `doctor` passes with the new one.
+pub(super) fn advise(config: &Config, all: &mut [Listed]) {
+    for Listed { problem, .. } in all {
+        let key = match problem.code {
+            Code::IntakeUnavailable if config.has_bucket_log() => "backup.store",
+            Code::BackupFailed | Code::HeartbeatFailing => "backup.store",
+            Code::ArchiveFailing => "archive.store",
+            _ => continue,
+        };
+        if !matches!(config.store(key), None | Some(Store::Directory(_))) {
+            problem.next_step += " If the bucket refuses the key, correct it in /etc/ankusa/ankusa.env or the file \
+                that has it, and run `sudo ankusa reload`; the node keeps the old key until then.";
+        }
+    }
 }

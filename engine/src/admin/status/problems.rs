@@ -17,6 +17,10 @@ use crate::platform::metrics::Metric;
 const BACKLOG_AGE_MS: u64 = 15 * 60 * 1000;
 const CERTIFICATE_WARNING_S: u64 = 14 * 24 * 3600;
 const RECENT_FAILURE_MS: u64 = 60_000;
+const FREE_MEMORY: &str =
+    "Fix failing sinks and replay their dead letters, or add memory and restart.";
+const FREE_HOOKS: &str =
+    "Fix failing sinks and replay their dead letters, or raise the limit and reload.";
 
 #[derive(Default)]
 struct Problems(Vec<Problem>);
@@ -125,24 +129,32 @@ impl Problems {
         // After a backlog has drained, a small volume consists mostly of spare segments.
         let is_filled = live_bytes >= store.disk_bytes / 4;
         match store.state.as_str() {
-"full" => {
-let (cause, next_step) = match limit {
-Limit::Disk => ("the disk is full", free_space),
-Limit::Memory => ("the memory is full", "Fix failing sinks and replay their dead letters, or add memory and restart."),
-Limit::Hooks => ("wal.max_live_hooks is reached", "Fix failing sinks and replay their dead letters, or raise the limit and reload."),
-};
-self.error(Code::StoreFull, &format!("Hooks are refused: {cause}."), next_step);
-}
-"up" if free > 0 && free / 2 < min_free => self.warning(
+            "full" => {
+                let (cause, next_step) = match limit {
+                    Limit::Disk => ("the disk is full", free_space),
+                    Limit::Memory => ("the memory is full", FREE_MEMORY),
+                    Limit::Hooks => ("wal.max_live_hooks is reached", FREE_HOOKS),
+                };
+                self.error(
+                    Code::StoreFull,
+                    &format!("Hooks are refused: {cause}."),
+                    next_step,
+                );
+            }
+            "up" if free > 0 && free / 2 < min_free => self.warning(
                 Code::DiskLow,
                 "Free disk space is below twice wal.min_free_bytes.",
                 free_space,
             ),
-            "up" if free > 0 && is_filled && store.disk_bytes / 4 >= usable => self.warning(
-Code::DiskLow,
-&format!("The store has taken 80 % or more of the disk space that it can use. After another {}, hooks are refused.", size(usable)),
-free_space),
-"up" => {}
+            "up" if free > 0 && is_filled && store.disk_bytes / 4 >= usable => {
+                let message = format!(
+                    "The store has taken 80 % or more of the disk space that it can use. \
+                     After another {}, hooks are refused.",
+                    size(usable)
+                );
+                self.warning(Code::DiskLow, &message, free_space);
+            }
+            "up" => {}
             state => self.error(
                 Code::StoreUnavailable,
                 &format!("The store is {state}."),
@@ -475,6 +487,32 @@ mod tests {
             found[1].message.contains("Retry-After, which ends in 20"),
             "{found:?}"
         );
+    }
+
+    #[test]
+    fn only_a_message_quotes_an_event_type() {
+        let types = ["@everyone"];
+        let sink = json!({ "type": "http", "breaker": "closed", "last_failure": "status:400", "waiting": 1,
+            "failing_event_types": types, "unused_event_types": types, "partly_accepted_event_types": types });
+        let found = &find(&status_with(&json!({ "sinks": [sink] })), 0, |_| 0)[0];
+        assert!(
+            found.message.contains('@') && !found.next_step.contains('@'),
+            "{found:?}"
+        );
+    }
+
+    #[test]
+    fn a_missed_reply_is_not_hidden_by_a_later_checkout() {
+        for (now_ms, text) in [(600_000, "reply of sink"), (1_000_000, "Nothing is lost")] {
+            let missed =
+                json!({ "count": 2, "checkouts": 1, "last_reply_at": 0, "last_at": 500_000 });
+            let status = json!({ "now": now_ms, "sinks": [{ "missed_replies": missed }] });
+            assert!(
+                find(&status_with(&status), 0, |_| 0)[0]
+                    .message
+                    .contains(text)
+            );
+        }
     }
 
     #[test]

@@ -26,6 +26,7 @@ pub(super) struct SinkRow {
     forbidden_broker: Option<String>,
     load: SinkLoad,
     waiting: u64,
+    repeatedly_failed: u64,
     dead: u64,
 }
 
@@ -75,6 +76,7 @@ fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(SinkId, SinkRo
         forbidden_broker: None,
         load: SinkLoad::of(shard, sink),
         waiting: counts.waiting,
+        repeatedly_failed: ankusa_wal::internal::repeatedly_failed(&shard.store.state(), sink),
         dead: counts.dead,
     };
     let state = shard.store.state();
@@ -96,6 +98,7 @@ pub(super) async fn views(
         let sum = rows.entry(name).or_default();
         sum.load.add(row.load);
         sum.waiting += row.waiting;
+        sum.repeatedly_failed += row.repeatedly_failed;
         sum.dead += row.dead;
         yield_if_due(host).await;
     }
@@ -171,6 +174,8 @@ pub(super) async fn views(
             pace: row.load.pace(),
             rejecting: symptoms.is_refusing_decisions
                 || (symptoms.is_rejecting && row.waiting + row.dead > 0),
+            repeatedly_failed: row.repeatedly_failed,
+            still_failing: symptoms.is_still_failing && row.waiting > 0,
             failing_event_types: symptoms.failing_event_types,
             unused_event_types: symptoms.unused_event_types,
             partly_accepted_event_types: symptoms.partly_accepted_event_types,
@@ -184,6 +189,8 @@ pub(super) async fn views(
                 count: missed.count,
                 last_reason: missed.last_reason.word().into(),
                 last_at: missed.last_at_ms,
+                checkouts: missed.checkouts,
+                last_reply_at: missed.last_reply_at_ms,
             }),
             failure,
         });

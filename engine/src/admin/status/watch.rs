@@ -112,16 +112,20 @@ async fn run(admin: Rc<Admin>) {
 
 pub(super) fn notice(node: &str, listed: Listed) -> Notice {
     let count = listed.problem.count;
+    let server = listed.problem.server.clone();
+    let is_muted = listed.acknowledged_until.is_some() || listed.problem.may_be_repaired;
     let problem = api::Problem::from(listed);
     Notice {
         count,
         is_error: problem.severity == Severity::Error,
-        is_acknowledged: problem.acknowledged_until.is_some(),
+        is_muted,
+        server,
+        named: BTreeMap::new(),
         is_skipped: false,
         data: json!({
             "node": node, "id": problem.id, "code": problem.code, "scope": problem.scope,
             "severity": problem.severity, "message": problem.message, "next_step": problem.next_step,
-            "subject": problem.subject, "loss": problem.loss,
+            "subject": problem.subject, "loss": problem.loss, "summary": problem.message,
             "follows": problem.follows, "redundant": problem.redundant,
         }),
     }

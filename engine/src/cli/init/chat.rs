@@ -15,7 +15,7 @@ const SINK: &str = "  sinks:
 
 const MESSAGE: &str = r#"(body.data.severity ~ " on " ~ body.data.node ~ ": " ~ body.data.message ~ "\nNext step: " ~ body.data.next_step
                   if event == "io.ankusa.problem.raised"
-                  else "cleared on " ~ body.data.node ~ ": " ~ body.data.message)"#;
+                  else "cleared on " ~ body.data.node ~ ": " ~ (body.data.summary or body.data.message))"#;
 
 /// Slack reads `<` as the start of a link or a mention.
 const SLACK: &str = r#"

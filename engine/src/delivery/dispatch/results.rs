@@ -26,6 +26,8 @@ pub(super) struct Results {
     /// The first failure since the last success, or 0.
     failing_since_ms: AtomicU64,
     has_retry_timed_out: AtomicBool,
+    /// A retry has failed directly after a success, and no retry has succeeded since.
+    fails_among_successes: AtomicBool,
     /// A hook was redirected, and no retry has succeeded since.
     has_redirected: AtomicBool,
     has_rejected_test: AtomicBool,
@@ -44,6 +46,10 @@ pub(crate) struct MissedReplies {
     pub(crate) last_reason: ReplyResult,
     /// On the wall clock.
     pub(crate) last_at_ms: u64,
+    /// Those of `count` whose response only waited for the attempt, and needed no reply.
+    pub(crate) checkouts: u64,
+    /// The time of the last of the others.
+    pub(crate) last_reply_at_ms: Option<u64>,
 }
 
 /// What `status` reports about a sink whose breaker may be closed.
@@ -57,6 +63,8 @@ pub(crate) struct Symptoms {
     pub(crate) is_redirecting: bool,
     /// A test hook was rejected, and no hook has succeeded yet.
     pub(crate) has_rejected_test: bool,
+    /// The last attempt has failed, or retries fail while other hooks succeed.
+    pub(crate) is_still_failing: bool,
     /// Whether the last retry timed out.
     pub(crate) is_timing_out: bool,
     /// The first failure since the last success, on the monotonic clock.
@@ -85,6 +93,10 @@ impl Results {
                 .store(outcome.failure() == Some(Cause::Timeout), Relaxed);
         }
         let is_failing = self.failing_since_ms.load(Relaxed) > 0;
+        if is_retry && (outcome == Outcome::Delivered || !is_failing) {
+            self.fails_among_successes
+                .store(outcome != Outcome::Delivered, Relaxed);
+        }
         if outcome != Outcome::Delivered {
             self.note_failing(now_ms);
         } else if is_failing || !self.has_succeeded.load(Relaxed) {
@@ -169,13 +181,23 @@ impl Results {
         (since_ms > 0 && (for_ms >= min_ms || !self.has_succeeded.load(Relaxed))).then_some(for_ms)
     }
 
-    pub(super) fn note_missed_reply(&self, last_reason: ReplyResult, last_at_ms: u64) {
+    pub(super) fn note_missed_reply(
+        &self,
+        last_reason: ReplyResult,
+        last_at_ms: u64,
+        is_checkout: bool,
+    ) {
         let mut missed = lock(&self.missed_replies);
         let count = missed.map_or(0, |missed| missed.count) + 1;
         *missed = Some(MissedReplies {
             count,
             last_reason,
             last_at_ms,
+            checkouts: missed.map_or(0, |missed| missed.checkouts) + u64::from(is_checkout),
+            last_reply_at_ms: match is_checkout {
+                true => missed.and_then(|missed| missed.last_reply_at_ms),
+                false => Some(last_at_ms),
+            },
         });
     }
 
@@ -186,6 +208,7 @@ impl Results {
         for flag in [
             &self.has_retry_timed_out,
             &self.has_redirected,
+            &self.fails_among_successes,
             &self.has_rejected_test,
         ] {
             flag.store(false, Relaxed);
@@ -214,6 +237,8 @@ impl Results {
             is_redirecting: self.has_redirected.load(Relaxed),
             has_rejected_test: !has_succeeded && self.has_rejected_test.load(Relaxed),
             failing_since_ms: Some(self.failing_since_ms.load(Relaxed)).filter(|ms| *ms > 0),
+            is_still_failing: self.failing_since_ms.load(Relaxed) > 0
+                || self.fails_among_successes.load(Relaxed),
             is_timing_out: self.has_retry_timed_out.load(Relaxed),
             missed_replies: *lock(&self.missed_replies),
         }

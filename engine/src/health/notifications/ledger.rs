@@ -3,8 +3,14 @@
 //! There is no queue. The ledger compares the current problems with those that the sink knows of, so an
 //! outage of the sink needs no memory, and a refused event does not block others.
 
-use std::collections::{BTreeMap, VecDeque};
+mod neighbors;
 
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde_json::Value;
+
+use super::all_clear::{self, Open};
 use super::sharing::{self, Notification, NotificationStage as Stage, Turn};
 use super::{Notice, Notices, OfPeers};
 
@@ -35,6 +41,28 @@ pub(super) struct Change {
     has_grown: bool,
     waits: u32,
     due_ms: u64,
+    /// For an all-clear, the state of the incident.
+    summary: String,
+}
+
+impl Change {
+    /// The `data` of the event.
+    pub(super) fn data(&self) -> Value {
+        let mut data = self.notice.data.clone();
+        if !self.is_raised {
+            return all_clear::data(data, &self.summary);
+        }
+        if !self.notice.named.is_empty() {
+            let names = Vec::from_iter(self.notice.named.values().map(String::as_str)).join(", ");
+            data["message"] = format!(
+                "{} Also failing at the same server: {names}.",
+                self.notice.message()
+            )
+            .into();
+        }
+        data["summary"] = data["message"].clone();
+        data
+    }
 }
 
 #[derive(Default)]
@@ -67,6 +95,11 @@ impl Ledger {
                 .get(id)
                 .map_or(old.count, |new| new.count.min(old.count));
         }
+        let open = LazyCell::new(|| Open::new(current));
+        let named = BTreeSet::from_iter(
+            self.open_alerts()
+                .flat_map(|(_, alert)| alert.named.keys().cloned()),
+        );
         let mut earlier = std::mem::take(&mut self.changes);
         let gone = self.known.keys().filter(|id| !current.contains_key(*id));
         for id in current.keys().chain(gone) {
@@ -74,11 +107,11 @@ impl Ledger {
                 (Some((old, _)), None) => (old, false),
                 // A sink that takes only errors must learn that the error has ended.
                 (Some((old, _)), Some(new)) if old.is_error && !new.is_error => (old, false),
-                (_, Some(new)) if new.is_acknowledged => continue,
+                (_, Some(new)) if new.is_muted => continue,
                 (Some((old, true)), Some(new))
                     if old.is_error == new.is_error
                         && !new.has_outgrown(old)
-                        && !new.has_outlasted(old) =>
+                        && (!new.has_outlasted(old) || named.contains(id)) =>
                 {
                     continue;
                 }
@@ -103,15 +136,17 @@ impl Ledger {
                     .is_some_and(|(old, _)| notice.has_outgrown(old)),
                 waits: 0,
                 due_ms,
+                summary: String::new(),
             };
             let mut change = same.unwrap_or_else(new);
+            change.notice.server.clone_from(&notice.server);
+            if !is_raised {
+                change.summary = open.summary(id, notice);
+            }
             if is_raised && notice.is_redundant() {
                 // A cause can appear after its effect. But a sink that was alerted must also get the all-clear, which
                 // has the data of the last event.
-                let was_alerted = self
-                    .known
-                    .get(id)
-                    .is_some_and(|(old, _)| !old.is_skipped && !old.is_redundant());
+                let was_alerted = self.known.get(id).is_some_and(|(old, _)| old.was_alerted());
                 change.notice.data["follows"] = notice.data["follows"].clone();
                 change.notice.data["redundant"] = (!was_alerted).into();
             }
@@ -130,7 +165,7 @@ impl Ledger {
             change.due_ms <= now_ms && (change.notice.is_error || has_room(&change.id))
         });
         due.min_by_key(|change| (change.failures, !change.notice.is_error, change.due_ms))
-            .cloned()
+            .map(|change| self.with_neighbors(change.clone()))
     }
 
     /// Call it before an attempt. One that fails may still reach the sink, so its problem must be cleared.
@@ -241,10 +276,9 @@ mod tests {
     fn step(ledger: &mut Ledger, now_ms: u64, problems: &str) -> Vec<String> {
         let notice = |name: &str| Notice {
             is_error: name.starts_with(char::is_uppercase),
-            is_acknowledged: name == "acked",
-            is_skipped: false,
-            count: 0,
+            is_muted: name == "acked",
             data: name.into(),
+            ..Notice::default()
         };
         let current = problems
             .split_whitespace()
@@ -297,10 +331,8 @@ mod tests {
     fn a_restart_or_a_missed_answer_does_not_leave_a_shared_problem_cleared() {
         let notice = Notice {
             is_error: false,
-            is_acknowledged: false,
-            is_skipped: false,
-            count: 0,
             data: "a".into(),
+            ..Notice::default()
         };
         let mut ledger = Ledger::new([("a".into(), notice)].into(), true);
         let sent = [(0, "a"), (10, "a"), (20, "")]
@@ -327,10 +359,8 @@ mod tests {
                 for (now_ms, state) in (0..).zip(checks.chars()) {
                     let notice = Notice {
                         is_error: state == 'R',
-                        is_acknowledged: false,
-                        is_skipped: false,
-                        count: 0,
                         data: serde_json::json!({ "redundant": state != 'w' }),
+                        ..Notice::default()
                     };
                     let current = Notices::from_iter((state != '.').then(|| ("a".into(), notice)));
                     ledger.observe(&current, now_ms, now_ms + 1);

@@ -3,6 +3,7 @@
 //! These events bypass the outbox, because a store that cannot write is a problem to report. What a sink
 //! has confirmed is stored afterwards, if possible, so that a problem is also cleared after a restart.
 
+mod all_clear;
 mod ledger;
 mod sharing;
 pub(crate) mod test;
@@ -38,11 +39,18 @@ const GROWTH_FACTOR: u64 = 10;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A problem. Its JSON is stored in the lifecycle table under `sink/id`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Notice {
     pub(crate) is_error: bool,
+    /// It is not raised, but keeps an earlier alert open.
     #[serde(skip)]
-    pub(crate) is_acknowledged: bool,
+    pub(crate) is_muted: bool,
+    /// See [`Problem::server`](super::problems::Problem::server).
+    #[serde(skip)]
+    pub(crate) server: Option<String>,
+    /// The other sinks that its alert has named, by the ID of their problem.
+    #[serde(default)]
+    pub(crate) named: BTreeMap<String, String>,
     /// The sink's filter has skipped it.
     #[serde(default)]
     pub(crate) is_skipped: bool,
@@ -67,6 +75,20 @@ impl Notice {
     /// Whether the sink's filter may have skipped `old` only because of a cause that has ended.
     fn has_outlasted(&self, old: &Notice) -> bool {
         old.is_skipped && old.is_redundant() && !self.is_redundant()
+    }
+
+    /// Whether a sink that omits redundant problems was told of it.
+    fn was_alerted(&self) -> bool {
+        !self.is_skipped && !self.is_redundant()
+    }
+
+    fn message(&self) -> &str {
+        self.data["message"].as_str().unwrap_or_default()
+    }
+
+    /// The name of its subject.
+    fn name(&self) -> &str {
+        self.data["subject"]["name"].as_str().unwrap_or_default()
     }
 
     fn node(&self) -> &str {
@@ -230,7 +252,7 @@ impl Notifier {
             let envelope = to_envelope(
                 config,
                 &change.id,
-                &change.notice.data,
+                &change.data(),
                 change.is_raised,
                 change.at_ms,
             );
@@ -249,7 +271,11 @@ impl Notifier {
                 must_send = turn == Turn::Send;
                 match turn {
                     Turn::Wait => continue,
-                    Turn::Adopt(node) => change.notice = change.notice.with_node(&node),
+                    Turn::Adopt(node) => {
+                        change.notice = change.notice.with_node(&node);
+                        // The other node may have named other sinks.
+                        change.notice.named.clear();
+                    }
                     Turn::Send | Turn::Forget => {}
                 }
             }

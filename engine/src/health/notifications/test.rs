@@ -6,7 +6,7 @@ use ankusa_wal::Host;
 use futures_util::future::join_all;
 use serde_json::Value;
 
-use super::{lifecycle, subscribed, to_envelope};
+use super::{all_clear, lifecycle, subscribed, to_envelope};
 use crate::cores::Core;
 
 /// The limit on each of the two attempts, so that the command gets its response.
@@ -33,7 +33,8 @@ pub(crate) async fn send(
         };
         plan.timeout_ms = plan.timeout_ms.min(TIMEOUT_MS_MAX);
         let mut outcome = Outcome::Skipped;
-        for is_raised in [true, false] {
+        let cleared = all_clear::data(data.clone(), "The test has ended.");
+        for (is_raised, data) in [(true, data), (false, &cleared)] {
             let envelope = to_envelope(config, id, data, is_raised, host.wall_ms());
             if lifecycle::is_wanted(host, config, sink, &envelope).await {
                 match lifecycle::attempt(host, sink, &plan, &envelope, 1).await {

@@ -133,30 +133,23 @@ fn scopes(subject: &Subject) -> Vec<Subject> {
         .collect()
 }
 
-/// Sets the cause of each problem that has one.
+/// A few failing hooks can stay for days, and must not hide the other problems of their sink.
+fn may_explain(cause: &Problem, effect: &Problem) -> bool {
+    let is_of_few_hooks = cause.code == Code::SinkRejecting && cause.severity == Severity::Warning;
+    !cause.may_be_repaired && (!is_of_few_hooks || effect.code == Code::BacklogOld)
+}
+
+/// Sets the cause and the server of each problem that has one.
 pub(crate) fn link(all: &mut [Listed], circumstances: &Circumstances) {
     // A problem of the whole node can follow from one of any subject, which is filed under `None`.
     let mut open = BTreeMap::new();
-    let mut by_server = BTreeMap::new();
     let mut rules = BTreeMap::new();
-    let server = |problem: &Problem| {
-        circumstances
-            .servers_down
-            .get(&problem.subject)
-            .filter(|_| problem.code == Code::SinkFailing)
-    };
     for (index, Listed { problem, .. }) in all.iter().enumerate() {
         open.insert((problem.code, Some(&problem.subject)), index);
         open.entry((problem.code, None)).or_insert(index);
         rules
             .entry(problem.code)
             .or_insert_with(|| circumstances.causes(problem.code));
-        if let Some(server) = server(problem) {
-            let first: &mut usize = by_server.entry(server).or_insert(index);
-            // The order of the list changes during an outage.
-            let rank = |at: usize| (all[at].problem.severity, &all[at].problem.subject);
-            *first = std::cmp::min_by_key(*first, index, |at| rank(*at));
-        }
     }
     let parents = Vec::from_iter(
         all.iter()
@@ -169,13 +162,10 @@ pub(crate) fn link(all: &mut [Listed], circumstances: &Circumstances) {
                         .iter()
                         .find_map(|scope| open.get(&(*code, Some(scope))).copied()),
                 };
-                let neighbor = server(problem)
-                    .map(|server| by_server[server])
-                    .filter(|first| *first != index);
                 rules[&problem.code]
                     .iter()
                     .filter_map(find)
-                    .chain(neighbor)
+                    .filter(|at| may_explain(&all[*at].problem, problem))
                     .min_by_key(|at| all[*at].problem.severity)
             }),
     );
@@ -198,6 +188,10 @@ pub(crate) fn link(all: &mut [Listed], circumstances: &Circumstances) {
             .map(Problem::id)
             .or(is_of_peer.then(|| Code::ConfigurationOutdated.word().into()));
         let is_redundant = worst <= problem.severity && problem.loss.is_none();
+        let server = circumstances.servers_down.get(&problem.subject);
+        all[index].problem.server = server
+            .filter(|_| problem.code == Code::SinkFailing)
+            .cloned();
         all[index].problem.cause = id.map(|id| Cause { id, is_redundant });
     }
 }
@@ -278,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sink_explains_only_its_own_problems_and_those_of_its_server() {
+    fn a_sink_explains_only_its_own_problems() {
         let mut problems =
             Vec::from(["a", "b", "c"].map(|name| Problem::error(SinkFailing, app(name), "", "")));
         problems.extend(["b", "d"].map(|name| Problem::warning(DeadLetters, app(name), "", "")));
@@ -293,6 +287,7 @@ mod tests {
             alerts(&problems, &circumstances),
             [
                 "sink_failing:a/app",
+                "sink_failing:b/app",
                 "sink_failing:c/app",
                 "disk_low",
                 "dead_letters:d/app"

@@ -51,6 +51,10 @@ pub(crate) struct Problem {
     pub(crate) former_id: Option<String>,
     /// The number of affected hooks, if its growth causes another notification. Otherwise 0.
     pub(crate) count: u64,
+    /// Its cause may have been repaired. It keeps an alert open, but raises none.
+    pub(crate) may_be_repaired: bool,
+    /// For a sink that cannot reach its server, its tenant and that server. One alert can name all such sinks.
+    pub(crate) server: Option<String>,
     /// Set when all problems are known.
     pub(crate) cause: Option<causes::Cause>,
 }
@@ -85,6 +89,8 @@ impl Problem {
             next_step: next_step.into(),
             loss: None,
             count: 0,
+            may_be_repaired: false,
+            server: None,
             cause: None,
             former_id: code.was_an_id().then(|| code.word().into()),
         }

@@ -13,16 +13,18 @@ const TIMEOUT_MS: u64 = 2 * 3_600_000;
 const REJECTED_TEST_MS: u64 = 2 * 60_000;
 
 pub(super) fn problems(view: &SinkStatus, now_ms: u64) -> impl Iterator<Item = Problem> {
-    [
+    let failures = [
         rejecting(view)
             .or_else(|| redirecting(view))
             .or_else(|| rejected_test(view, now_ms)),
         failing_event_types(view),
         hanging(view).or_else(|| timing_out(view, now_ms)),
-        missed_replies(view, now_ms),
-    ]
-    .into_iter()
-    .flatten()
+    ];
+    let unexplained = failing_deliveries(view).filter(|_| failures.iter().all(Option::is_none));
+    failures
+        .into_iter()
+        .chain([unexplained, missed_replies(view, now_ms)])
+        .flatten()
 }
 
 /// A paused or failing sink has a problem already.
@@ -43,6 +45,38 @@ fn rejecting(view: &SinkStatus) -> Option<Problem> {
                 backlog_of(view)
             ),
             remedy::next_step(view),
+        )
+    })
+}
+
+/// It has the ID of [`rejecting`], which therefore stays listed until the rejected hooks have arrived.
+fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
+    if view.repeatedly_failed == 0 || !is_active(view) {
+        return None;
+    }
+    let sink = view.names().full_name();
+    let cause = last_cause(view)
+        .map(|cause| format!(" (last failure: {cause})"))
+        .unwrap_or_default();
+    let message = format!(
+        "Waiting deliveries to sink {sink} that have failed repeatedly: {}{cause}.{}",
+        view.repeatedly_failed,
+        remedy::last_response(view)
+    );
+    let next_step = match view.still_failing {
+        true => remedy::next_step(view),
+        false => format!(
+            "The node retries them. To do that now, run `ankusa sink retry {}`.",
+            view.names().name_options()
+        ),
+    };
+    Some(Problem {
+        may_be_repaired: !view.still_failing,
+        ..Problem::warning(
+            Code::SinkRejecting,
+            Subject::sink(view.names()),
+            message,
+            next_step + &remedy::cancel(view),
         )
     })
 }
@@ -102,17 +136,20 @@ fn failing_event_types(view: &SinkStatus) -> Option<Problem> {
         view.names().name_options(),
         remedy::intended_status(view)
     );
+    next_step += &remedy::cancel(view);
+    let mut unused = String::new();
     if !view.unused_event_types.is_empty() {
-        next_step += &format!(
-            " Only if the handler has no use for {}, list the other types in the sink's `events`; that discards the events of every unlisted type.",
+        unused = format!(
+            " It has only ever declined these: {}.",
             view.unused_event_types.join(", ")
         );
+        next_step += " Only if the handler has no use for the types that it has only declined, list the other types in the sink's `events`; that discards the events of every unlisted type.";
     }
     Some(Problem::warning(
         Code::SinkEventTypesFailing,
         Subject::sink(view.names()),
         format!(
-            "Sink {sink} accepts some event types, but not these: {types}.{}",
+            "Sink {sink} accepts some event types, but not these: {types}.{unused}{}",
             backlog_of(view)
         ),
         next_step,
@@ -148,6 +185,21 @@ fn missed_replies(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
         .missed_replies
         .as_ref()
         .filter(|missed| now_ms < missed.last_at + MISSED_REPLY_MS)?;
+    let sink = view.names().full_name();
+    if missed
+        .last_reply_at
+        .is_none_or(|at_ms| now_ms >= at_ms + MISSED_REPLY_MS)
+    {
+        return Some(Problem::warning(
+            Code::SinkRepliesMissed,
+            Subject::sink(view.names()),
+            format!(
+                "Checkouts from which the buyer returned before sink {sink} had processed the event: {}. Nothing is lost: the events are stored, and delivered as usual.",
+                missed.checkouts
+            ),
+            "If your success page needs the handler's result, make the handler respond sooner, or raise the sink's reply_timeout_ms. Otherwise no action is needed.",
+        ));
+    }
     let next_step = match ReplyResult::from_word(&missed.last_reason) {
         Some(ReplyResult::Timeout) => {
             "Make the consumer respond sooner, or raise the sink's reply_timeout_ms or rate. During a backlog, set its concurrency to the number of the consumer's workers."
@@ -158,13 +210,13 @@ fn missed_replies(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
         }
         _ => "Look for the error in the consumer's log.",
     };
-    let sink = view.names().full_name();
     Some(Problem::warning(
         Code::SinkRepliesMissed,
         Subject::sink(view.names()),
         format!(
             "Requests that did not get the reply of sink {sink}: {} (last reason: {}).",
-            missed.count, missed.last_reason
+            missed.count - missed.checkouts,
+            missed.last_reason
         ),
         next_step,
     ))

@@ -1,5 +1,6 @@
 //! What to do about the last failure of a sink. The repair comes first. A setting that would give up hooks is
-//! named only with its condition and its effect. Pure.
+//! named only with its condition and its effect. A next step never quotes a sender, because notifications
+//! neutralize mentions and links only in the message. Pure.
 
 use crate::admin::api::SinkStatus;
 
@@ -25,6 +26,14 @@ pub(super) fn next_step(sink: &SinkStatus) -> String {
         sink.names().name_options(),
         public_url(sink),
         intended_status(sink)
+    )
+}
+
+/// A sentence to append to a next step.
+pub(super) fn cancel(sink: &SinkStatus) -> String {
+    format!(
+        " If an event cannot be processed, find it with `ankusa hook waiting {}`, and make it a dead letter with `ankusa hook cancel ID`.",
+        sink.names().name_options()
     )
 }
 
@@ -70,15 +79,14 @@ pub(super) fn public_url(sink: &SinkStatus) -> String {
 
 /// Names `success_when` if the handler may respond with this status on purpose.
 pub(super) fn intended_status(sink: &SinkStatus) -> String {
-    let types = sink.partly_accepted_event_types.join(", ");
+    let is_selective = !sink.partly_accepted_event_types.is_empty();
     match last_failure(sink) {
         ("redirect", "301" | "308") | ("status", "401" | "403" | "408" | "429") => String::new(),
         ("redirect", status) => format!(
             " Only if the handler processes the event before it redirects, add `success_when: status < 300 or status == {status}` to the sink; such hooks then count as delivered."
         ),
-        ("status", status) if status.starts_with('4') && !types.is_empty() => format!(
-            " The handler has accepted some events of these types: {types}. If it ignores the others on purpose, match the status and the body of that response in the sink's `success_when`; such hooks then count as delivered."
-        ),
+        ("status", status) if status.starts_with('4') && is_selective => {
+" The handler accepts only some events of the same type. If it ignores the others on purpose, match the status and the body of that response in the sink's `success_when`; such hooks then count as delivered.".into() }
         _ => String::new(),
     }
 }

@@ -41,6 +41,9 @@ impl<B: Backlog + 'static> Replier for Dispatch<B> {
     fn forget(&self, id: HookId, sink: SinkNo, result: Option<ReplyResult>) {
         let inner = &self.inner;
         let waiter = inner.waiters.borrow_mut().remove(&id);
+        let is_checkout = waiter.as_ref().is_some_and(|Waiter { terms, .. }| {
+            !terms.is_decision && !terms.rule.replies_to_events
+        });
         if let Some(waiter) = waiter {
             inner.abandon(&waiter);
         }
@@ -48,10 +51,11 @@ impl<B: Backlog + 'static> Replier for Dispatch<B> {
         inner.metrics.reply_result(inner.label(sink), result);
         if result != ReplyResult::Returned {
             let mut scheduler = inner.scheduler.borrow_mut();
-            scheduler
-                .health(sink)
-                .results
-                .note_missed_reply(result, inner.host.wall_ms());
+            scheduler.health(sink).results.note_missed_reply(
+                result,
+                inner.host.wall_ms(),
+                is_checkout,
+            );
         }
     }
 }

@@ -179,6 +179,11 @@ fn a_checkout_waits_for_its_first_attempt_and_gets_the_usual_response() {
             waits
         );
     }
+    let warning = problem(&pair.node, "sink_replies_missed")["message"].to_string();
+    assert!(
+        warning.contains("buyer returned") && warning.contains("Nothing is lost"),
+        "{warning}"
+    );
     pair.until_queue(4, 0);
 }
 

@@ -1,0 +1,97 @@
+//! The text with which a problem is cleared: what works again, and what does not. Pure.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::{Notice, Notices};
+
+/// The most open problems of its subject that an all-clear quotes.
+const QUOTED_MAX: usize = 3;
+
+/// The problems that are still open.
+pub(super) struct Open<'a> {
+    by_id: &'a Notices,
+    by_owner: BTreeMap<Owner<'a>, Vec<&'a Notice>>,
+}
+
+/// The kind and the name of a source or sink.
+type Owner<'a> = (&'a str, &'a str);
+
+fn owner(notice: &Notice) -> Option<Owner<'_>> {
+    let subject = &notice.data["subject"];
+    subject["source"].as_str()?;
+    Some((subject["kind"].as_str()?, notice.name()))
+}
+
+impl<'a> Open<'a> {
+    pub(super) fn new(by_id: &'a Notices) -> Open<'a> {
+        let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+        for notice in by_id.values() {
+            if let Some(owner) = owner(notice) {
+                by_owner.entry(owner).or_default().push(notice);
+            }
+        }
+        Open { by_id, by_owner }
+    }
+
+    /// The summary of the event that clears `old`.
+    pub(super) fn summary(&self, id: &str, old: &Notice) -> String {
+        let remaining = owner(old).and_then(|owner| self.by_owner.get(&owner));
+        let mut text = match (self.by_id.get(id), remaining) {
+            (Some(warning), _) => format!("The error has become a warning: {}", warning.message()),
+            (None, None) => good_news(id, &old.data),
+            (None, Some(others)) => {
+                let quoted =
+                    Vec::from_iter(others.iter().take(QUOTED_MAX).map(|other| other.message()));
+                format!(
+                    "The problem {id} has ended. Still open: {}",
+                    quoted.join(" ")
+                )
+            }
+        };
+        let (open, ended): (Vec<&str>, Vec<&str>) = (old.named.values().map(String::as_str))
+            .partition(|name| self.by_owner.contains_key(&("sink", *name)));
+        for (label, names) in [
+            ("Also recovered", ended),
+            ("These sinks still have problems", open),
+        ] {
+            if !names.is_empty() {
+                text += &format!(" {label}: {}.", names.join(", "));
+            }
+        }
+        text
+    }
+}
+
+/// The code is text, because the notice may have been stored by another release.
+fn good_news(id: &str, data: &Value) -> String {
+    let name = data["subject"]["name"].as_str().unwrap_or_default();
+    match data["code"].as_str().unwrap_or_default() {
+        // Such a problem ends with time, and that brings nothing back.
+        code if code == "events_may_be_missed" || !data["loss"].is_null() => {
+            format!("The notice {id} is no longer shown.")
+        }
+        "sink_failing" | "sink_rejecting" | "sink_timing_out" | "sink_event_types_failing" => {
+            format!("Sink {name} is no longer failing.")
+        }
+        "sink_paused" => format!("Sink {name} is no longer paused."),
+        "dead_letters" => format!("Sink {name} has no more dead letters."),
+        "verification_failing" | "source_quarantining" => {
+            format!("The requests of source {name} no longer fail verification.")
+        }
+        "intake_unavailable" => "The intake log works again.".into(),
+        "store_full" => "The store has room again.".into(),
+        "fleet_dedupe_down" => "Redis works again.".into(),
+        "archive_failing" => "The archive works again.".into(),
+        _ => format!("The problem {id} has ended."),
+    }
+}
+
+/// The `data` of the event that clears a problem with this `data`. Older transforms show only `message`.
+pub(super) fn data(mut data: Value, summary: &str) -> Value {
+    let alert = data["message"].as_str().unwrap_or_default();
+    data["message"] = format!("{summary} The alert was: {alert}").into();
+    data["summary"] = summary.into();
+    data
+}

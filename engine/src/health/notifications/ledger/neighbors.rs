@@ -1,0 +1,136 @@
+//! Lets one alert name all sinks that cannot reach the same server. Pure.
+//!
+//! Each sink keeps its own events. They are redundant only while an open alert has named that sink, so one
+//! that fails later or for longer gets an alert of its own.
+
+use std::collections::BTreeMap;
+
+use super::{Change, Ledger, Notice};
+
+/// The limit on the names in one alert, because chats cut long messages. The next alert names the rest.
+const NAMES_BYTES_MAX: usize = 800;
+
+impl Ledger {
+    /// The alerts that the sink has confirmed, and that are not about to change.
+    pub(super) fn open_alerts(&self) -> impl Iterator<Item = (&String, &Notice)> {
+        self.known
+            .iter()
+            .filter_map(|(id, (notice, is_confirmed))| {
+                (*is_confirmed && notice.was_alerted() && !self.changes.contains_key(id))
+                    .then_some((id, notice))
+            })
+    }
+
+    /// Marks an alert as redundant, or makes it name the sinks whose alerts are still to be sent.
+    pub(super) fn with_neighbors(&self, mut change: Change) -> Change {
+        if !change.is_raised || change.notice.server.is_none() {
+            return change;
+        }
+        let is_error = change.notice.is_error;
+        let alerts = self
+            .open_alerts()
+            .filter(|(_, alert)| alert.is_error == is_error);
+        let named_by = BTreeMap::from_iter(
+            alerts.flat_map(|(id, alert)| alert.named.keys().map(move |named| (named, id))),
+        );
+        // A sink with an alert of its own must also get its all-clear.
+        let has_own_alert = self
+            .known
+            .get(&change.id)
+            .is_some_and(|(old, _)| old.was_alerted());
+        if let Some(alert) = named_by.get(&change.id).filter(|_| !has_own_alert) {
+            change.notice.data["follows"] = alert.as_str().into();
+            change.notice.data["redundant"] = true.into();
+            return change;
+        }
+        let mut bytes = 0;
+        for (id, other) in &self.changes {
+            let is_neighbor = other.is_raised
+                && other.notice.server == change.notice.server
+                && other.notice.is_error == is_error;
+            if is_neighbor && *id != change.id && !named_by.contains_key(id) {
+                bytes += other.notice.name().len() + ", ".len();
+                if bytes > NAMES_BYTES_MAX {
+                    break;
+                }
+                change
+                    .notice
+                    .named
+                    .insert(id.clone(), other.notice.name().into());
+            }
+        }
+        change
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Lets the sinks of one server fail for a while. Returns what a chat without redundant events shows.
+    fn chat(ledger: &mut Ledger, failing: &str) -> Vec<String> {
+        let notice = |name: &str| Notice {
+            is_error: true,
+            server: Some("app".into()),
+            data: json!({
+                "code": "sink_failing", "message": format!("{name} fails."),
+                "subject": { "kind": "sink", "source": name, "name": name },
+            }),
+            ..Notice::default()
+        };
+        let current = failing
+            .split_whitespace()
+            .map(|name| (name.into(), notice(name)))
+            .collect();
+        let mut shown = Vec::new();
+        for now_ms in 0..4 {
+            ledger.observe(&current, now_ms, now_ms + 1);
+            while let Some(mut change) = ledger.next(now_ms) {
+                change.notice.is_skipped = change.notice.is_redundant();
+                if !change.notice.is_skipped {
+                    shown.extend(change.data()["summary"].as_str().map(String::from));
+                }
+                ledger.done(&change);
+            }
+        }
+        shown
+    }
+
+    #[test]
+    fn every_failing_sink_is_named_and_no_all_clear_hides_one() {
+        let ledger = &mut Ledger::default();
+        assert_eq!(
+            chat(ledger, "a b c"),
+            ["a fails. Also failing at the same server: b, c."]
+        );
+        assert_eq!(chat(ledger, "a b c d"), ["d fails."]);
+        assert_eq!(
+            chat(ledger, "c d"),
+            [
+                "Sink a is no longer failing. Also recovered: b. These sinks still have problems: c.",
+                "c fails."
+            ]
+        );
+        assert_eq!(
+            chat(ledger, ""),
+            [
+                "Sink c is no longer failing.",
+                "Sink d is no longer failing."
+            ]
+        );
+    }
+
+    #[test]
+    fn many_sinks_are_named_once_in_few_alerts() {
+        let names = Vec::from_iter((100..400).map(|n| format!("sink-{n}")));
+        let shown = chat(&mut Ledger::default(), &names.join(" "));
+        assert_eq!(shown.len(), 4);
+        assert!(
+            names
+                .iter()
+                .all(|name| shown.concat().matches(name.as_str()).count() == 1)
+        );
+    }
+}

@@ -8,6 +8,7 @@ import { SECRET, startFleet, startSite, until } from "./site.js";
 import { runSteps, toolsFor } from "./steps.js";
 
 const [ADMIN, TENANT] = ["token-of-the-fleet-admin", "token-of-the-acme-admin"];
+const VIEWER = "token-of-the-support-viewer";
 
 const { one, two, stop } = await startFleet();
 for (const node of [one, two]) {
@@ -126,7 +127,7 @@ const steps = {
   async "a text is found in the bodies, and hooks are previewed beside the list"() {
     await page.getByLabel("Find a hook").fill("cus_");
     await page.keyboard.press("Enter");
-    await follow("Search the bodies for this text");
+    await see("Events", main.locator("h1"));
     await seeRows(2);
     await rows.first().locator("time").click();
     await see(/cus_2.*Delivered to app/s, card("Preview"));
@@ -174,6 +175,37 @@ const steps = {
       await other.browser.close();
       await replacement.stop();
       rmSync(root, { recursive: true });
+    }
+  },
+
+  async "the day and the week show a past outage after a restart, and a viewer searches no bodies"() {
+    const site = await startSite({ wal: { segment_bytes: "16MiB" }, intake: undefined, backup: undefined });
+    const other = await startBrowser(site.admin);
+    const tools = toolsFor(other.page);
+    try {
+      Object.assign(site.consumer, { rejection: "down", status: 500 });
+      await site.post("billing", "evt_night", charge("cus_night"));
+      await until("a retry", () => site.consumer.requests > 1);
+      site.consumer.rejection = "";
+      await until("the delivery", async () => (await site.get("status")).queue.waiting === 0);
+      await site.restart();
+      Object.assign(site.config.admin, { token: ADMIN, credentials: { support: { token: VIEWER, role: "viewer" } } });
+      await site.reload();
+      await other.page.goto(`${site.admin}console/`);
+      await tools.signIn(VIEWER);
+      for (const [period, bar] of Object.entries({ Week: "6 h", Day: "1 h" })) {
+        await tools.main.getByRole("link", { name: period, exact: true }).press("Enter");
+        await tools.see(`per ${bar}`, tools.card("Failed attempts"));
+        const bars = String(await tools.card("Failed attempts").textContent()).matchAll(/: (\d+) failed/g);
+        assert.equal([...bars].reduce((sum, [, count]) => sum + Number(count), 0), site.consumer.requests - 1);
+      }
+      await other.screenshot("past-outage");
+      await other.page.getByLabel("Find a hook").fill("cus_night");
+      await other.page.keyboard.press("Enter");
+      await tools.see(/cannot search the bodies.*No hook has this id/s);
+      assert.deepEqual(other.violations, []);
+    } finally {
+      await Promise.all([other.browser.close(), site.stop()]);
     }
   },
 

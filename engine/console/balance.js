@@ -219,13 +219,26 @@ function countChart(status, names, counts, part, note) {
 }
 
 /**
+ * Shows an outage even after all of its hooks have been delivered.
+ * @param {import("./counts.js").Bar[]} counts
+ */
+function failureChart(counts) {
+  const bars = counts.map((bar) => {
+    /** @type {import("./chart.js").Part} */
+    const part = { name: "failed", tone: "bad", count: bar.deliveries.failed };
+    return { ...bar, parts: part.count ? [part] : [] };
+  });
+  return barChart("Failed attempts", bars);
+}
+
+/**
  * The charts of a period, the most important first.
  * @param {Status} status
  * @param {Names} names
  * @param {import("./counts.js").PeriodCounts} counts
  */
 export function countCharts(status, names, { report, bars, timeline }) {
-  const deliveries = bars ? [countChart(status, names, bars, "deliveries")] : [];
+  const deliveries = bars ? [countChart(status, names, bars, "deliveries"), failureChart(bars)] : [];
   if (!timeline) return [...deliveries, bars && countChart(status, names, bars, "requests")];
   const { minutes, kept_since, nodes, scope } = timeline;
   // The clock of another node may be far ahead.

@@ -48,6 +48,7 @@ function toBars({ hours, since, until }, barMs) {
   for (const entry of hours) {
     const bar = bars[Math.floor((entry.at - since) / barMs)];
     if (!bar) continue;
+    bar.deliveries.failed = (bar.deliveries.failed ?? 0) + (entry.failed_attempts ?? 0);
     for (const part of /** @type {const} */ (["requests", "deliveries"])) {
       for (const [name, count] of Object.entries(entry[part])) bar[part][name] = (bar[part][name] ?? 0) + count;
     }

@@ -134,8 +134,8 @@ export async function search(context) {
         { where: `${JSON.stringify(id)} in raw`, source, tenant },
       ];
       const hasField = hasEvents && context.canAct && (await mayHaveEvents(byField));
-      if (hasField && result.complete && !result.items.length && location.hash === address) {
-        location.replace(`#/events${queryString(byField)}`);
+      if (hasEvents && context.canAct && result.complete && !result.items.length && location.hash === address) {
+        location.replace(`#/events${queryString(hasField ? byField : byText)}`);
       }
       const isIncomplete = result.complete === false;
       fill(warning, [
@@ -159,6 +159,7 @@ export async function search(context) {
     ],
     whenEmpty: "No hook has this id. Another node may have received it, or the record has expired.",
   });
-  const help = "Finds a hook id, the event id that a source uses as its dedupe key, or the value of an indexed field.";
+  const help = `Finds a hook id, or the event id that a source uses as its dedupe key. ${
+    context.canAct ? "Without a match, it searches the indexed fields and then the bodies." : "Your role cannot search the bodies."}`;
   return [heading("Search", help), filters.element, warning, await list.show()];
 }

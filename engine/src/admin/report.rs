@@ -229,6 +229,7 @@ impl Question {
                 at: start_ms(*hour),
                 requests: requests(sources),
                 deliveries: deliveries(sinks),
+                failed_attempts: sinks.get(crate::delivery::dispatch::FAILED_ATTEMPTS),
             });
         let unverified = |kind| match self.is_of_tenant {
             true => 0,

@@ -193,6 +193,8 @@ responses! {
     pub(crate) struct ReportHour {
         /// The start of the hour.
         pub at: u64,
+        /// The delivery attempts that failed in this hour, whenever their hooks were received.
+        pub failed_attempts: u64,
         pub requests: RequestCounts,
         pub deliveries: DeliveryCounts,
     }

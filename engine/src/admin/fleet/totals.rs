@@ -68,7 +68,7 @@ totals! {
     }
     OlderCounts { sum: waiting dead }
     UnverifiedCounts { sum: dropped dropped_of_verified_clients failed_handshakes }
-    ReportHour { first: at, nested: requests deliveries }
+    ReportHour { first: at, sum: failed_attempts, nested: requests deliveries }
     ReportSource { first: name tenant source, nested: requests, extend: filters, by_sink: sinks }
     ReportSink { first: sink, nested: deliveries, extend: filters }
     RequestCounts {

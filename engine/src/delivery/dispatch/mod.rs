@@ -62,3 +62,6 @@ pub use verdict::{DeadReason, Verdict};
 
 /// The log and `status` report a `Retry-After` of at least this length.
 pub(crate) const LONG_PAUSE_MS: u64 = 30_000;
+/// The stored counter of a sink's failed attempts. Its hour is that of the attempt, not that of the hook. The
+/// number has another meaning in the counts of a source.
+pub(crate) const FAILED_ATTEMPTS: u8 = ankusa_wal::internal::tally::CALLER + 1;

@@ -2,9 +2,11 @@
 //!
 //! Runs on the shard's core.
 
+use ankusa_wal::internal::tally::{self, Owner};
+
 use super::*;
 use crate::delivery::dispatch::health::LogEvent;
-use crate::delivery::dispatch::{SinkPace, Symptoms};
+use crate::delivery::dispatch::{FAILED_ATTEMPTS, SinkPace, Symptoms};
 
 /// A failed attempt.
 #[derive(Clone, Debug)]
@@ -105,6 +107,14 @@ impl<B: Backlog + 'static> Inner<B> {
         };
         self.failures.borrow_mut().insert(sink, failure);
         self.activity(sink).failed += 1;
+        self.backlog.change_state(|state| {
+            tally::add(
+                state,
+                Owner::Sink(sink),
+                tally::hour_at(at_ms),
+                FAILED_ATTEMPTS,
+            )
+        });
     }
 
     pub(super) fn log_pause(&self, no: SinkNo, for_ms: u64) {

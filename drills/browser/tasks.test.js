@@ -197,7 +197,10 @@ const steps = {
         await tools.main.getByRole("link", { name: period, exact: true }).press("Enter");
         await tools.see(`per ${bar}`, tools.card("Failed attempts"));
         const bars = String(await tools.card("Failed attempts").textContent()).matchAll(/: (\d+) failed/g);
-        assert.equal([...bars].reduce((sum, [, count]) => sum + Number(count), 0), site.consumer.requests - 1);
+        assert.equal(
+          [...bars].reduce((sum, [, count]) => sum + Number(count), 0),
+          site.consumer.requests - 1,
+        );
       }
       await other.screenshot("past-outage");
       await other.page.getByLabel("Find a hook").fill("cus_night");

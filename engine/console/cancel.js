@@ -51,7 +51,11 @@ export async function cancel(context, selections, scope) {
   if (!(await confirmAction("Stop", deliveries(matched), `${scope} ${EFFECT}`, "bad"))) return false;
   const { cancelled, running, unanswered } = await request(selections, { until });
   await context.refresh();
-  if (unanswered.size) throw new Error(`The cancellation does not cover ${[...unanswered].join(", ")}. Repeat it later.`);
-  toast([`Cancelled ${deliveries(cancelled)}.`, running > 0 && ` A running attempt ends first for ${deliveries(running)}.`]);
+  if (unanswered.size)
+    throw new Error(`The cancellation does not cover ${[...unanswered].join(", ")}. Repeat it later.`);
+  toast([
+    `Cancelled ${deliveries(cancelled)}.`,
+    running > 0 && ` A running attempt ends first for ${deliveries(running)}.`,
+  ]);
   return true;
 }

@@ -86,7 +86,10 @@ export async function hook(context) {
       story.state === "dead" && primary("Replay", () => replaySelected(context, "dlq", [story])),
       story.state === "quarantined" && primary("Release", () => replaySelected(context, "quarantine", [story])),
       hasBody && context.status.has_archive && !UNFINISHED.includes(story.state) && primary("Resend…", resend),
-      waiting.length > 0 && button("Cancel deliveries…", () => cancel(context, [{ ids: [story.id], tenant: story.tenant }], `Sinks: ${waiting.join(", ")}.`)),
+      waiting.length > 0 &&
+        button("Cancel deliveries…", () =>
+          cancel(context, [{ ids: [story.id], tenant: story.tenant }], `Sinks: ${waiting.join(", ")}.`),
+        ),
       context.isAdmin && story.state !== "erased" && button("Erase…", eraseHook, { class: "bad" }),
     ];
     return [heading(story.event_type ?? "Hook", code(story.id), context.canAct && actions), summary(context, story)];

@@ -79,14 +79,26 @@ export async function waiting(context) {
       ["Due", (item) => time(item.due_at)],
     ],
     whenEmpty: filters.isSet ? "No deliveries match this filter." : "No deliveries are waiting.",
-    actions: context.canAct ? [{ label: "Cancel selected…", style: "bad", run: (items) => cancel(context, selectionsOf(items), describeRows(items)) }] : [],
+    actions: context.canAct
+      ? [
+          {
+            label: "Cancel selected…",
+            style: "bad",
+            run: (items) => cancel(context, selectionsOf(items), describeRows(items)),
+          },
+        ]
+      : [],
   });
   const cancelAll = async () => {
     const filter = await withTenant(filters.values);
     if (await cancel(context, [filter], describeFilter(filter))) await list.show([]);
   };
   const bulk = context.canAct && filters.isSet && button("Cancel all matching…", cancelAll, { class: "bad" });
-  return [heading("Waiting", `The ${ITEMS_MAX} oldest unfinished deliveries.`, bulk), filters.element, await list.show()];
+  return [
+    heading("Waiting", `The ${ITEMS_MAX} oldest unfinished deliveries.`, bulk),
+    filters.element,
+    await list.show(),
+  ];
 }
 
 /**
@@ -160,6 +172,9 @@ export async function search(context) {
     whenEmpty: "No hook has this id. Another node may have received it, or the record has expired.",
   });
   const help = `Finds a hook id, or the event id that a source uses as its dedupe key. ${
-    context.canAct ? "Without a match, it searches the indexed fields and then the bodies." : "Your role cannot search the bodies."}`;
+    context.canAct
+      ? "Without a match, it searches the indexed fields and then the bodies."
+      : "Your role cannot search the bodies."
+  }`;
   return [heading("Search", help), filters.element, warning, await list.show()];
 }

@@ -251,6 +251,10 @@ function commandsCard({ tenant, source }) {
     const line = `sudo ankusa source ${command} --tenant=${tenant} --source=${source} ${options}`;
     return [task, code(line.trim())];
   });
-  const note = h("p", { class: "padded" }, "This source is in the configuration file. Run these commands on the node's host.");
+  const note = h(
+    "p",
+    { class: "padded" },
+    "This source is in the configuration file. Run these commands on the node's host.",
+  );
   return card("Change this source", [note, facts(Object.fromEntries(commands))]);
 }

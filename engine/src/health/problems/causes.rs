@@ -151,24 +151,20 @@ pub(crate) fn link(all: &mut [Listed], circumstances: &Circumstances) {
             .entry(problem.code)
             .or_insert_with(|| circumstances.causes(problem.code));
     }
-    let parents = Vec::from_iter(
-        all.iter()
-            .enumerate()
-            .map(|(index, Listed { problem, .. })| {
-                let scopes = scopes(&problem.subject);
-                let find = |code: &Code| match problem.subject {
-                    Subject::Node => open.get(&(*code, None)).copied(),
-                    _ => scopes
-                        .iter()
-                        .find_map(|scope| open.get(&(*code, Some(scope))).copied()),
-                };
-                rules[&problem.code]
-                    .iter()
-                    .filter_map(find)
-                    .filter(|at| may_explain(&all[*at].problem, problem))
-                    .min_by_key(|at| all[*at].problem.severity)
-            }),
-    );
+    let parents = Vec::from_iter(all.iter().map(|Listed { problem, .. }| {
+        let scopes = scopes(&problem.subject);
+        let find = |code: &Code| match problem.subject {
+            Subject::Node => open.get(&(*code, None)).copied(),
+            _ => scopes
+                .iter()
+                .find_map(|scope| open.get(&(*code, Some(scope))).copied()),
+        };
+        rules[&problem.code]
+            .iter()
+            .filter_map(find)
+            .filter(|at| may_explain(&all[*at].problem, problem))
+            .min_by_key(|at| all[*at].problem.severity)
+    }));
     for index in 0..all.len() {
         let ancestors =
             std::iter::successors(parents[index], |at| parents[*at]).map(|at| &all[at].problem);

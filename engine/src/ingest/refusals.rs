@@ -99,7 +99,9 @@ pub(super) fn unserved(cause: Unserved, client: IpAddr) -> UnservedReason {
             "the memory for connections, which grows with the node's memory and cores",
         ),
         Unserved::BodyMemory => (UnservedReason::BodyMemory, "queue.max_bytes"),
-        Unserved::HandshakeTimeout => return UnservedReason::HandshakeTimeout,
+        Unserved::HandshakeTimeout | Unserved::HandshakeExpired => {
+            return UnservedReason::HandshakeTimeout;
+        }
         Unserved::TlsIncompatible => return UnservedReason::TlsIncompatible,
         Unserved::TlsAlert => return UnservedReason::TlsAlert,
         Unserved::TlsInvalid => return UnservedReason::TlsInvalid,

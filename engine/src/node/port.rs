@@ -228,6 +228,12 @@ fn log_rejected(peer: SocketAddr, error: &TransportError) {
             "{error}. If this peer is your proxy, set http.proxy_protocol: true and add it to \
              http.trusted_proxies. If the proxy preserves client addresses, turn the protocol off there"
         ),
+        TransportError::Tls(cause) if cause.kind() == std::io::ErrorKind::Unsupported => {
+            log_limited!(
+                warn, LOG_INTERVAL, %peer,
+                "{error}. If this peer is your sender, give it an http:// URL, or set http.tls"
+            )
+        }
         TransportError::Tls(_) => log_limited!(
             info, LOG_INTERVAL, %peer,
             "{error}. Check that the client uses https and trusts the certificate, and that \

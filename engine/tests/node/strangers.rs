@@ -198,15 +198,19 @@ fn a_search_cannot_read_the_credentials_of_a_quarantined_request() {
     assert_eq!(matches("hidden-token"), 0);
 }
 
-#[test]
-fn failed_handshakes_are_shown_with_their_reason() {
-    let dir = tempfile::tempdir().unwrap();
+fn start_with_tls(dir: &tempfile::TempDir, more_env: &[(&str, &str)]) -> Node {
     let file = dir.path().join("identity.pem");
     let tls = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     std::fs::write(&file, tls.cert.pem() + &tls.signing_key.serialize_pem()).unwrap();
     let env =
         ["ANKUSA_HTTP_TLS_CERT", "ANKUSA_HTTP_TLS_KEY"].map(|name| (name, file.to_str().unwrap()));
-    let node = start(&env, "");
+    start(&[&env, more_env].concat(), "")
+}
+
+#[test]
+fn failed_handshakes_are_shown_with_their_reason() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_with_tls(&dir, &[]);
     let _plain = begin(&node, "pay", "", 0);
     let without_ecdsa = format!(
         "s_client -connect {} -sigalgs rsa_pss_rsae_sha256",
@@ -223,4 +227,55 @@ fn failed_handshakes_are_shown_with_their_reason() {
     );
     expect(&node, "status", 0, &["1 tls_incompatible, 1 tls_invalid"]);
     node.until_is("/v1/report", "/unverified/failed_handshakes", 2);
+}
+
+const START_OF_CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01";
+
+#[test]
+fn an_expired_handshake_fails_the_check_only_if_a_provider_has_begun_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let env = [
+        ("ANKUSA_HTTP_LIMITS_HEAD_TIMEOUT_MS", "3000"),
+        ("ANKUSA_HTTP_TRUSTED_PROXIES", "127.0.0.1"),
+        ("ANKUSA_HTTP_PROXY_PROTOCOL", "true"),
+    ];
+    let node = start_with_tls(&dir, &env);
+    let open = |client: &str, bytes: &[u8]| {
+        let mut stream = connect(node.ingest);
+        write!(stream, "PROXY TCP4 {client} 127.0.0.1 1000 443\r\n").unwrap();
+        stream.write_all(bytes).unwrap();
+        stream
+    };
+    let hook = std::process::Command::new("curl")
+        .args([
+            "-fsSk",
+            "--noproxy",
+            "*",
+            "--haproxy-protocol",
+            "-d",
+            "{}",
+            "-H",
+            RIGHT.trim(),
+        ])
+        .arg(format!("https://{}/webhooks/pay", node.ingest))
+        .output()
+        .unwrap();
+    assert!(hook.status.success(), "{hook:?}");
+
+    let _scanner = open("192.0.2.1", START_OF_CLIENT_HELLO);
+    let _unused = open("127.0.0.1", b"");
+    node.until_is("/v1/report", "/unverified/failed_handshakes", 2);
+    node.until_is("/v1/report", "/strict_verdict", "delivered");
+
+    let _provider = open("127.0.0.1", START_OF_CLIENT_HELLO);
+    node.until_is("/v1/report", "/unverified/dropped_of_verified_clients", 1);
+    node.until_is("/v1/report", "/strict_verdict", "failed");
+}
+
+#[test]
+fn the_log_names_tls_on_the_plain_port() {
+    let node = start(&[], "");
+    let mut stream = connect(node.ingest);
+    stream.write_all(START_OF_CLIENT_HELLO).unwrap();
+    node.until_logged("the TLS handshake failed: this port serves plain HTTP");
 }

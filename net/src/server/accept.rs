@@ -202,7 +202,7 @@ async fn accept<H: Handler>(core: Rc<Core>, listener: Rc<Listener>, handler: Rc<
                 pause_ms = ACCEPT_PAUSE_MS.0;
                 if let Some(peer) = peer_of(&core, &stream) {
                     // Evict only after the accept, when a new client is known to be waiting.
-                    poll_fn(|cx| core.poll_room(cx, peer.ip())).await;
+                    poll_fn(|cx| core.poll_room(cx)).await;
                     if core.is_stopping() {
                         return;
                     }
@@ -220,7 +220,7 @@ async fn accept<H: Handler>(core: Rc<Core>, listener: Rc<Listener>, handler: Rc<
             }
         }
         run += 1;
-        if run == ACCEPT_RUN_MAX {
+        if run == ACCEPT_RUN_MAX || core.account.delays_accept() {
             run = 0;
             match ankusa_ring::Ring::current() {
                 Some(ring) => ring.next_turn().await,

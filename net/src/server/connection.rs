@@ -5,6 +5,7 @@
 //! buffer. Nothing is read while the handler runs. The stream is generic, so it can be TLS.
 
 use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -16,12 +17,15 @@ use futures_lite::io::{AsyncRead, AsyncWrite};
 use super::account::{Activity, Held, Resource};
 use super::core::{Core, Entry, Phase};
 use super::head::{Head, HeadFault, ParsedHead, Version};
-use super::request::HeadLimit;
+use super::request::{HeadLimit, Unserved};
 use super::response::ConnectionHeader;
 use super::{Handler, HeadDecision, Refusal, Request, Response, TransportError, proxy};
 
 mod receive;
 mod send;
+
+/// The first bytes of a TLS handshake: the record type and the major version.
+const TLS_HANDSHAKE: &[u8] = b"\x16\x03";
 
 /// Why reading or writing ended.
 enum End {
@@ -282,6 +286,9 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
     fn report_unreadable(&self, stop: &Stop) {
         let core = self.core();
         core.report_unreadable(&*self.handler, &self.buffer, self.peer, stop.refusal());
+        if matches!(stop, Stop::Quiet(End::Expired)) && self.entry.held.is_paused() {
+            self.entry.held.report(Unserved::HandshakeExpired);
+        }
     }
 
     fn count_refusal(&self, refusal: Refusal) {
@@ -289,6 +296,11 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         if proxy::is_header(&self.buffer) {
             let error = TransportError::UnexpectedProxyHeader;
             self.core().transport.report(self.peer, &error);
+        } else if self.buffer.starts_with(TLS_HANDSHAKE) && self.core().transport.tls.is_none() {
+            let error = io::Error::new(io::ErrorKind::Unsupported, "this port serves plain HTTP");
+            self.core()
+                .transport
+                .report(self.peer, &TransportError::Tls(error));
         }
     }
 }

@@ -319,8 +319,8 @@ impl Core {
     }
 
     /// Ready when another connection may be opened or the server stops. Called with an accepted
-    /// connection. At the limit, it closes others.
-    pub(super) fn poll_room(&self, cx: &Context<'_>, newcomer: IpAddr) -> Poll<()> {
+    /// connection. At the limit, it closes others or waits for them.
+    pub(super) fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
         // A group has already counted the new connection.
         let with_new = self
             .member
@@ -329,15 +329,15 @@ impl Core {
         if with_new <= self.limits.connections_max || self.stopping.get() {
             return Poll::Ready(());
         }
-        self.evict(newcomer);
+        self.evict();
         self.accepting.set(Some(cx.waker().clone()));
         Poll::Pending
     }
 
-    fn evict(&self, newcomer: IpAddr) {
+    fn evict(&self) {
         let slots = self.slots.borrow();
         let holds = slots.iter().map(|(index, slot)| (index, &slot.hold));
-        for index in self.account.connections_to_close(holds, newcomer) {
+        for index in self.account.connections_to_close(holds) {
             let slot = slots.get(index);
             if slot.signal() == Signal::None {
                 self.gauges.connections_evicted.add(1);

@@ -97,8 +97,10 @@ pub enum Unserved {
     ConnectionMemory,
     /// It was dropped at the limit on the memory of bodies.
     BodyMemory,
-    /// The TLS handshake or the PROXY protocol header timed out.
+    /// The client did not begin the TLS handshake or the PROXY protocol header in time, like a port scanner.
     HandshakeTimeout,
+    /// The client had begun a handshake that timed out, or the server did not read the connection in time.
+    HandshakeExpired,
     /// The client offered no TLS version, cipher suite, signature scheme or protocol that the server has.
     TlsIncompatible,
     /// The client sent an alert, usually because it does not trust the certificate.

@@ -43,7 +43,7 @@ pub enum TransportError {
     /// The PROXY protocol is off, or the peer is not trusted.
     #[error("received an unexpected PROXY protocol header")]
     UnexpectedProxyHeader,
-    /// The peer sent an alert or invalid TLS data.
+    /// The peer sent an alert or invalid TLS data. The kind is `Unsupported` if the port has no TLS.
     #[error("the TLS handshake failed: {0}")]
     Tls(io::Error),
 }
@@ -91,9 +91,11 @@ pub(super) async fn run<H: Handler>(
         core.gauges.handshakes_failed.add(1);
         // The account reports what it drops.
         if !entry.held.is_dropped() {
-            let cause = error
-                .as_ref()
-                .map_or(Unserved::HandshakeTimeout, TransportError::cause);
+            let cause = match &error {
+                Some(error) => error.cause(),
+                None if entry.held.is_silent() => Unserved::HandshakeTimeout,
+                None => Unserved::HandshakeExpired,
+            };
             entry.held.report(cause);
         }
         if let Some(error) = error {

@@ -251,6 +251,12 @@ fn at_the_ceiling_half_sent_heads_make_room() {
         .collect();
     let mut stream = live.connect();
     stream.write_all(GOOD).unwrap();
+    wait_for("the first 50 heads", || {
+        live.gauges.bytes_in.get() == 50 * 13
+    });
+    assert_eq!(live.gauges.connections_evicted.get(), 0);
+    // After the first head has stalled, the client's later ones get no grace.
+    live.advance(1_000);
     assert!(read_response(&mut stream).starts_with("HTTP/1.1 201"));
     drop(half);
 }

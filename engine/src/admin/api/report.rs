@@ -146,7 +146,7 @@ responses! {
 
     /// Counts of the whole node, and 0 for a tenant.
     pub(crate) struct UnverifiedCounts {
-        /// Unverified requests that were dropped at a limit on connections or memory.
+        /// Unverified requests that were dropped at a limit on connections or memory, or whose handshake expired.
         pub dropped: u64,
         /// Those whose address had recently sent a verified request. They make `strict_verdict` fail.
         pub dropped_of_verified_clients: u64,

@@ -43,7 +43,7 @@ pub(crate) enum Sender {
 )]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Unverified {
-    /// The HTTP server dropped it at a limit on connections or memory.
+    /// The HTTP server dropped it at a limit on connections or memory, or its handshake expired.
     Dropped = 48,
     FailedHandshake = 49,
     /// A dropped request whose client had recently sent a verified one.
@@ -87,24 +87,30 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    pub(super) fn count_unserved(&self, reason: UnservedReason, is_client_verified: bool) {
+    pub(super) fn count_unserved(
+        &self,
+        reason: UnservedReason,
+        is_dropped: bool,
+        is_client_verified: bool,
+    ) {
         let Some(commit) = self.commit.wal() else {
             return;
         };
-        let kinds: &[Unverified] = match reason.is_limit() {
-            true if is_client_verified => {
-                &[Unverified::Dropped, Unverified::DroppedOfVerifiedClient]
-            }
-            true => &[Unverified::Dropped],
-            false => &[Unverified::FailedHandshake],
-        };
+        let kinds = [
+            (Unverified::Dropped, is_dropped),
+            (
+                Unverified::DroppedOfVerifiedClient,
+                is_dropped && is_client_verified,
+            ),
+            (Unverified::FailedHandshake, !reason.is_limit()),
+        ];
         let hour = tally::hour_at(self.host.wall_ms());
-        for kind in kinds {
+        for (kind, _) in kinds.into_iter().filter(|(_, applies)| *applies) {
             tally::add(
                 &mut commit.store().state_mut(),
                 Owner::Shard,
                 hour,
-                *kind as u8,
+                kind as u8,
             );
         }
     }

@@ -213,8 +213,9 @@ impl<D: Disk> Handler for Ingest<D> {
     fn unserved(&self, cause: Unserved, client: IpAddr, is_client_verified: bool) {
         let reason = refusals::unserved(cause, client);
         self.traffic.unserved(reason);
-        self.count_unserved(reason, is_client_verified);
-        if reason.is_limit() {
+        let is_dropped = reason.is_limit() || cause == Unserved::HandshakeExpired;
+        self.count_unserved(reason, is_dropped, is_client_verified);
+        if is_dropped {
             self.services
                 .gaps
                 .dropped(client, is_client_verified, self.host.wall_ms());

@@ -24,7 +24,7 @@ pub(in crate::server) struct Hold {
     /// For a stream, its connection.
     connection: Option<Rc<Hold>>,
     pub(super) address: Cell<IpAddr>,
-    client: Cell<Client>,
+    pub(super) client: Cell<Client>,
     used: [Cell<u64>; Resource::COUNT],
     wanted: [Cell<u64>; Resource::COUNT],
     /// A body that arrived whole on a verified connection. It is not attributed to the client, which saves
@@ -33,6 +33,8 @@ pub(in crate::server) struct Hold {
     pub(super) activity: Cell<Activity>,
     serial: Cell<u64>,
     opened_ms: u64,
+    /// When it was opened or last idle.
+    request_start_ms: Cell<u64>,
     progress_ms: Cell<u64>,
     pub(super) wanted_since_ms: Cell<u64>,
     /// The resource for which it was dropped.
@@ -86,6 +88,7 @@ impl Held {
             activity: Cell::new(Activity::Head),
             serial: Cell::new(account.next_serial()),
             opened_ms: account.now_ms.get(),
+            request_start_ms: account.now_ms.clone(),
             progress_ms: account.now_ms.clone(),
             wanted_since_ms: Cell::new(0),
             dropped: Cell::new(None),
@@ -137,7 +140,9 @@ impl Hold {
 
     #[inline]
     pub(in crate::server) fn begin(&self, activity: Activity) {
-        self.activity.set(activity);
+        if self.activity.replace(activity) == Activity::Idle {
+            self.request_start_ms.set(self.account.now_ms.get());
+        }
         self.serial.set(self.account.next_serial());
         self.note_progress();
     }
@@ -405,6 +410,8 @@ impl Hold {
             activity: self.activity.get(),
             serial: self.serial.get(),
             age_ms: now_ms - self.opened_ms,
+            request_ms: now_ms - self.request_start_ms.get(),
+            has_grace: false,
             silent_ms: now_ms - connection.progress_ms.get(),
             is_waiting: self.wants(Resource::Bodies) || connection.is_paused(),
             is_dropped: self.is_dropped(),

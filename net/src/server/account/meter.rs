@@ -44,18 +44,27 @@ pub(super) struct Meter {
     growth_left: Cell<u64>,
     /// How much may be read before the task must yield, if that is limited.
     read_budget: Cell<Option<u64>>,
+    /// Whether the client has sent nothing since the last layer was added.
+    is_silent: Cell<bool>,
 }
 
 impl Hold {
     pub(in crate::server) fn add_layer(&self, layer: &Layer) {
         (self.meter.growth_left).update(|left| left + layer.buffer_bytes_max);
         self.request(Resource::Overhead, layer.fixed_bytes);
+        self.meter.is_silent.set(true);
+    }
+
+    /// Whether the client has sent nothing in the current protocol. That is unknown while it is not read.
+    pub(in crate::server) fn is_silent(&self) -> bool {
+        self.meter.is_silent.get() && !self.is_paused()
     }
 
     /// Counts bytes that the connection may keep in its buffers.
     #[inline]
     pub(in crate::server) fn note_buffered(&self, bytes: u64) {
         if !self.is_verified() {
+            self.meter.is_silent.set(false);
             let growth = bytes.min(self.meter.growth_left.get());
             self.meter.growth_left.update(|left| left - growth);
             self.request(Resource::Overhead, growth);
@@ -69,7 +78,7 @@ impl Hold {
 
     /// Whether the connection is not read, because it or one of its streams waits for memory or for its turn.
     #[inline]
-    pub(super) fn is_paused(&self) -> bool {
+    pub(in crate::server) fn is_paused(&self) -> bool {
         self.wants(Resource::Overhead)
             || self.stream_waits.get() > 0
             || self.turn.get() == Turn::Queued

@@ -5,6 +5,7 @@
 //! limits, nothing is ranked and no core wakes another.
 
 pub(crate) mod clients;
+mod grace;
 mod hold;
 mod meter;
 mod order;
@@ -24,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
 
+use grace::Grace;
 pub(super) use hold::{Held, Hold};
 pub(super) use meter::{Layer, Metered};
 pub(super) use order::Activity;
@@ -79,9 +81,10 @@ pub(super) struct Account {
     observer: Observer,
     holds: RefCell<Table<Rc<Hold>>>,
     turns: Turns,
+    grace: RefCell<Grace>,
     now_ms: Cell<u64>,
     serial: Cell<u64>,
-    shortages: [Cell<Option<Period>>; Resource::COUNT],
+    shortages: [Cell<Option<Period>>; Resource::MEMORY.len()],
     /// Whether [`Account::relieve`] runs. Otherwise nothing can wait.
     is_relieved: Cell<bool>,
 }
@@ -105,6 +108,7 @@ impl Account {
             observer,
             holds: RefCell::default(),
             turns: Turns::default(),
+            grace: RefCell::default(),
             now_ms: Cell::new(0),
             serial: Cell::new(0),
             shortages: Default::default(),
@@ -115,6 +119,7 @@ impl Account {
     /// Advances the time by which work counts as stalled.
     pub(super) fn advance(&self, ms: u64) {
         self.now_ms.update(|now_ms| now_ms + ms);
+        self.grace.borrow_mut().advance(ms, self.now_ms.get());
     }
 
     #[inline]
@@ -152,6 +157,11 @@ impl Account {
         };
         if matches!(hold.activity.get(), Activity::Head | Activity::Transfer) {
             hold.report(cause);
+            if resource == Resource::Connections {
+                self.grace
+                    .borrow_mut()
+                    .note_drop(hold.client.get(), self.now_ms.get());
+            }
         }
     }
 
@@ -167,11 +177,10 @@ impl Account {
         last_ms - first_ms
     }
 
-    /// The indexes of the connections that make room for one from `newcomer`.
+    /// The indexes of the connections that make room for a new one. If there are none, it must wait.
     pub(super) fn connections_to_close<'a>(
         &self,
         connections: impl Iterator<Item = (usize, &'a Rc<Hold>)>,
-        newcomer: IpAddr,
     ) -> Vec<usize> {
         let resource = Resource::Connections;
         let shortage = Shortage {
@@ -179,12 +188,29 @@ impl Account {
             limit: self.limit(resource) * self.totals.peers().count() as u64,
             // Several at once, so that not every new connection causes a scan.
             amount: self.limit(resource) / 64 + 1,
-            lasted_ms: self.note_shortage(resource),
+            lasted_ms: 0,
             rank_elsewhere: Rank::NONE,
-            newcomer: Some(self.totals.clients.client(newcomer)),
         };
         let candidates = connections.filter_map(|(index, hold)| hold.candidate(index, resource));
-        shortage.plan(candidates.collect()).victims
+        let mut candidates = Vec::from_iter(candidates);
+        let mut grace = self.grace.borrow_mut();
+        grace.grant(&mut candidates, shortage.limit);
+        let plan = shortage.plan(candidates);
+        if plan.awaits && plan.victims.is_empty() {
+            grace.note_wait();
+        }
+        plan.victims
+    }
+
+    /// Whether the next accept must wait for a pass of the [`turns`]. The timeouts of a connection run in
+    /// that queue, but not in the kernel's.
+    pub(super) fn delays_accept(&self) -> bool {
+        let mut grace = self.grace.borrow_mut();
+        let delays = self.turns.is_long() && grace.has_budget();
+        if delays {
+            grace.note_wait();
+        }
+        delays
     }
 
     /// Runs the [`turns`], and makes room whenever work on any core waits for memory, until `end` completes.
@@ -281,7 +307,6 @@ impl Account {
                 .saturating_sub(available),
             lasted_ms: self.note_shortage(resource),
             rank_elsewhere,
-            newcomer: None,
         };
         let plan = shortage.plan(candidates);
         self.own.offers[resource as usize].set(plan.ending, plan.next_rank);

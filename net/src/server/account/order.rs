@@ -13,13 +13,15 @@ const STALL_MS: u64 = 1_000;
 /// The same for a verified client that holds at most half of the limit.
 const VERIFIED_STALL_MS: u64 = 5_000;
 /// How long a burst may take to get a request verified. Until then it looks like a flood.
-const BURST_MS: u64 = 2_000;
+pub(super) const BURST_MS: u64 = 2_000;
 /// How long new work of a client that holds little is spared. What other cores report can be out of date.
 const NEW_WORK_MS: u64 = 500;
+/// A client holds little if it has at most this fraction of a limit.
+const LITTLE_DIVISOR: u64 = 16;
 
 /// Whether a client that holds `amount` is too small to have caused a shortage.
 pub(super) fn is_little(amount: u64, limit: u64) -> bool {
-    amount <= limit / 16
+    amount <= limit / LITTLE_DIVISOR
 }
 
 /// What a connection or stream is doing. Within one client, earlier variants are dropped first.
@@ -71,6 +73,10 @@ pub(super) struct Candidate {
     /// Orders candidates by when their activity began.
     pub(super) serial: u64,
     pub(super) age_ms: u64,
+    /// The time since it was opened or last idle.
+    pub(super) request_ms: u64,
+    /// Whether the [`Grace`](super::Grace) of the connection limit covers it.
+    pub(super) has_grace: bool,
     pub(super) silent_ms: u64,
     /// It waits for memory, and not for its client.
     pub(super) is_waiting: bool,
@@ -83,11 +89,10 @@ pub(super) struct Shortage {
     pub(super) limit: u64,
     /// How much must become free.
     pub(super) amount: u64,
+    /// For how long memory has been short.
     pub(super) lasted_ms: u64,
     /// The highest rank on other cores.
     pub(super) rank_elsewhere: Rank,
-    /// The client that waits for a connection.
-    pub(super) newcomer: Option<Client>,
 }
 
 #[derive(Debug)]
@@ -97,6 +102,8 @@ pub(super) struct Plan {
     /// What becomes free when they, earlier victims and the awaited candidates have ended.
     pub(super) ending: u64,
     pub(super) next_rank: Rank,
+    /// Whether a candidate is awaited.
+    pub(super) awaits: bool,
 }
 
 impl Shortage {
@@ -106,6 +113,7 @@ impl Shortage {
             victims: Vec::new(),
             ending: dropped.map(|work| work.amount).sum(),
             next_rank: Rank::NONE,
+            awaits: false,
         };
         for (rank, work) in self.ranked(candidates) {
             if plan.ending >= self.amount || !rank.reaches(self.rank_elsewhere) {
@@ -113,7 +121,9 @@ impl Shortage {
                 break;
             }
             plan.ending += work.amount;
-            if !self.awaits(&work) {
+            if self.awaits(&work) {
+                plan.awaits = true;
+            } else {
                 plan.victims.push(work.index);
             }
         }
@@ -137,14 +147,23 @@ impl Shortage {
             let mut left = of_client[0].client_amount;
             for work in of_client {
                 if !work.is_dropped {
-                    let rank = Rank::new(self.is_stalled(work), work.is_client_verified, left);
-                    ranked.push((rank, work.clone()));
+                    ranked.push((self.rank(work, left), work.clone()));
                 }
                 left = left.saturating_sub(work.amount);
             }
         }
         ranked.sort_by_cached_key(|(rank, work)| (Reverse(*rank), work.activity, work.serial));
         ranked
+    }
+
+    fn rank(&self, work: &Candidate, client_amount: u64) -> Rank {
+        // A provider's first burst may be larger than each client of a flood. It ranks below those, but not
+        // below a small client with a slow request.
+        let amount = match work.has_grace && !work.is_client_verified && self.awaits(work) {
+            true => client_amount.min(self.limit / LITTLE_DIVISOR + 1),
+            false => client_amount,
+        };
+        Rank::new(self.is_stalled(work), work.is_client_verified, amount)
     }
 
     fn is_stalled(&self, work: &Candidate) -> bool {
@@ -168,11 +187,7 @@ impl Shortage {
             // Incomplete bodies would wait for each other.
             Resource::Bodies => work.activity == Activity::Handling,
             Resource::Overhead => may_be_burst && work.age_ms < BURST_MS,
-            // Behind an unknown proxy, unfinished heads must not keep its other clients out.
-            Resource::Connections => {
-                may_be_burst
-                    && !(work.activity == Activity::Head && self.newcomer == Some(work.client))
-            }
+            Resource::Connections => work.has_grace,
         }
     }
 }

@@ -6,6 +6,8 @@ use futures_lite::io::{AsyncReadExt, repeat};
 use super::clients::client_network;
 use super::*;
 
+mod accept_queue;
+
 const LIMIT: u64 = 32_000;
 const PROVIDER: u8 = 200;
 
@@ -134,7 +136,7 @@ fn uploads_at_the_connection_limit_are_dropped_only_if_their_client_stays_unveri
         port.verify(PROVIDER);
         let victims = || {
             let holds = work.iter().map(|held| &**held);
-            port.cores[0].connections_to_close(holds.enumerate(), address(1))
+            port.cores[0].connections_to_close(holds.enumerate())
         };
         assert!(victims().is_empty(), "this may be a provider's first burst");
         if is_verified {
@@ -177,6 +179,22 @@ fn few_connections_of_an_unverified_client_read_in_one_pass() {
             port.cores[0].turns.pass();
         }
     }
+}
+
+#[test]
+fn accepts_wait_for_a_long_queue_of_reads_within_the_budget() {
+    let port = Port::with_overhead_limit(1, u64::MAX);
+    let core = &port.cores[0];
+    let holds = [(); 40].map(|()| Held::connection(core, address(1)));
+    holds.iter().for_each(|held| core.turns.enqueue(held));
+    assert!(core.delays_accept());
+    port.advance(3_000);
+    assert!(!core.delays_accept(), "a flood keeps the queue long");
+    port.advance(1_000);
+    assert!(core.delays_accept());
+    core.turns.pass();
+    core.turns.pass();
+    assert!(!core.delays_accept());
 }
 
 /// The provider has never been verified, and the cores run in any order.

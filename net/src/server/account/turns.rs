@@ -16,6 +16,8 @@ use super::Hold;
 pub(super) const FREE_CONNECTIONS: u64 = 4;
 /// The queued connections that run in one pass over the ready tasks.
 const PASS_CONNECTIONS: usize = 4;
+/// With more queued connections, a core accepts only one per pass.
+const LONG_QUEUE: usize = 32;
 /// What a connection may read before it queues again.
 const TURN_BYTES: u64 = 16 << 10;
 /// A shorter read counts as this much, because a few bytes can start a handshake.
@@ -61,6 +63,10 @@ impl Turns {
         hold.turn.set(Turn::Queued);
         self.queue.borrow_mut().push_back(Rc::downgrade(hold));
         self.runner.take().into_iter().for_each(Waker::wake);
+    }
+
+    pub(super) fn is_long(&self) -> bool {
+        self.queue.borrow().len() > LONG_QUEUE
     }
 
     /// Starts the turns of one pass.

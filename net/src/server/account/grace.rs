@@ -1,0 +1,85 @@
+//! Decides for which requests the accepts of one core wait at the connection limit. Pure.
+//!
+//! A provider's burst looks like a flood until one of its requests is verified, so each request gets a grace
+//! period. But every wait also delays the providers in the kernel's accept queue: by a minute, if 1,200 slow
+//! requests are queued at a limit of 40. A client therefore loses the grace when one of its requests is dropped,
+//! and all waits share one budget.
+
+use std::collections::BTreeMap;
+
+use super::CALM_MS;
+use super::clients::Client;
+use super::order::{Activity, BURST_MS, Candidate, is_little};
+
+/// How long accepts may wait in total. A flood uses one grace period, and the rest serves the providers'
+/// connections that have queued up meanwhile.
+const BUDGET_MS: u64 = BURST_MS + 1_000;
+/// A wait is forgotten after this many times its duration.
+const RECOVERY_FACTOR: u64 = 4;
+/// The limit on the recorded waits. It exceeds the budget, because a wait ends only at the next sweep.
+const WAITED_MS_MAX: u64 = BUDGET_MS + 200;
+/// Further clients keep their grace, within the budget.
+const DROPPED_CLIENTS_MAX: usize = 1_024;
+
+#[derive(Default)]
+pub(super) struct Grace {
+    /// When each client last had a request dropped.
+    dropped_ms: BTreeMap<Client, u64>,
+    waited_ms: u64,
+    /// Whether an accept has waited since the last [`Grace::advance`].
+    has_waited: bool,
+}
+
+impl Grace {
+    pub(super) fn advance(&mut self, elapsed_ms: u64, now_ms: u64) {
+        self.waited_ms = match std::mem::take(&mut self.has_waited) {
+            true => WAITED_MS_MAX.min(self.waited_ms + elapsed_ms),
+            false => self.waited_ms.saturating_sub(elapsed_ms / RECOVERY_FACTOR),
+        };
+        self.dropped_ms.retain(|_, at_ms| now_ms < *at_ms + CALM_MS);
+    }
+
+    pub(super) fn note_wait(&mut self) {
+        self.has_waited = true;
+    }
+
+    pub(super) fn note_drop(&mut self, client: Client, now_ms: u64) {
+        if self.dropped_ms.len() < DROPPED_CLIENTS_MAX || self.dropped_ms.contains_key(&client) {
+            self.dropped_ms.insert(client, now_ms);
+        }
+    }
+
+    pub(super) fn has_budget(&self) -> bool {
+        self.waited_ms < BUDGET_MS
+    }
+
+    /// Marks the connections of this core for whose end accepts wait, unless they are idle or stalled.
+    pub(super) fn grant(&self, connections: &mut [Candidate], limit: u64) {
+        // Behind an unknown proxy, a flood has a verified address. Its unfinished heads must not keep the
+        // proxy's other clients out.
+        let is_suspect = |work: &Candidate| {
+            work.activity == Activity::Head && work.client_amount > limit / 2 && self.had_drop(work)
+        };
+        let suspects = connections.iter().filter(|work| is_suspect(work)).count();
+        let is_flood = suspects > connections.len() / 2;
+        for work in connections {
+            work.has_grace = match work.is_client_verified {
+                true => !(is_flood && is_suspect(work)),
+                false => self.covers_unverified(work, limit),
+            };
+        }
+    }
+
+    fn had_drop(&self, work: &Candidate) -> bool {
+        self.dropped_ms.contains_key(&work.client)
+    }
+
+    fn covers_unverified(&self, work: &Candidate, limit: u64) -> bool {
+        // A flood from many addresses must leave the rest of the budget too.
+        let budget_ms = match is_little(work.client_amount, limit) {
+            true => BURST_MS,
+            false => BUDGET_MS,
+        };
+        !self.had_drop(work) && work.request_ms < BURST_MS && self.waited_ms < budget_ms
+    }
+}

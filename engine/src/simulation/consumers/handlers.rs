@@ -264,9 +264,18 @@ fn through_node(row: Row) -> Outcome {
     let status = world
         .sim
         .block_on(process.command("GET", "/v1/status", serde_json::Value::Null));
-    run_until(row.fault_ms + 70_000);
-    handler.tick.set(Duration::from_secs(20));
-    run_until(row.fault_ms + 2 * HOUR);
+    let is_idle = || process.stored().iter().all(|row| row.stage == Stage::Dead);
+    // The timers stay exact while a backlog drains.
+    for after_ms in (5_000..=70_000).step_by(5_000) {
+        run_until(row.fault_ms + after_ms);
+        if is_idle() {
+            break;
+        }
+    }
+    if !is_idle() {
+        handler.tick.set(Duration::from_secs(20));
+        run_until(row.fault_ms + 2 * HOUR);
+    }
     let count = |status| {
         statuses
             .borrow()

@@ -20,20 +20,10 @@ const WITH_REPLIES: [&str; 2] = ["decisions: provider", ""];
 #[test]
 #[ignore = "slow"]
 fn a_sale_runs_no_checkout_twice() {
-    let awaited = on_executor(|| through_node(SALE));
-    let plain = on_executor(|| {
-        through_node(Row {
-            event_type: "invoice.paid",
-            ..SALE
-        })
-    });
-    assert_eq!(awaited.runs.len(), SALE.events().count());
-    assert!(
-        awaited.open_max <= plain.open_max + 4,
-        "{} and {}",
-        awaited.open_max,
-        plain.open_max
-    );
+    let outcome = on_executor(|| through_node(SALE));
+    assert_eq!(outcome.runs.len(), SALE.events().count());
+    // The automatic limit starts at 32, and tries 48 before it sees the queue.
+    assert!(outcome.open_max <= 48 + 4, "{}", outcome.open_max);
 }
 
 #[test]
@@ -45,11 +35,12 @@ fn events_whose_replies_are_late_do_not_fill_the_queue_of_the_handler() {
     };
     let outcome = on_executor(|| through_node(row));
     assert_eq!(outcome.runs.len(), row.events().count());
-    // The provider itself waits for 58 at a time.
-    assert!(outcome.open_max < 100, "{}", outcome.open_max);
+    // The provider waits for 58 at a time. As many can have just become late, beside the 16 that are allowed.
+    assert!(outcome.open_max <= 2 * 58 + 16, "{}", outcome.open_max);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reply_in_time_is_returned_in_a_burst_and_beside_events_that_hang() {
     let many_workers = Fault::Workers {
         count: 100,

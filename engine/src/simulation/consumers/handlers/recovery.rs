@@ -97,6 +97,7 @@ fn the_short_periods_of_the_breaker_use_no_attempts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_delays_beyond_the_last_attempt_double() {
     for (fault_ms, requests_max) in [(10_000, 2 * 12), (HOUR, 2 * 30)] {
         let row = Row {

@@ -227,8 +227,7 @@ fn a_filter_is_suggested_only_for_a_type_that_has_never_succeeded_while_others_h
 #[test]
 fn a_hook_without_attempts_waits_until_another_succeeds() {
     let pair = Pair::start_with("stripe", |text| {
-        text.replace("base_ms: 10m", "base_ms: 1")
-            .replace("max_attempts: 880", "max_attempts: 1")
+        text.replace("max_attempts: 880", "max_attempts: 1")
     });
     let request = pair.signed(&[]);
     pair.event(&request, "500");
@@ -236,4 +235,30 @@ fn a_hook_without_attempts_waits_until_another_succeeds() {
     exchange(pair.node.ingest, &at(&request, "?other"), "200");
     pair.until_queue(0, 1);
     assert_eq!(pair.adopted.requests.lock().unwrap().len(), 3);
+}
+
+#[test]
+fn checkouts_pass_a_backlog_only_by_the_reserve_and_keep_it_after_their_wait() {
+    let pair = Pair::start_with("stripe", |text| {
+        text.replace("reply_timeout_ms: 50s", "reply_timeout_ms: 500")
+    });
+    let send = |request: &Message, number: usize| {
+        let response = exchange(
+            pair.node.ingest,
+            &at(request, &format!("?n={number}")),
+            "hang",
+        );
+        assert_eq!(response.status(), Some(201));
+    };
+    let invoice = pair.of_type("invoice.paid");
+    let checkout = pair.of_type("checkout.session.completed");
+    (0..40).for_each(|number| send(&invoice, number));
+    pair.node.until_is("/v1/status", "/queue/in_flight", 32);
+    let mut numbers = 0..;
+    pair.node.until("a full reserve", || {
+        send(&checkout, numbers.next().unwrap());
+        pair.adopted.requests.lock().unwrap().len() >= 32 + 4
+    });
+    send(&checkout, numbers.next().unwrap());
+    assert_eq!(pair.adopted.requests.lock().unwrap().len(), 32 + 4);
 }

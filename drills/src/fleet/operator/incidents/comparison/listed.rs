@@ -1,7 +1,7 @@
 //! The intended differences from earlier releases. Each quotes its upgrade note.
 
 use super::counts::Measure;
-use super::scenario::{Failure, Incident, Scenario};
+use super::scenario::{Failure, Incident, Routine, Scenario};
 
 struct Listed {
     /// The releases that were better.
@@ -11,12 +11,27 @@ struct Listed {
     note: &'static str,
 }
 
-const LISTED: &[Listed] = &[Listed {
-    releases: &["0.8.0"],
-    measures: &[Measure::MedianDelaySeconds, Measure::LongestDelaySeconds],
-    applies: has_outage_with_responses,
-    note: "Delivery can resume later after an outage",
-}];
+const LISTED: &[Listed] = &[
+    Listed {
+        releases: &["0.8.0"],
+        measures: &[Measure::MedianDelaySeconds, Measure::LongestDelaySeconds],
+        applies: has_outage_with_responses,
+        note: "Delivery can resume later after an outage",
+    },
+    Listed {
+        releases: &["0.8.0"],
+        measures: &[
+            Measure::Exit("source remove-sink"),
+            Measure::Exit("report --check"),
+        ],
+        applies: removes_failing_sink,
+        note: "`source remove-sink` and `source delete` wait for running deliveries",
+    },
+];
+
+fn removes_failing_sink(scenario: &Scenario) -> bool {
+    scenario.incident == Incident::Command(Routine::RemoveSink) && scenario.handler.fails_one_event
+}
 
 /// A connection cannot show the end of such an outage.
 fn has_outage_with_responses(scenario: &Scenario) -> bool {

@@ -242,7 +242,9 @@ fn checkouts_pass_a_backlog_only_by_the_reserve_and_keep_it_after_their_wait() {
     let pair = Pair::start_with("stripe", |text| {
         text.replace("reply_timeout_ms: 50s", "reply_timeout_ms: 500")
     });
-    let send = |request: &Message, number: usize| {
+    let sent = std::cell::Cell::new(0);
+    let send = |request: &Message| {
+        let number = sent.replace(sent.get() + 1);
         let response = exchange(
             pair.node.ingest,
             &at(request, &format!("?n={number}")),
@@ -252,13 +254,14 @@ fn checkouts_pass_a_backlog_only_by_the_reserve_and_keep_it_after_their_wait() {
     };
     let invoice = pair.of_type("invoice.paid");
     let checkout = pair.of_type("checkout.session.completed");
-    (0..40).for_each(|number| send(&invoice, number));
+    for _ in 0..40 {
+        send(&invoice);
+    }
     pair.node.until_is("/v1/status", "/queue/in_flight", 32);
-    let mut numbers = 0..;
     pair.node.until("a full reserve", || {
-        send(&checkout, numbers.next().unwrap());
+        send(&checkout);
         pair.adopted.requests.lock().unwrap().len() >= 32 + 4
     });
-    send(&checkout, numbers.next().unwrap());
+    send(&checkout);
     assert_eq!(pair.adopted.requests.lock().unwrap().len(), 32 + 4);
 }

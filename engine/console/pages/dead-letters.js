@@ -107,7 +107,7 @@ export async function deadLetters(context) {
     button(`Replay ${scope}`, async () => (await replayMatching(context, "dlq", filter)) && list.show([])),
     context.isAdmin && button(`Purge ${scope}`, purgeAll, { class: "bad" }),
   ];
-  const help = "Deliveries that a sink rejected or that ran out of attempts, newest first.";
+  const help = "Deliveries that a sink rejected, that ran out of attempts or that were cancelled, newest first.";
   const rows = await list.show();
   // Counting reads every dead letter, so it is repeated only when their number changes.
   /** @type {{ dead?: number, items: Api["DeadLetterCause"][] }} */

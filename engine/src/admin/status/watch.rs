@@ -14,7 +14,7 @@ use crate::admin::access::Principal;
 use crate::admin::api;
 use crate::config::access::Role;
 use crate::health::notifications::{self, Notice, Notices, Notifier};
-use crate::health::problems::{Code, Listed, Problem, Severity, Subject};
+use crate::health::problems::{Code, Effect, Listed, Problem, Severity, Subject};
 use crate::platform::metrics::added::{STATUS_FAMILIES, TENANT_SERIES_MAX};
 
 const INTERVAL_MS_MIN: u64 = 200;
@@ -112,6 +112,7 @@ async fn run(admin: Rc<Admin>) {
 
 pub(super) fn notice(node: &str, listed: Listed) -> Notice {
     let count = listed.problem.count;
+    let is_harmless = listed.problem.code.effect() == Effect::Harmless;
     let server = listed.problem.server.clone();
     let is_muted = listed.acknowledged_until.is_some() || listed.problem.may_be_repaired;
     let problem = api::Problem::from(listed);
@@ -119,6 +120,7 @@ pub(super) fn notice(node: &str, listed: Listed) -> Notice {
         count,
         is_error: problem.severity == Severity::Error,
         is_muted,
+        is_harmless,
         server,
         named: BTreeMap::new(),
         is_skipped: false,

@@ -27,6 +27,9 @@ pub(super) const ASK_INTERVAL_MS: u64 = 1000;
 const WAITS_MAX: u32 = 60;
 /// The interval after that, for a problem that has cleared only on this node.
 const SLOW_ASK_INTERVAL_MS: u64 = 15_000;
+/// How much longer a harmless problem may outlast its cause. Background work such as a backup notices a repair
+/// only at its next attempt, which can be a minute away.
+const CATCH_UP_MS: u64 = 120_000;
 
 /// An event that the sink has not confirmed.
 #[derive(Clone, Debug)]
@@ -121,6 +124,11 @@ impl Ledger {
             let same = earlier
                 .remove(id)
                 .filter(|old| (old.is_raised, old.notice.is_error) == (is_raised, notice.is_error));
+            let is_catching_up = notice.is_harmless
+                && self
+                    .known
+                    .get(id)
+                    .is_some_and(|(old, _)| notice.has_outlasted(old));
             let new = || Change {
                 id: id.clone(),
                 notice: match self.known.get(id) {
@@ -135,7 +143,7 @@ impl Ledger {
                     .get(id)
                     .is_some_and(|(old, _)| notice.has_outgrown(old)),
                 waits: 0,
-                due_ms,
+                due_ms: due_ms + if is_catching_up { CATCH_UP_MS } else { 0 },
                 summary: String::new(),
             };
             let mut change = same.unwrap_or_else(new);
@@ -375,6 +383,23 @@ mod tests {
                 assert_eq!(sent, expected, "{checks} {has_filter}");
             }
         }
+    }
+
+    #[test]
+    fn background_work_gets_time_to_notice_a_repair() {
+        let notices = |is_redundant: bool| {
+            let notice = Notice {
+                is_harmless: true,
+                is_skipped: is_redundant,
+                data: serde_json::json!({ "redundant": is_redundant }),
+                ..Notice::default()
+            };
+            Notices::from([("backup_failed".into(), notice)])
+        };
+        let mut ledger = Ledger::new(notices(true), false);
+        ledger.observe(&notices(false), 0, 1);
+        assert!(ledger.next(CATCH_UP_MS).is_none());
+        assert!(ledger.next(CATCH_UP_MS + 1).is_some());
     }
 
     #[test]

@@ -45,6 +45,9 @@ pub(crate) struct Notice {
     /// It is not raised, but keeps an earlier alert open.
     #[serde(skip)]
     pub(crate) is_muted: bool,
+    /// It keeps no event from arriving.
+    #[serde(skip)]
+    pub(crate) is_harmless: bool,
     /// See [`Problem::server`](super::problems::Problem::server).
     #[serde(skip)]
     pub(crate) server: Option<String>,

@@ -15,6 +15,8 @@ use crate::platform::metrics::added::AddedMetric;
 use crate::platform::system::System;
 
 pub(crate) const INTERVAL: Duration = Duration::from_secs(600);
+/// The interval after a failure, so that its problem ends soon after a repair.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Rounds between two that list all old hours again, for objects that were written late.
 const FULL_ROUND: u64 = 144;
 
@@ -49,6 +51,11 @@ pub(super) fn start(
             let end = cutoff_ms(&clock, days) / HOUR_MS;
             let result = expire(&*store.get(), done..end, node.as_deref());
             last_error.set(result.as_ref().err().map(io::Error::to_string));
+            let delay = if result.is_ok() {
+                INTERVAL
+            } else {
+                RETRY_DELAY
+            };
             match result {
                 Ok(0) => done = end,
                 Ok(objects) => {
@@ -63,7 +70,7 @@ pub(super) fn start(
                     tracing::warn!(%error, "cannot delete old objects from the archive; this is retried")
                 }
             }
-            clock.sleep(INTERVAL);
+            clock.sleep(delay);
         }
     };
     system.spawn("archive-expire", run)

@@ -49,6 +49,13 @@ impl Minio {
         Ok(format!("MinIO killed {summary}"))
     }
 
+    /// Restarts the server, which then refuses [`PASSWORD`].
+    pub(crate) fn change_password(&mut self, password: &str) -> Result<()> {
+        ankusa_harness::process::kill(&mut self.server.child)?;
+        self.server.child = self.command.env("MINIO_ROOT_PASSWORD", password).spawn()?;
+        self.server.until("to restart", check_health)
+    }
+
     pub(crate) fn configure(&self, host: &mut Host) {
         for (key, bucket) in [("store", "primary"), ("secondary", "secondary")] {
             host.config["backup"][key] = self.store(bucket);
@@ -67,8 +74,7 @@ impl Minio {
 
     pub(crate) fn create_bucket(&mut self, bucket: &str) -> Result<()> {
         self.server.until("to create a bucket", |address| {
-            let (status, _) = http::get(address, "/minio/health/cluster")?;
-            ensure!(status == 200, "its health check answers {status}");
+            check_health(address)?;
             match output(&mut request(address, "PUT", bucket)) {
                 // A write that is in flight during a deletion creates the bucket's directory again.
                 Err(error) if error.to_string().contains("BucketAlreadyOwnedByYou") => Ok(()),
@@ -82,6 +88,12 @@ impl Minio {
         let mut request = request(self.server.address, "DELETE", bucket);
         output(request.args(["-H", "x-minio-force-delete: true"])).map(drop)
     }
+}
+
+fn check_health(address: SocketAddr) -> Result<()> {
+    let (status, _) = http::get(address, "/minio/health/cluster")?;
+    ensure!(status == 200, "its health check answers {status}");
+    Ok(())
 }
 
 fn request(address: SocketAddr, method: &str, bucket: &str) -> Command {

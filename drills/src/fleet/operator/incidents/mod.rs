@@ -5,6 +5,7 @@
 //! incident was harmless.
 
 mod advice;
+mod alerts;
 pub(super) mod comparison;
 mod harmless;
 mod losses;
@@ -21,7 +22,13 @@ use super::OperatorOptions;
 use crate::fleet::{Wal, in_directory};
 use crate::power::host::Interrupt;
 
-const TABLES: &[&[Row]] = &[harmless::ROWS, losses::ROWS, advice::ROWS, rejections::ROWS];
+const TABLES: &[&[Row]] = &[
+    harmless::ROWS,
+    losses::ROWS,
+    advice::ROWS,
+    alerts::ROWS,
+    rejections::ROWS,
+];
 
 struct Row {
     name: &'static str,

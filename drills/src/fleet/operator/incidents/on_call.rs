@@ -62,7 +62,7 @@ impl Drop for Recorder {
 
 /// The sink that `init --notify` writes, and one without its filter.
 pub(super) struct Chat {
-    filtered: Recorder,
+    pub(super) filtered: Recorder,
     pub(super) unfiltered: Recorder,
 }
 

@@ -150,6 +150,10 @@ impl Site {
         Ok(&self.bucket.as_ref().context("the row has no bucket")?.0)
     }
 
+    pub(super) fn minio(&mut self) -> Result<&mut Minio> {
+        Ok(&mut self.bucket.as_mut().context("the row has no bucket")?.1)
+    }
+
     pub(super) fn cut_bucket(&self) -> Result<()> {
         self.bucket()?
             .set_rule(|_, _| Action::Refuse(503, "ServiceUnavailable"));

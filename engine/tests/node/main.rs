@@ -45,6 +45,7 @@ mod providers;
 mod purged;
 
 mod quarantine;
+mod refusal_records;
 mod refusals;
 mod release_0_3;
 mod release_0_4;

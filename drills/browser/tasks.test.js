@@ -75,6 +75,18 @@ const steps = {
     await see("warning", page.locator("#node .badge.warn"));
   },
 
+  async "a gap is settled, unless its cause continues"() {
+    await assert.rejects(one.post("paymnets", "evt_9"), /404/);
+    await see("Settle gaps", card("Balance"));
+    await press("Settle gaps");
+    await see("Source paymnets may have missed events", dialog);
+    assert.doesNotMatch(await dialog.innerText(), /github/);
+    await screenshot("tasks-settle");
+    await dialog.getByRole("button", { name: "Settle", exact: true }).press("Enter");
+    await see("Settled the gaps of 1 source.", page.locator("#toast"));
+    await see("Settled: Source paymnets", card("Balance"));
+  },
+
   async "a button reloads another node"() {
     // Each node has its own consumer, so their files differ.
     await card("Problems").locator(".more > summary").press("Enter");

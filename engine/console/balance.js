@@ -4,8 +4,9 @@ import { queryString } from "./api.js";
 import { barChart } from "./chart.js";
 import { PERIODS, periodOf } from "./counts.js";
 import { h } from "./dom.js";
-import { LEVELS, duration, fullName, localTime, number, plural, words } from "./format.js";
-import { small } from "./widgets.js";
+import { LEVELS, duration, localTime, number, plural, words } from "./format.js";
+import { describeGap, settleButton } from "./gaps.js";
+import { row, small } from "./widgets.js";
 
 /** @type {Record<string, string>} */
 const INEXACT = {
@@ -88,21 +89,18 @@ function toneOf(status, names, report) {
 }
 
 /** @param {Api["MissedEvents"]} missed */
-function missedNote({ tenant, source, refused, periods, next_step, causes = [], daily_until }) {
-  const times = periods.map(({ from, until }) => `for ${duration(until - from)} from ${localTime(from)}`).join(", ");
-  const refusals = refused ? ` It refused ${plural(refused, "verified request")}.` : "";
-  const subject = source === "*" ? "The node" : `Source ${fullName({ tenant, source })}`;
-  const why = causes.length ? ` (${causes.map(words).join(", ")})` : "";
-  const end = daily_until ? ` This leaves the daily check at ${minute(daily_until)}.` : "";
-  return `${subject} may have missed events ${times}${why}.${refusals} ${next_step}${end}`;
+function missedNote(missed) {
+  const end = missed.daily_until ? ` This leaves the daily check at ${minute(missed.daily_until)}.` : "";
+  return describeGap(missed) + end;
 }
 
 /**
+ * @param {Context} context
  * @param {Status} status
  * @param {Names} names
  * @param {Api["Report"]} report
  */
-export function balance(status, names, report) {
+export function balance(context, status, names, report) {
   const { requests, since, until, kept_since, inexact, down = [], down_kept_since, missed = [], unverified } = report;
   const { accepted, replayed, taken_over, delivered, waiting, dead, difference, ...ends } = report.deliveries;
   /** @type {(label: string, count: number, filter: Query | null, more?: { tone?: Tone, detail?: string }) => Child} */
@@ -120,6 +118,7 @@ export function balance(status, names, report) {
     ...report.findings.map(({ node, message, next_step }) => `${node ? `${node}: ` : ""}${message} ${next_step}`),
     ...missed.slice(0, PERIODS_SHOWN).map(missedNote),
     missed.length > PERIODS_SHOWN && `More sources that may have missed events: ${missed.length - PERIODS_SHOWN}.`,
+    ...(report.settled ?? []).slice(0, PERIODS_SHOWN).map((own) => `Settled: ${describeGap(own)}`),
     ...longestDown.map(({ node, from, until: to, cause }) => {
       const label = cause === "restore" ? "No record" : "Down";
       return `${label} for ${duration(to - from)} from ${localTime(from)}: ${node ?? "the node"} ${DOWN[cause]}.`;
@@ -165,7 +164,7 @@ export function balance(status, names, report) {
       "div",
       { class: "row spread" },
       h("h2", { class: `dot ${tone}` }, report.headline || report.summary),
-      small(`Hooks received ${period}`),
+      row(small(`Hooks received ${period}`), settleButton(context, names, report)),
     ),
     h("div", { class: "figures" }, h("div", {}, ofSources), h("div", {}, ofSinks)),
     notes.length > 0 &&

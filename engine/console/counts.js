@@ -81,7 +81,8 @@ export function watchCounts(names, period) {
   /** @type {{ counts: PeriodCounts, state: string, restUntil: number } | undefined} */
   let last;
   return async (status) => {
-    const [start, state] = [performance.now(), JSON.stringify([status.counters, status.queue, status.scope])];
+    const start = performance.now();
+    const state = JSON.stringify([status.counters, status.queue, status.scope, status.problems_total]);
     if (!last || start >= last.restUntil + (state === last.state ? AGE_MAX_MS : 0)) {
       const counts = await read(status, names, period);
       last = { counts, state, restUntil: start + Math.min(REST_MAX_MS, (performance.now() - start) * REST_FACTOR) };

@@ -23,6 +23,7 @@ const PAGES_WITH_NAMES = ["", "dead-letters", "events", "quarantine", "source", 
 const PAGES = [
   [/^(dead_letters|sink_groups_blocked|delivery_loop)$/, "dead-letters", "Review"],
   [/^(counts_differ|events_may_be_missed)$/, "", "View counts", { period: "month" }],
+  [/^hooks_gap$/, "", "View counts", { period: "day" }],
   [/^(peer_|settings_|heartbeat_|node_unanswered)/, "fleet", "View fleet"],
   [/^(source_)?quarantin/, "quarantine", "Review"],
   [/^(backlog_old|tenant_at_quota|store_full|disk_low)$/, "waiting", "View waiting"],

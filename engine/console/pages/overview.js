@@ -80,7 +80,7 @@ export async function overview(context) {
           "Since the node started",
           facts({ Accepted: number(status.counters.accepted), Delivered: number(status.counters.delivered) }),
         ),
-      counts && balance(status, names, counts.report),
+      counts && balance(context, status, names, counts.report),
       h("div", { class: "grid pair" }, problemList(context, status, isChosen), firstChart),
       card(
         "Sinks",

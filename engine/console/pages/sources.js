@@ -224,7 +224,7 @@ export async function source(context) {
       heading(fullName(names), null, actions),
       addresses(view, refusals),
       typeof result === "string" && notice("warn", "The counts are not available.", result),
-      counts && [periodChoice("source", context.params), balance(status, names, counts.report)],
+      counts && [periodChoice("source", context.params), balance(context, status, names, counts.report)],
       card("Sinks", table(items, sinkColumns(context, counts?.report), "This source has no sinks."), reveal),
       counts && h("div", { class: "charts" }, countCharts(status, names, counts)),
       !view.managed && commandsCard(names),

@@ -32,6 +32,7 @@ const FILES: &[(&str, &str)] = embed![
     "dom.js",
     "filters.js",
     "format.js",
+    "gaps.js",
     "list.js",
     "main.js",
     "preview.js",

@@ -4,81 +4,124 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::api::{DownPeriod, MissedPeriod, Report, WatchedSource};
+use super::api::{DownPeriod, MissedEvents, MissedPeriod, Report, WatchedSource};
 use super::verdict::missed::{self, Rule};
 use crate::config::providers::facts;
 use crate::cores::Core;
+use crate::health::gaps::{has_fault, settled};
+use crate::health::traffic;
 use crate::ingest::counts::{REFUSED_KEPT, Sender};
 use crate::platform::gaps::{Cause, Gap, Record, overlap, subtract};
 use crate::platform::names::{SinkId, SourceId};
+use crate::platform::system::lock;
 use crate::records::counts::{Scope, Sum};
+use crate::records::uptime;
 use crate::routing::yield_if_due;
 
 const WATCHED_MAX: usize = 1000;
 
+/// The node whose gaps are judged.
+#[derive(Clone, Copy)]
+pub(super) struct Node<'a> {
+    /// `None` without backups.
+    pub(super) id: Option<&'a str>,
+    pub(super) ran_until_ms: u64,
+    /// `None` if it has left the fleet.
+    pub(super) traffic: Option<&'a traffic::Report>,
+}
+
+/// The causes of gaps that this node still has.
+fn continuing(core: &Core) -> Vec<Cause> {
+    let missing = lock(&core.node.gaps.missing).clone();
+    let causes = [
+        (Cause::Refused, has_fault(core)),
+        (Cause::Unready, has_fault(core)),
+        (
+            Cause::Certificate,
+            uptime::get(&core.node).is_some_and(|own| own.lacks_certificate()),
+        ),
+        (Cause::UnknownSource, !missing.sources.is_empty()),
+        (Cause::MissingSink, !missing.sinks_of.is_empty()),
+    ];
+    causes
+        .into_iter()
+        .filter_map(|(cause, continues)| continues.then_some(cause))
+        .collect()
+}
+
 /// The sources that can have a gap in `period` or that set `expect_every_ms`, each with that setting.
 pub(super) async fn sources(
     core: &Core,
+    node: Node<'_>,
     record: &Record,
     period: &Range<u64>,
 ) -> Vec<(Rule, Option<u64>)> {
     let config = Arc::clone(&core.config.borrow());
     let affects_all = record.of_node().any(|gap| overlap(&gap.period(), period));
     let mut with_gaps = BTreeSet::from_iter(record.sources());
+    let continuing = node.traffic.map_or(Vec::new(), |_| continuing(core));
+    // A source that does not exist has only its own gaps.
+    let absent = |names: SourceId| Rule {
+        facts: facts(""),
+        backfill_ms: 0,
+        created_ms: u64::MAX,
+        settled: settled::periods(core, &names, node.id.unwrap_or_default()),
+        is_refusing: node
+            .traffic
+            .is_some_and(|own| own.continuing.contains(&names)),
+        continuing: continuing.clone(),
+        names,
+    };
     let mut found = Vec::new();
     for source in config.catalog().iter() {
         let names = SourceId::owned(source.id().tenant, source.id().source);
         let options = source.options();
         if with_gaps.remove(&names) || affects_all || options.expect_every_ms.is_some() {
             let rule = Rule {
-                names,
                 facts: facts(&options.sender),
                 backfill_ms: options.backfill.as_ref().map_or(0, |own| own.window_ms),
                 created_ms: record.created_ms(source.id(), source.is_managed()),
+                ..absent(names)
             };
             found.push((rule, options.expect_every_ms));
         }
         yield_if_due(&*core.host).await;
     }
-    // These sources do not exist, so they have only their own gaps.
-    let absent = |names| Rule {
-        names,
-        facts: facts(""),
-        backfill_ms: 0,
-        created_ms: u64::MAX,
-    };
     found.extend(with_gaps.into_iter().map(|names| (absent(names), None)));
     found
 }
 
-/// Adds the gaps of `sum` to the report of a node that ran until `ran_until_ms`.
+/// Adds the gaps of `sum` to the report of a node.
 pub(super) async fn add(
     core: &Core,
     scope: &Scope,
     sum: &Sum,
-    node: Option<&str>,
-    ran_until_ms: u64,
+    node: Node<'_>,
     report: &mut Report,
 ) {
     let record = &sum.record;
-    let period = report.since..report.before.unwrap_or(u64::MAX).min(report.until + 1);
+    let period = report.period_of_gaps();
     report.down_kept_since = record.kept_since_ms;
     let down = record
         .of_node()
         .filter(|gap| gap.cause.is_down() && overlap(&gap.period(), &period));
     report.down.extend(down.map(|gap| DownPeriod {
-        node: node.map(String::from),
+        node: node.id.map(String::from),
         from: gap.from_ms,
         until: gap.until_ms,
         cause: gap.cause,
     }));
-    for (rule, expect_every_ms) in sources(core, record, &period).await {
+    for (rule, expect_every_ms) in sources(core, node, record, &period).await {
         yield_if_due(&*core.host).await;
         let SourceId { tenant, source } = &rule.names;
         if !scope.has(SinkId::new(tenant.as_bytes(), source.as_bytes(), b"")) {
             continue;
         }
-        if let Some(mut missed) = rule.missed(record, &period) {
+        let (open, settled) = rule.gaps_in(record, &period);
+        report
+            .settled
+            .extend(rule.missed(&settled).map(MissedEvents::into_settled));
+        if let Some(mut missed) = rule.missed(&open) {
             if let Some(counts) = sum.rows.get(&(missed.name.clone(), String::new())) {
                 missed.refused = counts
                     .get(Sender::Verified as u8)
@@ -86,33 +129,55 @@ pub(super) async fn add(
             }
             report.missed.push(missed);
         }
-        let gaps = record.of_source(rule.names.as_deref()).iter();
-        let silences = gaps
-            .filter(|gap| gap.cause == Cause::Silence)
-            .map(Gap::period);
-        let silent = Vec::from_iter(silences.filter(|own| overlap(own, &period)));
-        if expect_every_ms.is_some() || !silent.is_empty() {
-            let mut active = subtract(rule.created_ms..ran_until_ms, silent.clone());
-            // An outage explains a silence, and is judged by the provider's retries.
-            let others = rule
-                .judge(record)
-                .into_iter()
-                .filter(|own| !own.gap.is_covered);
-            active.extend(
-                others
-                    .map(|own| own.gap.period())
-                    .filter(|own| overlap(own, &period)),
-            );
-            report.watched.push(WatchedSource {
-                tenant: tenant.clone(),
-                source: source.clone(),
-                expect_every_ms: expect_every_ms.unwrap_or(0),
-                silent: silent.into_iter().map(MissedPeriod::from).collect(),
-                active: active.into_iter().map(MissedPeriod::from).collect(),
-            });
-        }
+        report
+            .watched
+            .extend(watched(&rule, expect_every_ms, node, record, &period));
     }
+    missed::keep_most_serious(&mut report.settled);
     missed::keep_most_serious(&mut report.missed);
     report.watched.sort_by_key(|own| own.silent.is_empty());
     report.watched.truncate(WATCHED_MAX);
+}
+
+/// When a source has received hooks, if it sets `expect_every_ms` or was silent in `period`.
+pub(super) fn watched(
+    rule: &Rule,
+    expect_every_ms: Option<u64>,
+    node: Node<'_>,
+    record: &Record,
+    period: &Range<u64>,
+) -> Option<WatchedSource> {
+    let gaps = record.of_source(rule.names.as_deref()).iter();
+    let silences = gaps
+        .filter(|gap| gap.cause == Cause::Silence)
+        .map(Gap::period);
+    let silent = Vec::from_iter(silences.filter(|own| overlap(own, period)));
+    if expect_every_ms.is_none() && silent.is_empty() {
+        return None;
+    }
+    let mut active = subtract(rule.created_ms..node.ran_until_ms, silent.clone());
+    // An outage explains a silence, and is judged by the provider's retries. Stray requests, which a gap does not
+    // count, must not hide one.
+    let is_of_strays = |gap: &Gap| gap.cause.is_unverified() && gap.requests == 0;
+    let others = rule
+        .judge(record)
+        .into_iter()
+        .filter(|own| !own.gap.is_covered && !own.gap.is_isolated && !is_of_strays(&own.gap));
+    active.extend(
+        others
+            .map(|own| own.gap.period())
+            .filter(|own| overlap(own, period)),
+    );
+    let settled = rule.settled.iter().filter(|own| overlap(own, period));
+    Some(WatchedSource {
+        tenant: rule.names.tenant.clone(),
+        source: rule.names.source.clone(),
+        expect_every_ms: expect_every_ms.unwrap_or(0),
+        silent: silent.into_iter().map(MissedPeriod::from).collect(),
+        active: active.into_iter().map(MissedPeriod::from).collect(),
+        settled: settled.cloned().map(MissedPeriod::from).collect(),
+        is_silent: node
+            .traffic
+            .map(|own| own.silent.iter().any(|silent| silent.name == rule.names)),
+    })
 }

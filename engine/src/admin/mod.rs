@@ -41,6 +41,7 @@ mod replays;
 mod reply;
 mod report;
 mod routes;
+mod settle;
 mod source_plan;
 mod sources;
 mod status;
@@ -114,7 +115,8 @@ impl Drop for ActionGuard<'_> {
 impl Admin {
     /// Starts the services of the admin port, without a listener.
     pub(crate) fn new(core: &Rc<Core>) -> Rc<Admin> {
-        let traffic = TrafficMonitor::start(core);
+        let node_id = crate::host_loss::backup::stores::prefix_of(&core.config.borrow());
+        let traffic = TrafficMonitor::start(core, node_id);
         Rc::new(Admin {
             core: Rc::clone(core),
             started_at_ms: core.host.wall_ms(),
@@ -253,6 +255,7 @@ impl Admin {
             | Action::DraftPreview
             | Action::SourceTest
             | Action::Acknowledge
+            | Action::Settle
             | Action::NotificationTest
             | Action::Reload
             | Action::ReplayStart

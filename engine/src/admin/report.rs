@@ -27,8 +27,9 @@ use crate::health;
 use crate::ingest::counts::{
     DUPLICATES, EXPIRED_STRAY, REFUSED, REFUSED_KEPT, REFUSED_STRAY, Sender,
 };
+use crate::jobs::redrive::Wanted;
 use crate::jobs::scan::unfinished::Scan;
-use crate::platform::gaps::Record;
+use crate::platform::gaps::{Record, UNNAMED};
 use crate::records::counts::{self, Counts, Scope, Sum, Unverified};
 use crate::records::uptime;
 use crate::routing::yield_if_due;
@@ -55,6 +56,8 @@ pub(super) async fn show(
 ) -> Result<Reply, Refused> {
     let core = &admin.core;
     let host = &*core.host;
+    // This can add gaps, which must end before the time of the report.
+    let traffic = admin.traffic.report().await;
     let question = Question::parse(query, who, host.wall_ms())?;
     if !core.is_serving() {
         return Err(Refused::unavailable("starting"));
@@ -95,10 +98,14 @@ pub(super) async fn show(
         }
     }
     let of_sources = findings::of_sources(core, who, &question.scope, &sum).await?;
-    let of_traffic = findings::of_traffic(admin, who, &sum).await;
+    let of_traffic = findings::of_traffic(&traffic, who, &sum);
     sum.record = current_gaps(core);
-    let node = fleet::get(core).map(|fleet| &*fleet.id);
-    let mut report = question.answer(core, sum, node, question.now_ms).await;
+    let node = gaps::Node {
+        id: fleet::get(core).map(|fleet| &*fleet.id),
+        ran_until_ms: question.now_ms,
+        traffic: Some(&traffic),
+    };
+    let mut report = question.answer(core, sum, node).await;
     report.unfinished = unfinished;
     findings::merge(
         &mut report.findings,
@@ -114,6 +121,11 @@ pub(super) async fn show(
         http::StatusCode::OK,
         reply::fill(host, json, "items", items).await,
     ))
+}
+
+/// The start of the period that the daily check covers.
+pub(super) fn daily_since_ms(now_ms: u64) -> u64 {
+    start_ms(tally::hour_at(now_ms.saturating_sub(PERIOD_DEFAULT_MS)))
 }
 
 fn current_gaps(core: &Core) -> Record {
@@ -145,9 +157,13 @@ pub(super) async fn of_departed(
         });
         let report = match read.await {
             Ok(Ok(sum)) => {
-                let mut report = question.answer(core, sum, Some(&id), ran_until_ms).await;
+                let node = gaps::Node {
+                    id: Some(&id),
+                    ran_until_ms,
+                    traffic: None,
+                };
+                let mut report = question.answer(core, sum, node).await;
                 report.unfinished = Some(Unfinished::default());
-                report.down_kept_since = ran_until_ms;
                 // The history records a hand-over only when the node starts again.
                 for sink in report.items.iter_mut().flat_map(|item| &mut item.sinks) {
                     sink.filters.remove("handed_over");
@@ -197,7 +213,14 @@ impl Question {
         Ok(Question {
             scope: Scope {
                 hours: first..last + 1,
-                wanted: query.wanted()?,
+                wanted: match query.get("source") == Some(UNNAMED.source) {
+                    true => Wanted {
+                        tenant: query.name("tenant")?,
+                        source: Some(UNNAMED.source.into()),
+                        sink: None,
+                    },
+                    false => query.wanted()?,
+                },
             },
             now_ms: now_ms + 1,
             before_ms: before.map_err(|_| {
@@ -210,13 +233,13 @@ impl Question {
         })
     }
 
-    async fn answer(&self, core: &Core, sum: Sum, node: Option<&str>, ran_until_ms: u64) -> Report {
+    async fn answer(&self, core: &Core, sum: Sum, node: gaps::Node<'_>) -> Report {
         let (hours, mut totals) = (&self.scope.hours, <[Counts; 2]>::default());
         sum.hours
             .values()
             .for_each(|counts| add_both(&mut totals, counts));
         let inexact = sum.gaps_in(hours).into_iter().map(|gap| InexactPeriod {
-            node: node.map(String::from),
+            node: node.id.map(String::from),
             from: start_ms(gap.first),
             until: start_ms(gap.last + 1) - 1,
             cause: gap.cause.word().into(),
@@ -256,7 +279,7 @@ impl Question {
             hours: hourly.collect(),
             ..Report::default()
         };
-        gaps::add(core, &self.scope, &sum, node, ran_until_ms, &mut report).await;
+        gaps::add(core, &self.scope, &sum, node, &mut report).await;
         let period = format!("since={}&until={}", report.since, report.until);
         for ((name, sink), counts) in sum
             .rows

@@ -43,6 +43,7 @@ pub enum Action {
     Erase,
     Traffic,
     Report,
+    Settle,
     QuarantineList,
     QuarantineShow,
     QuarantinePurge,
@@ -327,6 +328,13 @@ pub const ROUTES: &[Route] = &[
     with_body("POST", "/v1/erasures", ERASE, Action::Erase).allow(Admin, Owner),
     no_wal("GET", "/v1/traffic", &[], Action::Traffic).allow(Viewer, Owner),
     route("GET", "/v1/report", REPORT, Action::Report).allow(Viewer, Filter),
+    with_body(
+        "POST",
+        "/v1/report/settlements",
+        &["tenant", "source", "since", "until", "before"],
+        Action::Settle,
+    )
+    .allow(Operator, Filter),
     route("GET", "/v1/timeline", NAMES, Action::Timeline).allow(Viewer, Filter),
     route("GET", "/v1/history", HISTORY, Action::History).allow(Viewer, Filter),
     route(

@@ -37,7 +37,7 @@ pub fn health(core: &Rc<Core>) -> api::Health {
 /// `GET /ready`: queries every core and reports the worst result. Unlike the public ingest port, this route
 /// includes the reason if it is known.
 pub async fn ready(core: &Rc<Core>) -> Reply {
-    let whole = readiness::whole(core).await;
+    let whole = readiness::for_response(core).await;
     let cores = whole.cores.iter().enumerate();
     let cores = cores.map(|(core, state)| api::CoreState {
         core,

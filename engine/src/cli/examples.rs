@@ -12,6 +12,7 @@ const EXAMPLES: &[&str] = &[
     "status --ack sink_failing:payments/app --for 2h",
     "report --since yesterday --until yesterday",
     "report --source payments --since 7d --hourly",
+    "report --settle --source payments",
     "console",
     "reload",
     "reload --pid 4711",

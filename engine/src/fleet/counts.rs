@@ -17,6 +17,7 @@ use super::{Fleet, lock};
 use crate::cores::ask;
 use crate::delivery::end::End;
 use crate::host_loss::lost_periods::was_quarantining;
+use crate::platform::gaps;
 use crate::platform::names::SinkId;
 use crate::records::counts::{Cause, Gap, RETENTION_HOURS, Saved, Scope, Sum};
 
@@ -287,6 +288,7 @@ pub(crate) fn read(fleet: &Fleet, id: &str, node: &Node, scope: &Scope) -> Resul
     // After a complete rescue, only the counts that a crash loses are missing.
     let cause = complete.map_or(Cause::HostLoss, |_| Cause::Crash);
     let mut found = 0;
+    let mut recorded_until_ms = None;
     // A node that had neither a backup nor a hook has no counts.
     let mut shards = usize::from(complete.is_none_or(|record| record.cursor.backup.is_some()));
     for path in BTreeMap::from_iter(own.map(|key| (key.1, path(&key)))).values() {
@@ -297,7 +299,10 @@ pub(crate) fn read(fleet: &Fleet, id: &str, node: &Node, scope: &Scope) -> Resul
         (found, shards) = (found + 1, shards.max(object.shards));
         sum.add_marks(scope, &object.counts.marks);
         sum.add(scope, &object.counts.marks, &object.counts.rows);
-        sum.record.load(object.counts.gaps.unwrap_or_default());
+        if let Some(record) = object.counts.gaps {
+            sum.record.load(record);
+            recorded_until_ms = Some(object.at_ms);
+        }
         let is_last = |beat: &super::registry::Heartbeat| {
             beat.is_stopped && beat.backup.is_none_or(|(_, at_ms)| at_ms <= object.at_ms)
         };
@@ -320,5 +325,43 @@ pub(crate) fn read(fleet: &Fleet, id: &str, node: &Node, scope: &Scope) -> Resul
             last,
         });
     }
+    add_departure(
+        &mut sum.record,
+        node,
+        recorded_until_ms,
+        ran_until_ms(fleet, node),
+    );
     Ok(sum)
+}
+
+/// Adds the gaps that a departed node could not record. Requests may have been sent to it until its rescue.
+fn add_departure(
+    record: &mut gaps::Record,
+    node: &Node,
+    recorded_until_ms: Option<u64>,
+    end_ms: u64,
+) {
+    if recorded_until_ms.is_none() || node.heartbeat.is_none() {
+        record.kept_since_ms = end_ms;
+    }
+    let Some(beat) = &node.heartbeat else {
+        return;
+    };
+    let mut add = |cause, period, is_covered| {
+        record.add(
+            None,
+            gaps::Gap {
+                is_covered,
+                ..gaps::Gap::new(cause, period)
+            },
+        )
+    };
+    if beat.is_stopped {
+        add(gaps::Cause::Stop, beat.at_ms..end_ms, true);
+    } else {
+        add(gaps::Cause::Crash, beat.at_ms..end_ms, false);
+        if let Some(backup_ms) = recorded_until_ms.filter(|at_ms| *at_ms < beat.at_ms) {
+            add(gaps::Cause::Restore, backup_ms..beat.at_ms, true);
+        }
+    }
 }

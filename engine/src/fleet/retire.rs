@@ -108,6 +108,10 @@ pub(crate) fn begin(core: &Rc<Core>, fleet: &Arc<Fleet>, drain: Duration) {
         return;
     }
     fleet.set_step(Step::Draining);
+    fleet
+        .gaps
+        .has_successor
+        .store(true, std::sync::atomic::Ordering::Relaxed);
     tracing::info!("retiring: /ready returns 503, and the node stops when it has drained");
     let (host, core, fleet) = (&core.host, Rc::clone(core), Arc::clone(fleet));
     host.start(TaskClass::Dispatch, async move {

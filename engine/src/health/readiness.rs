@@ -5,7 +5,6 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ankusa_wal::Host;
@@ -47,8 +46,18 @@ pub(super) fn timeout(core: &Core) -> Duration {
 
 /// Checks every core, including this one. A core that does not reply in time counts as down.
 pub async fn whole(core: &Rc<Core>) -> Whole {
+    check(core, false).await
+}
+
+/// The same for a response of `/ready`, on which a balancer may act.
+pub(crate) async fn for_response(core: &Rc<Core>) -> Whole {
+    check(core, true).await
+}
+
+async fn check(core: &Rc<Core>, is_response: bool) -> Whole {
     let answers = ask::every_core(core, timeout(core), |core| Box::pin(own(core))).await;
     let serve = answers.iter().all(|a| a.as_ref().is_ok_and(|a| a.serves));
+    let is_starting = answers.iter().flatten().any(|own| !own.serves);
     let cores: Vec<_> = answers.into_iter().map(|a| a.map(|a| a.store)).collect();
     let rank = |word: &Result<&'static str, NoAnswer>| {
         let word = word.as_ref().map_or("down", |word| word);
@@ -58,8 +67,8 @@ pub async fn whole(core: &Rc<Core>) -> Whole {
     let store = STORE_STATES[worst.unwrap_or(STORE_STATES.len() - 1)];
     let is_in_service = serve && !core.ready.is_draining() && !core.is_stopping();
     let is_up = store == "up" && has_services(core);
-    if is_in_service && !is_up {
-        core.node.gaps.was_unready.store(true, Ordering::Relaxed);
+    if is_response && !(is_in_service && is_up) {
+        super::gaps::note_unready(core, !is_up && !is_starting);
     }
     Whole {
         is_ready: is_in_service && is_up,
@@ -114,7 +123,7 @@ pub fn ask(core: &Rc<Core>) -> LocalFuture<Readiness> {
             core.host.sleep(Duration::from_millis(5)).await;
         }
         let guard = CheckGuard::begin(&cache.is_checking);
-        let answer = answer(&core, &whole(&core).await);
+        let answer = answer(&core, &for_response(&core).await);
         *cache.node.borrow_mut() = Some((core.host.mono_us(), answer.clone()));
         drop(guard);
         answer

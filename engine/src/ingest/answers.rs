@@ -5,6 +5,7 @@
 //! any other header is stored and delivered unchanged. An empty or repeated dedupe header leaves the hook
 //! without a key, because a sink can detect a duplicate, whereas the provider may never retry a refused hook.
 
+use ankusa_net::internal::HeadLimit;
 use ankusa_net::server::{Body, HeaderValue, Refusal, Response};
 use ankusa_wal::HookId;
 use bytes::Bytes;
@@ -132,6 +133,30 @@ pub(super) fn payload_too_large(limit: u64) -> Response {
     Response::json(
         413,
         format_args!("{{\"error\":\"payload_too_large\",\"limit\":{limit}}}"),
+    )
+}
+
+pub(super) fn too_many_values() -> Response {
+    let limit = crate::syntax::document::VALUES_MAX;
+    Response::json(
+        413,
+        format_args!(r#"{{"error":"payload_too_large","limit":{limit},"unit":"values"}}"#),
+    )
+}
+
+/// The key and the value of a limit.
+pub(super) fn head_setting(limit: HeadLimit) -> (&'static str, usize) {
+    match limit {
+        HeadLimit::Bytes(limit) => ("http.limits.head_bytes", limit),
+        HeadLimit::Headers(limit) => ("http.limits.header_count", limit),
+    }
+}
+
+pub(super) fn head_too_large(limit: HeadLimit) -> Response {
+    let (setting, limit) = head_setting(limit);
+    Response::json(
+        431,
+        format_args!(r#"{{"error":"headers_too_large","limit":{limit},"setting":"{setting}"}}"#),
     )
 }
 

@@ -11,12 +11,9 @@ use ankusa_wal::{Disk, HookId, Seq, Verification};
 use futures_util::FutureExt;
 
 use super::Ingest;
-use super::counts::Sender;
-use super::gaps::Impact;
 use super::item::IngestItem;
 use super::sources::Source;
 use crate::config::routing::TypePart;
-use crate::platform::gaps::Cause;
 use crate::routing::{self, EventType};
 use crate::syntax::same_name;
 
@@ -56,8 +53,6 @@ pub(crate) struct Arrival<'a> {
 pub(super) struct Refused<'a> {
     pub(super) source: Option<&'a Source>,
     pub(super) reason: &'static str,
-    pub(super) sender: Sender,
-    pub(super) impact: Impact,
     pub(super) client: Option<IpAddr>,
     pub(super) body_bytes: Option<u64>,
     /// Set only if no source has the path.
@@ -80,52 +75,6 @@ struct Sample {
 
 /// The headers of a request, without the source's credential.
 struct WithoutCredential<'a>(Head<'a>, Option<&'a str>);
-
-impl<'a> Refused<'a> {
-    /// A request that is refused before its body is read.
-    pub(super) fn at_head(
-        head: &Head<'_>,
-        source: Option<&'a Source>,
-        reason: &'static str,
-        cause: Cause,
-    ) -> Self {
-        let is_stray = source.is_some_and(|source| source.is_stray_head(head));
-        let sender = match source {
-            Some(source) if source.trusts(head.peer().ip()) => Sender::Verified,
-            Some(source) if source.signs_in_headers() => {
-                Sender::unverified(super::traffic::is_signed(head))
-            }
-            _ => Sender::Unverified,
-        };
-        Refused {
-            body_bytes: head.content_length(),
-            sender,
-            ..Refused::new(
-                source,
-                reason,
-                Impact::unless_stray(is_stray, cause),
-                Some(head.peer().ip()),
-            )
-        }
-    }
-
-    pub(super) fn new(
-        source: Option<&'a Source>,
-        reason: &'static str,
-        impact: Impact,
-        client: Option<IpAddr>,
-    ) -> Self {
-        Refused {
-            source,
-            reason,
-            sender: Sender::Unverified,
-            impact,
-            client,
-            body_bytes: None,
-            path: &[],
-        }
-    }
-}
 
 impl Sample {
     fn admit(&mut self, now_us: u64, source: Option<usize>, reason: &'static str) -> bool {
@@ -293,16 +242,8 @@ impl<D: Disk> Ingest<D> {
         });
     }
 
-    /// Counts a refused request, and reports it if the sample has room.
+    /// Reports a refused request, if the sample has room.
     pub(super) fn sample_refusal(&self, refused: Refused<'_>) {
-        if let Some(source) = refused.source {
-            self.count_refused(source, refused.sender, refused.impact);
-        }
-        self.sample_uncounted(refused);
-    }
-
-    /// Adds a refusal to the history's sample, but not to the report's counts.
-    pub(super) fn sample_uncounted(&self, refused: Refused<'_>) {
         let Some(arrivals) = &self.services.arrivals else {
             return;
         };

@@ -116,8 +116,10 @@ pub(super) fn scalar(value: Option<&Value>) -> Result<Option<Text<'_>>, Reason> 
     }
 }
 
-pub(super) fn has_parameter(target: &[u8], name: &str) -> bool {
-    pairs(split(target, b'?').1).any(|pair| pair.0 == name.as_bytes())
+/// The first value of a query parameter.
+pub(super) fn parameter(target: &[u8], name: &str) -> Option<Vec<u8>> {
+    let found = pairs(split(target, b'?').1).find(|pair| pair.0 == name.as_bytes());
+    found.map(|pair| pair.1)
 }
 
 /// The request target without the query parameter `name`. All other bytes are unchanged.

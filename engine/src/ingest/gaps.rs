@@ -12,26 +12,6 @@ use crate::platform::names::SourceId;
 /// The limit on each set of client addresses. Further clients count as strangers.
 pub(crate) const CLIENTS_MAX: usize = 4096;
 
-/// What a refusal means for the events of its source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Impact {
-    Gap(Cause),
-    /// The request is no event.
-    Stray,
-    /// The node has the hook nevertheless.
-    Kept,
-}
-
-impl Impact {
-    pub(super) fn unless_stray(is_stray: bool, cause: Cause) -> Impact {
-        if is_stray {
-            Impact::Stray
-        } else {
-            Impact::Gap(cause)
-        }
-    }
-}
-
 /// The clients of requests that were dropped at a limit, and of verified requests.
 #[derive(Default)]
 pub(crate) struct Clients {
@@ -42,7 +22,7 @@ pub(crate) struct Clients {
 
 #[derive(Default)]
 pub(crate) struct CoreGaps {
-    node: Arc<Gaps>,
+    pub(super) node: Arc<Gaps>,
     new: RefCell<Record>,
     pub(crate) clients: RefCell<Clients>,
 }
@@ -55,10 +35,8 @@ impl CoreGaps {
         }
     }
 
-    pub(super) fn refused(&self, source: &SourceId, cause: Cause, now_ms: u64) {
-        self.new
-            .borrow_mut()
-            .add(Some(source.as_deref()), Gap::of_request(cause, now_ms));
+    pub(super) fn add(&self, source: &SourceId, gap: Gap) {
+        self.new.borrow_mut().add(Some(source.as_deref()), gap);
     }
 
     pub(super) fn dropped(&self, client: IpAddr, is_client_verified: bool, now_ms: u64) {

@@ -5,19 +5,38 @@
 
 use ankusa_net::server::{Head, Request};
 
-use super::fields::{Fields, has_parameter};
-use super::sources::Source;
-use super::traffic::is_signed;
+use super::fields::{Fields, parameter};
+use super::sources::{Route, Source, SourceTable};
+use super::verify::custom::match_token;
 use crate::config::VerifyConfig;
 use crate::config::dedupe_key::BODY_SHA256_KEY;
 use crate::config::routing::TypePart;
 use crate::config::scheme::Proof;
 use crate::dedupe::KeyPlan;
-use crate::syntax::JsonPath;
 use crate::syntax::template::Field;
+use crate::syntax::{JsonPath, Lookup, is_signature_name};
 
 /// A larger body is not parsed only to find the fields of an event.
 const EVENT_BYTES_MAX: usize = 32 << 10;
+
+/// Who has sent a request, as far as the node can tell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Verified,
+    /// The provider, or someone who imitates it.
+    Marked,
+    Stray,
+}
+
+impl Origin {
+    fn marked_if(is_marked: bool) -> Origin {
+        if is_marked {
+            Origin::Marked
+        } else {
+            Origin::Stray
+        }
+    }
+}
 
 /// The marks of one source.
 pub(super) struct Marks {
@@ -92,43 +111,90 @@ impl Source {
     }
 
     /// The signature of any provider counts, because the source may name the wrong one.
-    pub(super) fn has_mark_in(&self, head: &Head<'_>) -> bool {
+    fn has_mark_in(&self, head: &Head<'_>) -> bool {
         is_signed(head)
             || self.marks().any.iter().any(|field| match field {
                 Field::Header(name) => head.header(name).is_some(),
-                Field::Query(name) => has_parameter(head.target(), name),
+                Field::Query(name) => parameter(head.target(), name).is_some(),
                 Field::Form(_) | Field::Json(_) => false,
             })
     }
 
-    /// For a request whose body is not read.
-    pub(super) fn is_stray_head(&self, head: &Head<'_>) -> bool {
-        self.marks_heads() && !self.trusts(head.peer().ip()) && !self.has_mark_in(head)
-    }
-
-    /// For a request that is refused for its method or its HTTP syntax. Browsers and scanners try every URL, so a method
-    /// without a body needs a mark even if the source expects none in the head.
-    pub(super) fn is_stray_invalid(&self, head: &Head<'_>) -> bool {
-        match head.method() {
-            b"POST" | b"PUT" | b"PATCH" => self.is_stray_head(head),
-            _ => !self.has_mark_in(head),
+    /// Whether the head has the source's own token or password.
+    fn has_credential_in(&self, head: &Head<'_>) -> bool {
+        let headers = |name: &str| Lookup::of(name, head.headers());
+        match &self.endpoint.verify {
+            VerifyConfig::Bearer { .. } | VerifyConfig::Basic { .. } => {
+                self.verifier.begin(headers, 0).is_ok()
+            }
+            VerifyConfig::Custom(custom) => {
+                let Proof::Token(field) = &custom.proof else {
+                    return false;
+                };
+                let value = match field {
+                    Field::Header(name) => head.header(name).map(Vec::from),
+                    Field::Query(name) => parameter(head.target(), name),
+                    Field::Form(_) | Field::Json(_) => None,
+                };
+                value.is_some_and(|value| match_token(&custom.secrets, field, &value).is_ok())
+            }
+            _ => false,
         }
     }
 
-    pub(super) fn is_stray(&self, request: &Request) -> bool {
+    /// For a request whose body is not read. That body can have the marks, unless the method is a browser's.
+    pub(super) fn origin_of_head(&self, head: &Head<'_>) -> Origin {
+        let may_be_hook = has_body(head) || self.endpoint.accepts(head.method());
+        let needs_no_mark = !self.marks_heads() || self.trusts(head.peer().ip());
+        Origin::marked_if(may_be_hook && needs_no_mark || self.has_mark_in(head))
+    }
+
+    /// For a complete request that has not passed verification.
+    pub(super) fn origin_of(&self, request: &Request) -> Origin {
         let marks = self.marks();
         let fields = Fields::new(request);
         if self.trusts(request.peer.ip()) || self.has_mark_in(&fields.head) {
-            return false;
+            return Origin::Marked;
         }
         if request.body.len() > EVENT_BYTES_MAX {
-            return !marks.needs_body;
+            return Origin::marked_if(marks.needs_body);
         }
         let is_event = match marks.of_event.is_empty() {
             // Any body can be a hook of a source that expects no mark.
             true => marks.needs_body && marks.any.is_empty() && !request.body.is_empty(),
             false => marks.of_event.iter().all(|field| fields.body_has(field)),
         };
-        !is_event && !marks.any.iter().any(|field| fields.body_has(field))
+        Origin::marked_if(is_event || marks.any.iter().any(|field| fields.body_has(field)))
     }
+}
+
+impl SourceTable {
+    /// For a request whose path no source has. `None` if it does not even look like a hook.
+    pub(super) fn origin_of_misdirected(&self, head: &Head<'_>, route: &Route) -> Option<Origin> {
+        let mut segments = head.path().rsplit(|byte| *byte == b'/');
+        let last = segments.find(|segment| !segment.is_empty());
+        let sources = || self.all.iter();
+        let is_path_of_hook = matches!(route, Route::UnknownSource)
+            || sources().any(|source| Some(&*source.name) == last);
+        if is_path_of_hook && head.method() == b"POST" {
+            return Some(Origin::marked_if(
+                is_signed(head) || sources().any(|source| source.has_mark_in(head)),
+            ));
+        }
+        // Scanners try passwords at every path, and some crawlers sign their GET requests.
+        let is_marked = (matches!(route, Route::UnknownSource) || has_body(head))
+            && is_signed(head)
+            || sources().any(|source| source.has_credential_in(head));
+        is_marked.then_some(Origin::Marked)
+    }
+}
+
+fn has_body(head: &Head<'_>) -> bool {
+    matches!(head.method(), b"POST" | b"PUT" | b"PATCH")
+}
+
+/// Whether a request has a header in which providers send a signature. The value is not checked.
+pub(super) fn is_signed(head: &Head<'_>) -> bool {
+    head.headers()
+        .any(|(name, _)| is_signature_name(name) || name.eq_ignore_ascii_case(b"x-gitlab-token"))
 }

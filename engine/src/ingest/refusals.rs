@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ankusa_net::internal::{HeadLimit, Unserved};
-use ankusa_net::server::{Head, Response};
+use ankusa_net::server::Head;
 
-use super::handshake;
 use super::sources::Source;
+use super::{answers, handshake};
 use crate::platform::metrics::added::UnservedReason;
 
 pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -19,10 +19,10 @@ const PATH_BYTES_MAX: usize = 200;
 
 /// Logs a request for an unknown path. `POST` has its own rate limit, so that crawlers do not hide a
 /// misdirected hook.
-pub(super) fn log_not_found(head: &Head<'_>) {
+pub(super) fn not_found(head: &Head<'_>, is_hook: bool) {
     let path = head.path();
     let path = path[..path.len().min(PATH_BYTES_MAX)].escape_ascii();
-    if head.method() == b"POST" {
+    if is_hook || head.method() == b"POST" {
         crate::log_limited!(warn, LOG_INTERVAL, %path, "hook refused: no source has this path; check the URL at the provider");
     } else {
         crate::log_limited!(info, LOG_INTERVAL, %path, "request refused: no source has this path");
@@ -30,7 +30,7 @@ pub(super) fn log_not_found(head: &Head<'_>) {
 }
 
 /// Logs a 413. `bytes` is the announced length, if there is one. `node_limit` is `http.max_body_bytes`.
-pub(super) fn log_too_large(source: &Source, bytes: Option<u64>, limit: u64, node_limit: u64) {
+pub(super) fn too_large(source: &Source, bytes: Option<u64>, limit: u64, node_limit: u64) {
     let endpoint = &source.endpoint;
     let Some(left_out) = endpoint.too_large_log.admit(LOG_INTERVAL) else {
         return;
@@ -50,39 +50,35 @@ pub(super) fn log_too_large(source: &Source, bytes: Option<u64>, limit: u64, nod
     tracing::warn!(left_out, %tenant, %source, bytes, limit, "hook refused with 413: the body exceeds {cause}");
 }
 
-/// Logs the 413 for a body with too many JSON values or form fields, and returns its response.
-pub(super) fn too_many_values(source: &Source) -> Response {
+/// Logs the 413 for a body with too many JSON values or form fields.
+pub(super) fn too_many_values(source: &Source) {
     let limit = crate::syntax::document::VALUES_MAX;
     if let Some(left_out) = source.endpoint.too_large_log.admit(LOG_INTERVAL) {
         let (tenant, source) = (source.tenant.escape_ascii(), source.name.escape_ascii());
         tracing::warn!(left_out, %tenant, %source, limit, "hook refused with 413: the body has too many values to be parsed for verification; no setting raises the limit");
     }
-    Response::json(
-        413,
-        format_args!(r#"{{"error":"payload_too_large","limit":{limit},"unit":"values"}}"#),
-    )
 }
 
-/// Logs a 431 and returns its response.
-pub(super) fn head_too_large(limit: HeadLimit) -> Response {
-    let (setting, limit) = match limit {
-        HeadLimit::Bytes(limit) => ("http.limits.head_bytes", limit),
-        HeadLimit::Headers(limit) => ("http.limits.header_count", limit),
-    };
+/// Logs a request with a mark of its source that has a wrong method or cannot be read.
+pub(super) fn invalid(source: &Source, reason: &'static str) {
+    let tenant = source.tenant.escape_ascii();
+    let source = source.name.escape_ascii();
+    crate::log_limited!(warn, LOG_INTERVAL, %tenant, %source, reason, "hook refused: the request has a wrong method, or is invalid or incomplete");
+}
+
+/// Logs a 431.
+pub(super) fn head_too_large(limit: HeadLimit) {
+    let (setting, limit) = answers::head_setting(limit);
     crate::log_limited!(
         warn,
         LOG_INTERVAL,
         limit,
         "request refused with 431: its head exceeds {setting}"
     );
-    Response::json(
-        431,
-        format_args!(r#"{{"error":"headers_too_large","limit":{limit},"setting":"{setting}"}}"#),
-    )
 }
 
 /// Logs a 408.
-pub(super) fn log_timeout() {
+pub(super) fn timeout() {
     crate::log_limited!(
         info,
         LOG_INTERVAL,

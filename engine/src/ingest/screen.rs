@@ -141,7 +141,7 @@ impl Source {
                         | Screening::Quarantine(Reason::MalformedSignature)
                             if fields.has_too_many_values() =>
                         {
-                            Screening::Respond(Box::new(super::refusals::too_many_values(self)))
+                            Screening::Respond(Box::new(answers::too_many_values()))
                         }
                         screening => screening,
                     }

@@ -142,7 +142,7 @@ impl Source {
                 .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
     }
 
-    /// Whether every hook of the provider has a header that `traffic::is_signed` recognizes.
+    /// Whether every hook of the provider has a header that `marks::is_signed` recognizes.
     pub(super) fn signs_in_headers(&self) -> bool {
         use VerifyConfig::{GitHub, Shopify, Slack, StandardWebhooks, Stripe};
         matches!(

@@ -6,17 +6,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use ankusa_net::server::Head;
 use ankusa_wal::Host;
 
-use super::sources::{Route, Source};
-use super::verify::Reason;
-use crate::platform::metrics::IngestOutcome as Outcome;
+use super::sources::Source;
 use crate::platform::metrics::added::{
     RefusalCause as Cause, SourceRefusal as Refusal, UnservedReason,
 };
 use crate::platform::names::SourceId;
-use crate::syntax::is_signature_name;
 
 /// Unknown paths that a core counts between two collections.
 const PATHS_MAX: usize = 64;
@@ -156,39 +152,21 @@ impl Traffic {
         }
     }
 
-    /// Counts a request by its outcome. A failed verification is counted by [`Traffic::unverified`] or
-    /// [`Traffic::quarantined`].
-    pub(super) fn ended(&self, source: &Rc<Source>, outcome: Outcome, started_us: u64) {
-        let refusal = match outcome {
-            Outcome::Committed | Outcome::Duplicate => {
-                return self.update(source, |delta| {
-                    delta.all.accepted += 1;
-                    delta.accepted_us = Some(started_us as i64);
-                    (delta.trailing, delta.trailing_us) = (Counts::default(), None);
-                });
-            }
-            Outcome::Quarantined | Outcome::Rejected => return,
-            Outcome::RateLimited => Refusal::RateLimited,
-            Outcome::QuarantineRateLimited | Outcome::QuarantineFull => Refusal::QuarantineLimit,
-            _ => Refusal::Unavailable,
-        };
-        // A request that the quarantine refuses has failed verification, so anyone can have sent it.
-        self.refused(source, refusal, refusal != Refusal::QuarantineLimit);
+    /// Counts a new hook or a duplicate.
+    pub(super) fn accepted(&self, source: &Rc<Source>, started_us: u64) {
+        self.update(source, |delta| {
+            delta.all.accepted += 1;
+            delta.accepted_us = Some(started_us as i64);
+            (delta.trailing, delta.trailing_us) = (Counts::default(), None);
+        });
     }
 
     pub(super) fn unserved(&self, reason: UnservedReason) {
         self.unserved.borrow_mut().0[reason as usize] += 1;
     }
 
-    /// Counts a 401.
-    pub(super) fn unverified(&self, source: &Rc<Source>, reason: &str, head: &Head<'_>) {
-        let refusal = Refusal::from_word(reason).unwrap_or(Refusal::NoMatch);
-        self.refused(source, refusal, is_plausible(reason, head));
-    }
-
     /// Counts a 202.
-    pub(super) fn quarantined(&self, source: &Rc<Source>, reason: &str, head: &Head<'_>) {
-        let is_plausible = is_plausible(reason, head);
+    pub(super) fn quarantined(&self, source: &Rc<Source>, is_plausible: bool) {
         self.not_accepted(source, |counts| {
             counts.quarantined += 1;
             counts.quarantined_plausible += u64::from(is_plausible);
@@ -209,19 +187,9 @@ impl Traffic {
         });
     }
 
-    /// Counts a request that found no source, if it looks like a misdirected hook. Returns whether it does.
-    pub(super) fn not_found(&self, head: &Head<'_>, route: &Route, sources: &[Rc<Source>]) -> bool {
-        let names_a_source = || {
-            let mut segments = head.path().rsplit(|byte| *byte == b'/');
-            let last = segments.find(|segment| !segment.is_empty());
-            sources.iter().any(|source| Some(&*source.name) == last)
-        };
-        if head.method() != b"POST"
-            || !(matches!(route, Route::UnknownSource) || is_signed(head) || names_a_source())
-        {
-            return false;
-        }
-        let path = &head.path()[..head.path().len().min(PATH_BYTES_MAX)];
+    /// Counts a request that looks like a misdirected hook.
+    pub(super) fn not_found(&self, path: &[u8]) {
+        let path = &path[..path.len().min(PATH_BYTES_MAX)];
         let (path, mut paths) = (
             path.escape_ascii().to_string(),
             self.unknown_paths.borrow_mut(),
@@ -229,7 +197,6 @@ impl Traffic {
         if paths.len() < PATHS_MAX || paths.contains_key(&path) {
             *paths.entry(path).or_default() += 1;
         }
-        true
     }
 
     /// Returns the counts and resets them. Each core has its own clock, so the times are converted
@@ -257,17 +224,6 @@ impl Traffic {
             Delta::default()
         }));
     }
-}
-
-/// Whether a request that failed verification looks like a provider's.
-pub(super) fn is_plausible(reason: &str, head: &Head<'_>) -> bool {
-    reason != Reason::MissingSignature.as_str() || is_signed(head)
-}
-
-/// Whether a request has a header in which providers send a signature. The value is not checked.
-pub(super) fn is_signed(head: &Head<'_>) -> bool {
-    head.headers()
-        .any(|(name, _)| is_signature_name(name) || name.eq_ignore_ascii_case(b"x-gitlab-token"))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The drain period before a shutdown: the node reports unready but still accepts hooks, so that a
 //! load balancer can remove it without failed requests. Runs on the main thread.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{BACKUP_TIMEOUT, Node, SHUTDOWN_MARGIN, signals, systemd};
@@ -30,6 +31,18 @@ impl Node<'_> {
     /// Drains until `node.drain_ms` has passed, a second stop signal arrives or a core fails.
     pub(super) fn drain(&mut self) {
         let drain_ms = self.config.extensions().drain_ms;
+        // Without backups, a node learns of no other. A drain period is of use only if there is one.
+        let has_successor = self.fleet().map_or(drain_ms > 0, |fleet| {
+            fleet
+                .registry
+                .view()
+                .iter()
+                .any(|(id, node)| *id != fleet.id && node.seems_to_serve())
+        });
+        self.state
+            .gaps
+            .has_successor
+            .fetch_or(has_successor, Ordering::Relaxed);
         if drain_ms == 0 {
             return;
         }

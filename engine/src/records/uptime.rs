@@ -25,8 +25,8 @@ use crate::platform::trusted_time::{CONFIRM_MS, JUMP_MS, TrustedClock, TrustedTi
 const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_SAVE: u64 = 60;
 const SECTOR_BYTES: usize = 512;
-/// The gaps of a source are kept a day longer than its counts.
-const RETENTION_MS: u64 = (RETENTION_HOURS as u64 + 24) * 3_600_000;
+/// Gaps are kept a day longer than the counts.
+pub(crate) const RETENTION_MS: u64 = (RETENTION_HOURS as u64 + 24) * 3_600_000;
 /// A tick that is this late shows that the process or its host was suspended.
 const STALL: Duration = Duration::from_secs(5);
 /// A new node may take this long to get its first certificate.
@@ -294,6 +294,10 @@ impl Uptime {
     /// Sets the validity of the ingest port's certificate. It is empty if there is none yet.
     pub(crate) fn set_certificate(&self, validity_s: Range<u64>) {
         lock(&self.state).certificate_s = Some(validity_s);
+    }
+
+    pub(crate) fn lacks_certificate(&self) -> bool {
+        lock(&self.state).lacks_certificate_since_ms.is_some()
     }
 
     /// Since when this process has taken requests without interruption.

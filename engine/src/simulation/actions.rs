@@ -49,6 +49,7 @@ impl World {
             self.note("the log is in the bucket", "");
         }
         self.start_pull_consumers();
+        self.start_balancer();
         self.make_mistake().await;
         if self.has_failed() {
             return;

@@ -186,6 +186,7 @@ impl World {
             admin: RefCell::default(),
             is_dead: Cell::new(false),
             ended_ms: Cell::new(None),
+            faults: RefCell::default(),
             has_rival: Cell::new(false),
         });
         let handle = Handle(self.processes.borrow().len());

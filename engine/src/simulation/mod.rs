@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod actions;
+mod balancer;
 mod bucket;
 mod cancel;
 mod consumers;

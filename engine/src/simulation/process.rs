@@ -58,6 +58,8 @@ pub(super) struct Process {
     pub(super) admin: RefCell<Option<Rc<Admin>>>,
     pub(super) is_dead: Cell<bool>,
     pub(super) ended_ms: Cell<Option<u64>>,
+    /// When an injected fault could make `/ready` fail, by its own clock.
+    pub(super) faults: RefCell<Vec<std::ops::Range<u64>>>,
     /// Another replacement of its host was started at the same time.
     pub(super) has_rival: Cell<bool>,
 }

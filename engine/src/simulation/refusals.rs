@@ -21,6 +21,8 @@ const DISK_RECOVERY_MS: u64 = 1_500;
 pub(super) const LOG_RECOVERY_MS: u64 = PUBLISH_TIMEOUT_MS + 2_000;
 /// The same for Redis, which a node checks once a second.
 const REDIS_RECOVERY_MS: u64 = 1_500;
+/// How long `/ready` fails after a failed write.
+const DISK_UNREADY_MS: u64 = 5_000;
 /// How long a start may take while the backup store and the log are reachable.
 const START_MS: u64 = 6_000;
 /// How long after a response its key may still be pending in Redis.
@@ -224,11 +226,22 @@ impl World {
             .unwrap_or(0)
     }
 
-    /// Whether the run has made the process's disk or log fail, so that `/ready` may have failed.
-    pub(super) fn may_have_been_unready(&self, process: &Process) -> bool {
-        process.device.fails_until_ms.get() > 0
-            || self.log_fault_ms(process) > 0
-            || self.hosts[process.host].failed_write_ms.get() > 0
+    /// Whether the run has recently made the process's disk or log fail, so that `/ready` may fail now.
+    pub(super) fn may_be_unready(&self, process: &Process) -> bool {
+        let faults = [
+            (
+                process.device.fails_until_ms.get(),
+                DISK_RECOVERY_MS + DISK_UNREADY_MS,
+            ),
+            (self.log_fault_ms(process), LOG_RECOVERY_MS),
+            (
+                self.hosts[process.host].failed_write_ms.get(),
+                LOG_RECOVERY_MS,
+            ),
+        ];
+        faults
+            .into_iter()
+            .any(|(end_ms, recovery_ms)| end_ms > 0 && self.now_ms() <= end_ms + recovery_ms)
     }
 
     fn is_taken_down(&self, process: &Process) -> bool {

@@ -129,7 +129,7 @@ impl World {
         missed.map(|request| request.events.start)
     }
 
-    /// Whether the only gaps are of an unready node, and the run has caused that. A node cannot know that no
+    /// Whether the only gaps are of an unready node, during a fault of that node. A node cannot know that no
     /// balancer withheld a request.
     fn explains_gaps(&self, report: &Report) -> bool {
         let processes = self.processes.borrow();
@@ -138,7 +138,7 @@ impl World {
                 .missed
                 .iter()
                 .all(|own| own.causes == [Cause::Unready])
-            && processes.iter().any(|own| self.may_have_been_unready(own))
+            && processes.iter().all(|own| own.was_unready_only_in_faults())
     }
 
     /// Whether no node was ever down, and every request was verified and acknowledged.

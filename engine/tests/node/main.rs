@@ -64,6 +64,7 @@ mod routing;
 
 mod messages;
 
+mod settle;
 mod signed;
 
 mod silent;

@@ -381,7 +381,7 @@ fn stray_requests_in_quarantine_do_not_hide_a_silence() {
     let node = Node::start_as(free_port(), &[], "quarantine: { rate: 1000 }\n", quiet);
     node.until("the silence", || {
         assert_eq!(post_to(node.ingest, "/webhooks/quiet", "", b"").0, 202);
-        causes(&node, "quiet") == json!(["silence"])
+        causes(&node, "quiet") == json!(["verification", "silence"])
     });
 }
 

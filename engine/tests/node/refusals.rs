@@ -72,7 +72,7 @@ fn a_wrong_secret_is_an_error_until_a_hook_is_accepted() {
     super::described::agrees(&doc, schema, &status, "status");
 
     repeat(&node, 1, "/webhooks/pay", RIGHT, 201);
-    assert_eq!(problems(&node), ["warning verification_failing"]);
+    assert_eq!(problems(&node), ["warning hooks_gap"]);
     // Whichever cores receive the accepted hook and the refusals.
     for _ in 0..5 {
         repeat(&node, 1, "/webhooks/pay", RIGHT, 201);
@@ -82,15 +82,21 @@ fn a_wrong_secret_is_an_error_until_a_hook_is_accepted() {
 }
 
 #[test]
-fn stray_requests_beside_good_traffic_are_no_problem() {
+fn beside_good_traffic_only_a_request_with_a_mark_is_a_warning() {
     let node = start("", SOURCES);
     repeat(&node, 20, "/webhooks/pay", RIGHT, 201);
-    repeat(&node, 3, "/webhooks/pay", WRONG, 401);
     repeat(&node, 3, "/webhooks/acme/code", "", 401);
     repeat(&node, 3, "/webhooks/stripe", "", 404);
     repeat(&node, 30, "/wp-login.php", "", 404);
     assert_eq!(post(&node, "/webhooks/code", "", &"x".repeat(17)), 413);
-    expect(&node, "status", 0, &["No action is needed", "3 no_match"]);
+    expect(
+        &node,
+        "status",
+        0,
+        &["No action is needed", "3 missing_signature"],
+    );
+    repeat(&node, 3, "/webhooks/pay", WRONG, 401);
+    assert_eq!(problems(&node), ["warning hooks_gap"]);
 }
 
 #[test]
@@ -178,7 +184,9 @@ fn a_silent_source_is_reported_and_a_restart_does_not_hide_it() {
     node.until_ready();
     node.config(&source("1h"));
     node.reload();
-    node.until("no problem", || problems(&node).is_empty());
+    node.until("only gaps", || {
+        problems(&node).iter().all(|own| own == "warning hooks_gap")
+    });
     assert_eq!(node.metric(silent), 0.0);
 }
 
@@ -203,7 +211,7 @@ fn a_managed_source_can_expect_hooks() {
     assert_eq!(node.metric(r#"ankusa_source_silent{source_id="app"}"#), 0.0);
     node.until("a hook to end the silence", || {
         node.post("acme/app", &json!({}));
-        problems(&node).is_empty()
+        problems(&node) == ["warning hooks_gap"]
     });
 }
 

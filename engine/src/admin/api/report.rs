@@ -75,12 +75,14 @@ responses! {
         /// The total of all pages.
         pub deliveries: DeliveryCounts,
         pub inexact: Vec<InexactPeriod>,
-        /// The periods in which a node accepted no hooks. Beyond 200, old ones are merged. They do not change `verdict`.
+        /// The periods in which a node accepted no hooks. Beyond 200, close ones are merged. They do not change `verdict`.
         pub down: Vec<DownPeriod>,
         /// Down periods and other gaps before this time are unknown.
         pub down_kept_since: u64,
         /// The sources that may have missed events. At most 200, the most serious first.
         pub missed: Vec<MissedEvents>,
+        /// The same for the gaps that an operator has settled. They change no verdict.
+        pub settled: Vec<MissedEvents>,
         /// For the sources with `expect_every_ms`. At most 1,000 for each node, the silent ones first.
         pub watched: Vec<WatchedSource>,
         /// Null if a node has too many hooks to examine, and up to release 0.7.0.
@@ -120,6 +122,15 @@ responses! {
         pub causes: Vec<Cause>,
         /// When a report of the last 24 hours no longer includes these periods.
         pub daily_until: u64,
+        /// Whether a cause is known to continue. The gaps cannot be settled until it has ended.
+        pub continues: bool,
+    }
+
+    pub(crate) struct Settled {
+        /// The sources whose gaps were settled.
+        pub items: Vec<MissedEvents>,
+        /// The sources that were left out, because a cause continues.
+        pub continuing: Vec<MissedEvents>,
     }
 
     /// When one node has received the hooks of a source.
@@ -131,6 +142,10 @@ responses! {
         pub silent: Vec<MissedPeriod>,
         /// The other periods in which the node had the source, and the gaps that explain a silence.
         pub active: Vec<MissedPeriod>,
+        /// The periods that an operator has settled.
+        pub settled: Vec<MissedPeriod>,
+        /// Whether the source is silent now. Null for a node that has left, and up to release 0.8.0.
+        pub is_silent: Option<bool>,
     }
 
     pub(crate) struct MissedPeriod {

@@ -313,6 +313,9 @@ impl Asker<'_> {
                 merge::merge(rule, self.settle(self.ask(questions).await), limit)
             }
         };
+        if route.action == Action::Status && status.is_success() {
+            self.add_gaps(&mut merged).await;
+        }
         // While the nodes disagree on who is live, none may have searched the objects of an absent node.
         if is_erasure && merged["scope"]["unanswered"][0].is_null() {
             let missed = merged["other_writers"].as_array().into_iter().flatten();

@@ -81,6 +81,9 @@ impl Admin {
         {
             return Box::pin(self.erase_selection(request, body)).await;
         }
+        if route.action == Action::Settle {
+            return Box::pin(self.settle(request, route)).await;
+        }
         let (query, shared) = (
             request.uri().query().unwrap_or_default(),
             fleet::shared(&self.core),

@@ -64,7 +64,7 @@ totals! {
         first: since until items next summary headline, some: before, add_unfinished: unfinished,
         max: now kept_since down_kept_since verdict strict_verdict expected_verdict,
         nested: requests deliveries older unverified, extend: inexact down watched,
-        by_hour: hours, merge_findings: findings, merge_missed: missed,
+        by_hour: hours, merge_findings: findings, merge_missed: missed settled,
     }
     OlderCounts { sum: waiting dead }
     UnverifiedCounts { sum: dropped dropped_of_verified_clients failed_handshakes }

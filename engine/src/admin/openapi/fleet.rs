@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use crate::admin::api::{NodeStatus, Scope};
 use crate::admin::fleet::rule;
-use crate::admin::routes::Route;
+use crate::admin::routes::{Action, Route};
 
 /// A member, its schema, and the types that can have it.
 type Member = (&'static str, Value, &'static [&'static str]);
@@ -13,8 +13,8 @@ type Member = (&'static str, Value, &'static [&'static str]);
 pub(super) fn parameters(route: &Route) -> Vec<Value> {
     let parameter = |name, schema, description| json!({ "name": name, "in": "query", "schema": schema, "description": description });
     match rule(route.action) {
-        None => Vec::new(),
-        Some(_) => vec![
+        None if route.action != Action::Settle => Vec::new(),
+        _ => vec![
             parameter(
                 "scope",
                 json!({ "enum": ["node", "fleet"], "default": "node" }),
@@ -47,7 +47,7 @@ pub(super) fn members(schemas: &mut SchemaGenerator) -> Vec<Member> {
         ]),
         ("nodes", json!({ "type": "array", "items": schemas.subschema_for::<NodeStatus>() }), &["Status"]),
         ("not_applied", ids("After a change with `fleet.shared`: the nodes that have not applied it yet."), &[
-            "Sink", "Source", "RateLimit",
+            "Sink", "Source", "RateLimit", "Settled",
         ]),
     ]
 }

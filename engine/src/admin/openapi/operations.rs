@@ -85,6 +85,10 @@ pub(super) fn operation(action: Action) -> Operation {
             .details("Ends their deliveries, and hides them in the history and the archive. Cannot be undone. For a tenant's credential, the ids of other hooks are ignored and left out of the response. With filters in place of `ids`, one request erases up to 100 matching hooks; repeat it with `search.next` as `cursor`.")
             .fails("503", "`erasure_incomplete`: repeat the request."),
         A::Traffic => ok::<Traffic>("Get the requests of the last hour, by source and over time"),
+        A::Settle => ok::<Settled>("Record that the gaps of a report have been dealt with")
+            .details("It settles what `GET /v1/report` lists under `missed` for the same parameters and scope, unless a cause continues.")
+            .requires(&["before"])
+            .fails("503", "`node_unavailable`: a node has not answered, and nothing was settled."),
         A::Report => ok::<crate::admin::api::Report>("Count what became of the hooks of a period, by source and sink")
             .details("The period is extended to whole hours, and is the last 24 by default. `sink` selects only among the \
                 deliveries. With `scope=fleet`, rescued and retired nodes are included."),
@@ -199,6 +203,8 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (A::Events | A::Erase | A::ReplayStart, "state") => (one_of(&crate::jobs::redrive::job::STATES), "For events: the state of the hook."),
         (A::Events | A::Erase, "status") => (string, "A status (404), class (5xx) or cause (timeout) of any failed attempt."),
         (A::Events | A::Erase, "reason") => (string, "Why the request was refused or put in quarantine."),
+        (A::Settle, "before") => (json!({ "type": "integer" }), "The `now` of the report. Nothing from this time on is settled."),
+        (A::Report | A::Settle, "source") => (json!({ "type": "string", "pattern": "^([A-Za-z0-9_-]{1,64}|[*])$" }), "`*` selects the gaps of paths that name no source."),
         (_, "before") => (string, "The strict verdict ignores the hooks and gaps from this time on, in milliseconds since 1970. Use the `now` of an earlier report."),
         (_, "hourly") => (boolean, "Also returns the totals of each hour."),
         (_, "outcome") => (one_of(&crate::jobs::redrive::job::OUTCOMES), "For events: a count of the report that includes the hook, at `sink` or at any sink."),

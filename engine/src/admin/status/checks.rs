@@ -66,7 +66,6 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(restart::problem(view, &config));
     set.extend(crate::records::uptime::get(&core.node).and_then(|uptime| uptime.clock_problem()));
     set.extend(host_loss::problems(view));
-    set.extend(super::missed::problems(admin, view).await);
     set.extend(crate::host_loss::log_trim::problem(core));
     set.extend(crate::operations::erasure::bytes::problem(core));
     set.extend(admin.issuer.problem(&config));
@@ -152,6 +151,9 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
             .as_deref()
             .and_then(super::intake::missing_replicas),
     );
+    // Last, because it leaves out the gaps that other problems show.
+    let of_gaps = super::missed::problems(admin, view, &inputs.traffic, &set).await;
+    report_many(host, &mut set, of_gaps).await;
     let mut all = set.into_sorted();
     if let Some(intake) = core.intake.as_deref().filter(|_| view.tenants.is_none()) {
         super::intake::explain(intake, &mut all);

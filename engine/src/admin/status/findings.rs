@@ -10,7 +10,6 @@ use ankusa_wal::Host;
 use ankusa_wal::internal::tally::{HOUR_MS, WAITING};
 
 use super::{CORE_TIMEOUT, PROBLEMS_MAX, loss, mismatches, quarantine, traffic};
-use crate::admin::Admin;
 use crate::admin::access::Principal;
 use crate::admin::api::{Finding, FleetNode, Nodes, Verdict};
 use crate::admin::fleet::{nodes, problems};
@@ -231,16 +230,15 @@ fn of_takeover(core: &Core) -> Option<(Verdict, Problem)> {
 }
 
 /// The present problems with unverified requests, for the sources that had such requests in the period.
-pub(in crate::admin) async fn of_traffic(
-    admin: &Admin,
+pub(in crate::admin) fn of_traffic(
+    report: &crate::health::traffic::Report,
     who: &Principal,
     sum: &Sum,
 ) -> Vec<Finding> {
-    let report = admin.traffic.report().await;
     let quarantining = report
         .quarantining
         .keys()
-        .filter_map(|names| quarantine::failing_source(names.as_deref(), &report));
+        .filter_map(|names| quarantine::failing_source(names.as_deref(), report));
     let note = |problem: Problem| {
         let Subject::Source(SourceId { tenant, source }) = &problem.subject else {
             return None;
@@ -262,7 +260,7 @@ pub(in crate::admin) async fn of_traffic(
             ..found
         })
     };
-    traffic::problems(&report)
+    traffic::problems(report)
         .chain(quarantining)
         .filter_map(note)
         .collect()

@@ -1,11 +1,15 @@
-//! Reports each past outage whose events will not come again by themselves, for a day.
+//! Reports the open gaps of the last day. A past outage whose events will not come again by themselves is a problem
+//! that notifies. Any other gap gets the warning of [`warnings`], unless another problem shows it.
 
 use std::ops::Range;
 
-use crate::admin::api::{Resend, Status};
-use crate::admin::verdict::missed::Judged;
-use crate::admin::{Admin, gaps};
-use crate::health::problems::{Code, Problem, Subject};
+use crate::admin::api::{MissedEvents, Resend, Status};
+use crate::admin::verdict::missed::{Judged, merge};
+use crate::admin::verdict::silence;
+use crate::admin::verdict::warnings::{self, Shown};
+use crate::admin::{Admin, gaps, report};
+use crate::health::problems::{Code, Problem, Set, Subject};
+use crate::health::traffic;
 use crate::host_loss::backup::text::time;
 use crate::host_loss::lost_periods::WARNING_MS;
 use crate::ingest::counts::MINUTE_MS;
@@ -17,46 +21,108 @@ const RESTART_MS: u64 = 10_000;
 /// A provider with unknown retries is assumed to retry for this long.
 const ASSUMED_RETRIES_MS: u64 = 5 * MINUTE_MS;
 /// Refusals, or the lack of a certificate, have ended if they have not continued for this long.
-const SETTLED_MS: u64 = 90_000;
+const QUIET_MS: u64 = 90_000;
 /// Outages that are closer than this are one problem.
 const DISTANCE_MS: u64 = 60 * MINUTE_MS;
 const NAMES_MAX: usize = 10;
 
-pub(super) async fn problems(admin: &Admin, view: &Status) -> Vec<Problem> {
+pub(super) async fn problems(
+    admin: &Admin,
+    view: &Status,
+    traffic: &traffic::Report,
+    others: &Set,
+) -> Vec<Problem> {
     let core = &admin.core;
     let config = core.config.borrow().clone();
-    if view.ready {
-        admin.watch.ready_ms.set(view.now);
-    }
-    let ready_ms = admin.watch.ready_ms.get().max(view.started_at);
-    // The next heartbeats show whether another node was running.
-    let peers_ms = match config.sharing().is_shared {
-        true => 3 * config.sharing().heartbeat.as_millis() as u64,
-        false => 0,
+    let times = Times::of(admin, view);
+    let record = core.node.gaps.record().clone();
+    let last_day = report::daily_since_ms(view.now)..u64::MAX;
+    let node = gaps::Node {
+        id: crate::fleet::get(core).map(|fleet| &*fleet.id),
+        ran_until_ms: view.now,
+        traffic: Some(traffic),
     };
-    let times = Times {
-        started_ms: view.started_at,
-        ready_ms,
-        peers_ms,
+    let intended = |path: &str| {
+        Some(
+            core.ingest
+                .borrow()
+                .as_ref()?
+                .sources()
+                .intended(path.as_bytes()),
+        )
     };
-    let mut record = core.node.gaps.record().clone();
-    record.unready = None;
-    let last_day = view.now.saturating_sub(WARNING_MS)..u64::MAX;
+    let shown = Shown::by(others.iter(), intended);
+    // A tenant sees no problem of the node, so it gets all gaps by source.
+    let sees_node = view.tenants.is_none();
     let mut affected = Vec::new();
-    let mut all = Vec::new();
-    for (rule, _) in gaps::sources(core, &record, &last_day).await {
+    let mut of_node = Vec::new();
+    let mut quiet = Vec::new();
+    for (rule, expect_every_ms) in gaps::sources(core, node, &record, &last_day).await {
         // Any client can choose the name of a source that does not exist.
-        if config.has_source(&rule.names.tenant, &rule.names.source) {
-            let periods = unrecovered(rule.judge(&record), &times);
-            all = join([all, periods.clone()].concat(), DISTANCE_MS);
-            affected.push((rule.names.full_name(), periods));
+        let mut notified = Vec::new();
+        if sees_node && config.has_source(&rule.names.tenant, &rule.names.source) {
+            let (mut open, _) = rule.gaps_in(&record, &(0..u64::MAX));
+            open.retain(|own| Some(own.gap) != record.unready);
+            notified = unrecovered(open, &times);
         }
+        let (mut open, _) = rule.gaps_in(&record, &last_day);
+        open.retain(|Judged { gap, .. }| {
+            let is_notified = view.now < gap.until_ms + WARNING_MS
+                && notified.iter().any(|own| own.end == gap.until_ms);
+            !is_notified && !shown.has(&rule.names, gap.cause)
+        });
+        let common =
+            Vec::from_iter(open.extract_if(.., |own| sees_node && own.gap.cause.is_of_node()));
+        let common = rule.missed(&common).map(|own| MissedEvents {
+            name: String::new(),
+            ..own
+        });
+        merge(&mut of_node, Vec::from_iter(common));
+        let mut own = Vec::from_iter(rule.missed(&open));
+        // In a fleet, only all nodes together can judge a silence.
+        if !config.sharing().is_shared && !shown.has(&rule.names, Cause::Silence) {
+            let watched = gaps::watched(&rule, expect_every_ms, node, &record, &last_day);
+            merge(
+                &mut own,
+                silence::of_all_nodes(watched.as_slice(), &last_day).open,
+            );
+        }
+        quiet.extend(
+            own.first()
+                .map(|own| warnings::of_source(own, last_day.start)),
+        );
+        affected.push((rule.names.full_name(), notified));
+        yield_if_due(&*core.host).await;
+    }
+    let mut found = outages(admin, view, &affected).await;
+    // Without a WAL, there is no daily check.
+    if config.has_wal() {
+        found.extend(of_node.first().map(warnings::of_node));
+        found.extend(
+            (record.kept_since_ms > last_day.start)
+                .then(|| warnings::unrecorded(record.kept_since_ms)),
+        );
+        found.extend(quiet);
+    }
+    found
+}
+
+/// One problem for each outage of the last day. `affected` has the name and the outages of each source.
+async fn outages(
+    admin: &Admin,
+    view: &Status,
+    affected: &[(String, Vec<Range<u64>>)],
+) -> Vec<Problem> {
+    let core = &admin.core;
+    let mut all = Vec::new();
+    for (_, periods) in affected {
+        all = join([all, periods.clone()].concat(), DISTANCE_MS);
         yield_if_due(&*core.host).await;
     }
     let mut found = Vec::new();
     for outage in all.iter().filter(|own| view.now < own.end + WARNING_MS) {
         let mut names = Vec::new();
-        for (name, periods) in &affected {
+        for (name, periods) in affected {
             if periods.iter().any(|own| outage.contains(&own.start)) {
                 names.push(name.as_str());
             }
@@ -75,6 +141,24 @@ struct Times {
     peers_ms: u64,
 }
 
+impl Times {
+    fn of(admin: &Admin, view: &Status) -> Times {
+        if view.ready {
+            admin.watch.ready_ms.set(view.now);
+        }
+        let config = admin.core.config.borrow();
+        Times {
+            started_ms: view.started_at,
+            ready_ms: admin.watch.ready_ms.get().max(view.started_at),
+            // The next heartbeats show whether another node was running.
+            peers_ms: match config.sharing().is_shared {
+                true => 3 * config.sharing().heartbeat.as_millis() as u64,
+                false => 0,
+            },
+        }
+    }
+}
+
 /// The outages of a source that have ended and need an operator.
 fn unrecovered(mut judged: Vec<Judged>, times: &Times) -> Vec<Range<u64>> {
     judged.retain(
@@ -86,7 +170,7 @@ fn unrecovered(mut judged: Vec<Judged>, times: &Times) -> Vec<Range<u64>> {
             let has_ended = match gap.cause.is_absence() {
                 true => gap.until_ms + times.peers_ms <= times.ready_ms,
                 false => {
-                    gap.until_ms < times.started_ms || gap.until_ms + SETTLED_MS <= times.ready_ms
+                    gap.until_ms < times.started_ms || gap.until_ms + QUIET_MS <= times.ready_ms
                 }
             };
             let is_notable = match gap.cause {
@@ -120,7 +204,7 @@ fn problem(outage: &Range<u64>, sources: &[&str]) -> Problem {
     Problem::warning(
         Code::EventsMayBeMissed,
         Subject::Outage(outage.start / 1000),
-        format!("Events may have been missed between {from} and {until}, when the node was down or refused hooks. The providers of these sources may not resend them: {names}. This warning ends at {end}."),
+        format!("Events may have been missed between {from} and {until}, when the node was down or refused hooks. The providers of these sources may not resend them: {names}. This warning ends at {end}, or when the gaps are settled."),
         format!("Resend the failed deliveries at each provider. Find the periods with `ankusa report --since {from}`."),
     )
     .with_count(outage.end.saturating_sub(outage.start) / MINUTE_MS)
@@ -140,6 +224,9 @@ mod tests {
             facts: facts(provider),
             backfill_ms: 0,
             created_ms: 0,
+            settled: Vec::new(),
+            is_refusing: false,
+            continuing: Vec::new(),
         };
         let mut record = Record::default();
         gaps.iter().for_each(|gap| record.add(None, *gap));

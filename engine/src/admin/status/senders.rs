@@ -8,6 +8,9 @@ pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Li
     let mut has_unknown_path = false;
     problems.into_iter().filter_map(move |mut listed| {
         let problem = &mut listed.problem;
+        if problem.code == Code::HooksGap {
+ return None;
+}
         if problem.code == Code::UnknownSource {
             if std::mem::replace(&mut has_unknown_path, true) {
                 return None;

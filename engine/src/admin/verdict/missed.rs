@@ -11,10 +11,12 @@ use crate::admin::status::PROBLEMS_MAX;
 use crate::config::providers::{Facts, Retries};
 use crate::host_loss::backup::text::duration;
 use crate::ingest::counts::MINUTE_MS;
-use crate::platform::gaps::{Cause, Gap, Record, join, overlap};
+use crate::platform::gaps::{Cause, Gap, Record, UNNAMED, join, overlap, subtract};
 use crate::platform::names::SourceId;
 
 const PERIODS_MAX: usize = 10;
+/// How long a provider with an unknown timeout is assumed to wait during a restart.
+const ASSUMED_TIMEOUT_MS: u64 = 5000;
 
 /// A source, and how its events are sent again.
 pub(in crate::admin) struct Rule {
@@ -24,8 +26,15 @@ pub(in crate::admin) struct Rule {
     pub(in crate::admin) backfill_ms: u64,
     /// The node's gaps before this time do not affect the source.
     pub(in crate::admin) created_ms: u64,
+    /// The periods that an operator has dealt with.
+    pub(in crate::admin) settled: Vec<Range<u64>>,
+    /// Whether the source still refuses its hooks.
+    pub(in crate::admin) is_refusing: bool,
+    /// The causes that continue on the whole node.
+    pub(in crate::admin) continuing: Vec<Cause>,
 }
 
+#[derive(Clone)]
 pub(in crate::admin) struct Judged {
     pub(in crate::admin) gap: Gap,
     /// The gap together with those that the same retries can have met.
@@ -56,18 +65,17 @@ impl Rule {
         gaps.retain(|gap| match gap.cause {
             Cause::Silence => false,
             // Requests wait during a restart, unless the provider gives up first.
-            Cause::Restart => self
-                .facts
-                .timeout_ms
-                .is_some_and(|ms| length_ms(&gap.period()) >= ms),
+            Cause::Restart => {
+                length_ms(&gap.period()) >= self.facts.timeout_ms.unwrap_or(ASSUMED_TIMEOUT_MS)
+            }
             _ => true,
         });
         let outages = self.outages(&gaps);
         let judge = |gap: Gap| {
             let joined = outages
                 .iter()
-                .find(|own| own.contains(&gap.from_ms) && !gap.is_covered);
-            let outage = joined.cloned().unwrap_or(gap.period());
+                .find(|own| own.contains(&gap.from_ms) && !gap.is_covered && !gap.is_isolated);
+            let outage = joined.cloned().unwrap_or(gap.own_outage());
             let resend = match self.resend(length_ms(&outage)) {
                 _ if own_step(gap.cause).is_some() => Resend::Manual,
                 resend if gap.is_covered => resend.min(Resend::Peer),
@@ -90,7 +98,7 @@ impl Rule {
         };
         let gaps = gaps
             .iter()
-            .filter(|gap| !gap.is_covered && own_step(gap.cause).is_none());
+            .filter(|gap| !gap.is_covered && !gap.is_isolated && own_step(gap.cause).is_none());
         let refusals = gaps.clone().filter(|gap| gap.cause.is_refusal());
         let mut periods = join(refusals.map(Gap::period).collect(), pause_ms);
         periods.extend(gaps.map(Gap::period));
@@ -119,7 +127,7 @@ impl Rule {
             Resend::Provider => format!("{rule}, so it should resend them by itself."),
             Resend::Backfill => "The source's backfill asks the provider to resend them.".into(),
             Resend::Peer => format!(
-                "{rule}, but another node was running. Only requests that were sent to the absent node have failed."
+                "{rule}, but another node was running. Only requests that were sent to the absent node have failed; resend those at the provider."
             ),
             Resend::Unknown => {
                 format!("{rule}. Look for failed deliveries at the provider, and resend them.")
@@ -130,20 +138,81 @@ impl Rule {
         }
     }
 
-    /// What the source may have missed in `period`.
-    pub(in crate::admin) fn missed(
+    /// The open gaps of `period`, and the settled ones. Both count toward the length of an outage.
+    pub(in crate::admin) fn gaps_in(
         &self,
         record: &Record,
         period: &Range<u64>,
-    ) -> Option<MissedEvents> {
+    ) -> (Vec<Judged>, Vec<Judged>) {
         let mut judged = self.judge(record);
         judged.retain(|own| overlap(&own.gap.period(), period));
+        judged
+            .into_iter()
+            .partition(|own| is_open(own.gap.period(), period, &self.settled))
+    }
+
+    /// What the source may have missed in these gaps.
+    pub(in crate::admin) fn missed(&self, judged: &[Judged]) -> Option<MissedEvents> {
         let worst = judged.iter().max_by_key(|own| own.resend)?;
         let next_step =
             own_step(worst.gap.cause).map_or_else(|| self.next_step(worst.resend), String::from);
         let gaps = Vec::from_iter(judged.iter().map(|own| own.gap));
-        Some(describe(&self.names, &gaps, worst.resend, &next_step))
+        let mut missed = describe(&self.names, &gaps, worst.resend, &next_step);
+        let repair = if missed
+            .causes
+            .iter()
+            .any(|cause| self.continuing.contains(cause))
+        {
+            "The cause continues, so first repair what `ankusa status` reports."
+        } else if self.is_refusing {
+            "The refusals continue until a hook is accepted. First repair their cause, which `ankusa hook list --state refused` shows."
+        } else {
+            return Some(missed);
+        };
+        missed.continues = true;
+        missed.next_step = format!("{repair} {next_step}");
+        Some(missed)
     }
+}
+
+/// Whether a part of `gap` is in `period` and is not settled.
+pub(super) fn is_open(gap: Range<u64>, period: &Range<u64>, settled: &[Range<u64>]) -> bool {
+    subtract(gap, settled.into())
+        .iter()
+        .any(|part| overlap(part, period))
+}
+
+impl MissedEvents {
+    /// The start of a sentence about it.
+    pub(crate) fn subject(&self) -> String {
+        match self.source == UNNAMED.source {
+            true => "The node".into(),
+            false => format!(
+                "Source {}",
+                SourceId::new(&self.tenant, &self.source).full_name()
+            ),
+        }
+    }
+
+    pub(crate) fn needs_no_action(&self) -> bool {
+        self.resend <= Resend::Backfill && !self.continues
+    }
+
+    pub(in crate::admin) fn into_settled(self) -> MissedEvents {
+        MissedEvents {
+            next_step: String::new(),
+            continues: false,
+            ..self
+        }
+    }
+}
+
+/// The command that settles the gaps of one source, and none from `before_ms` on.
+pub(crate) fn settle_command(missed: &MissedEvents, since_ms: u64, before_ms: u64) -> String {
+    let names = SourceId::new(&missed.tenant, &missed.source).name_options();
+    let [since, before] = [since_ms, before_ms]
+        .map(|ms| jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default());
+    format!("ankusa report --settle {names} --since {since} --before {before}")
 }
 
 fn length_ms(period: &Range<u64>) -> u64 {
@@ -169,8 +238,12 @@ pub(super) fn own_step(cause: Cause) -> Option<&'static str> {
     })
 }
 
-/// What happened, as a clause.
-pub(crate) fn explain(cause: Cause) -> &'static str {
+/// What happened, as clauses.
+pub(crate) fn explain_all(causes: &[Cause]) -> String {
+    Vec::from_iter(causes.iter().map(|cause| explain(*cause))).join("; ")
+}
+
+fn explain(cause: Cause) -> &'static str {
     match cause {
         Cause::Restart => "a restart took longer than the provider waits",
         Cause::Stop => "a node was stopped",
@@ -206,6 +279,7 @@ pub(super) fn describe(
         tenant: names.tenant.clone(),
         source: names.source.clone(),
         refused: 0,
+        continues: false,
         periods: shorten(gaps.iter().map(Gap::period).collect()),
         resend,
         next_step: next_step.into(),
@@ -241,10 +315,11 @@ pub(in crate::admin) fn merge(all: &mut Vec<MissedEvents>, others: Vec<MissedEve
         own.causes.extend(other.causes);
         own.causes.sort();
         own.causes.dedup();
-        if other.resend > own.resend {
-            own.resend = other.resend;
+        if (other.continues, other.resend) > (own.continues, own.resend) {
             own.next_step = other.next_step;
         }
+        own.resend = own.resend.max(other.resend);
+        own.continues |= other.continues;
     }
     keep_most_serious(all);
 }

@@ -4,12 +4,16 @@
 //! its worst reason. [`missed`] turns the gaps of a source into such a limit and a next step.
 
 pub(crate) mod missed;
-mod silence;
+pub(super) mod silence;
 #[cfg(test)]
 mod tests;
+pub(super) mod warnings;
+
+use std::ops::Range;
 
 use super::api::Verdict::{self, Delivered, Failed, Pending};
-use super::api::{Report, Unfinished};
+use super::api::{MissedEvents, Report, Unfinished};
+use crate::platform::gaps::Cause;
 
 /// `status` takes fewer unverified requests for stray ones.
 const MANY_REFUSALS: u64 = 10;
@@ -68,8 +72,9 @@ impl Report {
     /// Sets the verdicts and their texts, and adds the silences of all nodes to `missed`.
     pub(crate) fn judge(&mut self, coverage: Coverage) {
         if coverage == Coverage::Whole {
-            let silences = silence::of_all_nodes(&self.watched, &(self.since..self.until + 1));
-            missed::merge(&mut self.missed, silences);
+            let silences = silence::of_all_nodes(&self.watched, &self.period_of_gaps());
+            missed::merge(&mut self.missed, silences.open);
+            missed::merge(&mut self.settled, silences.settled);
         }
         let reasons = [
             self.uncounted(coverage),
@@ -113,6 +118,14 @@ impl Report {
         self.expected_verdict = Some(expected_verdict);
         assert!(self.expected_verdict <= self.strict_verdict);
 
+        // Only the gaps keep the check from passing, and their events will arrive.
+        let has_nothing_to_do = expected_verdict == Pending
+            && expected.is_none()
+            && reasons.len() == 1
+            && !self.missed.is_empty()
+            && self.missed.iter().all(MissedEvents::needs_no_action)
+            && self.findings.is_empty()
+            && !self.is_unrecorded(coverage);
         let mut texts = expected
             .into_iter()
             .chain(reasons.iter().map(|own| (own.strict, own.text.clone())));
@@ -125,6 +138,31 @@ impl Report {
         };
         let shown = if self.before.is_some() { strict } else { plain };
         self.summary = self.summarize(shown.map(|(_, text)| text), reasons);
+        if has_nothing_to_do {
+            self.summary += match self
+                .missed
+                .iter()
+                .flat_map(|own| &own.causes)
+                .any(|cause| cause.is_refusal())
+            {
+                true => " There is nothing to do, unless the refusals recur.",
+                false => " There is nothing to do.",
+            };
+        }
+    }
+
+    pub(crate) fn period_of_gaps(&self) -> Range<u64> {
+        self.since..self.before.unwrap_or(u64::MAX).min(self.until + 1)
+    }
+
+    /// Whether there are gaps with such a cause, and all are settled. The counts of their requests then fail nothing.
+    fn has_settled(&self, is_wanted: impl Fn(Cause) -> bool) -> bool {
+        let has = |list: &[MissedEvents]| {
+            list.iter()
+                .flat_map(|own| &own.causes)
+                .any(|cause| is_wanted(*cause))
+        };
+        has(&self.settled) && !has(&self.missed)
     }
 
     /// Whether `report --check --strict` exits with 0.
@@ -215,34 +253,51 @@ impl Report {
         let has_refused =
             requests.refused > requests.refused_unsigned || requests.refused >= MANY_REFUSALS;
         (self.is_idle() && has_refused).then(|| Reason {
-            strict: worst((requests.refused > requests.refused_stray).then_some(Failed)),
+            strict: worst(
+                (requests.refused > requests.refused_stray && !self.has_settled(Cause::is_refusal))
+                    .then_some(Failed),
+            ),
             ..Reason::of_both(Failed, "No hook was accepted.")
         })
     }
 
-    /// The events that a provider has sent and no node has stored.
-    fn not_received(&self, coverage: Coverage) -> Option<Reason> {
+    /// Whether there may be gaps that the report does not list.
+    fn is_unrecorded(&self, coverage: Coverage) -> bool {
         let requests = &self.requests;
-        let of_gaps = worst(self.missed.iter().map(|missed| missed.resend.verdict()));
-        let is_refusing = self.findings.iter().any(|found| found.fails_strict)
-            || self.unverified.dropped_of_verified_clients > 0;
         // Release 0.6.0 did not record who had sent a refused request.
         let senders = [
             requests.refused_verified,
             requests.refused_unverified,
             requests.refused_unsigned,
         ];
-        let is_unrecorded = self.down_kept_since > self.since
-            || requests.refused > senders.into_iter().fold(0, u64::saturating_add)
+        let lacks_senders = requests.refused > senders.into_iter().fold(0, u64::saturating_add);
+        let period = self.period_of_gaps();
+        let has_silence = self.watched.iter().any(|own| {
+            own.silent
+                .iter()
+                .any(|silence| own.is_open(silence.range(), &period))
+        });
+        self.down_kept_since > self.since
+            || lacks_senders && !self.has_settled(|cause| cause == Cause::ProviderKey)
             || self.findings.iter().any(|found| found.holds_strict)
-            || coverage != Coverage::Whole && self.watched.iter().any(|own| !own.silent.is_empty());
+            || coverage != Coverage::Whole && has_silence
+    }
+
+    /// The events that a provider has sent and no node has stored.
+    fn not_received(&self, coverage: Coverage) -> Option<Reason> {
+        let of_gaps = worst(self.missed.iter().map(|missed| missed.resend.verdict()));
+        let is_refusing = self.findings.iter().any(|found| found.fails_strict)
+            || self.unverified.dropped_of_verified_clients > 0
+                && !self.has_settled(|cause| cause == Cause::Dropped);
         let (verdict, text) = match of_gaps {
             _ if is_refusing || of_gaps == Failed => (Failed, "Events may have been missed."),
             Pending => (
                 Pending,
                 "There was an outage, but its events should arrive without a manual resend.",
             ),
-            _ if is_unrecorded => (Pending, "It is not known whether events were missed."),
+            _ if self.is_unrecorded(coverage) => {
+                (Pending, "It is not known whether events were missed.")
+            }
             _ => return None,
         };
         Some(Reason::of_strict(verdict, text))

@@ -1,14 +1,30 @@
 //! Finds the silences that all nodes share, because a balancer may send every hook to one of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::missed::{describe, own_step};
+use super::missed::{describe, is_open, own_step};
 use crate::admin::api::{MissedEvents, MissedPeriod, Resend, WatchedSource};
 use crate::platform::gaps::{Cause, Gap, overlap, subtract};
 use crate::platform::names::SourceId;
 
-pub(super) fn of_all_nodes(watched: &[WatchedSource], period: &Range<u64>) -> Vec<MissedEvents> {
+#[derive(Default)]
+pub(in crate::admin) struct Silences {
+    pub(in crate::admin) open: Vec<MissedEvents>,
+    pub(super) settled: Vec<MissedEvents>,
+}
+
+impl WatchedSource {
+    pub(super) fn is_open(&self, silence: Range<u64>, period: &Range<u64>) -> bool {
+        is_open(
+            silence,
+            period,
+            &Vec::from_iter(self.settled.iter().map(MissedPeriod::range)),
+        )
+    }
+}
+
+pub(in crate::admin) fn of_all_nodes(watched: &[WatchedSource], period: &Range<u64>) -> Silences {
     let names = |own: &WatchedSource| SourceId::owned(&own.tenant, &own.source);
     let mut active = BTreeMap::<_, Vec<_>>::new();
     for own in watched {
@@ -18,7 +34,13 @@ pub(super) fn of_all_nodes(watched: &[WatchedSource], period: &Range<u64>) -> Ve
             .extend(own.active.iter().map(MissedPeriod::range));
     }
     let next_step = own_step(Cause::Silence).unwrap_or_default();
-    let mut found = Vec::new();
+    let receiving = BTreeSet::from_iter(
+        watched
+            .iter()
+            .filter(|own| own.is_silent == Some(false))
+            .map(names),
+    );
+    let mut found = Silences::default();
     for own in watched {
         let names = names(own);
         let mut gaps = Vec::new();
@@ -31,8 +53,19 @@ pub(super) fn of_all_nodes(watched: &[WatchedSource], period: &Range<u64>) -> Ve
                 );
             }
         }
-        if !gaps.is_empty() {
-            found.push(describe(&names, &gaps, Resend::Manual, next_step));
+        let (open, settled): (Vec<_>, Vec<_>) = gaps
+            .into_iter()
+            .partition(|gap| own.is_open(gap.period(), period));
+        if !open.is_empty() {
+            found.open.push(MissedEvents {
+                continues: own.is_silent == Some(true) && !receiving.contains(&names),
+                ..describe(&names, &open, Resend::Manual, next_step)
+            });
+        }
+        if !settled.is_empty() {
+            found
+                .settled
+                .push(describe(&names, &settled, Resend::Manual, ""));
         }
     }
     found

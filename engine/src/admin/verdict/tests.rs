@@ -60,6 +60,26 @@ fn the_strict_verdict_covers_missed_events_and_ignores_strangers() -> serde_json
             Delivered,
             Pending,
         ),
+        (
+            r#""settled":[{"resend":"manual"}],"older":{"dead":1}"#,
+            Delivered,
+            Failed,
+        ),
+        (
+            r#""settled":[{"causes":["dropped"]}],"unverified":{"dropped_of_verified_clients":1}"#,
+            Delivered,
+            Delivered,
+        ),
+        (
+            r#""settled":[{"causes":["provider_key"]}],"requests":{"refused":1}"#,
+            Failed,
+            Delivered,
+        ),
+        (
+            r#""settled":[{"causes":["restore"]}],"inexact":[{"cause":"host_loss"}]"#,
+            Failed,
+            Failed,
+        ),
         // The counts of release 0.6.0.
         (
             r#""requests":{"accepted":1,"refused":1}"#,
@@ -178,6 +198,9 @@ fn rule(provider: &str) -> Rule {
         facts: facts(provider),
         backfill_ms: 0,
         created_ms: 0,
+        settled: Vec::new(),
+        is_refusing: false,
+        continuing: Vec::new(),
     }
 }
 
@@ -187,8 +210,12 @@ fn record(gaps: impl IntoIterator<Item = Gap>) -> Record {
     record
 }
 
+fn open(rule: &Rule, record: &Record, period: Range<u64>) -> Option<MissedEvents> {
+    rule.missed(&rule.gaps_in(record, &period).0)
+}
+
 fn resend(rule: &Rule, gaps: impl IntoIterator<Item = Gap>) -> Option<Resend> {
-    Some(rule.missed(&record(gaps), &(0..u64::MAX))?.resend)
+    Some(open(rule, &record(gaps), 0..u64::MAX)?.resend)
 }
 
 #[test]
@@ -207,6 +234,8 @@ fn a_gap_is_compared_with_the_retries_of_the_provider() {
         ("github", 9, Stop, 9, false, Some(Manual)),
         ("github", 0, Restart, 4000, false, None),
         ("slack", 0, Restart, 4000, false, Some(Provider)),
+        ("hmac", 0, Restart, 4999, false, None),
+        ("hmac", 0, Restart, 5000, false, Some(Unknown)),
         ("hmac", 0, Stop, 1, false, Some(Unknown)),
     ] {
         let gap = Gap {
@@ -238,7 +267,7 @@ fn the_refused_retries_of_one_event_are_one_outage() {
 fn a_gap_affects_only_the_periods_and_sources_that_it_overlaps() {
     let record = record([1, 30].map(|hour| Gap::of_request(Cause::Refused, hour * HOUR_MS + 5)));
     let daily_until = |rule: Rule, hours: std::ops::Range<u64>| {
-        let missed = rule.missed(&record, &(hours.start * HOUR_MS..hours.end * HOUR_MS));
+        let missed = open(&rule, &record, hours.start * HOUR_MS..hours.end * HOUR_MS);
         missed.map(|missed| missed.daily_until / HOUR_MS)
     };
     assert_eq!(daily_until(rule("stripe"), 1..2), Some(26));
@@ -258,9 +287,80 @@ fn a_gap_affects_only_the_periods_and_sources_that_it_overlaps() {
 #[test]
 fn a_shortened_list_still_covers_every_period() {
     let record = record((0..50).map(|n| Gap::new(Cause::Stop, n * 10..n * 10 + 1)));
-    let all = rule("github")
-        .missed(&record, &(0..999))
+    let all = open(&rule("github"), &record, 0..999)
         .unwrap_or_default()
         .periods;
     assert_eq!((all.len(), all[9].from, all[9].until), (10, 90, 491));
+}
+
+#[test]
+fn a_broken_connection_extends_no_outage_even_in_a_full_record() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let rule = rule("stripe");
+    for (is_isolated, expected) in [(true, Resend::Provider), (false, Resend::Manual)] {
+        let mut record = Record::default();
+        for day in 0..90 {
+            let at_ms = (24 * day + random.u64(..4)) * HOUR_MS;
+            record.add(
+                Some(rule.names.as_deref()),
+                Gap {
+                    is_isolated,
+                    ..Gap::of_request(Cause::InvalidRequest, at_ms)
+                },
+            );
+            record.add(None, Gap::new(Cause::Stop, at_ms..at_ms + 12_000));
+        }
+        assert_eq!(
+            open(&rule, &record, 0..u64::MAX).map(|own| own.resend),
+            Some(expected)
+        );
+    }
+}
+
+#[test]
+fn a_settled_gap_counts_toward_its_outage_and_a_later_refusal_opens_it() {
+    let gaps = [0, 30, 60].map(|hour| Gap::of_request(Cause::Verification, hour * HOUR_MS));
+    let mut rule = rule("stripe");
+    rule.settled.push(0..gaps[2].until_ms);
+    assert_eq!(resend(&rule, gaps), None);
+    for (later_ms, expected) in [(1, Resend::Provider), (20 * HOUR_MS, Resend::Manual)] {
+        let later = Gap::of_request(Cause::Verification, 60 * HOUR_MS + later_ms);
+        assert_eq!(
+            resend(&rule, gaps.into_iter().chain([later])),
+            Some(expected)
+        );
+    }
+}
+
+#[test]
+fn there_is_nothing_to_do_only_if_every_event_arrives_by_itself() -> serde_json::Result<()> {
+    for (members, expected) in [
+        (r#""missed":[{"resend":"provider"}]"#, true),
+        (
+            r#""missed":[{"resend":"provider"},{"resend":"peer"}]"#,
+            false,
+        ),
+        (
+            r#""missed":[{"resend":"provider","continues":true}]"#,
+            false,
+        ),
+        (
+            r#""missed":[{"resend":"provider"}],"older":{"waiting":1}"#,
+            false,
+        ),
+        (
+            r#""missed":[{"resend":"provider"}],"down_kept_since":1"#,
+            false,
+        ),
+    ] {
+        let mut report: Report = serde_json::from_str(&format!("{{{members}}}"))?;
+        report.judge(Coverage::Whole);
+        assert_eq!(report.strict_verdict, Some(Pending));
+        assert_eq!(
+            report.summary.contains("nothing to do."),
+            expected,
+            "{members}"
+        );
+    }
+    Ok(())
 }

@@ -63,12 +63,21 @@ pub(super) fn list(
         let key = format.key(item.dedupe_key.as_deref());
         let kind = text(item.decided_by.as_ref().map(|_| "decision"));
         [
-            id, node, received, source, event_type, state, result, key, kind,
+            id,
+            node,
+            received,
+            source,
+            event_type,
+            state,
+            result,
+            text(&item.client),
+            key,
+            kind,
         ]
     });
     let table = table(
         [
-            "ID", "NODE", "RECEIVED", "SOURCE", "TYPE", "STATE", "RESULT", "KEY", "KIND",
+            "ID", "NODE", "RECEIVED", "SOURCE", "TYPE", "STATE", "RESULT", "CLIENT", "KEY", "KIND",
         ],
         rows,
     );

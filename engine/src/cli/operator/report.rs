@@ -1,21 +1,23 @@
 //! `ankusa report`: what became of the hooks of a period.
 
+mod settle;
+
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::filters::HookFilter;
+use super::filters::{HookFilter, time};
 use super::requests::Filter;
 use super::{Context, Failure, Format};
 use crate::admin::api::{
     DownPeriod, Finding, InexactPeriod, MissedEvents, Report, Verdict, to_value,
 };
 use crate::admin::verdict::Coverage;
-use crate::admin::verdict::missed::explain;
+use crate::admin::verdict::missed::{explain_all, settle_command};
 use crate::cli::admin_client::{CallError, Response};
-use crate::cli::args::sink_name;
+use crate::cli::args::{sink_name, source_name};
 use crate::cli::output::{date, escape, path, table};
 use crate::cli::scope;
 use crate::jobs::scan::unfinished::RUNNING_MS;
@@ -30,6 +32,7 @@ const COMMANDS_MAX: usize = 20;
 #[command(mut_arg("since", |arg| arg.help("The start of the period, rounded down to the hour: an age (2h, 7d), a date in UTC, or RFC 3339 [default: 24h]")))]
 #[command(mut_arg("until", |arg| arg.help("The end of the period, rounded up to the hour; a date includes the whole day")))]
 #[command(mut_arg("tenant", |arg| arg.help("Filter by tenant")))]
+#[command(mut_arg("source", |arg| arg.value_parser(|text: &str| if text == UNNAMED.source { Ok(text.to_owned()) } else { source_name(text) })))]
 pub struct ReportArgs {
     #[command(flatten)]
     hooks: HookFilter,
@@ -48,6 +51,15 @@ pub struct ReportArgs {
     /// With --check, also fail if events may have been missed, or if older hooks still wait or are dead. Waits up to 30 seconds for running deliveries, and ignores hooks that arrive meanwhile
     #[arg(long, requires = "check")]
     strict: bool,
+    /// List the gaps of the period, and record that they have been dealt with. They then no longer fail the strict check
+    #[arg(long, conflicts_with_all = ["check", "sink", "hourly", "filters"])]
+    settle: bool,
+    /// With --settle, leave out everything from this exact time on [default: now]
+    #[arg(long, value_name = "TIME", value_parser = time, requires = "settle")]
+    before: Option<u64>,
+    /// With --settle, do not ask for confirmation; required without a terminal
+    #[arg(long, short, requires = "settle")]
+    yes: bool,
     #[command(flatten)]
     format: Format,
 }
@@ -65,6 +77,14 @@ struct Query {
 pub(in crate::cli) fn run(context: &mut Context<'_>, args: ReportArgs) -> Result<(), Failure> {
     let mut filter = args.hooks.into_filter();
     filter.names.sink = args.sink;
+    if args.settle {
+        let options = settle::Options {
+            before: args.before,
+            is_confirmed: args.yes,
+            format: args.format,
+        };
+        return settle::run(context, filter, &options);
+    }
     let mut report = match read(context, filter.clone(), args.hourly, None) {
         Err(CallError::Refused { status: 404, .. }) if scope::is_fleet() => {
             return Err(Failure::Failed(
@@ -311,7 +331,13 @@ fn render(report: &Report, has_all_filters: bool) -> String {
     ] {
         notes.extend((count > 0).then(|| format!("{label}: {count}.")));
     }
-    notes.extend(report.missed.iter().map(missed));
+    notes.extend(
+        report
+            .settled
+            .iter()
+            .map(|own| format!("Settled: {}", describe_gap(own))),
+    );
+    notes.extend(report.missed.iter().map(|own| open_gap(report, own)));
     notes.extend(report.findings.iter().map(finding));
     notes.push(escape(&report.summary));
     parts.push(notes.join("\n"));
@@ -319,11 +345,7 @@ fn render(report: &Report, has_all_filters: bool) -> String {
     parts.join("\n\n")
 }
 
-fn missed(missed: &MissedEvents) -> String {
-    let subject = match missed.source == UNNAMED.source {
-        true => "The node".into(),
-        false => format!("Source {}", path([&missed.tenant, &missed.source])),
-    };
+fn describe_gap(missed: &MissedEvents) -> String {
     let periods = Vec::from_iter(
         missed
             .periods
@@ -334,19 +356,38 @@ fn missed(missed: &MissedEvents) -> String {
         0 => String::new(),
         count => format!(" Verified requests that it refused: {count}."),
     };
-    let mut text = format!("{subject} may have missed events {}", periods.join(", "));
-    for (at, cause) in missed.causes.iter().enumerate() {
-        text += if at == 0 { ": " } else { "; " };
-        text += explain(*cause);
-    }
-    text += &format!(".{refused} {}", missed.next_step);
+    let colon = if missed.causes.is_empty() { "" } else { ": " };
+    let causes = explain_all(&missed.causes);
+    escape(&format!(
+        "{} may have missed events {}{colon}{causes}.{refused}",
+        missed.subject(),
+        periods.join(", ")
+    ))
+}
+
+fn open_gap(report: &Report, missed: &MissedEvents) -> String {
+    let mut text = missed.next_step.clone();
     if missed.daily_until > 0 {
         text += &format!(
             " This leaves the daily check at {}.",
             date(missed.daily_until)
         );
     }
-    escape(&text)
+    if !missed.continues && report.now > 0 {
+        let command = settle_command(
+            missed,
+            report.since,
+            report.now.min(report.period_of_gaps().end),
+        );
+        let command = format!("{command} {}", options(""));
+        let when = if missed.needs_no_action() {
+            "To end that now"
+        } else {
+            "Once you have dealt with it"
+        };
+        text += &format!(" {when}, run `{}`.", command.trim_end());
+    }
+    format!("{} {}", describe_gap(missed), escape(&text))
 }
 
 fn finding(found: &Finding) -> String {

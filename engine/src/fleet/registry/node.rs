@@ -186,6 +186,14 @@ impl Node {
             && !self.heartbeat.as_ref().is_some_and(|beat| beat.is_stopped)
     }
 
+    /// Whether a balancer can probably use the node.
+    pub(crate) fn seems_to_serve(&self) -> bool {
+        match self.presence() {
+            Some(presence) => presence != Presence::Absent,
+            None => self.state() == NodeState::Live && self.may_run(),
+        }
+    }
+
     /// Whether the node is retired, and cannot acknowledge a hook without deleting its retirement.
     pub(crate) fn has_left(&self) -> bool {
         self.state() == NodeState::Retired

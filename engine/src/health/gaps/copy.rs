@@ -15,11 +15,12 @@ use crate::platform::gaps::Record;
 use crate::routing::yield_if_due;
 use crate::shard::Shard;
 
-/// A store that cannot write delays a backup or a stop for at most this long.
+/// A store that cannot write delays a backup or a stop for at most these two times.
 const TIMEOUT: Duration = Duration::from_secs(2);
+const MARK_TIMEOUT: Duration = Duration::from_millis(500);
 const BATCH_BYTES: usize = 32 << 10;
 
-/// `None` if the shard has no copy, or if it is incomplete.
+/// `None` if the shard has no copy, or if its first is incomplete.
 pub(crate) fn read(state: &State) -> Option<Record> {
     let rows = state.table(table::GAPS);
     rows.get(b"node")?;
@@ -38,12 +39,24 @@ pub(crate) async fn write<D: Disk>(core: &Core, shard: &Shard<D>) {
     }
     super::flush(core);
     let record = core.node.gaps.record().clone();
-    let late = async {
-        core.host.sleep(TIMEOUT).await;
+    let late = async |timeout| {
+        core.host.sleep(timeout).await;
         Err(RowError::Unavailable)
     };
-    if let Err(error) = write_changes(&*core.host, shard, record).or(late).await {
+    if let Err(error) = write_changes(&*core.host, shard, record)
+        .or(late(TIMEOUT))
+        .await
+    {
         tracing::warn!(%error, "this backup may lack the newest gaps of `ankusa report`; hooks are not affected");
+        // The next complete copy deletes this row. Until then, the copy counts the earlier time as unrecorded.
+        let mut batch = Batch::default();
+        batch.put(
+            table::GAPS,
+            "incomplete",
+            json!({ "kept_since_ms": core.host.wall_ms() }).to_string(),
+        );
+        let mark = async { shard.commit.write_rows(batch).await.map(drop) };
+        let _ = mark.or(late(MARK_TIMEOUT)).await;
     }
 }
 

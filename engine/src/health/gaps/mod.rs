@@ -1,8 +1,9 @@
-//! Keeps the node's record of gaps current: collects the refusals of all cores, samples the readiness, and notes
+//! Keeps the node's record of gaps current: collects the refusals of all cores, follows unreadiness, and notes
 //! new sources. Runs on core 0.
 
 pub(crate) mod copy;
 mod dropped;
+pub(crate) mod settled;
 mod unready;
 
 use std::rc::Rc;
@@ -16,8 +17,8 @@ use self::unready::{Sample, Unready};
 use super::readiness;
 use crate::config::Config;
 use crate::cores::{Core, ask};
-use crate::platform::gaps::Record;
-use crate::platform::metrics::IngestOutcome;
+use crate::platform::gaps::{Cause, Gap, Record};
+use crate::platform::metrics::{IngestOutcome, Metric};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Short enough to show whether requests still arrive.
@@ -34,6 +35,36 @@ pub(crate) fn flush(core: &Core) {
     if let Some(ingest) = core.ingest.borrow().as_ref() {
         ingest.services.gaps.flush();
     }
+}
+
+fn is_draining_alone(core: &Core) -> bool {
+    core.ready.is_draining() && !core.node.gaps.has_successor.load(Relaxed)
+}
+
+/// Notes that `/ready` answers with 503, after which a balancer may withhold requests. The time before the node
+/// serves belongs to the gap of its start.
+pub(crate) fn note_unready(core: &Core, has_fault: bool) {
+    let gaps = &core.node.gaps;
+    let is_draining = is_draining_alone(core);
+    gaps.was_unready.fetch_or(has_fault || is_draining, Relaxed);
+    // The process may end before the next sample.
+    if is_draining && !gaps.is_unready.load(Relaxed) {
+        let now_ms = core.host.wall_ms();
+        gaps.record()
+            .unready
+            .get_or_insert(Gap::new(Cause::Unready, now_ms..now_ms + 1));
+    }
+}
+
+/// Whether a fault of the disk, the intake log or Redis can make the node refuse verified requests now.
+pub(crate) fn has_fault(core: &Core) -> bool {
+    !readiness::is_undisturbed(core)
+        || core
+            .observer
+            .metrics
+            .registry()
+            .total(Metric::DedupeFleetDown, 0)
+            > 0
 }
 
 /// Notes the sources that the file has gained since the last call. The node must have begun to serve.
@@ -80,15 +111,14 @@ async fn run(core: Rc<Core>) {
         }
         let sample = Sample {
             at_ms: core.host.wall_ms(),
-            is_ready: !gaps.was_unready.swap(false, Relaxed)
-                && answers.iter().all(|answer| matches!(answer, Ok((true, _)))),
+            was_reported: gaps.was_unready.swap(false, Relaxed),
+            is_disturbed: is_draining_alone(&core)
+                || !answers.iter().all(|answer| matches!(answer, Ok((true, _)))),
             requests: verified_requests(&core),
         };
         let mut record = gaps.record();
-        // The stop that follows has its own gap.
-        if !core.ready.is_draining() {
-            unready.observe(sample, &mut record);
-        }
+        unready.observe(sample, &mut record);
+        gaps.is_unready.store(unready.is_open(), Relaxed);
         let clients = answers
             .into_iter()
             .flatten()

@@ -1,6 +1,7 @@
 //! Decides whether a period in which `/ready` fails is a gap. Pure.
 //!
-//! It is one, because a balancer may withhold requests, unless they kept arriving throughout. A balancer takes
+//! The period begins when `/ready` answers someone with 503, and lasts as long as its cause. It is a gap, because
+//! a balancer may withhold requests, unless they kept arriving throughout. A balancer takes
 //! time to react, so the pause at the end of the period matters most.
 
 use crate::platform::gaps::{Cause, Gap, Record};
@@ -13,7 +14,10 @@ const PAUSE_MS_MIN: u64 = 500;
 #[derive(Clone, Copy)]
 pub(super) struct Sample {
     pub(super) at_ms: u64,
-    pub(super) is_ready: bool,
+    /// `/ready` has answered with 503 since the previous sample.
+    pub(super) was_reported: bool,
+    /// It would do so now.
+    pub(super) is_disturbed: bool,
     /// The verified requests since the start.
     pub(super) requests: u64,
 }
@@ -47,7 +51,8 @@ impl Unready {
         Unready {
             last: Sample {
                 at_ms,
-                is_ready: true,
+                was_reported: false,
+                is_disturbed: false,
                 requests: 0,
             },
             was_ready: false,
@@ -61,7 +66,7 @@ impl Unready {
 
     pub(super) fn observe(&mut self, sample: Sample, record: &mut Record) {
         let last = std::mem::replace(&mut self.last, sample);
-        self.was_ready |= sample.is_ready;
+        self.was_ready |= !sample.was_reported && !sample.is_disturbed;
         if let Some(open) = self
             .open
             .as_mut()
@@ -71,7 +76,8 @@ impl Unready {
             open.longest_pause_ms = open.longest_pause_ms.max(pause_ms);
             open.arrival_ms = sample.at_ms;
         }
-        if sample.is_ready {
+        let is_unready = sample.was_reported || sample.is_disturbed && self.is_open();
+        if !is_unready {
             let has_ended =
                 |open: &mut Period| sample.at_ms.abs_diff(open.gap.until_ms) >= RECOVERY_MS;
             if self.open.take_if(has_ended).is_some()
@@ -102,6 +108,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn unreadiness_of_which_nobody_was_told_is_no_gap() {
+        let mut record = Record::default();
+        let mut unready = Unready::new(0);
+        for second in 1..10 {
+            let sample = Sample {
+                at_ms: second * 1000,
+                was_reported: false,
+                is_disturbed: second > 1,
+                requests: 1,
+            };
+            unready.observe(sample, &mut record);
+        }
+        assert_eq!(record.of_node().count(), 0);
+    }
+
+    #[test]
     fn unreadiness_is_a_gap_unless_requests_kept_arriving() {
         // One sample for each second of unreadiness. `x` has a request.
         for (samples, is_gap) in [
@@ -121,7 +143,8 @@ mod tests {
                 requests += u64::from(sample != '.');
                 let sample = Sample {
                     at_ms: second * 1000,
-                    is_ready: sample == 'R',
+                    was_reported: second == 2,
+                    is_disturbed: sample != 'R',
                     requests,
                 };
                 unready.observe(sample, &mut record);

@@ -152,6 +152,8 @@ codes! {
     DedupeMismatch = "dedupe_mismatch", Source, Own, Loss;
     DeliveryLoop = "delivery_loop", Source, General, Gap(Refused);
     GroupMissing = "group_missing", Source, General, Harmless;
+    // Its prefix keeps it out of `AnkusaProblem` in the alert rules of earlier releases.
+    HooksGap = "hooks_gap", Source, Never, Harmless;
     HooksRateLimited = "hooks_rate_limited", Source, Own, Gap(RateLimited);
     HooksTooLarge = "hooks_too_large", Source, Own, Gap(TooLarge);
     ProviderUnavailable = "provider_unavailable", Source, Own, Gap(ProviderKey);

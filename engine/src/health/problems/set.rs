@@ -81,6 +81,10 @@ impl Set {
         }
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Problem> {
+        self.listed.iter().map(|listed| &listed.problem)
+    }
+
     /// All problems, the most urgent first.
     pub(crate) fn into_sorted(self) -> Vec<Listed> {
         let mut counts = BTreeMap::<(bool, Severity, Code), usize>::new();

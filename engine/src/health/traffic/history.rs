@@ -1,6 +1,7 @@
 //! The recent requests of a source, and whether its refusals need an operator. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use crate::ingest::traffic::{Counts, Delta};
 use crate::platform::metrics::added::{RefusalCause as Cause, SourceRefusal as Refusal};
@@ -9,13 +10,17 @@ use crate::platform::metrics::added::{RefusalCause as Cause, SourceRefusal as Re
 pub(crate) const WINDOW_MS: u64 = 3_600_000;
 pub(super) const SLOT_MS: u64 = WINDOW_MS / 12;
 /// How long refusals are remembered if no accepted hook follows. A source may get one hook a day.
-const STREAK_MS: u64 = 24 * WINDOW_MS;
+pub(super) const STREAK_MS: u64 = 24 * WINDOW_MS;
 /// Fewer refusals than this beside accepted hooks are taken for stray requests.
 const MANY: u64 = 10;
 /// This many refusals are not a single mistake.
 const SEVERAL: u64 = 3;
 /// A provider retries for longer than this. A few requests within it may be stray ones.
 const LASTING_MS: u64 = 10 * 60_000;
+/// Refusals beside accepted hooks have ended after three times their longest pause, and at least after this time.
+const QUIET_MS_MIN: u64 = 60_000;
+/// A source that has refused every hook for this long has no intermittent fault.
+const UNBROKEN_MS: u64 = 30_000;
 const PATHS_MAX: usize = 128;
 
 /// The requests of one source.
@@ -28,6 +33,40 @@ pub(super) struct History {
     /// The time of the first of them.
     streak_ms: u64,
     updated_ms: u64,
+    /// By cause.
+    incidents: [Incident; Cause::ALL.len()],
+}
+
+/// The refusals of one cause since its last repair.
+#[derive(Clone, Copy, Debug, Default)]
+struct Incident {
+    refused: u64,
+    plausible: u64,
+    last_ms: u64,
+    longest_pause_ms: u64,
+}
+
+impl Incident {
+    fn add(&mut self, now_ms: u64, refused: u64, plausible: u64) {
+        let pause_ms = now_ms.saturating_sub(self.last_ms);
+        if pause_ms >= WINDOW_MS {
+            *self = Incident::default();
+        }
+        // A scanner does not prolong the incident of a provider.
+        if plausible > 0 || refused > 0 && self.plausible < SEVERAL {
+            if self.refused > 0 {
+                self.longest_pause_ms = self.longest_pause_ms.max(pause_ms);
+            }
+            self.last_ms = now_ms;
+        }
+        self.refused += refused;
+        self.plausible += plausible;
+    }
+
+    fn is_recent(&self, now_ms: u64) -> bool {
+        // A scanner needs no repair. If its warning ended with each scan, the next would notify again.
+        self.plausible == 0 || now_ms < self.last_ms + QUIET_MS_MIN.max(3 * self.longest_pause_ms)
+    }
 }
 
 /// Refusals of one cause that need an operator.
@@ -46,6 +85,16 @@ pub(crate) struct Finding {
 impl History {
     pub(super) fn record(&mut self, now_ms: u64, delta: &Delta) {
         self.expire(now_ms);
+        for &cause in Cause::ALL {
+            self.incidents[cause as usize].add(
+                now_ms,
+                delta.all.refused(cause),
+                delta.all.plausible(cause),
+            );
+            if delta.all.accepted > 0 && self.has_refused_throughout(cause) {
+                self.note_repair(cause);
+            }
+        }
         if self.streak == Counts::default() || delta.all.accepted > 0 {
             self.streak_ms = now_ms;
         }
@@ -59,6 +108,44 @@ impl History {
         }
         self.streak.add(&delta.trailing);
         self.updated_ms = now_ms;
+    }
+
+    /// Whether the refusals have not alternated with accepted hooks, so that an accepted one shows a repair.
+    fn has_refused_throughout(&self, cause: Cause) -> bool {
+        let refused = self.streak.refused(cause);
+        refused >= SEVERAL && 2 * refused > self.window().refused(cause)
+            || refused >= MANY && self.updated_ms >= self.streak_ms + UNBROKEN_MS
+    }
+
+    /// The refusals so far are no longer a reason for a warning.
+    pub(super) fn note_repair(&mut self, cause: Cause) {
+        self.incidents[cause as usize] = Incident::default();
+    }
+
+    /// The period of the requests since the last accepted hook, and the causes that are errors only because stray
+    /// requests are all that arrives. Those requests have made no gap.
+    pub(super) fn failing_strays(
+        &self,
+        window: &Counts,
+    ) -> impl Iterator<Item = (Cause, Range<u64>)> {
+        let streak = &self.streak;
+        let is_idle = window.accepted == 0;
+        let refused = Cause::ALL
+            .iter()
+            .map(|&cause| (cause, streak.refused(cause), streak.plausible(cause)));
+        refused
+            .chain([(
+                Cause::Verification,
+                streak.quarantined,
+                streak.quarantined_plausible,
+            )])
+            .filter(move |&(cause, all, plausible)| {
+                cause != Cause::Unavailable
+                    && is_idle
+                    && all >= MANY
+                    && !is_failing(0, plausible, is_idle, self.is_lasting())
+            })
+            .map(|(cause, ..)| (cause, self.streak_ms..self.updated_ms))
     }
 
     /// Drops old counts. Returns whether any remain.
@@ -94,10 +181,22 @@ impl History {
         is_failing(count, plausible, window.accepted == 0, self.is_lasting()).then_some(count)
     }
 
-    pub(super) fn findings(&self) -> Vec<Finding> {
+    pub(super) fn findings(&self, now_ms: u64) -> Vec<Finding> {
         let window = self.window();
         let is_lasting = self.is_lasting();
-        let of_cause = |cause: &Cause| judge(*cause, &window, &self.streak, is_lasting);
+        let of_cause = |cause: &Cause| {
+            let incident = self.incidents[*cause as usize];
+            let is_last = *cause != Cause::Unavailable
+                && (self.streak.plausible(*cause) > 0 || self.streak.refused(*cause) >= MANY);
+            let open = Some(incident).filter(|own| is_last || own.is_recent(now_ms));
+            judge(
+                *cause,
+                &window,
+                &self.streak,
+                open.unwrap_or_default(),
+                is_lasting,
+            )
+        };
         Cause::ALL.iter().filter_map(of_cause).collect()
     }
 }
@@ -107,14 +206,21 @@ fn is_failing(in_streak: u64, plausible: u64, is_idle: bool, is_lasting: bool) -
     plausible >= MANY || is_idle && (plausible >= SEVERAL && is_lasting || in_streak >= MANY)
 }
 
-fn judge(cause: Cause, window: &Counts, streak: &Counts, is_lasting: bool) -> Option<Finding> {
+fn judge(
+    cause: Cause,
+    window: &Counts,
+    streak: &Counts,
+    open: Incident,
+    is_lasting: bool,
+) -> Option<Finding> {
     let (refused, in_streak) = (window.refused(cause), streak.refused(cause));
     let (plausible, is_idle) = (streak.plausible(cause), window.accepted == 0);
     // The hooks of a loop are accepted between its refusals.
     let is_ongoing =
         cause == Cause::DeliveryLoop || is_failing(in_streak, plausible, is_idle, is_lasting);
-    let is_large_share = refused >= MANY && refused * 10 >= window.requests();
-    let is_majority = outweighs(window.plausible(cause), window.accepted);
+    let unrepaired = refused.min(open.refused);
+    let is_large_share = unrepaired >= MANY && unrepaired * 10 >= window.requests();
+    let is_majority = outweighs(window.plausible(cause).min(open.plausible), window.accepted);
     // A retry of an oversized hook fails again, so even one is a lost event.
     let is_lost = cause == Cause::TooLarge && window.plausible(cause) > 0;
     let is_reported = match cause {
@@ -205,7 +311,7 @@ mod tests {
     fn verdict(deltas: &[Delta]) -> Option<bool> {
         let mut history = History::default();
         deltas.iter().for_each(|delta| history.record(0, delta));
-        history.findings().first().map(|found| found.is_ongoing)
+        history.findings(0).first().map(|found| found.is_ongoing)
     }
 
     #[test]
@@ -220,7 +326,12 @@ mod tests {
             (vec![wrong_secret(1)], Some(false)),
             (vec![wrong_secret(3)], Some(false)),
             (vec![good(1_000_000), wrong_secret(10)], Some(true)),
-            (vec![wrong_secret(500), good(1)], Some(false)),
+            (vec![wrong_secret(500), good(1)], None),
+            (vec![wrong_secret(500), good(1), unsigned(1)], None),
+            (
+                vec![wrong_secret(20), good(1), wrong_secret(20), good(1)],
+                Some(false),
+            ),
             (vec![good(20), wrong_secret(5), unsigned(4)], None),
             (vec![good(1), wrong_secret(9)], Some(false)),
             (vec![unsigned(5)], None),
@@ -244,13 +355,26 @@ mod tests {
             history.record(hours * WINDOW_MS, &bad(Refusal::NoMatch, true, 1));
         }
         assert!(history.expire(30 * WINDOW_MS));
-        let found = history.findings()[0];
+        let found = history.findings(30 * WINDOW_MS)[0];
         assert_eq!(
             (found.refused, found.requests, found.is_ongoing),
             (3, None, true)
         );
         history.record(31 * WINDOW_MS, &good(1));
-        assert_eq!(history.findings(), []);
+        assert_eq!(history.findings(31 * WINDOW_MS), []);
+    }
+
+    #[test]
+    fn refusals_beside_accepted_hooks_are_reported_while_they_recur() {
+        for pause_ms in [2000, 5 * MINUTE_MS] {
+            let mut history = History::default();
+            for round in 0..10 {
+                history.record(round * pause_ms, &bad(Refusal::NoMatch, true, 1));
+                history.record(round * pause_ms, &good(1));
+            }
+            assert_eq!(history.findings(11 * pause_ms).len(), 1);
+            assert_eq!(history.findings(12 * pause_ms + MINUTE_MS), []);
+        }
     }
 
     #[test]
@@ -258,8 +382,10 @@ mod tests {
         let mut history = History::default();
         history.record(0, &bad(Refusal::NoMatch, true, 50));
         history.record(MINUTE_MS, &good(1));
-        assert!(history.expire(59 * MINUTE_MS) && history.findings().len() == 1);
-        assert!(!history.expire(60 * MINUTE_MS) && history.findings().is_empty());
+        assert!(
+            history.expire(59 * MINUTE_MS) && history.window().refused(Cause::Verification) == 50
+        );
+        assert!(!history.expire(60 * MINUTE_MS));
         history.record(WINDOW_MS, &bad(Refusal::NoMatch, true, 50));
         assert!(!history.expire(WINDOW_MS + STREAK_MS));
     }

@@ -7,7 +7,7 @@ mod history;
 mod silence;
 mod unserved;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use ankusa_wal::{Host, TaskClass};
 use futures_util::lock::Mutex;
 
+use super::gaps::{self, settled};
 use crate::commit::rows::{self, table};
 use crate::config::{Config, managed};
 use crate::cores::{Core, ask};
@@ -52,6 +53,8 @@ pub(crate) struct Report {
     pub silent: Vec<Silent>,
     /// The sources that quarantine everything, with the number of requests since their last accepted hook.
     pub quarantining: BTreeMap<SourceId, u64>,
+    /// The sources whose hooks still fail, including those that do not exist.
+    pub continuing: BTreeSet<SourceId>,
     /// Hooks that all sources accepted in the window.
     pub accepted: u64,
 }
@@ -73,6 +76,9 @@ pub(crate) struct UnknownPath {
 /// The traffic history of a node.
 pub(crate) struct TrafficMonitor {
     core: Rc<Core>,
+    node_id: String,
+    /// Whether the last collection found a fault that makes the node refuse hooks.
+    had_fault: Cell<bool>,
     /// Locked for a whole collection, which yields.
     histories: Mutex<BTreeMap<SourceId, History>>,
     pub(crate) minutes: RefCell<Minutes>,
@@ -87,9 +93,11 @@ pub(crate) struct TrafficMonitor {
 
 impl TrafficMonitor {
     /// Starts the tasks that keep the metrics and the stored times current.
-    pub(crate) fn start(core: &Rc<Core>) -> Rc<TrafficMonitor> {
+    pub(crate) fn start(core: &Rc<Core>, node_id: String) -> Rc<TrafficMonitor> {
         let monitor = Rc::new(TrafficMonitor {
             core: Rc::clone(core),
+            node_id,
+            had_fault: Cell::new(false),
             histories: Mutex::default(),
             minutes: RefCell::default(),
             unknown_paths: RefCell::default(),
@@ -131,6 +139,15 @@ impl TrafficMonitor {
         let config = Arc::clone(&core.config.borrow());
         let (now_ms, wall_ms) = (core.host.steady_ms(), core.host.wall_ms());
         let missing = lock(&core.node.gaps.missing).clone();
+        core.node.gaps.invalid().end_if(|name| {
+            deltas.get(name).is_some_and(|delta| delta.all.accepted > 0)
+                || !config.has_source(&name.tenant, &name.source)
+        });
+        report
+            .continuing
+            .extend(core.node.gaps.invalid().continuing(wall_ms));
+        let has_fault = gaps::has_fault(core);
+        let is_repaired = self.had_fault.replace(has_fault) && !has_fault;
         for (name, delta) in deltas {
             if delta.all.accepted > 0
                 && missing.were_in_use
@@ -151,7 +168,16 @@ impl TrafficMonitor {
         let (mut obsolete, mut ordered) = (Vec::new(), BTreeSet::new());
         for (name, history) in histories.iter_mut() {
             let is_current = history.expire(now_ms);
-            let (window, findings) = (history.window(), history.findings());
+            if is_repaired {
+                history.note_repair(RefusalCause::Unavailable);
+            }
+            let window = history.window();
+            let findings = self.judge(name, history, &window, now_ms);
+            let is_failing = findings.iter().any(|found| found.is_ongoing)
+                || history.quarantining(&window).is_some();
+            if is_failing && config.has_source(&name.tenant, &name.source) {
+                report.continuing.insert(name.clone());
+            }
             report.accepted += window.accepted;
             report.quarantining.extend(
                 history
@@ -185,15 +211,19 @@ impl TrafficMonitor {
         let sources = ingest.sources();
         let has_source = |path: &str| matches!(sources.route(path.as_bytes()), Route::Source(_));
         for (path, requests) in self.unknown_paths.borrow_mut().list(now_ms, has_source) {
-            let is_problem = history::is_misdirected(requests, report.accepted);
+            let name = sources.intended(path.as_bytes());
+            let mut is_problem = history::is_misdirected(requests, report.accepted);
             // A request with a mark has made its gap. These can be hooks whose marks the node cannot see.
-            if let Some(&new) = new_paths.get(&path) {
-                let name = sources.intended(path.as_bytes());
-                if missing.sources.contains(&name.source)
-                    || is_problem && sources.all.iter().any(|own| !own.marks_heads())
-                {
-                    self.add_gap(&name, Cause::UnknownSource, RECENT_MS, new);
-                }
+            if let Some(&new) = new_paths.get(&path)
+                && (missing.sources.contains(&name.source)
+                    || is_problem && sources.all.iter().any(|own| !own.marks_heads()))
+            {
+                self.add_gap(&name, Cause::UnknownSource, RECENT_MS, new);
+            }
+            if is_problem && report.accepted == 0 {
+                report.continuing.insert(name);
+            } else if is_problem {
+                is_problem = !self.is_settled(&name);
             }
             report.unknown_paths.push(UnknownPath {
                 is_problem,
@@ -209,6 +239,54 @@ impl TrafficMonitor {
         }
         self.set_gauges(&config, &report);
         report
+    }
+
+    /// The refusals of a source that need an operator. Records a gap for an error that has none.
+    fn judge(
+        &self,
+        name: &SourceId,
+        history: &History,
+        window: &Counts,
+        now_ms: u64,
+    ) -> Vec<Finding> {
+        for (cause, period) in history.failing_strays(window) {
+            let cause = match cause {
+                RefusalCause::TooLarge => Cause::TooLarge,
+                RefusalCause::RateLimited => Cause::RateLimited,
+                _ => Cause::Verification,
+            };
+            let on_wall = |at_ms: u64| (self.core.host.wall_ms() + at_ms).saturating_sub(now_ms);
+            let gap = Gap::new(
+                cause,
+                on_wall(period.start).saturating_sub(RECENT_MS)..on_wall(period.end),
+            );
+            self.core.node.gaps.record().add(Some(name.as_deref()), gap);
+        }
+        let mut findings = history.findings(now_ms);
+        findings.retain(|found| {
+            let is_of_strays = found.requests.is_some() && window.plausible(found.cause) == 0;
+            found.is_ongoing || is_of_strays || !self.is_settled(name)
+        });
+        findings
+    }
+
+    /// Whether the last gap of a source is recent and settled.
+    fn is_settled(&self, name: &SourceId) -> bool {
+        let core = &self.core;
+        let last_ms = core
+            .node
+            .gaps
+            .record()
+            .of_source(name.as_deref())
+            .iter()
+            .map(|gap| gap.until_ms)
+            .max();
+        last_ms.is_some_and(|last_ms| {
+            core.host.wall_ms() < last_ms + history::STREAK_MS
+                && settled::periods(core, name, &self.node_id)
+                    .iter()
+                    .any(|own| own.end >= last_ms)
+        })
     }
 
     /// Adds a gap that ends now.
@@ -237,6 +315,7 @@ impl TrafficMonitor {
     async fn collect(&self) -> (BTreeMap<SourceId, Delta>, BTreeMap<String, u64>) {
         let epoch = Instant::now();
         let batches = ask::every_core(&self.core, INTERVAL, move |core| {
+            gaps::flush(&core);
             let (ingest, now_us) = (core.ingest.borrow(), epoch.elapsed().as_micros() as i64);
             let batch = ingest.as_ref().map(|ingest| ingest.traffic.take(now_us));
             Box::pin(std::future::ready(batch.unwrap_or_default()))

@@ -4,11 +4,8 @@ use ankusa_wal::Disk;
 use ankusa_wal::internal::tally::{self, Owner};
 
 use super::Ingest;
-use crate::ingest::gaps::Impact;
 use crate::ingest::item::IngestItem;
 use crate::ingest::sources::Source;
-use crate::platform::metrics::added::UnservedReason;
-use crate::platform::names::SourceId;
 
 /// Hooks whose commit was confirmed. The store counts the same hooks independently.
 pub(crate) const ACKNOWLEDGED: u8 = tally::CALLER;
@@ -50,15 +47,6 @@ pub(crate) enum Unverified {
     DroppedOfVerifiedClient = 50,
 }
 
-impl Sender {
-    pub(in crate::ingest) fn unverified(is_plausible: bool) -> Sender {
-        match is_plausible {
-            true => Sender::Unverified,
-            false => Sender::Unsigned,
-        }
-    }
-}
-
 impl<D: Disk> Ingest<D> {
     pub(super) fn count_acknowledged(&self, item: &IngestItem) {
         self.count_for_report(&item.source, tally::hour_of(item.id), ACKNOWLEDGED);
@@ -68,54 +56,7 @@ impl<D: Disk> Ingest<D> {
         self.count_for_report(source, tally::hour_of(id), DUPLICATES);
     }
 
-    pub(in crate::ingest) fn count_refused(&self, source: &Source, sender: Sender, impact: Impact) {
-        let now_ms = self.host.wall_ms();
-        let hour = tally::hour_at(now_ms);
-        self.count_for_report(source, hour, REFUSED);
-        if sender != Sender::Unchecked {
-            self.count_for_report(source, hour, sender as u8);
-        }
-        match impact {
-            Impact::Stray => self.count_for_report(source, hour, REFUSED_STRAY),
-            Impact::Kept => self.count_for_report(source, hour, REFUSED_KEPT),
-            // No provider has sent a test hook.
-            Impact::Gap(_) if source.test.is_some() => {}
-            Impact::Gap(cause) => {
-                let names = SourceId::lossy(&source.tenant, &source.name);
-                self.services.gaps.refused(&names, cause, now_ms);
-            }
-        }
-    }
-
-    pub(super) fn count_unserved(
-        &self,
-        reason: UnservedReason,
-        is_dropped: bool,
-        is_client_verified: bool,
-    ) {
-        let Some(commit) = self.commit.wal() else {
-            return;
-        };
-        let kinds = [
-            (Unverified::Dropped, is_dropped),
-            (
-                Unverified::DroppedOfVerifiedClient,
-                is_dropped && is_client_verified,
-            ),
-            (Unverified::FailedHandshake, !reason.is_limit()),
-        ];
-        let hour = tally::hour_at(self.host.wall_ms());
-        for (kind, _) in kinds.into_iter().filter(|(_, applies)| *applies) {
-            tally::add(
-                &mut commit.store().state_mut(),
-                Owner::Shard,
-                hour,
-                kind as u8,
-            );
-        }
-    }
-
-    fn count_for_report(&self, source: &Source, hour: u32, counter: u8) {
+    pub(super) fn count_for_report(&self, source: &Source, hour: u32, counter: u8) {
         // Only a stored hook proves that the sink's number is still in use.
         let owner = match source.sinks.first() {
             Some(sink) if counter == ACKNOWLEDGED => Owner::SourceOf(*sink),

@@ -1,5 +1,5 @@
 //! The ingest pipeline: the request handler of the ingest port. A request passes through `handler`,
-//! `screening` and `accept`.
+//! `screening` and `accept`, or leaves through `refusal`.
 
 pub(super) mod accept;
 pub(super) mod admission;
@@ -7,6 +7,7 @@ mod batch;
 pub(crate) mod counts;
 mod handler;
 mod previous_key;
+mod refusal;
 pub(crate) mod reply;
 mod screening;
 

@@ -1,32 +1,38 @@
 //! Verifies a complete request, and then refuses it, quarantines it or gives it an id.
 
-use std::net::IpAddr;
 use std::rc::Rc;
 
 use ankusa_net::internal::{set_verified, take_request};
-use ankusa_net::server::{Head, Request, Response};
+use ankusa_net::server::{Request, Response};
 use ankusa_wal::Disk;
 use ankusa_wal::hook::Verification;
 
 use super::accept::NewHook;
-use super::counts::Sender;
+use super::refusal::{Kind, Refusal};
 use super::reply::Answer;
 use super::{Ingest, Outcome};
-use crate::ingest::arrivals::Refused;
-use crate::ingest::gaps::Impact;
+use crate::ingest::marks::Origin;
 use crate::ingest::screen::Screening;
 use crate::ingest::sources::Source;
-use crate::ingest::verify::{ADDRESS_NOT_ALLOWED, Reason};
-use crate::ingest::{answers, fingerprint, traffic};
+use crate::ingest::{answers, fingerprint};
 use crate::platform::budget::Amount;
-use crate::platform::gaps::Cause;
-use crate::platform::metrics::added::SourceRefusal;
 use crate::syntax::hops;
 
-/// What is known about a request, in case it is refused.
-struct Known {
-    sender: Sender,
-    impact: Impact,
+/// The response to a stored request or a handshake, or why the request is refused.
+type Decided = Result<(Option<Outcome>, Response), Kind>;
+
+/// Tells the refusals among the results of the commit and the quarantine from their successes.
+fn if_stored(answer: (Option<Outcome>, Response), was_kept: bool) -> Decided {
+    match answer {
+        (None | Some(Outcome::Committed | Outcome::Duplicate | Outcome::Quarantined), _) => {
+            Ok(answer)
+        }
+        (Some(outcome), response) => Err(Kind::NotStored {
+            outcome,
+            response: Box::new(response),
+            was_kept,
+        }),
+    }
 }
 
 impl<D: Disk> Ingest<D> {
@@ -36,151 +42,119 @@ impl<D: Disk> Ingest<D> {
             throttle.admit(started_us).await;
         }
         let mut reply = None;
-        let mut known = Known {
-            sender: Sender::Unverified,
-            impact: Impact::Gap(Cause::Refused),
-        };
-        let (outcome, response) = self
+        let mut origin = Origin::Marked;
+        let decided = self
             .decide(
                 request,
                 Rc::clone(&source),
                 started_us,
-                &mut known,
+                &mut origin,
                 &mut reply,
             )
             .await;
-        let Known { sender, impact } = known;
         let micros = self.host.mono_us().saturating_sub(started_us);
-        if let Some(outcome) = outcome {
-            self.observer.ended(source.index, outcome, micros);
-            self.traffic.ended(&source, outcome, started_us);
-        }
-        // After the metrics, which measure the node and not the consumer.
-        if let Some(pending) = reply
-            && let Some(mut response) = Box::pin(pending.wait(&*self.host)).await
-        {
-            set_verified(&mut response, sender == Sender::Verified);
-            return response;
-        }
-        let mut response = match outcome {
-            Some(Outcome::Committed | Outcome::Duplicate) => source.endpoint.success(response),
-            // A failed verification is sampled with its reason.
-            None | Some(Outcome::Quarantined | Outcome::Rejected) => response,
-            Some(refusal) => {
-                self.sample_refusal(Refused {
-                    sender,
-                    ..Refused::new(Some(&source), refusal.word(), impact, Some(client))
-                });
+        let mut response = match decided {
+            Ok((None, response)) => response,
+            Ok((Some(Outcome::Quarantined), response)) => {
+                self.observer
+                    .ended(source.index, Outcome::Quarantined, micros);
+                self.traffic.quarantined(&source, origin != Origin::Stray);
                 response
             }
+            Ok((Some(outcome), response)) => {
+                self.observer.ended(source.index, outcome, micros);
+                self.traffic.accepted(&source, started_us);
+                source.endpoint.success(response)
+            }
+            Err(kind) => {
+                // After a successful verification, the commit may have taken the request.
+                let request = matches!(kind, Kind::Unverified(_)).then_some(&*request);
+                self.refuse(Refusal {
+                    kind,
+                    source: &source,
+                    origin,
+                    head: request.map(Request::head),
+                    client: Some(client),
+                    body_bytes: request.map(|request| request.body.len() as u64),
+                    micros,
+                })
+            }
         };
-        set_verified(&mut response, sender == Sender::Verified);
+        // After the metrics, which measure the node and not the consumer.
+        if let Some(pending) = reply
+            && let Some(of_sink) = Box::pin(pending.wait(&*self.host)).await
+        {
+            response = of_sink;
+        }
+        set_verified(&mut response, origin == Origin::Verified);
         response
     }
 
-    /// Updates `known`, and sets `reply` if the request is stored and only a sink may answer it.
+    /// Updates `origin`, and sets `reply` if the request is stored and only a sink may answer it.
     async fn decide(
         &self,
         request: &mut Request,
         source: Rc<Source>,
         started_us: u64,
-        known: &mut Known,
+        origin: &mut Origin,
         reply: &mut Option<Answer>,
-    ) -> (Option<Outcome>, Response) {
+    ) -> Decided {
         let (ip, bytes) = (request.peer.ip(), request.body.len() as u64);
         if request.head().content_length().is_none()
             && let Err(limited) =
                 self.check(|l| l.charge_address(&source, ip, Amount::new(0, bytes)))
         {
-            known.impact = Impact::unless_stray(source.is_stray(request), Cause::RateLimited);
-            return (Some(Outcome::RateLimited), answers::limited(limited));
+            *origin = source.origin_of(request);
+            return Err(Kind::AddressLimit(limited));
         }
         let received_at_ms = self.host.wall_ms();
         let screening = source.screen(request, received_at_ms / 1000, Some(&*self.host));
         let verification = match screening.await {
             Screening::Store(verification) => {
-                known.sender = Sender::Verified;
+                *origin = Origin::Verified;
                 self.services.gaps.verified(ip);
                 verification
             }
             Screening::Flag(reason) => {
                 self.report_failure(&source, ip, reason);
-                known.impact = Impact::unless_stray(source.is_stray(request), Cause::Verification);
+                *origin = source.origin_of(request);
                 Verification::Flagged
             }
             Screening::Quarantine(reason) => {
                 let reason = self.report_failure(&source, ip, reason);
-                let is_stray = source.is_stray(request);
-                known.impact = Impact::unless_stray(is_stray, Cause::Verification);
+                *origin = source.origin_of(request);
+                let is_stray = *origin == Origin::Stray;
                 // Boxed, so that its state does not enlarge the future of every other request.
-                return Box::pin(self.hold(
-                    request,
-                    &source,
-                    received_at_ms,
-                    reason,
-                    is_stray,
-                    reply,
-                ))
-                .await;
+                let held =
+                    Box::pin(self.hold(request, &source, received_at_ms, reason, is_stray, reply));
+                return if_stored(held.await, false);
             }
             Screening::Reject(reason) => {
-                let response = self.reject(
-                    &source,
-                    &request.head(),
-                    Some(bytes),
-                    reason,
-                    source.is_stray(request),
-                );
-                return (Some(Outcome::Rejected), response);
+                *origin = source.origin_of(request);
+                return Err(Kind::Unverified(reason));
             }
-            Screening::Respond(response) => {
-                if response.status() == 413 {
-                    self.observer.refused("payload_too_large");
-                    (self.traffic).refused(&source, SourceRefusal::PayloadTooLarge, true);
-                    self.sample_refusal(Refused::new(
-                        Some(&source),
-                        "payload_too_large",
-                        Impact::Gap(Cause::TooLarge),
-                        Some(ip),
-                    ));
-                }
-                return (None, *response);
+            Screening::Respond(response) if response.status() == 413 => {
+                return Err(Kind::TooManyValues);
             }
-            Screening::Unavailable => {
-                (self.traffic).refused(&source, SourceRefusal::ProviderUnavailable, true);
-                self.sample_refusal(Refused {
-                    sender: Sender::Unchecked,
-                    ..Refused::new(
-                        Some(&source),
-                        "provider_unavailable",
-                        Impact::Gap(Cause::ProviderKey),
-                        Some(ip),
-                    )
-                });
-                return (None, answers::provider_unavailable());
-            }
+            Screening::Respond(response) => return Ok((None, *response)),
+            Screening::Unavailable => return Err(Kind::ProviderUnavailable),
         };
         // After the verification, so that a stranger cannot raise the problem.
         if hops::of(request.head().headers()) > hops::MAX {
-            let refusal = SourceRefusal::DeliveryLoop;
-            self.traffic.refused(&source, refusal, true);
-            self.sample_refusal(Refused::new(
-                Some(&source),
-                refusal.word(),
-                Impact::Gap(Cause::Refused),
-                Some(ip),
-            ));
-            return (Some(Outcome::Rejected), answers::delivery_loop());
+            return Err(Kind::DeliveryLoop);
         }
         if let Err(refusal) = self.commit.admit() {
             let outcome = match refusal {
                 ankusa_wal::Refusal::Full => Outcome::StoreFull,
                 _ => Outcome::StoreUnavailable,
             };
-            return self.unavailable(outcome);
+            return if_stored(self.unavailable(outcome), false);
         }
         if let Err(limited) = self.check(|l| l.charge(&source, ip, bytes)) {
-            return (Some(Outcome::RateLimited), answers::limited(limited));
+            return if_stored(
+                (Some(Outcome::RateLimited), answers::limited(limited)),
+                false,
+            );
         }
         let query = source.endpoint.query_as_body(request);
         let random = self
@@ -206,49 +180,7 @@ impl<D: Disk> Ingest<D> {
             }
             None => self.accept(&mut hook).await,
         };
-        if hook.was_kept {
-            known.impact = Impact::Kept;
-        }
-        answer
-    }
-
-    /// Counts a failed verification, and returns its 401.
-    pub(super) fn reject(
-        &self,
-        source: &Rc<Source>,
-        head: &Head<'_>,
-        body_bytes: Option<u64>,
-        reason: Reason,
-        is_stray: bool,
-    ) -> Response {
-        let client = head.peer().ip();
-        let reason = self.report_failure(source, client, reason);
-        self.traffic.unverified(source, reason, head);
-        self.sample_refusal(Refused {
-            body_bytes,
-            sender: Sender::unverified(traffic::is_plausible(reason, head)),
-            ..Refused::new(
-                Some(source),
-                reason,
-                Impact::unless_stray(is_stray, Cause::Verification),
-                Some(client),
-            )
-        });
-        answers::verification_failed(
-            reason,
-            source.verifier.scheme(),
-            source.endpoint.has_empty_401(),
-        )
-    }
-
-    /// Reports a failed verification to the observer, and returns its label.
-    fn report_failure(&self, source: &Source, client: IpAddr, reason: Reason) -> &'static str {
-        if source.endpoint.allows(client) {
-            self.observer.verify_failed(source.index, reason);
-            return reason.as_str();
-        }
-        self.observer.address_refused(source.index, client);
-        ADDRESS_NOT_ALLOWED
+        if_stored(answer, hook.was_kept)
     }
 
     /// Puts a request that failed verification in quarantine.
@@ -270,7 +202,6 @@ impl<D: Disk> Ingest<D> {
         let stored = quarantine.store(request, source, id, received_at_ms, reason, is_stray);
         match stored.await {
             Outcome::Quarantined => {
-                self.traffic.quarantined(source, reason, &request.head());
                 if let Some(arrivals) = &self.services.arrivals {
                     arrivals.quarantined(id, source, &request.body, reason);
                 }

@@ -44,6 +44,11 @@ impl Cause {
         matches!(self, Restart | Stop | Crash | Restore | Stall | Certificate)
     }
 
+    /// Whether it affects every source.
+    pub(crate) fn is_of_node(self) -> bool {
+        self.is_down() || matches!(self, Cause::Unready | Cause::Dropped)
+    }
+
     /// Whether the node knows of it only from the requests that it has refused.
     pub(crate) fn is_refusal(self) -> bool {
         self.is_unverified() || matches!(self, Cause::Refused | Cause::Dropped)

@@ -2,6 +2,7 @@
 //! [`Record`]. `records::uptime` saves that, `health::gaps` copies it into the backups, and `admin::verdict` judges it.
 
 mod cause;
+mod invalid;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -14,14 +15,20 @@ use std::sync::{Mutex, MutexGuard};
 pub(crate) use cause::Cause;
 pub(crate) use record::{Gap, Record, UNNAMED};
 
+use self::invalid::InvalidRuns;
 use super::system::lock;
 
 /// The gaps of a node. No lock is held during I/O, so a core may use them.
 #[derive(Default)]
 pub(crate) struct Gaps {
     record: Mutex<Record>,
-    /// Set by a failed readiness check, until the next sample.
+    invalid: Mutex<InvalidRuns>,
+    /// Set when `/ready` answers with 503, until the next sample.
     pub(crate) was_unready: AtomicBool,
+    /// Whether the last sample was in a period of unreadiness.
+    pub(crate) is_unready: AtomicBool,
+    /// Set before a drain if another node takes the requests.
+    pub(crate) has_successor: AtomicBool,
     /// Whether a request was recently dropped before its verification. The cores then note their verified clients.
     pub(crate) has_drops: AtomicBool,
     pub(crate) missing: Mutex<Missing>,
@@ -40,6 +47,10 @@ pub(crate) struct Missing {
 impl Gaps {
     pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
         lock(&self.record)
+    }
+
+    pub(crate) fn invalid(&self) -> MutexGuard<'_, InvalidRuns> {
+        lock(&self.invalid)
     }
 }
 

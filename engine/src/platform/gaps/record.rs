@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 use super::Cause;
 use crate::platform::names::SourceId;
 
-/// Above these limits, the oldest two gaps of one cause become one.
+/// Above these limits, the closest two gaps of one cause become one.
 pub(super) const NODE_GAPS_MAX: usize = 200;
 pub(super) const SOURCE_GAPS_MAX: usize = 32;
-/// The gaps of further sources become gaps of the node.
-pub(super) const SOURCES_MAX: usize = 2000;
+/// Room for the 20,000 sources of a node, and for deleted ones. The gaps of further sources become gaps of the node.
+pub(super) const SOURCES_MAX: usize = 50_000;
 /// Any client can choose the name of an unknown source. Further ones are recorded as [`UNNAMED`].
 pub(super) const UNKNOWN_SOURCES_MAX: usize = 64;
 /// A further source counts as having always existed.
-const CREATED_MAX: usize = 10_000;
+const CREATED_MAX: usize = SOURCES_MAX;
 /// Refusals that are closer than this are one gap.
-const REFUSAL_DISTANCE_MS: u64 = 60_000;
+pub(super) const REFUSAL_DISTANCE_MS: u64 = 60_000;
 /// A provider may send this many test events before its source is added.
 const TEST_EVENTS_MAX: u64 = 2;
 
@@ -40,6 +40,9 @@ pub(crate) struct Gap {
     /// At least this many requests were affected.
     #[serde(default)]
     pub(crate) requests: u64,
+    /// Only connections broke, each time after an accepted hook. Such a gap is part of no outage.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_isolated: bool,
 }
 
 impl Gap {
@@ -51,6 +54,7 @@ impl Gap {
             cause,
             is_covered: false,
             requests: 0,
+            is_isolated: false,
         }
     }
 
@@ -65,25 +69,39 @@ impl Gap {
         self.from_ms..self.until_ms
     }
 
+    /// The outage of a gap that is judged alone. For an isolated one, that omits the time that the limits have added.
+    pub(crate) fn own_outage(&self) -> Range<u64> {
+        let longest_ms = match self.is_isolated {
+            true => self.requests.saturating_mul(REFUSAL_DISTANCE_MS),
+            false => u64::MAX,
+        };
+        self.from_ms.max(self.until_ms.saturating_sub(longest_ms))..self.until_ms
+    }
+
+    fn is_like(&self, other: &Gap) -> bool {
+        self.cause == other.cause && self.is_isolated == other.is_isolated
+    }
+
     fn is_near(&self, other: &Gap) -> bool {
         let distance_ms = if self.cause.is_refusal() {
             REFUSAL_DISTANCE_MS
         } else {
             0
         };
-        self.cause == other.cause
+        self.is_like(other)
             && self.from_ms < other.until_ms.saturating_add(distance_ms)
             && other.from_ms < self.until_ms.saturating_add(distance_ms)
     }
 
     fn joined(self, other: Gap, count: Count) -> Gap {
-        assert_eq!(self.cause, other.cause);
+        assert!(self.is_like(&other));
         let period = self.from_ms.min(other.from_ms)..self.until_ms.max(other.until_ms);
         Gap {
             is_covered: [self, other]
                 .iter()
                 .any(|own| own.is_covered && own.period() == period),
             requests: count(self.requests, other.requests),
+            is_isolated: self.is_isolated,
             ..Gap::new(self.cause, period)
         }
     }
@@ -160,7 +178,7 @@ impl Record {
         gaps.insert(gaps.partition_point(|own| own.from_ms <= gap.from_ms), gap);
         self.has_news |= gaps.len() > before;
         if gaps.len() > limit {
-            join_oldest(gaps);
+            join_closest(gaps);
         }
         assert!(gaps.len() <= limit, "there are fewer causes than gaps");
     }
@@ -224,6 +242,14 @@ impl Record {
         self.sources.get(&key(id)).map_or(&[], Vec::as_slice)
     }
 
+    /// Whether a source has a gap of this cause after `since_ms`.
+    pub(crate) fn has_since(&self, cause: Cause, since_ms: u64) -> bool {
+        self.sources
+            .values()
+            .flatten()
+            .any(|gap| gap.cause == cause && gap.until_ms > since_ms)
+    }
+
     /// The sources that have gaps of their own.
     pub(crate) fn sources(&self) -> impl Iterator<Item = SourceId> {
         let names = self.sources.keys().filter_map(|name| name.split_once('/'));
@@ -252,10 +278,13 @@ impl Record {
         self.kept_since_ms = correct(self.kept_since_ms);
     }
 
-    /// Frees the places of sources, once the report has no counts for the time before `cutoff_ms`.
+    /// Frees the places of old gaps, once the report has no counts for the time before `cutoff_ms`.
     pub(crate) fn expire(&mut self, cutoff_ms: u64) {
-        self.sources
-            .retain(|_, gaps| gaps.iter().any(|gap| gap.until_ms >= cutoff_ms));
+        self.node.retain(|gap| gap.until_ms >= cutoff_ms);
+        self.sources.retain(|_, gaps| {
+            gaps.retain(|gap| gap.until_ms >= cutoff_ms);
+            !gaps.is_empty()
+        });
         // A source of the file would count as new again.
         self.created_ms
             .retain(|name, at_ms| *at_ms >= cutoff_ms || !name.contains('/'));
@@ -289,13 +318,16 @@ impl Record {
     }
 }
 
-/// Joins the two oldest gaps that have one cause, so that the recent ones stay exact.
-fn join_oldest(gaps: &mut Vec<Gap>) {
-    for second in 1..gaps.len() {
-        if let Some(first) = (0..second).find(|first| gaps[*first].cause == gaps[second].cause) {
-            let later = gaps.remove(second);
-            gaps[first] = gaps[first].joined(later, u64::saturating_add);
-            return;
-        }
+/// Joins the two gaps of one cause that have the least time between them.
+fn join_closest(gaps: &mut Vec<Gap>) {
+    let pairs = (1..gaps.len()).filter_map(|second| {
+        let first = (0..second).rfind(|first| gaps[*first].is_like(&gaps[second]))?;
+        Some((first, second))
+    });
+    let closest = pairs
+        .min_by_key(|(first, second)| gaps[*second].from_ms.saturating_sub(gaps[*first].until_ms));
+    if let Some((first, second)) = closest {
+        let later = gaps.remove(second);
+        gaps[first] = gaps[first].joined(later, u64::saturating_add);
     }
 }

@@ -13,8 +13,8 @@ fn at_the_limits_gaps_are_merged_and_none_is_dropped() {
     let mut random = fastrand::Rng::with_seed(1);
     let mut record = Record::default();
     let mut added = Vec::new();
-    for number in 0..3 * SOURCES_MAX as u64 {
-        let name = if random.bool() {
+    for number in 0..SOURCES_MAX as u64 + 2000 {
+        let name = if number % 50 > 0 {
             number.to_string()
         } else {
             "busy".into()
@@ -27,24 +27,38 @@ fn at_the_limits_gaps_are_merged_and_none_is_dropped() {
     assert_eq!(record.sources().count(), SOURCES_MAX);
     assert_eq!(record.of_node().count(), NODE_GAPS_MAX);
     assert_eq!(record.of_source(id("busy")).len(), SOURCE_GAPS_MAX);
-    for (age, (name, gap)) in added.iter().rev().enumerate() {
+    for (name, gap) in &added {
         let mut all = record
             .of_source(id(name))
             .iter()
             .copied()
             .chain(record.of_node());
         let found = all.find(|own| own.cause == gap.cause && overlap(&own.period(), &gap.period()));
-        assert!(
-            found.is_some_and(|own| age > 20 || own == *gap),
-            "{name} {gap:?}"
+        assert!(found.is_some(), "{name} {gap:?}");
+    }
+}
+
+#[test]
+fn a_full_list_keeps_distant_incidents_apart() {
+    let old = Gap::of_request(Cause::Refused, 0);
+    let mut record = Record::default();
+    record.add(Some(id("s")), old);
+    for number in 0..100 {
+        record.add(
+            Some(id("s")),
+            Gap::of_request(Cause::Refused, 720 * HOUR_MS + number * 120_000),
         );
     }
+    let gaps = record.of_source(id("s"));
+    assert_eq!((gaps[0], gaps[1].from_ms), (old, 720 * HOUR_MS));
+    record.expire(HOUR_MS);
+    assert_eq!(record.of_source(id("s")).len(), SOURCE_GAPS_MAX - 1);
 }
 
 #[test]
 fn a_scan_of_paths_makes_no_gap_of_the_node() {
     let mut record = Record::default();
-    for number in 0..2 * SOURCES_MAX {
+    for number in 0..4000 {
         record.add(
             Some(id(&number.to_string())),
             Gap::of_request(Cause::UnknownSource, 5),
@@ -54,7 +68,7 @@ fn a_scan_of_paths_makes_no_gap_of_the_node() {
     assert_eq!(record.of_node().count(), 0);
     assert_eq!(
         record.of_source(UNNAMED)[0].requests as usize,
-        2 * SOURCES_MAX - UNKNOWN_SOURCES_MAX
+        4000 - UNKNOWN_SOURCES_MAX
     );
 }
 

@@ -5,6 +5,7 @@ use crate::commands::expect;
 use crate::missed::STRICT;
 use crate::monitoring::access;
 use crate::report::{causes, until_counts};
+use crate::settle::SETTLE;
 
 #[test]
 fn the_counts_of_a_lost_host_survive_in_its_backup() {
@@ -57,6 +58,22 @@ fn a_down_period_is_covered_only_if_another_node_ran_throughout() {
     run_again(&mut a);
     until_state(&a, "b", "live");
     expect(&a, STRICT, 1, &["does not retry. Resend"]);
+
+    expect(&a, &format!("{SETTLE} --node b"), 0, &[]);
+    expect(&b, &format!("{STRICT} --node"), 0, &[]);
+    expect(&a, &format!("{STRICT} --node"), 1, &[]);
+    a.stop();
+    expect(&b, SETTLE, 1, &["nothing was settled"]);
+    let body = json!({ "before": b.get("/v1/report").1["now"] });
+    assert_eq!(
+        b.order("POST", "/v1/report/settlements?scope=fleet", &body)
+            .0,
+        503
+    );
+    run_again(&mut a);
+    b.until_is("/v1/report?scope=fleet", "/scope/unanswered", json!([]));
+    expect(&b, SETTLE, 0, &[]);
+    expect(&a, STRICT, 0, &["Settled: "]);
 }
 
 #[test]
@@ -108,6 +125,13 @@ fn rescue_with_the_log(before_loss: fn(&Fleet, &Node)) {
         &["Every accepted hook was delivered."],
     );
     assert!(!text.contains("handed_over"), "{text}");
+    expect(&b, STRICT, 1, &["a node crashed", "Resend"]);
+    assert!(
+        b.get("/v1/status?scope=fleet")
+            .1
+            .to_string()
+            .contains("hooks_gap:app")
+    );
 }
 
 #[test]

@@ -159,6 +159,7 @@ impl Route<'_> {
             (None, _) => Value::Null,
             (_, "/v1/replays/{id}") => json!({ "state": "running" }),
             (_, "/v1/replays" | "/v1/dlq/purge" | "/v1/hooks/cancel") => json!({ "dry_run": 0 }),
+            (_, "/v1/report/settlements") => json!({}),
             _ => json!({ "unknown": 0 }),
         };
         match (

@@ -1,0 +1,110 @@
+//! The warning for a gap that fails the daily check and that no other problem shows. Pure.
+//!
+//! A stranger can cause a gap, so this warning notifies nobody.
+
+use std::collections::BTreeMap;
+
+use super::missed::{explain_all, settle_command};
+use crate::admin::api::MissedEvents;
+use crate::health::problems::{Code, Effect, Problem, Subject};
+use crate::host_loss::backup::text::time;
+use crate::platform::gaps::Cause;
+use crate::platform::names::SourceId;
+
+/// The causes that other problems show, by their subject.
+pub(in crate::admin) struct Shown(BTreeMap<Subject, Vec<Cause>>);
+
+impl Shown {
+    /// `intended` gives the source that a path was meant for.
+    pub(in crate::admin) fn by<'a>(
+        problems: impl Iterator<Item = &'a Problem>,
+        intended: impl Fn(&str) -> Option<SourceId>,
+    ) -> Shown {
+        let mut shown = BTreeMap::<_, Vec<_>>::new();
+        for problem in problems {
+            let causes = match (problem.code, problem.code.effect()) {
+                (Code::HooksRateLimited, Effect::Gap(cause))
+                | (_, Effect::Gap(cause @ Cause::Unready)) => vec![cause, Cause::Refused],
+                (Code::SourceQuarantining, _) => vec![Cause::Verification],
+                (_, Effect::Gap(cause)) => vec![cause],
+                _ => continue,
+            };
+            let subject = match &problem.subject {
+                Subject::Path(path) => intended(path).map_or(Subject::Node, Subject::Source),
+                Subject::Certificate(_) => Subject::Node,
+                subject => subject.clone(),
+            };
+            shown.entry(subject).or_default().extend(causes);
+        }
+        Shown(shown)
+    }
+
+    pub(in crate::admin) fn has(&self, names: &SourceId, cause: Cause) -> bool {
+        let subjects = [
+            Subject::Node,
+            Subject::Tenant(names.tenant.clone()),
+            Subject::Source(names.clone()),
+        ];
+        subjects
+            .iter()
+            .filter_map(|subject| self.0.get(subject))
+            .any(|causes| causes.contains(&cause))
+    }
+}
+
+/// `since_ms` is the start of the daily check's period.
+pub(in crate::admin) fn of_source(missed: &MissedEvents, since_ms: u64) -> Problem {
+    let mut next_step = missed.next_step.clone();
+    if let Some(last) = missed.periods.last().filter(|_| !missed.continues) {
+        let command = settle_command(missed, since_ms, last.until);
+        next_step += &format!(" Settle the gap with `{command}`.");
+    }
+    let subject = Subject::Source(SourceId::owned(&missed.tenant, &missed.source));
+    Problem::warning(
+        Code::HooksGap,
+        subject,
+        message(&missed.subject(), missed),
+        next_step,
+    )
+}
+
+/// One warning for the gaps that affect every source. `worst` has the most serious of them.
+pub(in crate::admin) fn of_node(worst: &MissedEvents) -> Problem {
+    let next_step = match worst.needs_no_action() {
+        true => {
+            "The events should arrive by themselves. Settle the gap with `ankusa report --settle`."
+        }
+        false => "Find the next step for each source with `ankusa report`.",
+    };
+    Problem::warning(
+        Code::HooksGap,
+        Subject::Node,
+        message("The node", worst),
+        next_step,
+    )
+}
+
+pub(in crate::admin) fn unrecorded(until_ms: u64) -> Problem {
+    Problem::warning(
+        Code::HooksGap,
+        Subject::Outage(until_ms / 1000),
+        format!(
+            "The node has no record of its gaps before {}, so the daily check cannot pass for a day.",
+            time(until_ms)
+        ),
+        "Look for failed deliveries at each provider, and resend them.",
+    )
+}
+
+fn message(subject: &str, missed: &MissedEvents) -> String {
+    let from = time(missed.periods.first().map_or(0, |period| period.from));
+    let until = time(missed.periods.last().map_or(0, |period| period.until));
+    let period = match from == until {
+        true => format!("at {from}"),
+        false => format!("between {from} and {until}"),
+    };
+    format!(
+        "{subject} may have missed events {period}: {}.",
+        explain_all(&missed.causes)
+    )
+}

@@ -1,0 +1,220 @@
+//! Writes all records of a refusal: the metrics, the counts of `status` and of the report, the gap, the history
+//! and the log.
+
+use std::net::IpAddr;
+
+use ankusa_net::internal::Unserved;
+use ankusa_net::server::{Head, Refusal as HttpError, Response};
+use ankusa_wal::Disk;
+use ankusa_wal::internal::tally::{self, Owner};
+
+use super::{Kind, Labels, Metric, Refusal, Unrouted, failure_label};
+use crate::ingest::arrivals::Refused;
+use crate::ingest::counts::{REFUSED, REFUSED_KEPT, REFUSED_STRAY, Sender, Unverified};
+use crate::ingest::marks::Origin;
+use crate::ingest::sources::{Route, Source};
+use crate::ingest::verify::Reason;
+use crate::ingest::{Ingest, refusals as log};
+use crate::platform::gaps::{Cause, Gap};
+use crate::platform::metrics::added::{AddedMetric, SourceRefusal, UnservedReason};
+use crate::platform::names::SourceId;
+
+impl<D: Disk> Ingest<D> {
+    /// Records a refused request to a source, and returns its response.
+    #[cold]
+    pub(in crate::ingest::pipeline) fn refuse(&self, refusal: Refusal<'_>) -> Response {
+        let source = refusal.source;
+        let labels = refusal.labels();
+        match labels.metric {
+            Metric::Requests(outcome) => self.observer.ended(source.index, outcome, refusal.micros),
+            Metric::Refused => self.observer.refused(labels.reason),
+            Metric::None => {}
+        }
+        match labels.counted_as {
+            Some(counted_as) => self.count_refusal(&refusal, counted_as),
+            None if refusal.origin == Origin::Stray => return refusal.into_response(),
+            None => {}
+        }
+        self.add_gap(&refusal, labels.gap);
+        self.log_refusal(&refusal, &labels);
+        self.sample_refusal(Refused {
+            source: Some(source),
+            reason: labels.reason,
+            client: refusal.client,
+            body_bytes: refusal.body_bytes,
+            path: &[],
+        });
+        refusal.into_response()
+    }
+
+    /// The same for a request whose source is not known.
+    #[cold]
+    pub(in crate::ingest::pipeline) fn refuse_unrouted(&self, refusal: Unrouted) -> Response {
+        self.observer.refused(refusal.reason());
+        match refusal {
+            Unrouted::HeadTooLarge(limit) => log::head_too_large(limit),
+            Unrouted::Http(HttpError::Malformed(doubt)) => self.observer.malformed(doubt),
+            Unrouted::Http(HttpError::Timeout) => log::timeout(),
+            _ => {}
+        }
+        refusal.response()
+    }
+
+    /// The same for a request whose path no source has.
+    #[cold]
+    pub(in crate::ingest::pipeline) fn refuse_path(
+        &self,
+        refusal: Unrouted,
+        head: &Head<'_>,
+        route: &Route,
+    ) -> Response {
+        let sources = self.sources();
+        let origin = sources.origin_of_misdirected(head, route);
+        log::not_found(head, origin.is_some());
+        if origin.is_some() {
+            self.traffic.not_found(head.path());
+            self.sample_refusal(Refused {
+                source: None,
+                reason: Unrouted::UnknownSource.reason(),
+                client: Some(head.peer().ip()),
+                body_bytes: head.content_length(),
+                path: head.path(),
+            });
+        }
+        if origin == Some(Origin::Marked) {
+            let gap = Gap::of_request(Cause::UnknownSource, self.host.wall_ms());
+            self.services.gaps.add(&sources.intended(head.path()), gap);
+        }
+        self.refuse_unrouted(refusal)
+    }
+
+    /// Counts and logs a failed verification, also of a request that is then stored. Returns its label.
+    pub(in crate::ingest::pipeline) fn report_failure(
+        &self,
+        source: &Source,
+        client: IpAddr,
+        reason: Reason,
+    ) -> &'static str {
+        match source.endpoint.allows(client) {
+            true => self.observer.verify_failed(source.index, reason),
+            false => self.observer.address_refused(source.index, client),
+        }
+        failure_label(source, client, reason)
+    }
+
+    /// Records a request or handshake that has ended without a response.
+    pub(in crate::ingest::pipeline) fn record_unserved(
+        &self,
+        cause: Unserved,
+        client: IpAddr,
+        is_client_verified: bool,
+    ) {
+        let reason = log::unserved(cause, client);
+        self.traffic.unserved(reason);
+        let is_dropped = reason.is_limit() || cause == Unserved::HandshakeExpired;
+        self.count_unserved(reason, is_dropped, is_client_verified);
+        if is_dropped {
+            self.services
+                .gaps
+                .dropped(client, is_client_verified, self.host.wall_ms());
+        }
+        if let Some(metrics) = &self.services.metrics {
+            metrics.add_at(AddedMetric::IngestUnserved, reason as usize, 1);
+        }
+    }
+
+    fn count_unserved(&self, reason: UnservedReason, is_dropped: bool, is_client_verified: bool) {
+        let Some(commit) = self.commit.wal() else {
+            return;
+        };
+        let kinds = [
+            (Unverified::Dropped, is_dropped),
+            (
+                Unverified::DroppedOfVerifiedClient,
+                is_dropped && is_client_verified,
+            ),
+            (Unverified::FailedHandshake, !reason.is_limit()),
+        ];
+        let hour = tally::hour_at(self.host.wall_ms());
+        for (kind, _) in kinds.into_iter().filter(|(_, applies)| *applies) {
+            tally::add(
+                &mut commit.store().state_mut(),
+                Owner::Shard,
+                hour,
+                kind as u8,
+            );
+        }
+    }
+
+    fn count_refusal(&self, refusal: &Refusal<'_>, counted_as: SourceRefusal) {
+        let source = refusal.source;
+        let is_stray = refusal.origin == Origin::Stray;
+        // A request that has also failed verification is no reason to raise a limit.
+        let is_disproved = match (&refusal.kind, &refusal.head) {
+            (Kind::TooLarge { .. }, Some(head)) => source.rejects_head(head, &*self.host).is_some(),
+            _ => counted_as == SourceRefusal::QuarantineLimit,
+        };
+        self.traffic
+            .refused(source, counted_as, !is_stray && !is_disproved);
+        let sender = refusal.sender();
+        let counters = [
+            Some(REFUSED),
+            (sender != Sender::Unchecked).then_some(sender as u8),
+            is_stray.then_some(REFUSED_STRAY),
+            was_kept(refusal).then_some(REFUSED_KEPT),
+        ];
+        let hour = tally::hour_at(self.host.wall_ms());
+        for counter in counters.into_iter().flatten() {
+            self.count_for_report(source, hour, counter);
+        }
+    }
+
+    fn add_gap(&self, refusal: &Refusal<'_>, cause: Cause) {
+        let source = refusal.source;
+        // No provider has sent a test hook.
+        if refusal.origin == Origin::Stray || was_kept(refusal) || source.test.is_some() {
+            return;
+        }
+        let names = SourceId::lossy(&source.tenant, &source.name);
+        let mut gap = Gap::of_request(cause, self.host.wall_ms());
+        if cause == Cause::InvalidRequest {
+            let is_new = self.services.gaps.node.invalid().add(&names, gap.from_ms);
+            let is_broken = matches!(
+                refusal.kind,
+                Kind::Unreadable(HttpError::BodyCut | HttpError::Timeout)
+            );
+            gap.is_isolated = is_broken && is_new;
+        }
+        self.services.gaps.add(&names, gap);
+    }
+
+    fn log_refusal(&self, refusal: &Refusal<'_>, labels: &Labels) {
+        let source = refusal.source;
+        match refusal.kind {
+            Kind::TooLarge { limit } | Kind::Unreadable(HttpError::BodyTooLarge { limit }) => {
+                log::too_large(
+                    source,
+                    refusal.body_bytes,
+                    limit,
+                    self.limits.get().body_bytes_max,
+                );
+            }
+            Kind::TooManyValues => log::too_many_values(source),
+            Kind::WrongMethod | Kind::Unreadable(_) => log::invalid(source, labels.reason),
+            Kind::Unverified(reason) => {
+                if let Some(client) = refusal.client {
+                    self.report_failure(source, client, reason);
+                }
+            }
+            // The limiter, the download, the sink and the store log their own faults.
+            Kind::AddressLimit(_)
+            | Kind::ProviderUnavailable
+            | Kind::DeliveryLoop
+            | Kind::NotStored { .. } => {}
+        }
+    }
+}
+
+fn was_kept(refusal: &Refusal<'_>) -> bool {
+    matches!(refusal.kind, Kind::NotStored { was_kept: true, .. })
+}

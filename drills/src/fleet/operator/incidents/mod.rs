@@ -7,6 +7,7 @@
 mod advice;
 mod alerts;
 pub(super) mod comparison;
+mod gaps;
 mod harmless;
 mod losses;
 mod node;
@@ -25,6 +26,7 @@ use crate::power::host::Interrupt;
 const TABLES: &[&[Row]] = &[
     harmless::ROWS,
     losses::ROWS,
+    gaps::ROWS,
     advice::ROWS,
     alerts::ROWS,
     rejections::ROWS,

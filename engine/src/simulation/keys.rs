@@ -34,7 +34,7 @@ const NOT_DRAWN: [(&str, &str); 8] = [
     (
         "they change what a message contains",
         "forward_headers sinks[].method sinks[].headers sinks[].key sinks[].key_from \
-         sinks[].message_group_id sinks[].ordering_key sinks[].signed_url",
+         sinks[].message sinks[].message_group_id sinks[].ordering_key sinks[].signed_url",
     ),
     (
         "they describe a destination, which confirms, fails or rejects like the simulated one",

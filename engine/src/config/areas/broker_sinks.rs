@@ -15,6 +15,7 @@ use crate::config::values::Reader;
 
 const SHARED_KEYS: &[Key] = &[
     Key::int("sources.*.sinks.#.max_record_bytes", 1 << 10, 64 << 20, Unit::Bytes, "A larger message becomes a dead letter without being sent. The broker's own limit also applies.").or("64 MiB").types(types_with!("max_record_bytes")).live(),
+    Key::word("sources.*.sinks.#.message", &["envelope", "body"], "`envelope` sends the [JSON message](deliveries.md#json-message). `body` sends [only the body](deliveries.md#the-body-as-the-message), after any `transform`.").or("envelope").types(types_with!("message")).live(),
     Key::text("sources.*.sinks.#.topic", &text::TOPIC, "The topic. The node never creates it.").required().types(types_with!("topic")).live(),
     Key::text("sources.*.sinks.#.endpoint", &text::ENDPOINT, "The URL of the service, without a path, for a private endpoint or an emulator.").or_computed("the host of queue_url, or https://pubsub.googleapis.com").types(types_with!("endpoint")).live(),
     Key::map("sources.*.sinks.#.auth", "For HTTP and Pub/Sub: `type` and its keys. For JetStream: one method of NATS authentication.").types(types_with!("auth")).live(),
@@ -39,6 +40,8 @@ pub struct BrokerSinkConfig {
     pub(crate) timeout_ms: u64,
     pub(crate) concurrency: u32,
     pub(crate) max_record_bytes: usize,
+    /// Whether the message is the hook's body, and not the JSON message.
+    pub(crate) sends_body: bool,
 }
 
 impl PartialEq for BrokerSinkConfig {
@@ -46,6 +49,7 @@ impl PartialEq for BrokerSinkConfig {
         // The client key covers `kind` and the timeout.
         let numbers = |s: &Self| (s.client_key, s.concurrency, s.max_record_bytes);
         numbers(self) == numbers(other)
+            && self.sends_body == other.sends_body
             && (&self.destination, &self.key, &self.id_suffix)
                 == (&other.destination, &other.key, &other.id_suffix)
     }
@@ -91,6 +95,7 @@ impl BrokerSinkConfig {
             timeout_ms,
             concurrency: concurrency as u32,
             max_record_bytes: r.small("max_record_bytes"),
+            sends_body: r.text_opt("message").is_some_and(|word| word == "body"),
         }
     }
 

@@ -99,6 +99,11 @@ pub(crate) trait SinkType: Debug + Send + Sync + RefUnwindSafe {
         false
     }
 
+    /// With `message: body`, fails if the destination cannot carry these bytes unchanged.
+    fn check_body(&self, _body: &[u8]) -> Result<(), SendError> {
+        Ok(())
+    }
+
     /// Identifies a destination that keeps one message per event, and so cannot serve two sinks of a source.
     fn inbox<'a>(&'a self, _destination: &'a str) -> Option<[&'a str; 3]> {
         None
@@ -228,7 +233,7 @@ pub(crate) fn header<'a>(message: &'a Message<'_>, name: &str) -> Option<&'a [u8
 }
 
 /// The `ankusa_*` headers and `content_type`, as attributes for a cloud service. A value that the
-/// service would refuse is left out; the JSON message still has it.
+/// service would refuse is left out.
 fn attributes<'a>(message: &'a Message<'_>) -> impl Iterator<Item = (&'static str, &'a str)> {
     message.headers.iter().filter_map(|(name, value)| {
         let value = str::from_utf8(value).ok()?;

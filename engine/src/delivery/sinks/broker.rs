@@ -14,6 +14,7 @@ use ankusa_wal::Host;
 
 use super::auth::Auth;
 use super::broker_clients::SharedClient;
+use super::origin::verification_status;
 use super::pull::{Offer, Queue};
 use super::shaping::Additions;
 use super::{Delivery, ForwardRule, HttpSink, MESSAGE_VERSION, SinkContext, SinkError, message};
@@ -131,7 +132,9 @@ impl BrokerSink {
         delivery: &'a Delivery<'a>,
         added: Additions<'a>,
     ) -> Message<'a> {
-        let (host, kind, mut headers) = (&*self.host, &self.config.kind, headers(delivery));
+        let host = &*self.host;
+        let kind = &self.config.kind;
+        let mut headers = headers(delivery, self.config.sends_body);
         headers.extend(
             added
                 .event_type
@@ -144,6 +147,8 @@ impl BrokerSink {
                     .await
                     .into(),
             ));
+            delivery.hook.body.to_vec()
+        } else if self.config.sends_body {
             delivery.hook.body.to_vec()
         } else {
             message::encode(host, delivery, added, &self.forward, 0).await
@@ -175,6 +180,9 @@ impl BrokerSink {
             return Err(
                 SendError::TooLarge("the sink's max_record_bytes is exceeded".into()).into(),
             );
+        }
+        if self.config.sends_body {
+            self.config.kind.check_body(&message.value)?;
         }
         match (&self.link, self.config.kind.transport()) {
             (Link::Client(shared), Transport::Client(connector)) => {
@@ -267,19 +275,35 @@ pub(crate) async fn check_destination(
     Ok(api.checked(response.status, &response.body)?)
 }
 
-fn headers<'a>(delivery: &Delivery<'a>) -> Vec<(&'static str, Cow<'a, [u8]>)> {
+/// With the event type and the key, there are at most ten, which is the limit of SQS.
+fn headers<'a>(delivery: &Delivery<'a>, sends_body: bool) -> Vec<(&'static str, Cow<'a, [u8]>)> {
     let hook = &delivery.hook;
     let key = idempotency_key(hook.tenant, hook.source, hook.dedupe_key, hook.id);
-    let version = MESSAGE_VERSION.to_string().into_bytes();
+    let status_or_version: (_, Cow<'a, [u8]>) = match sends_body {
+        true => (
+            "ankusa_verification",
+            verification_status(hook).as_bytes().into(),
+        ),
+        false => (
+            "ankusa_message_version",
+            MESSAGE_VERSION.to_string().into_bytes().into(),
+        ),
+    };
+    let content_type: &[u8] = match sends_body {
+        true => hook.content_type,
+        false => b"application/json",
+    };
     let mut headers = Vec::with_capacity(11);
     headers.extend([
         ("ankusa_id", hook.id.to_string().into_bytes().into()),
         ("ankusa_source_id", hook.source.into()),
         ("ankusa_tenant_id", hook.tenant.into()),
-        ("ankusa_message_version", version.into()),
+        status_or_version,
         ("ankusa_idempotency_key", key.into()),
-        ("content_type", Cow::from(b"application/json")),
     ]);
+    if !content_type.is_empty() {
+        headers.push(("content_type", content_type.into()));
+    }
     headers.extend(hook.dedupe_key.map(|key| ("ankusa_dedupe_key", key.into())));
     headers.extend(
         delivery

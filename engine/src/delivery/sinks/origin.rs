@@ -30,13 +30,17 @@ impl<'a> Origin<'a> {
             sub_path: sub_path(path, prefix.as_bytes(), hook.tenant, hook.source),
             query: parts.next().filter(|query| !query.is_empty()),
             client_ip: hook.client.ip(),
-            verification: match hook.verification {
-                Verification::Verified => "ok",
-                Verification::Flagged => "failed",
-                Verification::None => "skipped",
-            },
+            verification: verification_status(hook),
             is_flagged: hook.verification == Verification::Flagged,
         }
+    }
+}
+
+pub(super) fn verification_status(hook: &Envelope<'_>) -> &'static str {
+    match hook.verification {
+        Verification::Verified => "ok",
+        Verification::Flagged => "failed",
+        Verification::None => "skipped",
     }
 }
 

@@ -146,9 +146,27 @@ pub(super) fn check(subject: Subject<'_>) -> Value {
     hooks.iter().for_each(|(id, _)| wait_delivered(&node, id));
     assert_eq!(node.get("/v1/status").1["queue"]["dead"], 1);
 
+    // A reload makes the transformed body the message.
+    let has_envelope = !is_http && !subject.keys.contains("type: postgres");
+    let plain = has_envelope.then(|| {
+        crate::reload::edit(&node, "pacing: off", "pacing: off, message: body");
+        node.reload();
+        let hook = post(15, text);
+        wait_delivered(&node, &hook.0);
+        hook
+    });
+
     // What counts as delivered is on the server, not in a buffer of the node.
     node.child.kill().unwrap();
     let messages = (subject.read)();
+    if let Some((id, body)) = plain {
+        let message = messages.iter().find(|m| m["value"] == body).unwrap();
+        let headers = &message["headers"];
+        assert_eq!(headers["ankusa_id"], id);
+        assert_eq!(headers["ankusa_verification"], "skipped");
+        assert_eq!(headers["content_type"], "application/json");
+        assert!(headers["ankusa_message_version"].is_null());
+    }
     for (id, body) in &hooks {
         assert_eq!(
             message_of(&messages, id, body)["headers"]["ankusa_event_type"],

@@ -302,3 +302,48 @@ fn a_managed_sink_gets_neither_the_identity_of_the_node_nor_an_unlisted_address(
         );
     }
 }
+
+#[test]
+fn a_body_that_sqs_cannot_carry_is_a_dead_letter_and_its_replay_has_ten_attributes() {
+    let (sent, requests) = std::sync::mpsc::channel();
+    let address = respond_with(move |request| {
+        sent.send(serde_json::from_slice::<Value>(&request.body).unwrap())
+            .unwrap();
+        (200, String::new(), json!({ "MessageId": "1" }).to_string())
+    });
+    let keys = format!(
+        "type: sqs, queue_url: 'http://{address}/1/q', region: r, access_key_id: a, secret_access_key: b, key_from: body.id, message: body"
+    );
+    let sources =
+        source("s", &[keys]).replace("verify: none", "verify: none, event_type: { json: id }");
+    let node = Node::start_as(free_port(), &[], SETTINGS, &sources);
+    let until_dead = |cause: &str| {
+        node.until(cause, || {
+            node.get("/v1/dlq?details=true")
+                .1
+                .to_string()
+                .contains(cause)
+        })
+    };
+    for (body, cause) in [
+        (&b""[..], "is empty"),
+        (b"\xff", "is not UTF-8"),
+        (b"a\0", "contains U+0000"),
+    ] {
+        assert_eq!(post_to(node.ingest, "/webhooks/s", "", body).0, 201);
+        until_dead(cause);
+    }
+    let id = node.post("s", &json!({ "id": "a", "text": "\u{ffff}" }));
+    until_dead("contains U+FFFF");
+
+    crate::reload::edit(
+        &node,
+        "message: body",
+        "message: body, transform: '[body.id]'",
+    );
+    node.reload();
+    expect(&node, &format!("replay start --id {id}"), 0, &[]);
+    let request = requests.recv_timeout(WAIT_TIMEOUT).unwrap();
+    assert_eq!(request["MessageBody"], r#"["a"]"#);
+    assert_eq!(request["MessageAttributes"].as_object().unwrap().len(), 10);
+}

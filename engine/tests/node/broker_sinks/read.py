@@ -8,8 +8,9 @@ import json
 import sys
 
 
-def show(key: str | None, headers: dict[str, str], value: bytes) -> None:
-    print(json.dumps({"key": key, "headers": headers, "value": json.loads(value)}))
+def show(key: str | None, headers: dict[str, str], value: bytes | None) -> None:
+    text = None if value is None else value.decode()
+    print(json.dumps({"key": key, "headers": headers, "text": text, "value": json.loads(text or "null")}))
 
 
 def read_kafka(brokers: str, topic: str) -> None:

@@ -31,7 +31,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::text("sources.*.sinks.#.ordering_key", &text::ANY, "The ordering key, or with `key_from` that of the messages that have no other.").types(NAMES).live(),
         Key::secret("sources.*.sinks.#.token", "A fixed access token, for `auth: token`.").types(NAMES).live(),
     ],
-    shared_keys: &["topic", "endpoint", "auth", "tls", "timeout_ms", "key_from", "max_record_bytes"],
+    shared_keys: &["topic", "endpoint", "auth", "tls", "timeout_ms", "key_from", "max_record_bytes", "message"],
     read,
 };
 

@@ -44,7 +44,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::secret("sources.*.sinks.#.auth.nkey_seed", "An NKey user seed.").live(),
         Key::secret("sources.*.sinks.#.auth.jwt", "The user JWT that belongs to `nkey_seed`.").live(),
     ],
-    shared_keys: &["auth", "tls", "timeout_ms", "key_from", "max_record_bytes"],
+    shared_keys: &["auth", "tls", "timeout_ms", "key_from", "max_record_bytes", "message"],
     read,
 };
 

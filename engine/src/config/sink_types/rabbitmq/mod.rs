@@ -26,7 +26,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::word("sources.*.sinks.#.exchange_type", &["topic", "direct", "fanout", "headers"], "Declares the exchange as durable, with this type. If absent, the exchange must exist.").types(NAMES).live(),
         Key::text("sources.*.sinks.#.routing_key", &SHORT, "The routing key, or with `key_from` that of the messages that have no other.").or_computed("ankusa.<source>").types(NAMES).live(),
     ],
-    shared_keys: &["url", "tls", "timeout_ms", "key_from", "max_record_bytes"],
+    shared_keys: &["url", "tls", "timeout_ms", "key_from", "max_record_bytes", "message"],
     read,
 };
 

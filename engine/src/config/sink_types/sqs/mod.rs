@@ -41,7 +41,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::secret("sources.*.sinks.#.secret_access_key", "The secret of `access_key_id`.").types(NAMES).live(),
         Key::secret("sources.*.sinks.#.session_token", "The session token of a temporary access key.").types(NAMES).live(),
     ],
-    shared_keys: &["endpoint", "tls", "timeout_ms", "key_from", "max_record_bytes"],
+    shared_keys: &["endpoint", "tls", "timeout_ms", "key_from", "max_record_bytes", "message"],
     read,
 };
 
@@ -83,6 +83,22 @@ impl SinkType for Sqs {
         } else {
             "queue_url"
         }
+    }
+
+    fn check_body(&self, body: &[u8]) -> Result<(), SendError> {
+        let is_allowed =
+            |c: &char| matches!(c, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..);
+        let fault = match str::from_utf8(body) {
+            Ok("") => "is empty".into(),
+            Ok(text) => match text.chars().find(|c| !is_allowed(c)) {
+                Some(c) => format!("contains U+{:04X}", u32::from(c)),
+                None => return Ok(()),
+            },
+            Err(_) => "is not UTF-8".into(),
+        };
+        Err(SendError::Invalid(format!(
+            "SQS cannot carry a body that {fault}; use message: envelope or a transform"
+        )))
     }
 
     fn complete<'a>(&self, outgoing: &Outgoing<'a>, message: &mut Message<'a>) {

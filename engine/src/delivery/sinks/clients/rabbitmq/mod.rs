@@ -402,12 +402,15 @@ fn encode(out: &mut Vec<u8>, message: &Message<'_>, frame_bytes: usize) {
         .headers
         .iter()
         .map(|(name, value)| field(name, b'S', value));
+    let content_type = header(message, "content_type")
+        .filter(|value| value.len() <= frame::SHORT_BYTES_MAX && value.is_ascii())
+        .unwrap_or(b"application/octet-stream");
     let properties: [&[u8]; 8] = [
         &frame::PUBLISH.0.to_be_bytes(),
         &[0, 0],
         &(message.value.len() as u64).to_be_bytes(),
         &PROPERTY_FLAGS.to_be_bytes(),
-        &short("application/json"),
+        &short(content_type),
         &long(&Vec::from_iter(headers).concat()),
         &[PERSISTENT],
         &short(message_id(message)),

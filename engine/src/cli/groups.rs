@@ -1,6 +1,6 @@
-//! Groups the commands in the main help page.
+//! Groups the commands in the main help page, and the options in the other pages.
 
-use clap::Command;
+use clap::{Arg, Command};
 
 /// A command that is not listed here goes in the last group.
 const GROUPS: [(&str, &[&str]); 5] = [
@@ -46,6 +46,51 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ),
     ("Other", &[]),
 ];
+
+/// In a command with `--since`, these options select the hooks.
+const FILTERS: &[&str] = &[
+    "tenant",
+    "source",
+    "sink",
+    "since",
+    "until",
+    "delivered-since",
+    "delivered-until",
+    "type",
+    "group",
+    "batch",
+    "state",
+    "outcome",
+    "status",
+    "reason",
+    "field",
+    "where",
+    "key",
+    "id",
+];
+
+fn heading(option: &Arg, has_filters: bool) -> Option<&'static str> {
+    match option.get_long()? {
+        "config" | "env-file" => Some("Configuration"),
+        "url" | "token" | "node" if option.is_global_set() => Some("Connection"),
+        "json" | "table" | "limit" | "cursor" if has_filters => Some("Output"),
+        name if has_filters && FILTERS.contains(&name) => Some("Filters"),
+        _ => None,
+    }
+}
+
+/// Puts the options of `command` and its subcommands under headings.
+pub(super) fn add_headings(command: Command) -> Command {
+    let has_filters = command
+        .get_arguments()
+        .any(|option| option.get_long() == Some("since"));
+    command
+        .mut_args(|option| match heading(&option, has_filters) {
+            Some(heading) => option.help_heading(heading),
+            None => option,
+        })
+        .mut_subcommands(add_headings)
+}
 
 /// Replaces the list of subcommands in the help page of `root`.
 pub(super) fn add(root: Command) -> Command {

@@ -11,6 +11,7 @@ mod env_file;
 mod examples;
 mod groups;
 mod init;
+mod joined_names;
 mod listen;
 mod operator;
 mod output;
@@ -47,8 +48,8 @@ use crate::platform::exit::Exit;
 pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
     // Do not lock stdout, because a running node writes to it from many threads.
     let mut out = io::stdout();
-    let args: Vec<OsString> = args.into_iter().collect();
-    let parsed = parser().try_get_matches_from(&args).and_then(|matches| {
+    let mut args: Vec<OsString> = args.into_iter().collect();
+    let parsed = joined_names::parse(&mut args).and_then(|matches| {
         if let Some(exit) = env_file::apply(&matches, &args) {
             return Ok(Ok(exit));
         }
@@ -111,7 +112,7 @@ fn parser() -> clap::Command {
         .mut_subcommand("check-config", |check| {
             with_file(check).arg(config_commands::strict_arg())
         });
-    groups::add(all)
+    groups::add(groups::add_headings(all))
 }
 
 fn operator_command(

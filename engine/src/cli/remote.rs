@@ -90,6 +90,7 @@ fn client(matches: &ArgMatches) -> Result<Client, InvalidOption> {
         return Err(InvalidOption::Token);
     }
     Ok(Client {
+        has_sudo: variable("SUDO_USER").is_some(),
         url: url.transpose().map_err(InvalidOption::Url)?,
         token: token.map(|token| Secret::new(token.to_vec())),
     })

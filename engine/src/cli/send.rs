@@ -130,6 +130,13 @@ pub(super) fn run(
     if sent["accepted"] == true {
         return Ok(Exit::Ok);
     }
+    // The node itself never redirects.
+    if let Some(300..400) = sent["status"].as_u64() {
+        eprintln!(
+            "ankusa: the hook was stored, and your handler answered with a redirect. If that is a success, the sink's success_when must say so, or the hook may be retried"
+        );
+        return Ok(Exit::Failure);
+    }
     let next_step = config.in_commands(next_step(sent["status"].as_u64()));
     eprintln!("ankusa: the hook was not accepted. {next_step}");
     Ok(Exit::Failure)

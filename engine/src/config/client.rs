@@ -33,6 +33,8 @@ pub(crate) struct Client {
     pub(crate) url: Option<SinkUrl>,
     /// Is sent in place of `admin.token`.
     pub(crate) token: Option<Secret>,
+    /// Whether the command runs under `sudo`.
+    pub(crate) has_sudo: bool,
 }
 
 impl Client {

@@ -20,6 +20,8 @@ impl Config {
         match &self.origin {
             Origin::File(file) if super::inline::is_named_by(file) => text.to_owned(),
             Origin::File(file) if file != Path::new(DEFAULT_FILE) => with_file(text, file),
+            // Other users cannot read the file of the service.
+            Origin::File(_) if self.client().has_sudo => text.replace("`ankusa ", "`sudo ankusa "),
             Origin::File(_) | Origin::Tryout => text.to_owned(),
         }
     }

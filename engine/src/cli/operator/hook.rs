@@ -47,8 +47,11 @@ pub enum HookCommand {
     /// Show what happened to an event, given the provider's event id
     Find {
         /// The provider's event id, which the source uses as its dedupe key
-        #[arg(long, allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
-        key: String,
+        #[arg(long, required_unless_present = "event_id", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
+        key: Option<String>,
+        /// The same as --key
+        #[arg(conflicts_with = "key", value_parser = NonEmptyStringValueParser::new())]
+        event_id: Option<String>,
         /// If the hook is waiting, first give it up to this long to be delivered
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         wait: u16,
@@ -162,12 +165,13 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Re
         }
         HookCommand::Find {
             key,
+            event_id,
             wait,
             names,
             format,
         } => find(
             context,
-            key,
+            key.or(event_id).unwrap_or_default(),
             names.with_sink(None),
             Duration::from_secs(wait.into()),
             format,

@@ -27,9 +27,12 @@ pub enum SinkCommand {
 
 #[derive(Debug, Args)]
 pub struct SinkArgs {
+    /// The sink as `ankusa status` prints it, such as payments/app, or only its source
+    #[arg(value_name = "SOURCE/SINK", value_parser = name, conflicts_with = "source")]
+    name: Option<String>,
     /// The source that the sink belongs to
-    #[arg(long, value_parser = source_name)]
-    source: String,
+    #[arg(long, value_parser = source_name, required_unless_present = "name")]
+    source: Option<String>,
     /// The sink [default: the source's only sink, or for `retry` all of its sinks]
     #[arg(long, value_parser = name)]
     sink: Option<String>,
@@ -49,9 +52,10 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: SinkCommand) -> Re
         SinkCommand::Test(args) => return sink_test::run(context, &args),
     };
     let retry_now = paused.is_none().then_some(true);
+    let source = args.source.or(args.name).unwrap_or_default();
     let mut names = Names {
         tenant: args.tenant,
-        source: Some(args.source.clone()),
+        source: Some(source.clone()),
         sink: args.sink.clone(),
     };
     context.resolve_tenant_here_first(&mut names)?;
@@ -61,7 +65,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: SinkCommand) -> Re
         context.resolve_tenant(&mut names)?;
     }
     let tenant = names.tenant.as_deref().unwrap_or("default");
-    let source = format!("/v1/tenants/{tenant}/sources/{}", args.source);
+    let source = format!("/v1/tenants/{tenant}/sources/{source}");
     let sinks = match args.sink {
         Some(sink) => vec![sink],
         None => Vec::from_iter(

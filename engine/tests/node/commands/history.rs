@@ -94,9 +94,9 @@ fn each_outcome_is_reported_and_a_purged_hook_is_never_called_delivered() {
     expect(&node, "sink pause --source p", 1, &["unknown_source"]);
     expect(
         &node,
-        "sink pause --source acme/p",
-        64,
-        &["--tenant acme --source p"],
+        "sink pause --source acme/p/missing",
+        1,
+        &["--tenant=acme --source=p --sink=missing"],
     );
     expect(&node, "dlq purge --yes", 64, &["--all"]);
     expect(&node, "dlq purge --all", 64, &["--yes"]);

@@ -137,6 +137,10 @@ SERVERS = Lane([
          needs="faketime jq zstd", paths="engine/src/(records|platform)|.*with_faketime"),
     Part("tests on proxies", SECOND, tests=ignored("with_haproxy with_nginx with_tinyproxy"),
          needs="haproxy nginx tinyproxy node", paths=f"{SINKS}|engine/src/cli/init"),
+    Part("tests on Caddy", SECOND, tests=ignored("with_caddy"),
+         needs="caddy curl", paths="net/src/server/|docs/operate/load-balancing|.*providers/senders"),
+    Part("tests on Alertmanager", SECOND, tests=ignored("with_alertmanager"),
+         needs="alertmanager", paths=f"{SINKS}|engine/src/cli/init|docs/guides/providers|.*providers/senders"),
     Part("tests on an OAuth2 server", SECOND, "installing drills/oauth2/install && run_tests", ignored("with_oauth2"),
          needs="node npm", paths=f"{SINKS}|engine/src/ingest/verify/|engine/tests/node/providers/jwt|drills/oauth2/"),
     Part("tests on PostgreSQL", SECOND, "with_postgres run_tests", ignored("with_postgres"),
@@ -155,7 +159,7 @@ SERVERS = Lane([
          needs="helm kube-apiserver", paths="engine/packaging/chart/|drills/chart|docs/.*/kubernetes"),
     Part("console", SECOND, f"drills/console test {BINARY}", needs="chromium node npm", paths=ADMIN),
     Part("tests on Kafka", SECOND, "ANKUSA_KAFKA=$PWD/drills/kafka RUST_TEST_THREADS=1 run_tests", ignored("with_kafka"),
-         needs="kafka kafka-python", paths=f"{INTAKE}|drills/kafka"),
+         needs="kafka kafka-python", paths=f"{INTAKE}|drills/kafka|engine/src/(cli/init/topic|delivery/sinks/broker)|.*with_kafka"),
 ])
 
 OPERATOR_DRILLS = Lane([

@@ -14,17 +14,18 @@ mod pull;
 pub(super) mod rehearse;
 mod request;
 mod secrets;
+mod sender;
 mod sizes;
 pub(super) mod source_change;
 mod stored;
 mod system;
+mod topic;
 pub(super) mod update;
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use clap::builder::PossibleValuesParser;
 
 use self::changes::{Access, Changes};
 use super::admin_client::CallError;
@@ -38,7 +39,7 @@ use crate::platform::exit::Exit;
 pub struct InitArgs {
     #[command(flatten)]
     options: SourceArgs,
-    /// The name of the source, which is part of its URL [default: the provider's name]
+    /// The name of the source, which is part of its URL [default: the provider's name, or sender]
     #[arg(long, value_parser = super::args::name)]
     source: Option<String>,
     /// Send problems to this webhook of Slack, Discord, Teams or a chat that is compatible with Slack. Without a value, it comes from $NOTIFY_URL or a prompt
@@ -54,11 +55,13 @@ pub struct InitArgs {
 
 #[derive(Debug, Args)]
 struct SourceArgs {
-    /// The sender of the hooks
-    #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(providers::NAMES.iter().copied()))]
+    /// The preset for the sender of the hooks. For any other sender, use --verify
+    #[arg(long, value_name = "NAME", value_parser = sender::PresetParser)]
     #[arg(default_value = "standard_webhooks")]
-    provider: String,
-    /// The URL of your application, a postgres:// URL, or `pull` for `ankusa listen` [default: append to a file in the node's directory]
+    provider: Option<String>,
+    #[command(flatten)]
+    sender: sender::SenderArgs,
+    /// The URL of your application, a postgres:// URL, kafka://HOST:PORT/TOPIC, or `pull` for `ankusa listen` [default: append to a file in the node's directory]
     #[arg(long, value_name = "URL", value_parser = destination)]
     to: Option<Destination>,
     /// Sign deliveries as the provider does, or else forward its signature, so that your handler needs no change
@@ -76,6 +79,7 @@ struct SourceArgs {
 enum Destination {
     Http(request::HandlerUrl),
     Postgres(String),
+    Kafka(topic::Topic),
     Pull,
 }
 
@@ -97,6 +101,8 @@ pub(super) enum InitError {
     SignAs,
     #[error("--handler-public-url needs an HTTP URL in --to")]
     PublicUrl,
+    #[error("--{0} does not apply to this value of --verify")]
+    OtherScheme(&'static str),
     #[error("nothing was changed, because the configuration would be invalid:\n{0}")]
     Invalid(#[from] ConfigError),
     #[error("the URL of --notify is invalid: {0}")]
@@ -208,17 +214,26 @@ fn destination(text: &str) -> Result<Destination, &'static str> {
     match text.split_once("://") {
         None if text == "pull" => Ok(Destination::Pull),
         Some(("postgres" | "postgresql", _)) => Ok(Destination::Postgres(text.into())),
+        Some(("kafka", rest)) => topic::Topic::parse(rest).map(Destination::Kafka),
         _ => request::HandlerUrl::parse(text).map(Destination::Http),
     }
 }
 
 impl InitArgs {
     fn source(&self) -> &str {
-        self.source.as_deref().unwrap_or(&self.options.provider)
+        self.source.as_deref().unwrap_or(self.options.provider())
     }
 }
 
 impl SourceArgs {
+    /// The name of the preset. With `--verify`, it is one that no preset has.
+    fn provider(&self) -> &str {
+        match (&self.provider, self.sender.verify) {
+            (Some(preset), None) => preset,
+            _ => sender::NAME,
+        }
+    }
+
     fn handler_url(&self) -> Option<&str> {
         match &self.to {
             Some(Destination::Http(handler)) => Some(&handler.url),
@@ -245,10 +260,11 @@ impl SourceArgs {
         (self.is_signed() && self.sign_as.is_none()) || (is_pull && self.forwards_signature())
     }
 
-    /// The source keys that the preset needs, each with its environment variable.
+    /// The source keys that the sender needs, each with its environment variable.
     fn variables(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let keys = providers::parameters(&self.provider).into_iter();
-        keys.map(|key| (key, format!("{}_{key}", self.provider).to_uppercase()))
+        let keys = providers::parameters(self.provider()).into_iter();
+        let keys = keys.chain(self.sender.secret_key().map(|_| "secret"));
+        keys.map(|key| (key, format!("{}_{key}", self.provider()).to_uppercase()))
     }
 
     /// What the consumer must know.
@@ -256,12 +272,17 @@ impl SourceArgs {
         let mut notes = self.size_note(room_mib);
         if self.has_sink_secret() && self.sign_as.is_none() {
             notes += "\nYour application verifies deliveries with the secret in the .sink-secret file.\n";
-            if self.has_shared_secret() {
+            if self.sender.secret_key().is_some() {
+                notes += "If it checks the sender's credential instead, set up the source again with --sign-as provider.\n";
+            } else if self.has_shared_secret() {
                 notes += "If it verifies the provider's signature instead, it may refuse late retries. In that case,\nset up the source again with --sign-as provider.\n";
             }
         }
         if let Some(Destination::Postgres(_)) = self.to {
             notes += "\nCreate the table with the output of `ankusa sink schema`.\n";
+        }
+        if let Some(Destination::Kafka(_)) = self.to {
+            notes += topic::NOTES;
         }
         notes + &handler::notes(self) + request::notes(self)
     }
@@ -271,7 +292,7 @@ impl SourceArgs {
             Routing::Path => "",
             Routing::TenantPath => "/default",
         };
-        let query = match self.provider.as_str() {
+        let query = match self.provider() {
             "azure_event_grid" => "?token=SECRET",
             _ => "",
         };
@@ -282,7 +303,7 @@ impl SourceArgs {
             let address = local_address(config.http.ip, config.http.port);
             notes += &format!("Your proxy or tunnel must forward it to http://{address}{path}\n");
         }
-        notes
+        notes + &self.sender.notes()
     }
 }
 

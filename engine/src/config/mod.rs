@@ -70,7 +70,7 @@ pub(crate) use quantity::parse_duration_ms;
 pub use schema::{json_schema, reference};
 pub use secret::{REDACTED, Secret};
 pub use text::is_name;
-pub(crate) use text::{parse_url, parse_whsec};
+pub(crate) use text::{is_broker, is_header, is_topic, parse_url, parse_whsec};
 
 /// Where a configuration came from.
 #[derive(Clone, Debug, PartialEq, Eq)]

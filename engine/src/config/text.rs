@@ -208,7 +208,7 @@ pub fn is_name(text: &str) -> bool {
     all(text, 64, "_-")
 }
 
-fn is_header(text: &str) -> bool {
+pub(crate) fn is_header(text: &str) -> bool {
     all(text, 128, "!#$%&'*+-.^_`|~")
 }
 
@@ -218,6 +218,14 @@ fn host_port(text: &str) -> bool {
             && port.parse::<u16>().is_ok_and(|p| p > 0)
             && port.bytes().all(|b| b.is_ascii_digit())
     })
+}
+
+pub(crate) fn is_broker(text: &str) -> bool {
+    (BROKER.check)(text).is_ok()
+}
+
+pub(crate) fn is_topic(text: &str) -> bool {
+    (TOPIC.check)(text).is_ok()
 }
 
 /// Parses a host name, which it converts to lower case, or an IP address. IPv6 needs brackets.

@@ -13,7 +13,7 @@ use crate::cli::admin_client::{CallError, call};
 use crate::config::{Config, edit};
 
 #[derive(Debug, Args)]
-#[command(mut_arg("provider", |arg| arg.required(true).default_value(None::<&'static str>)))]
+#[command(mut_arg("provider", |arg| arg.required_unless_present("verify").default_value(None::<&'static str>)))]
 pub struct AddArgs {
     /// The name of the source, which is part of its URL
     #[arg(value_parser = crate::cli::args::name, required_unless_present = "source")]

@@ -181,19 +181,26 @@ pub(super) fn source(
         &format!("  {}:", quoted(source)),
         &format!("POST /webhooks/{source}"),
     );
-    lines.add(
-        &format!("    provider: {}", args.provider),
-        "sets the verification, dedupe key and response",
-    );
+    match args.sender.verify {
+        Some(scheme) => args.sender.write_source(scheme, &mut lines)?,
+        None => lines.add(
+            &format!("    provider: {}", args.provider()),
+            "sets the verification, dedupe key and response",
+        ),
+    }
     for (key, name) in args.variables() {
+        let setting = match args.sender.secret_key() {
+            Some(in_verify) => format!("      {in_verify}"),
+            None => format!("    {key}"),
+        };
         if values == Values::Environment {
             lines.add(
-                &format!("    {key}: \"${{{name}}}\""),
+                &format!("{setting}: \"${{{name}}}\""),
                 "read from the environment",
             );
         } else {
             let path = secrets.add_shared(&base, key, &name)?;
-            lines.add(&format!("    {key}: {}", reference(&path)?), "");
+            lines.add(&format!("{setting}: {}", reference(&path)?), "");
         }
     }
     if let Some(mib) = args.body_mib(room_mib) {
@@ -229,12 +236,16 @@ fn sink(lines: &mut Lines, args: &SourceArgs, output: &str) {
         Some(Destination::Postgres(url)) => {
             ("postgres", Some(url), "inserts into the table ankusa_inbox")
         }
+        Some(Destination::Kafka(_)) => ("kafka", None, "publishes one record per hook"),
         Some(Destination::Pull) => ("pull", None, "keeps hooks until a consumer fetches them"),
     };
     lines.fixed("      - name: app");
     lines.add(&format!("        type: {kind}"), comment);
     if let Some(url) = url {
         lines.add(&format!("        url: {}", quoted(url)), "");
+    }
+    if let Some(Destination::Kafka(topic)) = &args.to {
+        topic.write_sink(lines);
     }
     if args.sign_as.is_some() && args.has_shared_secret() {
         lines.fixed("        sign_as: provider # your handler verifies as it does today");

@@ -9,7 +9,7 @@ fn is_http(args: &SourceArgs) -> bool {
 }
 
 pub(super) fn write_source(lines: &mut Lines, args: &SourceArgs) {
-    let facts = facts(&args.provider);
+    let facts = facts(args.provider());
     // After a 503, the handler would act on a request whose reply nobody gets.
     let needs_reply = is_http(args) && facts.reads_replies;
     if facts.retries == Retries::Never && !needs_reply {
@@ -17,14 +17,14 @@ pub(super) fn write_source(lines: &mut Lines, args: &SourceArgs) {
             "    on_intake_down: keep # in dual mode, delivers hooks that get 503 in an outage",
         );
     }
-    for setting in advice::for_source(&args.provider, args.sign_as.is_some()) {
+    for setting in advice::for_source(args.provider(), args.sign_as.is_some()) {
         lines.add(&format!("    {}", setting.line()), setting.comment);
     }
 }
 
 pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
     if is_http(args) {
-        for setting in advice::for_sink(&args.provider, args.sign_as.is_some()) {
+        for setting in advice::for_sink(args.provider(), args.sign_as.is_some()) {
             lines.add(&format!("        {}", setting.line()), setting.comment);
         }
     }
@@ -32,7 +32,7 @@ pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
 
 /// What changes for the handler.
 pub(super) fn notes(args: &SourceArgs) -> String {
-    let facts = facts(&args.provider);
+    let facts = facts(args.provider());
     let mut notes = String::new();
     if facts.retries == Retries::Never && args.is_signed() {
         notes += "\nThis provider never retries, but the node does: after a failure or a timeout, your handler\nwill see repeats of an event.\n";
@@ -40,7 +40,7 @@ pub(super) fn notes(args: &SourceArgs) -> String {
     if facts.retries == Retries::Never {
         notes += "\nThis provider does not send a refused event again. So that a wrong secret loses none, add\n`on_verify_failure: quarantine` to the source; see docs/guides/verification.md.\n";
     }
-    if args.provider == "github" {
+    if args.provider() == "github" {
         notes += "With `backfill`, the node also asks GitHub for missed events; see docs/guides/backfill.md.\n";
     }
     if facts.reads_replies {
@@ -53,7 +53,7 @@ pub(super) fn notes(args: &SourceArgs) -> String {
             }
         };
     }
-    let about = |key| about(&args.provider, key);
+    let about = |key| about(args.provider(), key);
     let mut unrecognized = Vec::from_iter(about("own_url"));
     match about("decisions") {
         Some(requests) if is_http(args) => {

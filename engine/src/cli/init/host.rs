@@ -17,8 +17,8 @@ use crate::config::snapshot::{DIRECTORY, Snapshot};
 use crate::fleet::configuration::record::is_shared;
 
 /// The options that describe a new configuration.
-const FIRST_HOST: [&str; 8] = [
-    "provider", "to", "sign_as", "source", "notify", "domain", "kafka", "nats",
+const FIRST_HOST: [&str; 9] = [
+    "provider", "verify", "to", "sign_as", "source", "notify", "domain", "kafka", "nats",
 ];
 
 #[derive(Debug, Args)]

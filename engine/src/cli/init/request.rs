@@ -59,15 +59,15 @@ impl HandlerUrl {
 /// The `signed_url` of a pull sink that needs one.
 pub(super) fn listen_url(args: &SourceArgs) -> Option<&'static str> {
     let is_pull = matches!(args.to, Some(Destination::Pull));
-    (is_pull && args.sign_as.is_some() && providers::signs_url(&args.provider))
+    (is_pull && args.sign_as.is_some() && providers::signs_url(args.provider()))
         .then_some(LISTEN_URL)
 }
 
 /// Whether the provider sends a token that the node cannot create.
 fn has_foreign_token(args: &SourceArgs) -> bool {
     args.is_signed()
-        && providers::token_header(&args.provider).is_some()
-        && !providers::parameters(&args.provider).contains(&"secret")
+        && providers::token_header(args.provider()).is_some()
+        && !providers::parameters(args.provider()).contains(&"secret")
 }
 
 pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
@@ -93,8 +93,9 @@ pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
             "the URL that your handler verifies",
         );
     }
-    let is_set_by_signing =
-        args.sign_as.is_some() && providers::token_header(&args.provider) == Some("authorization");
+    let is_set_by_signing = args.sign_as.is_some()
+        && (args.sender.uses_authorization()
+            || providers::token_header(args.provider()) == Some("authorization"));
     let Some(Destination::Http(handler)) = &args.to else {
         return;
     };
@@ -118,7 +119,7 @@ pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
 pub(super) fn notes(args: &SourceArgs) -> &'static str {
     if listen_url(args).is_some() {
         "\nThis provider signs the URL. Set signed_url in the file, and --forward-to, to your handler's URL.\n"
-    } else if args.forwards_signature() {
+    } else if args.forwards_signature() && args.sender.verify.is_none() {
         "\nThe node cannot sign as this provider, so it forwards the original signature. If your handler checks\nits age, it will reject late retries.\n"
     } else if has_foreign_token(args) {
         "\nIf your handler checks the provider's token, enable the line `forward` in the file. The token can\nexpire before a retry.\n"

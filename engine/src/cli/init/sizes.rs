@@ -16,12 +16,12 @@ const MEMORY_DIVISOR: u64 = 12;
 impl InitArgs {
     pub(super) fn segment_mib(&self) -> u64 {
         let for_body = |mib: u64| (mib + HEAD_MIB).next_power_of_two();
-        let wanted = providers::body_mib(&self.options.provider).unwrap_or(0);
+        let wanted = providers::body_mib(self.options.provider()).unwrap_or(0);
         let fits_memory =
             memory::limit().is_none_or(|limit| wanted << 20 <= limit.bytes / MEMORY_DIVISOR);
         let max = for_body(COMMON_BODY_MIB.max(if fits_memory { wanted } else { 0 }));
         // GitHub does not retry a refused hook.
-        let min = match self.system.system || self.options.provider == "github" {
+        let min = match self.system.system || self.options.provider() == "github" {
             true => for_body(COMMON_BODY_MIB),
             false => SEGMENT_MIB_MIN,
         };
@@ -58,11 +58,11 @@ pub(super) fn room_mib(config: &Config) -> u64 {
 impl SourceArgs {
     /// `max_body_bytes`, unless it keeps its default.
     pub(super) fn body_mib(&self, room_mib: u64) -> Option<u64> {
-        Some(providers::body_mib(&self.provider)?.min(room_mib))
+        Some(providers::body_mib(self.provider())?.min(room_mib))
     }
 
     pub(super) fn size_note(&self, room_mib: u64) -> String {
-        let too_large = providers::body_mib(&self.provider).filter(|mib| *mib > room_mib);
+        let too_large = providers::body_mib(self.provider()).filter(|mib| *mib > room_mib);
         too_large.map_or_else(String::new, |mib| format!(
             "\nThis provider can send {mib} MiB, but the node has room for {room_mib} MiB: a larger request gets 413.\n\
              With enough disk space and memory, set the source's max_body_bytes to {mib}MiB and wal.segment_bytes\n\

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::file::{self, Values};
 use super::request::HandlerUrl;
 use super::secrets::{self, Secrets};
+use super::sender::SenderArgs;
 use super::{Destination, InitError, SourceArgs, destination};
 use crate::cli::args::name;
 use crate::cli::operator::source::SourceName;
@@ -16,6 +17,7 @@ use crate::cli::output::escape;
 use crate::config::edit::{Action, Edit, items};
 use crate::config::managed::{SECRET_POINTERS, as_written};
 use crate::config::parse_url;
+use crate::config::providers::advice;
 
 /// Not the provider's variable, which usually still has the old secret.
 const NEW_SECRET: &str = "NEW_SECRET";
@@ -71,7 +73,7 @@ pub struct AddSink {
     /// The name of the new sink
     #[arg(long, value_parser = name)]
     sink: String,
-    /// The URL of your application, a postgres:// URL, or `pull` for `ankusa listen`
+    /// The URL of your application, a postgres:// URL, kafka://HOST:PORT/TOPIC, or `pull` for `ankusa listen`
     #[arg(long, value_name = "URL", value_parser = destination)]
     to: Destination,
     /// Sign deliveries as the provider does, with its secret, so that your handler needs no change
@@ -416,7 +418,8 @@ impl Plan {
             return Err(ChangeError::SinkExists(args.sink.clone()).into());
         }
         let options = SourceArgs {
-            provider: current.provider(),
+            provider: Some(current.provider()),
+            sender: SenderArgs::of(current.settings),
             to: Some(args.to.clone()),
             sign_as: args.sign_as.clone(),
             handler_public_url: args.handler_public_url.clone(),
@@ -461,6 +464,19 @@ impl Plan {
                     "The consumer verifies deliveries with this secret, which is shown only once: {secret}\n"
                 ),
             };
+        }
+        // `retry` belongs to the source, so writing it would change the other sinks.
+        let advised = advice::for_source(options.provider(), options.sign_as.is_some());
+        if let Some(retry) = advised.iter().find(|setting| setting.key == "retry")
+            && current.settings["retry"].is_null()
+        {
+            self.notes += &format!(
+                "The source keeps the node's default retries. For slower retries over at least three days, add this\nline to the source. It applies to all of its sinks:\n  {}\n",
+                retry.line()
+            );
+        }
+        if let Destination::Kafka(_) = args.to {
+            self.notes += super::topic::NOTES;
         }
         self.url = options.handler_url().map(String::from);
         self.push("/sinks", Action::Append(sink));

@@ -28,7 +28,7 @@ impl Daemon {
         Daemon { child, log }
     }
 
-    pub(super) fn listening(command: &mut Command, address: SocketAddr) -> Daemon {
+    pub(crate) fn listening(command: &mut Command, address: SocketAddr) -> Daemon {
         let mut daemon = Daemon::spawn(command);
         let connected = poll(WAIT_TIMEOUT * 3, || {
             assert!(

@@ -137,3 +137,38 @@ fn doctor_names_a_topic_that_loses_records() {
     }));
     doctor(&node, cases.map(|(name, key, _)| (name, "warning", key)));
 }
+
+#[test]
+#[ignore = "needs Kafka"]
+fn the_topic_of_init_gets_the_exact_body_and_no_tombstone() {
+    use crate::providers::senders::{SECRET, init};
+    const BODY: &str = "{ \"b\": 1.10,\n  \"a\": \"é\\u00e9\" }\n";
+    let topic = format!("bodies-{}", std::process::id());
+    script(&["topic", "create", &topic, "1"]);
+    let (node, _) = init(&format!("--verify token --to kafka://{PLAIN}/{topic}"));
+    let post = |token: &str, body: &str| {
+        let headers = format!(
+            "authorization: Bearer {token}\r\ncontent-type: application/cloudevents+json\r\n"
+        );
+        assert_eq!(
+            post_to(node.ingest, "/webhooks/sender", &headers, body.as_bytes()).0,
+            201
+        );
+    };
+    post(SECRET, BODY);
+    post(SECRET, "");
+    crate::reload::edit(
+        &node,
+        "    verify:",
+        "    on_verify_failure: accept_flag\n    verify:",
+    );
+    node.reload();
+    post("forged", "{}");
+    node.until_is("/v1/status", "/counters/delivered", 3);
+    let messages = read(["kafka", PLAIN, &topic]);
+    for (body, status) in [(BODY, "ok"), ("", "ok"), ("{}", "failed")] {
+        let headers = &messages.iter().find(|m| m["text"] == body).expect(body)["headers"];
+        assert_eq!(headers["ankusa_verification"], status);
+        assert_eq!(headers["content_type"], "application/cloudevents+json");
+    }
+}

@@ -9,6 +9,7 @@ mod certificates;
 pub(crate) mod jwt;
 mod keys;
 mod same_request;
+pub(crate) mod senders;
 mod serving;
 mod settings;
 mod sign_as;

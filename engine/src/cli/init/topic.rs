@@ -1,0 +1,41 @@
+//! A Kafka topic as the value of `--to`.
+
+use super::file::{Lines, quoted};
+use crate::config::{is_broker, is_topic};
+
+pub(super) const NOTES: &str = "\nCreate the topic, and check it with `ankusa doctor`. Each record's value is the request's body.\nIf the brokers need TLS or a login, add `ssl` and `sasl` to the sink.\n";
+
+#[derive(Clone, Debug)]
+pub(super) struct Topic {
+    brokers: Vec<String>,
+    name: String,
+}
+
+impl Topic {
+    /// Parses what follows `kafka://`.
+    pub(super) fn parse(text: &str) -> Result<Topic, &'static str> {
+        if !cfg!(feature = "kafka") {
+            return Err("this binary was built without the kafka feature");
+        }
+        if text.contains(['@', '?']) {
+            return Err(
+                "it takes no login or options; add `ssl` and `sasl` to the sink afterwards",
+            );
+        }
+        let (brokers, name) = text
+            .split_once('/')
+            .filter(|(brokers, name)| brokers.split(',').all(is_broker) && is_topic(name))
+            .ok_or("expected kafka://HOST:PORT/TOPIC, with commas between several brokers")?;
+        Ok(Topic {
+            brokers: brokers.split(',').map(String::from).collect(),
+            name: name.into(),
+        })
+    }
+
+    pub(super) fn write_sink(&self, lines: &mut Lines) {
+        let brokers = Vec::from_iter(self.brokers.iter().map(|broker| quoted(broker)));
+        lines.add(&format!("        brokers: [{}]", brokers.join(", ")), "");
+        lines.add(&format!("        topic: {}", quoted(&self.name)), "");
+        lines.fixed("        message: body # the record's headers identify the hook");
+    }
+}

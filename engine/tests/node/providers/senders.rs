@@ -1,0 +1,345 @@
+//! Sources that `init` and `source add` write for a sender without a preset.
+
+use std::fs;
+use std::process::Command;
+
+use aws_lc_rs::hmac;
+use base64::prelude::*;
+
+use crate::broker_sinks::servers::Daemon;
+use crate::commands::expect;
+use crate::harness::*;
+
+pub(crate) const SECRET: &str = "the-first-secret-of-the-sender";
+const NEW_SECRET: &str = "the-second-secret-of-the-sender";
+const BODY: &[u8] = br#"{ "id": "evt_1" }"#;
+
+/// Starts a node on the file of `init`, in which only the ports differ. Also returns the command's output.
+pub(crate) fn init(options: &str) -> (Node, String) {
+    let mut notes = String::new();
+    let node = Node::launch(
+        free_port(),
+        &[("SENDER_SECRET", SECRET)],
+        |dir, ingest, admin| {
+            notes = stdout_of(
+                binary()
+                    .current_dir(dir)
+                    .arg("init")
+                    .args(options.split(' ')),
+            );
+            let file = dir.path().join("ankusa.yml");
+            let ports = format!(
+                "admin: {{ port: {} }}\nhttp: {{ port: {},",
+                admin.port(),
+                ingest.port()
+            );
+            fs::write(
+                &file,
+                fs::read_to_string(&file)
+                    .unwrap()
+                    .replace("http: {", &ports),
+            )
+            .unwrap();
+        },
+    );
+    node.until_ready();
+    (node, notes)
+}
+
+fn run_with_secrets(node: &Node, line: &str) -> String {
+    stdout_of(
+        binary()
+            .current_dir(&node.dir)
+            .envs([("SENDER_SECRET", SECRET), ("NEW_SECRET", NEW_SECRET)])
+            .args(line.split(' ')),
+    )
+}
+
+fn next_request(node: &Node, handler: &Sink) -> Request {
+    node.until_some("a delivery", || handler.seen.lock().unwrap().pop())
+}
+
+fn sign(algorithm: hmac::Algorithm, secret: &str, body: &[u8]) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(algorithm, secret.as_bytes()), body)
+}
+
+/// `header` returns the sender's header line for a secret and a body.
+fn check_scheme(options: &str, note: &str, header: impl Fn(&str, &[u8]) -> String) {
+    let handler = Sink::start(200);
+    let options = format!(
+        "--verify {options} --to http://{}/hooks --sign-as provider",
+        handler.address
+    );
+    let (node, notes) = init(&options);
+    assert!(notes.contains(note), "{notes}");
+    let notes = run_with_secrets(&node, &format!("source add added {options}"));
+    assert!(notes.contains(note), "{notes}");
+    let until_delivered_with = |secret: &str| {
+        let (head, body) = next_request(&node, &handler);
+        assert!(head.contains(&header(secret, &body)), "{head}");
+    };
+    for source in ["sender", "added"] {
+        let post = |secret: &str| {
+            post_to(
+                node.ingest,
+                &format!("/webhooks/{source}"),
+                &(header(secret, BODY) + "\r\n"),
+                BODY,
+            )
+            .0
+        };
+        assert_eq!([post(NEW_SECRET), post(SECRET)], [401, 201]);
+        until_delivered_with(SECRET);
+        run_with_secrets(&node, &format!("source rotate-secret {source}"));
+        assert_eq!(post(NEW_SECRET), 201);
+        until_delivered_with(SECRET);
+        run_with_secrets(&node, &format!("source rotate-secret {source} --finish"));
+        assert_eq!(post(SECRET), 401);
+        run_with_secrets(&node, &format!("send --source {source}"));
+        until_delivered_with(NEW_SECRET);
+    }
+}
+
+#[test]
+fn a_token_is_verified_sent_and_rotated() {
+    check_scheme("token", "`Authorization: Bearer TOKEN`", |secret, _| {
+        format!("authorization: Bearer {secret}")
+    });
+    check_scheme("token --header X-Token", "`X-Token: TOKEN`", |secret, _| {
+        format!("x-token: {secret}")
+    });
+}
+
+#[test]
+fn a_password_is_verified_sent_and_rotated() {
+    check_scheme(
+        "basic --username ${shop}",
+        "basic authentication as ${shop}",
+        |secret, _| {
+            format!(
+                "authorization: Basic {}",
+                BASE64_STANDARD.encode(format!("${{shop}}:{secret}"))
+            )
+        },
+    );
+}
+
+#[test]
+fn an_hmac_is_verified_sent_and_rotated() {
+    check_scheme(
+        "hmac --header X-Sig --hmac-prefix sha256=",
+        "`X-Sig: sha256=SIGNATURE`",
+        |secret, body| {
+            format!(
+                "x-sig: sha256={}",
+                hex::encode(sign(hmac::HMAC_SHA256, secret, body))
+            )
+        },
+    );
+    check_scheme(
+        "hmac --header X-Sig --hmac-hash sha512 --hmac-encoding base64",
+        "HMAC-SHA512",
+        |secret, body| {
+            format!(
+                "x-sig: {}",
+                BASE64_STANDARD.encode(sign(hmac::HMAC_SHA512, secret, body))
+            )
+        },
+    );
+}
+
+#[test]
+fn an_event_id_deduplicates_and_a_new_sink_leaves_the_retries() {
+    let handler = Sink::start(200);
+    let (node, notes) = init("--verify none --event-id json:id");
+    assert!(
+        notes.contains("not verified") && !notes.contains("export"),
+        "{notes}"
+    );
+    let add = format!(
+        "source add-sink sender --sink app --to http://{}/ --sign-as provider",
+        handler.address
+    );
+    expect(&node, &add, 0, &["  retry: { base_ms: 1s, max_ms: 10m"]);
+    assert!(!fs::read_to_string(node.file()).unwrap().contains("base_ms"));
+    let responses = [(); 2].map(|()| post_to(node.ingest, "/webhooks/sender", "", BODY).2);
+    assert_eq!(
+        responses.map(|text| text.contains("duplicate")),
+        [false, true]
+    );
+    assert_eq!(next_request(&node, &handler).1, BODY);
+    expect(&node, "hook find evt_1", 0, &["sender"]);
+    expect(
+        &node,
+        "sink pause sender/app",
+        0,
+        &["Sink sender/app is paused"],
+    );
+    expect(&node, "hook resend --help", 0, &["Filters:", "Connection:"]);
+}
+
+#[test]
+fn a_wrong_option_is_named_and_nothing_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    for (options, cause) in [
+        ("--provider alertmanager", "--verify token"),
+        ("--provider stripe --verify none", "cannot be used with"),
+        (
+            "--provider stripe --event-id json:id",
+            "cannot be used with",
+        ),
+        ("--event-id json:id", "--verify <SCHEME>"),
+        ("--verify hmac", "--header <NAME>"),
+        ("--verify basic", "--username <NAME>"),
+        ("--verify none --header X-Token", "--header does not apply"),
+        ("--verify token --event-id id", "json:PATH"),
+        #[cfg(feature = "kafka")]
+        ("--to kafka://127.0.0.1/orders", "kafka://HOST:PORT/TOPIC"),
+    ] {
+        let output = binary()
+            .current_dir(&dir)
+            .arg("init")
+            .args(options.split(' '))
+            .output()
+            .unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && error.contains(cause),
+            "{options}: {error}"
+        );
+    }
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+}
+
+/// The rest of the code block that begins with `start`.
+fn block<'a>(page: &'a str, start: &str) -> &'a str {
+    page.split_once(start)
+        .unwrap()
+        .1
+        .split_once("```")
+        .unwrap()
+        .0
+}
+
+mod with_alertmanager {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs Alertmanager"]
+    fn an_alert_and_its_end_reach_a_handler_that_checks_the_token() {
+        let (sent, alerts) = std::sync::mpsc::channel();
+        let handler = respond_with(move |request| {
+            if request.header("authorization") != Some(format!("Bearer {SECRET}").as_str()) {
+                return (401, String::new(), String::new());
+            }
+            sent.send(serde_json::from_slice::<serde_json::Value>(&request.body).unwrap())
+                .unwrap();
+            (200, String::new(), String::new())
+        });
+        let (node, _) = init(&format!(
+            "--source alerts --verify token --to http://{handler}/alerts --sign-as provider"
+        ));
+        let page = include_str!("../../../../docs/guides/providers.md");
+        let receivers = block(page, "# alertmanager.yml\n")
+            .replace("https://YOUR_HOST", &format!("http://{}", node.ingest))
+            .replace("TOKEN", SECRET);
+        let route = "route: { receiver: ankusa, group_wait: 0s, group_interval: 1s }\n";
+        fs::write(node.dir.path().join("alertmanager.yml"), receivers + route).unwrap();
+        let address = free_port();
+        let mut command = Command::new("alertmanager");
+        command.current_dir(&node.dir).args([
+            "--config.file=alertmanager.yml",
+            "--storage.path=alerts",
+            "--cluster.listen-address=",
+            &format!("--web.listen-address={address}"),
+        ]);
+        let _server = Daemon::listening(&mut command, address);
+        for (end, status) in [("2999", "firing"), ("2021", "resolved")] {
+            let alert = format!(
+                r#"[{{"labels":{{"alertname":"Disk"}},"startsAt":"2020-01-01T00:00:00Z","endsAt":"{end}-01-01T00:00:00Z"}}]"#
+            );
+            assert_eq!(
+                post_to(
+                    address,
+                    "/api/v2/alerts",
+                    "content-type: application/json\r\n",
+                    alert.as_bytes()
+                )
+                .0,
+                200
+            );
+            let message = alerts.recv_timeout(WAIT_TIMEOUT).unwrap();
+            assert_eq!(message["status"], status);
+            assert_eq!(message["commonLabels"]["alertname"], "Disk");
+        }
+    }
+}
+
+mod with_caddy {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs Caddy"]
+    fn the_caddyfile_of_the_manual_keeps_the_body_and_the_client_address() {
+        let handler = Sink::start(200);
+        let (mut node, _) = init(&format!(
+            "--verify hmac --header X-Sig --to http://{}/",
+            handler.address
+        ));
+        node.stop();
+        node.start_again(&[
+            ("SENDER_SECRET", SECRET),
+            ("ANKUSA_HTTP_TRUSTED_PROXIES", "127.0.0.1"),
+        ]);
+        let address = free_port();
+        let page = fs::read_to_string(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../docs/operate/load-balancing.md"
+        ))
+        .unwrap();
+        let site = block(&page, "```caddyfile\n")
+            .replace("127.0.0.1:4000", &node.ingest.to_string())
+            .replace("hooks.example.com", &format!("https://{address}"));
+        let local = "{\nadmin off\nlocal_certs\nskip_install_trust\nauto_https disable_redirects\ndefault_bind 127.0.0.1\nservers {\nprotocols h1 h2\n}\n}\n";
+        let dir = node.dir.path();
+        fs::write(dir.join("Caddyfile"), format!("{local}{site}")).unwrap();
+        let mut command = Command::new("caddy");
+        command
+            .arg("run")
+            .current_dir(dir)
+            .envs([("XDG_DATA_HOME", dir), ("XDG_CONFIG_HOME", dir)]);
+        let _server = Daemon::listening(&mut command, address);
+        let status_of = |path: &str, options: &[&str]| {
+            let fixed = "-s --noproxy * --interface 127.0.0.9 --cacert caddy/pki/authorities/local/root.crt -o /dev/null -w %{http_code}";
+            let output = Command::new("curl")
+                .current_dir(dir)
+                .args(fixed.split(' '))
+                .args(options)
+                .arg(format!("https://{address}{path}"))
+                .output();
+            String::from_utf8(output.unwrap().stdout).unwrap()
+        };
+        node.until("the certificate", || status_of("/ready", &[]) == "200");
+
+        let body = Vec::from_iter((0..=u8::MAX).cycle().take(2 << 20));
+        fs::write(dir.join("body"), &body).unwrap();
+        let signature = format!(
+            "x-sig: {}",
+            hex::encode(sign(hmac::HMAC_SHA256, SECRET, &body))
+        );
+        let post = [
+            "--data-binary",
+            "@body",
+            "-H",
+            &signature,
+            "-H",
+            "x-forwarded-for: 192.0.2.1",
+        ];
+        assert_eq!(status_of("/webhooks/sender", &post), "201");
+        let (head, delivered) = next_request(&node, &handler);
+        assert!(delivered == body);
+        assert!(head.contains("x-ankusa-client-ip: 127.0.0.9"), "{head}");
+        // Caddy itself would answer 200 for a path that it does not forward.
+        assert_eq!(status_of("/mistyped/sender", &["-d", "{}"]), "404");
+    }
+}

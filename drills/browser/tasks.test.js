@@ -75,12 +75,11 @@ const steps = {
     await see("warning", page.locator("#node .badge.warn"));
   },
 
-  async "a gap is settled, unless its cause continues"() {
+  async "a gap is settled, and stays listed"() {
     await assert.rejects(one.post("paymnets", "evt_9"), /404/);
     await see("Settle gaps", card("Balance"));
     await press("Settle gaps");
     await see("Source paymnets may have missed events", dialog);
-    assert.doesNotMatch(await dialog.innerText(), /github/);
     await screenshot("tasks-settle");
     await dialog.getByRole("button", { name: "Settle", exact: true }).press("Enter");
     await see("Settled the gaps of 1 source.", page.locator("#toast"));

@@ -72,7 +72,7 @@ pub(in crate::admin) fn of_source(missed: &MissedEvents, since_ms: u64) -> Probl
 pub(in crate::admin) fn of_node(worst: &MissedEvents) -> Problem {
     let next_step = match worst.needs_no_action() {
         true => {
-            "The events should arrive by themselves. Settle the gap with `ankusa report --settle`."
+            "The events should arrive by themselves. Find the gaps to settle with `ankusa report`."
         }
         false => "Find the next step for each source with `ankusa report`.",
     };

@@ -94,10 +94,10 @@ impl Chat {
         std::thread::sleep(2 * DELAY);
         let alerts = || self.filtered.containing("Next step");
         until("the all-clears", || {
-            Ok(
-                self.filtered.containing("cleared on").len() + problems(node)?.len()
-                    >= alerts().len(),
-            )
+            let mut open = problems(node)?;
+            // It has sent no alert.
+            open.retain(|problem| problem["code"] != "hooks_gap");
+            Ok(self.filtered.containing("cleared on").len() + open.len() >= alerts().len())
         })?;
         let alerts = alerts();
         println!(

@@ -180,6 +180,9 @@ responses! {
         pub rejecting: bool,
         /// The waiting deliveries that have failed at least three times.
         pub repeatedly_failed: u64,
+        /// A waiting delivery has failed a retry. With long delays, that precedes a third failure by minutes.
+        #[serde(skip)]
+        pub has_failed_retry: bool,
         /// The last attempt has failed, or retries fail while other hooks succeed.
         pub still_failing: bool,
         /// Up to 20 event types that fail at an adopted handler while others succeed.

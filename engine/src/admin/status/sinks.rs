@@ -27,6 +27,7 @@ pub(super) struct SinkRow {
     load: SinkLoad,
     waiting: u64,
     repeatedly_failed: u64,
+    has_failed_retry: bool,
     dead: u64,
 }
 
@@ -77,6 +78,7 @@ fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(SinkId, SinkRo
         load: SinkLoad::of(shard, sink),
         waiting: counts.waiting,
         repeatedly_failed: ankusa_wal::internal::repeatedly_failed(&shard.store.state(), sink),
+        has_failed_retry: shard.dispatch.has_failed_retry(sink),
         dead: counts.dead,
     };
     let state = shard.store.state();
@@ -99,6 +101,7 @@ pub(super) async fn views(
         sum.load.add(row.load);
         sum.waiting += row.waiting;
         sum.repeatedly_failed += row.repeatedly_failed;
+        sum.has_failed_retry |= row.has_failed_retry;
         sum.dead += row.dead;
         yield_if_due(host).await;
     }
@@ -175,6 +178,7 @@ pub(super) async fn views(
             rejecting: symptoms.is_refusing_decisions
                 || (symptoms.is_rejecting && row.waiting + row.dead > 0),
             repeatedly_failed: row.repeatedly_failed,
+            has_failed_retry: row.has_failed_retry,
             still_failing: symptoms.is_still_failing && row.waiting > 0,
             failing_event_types: symptoms.failing_event_types,
             unused_event_types: symptoms.unused_event_types,

@@ -118,6 +118,8 @@ struct Inner<B: Backlog> {
     tenants: RefCell<HashMap<Box<[u8]>, TenantNo>>,
     /// The last failed attempt of each sink.
     failures: RefCell<HashMap<SinkNo, Failure>>,
+    /// The hook of each sink's last failed retry.
+    failed_retries: RefCell<BTreeMap<SinkNo, Seq>>,
     /// The counts that the timeline has not taken yet, by sink number.
     activity: RefCell<Vec<Minute>>,
     /// The sinks with `debounce` or `ordered`.
@@ -173,6 +175,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 labels: RefCell::default(),
                 tenants: RefCell::default(),
                 failures: RefCell::default(),
+                failed_retries: RefCell::default(),
                 activity: RefCell::default(),
                 leases: RefCell::default(),
                 cancellations: RefCell::default(),

@@ -136,10 +136,7 @@ fn failing_events(site: &mut Site, count: usize) -> Result<()> {
     site.provider.state().is_sending = true;
     chat.await_alert("hook cancel")?;
     let problem = site.node.problem("sink_rejecting")?.to_string();
-    require(
-        &problem,
-        &["code/app", "500", &format!("repeatedly: {count} ")],
-    )?;
+    require(&problem, &["code/app", "500", "failed repeatedly"])?;
     for all_clear in chat.filtered.containing("cleared on") {
         require(&all_clear, &["failed repeatedly"])?;
     }

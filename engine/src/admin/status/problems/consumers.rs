@@ -51,18 +51,19 @@ fn rejecting(view: &SinkStatus) -> Option<Problem> {
 
 /// It has the ID of [`rejecting`], which therefore stays listed until the rejected hooks have arrived.
 fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
-    if view.repeatedly_failed == 0 || !is_active(view) {
+    if (view.repeatedly_failed == 0 && !view.has_failed_retry) || !is_active(view) {
         return None;
     }
     let sink = view.names().full_name();
     let cause = last_cause(view)
         .map(|cause| format!(" (last failure: {cause})"))
         .unwrap_or_default();
-    let message = format!(
-        "Waiting deliveries to sink {sink} that have failed repeatedly: {}{cause}.{}",
-        view.repeatedly_failed,
-        remedy::last_response(view)
-    );
+    let response = remedy::last_response(view);
+    let mut message =
+        format!("Waiting deliveries to sink {sink} have failed repeatedly{cause}.{response}");
+    if let count @ 1.. = view.repeatedly_failed {
+        message += &format!(" With three or more failed attempts: {count}.");
+    }
     let next_step = match view.still_failing {
         true => remedy::next_step(view),
         false => format!(

@@ -208,6 +208,9 @@ impl<B: Backlog + 'static> Inner<B> {
                 self.end_row(row, sink, attempt, End::Delivered, None, now.wall_ms);
             }
             Verdict::RetryIn { attempts, delay_ms } => {
+                if let Some(seq) = seq.filter(|_| attempt > 1) {
+                    self.failed_retries.borrow_mut().insert(sink, seq);
+                }
                 let due_ms = now.wall_ms.saturating_add(delay_ms);
                 self.write(row, sink, attempts, DeliveryState::Due, due_ms, 0);
                 self.cancel_if_requested(row, sink);

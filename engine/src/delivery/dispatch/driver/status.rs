@@ -3,6 +3,7 @@
 //! Runs on the shard's core.
 
 use ankusa_wal::internal::tally::{self, Owner};
+use ankusa_wal::state::RowState;
 
 use super::*;
 use crate::delivery::dispatch::health::LogEvent;
@@ -51,6 +52,13 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 .is_some_and(|own| own.missed_replies.is_some() || own.is_refusing_decisions)
             || matches!(inner.scheduler.borrow().sink(sink), LaneState::Live(lane) if lane.paused)
             || matches!(inner.plans.borrow().get(usize::from(sink.0)), Some(Some(plan)) if plan.paused)
+    }
+
+    /// Whether the delivery of the sink's last failed retry still waits.
+    pub(crate) fn has_failed_retry(&self, sink: SinkNo) -> bool {
+        let seq = self.inner.failed_retries.borrow().get(&sink).copied();
+        let row = seq.and_then(|seq| self.inner.row_state(seq, sink));
+        matches!(row, Some((_, RowState::Due { .. })))
     }
 
     /// Whether a further row would have to wait for the sink. An `ordered` sink keeps its rows outside

@@ -401,21 +401,22 @@ impl Unit {
         } else {
             format!(" {}", self.word())
         };
-        let (short_min, short_max) = (self.short(min), self.short(max));
-        if short_min.is_none() && short_max.is_none() {
-            return format!("{min} to {max}{word}");
+        match self.short_range(min, max) {
+            Some(short) => format!("{min} to {max}{word} ({short})"),
+            None => format!("{min} to {max}{word}"),
         }
-        let side = |short: Option<String>, n: u64| {
-            short.unwrap_or_else(|| match self {
+    }
+
+    /// The range in larger units, such as `1 KiB to 1 TiB`. `None` if neither end has one.
+    pub(in crate::config) fn short_range(self, min: u64, max: u64) -> Option<String> {
+        let side = |n: u64| {
+            self.short(n).unwrap_or_else(|| match self {
                 Unit::Bytes => format!("{n} B"),
-                _ => format!("{n}{word}"),
+                _ => format!("{n} {}", self.word()),
             })
         };
-        format!(
-            "{min} to {max}{word} ({} to {})",
-            side(short_min, min),
-            side(short_max, max)
-        )
+        let is_shorter = self.short(min).is_some() || self.short(max).is_some();
+        is_shorter.then(|| format!("{} to {}", side(min), side(max)))
     }
 
     /// Formats `n` in the largest unit that divides it, such as `128 MiB`. `None` if no larger unit does.

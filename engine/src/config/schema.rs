@@ -149,7 +149,8 @@ pub fn reference() -> String {
     let mut keys = Vec::from_iter(rows());
     let sections = Vec::from_iter(keys.iter().map(|key| section(key.path)));
     keys.sort_by_key(|key| sections.iter().position(|own| *own == section(key.path)));
-    for key in keys {
+    for key in &keys {
+        let first_alike = keys.iter().find(|other| other.doc == key.doc);
         let here = section(key.path);
         if here != area {
             area = here;
@@ -165,7 +166,7 @@ pub fn reference() -> String {
             spoken(key.path),
             fallback(key),
             allowed(key),
-            about(key)
+            about(key, first_alike.map_or(key.path, |first| first.path))
         );
     }
     out
@@ -213,12 +214,19 @@ fn allowed(key: &Key) -> String {
         Kind::List(min, max) => format!("a list of {min} to {max}"),
         Kind::Texts(rule) => format!("a list; each {}", rule.want),
         Kind::Pairs(_) => "a map of names to strings".into(),
+        Kind::Int(min, max, unit) if !key.has_auto => {
+            unit.short_range(min, max).unwrap_or_else(|| key.range())
+        }
         _ => key.range(),
     }
 }
 
-fn about(key: &Key) -> String {
-    let mut text = key.doc.to_string();
+/// `first_alike` is the first key with the same description. The others refer to it, unless that is longer.
+fn about(key: &Key, first_alike: &str) -> String {
+    let mut text = format!("As for `{}`.", spoken(first_alike));
+    if first_alike == key.path || key.doc.len() <= text.len() {
+        text = key.doc.to_string();
+    }
     if !key.types.is_empty() {
         let types: Vec<_> = key.types.iter().map(|t| format!("`{t}`")).collect();
         let _ = write!(text, " For {}.", types.join(", "));

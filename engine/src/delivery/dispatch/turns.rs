@@ -1,4 +1,6 @@
 //! A queue of rows in which the groups take turns. Within a group, it is first in, first out.
+//!
+//! Groups are hashed into buckets, and two groups in one bucket share a turn. `sequence` compares their full values.
 
 use std::collections::VecDeque;
 

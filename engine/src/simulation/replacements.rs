@@ -57,11 +57,14 @@ impl World {
 
     /// If the winner of a race is the process that is gone, the other must report that. It is then restored again.
     pub(super) async fn resolve_race(&self, process: &Rc<Process>) {
-        let at = process.host;
-        let outage_ms = self.hosts[at].store.0.get().saturating_sub(self.now_ms());
+        let outage_ms = self.hosts[process.host]
+            .store
+            .0
+            .get()
+            .saturating_sub(self.now_ms());
         let is_resolved = || !self.has_lost_race(process) || process.is_dead.get();
         if self.until(outage_ms + NOTICE_MS, is_resolved).await {
-            return;
+            return self.resolve_newer_backup(process).await;
         }
         process
             .command("POST", "/v1/backups", serde_json::json!({}))
@@ -69,7 +72,7 @@ impl World {
         self.until(NOTICE_MS, is_resolved).await;
         let problems = self.read_status(process).await.unwrap_or_default();
         if is_resolved() {
-            return;
+            return self.resolve_newer_backup(process).await;
         }
         let advice = serde_json::Value::from(problems).to_string();
         self.note("lost race", process.id());
@@ -78,6 +81,43 @@ impl World {
                 "a node does not report that it has lost its ID: {advice}"
             ));
         }
+        self.restore_again(process).await;
+    }
+
+    /// The loser of a race can have taken backups first. The winner must not replace them, because only they have
+    /// the loser's quarantined hooks. It must report that, and is then restored again.
+    async fn resolve_newer_backup(&self, winner: &Rc<Process>) {
+        let is_earlier_owner = |other: &Rc<Process>| {
+            other.host == winner.host && other.disk + 1 == winner.disk && other.owns_backups.get()
+        };
+        if !winner.has_rival.get() || !self.processes.borrow().iter().any(is_earlier_owner) {
+            return;
+        }
+        let last_backup = || {
+            let (_, ended, last) = winner.cores.borrow().first()?.backups.runs();
+            (ended > 0).then_some(last)
+        };
+        self.until(NOTICE_MS, || {
+            winner.is_dead.get() || last_backup().is_some()
+        })
+        .await;
+        let error = last_backup().and_then(|last| last.error);
+        if !matches!(error, Some(("backup_ahead", _))) {
+            return;
+        }
+        let Some(problems) = self.read_status(winner).await else {
+            return;
+        };
+        self.note("newer backup", winner.id());
+        let advice = serde_json::Value::from(problems).to_string();
+        if !advice.contains("backup_ahead") {
+            return self.violate(format!("a node does not report a newer backup: {advice}"));
+        }
+        self.restore_again(winner).await;
+    }
+
+    async fn restore_again(&self, process: &Rc<Process>) {
+        let at = process.host;
         self.stop(process).await;
         // It could not take a final backup.
         process.has_stopped_cleanly.set(false);

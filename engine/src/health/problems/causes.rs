@@ -186,7 +186,7 @@ pub(crate) fn link(all: &mut [Listed], circumstances: &Circumstances) {
         let is_redundant = worst <= problem.severity && problem.loss.is_none();
         let server = circumstances.servers_down.get(&problem.subject);
         all[index].problem.server = server
-            .filter(|_| problem.code == Code::SinkFailing)
+            .filter(|_| matches!(problem.code, Code::SinkFailing | Code::SinkRejecting))
             .cloned();
         all[index].problem.cause = id.map(|id| Cause { id, is_redundant });
     }
@@ -265,6 +265,25 @@ mod tests {
             Problem::warning(IntakeNotTrimmed, Subject::Node, "", "").with_loss(Loss::default()),
         ];
         assert_eq!(alerts(&problems, &in_one_bucket()).len(), 3);
+    }
+
+    #[test]
+    fn a_quiet_sink_whose_breaker_is_still_closed_shares_the_alert_of_its_server() {
+        let circumstances = Circumstances {
+            servers_down: [(app("a"), "server".into())].into(),
+            ..Circumstances::default()
+        };
+        for (code, source, is_shared) in [
+            (SinkRejecting, "a", true),
+            (SinkRejecting, "b", false),
+            (DeadLetters, "a", false),
+        ] {
+            let mut set = Set::default();
+            set.extend([Problem::warning(code, app(source), "", "")]);
+            let mut all = set.into_sorted();
+            link(&mut all, &circumstances);
+            assert_eq!(all[0].problem.server.is_some(), is_shared, "{source}");
+        }
     }
 
     #[test]

@@ -2,6 +2,10 @@
 
 use super::counts::Measure;
 use super::scenario::{Failure, Incident, Routine, Scenario};
+use super::senders::Sender;
+
+/// The `reply_timeout_ms` that `init` writes for Stripe.
+const CHECKOUT_WAIT_MS: u64 = 1_900;
 
 struct Listed {
     /// The releases that were better.
@@ -27,7 +31,20 @@ const LISTED: &[Listed] = &[
         applies: removes_failing_sink,
         note: "`source remove-sink` and `source delete` wait for running deliveries",
     },
+    Listed {
+        releases: &["0.7.0"],
+        measures: &[Measure::ChatMessages],
+        applies: has_slow_checkouts,
+        note: "If `status` warns that the handler takes longer",
+    },
 ];
+
+fn has_slow_checkouts(scenario: &Scenario) -> bool {
+    let is_slow =
+        scenario.incident == Incident::Burst || scenario.handler.work_ms >= CHECKOUT_WAIT_MS;
+    is_slow
+        && (0..scenario.sources).any(|source| scenario.sender_of(source) == Sender::StripeCheckout)
+}
 
 fn removes_failing_sink(scenario: &Scenario) -> bool {
     scenario.incident == Incident::Command(Routine::RemoveSink) && scenario.handler.fails_one_event

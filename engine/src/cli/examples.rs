@@ -7,7 +7,7 @@ const EXAMPLES: &[&str] = &[
     "init --system --domain hooks.example.com --provider stripe --dual s3://hooks/prod --notify",
     "source add code --provider github --to http://127.0.0.1:8080/github",
     "init --verify token --source alerts --to http://127.0.0.1:8080/alerts --sign-as provider",
-    "source add orders --verify hmac --header X-Signature --event-id json:id --to kafka://127.0.0.1:9092/orders",
+    "source add orders --verify hmac --header X-Signature --event-id json:id --to https://app.example.com/orders",
     "sink pause payments/app",
     "hook find evt_1042",
     "serve --config ankusa.yml",

@@ -8,8 +8,6 @@ const EXAMPLES: &[&str] = &[
     "source add code --provider github --to http://127.0.0.1:8080/github",
     "init --verify token --source alerts --to http://127.0.0.1:8080/alerts --sign-as provider",
     "source add orders --verify hmac --header X-Signature --event-id json:id --to https://app.example.com/orders",
-    "sink pause payments/app",
-    "hook find evt_1042",
     "serve --config ankusa.yml",
     "status",
     "status --only node",

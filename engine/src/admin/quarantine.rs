@@ -239,9 +239,9 @@ async fn purge(core: &Rc<Core>, selection: Selection, limit: usize) -> Result<Re
     let found = search(core, selection, Direction::OldestFirst, None, limit).await?;
     let rows = Arc::new(found.rows);
     check_no_release(core, Arc::clone(&rows)).await?;
-    let answers = try_every_shard(core, move |_, shard| async move {
+    let answers = try_every_shard(core, move |core, shard| async move {
         let ids: Vec<HookId> = rows.iter().map(|(id, _)| *id).collect();
-        Ok(quarantine::delete(&shard, &ids, End::Purged).await?)
+        Ok(quarantine::delete(&core, &shard, &ids, End::Purged).await?)
     });
     let deleted = answers.await?;
     Ok(reply::ok(&QuarantinePurge {

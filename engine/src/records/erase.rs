@@ -147,13 +147,13 @@ pub(crate) async fn remove(
                 };
                 let quarantined = Vec::from_iter(copies.extract_if(.., is_quarantined));
                 if !quarantined.is_empty() {
-                    clear(&*core.host, &shard, &quarantined, end).await?;
+                    clear(&core, &shard, &quarantined, end).await?;
                     stored.extend(quarantined.into_iter().map(|(id, _)| id));
                     copies = self::copies(&*core.host, &shard, ids.as_deref()).await;
                 }
                 // Also without copies, because an earlier attempt may not be durable yet.
                 for copies in copies.chunks(SLICE_HOOKS).chain([&[][..]]) {
-                    clear(&*core.host, &shard, copies, end).await?;
+                    clear(&core, &shard, copies, end).await?;
                 }
                 let history = shard.dispatch.history();
                 history
@@ -173,14 +173,20 @@ pub(crate) async fn remove(
 
 /// Durably removes stored hooks from one shard.
 async fn clear(
-    host: &dyn Host,
+    core: &Core,
     shard: &Shard<NodeDisk>,
     copies: &[(HookId, Seq)],
     end: End,
 ) -> Result<(), RowError> {
     let is_quarantined = |id: &HookId| shard.store.state().quarantined(*id).is_some();
     let ids = copies.iter().map(|(id, _)| *id);
-    quarantine::delete(shard, &ids.filter(is_quarantined).collect::<Vec<_>>(), end).await?;
+    quarantine::delete(
+        core,
+        shard,
+        &ids.filter(is_quarantined).collect::<Vec<_>>(),
+        end,
+    )
+    .await?;
     let (fences, mut due, mut is_queued) = (shard.store.stats().fences, Vec::new(), true);
     for &(_, seq) in copies {
         let state = shard.store.state();
@@ -217,8 +223,9 @@ async fn clear(
     if !due.is_empty() {
         shard.dispatch.unschedule(&due);
     }
-    let is_durable =
-        is_queued && shard.settled(host, TIMEOUT).await && shard.store.stats().fences == fences;
+    let is_durable = is_queued
+        && shard.settled(&*core.host, TIMEOUT).await
+        && shard.store.stats().fences == fences;
     is_durable.then_some(()).ok_or(RowError::Unavailable)
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct Quarantine<D: Disk> {
     buckets: RefCell<HashMap<Vec<u8>, Arc<TokenBucket>>>,
     /// This core's share in the totals of `limits`: stored hooks and those on their way to disk.
     counted: Cell<Usage>,
-    /// The same by source. New hooks are added at once; other changes need a scan.
+    /// The same by source. Requests, releases and deletions change it at once; other changes need a scan.
     by_source: RefCell<UsageBySource>,
     /// The number of hooks in `by_source`.
     attributed: Cell<u64>,
@@ -120,7 +120,7 @@ impl<D: Disk> Quarantine<D> {
         self.counted.get()
     }
 
-    /// Whether hooks have been added or removed other than by a request since the last scan.
+    /// Whether the usage by source is out of date.
     pub(crate) fn needs_scan(&self) -> bool {
         self.refresh().hooks != self.attributed.get()
     }
@@ -146,6 +146,29 @@ impl<D: Disk> Quarantine<D> {
         self.attributed
             .set(stored.values().map(|usage| usage.hooks).sum());
         self.by_source.replace(stored);
+    }
+
+    /// Frees the room of a hook that has left the quarantine, without waiting for the next scan. If a
+    /// scan has done so already, the counts differ, and cause another.
+    pub(crate) fn free(&self, names: SourceId, bytes: u64) {
+        self.refresh();
+        let mut by_source = self.by_source.borrow_mut();
+        let Some(own) = by_source.get_mut(&names) else {
+            return;
+        };
+        let bytes = if own.hooks == 1 {
+            own.bytes
+        } else {
+            bytes.min(own.bytes)
+        };
+        own.hooks -= 1;
+        own.bytes -= bytes;
+        if own.hooks == 0 {
+            by_source.remove(&names);
+        }
+        let freed = [(names, Usage { hooks: 1, bytes })].into();
+        self.limits.replace_sources(&freed, &UsageBySource::new());
+        self.attributed.set(self.attributed.get() - 1);
     }
 
     /// Whether verified hooks would keep at least as much of the store as the quarantine has.

@@ -9,6 +9,7 @@ use super::entry;
 use crate::ingest::pipeline::accept::NewHook;
 use crate::ingest::{Ingest, Screening};
 use crate::platform::metrics::IngestOutcome as Outcome;
+use crate::platform::names::SourceId;
 
 /// Why a hook stays in quarantine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -76,6 +77,10 @@ impl<D: Disk> Ingest<D> {
         {
             return Err(NotReleased::InProgress);
         }
+        let location = quarantine.stores.iter().find_map(|store| {
+            let state = store.state();
+            state.location(state.quarantined(id)?)
+        });
         let mut hook = NewHook {
             request,
             source: std::rc::Rc::clone(&source),
@@ -100,6 +105,12 @@ impl<D: Disk> Ingest<D> {
             None => self.accept(&mut hook).await,
         };
         quarantine.releasing.borrow_mut().remove(&id);
+        if let Some(location) = location.filter(|_| !is_quarantined()) {
+            quarantine.free(
+                SourceId::lossy(envelope.tenant, envelope.source),
+                location.len.into(),
+            );
+        }
         match outcome {
             Some(Outcome::Committed | Outcome::Duplicate) => Ok(elements),
             // The local half is durable, and the reconciler completes the other one.

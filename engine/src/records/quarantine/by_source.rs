@@ -53,9 +53,7 @@ pub(crate) async fn of_core(core: Rc<Core>) -> Vec<Quarantined> {
 
 /// The same, including the hooks that are being written. It usually needs no scan.
 pub(crate) async fn estimate(core: Rc<Core>) -> Vec<Quarantined> {
-    let quarantine =
-        (core.ingest.borrow().as_ref()).and_then(|ingest| ingest.services.quarantine.clone());
-    match quarantine.filter(|own| !own.needs_scan()) {
+    match super::get(&core).filter(|own| !own.needs_scan()) {
         Some(own) => hooks(own.by_source()),
         None => of_core(core).await,
     }

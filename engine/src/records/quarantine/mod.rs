@@ -24,6 +24,7 @@ use crate::jobs::redrive::job::Selection;
 use crate::platform::disk::NodeDisk;
 use crate::platform::gaps::{self, Gap};
 use crate::platform::metrics::Metric;
+use crate::platform::names::SourceId;
 use crate::platform::runtime::next_tick;
 use crate::shard::Shard;
 
@@ -32,6 +33,10 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const DAY_MS: u64 = 86_400_000;
 /// Rows that are examined or deleted without a yield.
 const SLICE_ROWS: usize = 512;
+
+fn get(core: &Core) -> Option<Rc<Quarantine<NodeDisk>>> {
+    core.ingest.borrow().as_ref()?.services.quarantine.clone()
+}
 
 /// Creates the quarantine of a core and starts its background tasks. Returns `None` if the core has
 /// no shard.
@@ -96,7 +101,7 @@ async fn expire(core: Rc<Core>) {
             // A failed deletion is repeated in the next round.
             if let Ok(Usage {
                 hooks: hooks @ 1.., ..
-            }) = delete(&shard, &ids, End::Expired).await
+            }) = delete(&core, &shard, &ids, End::Expired).await
             {
                 crate::log_limited!(
                     warn,
@@ -209,6 +214,7 @@ fn stored_bytes(state: &State, id: HookId) -> Option<u64> {
 
 /// Permanently deletes those of the hooks that the shard has, and returns their number and size.
 pub(crate) async fn delete<D: Disk>(
+    core: &Core,
     shard: &Shard<D>,
     ids: &[HookId],
     end: End,
@@ -223,7 +229,7 @@ pub(crate) async fn delete<D: Disk>(
                     state
                         .table(table::QUARANTINE)
                         .get(&id.0)
-                        .map(|row| (id, row.to_vec())),
+                        .map(|row| (id, row.to_vec(), bytes)),
                 );
                 batch.delete(table::QUARANTINE, id.0);
                 deleted.hooks += 1;
@@ -234,7 +240,7 @@ pub(crate) async fn delete<D: Disk>(
             continue;
         }
         shard.commit.write_rows(batch).await?;
-        for (id, row) in rows {
+        for (id, row, bytes) in rows {
             let Entry {
                 tenant,
                 source,
@@ -242,6 +248,9 @@ pub(crate) async fn delete<D: Disk>(
                 is_stray,
                 ..
             } = Entry::read(&id.0, &row);
+            if let Some(quarantine) = get(core) {
+                quarantine.free(SourceId::lossy(tenant, source), bytes);
+            }
             if is_stray && matches!(end, End::Expired) {
                 let owner = tally::Owner::Source(tenant, source);
                 tally::add(

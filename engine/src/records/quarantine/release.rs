@@ -118,7 +118,7 @@ impl Release {
         }
         if !page.dry_run {
             // Needed for a duplicate, a batch, and a hook that moved to the core's home shard.
-            (super::delete(&self.shard, &released, End::Moved).await)
+            (super::delete(&self.core, &self.shard, &released, End::Moved).await)
                 .map_err(|_| NotReleased::Refused(IngestOutcome::StoreUnavailable))?;
             self.core
                 .observer

@@ -8,6 +8,8 @@ const EXAMPLES: &[&str] = &[
     "source add code --provider github --to http://127.0.0.1:8080/github",
     "init --verify token --source alerts --to http://127.0.0.1:8080/alerts --sign-as provider",
     "source add orders --verify hmac --header X-Signature --event-id json:id --to https://app.example.com/orders",
+    "sink pause payments/app",
+    "hook find evt_1042",
     "serve --config ankusa.yml",
     "status",
     "status --only node",
@@ -141,9 +143,12 @@ mod tests {
         check(&parser());
         for example in EXAMPLES {
             let words = example.split(' ').take_while(|word| *word != ">");
-            parser()
-                .try_get_matches_from(["ankusa"].into_iter().chain(words))
-                .expect(example);
+            let mut args = ["ankusa"]
+                .into_iter()
+                .chain(words)
+                .map(Into::into)
+                .collect();
+            crate::cli::joined_names::parse(&mut args).expect(example);
         }
     }
 }

@@ -56,3 +56,9 @@ pub fn probe_headers(node: &[u8]) -> [&[u8]; 3] {
 pub fn live_replicas(log: &crate::jetstream::JetstreamLog) -> crate::Asked<u32> {
     log.live_replicas()
 }
+
+/// The connection and durability settings of a core's producer.
+#[cfg(feature = "kafka")]
+pub fn kafka_producer_config(settings: &crate::kafka::KafkaSettings) -> rdkafka::ClientConfig {
+    settings.producer("bare")
+}

@@ -10,33 +10,22 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::settings::{BATCH_RECORDS_MAX, KafkaSettings};
+use super::settings::BATCH_RECORDS_MAX;
 use crate::attempts::Key;
 use crate::log::Outgoing;
 use crate::record::RecordHead;
 use crate::record::sinks::SinksOf;
 
-/// The longest time for which a request delays the next batch.
-const STALLED_US: u64 = 100_000;
 /// The approximate size of a record's key, headers and framing, without its tenant, source and sinks.
 const RECORD_OVERHEAD_BYTES: usize = 270;
 
-/// The limits beyond which a batch no longer waits.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
-    /// The size of a full request.
-    bytes: usize,
-    /// A request counts as stalled at this age.
-    stalled_us: u64,
-}
-
-impl Limits {
-    pub(super) fn of(settings: &KafkaSettings) -> Limits {
-        Limits {
-            bytes: settings.batch_bytes() as usize,
-            stalled_us: STALLED_US.min(u64::from(settings.publish_timeout_ms) * 1000 / 4),
-        }
-    }
+/// The state of the previous batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Previous {
+    Finished,
+    InFlight,
+    /// The leader may have failed. Only records that the client has can go to the next leader.
+    Stalled,
 }
 
 /// The size of a batch.
@@ -46,14 +35,11 @@ pub(super) struct Size {
     bytes: usize,
 }
 
-/// Whether to pass a batch to the client now. `busy_us` is the age of the previous batch, or `None`
-/// if that is finished.
-pub(super) fn is_due(size: Size, busy_us: Option<u64>, limits: Limits) -> bool {
+/// Whether to pass a batch to the client now. `request_bytes` is the size of a full request.
+pub(super) fn is_due(size: Size, previous: Previous, request_bytes: usize) -> bool {
     // A full request cannot grow, and the client can prepare it meanwhile.
-    let is_full = size.records >= BATCH_RECORDS_MAX || size.bytes >= limits.bytes;
-    // The leader may have failed. Only records that the client has can go to the next leader.
-    let is_stalled = |age_us| age_us >= limits.stalled_us;
-    size.records > 0 && (is_full || busy_us.is_none_or(is_stalled))
+    let is_full = size.records >= BATCH_RECORDS_MAX || size.bytes >= request_bytes;
+    size.records > 0 && (is_full || previous != Previous::InFlight)
 }
 
 struct Queued {
@@ -138,35 +124,23 @@ impl Batch {
 mod tests {
     use super::*;
 
-    fn limits(publish_timeout_ms: u32) -> Limits {
-        Limits::of(&KafkaSettings {
-            brokers: Vec::new(),
-            topic: String::new(),
-            node: String::new(),
-            publish_timeout_ms,
-            max_record_bytes: 10_000_000,
-            tls: None,
-            sasl: None,
-        })
-    }
-
     #[test]
     fn a_batch_waits_for_the_previous_one_unless_it_is_full_or_that_one_has_stalled() {
-        for (records, bytes, busy_us, timeout_ms, expected) in [
-            (0, 0, None, 2000, false),
-            (0, 0, Some(100_000), 2000, false),
-            (1, 1000, None, 2000, true),
-            (1, 1000, Some(0), 2000, false),
-            (9_999, 999_999, Some(99_999), 2000, false),
-            (10_000, 999_999, Some(0), 2000, true),
-            (1, 1_000_000, Some(0), 2000, true),
-            (1, 1000, Some(100_000), 2000, true),
-            (1, 1000, Some(24_999), 100, false),
-            (1, 1000, Some(25_000), 100, true),
+        for (records, bytes, previous, expected) in [
+            (0, 0, Previous::Finished, false),
+            (0, 0, Previous::Stalled, false),
+            (1, 1000, Previous::Finished, true),
+            (9_999, 999_999, Previous::InFlight, false),
+            (10_000, 999_999, Previous::InFlight, true),
+            (1, 1_000_000, Previous::InFlight, true),
+            (1, 1000, Previous::Stalled, true),
         ] {
             let size = Size { records, bytes };
-            let is_due = is_due(size, busy_us, limits(timeout_ms));
-            assert_eq!(is_due, expected, "{size:?} {busy_us:?} {timeout_ms}");
+            assert_eq!(
+                is_due(size, previous, 1_000_000),
+                expected,
+                "{size:?} {previous:?}"
+            );
         }
     }
 

@@ -28,6 +28,7 @@ mod raw;
 mod read;
 mod settings;
 mod side;
+mod stall;
 mod token;
 mod topic;
 

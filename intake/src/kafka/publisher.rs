@@ -19,12 +19,13 @@ use std::task::{Context, Poll};
 use atomic_waker::AtomicWaker;
 use bytes::Bytes;
 
-use super::batch::{self, Batch, Limits};
+use super::batch::{self, Batch, Previous};
 use super::codes::{INVALID_TIMESTAMP, failure_of};
 use super::flusher::Flusher;
 use super::keeper::{Chore, Grave, Replacement};
 use super::raw::{FATAL, RawClient, Report, Says};
 use super::settings::KafkaSettings;
+use super::stall::StallClock;
 use crate::attempts::{Attempts, DEADLINE, Key};
 use crate::log::{Answer, Class, Failure, Outgoing, Publisher, Readiness};
 use crate::record::sinks::SinksOf;
@@ -35,8 +36,7 @@ pub(super) const HELD_RECORDS_MAX: usize = 50_000;
 const HELD_BYTES_MAX: usize = 256 << 20;
 /// Results taken per poll, so that other tasks get the core.
 const DRAIN_MAX: usize = 1024;
-/// While a record is unconfirmed for this long, metadata is refreshed at this interval to find a
-/// new leader.
+/// During a stall or failures, metadata is refreshed at this interval to find a new leader.
 const NUDGE_US: u64 = 100_000;
 /// The client is replaced if it has only failures for this long although the partition has a
 /// leader.
@@ -87,7 +87,8 @@ pub struct KafkaPublisher {
     attempts: RefCell<Attempts>,
     /// The attempts that the client does not have yet.
     batch: RefCell<Batch>,
-    limits: Limits,
+    request_bytes: usize,
+    stall: RefCell<StallClock>,
     flusher: Flusher,
     /// The last record of the previous batch, until the client reports on it.
     in_flight: Cell<Option<Key>>,
@@ -136,7 +137,8 @@ impl KafkaPublisher {
             client: RefCell::new(Some(Arc::new(client))),
             attempts: RefCell::default(),
             batch: RefCell::default(),
-            limits: Limits::of(settings),
+            request_bytes: settings.batch_bytes() as usize,
+            stall: RefCell::new(StallClock::new(settings.publish_timeout_ms)),
             in_flight: Cell::new(None),
             sent_us: Cell::new(0),
             now_us: Cell::new(0),
@@ -169,14 +171,22 @@ impl KafkaPublisher {
         self.shared.wake.wake();
     }
 
+    fn has_stalled(&self, since_us: u64) -> bool {
+        self.stall.borrow().has_stalled(since_us, self.now_us.get())
+    }
+
     fn send_if_due(&self) {
         if self.batch.borrow().is_empty() {
             return;
         }
         let is_busy = self.in_flight.get().is_some() || self.flusher.poll_busy();
-        let busy_us = is_busy.then(|| self.now_us.get().saturating_sub(self.sent_us.get()));
+        let previous = match is_busy {
+            false => Previous::Finished,
+            true if self.has_stalled(self.sent_us.get()) => Previous::Stalled,
+            true => Previous::InFlight,
+        };
         let size = self.batch.borrow().size();
-        if batch::is_due(size, busy_us, self.limits) {
+        if batch::is_due(size, previous, self.request_bytes) {
             self.send();
         }
     }
@@ -206,7 +216,8 @@ impl KafkaPublisher {
             }
         };
         self.batch.borrow_mut().drain(&self.node, produce);
-        if last.is_some() {
+        if let Some(key) = last {
+            self.stall.borrow_mut().sent(key, self.now_us.get());
             self.in_flight.set(last);
             self.sent_us.set(self.now_us.get());
             self.flusher.flush(&client);
@@ -349,6 +360,7 @@ impl KafkaPublisher {
         if let Some(client) = self.replacement.take() {
             self.send();
             self.in_flight.set(None);
+            self.stall.borrow_mut().forget_request();
             let attempts = std::mem::take(&mut *self.attempts.borrow_mut());
             if let Some(old) = self.client.replace(Some(Arc::new(client))) {
                 let old = Grave {
@@ -451,7 +463,11 @@ impl Publisher for KafkaPublisher {
                             self.fatal.set(self.fatal.get() || code == FATAL);
                         }
                     }
-                    if self.in_flight.get() == Some(Key(report.opaque)) {
+                    let key = Key(report.opaque);
+                    self.stall
+                        .borrow_mut()
+                        .reported(key, report.code == 0, self.now_us.get());
+                    if self.in_flight.get() == Some(key) {
                         self.in_flight.set(None);
                     }
                     out.extend(self.settled(&mut attempts, &report));
@@ -497,7 +513,7 @@ impl Publisher for KafkaPublisher {
         if failed {
             self.note_failure(now_us);
         }
-        if failed || oldest.is_some_and(|at| now_us.saturating_sub(at) >= NUDGE_US) {
+        if failed || oldest.is_some_and(|at| self.has_stalled(at)) {
             self.nudge(now_us);
         }
         self.say_clock(now_us);

@@ -166,7 +166,7 @@ impl KafkaSettings {
     /// broker handles one request of a connection at a time, including the wait for replication, so
     /// a second request in flight would only queue there. See `batch` and `flusher` for when a
     /// request is sent.
-    pub(super) fn producer(&self, role: &str) -> ClientConfig {
+    pub(crate) fn producer(&self, role: &str) -> ClientConfig {
         let mut config = self.common(role);
         let part = |percent: u32| {
             (self.publish_timeout_ms / 100 * percent)

@@ -3,6 +3,8 @@
 
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use ankusa_intake::Verified;
 use ankusa_wal::{BackupSource, Disk, Host, Record, State, StoreConfig};
@@ -98,9 +100,9 @@ pub fn copy_ahead<E: From<SendError>>(
     Ok(run.end_ahead()?)
 }
 
-/// Leaves the deletion of expired backups to the backup after `run`.
-pub fn defer_pruning(run: &mut Run<'_>) {
-    run.defers_pruning = true;
+/// Once another thread sets `flag`, a running deletion of expired backups ends, and no other begins.
+pub fn defer_pruning_when(prefix: &mut Prefix, flag: Arc<AtomicBool>) {
+    prefix.defers_pruning = flag;
 }
 
 /// Whether the last complete backup has deleted all expired ones, with their objects.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -80,6 +80,8 @@ pub(crate) struct Shared {
     pub(crate) log_floor: AtomicU64,
     /// Makes the worker skip its pauses between pieces.
     pub(crate) is_hurried: AtomicBool,
+    /// The node is stopping, and a later process can delete the expired backups.
+    pub(crate) expects_restart: Arc<AtomicBool>,
     /// Makes the worker abort the running backup.
     pub(crate) is_given_up: AtomicBool,
     pub(crate) last: Mutex<LastRun>,
@@ -254,18 +256,20 @@ impl Backups {
         self.last_on(&System::REAL, timeout, || (), tick)
     }
 
-    /// Shortens the final backup by copying what the open shards have so far. Waits for at most `timeout`.
-    pub(crate) fn prepare_last(&self, system: &System, timeout: Duration, mut tick: impl FnMut()) {
-        let end = system.now() + timeout;
-        let pending = Vec::from_iter(self.stores().filter_map(|store| {
+    /// Shortens the final backup by copying what the open shards have so far. The result tells whether
+    /// every store has finished.
+    pub(crate) fn copy_ahead(&self) -> impl FnMut() -> bool + use<> {
+        let mut pending = Vec::from_iter(self.stores().filter_map(|store| {
+            store.shared.expects_restart.store(true, Ordering::SeqCst);
             store.shared.is_hurried.store(true, Ordering::SeqCst);
             let (done, is_done) = sync_channel(1);
             store
                 .send(BackupRequest::PrepareLast(done))
                 .then_some(is_done)
         }));
-        for done in pending {
-            wait(system, &done, end, &mut tick);
+        move || {
+            pending.retain(|done| done.try_recv() == Err(TryRecvError::Empty));
+            pending.is_empty()
         }
     }
 

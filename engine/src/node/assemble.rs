@@ -45,6 +45,8 @@ pub(super) struct Resources<'a> {
     pub(super) intake: Option<Arc<Intake>>,
     pub(super) outside: Outside,
     pub(super) port: Option<IngestPort>,
+    /// A supervisor keeps the ingest socket for the next process.
+    pub(super) is_socket_stored: bool,
     pub(super) health_body: &'static str,
     pub(super) dedupe: Option<crate::dedupe::fleet::Fleet>,
     pub(super) log: Option<&'a Log>,
@@ -136,6 +138,7 @@ pub(super) fn run(mut r: Resources<'_>) -> Exit {
         held: VecDeque::new(),
         trials: Default::default(),
         cores,
+        is_socket_stored: r.is_socket_stored,
         registry: r.registry,
         beats,
         backups,

@@ -1,35 +1,82 @@
-//! The drain period before a shutdown: the node reports unready but still accepts hooks, so that a
-//! load balancer can remove it without failed requests. Runs on the main thread.
+//! The steps of a shutdown during which the node still serves: it copies ahead for the final backup, and it
+//! drains, so that a load balancer can remove it without failed requests. Runs on the main thread.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{BACKUP_TIMEOUT, Node, SHUTDOWN_MARGIN, signals, systemd};
 use crate::cores::message::Event;
 
-/// How long a shutdown waits for the preparation of the final backup, which then continues beside it.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node with a kept socket copies ahead. Providers wait for whatever remains.
+const COPY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same without a kept socket, where the supervisor's timeout is unknown and may be short.
+const SHORT_COPY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The hooks that arrive in this time need no further round of copying.
+const SHORT_ROUND: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A round of copying leaves the hooks that arrive during it, so its duration measures the remainder.
+fn is_another_round_useful(last: Duration, before_last: Option<Duration>) -> bool {
+    last > SHORT_ROUND && before_last.is_none_or(|before| last < before * 9 / 10)
+}
 
 impl Node<'_> {
-    /// Does most of the final backup while hooks are still accepted, unless the drain was interrupted or
-    /// no restart follows.
-    pub(super) fn prepare_last_backup(&mut self) {
-        let is_retiring = self.fleet().is_some_and(|fleet| fleet.is_retiring());
-        if !self.may_back_up() || !self.held.is_empty() || is_retiring {
-            return;
-        }
+    /// Copies ahead and drains. `serving` cores have started. Returns the timeout of the final backup.
+    pub(super) fn prepare_stop(&mut self, serving: usize) -> Duration {
+        let drain = Duration::from_millis(self.config.extensions().drain_ms);
+        let shutdown = Duration::from_millis(self.config.node.shutdown_ms) + SHUTDOWN_MARGIN;
         systemd::stopping();
+        systemd::extend_timeout(COPY_TIMEOUT + drain + shutdown + BACKUP_TIMEOUT);
+        if self.is_socket_stored && self.may_copy_ahead(serving) {
+            self.copy_while_remainder_shrinks();
+        }
+        if serving > 0 {
+            self.drain();
+        }
+        let began = self.state.system.now();
+        if !self.is_socket_stored && self.may_copy_ahead(serving) {
+            self.fail_readiness();
+            self.copy_round(began + SHORT_COPY_TIMEOUT);
+        }
+        self.state.system.until(began + BACKUP_TIMEOUT)
+    }
+
+    fn may_copy_ahead(&self, serving: usize) -> bool {
+        let is_retiring = self.fleet().is_some_and(|fleet| fleet.is_retiring());
+        serving == self.cores && self.may_back_up() && self.held.is_empty() && !is_retiring
+    }
+
+    fn copy_while_remainder_shrinks(&mut self) {
+        tracing::info!(
+            "uploading ahead of the final backup, for at most {} s: hooks are still accepted; send \
+             the signal again to stop now",
+            COPY_TIMEOUT.as_secs()
+        );
+        let end = self.state.system.now() + COPY_TIMEOUT;
+        let mut previous = None;
+        while let Some(took) = self.copy_round(end)
+            && is_another_round_useful(took, previous)
+        {
+            previous = Some(took);
+        }
+    }
+
+    /// Returns how long the round took, or `None` if it continues beside the shutdown.
+    fn copy_round(&mut self, end: Instant) -> Option<Duration> {
+        let began = self.state.system.now();
+        let has_ended = self.backups.copy_ahead();
+        self.serve_until(end, has_ended)
+            .then(|| self.state.system.now() - began)
+    }
+
+    fn fail_readiness(&self) {
         for core in 0..self.cores {
             self.call(core, |core| core.ready.begin_drain());
         }
-        self.backups
-            .prepare_last(&self.state.system, PREPARE_TIMEOUT, || {
-                self.watchdog.ping_if_due(&self.beats)
-            });
     }
 
     /// Drains until `node.drain_ms` has passed, a second stop signal arrives or a core fails.
-    pub(super) fn drain(&mut self) {
+    fn drain(&mut self) {
         let drain_ms = self.config.extensions().drain_ms;
         // Without backups, a node learns of no other. A drain period is of use only if there is one.
         let has_successor = self.fleet().map_or(drain_ms > 0, |fleet| {
@@ -43,33 +90,65 @@ impl Node<'_> {
             .gaps
             .has_successor
             .fetch_or(has_successor, Ordering::Relaxed);
-        if drain_ms == 0 {
+        if drain_ms == 0 || self.is_interrupted() {
             return;
         }
-        let period = Duration::from_millis(drain_ms);
-        let shutdown = Duration::from_millis(self.config.node.shutdown_ms) + SHUTDOWN_MARGIN;
-        systemd::stopping();
-        systemd::extend_timeout(period + shutdown + BACKUP_TIMEOUT);
-        for core in 0..self.cores {
-            self.call(core, |core| core.ready.begin_drain());
-        }
+        self.fail_readiness();
         tracing::info!(
             "draining for {drain_ms} ms: /ready returns 503 and hooks are still accepted; send \
              the signal again to stop now"
         );
-        let end = self.state.system.now() + period;
-        while let Some(left) = end.checked_duration_since(self.state.system.now()) {
-            match self.receive(left) {
-                // It also ends a retirement.
-                Ok(event @ Event::Signal(signal)) if signals::stops(signal) => {
-                    return self.held.push_back(event);
-                }
+        let end = self.state.system.now() + Duration::from_millis(drain_ms);
+        self.serve_until(end, || false);
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.held.iter().any(interrupts)
+    }
+
+    /// Returns true when `is_done` does, and false at `end` or after an interruption.
+    fn serve_until(&mut self, end: Instant, mut is_done: impl FnMut() -> bool) -> bool {
+        while !is_done() {
+            let left = self.state.system.until(end);
+            if left.is_zero() || self.is_interrupted() {
+                return false;
+            }
+            match self.receive(left.min(POLL_INTERVAL)) {
+                // The later steps handle it. A signal also ends a retirement.
+                Ok(event) if interrupts(&event) => self.held.push_back(event),
                 Ok(Event::Signal(_)) => tracing::warn!("reload ignored: the node is stopping"),
-                Ok(event @ (Event::Failed { .. } | Event::Stopped { .. })) => {
-                    return self.held.push_back(event);
-                }
                 Ok(_) | Err(_) => {}
             }
+        }
+        true
+    }
+}
+
+/// A second stop signal, or the failure of a core.
+fn interrupts(event: &Event) -> bool {
+    match event {
+        Event::Signal(signal) => signals::stops(*signal),
+        other => matches!(other, Event::Failed { .. } | Event::Stopped { .. }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_continue_while_the_remainder_is_large_and_shrinks() {
+        for (last_ms, before_ms, expected) in [
+            (200, None, false),
+            (13_000, None, true),
+            (4_000, Some(13_000), true),
+            (400, Some(1_200), false),
+            (12_000, Some(13_000), false),
+            (20_000, Some(13_000), false),
+        ] {
+            let before = before_ms.map(Duration::from_millis);
+            let is_useful = is_another_round_useful(Duration::from_millis(last_ms), before);
+            assert_eq!(is_useful, expected, "{last_ms} ms after {before:?}");
         }
     }
 }

@@ -285,6 +285,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         registry,
         intake,
         outside,
+        is_socket_stored: port.is_stored,
         port: Some(port),
         health_body,
         dedupe: fleet.clone(),
@@ -332,6 +333,7 @@ struct Node<'a> {
     held: VecDeque<Event>,
     trials: crate::operations::reload::trials::Trials,
     cores: usize,
+    is_socket_stored: bool,
     registry: Arc<Registry>,
     beats: Beats,
     backups: Backups,
@@ -392,14 +394,7 @@ impl Node<'_> {
                 }
                 Event::Signal(signal) if signals::stops(signal) => {
                     self.reloads.close();
-                    if serving > 0 {
-                        self.drain();
-                    }
-                    let backup_end = self.state.system.now() + BACKUP_TIMEOUT;
-                    if serving == self.cores {
-                        self.prepare_last_backup();
-                    }
-                    let backup_timeout = self.state.system.until(backup_end);
+                    let backup_timeout = self.prepare_stop(serving);
                     return self.stop(backup_timeout);
                 }
                 Event::Signal(_) if serving < self.cores => {
@@ -492,7 +487,6 @@ impl Node<'_> {
 
     fn stop(mut self, backup_timeout: Duration) -> Exit {
         tracing::info!("stopping: hooks are accepted until the running deliveries end");
-        systemd::stopping();
         if self.fleet().is_some_and(|fleet| fleet.is_retiring()) {
             systemd::release_socket();
         }

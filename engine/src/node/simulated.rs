@@ -28,6 +28,7 @@ use crate::shard::home::HomeKeeper;
 pub(crate) struct Machine<N> {
     pub(crate) system: System,
     pub(crate) network: N,
+    pub(crate) is_socket_stored: bool,
     pub(crate) intake: Option<Arc<Intake>>,
     pub(crate) resolver: ResolverThreads,
     pub(crate) mesh: Mesh<Message>,
@@ -93,6 +94,7 @@ pub(crate) fn serve(
         registry,
         intake: machine.intake,
         port: None,
+        is_socket_stored: machine.is_socket_stored,
         health_body: "",
         dedupe: dedupe.clone(),
         log: None,

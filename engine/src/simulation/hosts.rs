@@ -201,6 +201,7 @@ impl World {
         let machine = Machine {
             system: system.clone(),
             network: handle,
+            is_socket_stored: handle.0.is_multiple_of(2),
             intake: config.intake.as_ref().map(|settings| {
                 Arc::new(Intake {
                     adapter: match config.has_bucket_log() {

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ankusa_wal::data_dir::StoreFacts;
 
@@ -35,6 +37,8 @@ pub struct Prefix {
     pub(super) is_clean: bool,
     /// The last complete backup has deleted all expired ones, with their objects.
     pub(crate) is_pruned: bool,
+    /// While it is set, the deletion of expired backups is left to a later backup.
+    pub(crate) defers_pruning: Arc<AtomicBool>,
     /// Another process took the prefix. This one never takes it back.
     pub(super) lost: bool,
     /// `node.name`, if it differs from the name of the prefix.
@@ -61,6 +65,7 @@ impl Prefix {
             is_behind: false,
             is_clean: false,
             is_pruned: false,
+            defers_pruning: Arc::default(),
             lost: false,
             node_name: None,
             rollback: RollbackGuard::default(),
@@ -99,6 +104,10 @@ impl Prefix {
         self.folder = folder;
     }
 
+    pub(super) fn is_pruning_deferred(&self) -> bool {
+        self.defers_pruning.load(Ordering::SeqCst)
+    }
+
     /// The path or URL of the prefix, for messages.
     pub fn describe(&self) -> String {
         self.folder.describe()
@@ -129,7 +138,6 @@ impl Prefix {
             dirty: BTreeSet::new(),
             sent: Sent::default(),
             is_ahead: false,
-            defers_pruning: false,
             prefix: self,
         })
     }

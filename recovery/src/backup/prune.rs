@@ -16,23 +16,22 @@ use super::folder::Folder;
 use super::layout::{self, MANIFESTS};
 use super::manifest::Manifest;
 use super::owner::{self, Owner};
-use super::{SendError, SigningKey, catalog};
+use super::{Prefix, SendError, catalog};
 
-/// Deletes expired backups and returns the number of deleted objects, or `None` if they must stay.
+/// Deletes expired backups and returns the number of deleted objects, or `None` if some remain.
 /// `listed` are the files of all shards from the start of this backup; what it has added since is needed.
 pub(super) fn prune<'a>(
-    folder: &dyn Folder,
-    key: &SigningKey,
-    me: &Owner,
-    keep: usize,
+    prefix: &Prefix,
     listed: impl Iterator<Item = &'a String>,
 ) -> Result<Option<u64>, SendError> {
+    let Prefix { key, me, keep, .. } = prefix;
+    let folder = &*prefix.folder;
     let listing = |e| SendError::io("listing", MANIFESTS, e);
     let numbers = catalog::numbers(folder).map_err(listing)?;
     let (mut readable, mut stay) = (0, Vec::new());
     let mut go = Vec::new();
     for number in numbers {
-        if readable < keep {
+        if readable < *keep {
             readable += usize::from(catalog::read(folder, key, number).is_ok());
             stay.push(number);
         } else {
@@ -62,6 +61,9 @@ pub(super) fn prune<'a>(
     };
     let mut removed = 0;
     for path in listed.filter(|path| !needed.contains(*path)) {
+        if prefix.is_pruning_deferred() {
+            return Ok(None);
+        }
         owner::check(folder, me)?;
         match folder.remove(path) {
             Ok(()) => removed += 1,

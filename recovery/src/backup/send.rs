@@ -57,8 +57,6 @@ pub struct Run<'a> {
     pub(super) sent: Sent,
     /// The run only copies ahead for the next one. It omits the checkpoints.
     pub(crate) is_ahead: bool,
-    /// The run deletes no expired backups.
-    pub(crate) defers_pruning: bool,
 }
 
 impl Run<'_> {
@@ -216,15 +214,13 @@ impl Run<'_> {
         self.sent.number = manifest.number;
         self.sent.bytes_whole = manifest.bytes();
         self.prefix.is_clean = true;
-        if self.defers_pruning {
+        if self.prefix.is_pruning_deferred() {
             self.prefix.is_pruned = mutations::is("deferred_pruning_counts_as_done");
             return Ok(self.sent);
         }
-        let prefix = &*self.prefix;
-        let folder = &*prefix.folder;
         // The backup is complete. If the cleanup fails, the next backup repeats it.
         let listed = self.known.lengths.keys();
-        let pruned = prune::prune(folder, &prefix.key, &prefix.me, prefix.keep, listed);
+        let pruned = prune::prune(self.prefix, listed);
         self.prefix.is_pruned = matches!(pruned, Ok(Some(_)));
         match pruned {
             Ok(removed) => self.sent.removed = removed.unwrap_or(0),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use ankusa_recovery::backup::{
     MANIFEST_FORMAT, Manifest, Owner, Prefix, SendError, Sent, SigningKey, hex,
 };
-use ankusa_recovery::internal::{copy_ahead, defer_pruning};
+use ankusa_recovery::internal::{copy_ahead, defer_pruning_when};
 use ankusa_recovery::restore::search::newest_in_other_prefix;
 use ankusa_wal::{Seq, mutations};
 
@@ -138,8 +138,6 @@ struct Worker {
     early: EarlyBackups,
     /// The next backup is the final one of a clean stop.
     is_final: bool,
-    /// The node is stopping, and a later process can delete the expired backups.
-    expects_restart: bool,
     is_run_recorded: bool,
 }
 
@@ -169,12 +167,12 @@ impl Worker {
         let file = format!("backup-ahead-{}.json", parts.store.role.name());
         prefix.set_rollback_file(parts.config.node.data_dir.join(file));
         prefix.set_node_name(&parts.config.node.name);
+        defer_pruning_when(&mut prefix, Arc::clone(&parts.shared.expects_restart));
         Worker {
             last_ends: Vec::new(),
             kept_runs: VecDeque::new(),
             early: EarlyBackups::default(),
             is_final: false,
-            expects_restart: false,
             is_run_recorded: false,
             prefix,
             parts,
@@ -213,12 +211,12 @@ impl Worker {
                     }
                 }
                 Ok(BackupRequest::PrepareLast(done)) => {
-                    self.expects_restart = true;
                     self.prepare_last();
                     let _ = done.try_send(());
                 }
                 Ok(BackupRequest::Last(_))
-                    if self.expects_restart && mutations::is("stop_only_copies_ahead") =>
+                    if mutations::is("stop_only_copies_ahead")
+                        && self.parts.shared.expects_restart.load(Ordering::SeqCst) =>
                 {
                     return;
                 }
@@ -399,9 +397,6 @@ impl Worker {
         prefix.set_newer_backup(newer.flatten());
         last_ends.resize(usize::from(facts.shards), None);
         let mut run = prefix.begin(began_at_ms)?;
-        if self.is_final && self.expects_restart {
-            defer_pruning(&mut run);
-        }
         Copies::new(parts, &mut run).add_all(last_ends)?;
         // The store can have been upgraded while the shards were copied.
         facts.format = parts.home.facts().format;

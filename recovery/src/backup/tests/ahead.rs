@@ -7,7 +7,7 @@ use ankusa_wal::Seq;
 use super::folder::{CUTS, MemFolder};
 use super::rig::{Free, Rig, facts, key, prefix, restored};
 use crate::backup::{Prefix, SendError, Sent, catalog, check_objects};
-use crate::internal::{copy_ahead, defer_pruning, is_pruned};
+use crate::internal::{copy_ahead, defer_pruning_when, is_pruned};
 
 struct Site {
     rig: Rig,
@@ -40,13 +40,14 @@ impl Site {
         let copied = copy_ahead(&mut self.prefix, 1, |run| {
             run.shard(&self.rig.files(), &source, &mut Free)
         });
-        self.hooks.extend(self.rig.put(60..64));
+        let next = self.hooks.len() as u64;
+        self.hooks.extend(self.rig.put(next..next + 4));
         copied
     }
 
     fn final_backup(&mut self) -> Result<Sent, SendError> {
+        defer_pruning_when(&mut self.prefix, std::sync::Arc::new(true.into()));
         let mut run = self.prefix.begin(1)?;
-        defer_pruning(&mut run);
         let source = self.rig.source();
         run.shard(&self.rig.files(), &source, &mut Free)?;
         run.finish(&facts(), 2)
@@ -65,6 +66,17 @@ fn the_final_backup_copies_only_the_rest_and_the_next_process_prunes() {
     assert!(!is_pruned(&site.prefix));
     site.rig.back_up(&mut prefix(&site.folder, "11")).unwrap();
     assert_eq!(catalog::numbers(&site.folder).unwrap(), [4, 3]);
+}
+
+#[test]
+fn each_round_continues_the_previous_one() {
+    let mut site = Site::new();
+    for _ in 0..5 {
+        site.copy_ahead().unwrap();
+    }
+    let sent = site.final_backup().unwrap();
+    assert!(sent.bytes * 2 < sent.bytes_whole, "{sent:?}");
+    restored(&site.folder, None).0.check(&site.hooks);
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! The requests to the bucket for which providers wait during a restart.
 
-use std::sync::mpsc::channel;
+use std::os::unix::net::UnixDatagram;
+use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-use ankusa_harness::store_proxy::Action;
+use ankusa_harness::store_proxy::{Action, StoreProxy};
 
 use super::faults::{behind_proxy, record_heads};
 use super::*;
@@ -77,4 +78,75 @@ fn a_restart_copies_the_shards_at_once_and_lists_the_log_once() {
     site.lose_host();
     site.serve();
     site.assert_has(&ids);
+}
+
+/// A node whose socket a supervisor keeps, with a backup.
+fn supervised() -> (Site, StoreProxy) {
+    let (mut site, proxy) = behind_proxy();
+    let manager = UnixDatagram::bind(site.path("notify")).unwrap();
+    std::thread::spawn(move || while manager.recv(&mut [0; 512]).is_ok() {});
+    site.set("NOTIFY_SOCKET", site.path("notify").display());
+    site.set("ANKUSA_BACKUP_INTERVAL_MS", "10m");
+    site.serve();
+    site.run(binary(), "backup now", 0);
+    (site, proxy)
+}
+
+/// Delays the next uploads of segments by `holds`, and reports when each begins.
+fn hold_segments(proxy: &StoreProxy, holds: Vec<Duration>) -> Receiver<()> {
+    let (begun, uploads) = channel();
+    let mut holds = holds.into_iter();
+    proxy.set_rule(move |request, _| {
+        if request.head.starts_with("PUT")
+            && request.head.contains("segment")
+            && let Some(hold) = holds.next()
+        {
+            let _ = begun.send(());
+            return Action::HoldUntil(Instant::now() + hold);
+        }
+        Action::Forward
+    });
+    uploads
+}
+
+#[test]
+#[ignore = "slow: second tier"]
+fn a_node_with_a_kept_socket_stays_ready_for_several_rounds_of_copying() {
+    let (mut site, proxy) = supervised();
+    let mut ids = vec![site.post()];
+    let uploads = hold_segments(&proxy, vec![2 * HOLD, HOLD]);
+    site.node.signal("-TERM");
+    for _ in 0..2 {
+        site.node.until("a round", || uploads.try_recv().is_ok());
+        assert_eq!(site.node.get("/ready").0, 200);
+        ids.push(site.post());
+    }
+    assert!(site.node.child.wait().unwrap().success());
+    site.lose_host();
+    assert_says(site.run(binary(), "rehearse", 0), "3 from backup");
+    site.serve();
+    site.assert_has(&ids);
+}
+
+#[test]
+#[ignore = "slow: second tier"]
+fn a_second_signal_ends_the_copying_and_without_a_kept_socket_it_is_short() {
+    for is_socket_kept in [true, false] {
+        let (mut site, proxy) = supervised();
+        if !is_socket_kept {
+            site.variables.retain(|(name, _)| *name != "NOTIFY_SOCKET");
+            site.serve();
+            site.run(binary(), "backup now", 0);
+        }
+        site.post();
+        let uploads = hold_segments(&proxy, vec![Duration::from_secs(600); 9]);
+        site.node.signal("-TERM");
+        site.node.until("a round", || uploads.try_recv().is_ok());
+        if is_socket_kept {
+            site.node.signal("-TERM");
+        }
+        site.node.until_logged("taking the final backup");
+        // The client repeats a small upload every ten seconds.
+        assert!(uploads.try_iter().count() <= 1, "{}", site.node.log());
+    }
 }

@@ -708,7 +708,7 @@ slack:
     decisions: commands and interactions
     decisions_when: raw is matching('^[a-z_]+=')
     note: The node ignores X-Slack-No-Retry, and does not follow or return redirects.
-    success_when: status < 300 or (status == 404 and body.error == "unhandled request")
+    success_when: status < 300 or (status == 404 and body.error in ["unhandled request", "no handler found"])
     body: '{"type":"event_callback","team_id":"T0","api_app_id":"A0","event_time":{time_s}}'
   verify: { type: slack, secret: $secret }
   dedupe: { parts: [{ json: event_id }, { body: sha256 }] }

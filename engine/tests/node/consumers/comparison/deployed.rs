@@ -190,7 +190,7 @@ fn a_checkout_waits_for_its_first_attempt_and_gets_the_usual_response() {
 #[test]
 fn slack_ignores_unhandled_events_and_its_commands_pass_a_retry_after() {
     let pair = Pair::start("slack");
-    for action in ["200", "unhandled", "404", "maintenance"] {
+    for action in ["200", "unhandled", "unmatched", "404", "maintenance"] {
         pair.event(&pair.of_type("message"), action);
     }
     exchange(pair.node.ingest, &pair.of_type("message"), "200");

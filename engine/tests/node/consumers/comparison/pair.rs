@@ -43,6 +43,7 @@ impl Handler {
             match action.as_str() {
                 "slow" => std::thread::sleep(Duration::from_millis(200)),
                 "hang" => std::thread::sleep(WAIT_TIMEOUT),
+                "unmatched" => return (404, "", r#"{"error":"no handler found"}"#.into()),
                 "unhandled" => return (404, "", r#"{"error": "unhandled request"}"#.into()),
                 "maintenance" => return (503, "retry-after: 600\r\n", action),
                 _ => {}

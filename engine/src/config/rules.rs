@@ -412,7 +412,7 @@ pub(super) fn kafka_client(kafka: &KafkaConfig, path: &str, type_key: &str, valu
     let r = Rules { values };
     // The unit tests of the Kafka settings need no client, and run in every build.
     r.check(&[type_key], cfg!(any(feature = "kafka", test)), || {
-        "this binary was built without the kafka feature".into()
+        super::connection::NO_KAFKA.into()
     });
     let Some(sasl) = &kafka.sasl else { return };
     let key = |name: &str| format!("{path}.sasl.{name}");

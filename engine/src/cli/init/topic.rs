@@ -15,7 +15,7 @@ impl Topic {
     /// Parses what follows `kafka://`.
     pub(super) fn parse(text: &str) -> Result<Topic, &'static str> {
         if !cfg!(feature = "kafka") {
-            return Err("this binary was built without the kafka feature");
+            return Err(crate::config::connection::NO_KAFKA);
         }
         if text.contains(['@', '?']) {
             return Err(

@@ -40,4 +40,9 @@ pub mod internal {
     pub use crate::host_loss::recovery::adapter::{RecoveryPort, RecoveryTarget};
     pub use crate::host_loss::recovery::current_sources::serving_sources;
     pub use crate::platform::runtime::bench::{BenchCore, BenchCoreError};
+
+    /// The CPUs that this thread may use: one thread of each physical core, then the second threads.
+    pub fn cpus_by_thread() -> Vec<Vec<usize>> {
+        crate::config::cpus::by_thread(&crate::config::cpus::allowed())
+    }
 }

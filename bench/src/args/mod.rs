@@ -19,10 +19,10 @@ pub struct BenchArgs {
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
     /// Core of the server
-    #[arg(long, default_value_t = 1, value_name = "CORE")]
+    #[arg(long, default_value_t = default_cpu(1), value_name = "CORE")]
     pub server_core: usize,
     /// Core of the load generator
-    #[arg(long, default_value_t = 0, value_name = "CORE")]
+    #[arg(long, default_value_t = default_cpu(0), value_name = "CORE")]
     pub load_core: usize,
     /// Interleaved rounds
     #[arg(long, default_value_t = 5, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -33,6 +33,12 @@ pub struct BenchArgs {
     /// Time before each measurement, not recorded
     #[arg(long, default_value = "1s", value_name = "TIME", value_parser = parse_duration)]
     pub warmup: std::time::Duration,
+}
+
+/// Different indexes get different physical cores, as far as the host has them.
+fn default_cpu(index: usize) -> usize {
+    let cpus = ankusa_engine::internal::cpus_by_thread().concat();
+    cpus.get(index).copied().unwrap_or(index)
 }
 
 impl BenchArgs {

@@ -22,6 +22,31 @@ pub fn allowed() -> Vec<usize> {
     if cpus.is_empty() { vec![0] } else { cpus }
 }
 
+/// Sorts `cpus` by thread: first one thread of each physical core, then the second threads, and so on.
+pub(crate) fn by_thread(cpus: &[usize]) -> Vec<Vec<usize>> {
+    group_by_thread(cpus, |cpu| {
+        let file = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
+        std::fs::read_to_string(file).ok()
+    })
+}
+
+/// `core_of` identifies the physical core of a CPU. A CPU without one counts as a core of its own.
+fn group_by_thread<C: Eq>(cpus: &[usize], core_of: impl Fn(usize) -> Option<C>) -> Vec<Vec<usize>> {
+    let mut threads: Vec<Vec<usize>> = Vec::new();
+    let mut seen = Vec::new();
+    for &cpu in cpus {
+        let core = core_of(cpu);
+        let thread = seen
+            .iter()
+            .filter(|other| Some(*other) == core.as_ref())
+            .count();
+        seen.extend(core);
+        threads.resize(threads.len().max(thread + 1), Vec::new());
+        threads[thread].push(cpu);
+    }
+    threads
+}
+
 /// The number of cores for `node.cores: all`: the allowed CPUs, limited by the cgroup (v1 or v2) CPU
 /// quota, rounded down. At least 1.
 pub(crate) fn usable_count() -> usize {
@@ -114,6 +139,18 @@ fn spoken(cpus: &[usize]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_threads_of_all_cores_come_first() {
+        let all = [0, 1, 2, 3];
+        assert_eq!(group_by_thread(&all, |cpu| Some(cpu / 2)), [[0, 2], [1, 3]]);
+        assert_eq!(group_by_thread(&all, |cpu| Some(cpu % 2)), [[0, 1], [2, 3]]);
+        assert_eq!(group_by_thread(&all, |_| None::<usize>), [all]);
+        assert_eq!(
+            group_by_thread(&all[1..], |cpu| Some(cpu / 2)),
+            [vec![1, 2], vec![3]]
+        );
+    }
 
     #[test]
     fn more_cores_than_cpus_and_a_cpu_that_is_not_there_are_odd() {

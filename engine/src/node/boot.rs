@@ -112,7 +112,8 @@ fn cpus(cores: &Cores, allowed: Vec<usize>) -> Result<Vec<usize>, StartError> {
         Cores::Count(count) => {
             let count = usize::from(*count);
             // Cores share CPUs if there are too few. The configuration check has already warned about that.
-            Ok(allowed.iter().copied().cycle().take(count).collect())
+            let order = cpus::by_thread(&allowed).concat();
+            Ok(order.into_iter().cycle().take(count).collect())
         }
         Cores::List(list) => match cpus::oddness(cores, &allowed) {
             Some(why) => Err(StartError::Cores(why)),

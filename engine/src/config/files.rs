@@ -12,6 +12,8 @@ use super::certificate::PemFiles;
 use super::problem::Place;
 use super::{Config, KafkaConfig, SinkKind, Warning};
 
+pub(crate) const WRITABLE_PATHS: &str = "Under systemd, a directory outside /var/lib/ankusa must belong to the user ankusa, and be added to ReadWritePaths= with `systemctl edit ankusa`";
+
 /// Warnings about files and directories that are missing, unreadable or not writable.
 pub fn missing(c: &Config) -> Vec<Warning> {
     let mut out = Vec::new();

@@ -21,6 +21,8 @@ pub(super) fn with_remedy(message: &str) -> String {
         format!("{message}. {THREADS}")
     } else if is_cause(libc::EMFILE) {
         format!("{message}. {FILES}")
+    } else if message.contains(&std::io::Error::from_raw_os_error(libc::EROFS).to_string()) {
+        format!("{message}. {}", crate::config::files::WRITABLE_PATHS)
     } else {
         message.into()
     }
@@ -40,6 +42,7 @@ mod tests {
         };
         assert!(text(libc::EAGAIN).contains("ulimit -u"));
         assert!(text(libc::EMFILE).contains("ulimit -n"));
+        assert!(text(libc::EROFS).contains("ReadWritePaths="));
         assert!(!text(libc::EIO).contains("ulimit"));
         assert!(too_few_files(28, 2).is_some());
         assert_eq!(too_few_files(1024, 64), None);

@@ -4,6 +4,7 @@ use std::io;
 use std::net::TcpStream;
 use std::time::Duration;
 
+use ankusa_wal::disk::preflight::{FsTrust, judge_fs};
 use ankusa_wal::internal::directory_findings;
 
 use super::Check;
@@ -71,6 +72,9 @@ fn file_system(config: &Config) -> io::Result<Vec<Check>> {
             format!("{} supports direct I/O", existing.display()),
         ));
     }
+    checks.extend(untested_file_system(
+        rustix::fs::statfs(existing)?.f_type as u64,
+    ));
     checks.extend(super::write_cache::checks(config, existing)?);
     let stat = rustix::fs::statvfs(existing)?;
     let (free, needed) = (
@@ -93,6 +97,21 @@ fn file_system(config: &Config) -> io::Result<Vec<Check>> {
         Check::ok("disk space", detail)
     });
     Ok(checks)
+}
+
+fn untested_file_system(magic: u64) -> Option<Check> {
+    let name = match judge_fs(magic) {
+        FsTrust::Unknown(0x9123_683E) => "btrfs".into(),
+        FsTrust::Unknown(0x2FC1_2FC1) => "ZFS".into(),
+        FsTrust::Unknown(_) => format!("type {magic:#x}"),
+        _ => return None,
+    };
+    Some(Check::warning(
+        "file system",
+        format!(
+            "{name} is untested, and can hide a volatile write cache from this check. Use ext4 or XFS"
+        ),
+    ))
 }
 
 pub(super) fn cores(config: &Config) -> Vec<Check> {
@@ -221,6 +240,15 @@ fn health(config: &Config, status: &Status) -> Check {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn an_untested_file_system_is_named() {
+        assert!(super::untested_file_system(0xEF53).is_none());
+        assert!(
+            super::untested_file_system(0x9123_683E)
+                .is_some_and(|check| check.detail.starts_with("btrfs"))
+        );
+    }
+
     #[test]
     fn all_cores_of_a_large_host_are_a_warning() {
         for (cores, cpus, is_chosen, result, text) in [

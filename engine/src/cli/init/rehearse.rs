@@ -117,6 +117,7 @@ pub(in crate::cli) fn run(
         Some(remote) => load_stored(remote, args, &scratch.0, out)?,
         None => load_local(file)?,
     };
+    check_data_dir(&config.node.data_dir)?;
     config.node.data_dir = scratch.0.join("data");
     config.fit_data_volume();
     check_files(&config)?;
@@ -128,7 +129,7 @@ pub(in crate::cli) fn run(
     let place = Place::open(&System::REAL, &config)?;
     // A running node may need the same volume.
     let needed = 2 * place.backup_bytes().unwrap_or(0)
-        + config.wal_reserve_bytes(config::cpus::usable_count());
+        + config.wal_reserve_bytes(config.core_count() as usize);
     if free_bytes(&parent).is_some_and(|free| free < needed) {
         return Err(RehearsalError::Space(parent, text::size(needed)).into());
     }
@@ -168,6 +169,25 @@ fn load_stored(
     )?
     .config;
     Ok(config)
+}
+
+/// The stored configuration has the path of a separate disk, but neither its mount nor the change to the unit.
+fn check_data_dir(dir: &Path) -> Result<(), RehearsalError> {
+    let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
+    if dir.is_relative() || dir.starts_with(crate::cli::service::HOME) || !is_missing(dir) {
+        return Ok(());
+    }
+    let line = format!(
+        "node.data_dir: {} does not exist. Mount its disk, and create it. {}",
+        dir.display(),
+        config::files::WRITABLE_PATHS
+    );
+    if dir.parent().is_some_and(is_missing) {
+        return Err(RehearsalError::Files(line));
+    }
+    // Without systemd, the node creates it.
+    eprintln!("warning: {line}");
+    Ok(())
 }
 
 /// Fails for a file without which the node does not start.
@@ -239,4 +259,18 @@ fn recover(config: Config, node: &str) -> Result<String, RehearsalError> {
         "A replacement of node {node} would recover {} hooks: {in_backup} from {backup}, and {in_log} from the intake log.",
         in_backup + in_log
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_data_directory_on_a_missing_disk_fails_the_rehearsal() {
+        for dir in ["/var/lib/ankusa/no/data", "no/data", "/ankusa-no-data", "/"] {
+            assert!(check_data_dir(dir.as_ref()).is_ok(), "{dir}");
+        }
+        let result = check_data_dir("/ankusa-no-disk/data".as_ref());
+        assert!(result.is_err_and(|error| error.to_string().contains("ReadWritePaths=")));
+    }
 }

@@ -1,5 +1,5 @@
-//! Ack latency in dual mode on real brokers: a lone hook and constant rates, beside disk mode, for each
-//! round trip between the node and the brokers.
+//! Ack latency in dual mode on real brokers: a lone hook and constant rates, beside disk mode and a bare
+//! producer, for each round trip between the node and the brokers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use super::delay::DelayProxy;
+use super::kafka::{self, BareProducer, Cluster, KafkaArgs};
 use super::latency::Series;
 use super::rig::{Rig, Running, Setup, at_rate, check, closed_loop};
 use super::{PipelineArgs, ratio};
@@ -22,7 +23,7 @@ const DELAYED_PORTS: [(u16, u16); 3] = [(19491, 19391), (19492, 19392), (19493, 
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Result<()> {
     let script = args.kafka.as_deref();
-    let brokers = Brokers::new(script.context("the part `dual` needs --kafka")?)?;
+    Brokers::new(script.context("the part `dual` needs --kafka")?)?;
     for &round_trip in &args.round_trips {
         let (label, addresses, _proxies) = if round_trip.is_zero() {
             ("dual".to_owned(), BROKERS.to_owned(), Vec::new())
@@ -31,14 +32,20 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
             let label = format!("dual ({round_trip:?} round trip)");
             (label, addresses.join(","), proxies(rig, round_trip)?)
         };
+        let cluster = Cluster::connect(&KafkaArgs::plain(&addresses, args.replicas))?;
         let mut topics = Vec::new();
         let mut subjects = Vec::new();
         for mut setup in rig.setups() {
-            topics.push(enable(&mut setup, &brokers, &addresses)?);
+            let topic = cluster.topic()?;
+            topic.enable(&mut setup)?;
+            topics.push(topic);
             subjects.push(rig.node(setup.paused())?);
         }
         subjects.push(rig.node(rig.setup("disk mode").paused())?);
-        alternate(rig, report, &label, &subjects)?;
+        let bare = BareProducer::beside(rig, &subjects[0], &topics[0])?;
+        let rates = [&[Series::LONE][..], &rig.args.rates].concat();
+        let by_rate = kafka::beside_bare(rig, report, &label, &subjects, &bare, &rates)?;
+        add_ratios(report, &label, &by_rate);
     }
     Ok(())
 }
@@ -73,27 +80,13 @@ fn proxies(rig: &Rig<'_>, round_trip: Duration) -> Result<Vec<DelayProxy>> {
     DELAYED_PORTS.iter().map(start).collect()
 }
 
-/// Measures the subjects in turn. The last one is in disk mode.
-fn alternate(rig: &Rig<'_>, report: &mut Report, label: &str, subjects: &[Running]) -> Result<()> {
-    let rates = std::iter::once(Series::LONE).chain(rig.args.rates.iter().copied());
-    let series_at = |rate| {
-        let names = subjects.iter().map(|running| &running.subject.name);
-        names.map(|name| Series::new(name, rate)).collect()
-    };
-    let mut by_rate: Vec<Vec<Series>> = rates.map(series_at).collect();
-    for round in rig.rounds() {
-        for all in &mut by_rate {
-            for (running, series) in subjects.iter().zip(all) {
-                measure_round(report, label, running, series, round)?;
-            }
-        }
-    }
-    for all in &by_rate {
-        let Some((disk, dual)) = all.split_last() else {
+/// The first rate is that of a lone hook.
+fn add_ratios(report: &mut Report, label: &str, by_rate: &[Vec<Series>]) {
+    for all in by_rate {
+        let [dual @ .., disk, _bare] = &all[..] else {
             continue;
         };
         for (series, lone) in dual.iter().zip(&by_rate[0]) {
-            series.summarize(report, label);
             let mut p50_over = |what: &str, other: &Series| {
                 let name = format!("{}: p50 over {what}", series.title(label));
                 report.figure(ratio(name, &series.ms(50.0), &other.ms(50.0)));
@@ -103,9 +96,7 @@ fn alternate(rig: &Rig<'_>, report: &mut Report, label: &str, subjects: &[Runnin
             }
             p50_over("disk mode", disk);
         }
-        disk.summarize(report, label);
     }
-    Ok(())
 }
 
 /// Adds one round to `series`.
@@ -123,9 +114,13 @@ pub(super) fn measure_round(
             warmup: round.warmup,
             ..closed_loop(subject, &round)
         };
-        measure(subject, &plan)?
+        series
+            .times
+            .during(running, || Ok(measure(subject, &plan)?))?
     } else {
-        at_rate(subject, &round, series.rate)?
+        series
+            .times
+            .during(running, || at_rate(subject, &round, series.rate))?
     };
     let name = series.title(label);
     check(report, &name, &measured)?;

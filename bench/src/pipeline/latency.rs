@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use hdrhistogram::Histogram;
 
+use super::ack_times::{AckTimes, PARTS};
 use super::ratio;
 use super::rig::{Rig, Setup, at_rate, check};
 use crate::device::{self, DevicePlan};
@@ -21,6 +22,7 @@ pub(super) struct Series {
     pub(super) name: String,
     pub(super) rate: u32,
     pub(super) rounds: Vec<Histogram<u64>>,
+    pub(super) times: AckTimes,
 }
 
 impl Series {
@@ -32,6 +34,7 @@ impl Series {
             name: name.to_owned(),
             rate,
             rounds: Vec::new(),
+            times: AckTimes::default(),
         }
     }
 
@@ -61,19 +64,27 @@ impl Series {
         let (p50, p99) = ([self.pooled_ms(50.0)], [self.pooled_ms(99.0)]);
         report.add(format!("{name}: p99 of all rounds"), "ms", &p99);
         report.figure(ratio(format!("{name}: p99 over p50"), &p99, &p50));
+        for ((part, _), mean_ms) in PARTS.iter().zip(self.times.means_ms()) {
+            if let Some(mean_ms) = mean_ms {
+                report.add(
+                    format!("{name}: {}, mean", part.to_lowercase()),
+                    "ms",
+                    &[mean_ms],
+                );
+            }
+        }
         self.rounds
             .iter()
             .for_each(|round| report.latencies(&name, round));
     }
 }
 
-pub(super) fn delivering(rig: &Rig<'_>, report: &mut Report) -> Result<Vec<Series>> {
-    alternate(rig, report, "latency", rig.setups(), &rig.args.rates)
+pub(super) fn delivering(rig: &Rig<'_>, report: &mut Report, rates: &[u32]) -> Result<Vec<Series>> {
+    alternate(rig, report, "latency", rig.setups(), rates)
 }
 
-pub(super) fn backlog(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
+pub(super) fn backlog(rig: &Rig<'_>, report: &mut Report, rates: &[u32]) -> Result<()> {
     let setups = rig.setups().into_iter().map(Setup::paused).collect();
-    let rates = &rig.args.rates;
     alternate(rig, report, "backlog", setups, &rates[rates.len() - 1..]).map(drop)
 }
 
@@ -105,7 +116,9 @@ fn alternate(
         for all in &mut by_rate {
             for (running, series) in subjects.iter().zip(&mut *all) {
                 let name = series.title(label);
-                let measured = at_rate(&running.subject, &round, series.rate)?;
+                let measured = series
+                    .times
+                    .during(running, || at_rate(&running.subject, &round, series.rate))?;
                 check(report, &name, &measured)?;
                 running.settle()?;
                 report.row(measured.row(&name, &round));

@@ -3,6 +3,7 @@
 //! Each hook has a GitHub signature and a dedupe key, is committed, and is delivered with a signature.
 //! Each part starts its own nodes and measures its subjects in alternating rounds.
 
+mod ack_times;
 mod actions;
 mod boot;
 mod cores;
@@ -15,6 +16,7 @@ mod groups;
 mod history;
 mod inbox;
 mod instructions;
+mod kafka;
 mod latency;
 mod modes;
 mod nginx;
@@ -58,7 +60,7 @@ enum Part {
     Latency,
     /// Ack latency at the last of --rates while the sink is paused
     Backlog,
-    /// Ack latency in dual mode for a lone hook and at each of --rates, for each of --round-trips; needs --kafka
+    /// Ack latency in dual mode beside a bare producer, for a lone hook and at each of --rates, for each of --round-trips; needs --kafka
     Dual,
     /// The time until the consumer's reply, beside a plain ack and a direct call, for a lone hook and at each of --rates
     Replies,
@@ -168,6 +170,9 @@ pub(crate) struct PipelineArgs {
     /// Network delays between the node and the brokers in the part `dual`, at most 1s; 0 is plain loopback
     #[arg(long, default_value = "0,3ms", value_delimiter = ',', value_name = "TIME", value_parser = parse_round_trip)]
     round_trips: Vec<Duration>,
+    /// Replicas of the topic in the part `dual`
+    #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=3))]
+    replicas: u8,
     /// How long a rate must be held in the parts `sustained` and `new-store`, at least 1s; probes last --duration
     #[arg(long, default_value = "60s", value_name = "TIME", value_parser = parse_hold)]
     hold: Duration,
@@ -223,13 +228,13 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
     let rig = Rig::start(&args.common)?;
     let mut report = args.common.report("pipeline");
     let result = args.parts.iter().try_for_each(|part| match part {
-        Part::Throughput => throughput::run(&rig, &mut report),
+        Part::Throughput => throughput::run(&rig, &mut report).map(drop),
         Part::Sustained => sustained::run(&rig, &mut report, args),
         Part::NewStore => sustained::new_store(&rig, &mut report, args.hold),
         Part::Modes => modes::run(&rig, &mut report, args),
         Part::Instructions => instructions::run(&rig, &mut report),
-        Part::Latency => latency::delivering(&rig, &mut report).map(drop),
-        Part::Backlog => latency::backlog(&rig, &mut report),
+        Part::Latency => latency::delivering(&rig, &mut report, &rig.args.rates).map(drop),
+        Part::Backlog => latency::backlog(&rig, &mut report, &rig.args.rates),
         Part::Replies => replies::run(&rig, &mut report),
         Part::Dual => dual::run(&rig, &mut report, args),
         Part::Shapes => {

@@ -9,7 +9,7 @@ use super::ratio;
 use super::rig::{Rig, Running, check, closed_loop, drain, fill, wait_for};
 use crate::child::cpu_time;
 use crate::measure::{Measured, Round, measure};
-use crate::report::{Report, number};
+use crate::report::{Report, Summary, number};
 
 /// Hooks per subject in [`cpu_together`], for each second of `--duration`.
 const TOGETHER_HOOKS_PER_S: f64 = 10_000.0;
@@ -23,7 +23,9 @@ pub(super) struct Rounds {
     pub(super) settle_s: Vec<f64>,
 }
 
-pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
+/// Returns the node's median rate for each body size.
+pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<Vec<f64>> {
+    let mut rates = Vec::new();
     for &body in &rig.args.bodies {
         let subjects = rig.beside_proxy(rig.setups())?;
         let label = format!("{body} B");
@@ -32,8 +34,9 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
             let name = format!("{label}, ankusa over {}", running.subject.name);
             report.figure(ratio(name, &all[0].rate, &rounds.rate));
         }
+        rates.push(Summary::of(&all[0].rate).median);
     }
-    Ok(())
+    Ok(rates)
 }
 
 /// Measures the subjects in turn and reports their rates and CPU times.

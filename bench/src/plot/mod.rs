@@ -8,6 +8,10 @@ use plotters::prelude::*;
 
 const FONT: (&str, u32) = ("sans-serif", 18);
 const SIZE: (u32, u32) = (900, 540);
+const LEGEND_ROW_HEIGHT: usize = 26;
+/// The width of a character of the legend, at most.
+const LEGEND_CHAR_WIDTH: usize = 9;
+const LEGEND_MARGIN: usize = 50;
 const PERCENTILES: [f64; 14] = [
     0.0, 10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 98.0, 99.0, 99.5, 99.9, 99.95, 99.99, 100.0,
 ];
@@ -113,7 +117,9 @@ fn extent(lines: &[Line<'_>]) -> (f64, f64) {
 /// The SVG of latency in milliseconds against requests per second.
 pub(crate) fn by_load(title: &str, lines: &[Line<'_>]) -> anyhow::Result<String> {
     let (x, y) = extent(lines);
-    let axes = (0.0..x * 1.05, (0.01..y * 10.0).log_scale());
+    let points = lines.iter().flat_map(|(_, points)| points);
+    let lowest = points.map(|(_, y)| y.max(0.01)).fold(y, f64::min);
+    let axes = (0.0..x * 1.05, (lowest / 3.0..y * 3.0).log_scale());
     render(
         title,
         ("offered requests per second", "latency, ms"),
@@ -127,8 +133,8 @@ pub(crate) fn by_load(title: &str, lines: &[Line<'_>]) -> anyhow::Result<String>
 pub(crate) fn by_cores(lines: &[Line<'_>]) -> anyhow::Result<String> {
     let (x, y) = extent(lines);
     let whole = |x: &f64| {
-        if x.fract() == 0.0 {
-            x.to_string()
+        if (x - x.round()).abs() < 1e-6 {
+            format!("{x:.0}")
         } else {
             String::new()
         }
@@ -154,13 +160,21 @@ where
     X: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>,
     Y: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>,
 {
+    // The legend is below the axes, where it covers no point.
+    let longest = lines.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    let column_width = LEGEND_MARGIN + longest * LEGEND_CHAR_WIDTH;
+    let columns = ((SIZE.0 as usize - LEGEND_MARGIN) / column_width).max(1);
+    let legend_height = (lines.len().div_ceil(columns) + 1) * LEGEND_ROW_HEIGHT;
+    let size = (SIZE.0, SIZE.1 + legend_height as u32);
     let mut svg = String::new();
     {
-        let root = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+        let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
         root.fill(&WHITE)?;
-        let mut chart = ChartBuilder::on(&root)
+        let (axes, legend) = root.split_vertically(SIZE.1);
+        let mut chart = ChartBuilder::on(&axes)
             .caption(title, ("sans-serif", 26))
             .margin(16)
+            .margin_right(36)
             .x_label_area_size(50)
             .y_label_area_size(90)
             .build_cartesian_2d(x, y)?;
@@ -179,18 +193,12 @@ where
                 .filled()
                 .stroke_width(2);
             let marker = if points.len() < 20 { 3 } else { 0 };
-            chart
-                .draw_series(LineSeries::new(points.iter().copied(), style).point_size(marker))?
-                .label(*name)
-                .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], style));
+            chart.draw_series(LineSeries::new(points.iter().copied(), style).point_size(marker))?;
+            let x = (LEGEND_MARGIN + index % columns * column_width) as i32;
+            let y = (index / columns * LEGEND_ROW_HEIGHT) as i32;
+            legend.draw(&PathElement::new([(x, y + 7), (x + 24, y + 7)], style))?;
+            legend.draw(&Text::new(*name, (x + 30, y), FONT))?;
         }
-        chart
-            .configure_series_labels()
-            .label_font(FONT)
-            .background_style(WHITE.mix(0.8))
-            .border_style(BLACK)
-            .position(SeriesLabelPosition::UpperLeft)
-            .draw()?;
         root.present()?;
     }
     Ok(svg)
@@ -200,6 +208,15 @@ where
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn the_axis_of_cores_has_every_count() {
+        let svg = by_cores(&[("disk", vec![(1.0, 9_000.0), (2.0, 17_000.0)])]).unwrap();
+        assert!(
+            svg.contains(">\n1\n</text>") && svg.contains(">\n2\n</text>"),
+            "{svg}"
+        );
+    }
 
     #[test]
     fn a_plot_is_an_svg_with_every_name() {

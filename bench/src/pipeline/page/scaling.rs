@@ -1,7 +1,7 @@
 //! The rate of the recommended settings by number of cores, with Stripe's scheme and one sink for all cores.
 //!
-//! The node gets the highest CPUs. For each of its cores, one of the lowest CPUs runs a generator and a process of
-//! the consumer. A round lasts until every acked hook is delivered and archived, so a backlog lowers the rate.
+//! The node gets the highest physical cores. For each, one of the lowest runs a generator and a process of the
+//! consumer. A round lasts until every acked hook is delivered and archived, so a backlog lowers the rate.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -14,8 +14,10 @@ use crate::load::{LoadPlan, Scheme};
 use crate::measure::{Measured, Round, measure};
 use crate::peers::server::free_address;
 use crate::pipeline::features::{ARCHIVE_ROLL_MS, Feature, enable};
+use crate::pipeline::kafka::Cluster;
 use crate::pipeline::nginx::Nginx;
 use crate::pipeline::rig::{self, PROVIDER_SECRET, Rig, Running, Setup, wait_for};
+use crate::plot::Line;
 use crate::report::{Report, Summary, number};
 use crate::sys;
 
@@ -32,7 +34,7 @@ const ARCHIVE_DELAY_MAX: f64 = 1.05;
 /// The options of the measurement by cores.
 #[derive(Args, Debug)]
 pub(super) struct ScalingArgs {
-    /// Numbers of cores to measure [default: 1, 2, 4 and so on, up to half of the CPUs]
+    /// Numbers of cores to measure [default: 1, 2, 4 and so on, up to half of the physical cores]
     #[arg(long, value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     cores: Vec<u16>,
     /// Connections per core in that measurement; each sends about ten hooks per second
@@ -40,21 +42,46 @@ pub(super) struct ScalingArgs {
     connections_per_core: u16,
 }
 
-/// Returns the median rate for each number of cores.
+/// The intake log of the measured nodes.
+#[derive(Clone, Copy)]
+pub(super) enum Log<'a> {
+    None,
+    Kafka(&'a Cluster),
+    Directory,
+}
+
+impl Log<'_> {
+    fn name(self) -> &'static str {
+        match self {
+            Log::None => "disk",
+            Log::Kafka(_) => "Kafka",
+            Log::Directory => "log in a directory",
+        }
+    }
+}
+
+/// Returns, for each of `logs`, the median rate by number of cores.
 pub(super) fn run(
     rig: &Rig<'_>,
     report: &mut Report,
     args: &ScalingArgs,
-) -> Result<Vec<(f64, f64)>> {
-    let cpus = sys::usable_cores()?;
-    let counts = match args.cores.is_empty() {
-        true => default_counts(cpus.len()),
-        false => args.cores.iter().copied().map(usize::from).collect(),
-    };
+    logs: &[Log<'_>],
+    is_quick: bool,
+) -> Result<Vec<Line<'static>>> {
+    let threads = ankusa_engine::internal::cpus_by_thread();
+    let physical = threads[0].len();
+    let mut counts = Vec::from_iter(args.cores.iter().copied().map(usize::from));
+    if counts.is_empty() {
+        counts = default_counts(physical);
+        if is_quick && counts.len() > 2 {
+            counts.drain(1..counts.len() - 1);
+        }
+    }
     let files = sys::raise_open_files().context("raising the limit on open files")?;
     let connections_max = CONNECTIONS_MAX.min(files.saturating_sub(SPARE_FILES) / 2);
-    let mut points = Vec::new();
+    let mut lines = Vec::from_iter(logs.iter().map(|log| (log.name(), Vec::new())));
     for count in counts {
+        let cpus = Vec::from_iter(threads.concat().into_iter().take(physical.max(count)));
         ensure!(
             count <= cpus.len(),
             "cannot measure {count} cores on {} CPUs",
@@ -62,15 +89,17 @@ pub(super) fn run(
         );
         eprintln!("measuring the recommended settings with node.cores {count}");
         if 2 * count > cpus.len() {
-            report.warn(format!("on {count} cores the node shares CPUs with the load, so that point does not show scaling"));
+            report.warn(format!("on {count} cores the node shares physical cores with the load, so that point does not show scaling"));
         }
         let connections = usize::from(args.connections_per_core)
             .min(connections_max / count)
             .max(1);
-        let rate = measure_cores(rig, report, &cpus, count, connections)?;
-        points.push((count as f64, rate));
+        for (log, (_, points)) in logs.iter().zip(&mut lines) {
+            let rate = measure_cores(rig, report, *log, &cpus, count, connections)?;
+            points.push((count as f64, rate));
+        }
     }
-    Ok(points)
+    Ok(lines)
 }
 
 /// 1, 2, 4 and so on, up to half of the CPUs, but at least to two.
@@ -104,16 +133,33 @@ fn setup(rig: &Rig<'_>, name: &str, cpus: &[usize], sink: SocketAddr) -> Result<
 fn measure_cores(
     rig: &Rig<'_>,
     report: &mut Report,
+    log: Log<'_>,
     cpus: &[usize],
     count: usize,
     connections: usize,
 ) -> Result<f64> {
-    let name = format!("cores {count}");
+    let name = match log {
+        Log::Directory => format!("cores {count}"),
+        _ => format!("{}, cores {count}", log.name()),
+    };
     let load_cpus = &cpus[..count];
     let sink = free_address()?;
     let consumer = |cpu: &usize| Nginx::sharing(&rig.args.nginx, &rig.directory(), *cpu, sink);
     let consumers = load_cpus.iter().map(consumer).collect::<Result<Vec<_>>>()?;
-    let running = rig.node(setup(rig, &name, &cpus[cpus.len() - count..], sink)?)?;
+    let mut setup = setup(rig, &name, &cpus[cpus.len() - count..], sink)?;
+    let mut topic = None;
+    match log {
+        Log::None => {
+            setup.plan.env.retain(|(name, _)| name != "ANKUSA_WAL_TYPE");
+            setup
+                .config
+                .as_object_mut()
+                .and_then(|keys| keys.remove("intake"));
+        }
+        Log::Kafka(cluster) => topic.insert(cluster.topic()?).enable(&mut setup)?,
+        Log::Directory => {}
+    }
+    let running = rig.node(setup)?;
     let mut rates = Vec::new();
     let mut busy = Vec::new();
     let mut all_hooks = 0;

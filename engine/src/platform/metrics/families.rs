@@ -260,7 +260,7 @@ families! {
     LoadShed "ankusa_load_shed_total" Counter, [], false,
         "Requests rejected because a queue was full.";
     WalCommitDuration "ankusa_wal_commit_duration_seconds" Histogram(Micro), [], false,
-        "Time from queueing a hook until its group is durable.";
+        "Time from queueing a hook until its group is durable and, in dual mode, the intake log has confirmed it.";
     WalSyncDuration "ankusa_wal_sync_duration_seconds" Histogram(Micro), [], false,
         "Time to write and sync a group.";
     WalCommitBatchSize "ankusa_wal_commit_batch_size" Histogram(Whole), [], false,

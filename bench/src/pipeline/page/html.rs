@@ -1,0 +1,171 @@
+//! Writes the page of `report`, and each of its plots as a file.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use anyhow::{Result, anyhow};
+use hdrhistogram::Histogram;
+
+use super::modes::{Mode, NODE};
+use crate::load::new_histogram;
+use crate::pipeline::ack_times::PARTS;
+use crate::pipeline::latency::{DEVICE_SYNC, Series};
+use crate::plot::{self, Line};
+use crate::report::{Figure, Report};
+
+const METHOD: &str = include_str!("method.html");
+
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;")
+}
+
+/// The main results, as sentences.
+pub(super) fn conclusions(modes: &[Mode], cores: &[Line<'_>]) -> Vec<String> {
+    let of_mode = |mode: &Mode| {
+        let rate = mode.middle_rate();
+        let node = mode.find(NODE, rate)?;
+        Some(format!(
+            "{}: one core accepts and delivers {:.0} hooks per second. At {rate} per second, the median \
+             acknowledgement takes {:.2} ms, and the 99th percentile {:.1} ms. The {} alone has a median of {:.2} ms.",
+            mode.name,
+            mode.limit,
+            node.pooled_ms(50.0),
+            node.pooled_ms(99.0),
+            mode.floor,
+            mode.find(mode.floor, rate)?.pooled_ms(50.0),
+        ))
+    };
+    let of_line = |(name, points): &Line<'_>| {
+        let (count, rate) = points.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
+        Some(format!(
+            "{name}, recommended settings: the highest rate is {rate:.0} hooks per second, with node.cores {count}."
+        ))
+    };
+    let by_cores = cores.iter().filter_map(of_line);
+    modes.iter().filter_map(of_mode).chain(by_cores).collect()
+}
+
+pub(super) fn page(
+    dir: &Path,
+    report: &Report,
+    modes: &[Mode],
+    cores: &[Line<'_>],
+) -> Result<String> {
+    let facts = report.json();
+    let mut page = include_str!("head.html").to_owned();
+    page += "<h2>Conclusions</h2>\n";
+    for line in conclusions(modes, cores) {
+        writeln!(page, "<p>{}</p>", escape(&line))?;
+    }
+    for warning in facts["warnings"].as_array().into_iter().flatten() {
+        let text = escape(warning.as_str().unwrap_or_default());
+        writeln!(page, "<p class=warning>Warning: {text}</p>")?;
+    }
+    for mode in modes {
+        writeln!(page, "<h2>One core: {}</h2>", mode.name)?;
+        page += &load_plots(dir, mode)?;
+        page += &percentile_plots(dir, mode)?;
+        page += &parts_table(mode)?;
+    }
+    let by_cores = plot::by_cores(cores)?;
+    std::fs::write(dir.join("cores.svg"), &by_cores)?;
+    let figures = figures_table(report.figures())?;
+    let details = escape(&format!(
+        "{:#}\n{:#}\n{:#}",
+        facts["host"], facts["settings"], facts["more"]
+    ));
+    writeln!(
+        page,
+        "<h2>Several cores</h2>\n{by_cores}\n{METHOD}{figures}<h2>Host and settings</h2>\n<pre>{details}</pre>"
+    )?;
+    Ok(page)
+}
+
+fn pooled<'a>(all: impl IntoIterator<Item = &'a Series>) -> Histogram<u64> {
+    let mut sum = new_histogram();
+    for round in all.into_iter().flat_map(|series| &series.rounds) {
+        sum += round;
+    }
+    sum
+}
+
+fn load_plots(dir: &Path, mode: &Mode) -> Result<String> {
+    let mut svg = String::new();
+    for percentile in [50.0, 99.0, 99.9, 99.99] {
+        let mut lines: Vec<Line<'_>> = Vec::new();
+        for series in &mode.series {
+            let point = (series.rate.into(), series.pooled_ms(percentile));
+            match lines.iter_mut().find(|(name, _)| *name == series.name) {
+                Some((_, points)) => points.push(point),
+                None => lines.push((&series.name, vec![point])),
+            }
+        }
+        let title = format!("{}: ack latency by offered load, p{percentile}", mode.name);
+        let plot = plot::by_load(&title, &lines)?;
+        std::fs::write(
+            dir.join(format!("{}load-p{percentile}.svg", mode.file_prefix)),
+            &plot,
+        )?;
+        svg += &plot;
+    }
+    Ok(svg)
+}
+
+fn percentile_plots(dir: &Path, mode: &Mode) -> Result<String> {
+    let draw = |file: &str, title: &str, curves: &[(String, Histogram<u64>)]| -> Result<String> {
+        let path = dir.join(format!("{}{file}.svg", mode.file_prefix));
+        plot::latency(&path, title, curves).map_err(|message| anyhow!(message))?;
+        Ok(std::fs::read_to_string(path)?)
+    };
+    let rate = mode.middle_rate();
+    let curves = [NODE, mode.floor].map(|name| (name.to_owned(), pooled(mode.find(name, rate))));
+    let title = format!(
+        "{}: ack latency by percentile, {rate} hooks per second",
+        mode.name
+    );
+    let mut svg = draw("acks", &title, &curves)?;
+    let syncs = pooled(
+        mode.series
+            .iter()
+            .filter(|series| series.name == DEVICE_SYNC),
+    );
+    if !syncs.is_empty() {
+        let curves = [("4 KiB write and fdatasync".into(), syncs)];
+        svg += &draw("sync", "Sync latency of the disk", &curves)?;
+    }
+    Ok(svg)
+}
+
+fn parts_table(mode: &Mode) -> Result<String> {
+    let mut table = format!(
+        "<h3>Where an acknowledgement's time goes: means in ms</h3>\n\
+         <table><tr><th>Hooks per second<th>At the sender<th>{}\n",
+        PARTS.map(|(name, _)| name).join("<th>")
+    );
+    for series in mode.series.iter().filter(|series| series.name == NODE) {
+        let cell = |ms: Option<f64>| ms.map_or("–".into(), |ms| format!("{ms:.2}"));
+        let parts = series.times.means_ms().map(cell).join("<td>");
+        let total_ms = pooled([series]).mean() / 1e6;
+        writeln!(table, "<tr><td>{}<td>{total_ms:.2}<td>{parts}", series.rate)?;
+    }
+    Ok(table + "</table>\n")
+}
+
+fn figures_table(figures: &[Figure]) -> Result<String> {
+    let mut table =
+        "<h2>Figures</h2>\n<table><tr><th>Figure<th>Median<th>Minimum<th>Maximum<th>Unit\n"
+            .to_owned();
+    for figure in figures {
+        let digits = if figure.median < 1000.0 { 2 } else { 0 };
+        let values =
+            [figure.median, figure.min, figure.max].map(|value| format!("{value:.digits$}"));
+        writeln!(
+            table,
+            "<tr><td>{}<td>{}<td>{}",
+            escape(&figure.name),
+            values.join("<td>"),
+            figure.unit
+        )?;
+    }
+    Ok(table + "</table>\n")
+}

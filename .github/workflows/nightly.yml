@@ -27,6 +27,9 @@ jobs:
         run: |
           rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
           rustup default 1.95
+      # Otherwise the gate skips the parts that trace a process or mount a small disk.
+      - name: Allow ptrace and user namespaces
+        run: sudo sysctl kernel.yama.ptrace_scope=0 kernel.apparmor_restrict_unprivileged_userns=0
       # The second tier needs it for nginx, RabbitMQ and Kubernetes.
       - uses: mamba-org/setup-micromamba@v2
         with:

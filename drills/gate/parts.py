@@ -158,6 +158,8 @@ SERVERS = Lane([
     Part("chart", SECOND, "drills/chart.py",
          needs="helm kube-apiserver", paths="engine/packaging/chart/|drills/chart|docs/.*/kubernetes"),
     Part("console", SECOND, f"drills/console test {BINARY}", needs="chromium node npm", paths=ADMIN),
+    Part("manual on Kafka", SECOND, "some_tests python3 -B drills/manual/on_kafka.py --verbose",
+         needs="kafka nginx", paths=f"{INTAKE}|README|docs/examples/lose|drills/(kafka|manual/on_kafka)|bench/src/pipeline/"),
     Part("tests on Kafka", SECOND, "ANKUSA_KAFKA=$PWD/drills/kafka RUST_TEST_THREADS=1 run_tests", ignored("with_kafka"),
          needs="kafka kafka-python", paths=f"{INTAKE}|drills/kafka|engine/src/(cli/init/topic|delivery/sinks/broker)|.*with_kafka"),
 ])
@@ -243,7 +245,7 @@ LAST = Lane([
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING]),
     Part("install, routine", LONG, f"drills/install routine {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING]),
-    Part("install, routine, from 0.7.0", LONG, f"drills/install upgraded --seed 2 {BINARY}",
+    Part("install, routine, from 0.8.0", LONG, f"drills/install upgraded --seed 2 {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING]),
     Part("install, routine, two hosts", LONG, f"drills/install pair --seed 3 {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING]),

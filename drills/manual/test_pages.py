@@ -1,5 +1,6 @@
 """Follows the README and the tutorial literally."""
 
+import re
 import socket
 import unittest
 from contextlib import closing
@@ -27,7 +28,8 @@ class Pages(unittest.TestCase):
             self.assertRegex("\n".join(commands), rf"(?s)\nankusa send .*\nankusa {query}")
 
     def test_readme(self) -> None:
-        commands = follow((REPOSITORY / "README.md").read_text())
+        # on_kafka.py follows that section.
+        commands = follow(re.sub(r"(?s)\n### On Kafka\n.*?\n## ", "\n## ", (REPOSITORY / "README.md").read_text()))
         self.assert_ends_with_a_hook(commands)
         self.assertRegex(commands[-1], "^cargo test ")
 

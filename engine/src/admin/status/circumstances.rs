@@ -31,15 +31,11 @@ pub(super) async fn of(core: &Core, config: &Config, view: &Status) -> Circumsta
     }
 }
 
-pub(super) fn is_server_down(sink: &SinkStatus) -> bool {
-    let failure = sink.failure.last_failure.as_deref();
-    failure.is_some_and(|failure| OF_SERVER.contains(&failure))
-}
-
 fn server_down(config: &Config, sink: &SinkStatus) -> Option<String> {
-    if !is_server_down(sink) {
-        return None;
-    }
+    sink.failure
+        .last_failure
+        .as_deref()
+        .filter(|failure| OF_SERVER.contains(failure))?;
     match &config
         .source(&sink.tenant, &sink.source)?
         .sink(&sink.sink)?

@@ -2,7 +2,6 @@
 
 use super::{backlog_of, last_cause, remedy};
 use crate::admin::api::SinkStatus;
-use crate::admin::status::circumstances::is_server_down;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::metrics::added::ReplyResult;
 
@@ -72,10 +71,8 @@ fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
             view.names().name_options()
         ),
     };
-    // An ordinary deployment outlasts the first retry of every sink at that server.
-    let may_have_restarted = view.repeatedly_failed == 0 && is_server_down(view);
     Some(Problem {
-        may_be_repaired: !view.still_failing || may_have_restarted,
+        may_be_repaired: !view.still_failing,
         ..Problem::warning(
             Code::SinkRejecting,
             Subject::sink(view.names()),

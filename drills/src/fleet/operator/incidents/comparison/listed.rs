@@ -37,7 +37,18 @@ const LISTED: &[Listed] = &[
         applies: has_slow_checkouts,
         note: "If `status` warns that the handler takes longer",
     },
+    Listed {
+        releases: &["0.7.0", "0.8.0"],
+        measures: &[Measure::ChatMessages],
+        applies: has_outage_of_quiet_sources,
+        note: "A delivery that keeps failing raises the warning `sink_rejecting`",
+    },
 ];
+
+/// Their breakers stay closed, so those releases name none of them.
+fn has_outage_of_quiet_sources(scenario: &Scenario) -> bool {
+    matches!(scenario.incident, Incident::Outage { .. }) && scenario.events < 2 * scenario.sources
+}
 
 fn has_slow_checkouts(scenario: &Scenario) -> bool {
     let is_slow =

@@ -117,7 +117,9 @@ pub(in crate::cli) fn run(
         Some(remote) => load_stored(remote, args, &scratch.0, out)?,
         None => load_local(file)?,
     };
-    check_data_dir(&config.node.data_dir)?;
+    if let Some(warning) = missing_data_dir(&config.node.data_dir) {
+        eprintln!("warning: {warning}");
+    }
     config.node.data_dir = scratch.0.join("data");
     config.fit_data_volume();
     check_files(&config)?;
@@ -172,22 +174,16 @@ fn load_stored(
 }
 
 /// The stored configuration has the path of a separate disk, but neither its mount nor the change to the unit.
-fn check_data_dir(dir: &Path) -> Result<(), RehearsalError> {
-    let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
-    if dir.is_relative() || dir.starts_with(crate::cli::service::HOME) || !is_missing(dir) {
-        return Ok(());
-    }
-    let line = format!(
-        "node.data_dir: {} does not exist. Mount its disk, and create it. {}",
-        dir.display(),
-        config::files::WRITABLE_PATHS
-    );
-    if dir.parent().is_some_and(is_missing) {
-        return Err(RehearsalError::Files(line));
-    }
-    // Without systemd, the node creates it.
-    eprintln!("warning: {line}");
-    Ok(())
+/// This is no error, because a node without systemd creates the directory.
+fn missing_data_dir(dir: &Path) -> Option<String> {
+    let is_elsewhere = dir.is_absolute() && !dir.starts_with(crate::cli::service::HOME);
+    (is_elsewhere && matches!(dir.try_exists(), Ok(false))).then(|| {
+        format!(
+            "node.data_dir: {} does not exist. Mount its disk, and create it. {}",
+            dir.display(),
+            config::files::WRITABLE_PATHS
+        )
+    })
 }
 
 /// Fails for a file without which the node does not start.
@@ -266,11 +262,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_data_directory_on_a_missing_disk_fails_the_rehearsal() {
-        for dir in ["/var/lib/ankusa/no/data", "no/data", "/ankusa-no-data", "/"] {
-            assert!(check_data_dir(dir.as_ref()).is_ok(), "{dir}");
+    fn a_missing_data_directory_outside_the_home_is_named() {
+        for dir in ["/var/lib/ankusa/no/data", "no/data", "/"] {
+            assert_eq!(missing_data_dir(dir.as_ref()), None, "{dir}");
         }
-        let result = check_data_dir("/ankusa-no-disk/data".as_ref());
-        assert!(result.is_err_and(|error| error.to_string().contains("ReadWritePaths=")));
+        for dir in ["/ankusa-no-data", "/ankusa-no-disk/data"] {
+            let warning = missing_data_dir(dir.as_ref()).expect(dir);
+            assert!(warning.contains("ReadWritePaths="), "{warning}");
+        }
     }
 }

@@ -9,7 +9,7 @@ use crate::cores::message::Event;
 
 /// How long a node with a kept socket copies ahead. Providers wait for whatever remains.
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same without a kept socket, where the supervisor's timeout is unknown and may be short.
+/// How long a node copies after its drain. Without a kept socket, the supervisor's timeout is unknown and may be short.
 const SHORT_COPY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The hooks that arrive in this time need no further round of copying.
 const SHORT_ROUND: Duration = Duration::from_millis(500);
@@ -26,7 +26,9 @@ impl Node<'_> {
         let drain = Duration::from_millis(self.config.extensions().drain_ms);
         let shutdown = Duration::from_millis(self.config.node.shutdown_ms) + SHUTDOWN_MARGIN;
         systemd::stopping();
-        systemd::extend_timeout(COPY_TIMEOUT + drain + shutdown + BACKUP_TIMEOUT);
+        systemd::extend_timeout(
+            COPY_TIMEOUT + drain + SHORT_COPY_TIMEOUT + shutdown + BACKUP_TIMEOUT,
+        );
         if self.is_socket_stored && self.may_copy_ahead(serving) {
             self.copy_while_remainder_shrinks();
         }
@@ -34,11 +36,15 @@ impl Node<'_> {
             self.drain();
         }
         let began = self.state.system.now();
-        if !self.is_socket_stored && self.may_copy_ahead(serving) {
+        let has_just_copied = self.is_socket_stored && drain.is_zero();
+        if !has_just_copied && self.may_copy_ahead(serving) {
             self.fail_readiness();
             self.copy_round(began + SHORT_COPY_TIMEOUT);
         }
-        self.state.system.until(began + BACKUP_TIMEOUT)
+        match self.is_socket_stored {
+            true => BACKUP_TIMEOUT,
+            false => self.state.system.until(began + BACKUP_TIMEOUT),
+        }
     }
 
     fn may_copy_ahead(&self, serving: usize) -> bool {

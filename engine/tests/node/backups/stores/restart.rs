@@ -150,3 +150,21 @@ fn a_second_signal_ends_the_copying_and_without_a_kept_socket_it_is_short() {
         assert!(uploads.try_iter().count() <= 1, "{}", site.node.log());
     }
 }
+
+#[test]
+#[ignore = "slow: second tier"]
+fn the_hooks_of_a_drain_are_copied_while_the_node_accepts_more() {
+    let (mut site, proxy) = supervised();
+    site.set("ANKUSA_NODE_DRAIN_MS", "5s");
+    site.serve();
+    site.run(binary(), "backup now", 0);
+    site.node.signal("-TERM");
+    site.node.until_logged("draining for");
+    let uploads = hold_segments(&proxy, vec![HOLD]);
+    site.post();
+    site.node.until("a round", || uploads.try_recv().is_ok());
+    site.post();
+    assert!(site.node.child.wait().unwrap().success());
+    site.lose_host();
+    assert_says(site.run(binary(), "rehearse", 0), "2 from backup");
+}

@@ -113,6 +113,7 @@ async fn of_shard(
             Some(cause) => cause
                 .status()
                 .map_or_else(|| cause.word().into(), |status| status.to_string()),
+            None if code == dead_code::CANCELLED => "cancelled".to_owned(),
             None => "unknown".to_owned(),
         };
         let names = Names::of(name);

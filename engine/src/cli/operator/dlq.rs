@@ -67,8 +67,10 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
             let unless_narrow = |cell: String| if is_narrow { "-".into() } else { cell };
             let rows = page.items.iter().enumerate().map(|(row, item)| {
                 let failure = match item.last.last_failure {
-                    Some(_) => last_result(&item.last),
-                    None => text(&item.reason),
+                    Some(_) if item.reason.as_deref() != Some("cancelled") => {
+                        last_result(&item.last)
+                    }
+                    _ => text(&item.reason),
                 };
                 [
                     text(&item.id),

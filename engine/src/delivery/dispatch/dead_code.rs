@@ -99,15 +99,17 @@ pub(crate) enum StatusFilter {
     /// The first digit of the status.
     Class(u16),
     NoResponse(Cause),
+    Cancelled,
     Unknown,
 }
 
 impl StatusFilter {
-    /// Parses `404`, `5xx`, a cause such as `timeout`, or `unknown`. Rejects a status that is never
+    /// Parses `404`, `5xx`, a cause such as `timeout`, `cancelled` or `unknown`. Rejects a status that is never
     /// stored, because it could not match.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
         match (text.as_bytes(), text.parse::<u16>()) {
+            (b"cancelled", _) => Some(Self::Cancelled),
             (b"unknown", _) => Some(Self::Unknown),
             ([digit @ b'3'..=b'5', b'x', b'x'], _) => Some(Self::Class(u16::from(digit - b'0'))),
             (_, Ok(status)) => STATUSES
@@ -128,7 +130,8 @@ impl StatusFilter {
             Self::Status(wanted) => status == Some(wanted),
             Self::Class(class) => status.is_some_and(|status| status / 100 == class),
             Self::NoResponse(wanted) => cause == Some(wanted),
-            Self::Unknown => cause.is_none(),
+            Self::Cancelled => code == CANCELLED,
+            Self::Unknown => cause.is_none() && code != CANCELLED,
         }
     }
 }
@@ -140,7 +143,7 @@ impl StatusFilter {
             Self::Status(wanted) => status == Some(wanted),
             Self::Class(class) => status.is_some_and(|status| status / 100 == class),
             Self::NoResponse(wanted) => failure == wanted.word(),
-            Self::Unknown => false,
+            Self::Cancelled | Self::Unknown => false,
         }
     }
 }
@@ -151,6 +154,7 @@ impl fmt::Display for StatusFilter {
             Self::Status(status) => write!(f, "{status}"),
             Self::Class(class) => write!(f, "{class}xx"),
             Self::NoResponse(cause) => write!(f, "{cause}"),
+            Self::Cancelled => f.write_str("cancelled"),
             Self::Unknown => f.write_str("unknown"),
         }
     }
@@ -180,6 +184,7 @@ mod tests {
     fn stored_bytes_keep_their_meaning() {
         let cases = [
             (1, "unknown"),
+            (6, "cancelled"),
             (45, "404"),
             (136, "timeout"),
             (139, "connect"),

@@ -245,7 +245,9 @@ impl Selection {
             })?,
             status: member(members, "status", |v| {
                 status(v).filter(|status| {
-                    kind == Kind::Dlq || (is_search && *status != StatusFilter::Unknown)
+                    kind == Kind::Dlq
+                        || (is_search
+                            && !matches!(status, StatusFilter::Cancelled | StatusFilter::Unknown))
                 })
             })?,
             to_source: member(members, "to_source", target)?,

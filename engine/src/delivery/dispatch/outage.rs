@@ -31,14 +31,27 @@ struct Run {
     outages_before: u64,
 }
 
-/// A sink's current [`Run`] on all shards. Deliveries to a working sink only read the flag.
+/// A sink's current [`Run`] on all shards. Deliveries to a working sink only read the flags.
 #[derive(Debug, Default)]
 pub(super) struct SharedRun {
     has_begun: AtomicBool,
+    has_timeout: AtomicBool,
     run: Mutex<Run>,
 }
 
 impl SharedRun {
+    /// Whether the handler may be overloaded, which early attempts would make worse.
+    pub(super) fn has_timeout(&self) -> bool {
+        self.has_timeout.load(Relaxed)
+    }
+
+    /// Counts the hook that waits behind a failed one of its ordered group, and so cannot show the outage itself.
+    pub(super) fn add_follower(&self, outcome: Outcome) {
+        if may_be_outage(outcome) {
+            self.add_hook();
+        }
+    }
+
     fn add_hook(&self) -> Run {
         let mut run = lock(&self.run);
         self.has_begun.store(true, Relaxed);
@@ -50,6 +63,7 @@ impl SharedRun {
         if self.has_begun.load(Relaxed) {
             let mut run = lock(&self.run);
             self.has_begun.store(false, Relaxed);
+            self.has_timeout.store(false, Relaxed);
             *run = Run {
                 number: run.number + 1,
                 hooks: 0,
@@ -73,6 +87,11 @@ fn may_be_outage(outcome: Outcome) -> bool {
         )
     );
     is_unavailable && outcome.requested_pause_ms().unwrap_or(0) == 0
+}
+
+/// Whether the handler's code has run and failed. Such a retry uses an attempt even if it is early.
+pub(super) fn is_handler_error(outcome: Outcome) -> bool {
+    outcome.failure() == Some(Cause::Status(500))
 }
 
 #[derive(Default)]
@@ -168,15 +187,25 @@ impl Outage {
             self.early.remove(&row);
             self.failed.remove(&row);
             self.suspended.remove(&row);
-        } else if let Some(early) = self.early.get_mut(&row) {
+        } else if let Some(early) = self.early.get_mut(&row)
+            && std::mem::take(&mut early.is_pending)
+        {
             let was_sent = outcome.failure().is_some_and(Cause::may_depend_on_hook);
-            early.failures += u8::from(std::mem::take(&mut early.is_pending) && was_sent);
+            early.failures = match is_handler_error(outcome) {
+                true => EARLY_FAILURES_MAX,
+                false => early.failures + u8::from(was_sent),
+            };
         }
     }
 
     fn note_failure(&mut self, row: RowId, outcome: Outcome, shared: &SharedRun) {
-        // After a timeout, the handler may still be processing the hook.
-        let allows_early = may_be_outage(outcome) && outcome.failure() != Some(Cause::Timeout);
+        // After a timeout, the node's or a proxy's, the handler may still be processing the hook.
+        let is_timeout = matches!(
+            outcome.failure(),
+            Some(Cause::Timeout | Cause::Status(504 | 524))
+        );
+        shared.has_timeout.fetch_or(is_timeout, Relaxed);
+        let allows_early = may_be_outage(outcome) && !is_timeout;
         if let Some(known) = self.failed.get_mut(&row) {
             *known = allows_early;
         } else if may_be_outage(outcome) && self.failed.len() < ROWS_MAX {
@@ -278,8 +307,10 @@ mod tests {
             ("a404 b400 c200", ""),
             ("a-pause b429 c200", ""),
             ("a-late b502 c200", "b"),
+            ("a504 b524 c200", ""),
             ("a502 b502 a400 c200", "b"),
-            (&"a500 b500 c200 ".repeat(10), "ababab"),
+            (&"a502 b502 c200 ".repeat(10), "ababab"),
+            (&"a500 b500 c200 ".repeat(10), "ab"),
         ] {
             assert_eq!(early_retries(history, &adopted), expected, "{history}");
             for other in [plain, with_breaker_times] {

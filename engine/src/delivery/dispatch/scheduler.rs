@@ -26,6 +26,7 @@ use super::breaker::{BreakerPolicy, BreakerState};
 use super::gate::Ticket;
 use super::lanes::{LaneConfig, LaneState, Lanes, Load};
 use super::links::{Links, Place};
+use super::outage::is_handler_error;
 use super::outcome::{Cause, Outcome};
 use super::pace::{Permit, ShardId};
 use super::ready::{QUEUES, is_awaited, is_retry};
@@ -467,6 +468,7 @@ impl Scheduler {
         let mut verdict = finding.amend(verdict, attempt, &lane.retry(), random);
         if start.has_followers && (was_failing || lane.gate.has_counted(row)) {
             verdict = verdict.during_outage(outcome, &lane.retry(), &self.limits.breaker, random);
+            lane.gate.health.run.add_follower(outcome);
         }
         if lane.persistence.handler.expects_provider() {
             results.note_rejection(outcome, attempt);
@@ -493,7 +495,10 @@ impl Scheduler {
             let is_early_probe = lane.persistence.recovers_early()
                 && lane.gate.is_early_probe(start.ticket, &self.limits.breaker);
             if is_early_probe || lane.outage.is_early(row) {
-                verdict = verdict.without_limit(&retry, random).uncounted(attempt);
+                verdict = verdict.without_limit(&retry, random);
+                if !is_handler_error(outcome) {
+                    verdict = verdict.uncounted(attempt);
+                }
             }
             if outcome.failure() == Some(Cause::Timeout) {
                 verdict = verdict.not_before(lane.persistence.timeout_delay_ms.min(retry.max_ms));

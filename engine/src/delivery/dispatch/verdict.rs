@@ -4,6 +4,7 @@ use ankusa_wal::state::ATTEMPTS_MAX;
 
 use super::backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
 use super::breaker::BreakerPolicy;
+use super::outage::SharedRun;
 use super::outcome::{Cause, Outcome};
 use crate::config::handler::HandlerRules;
 
@@ -33,8 +34,8 @@ impl Persistence {
     }
 
     /// The sink's breaker settings, given the node's.
-    pub(super) fn breaker(&self, mut node: BreakerPolicy) -> BreakerPolicy {
-        if self.recovers_early() {
+    pub(super) fn breaker(&self, mut node: BreakerPolicy, run: &SharedRun) -> BreakerPolicy {
+        if self.recovers_early() && !run.has_timeout() {
             node.open_ms = ADOPTED_OPEN_MS;
         }
         node

@@ -32,6 +32,13 @@ enum Fault {
     StatusOfOne(u16),
     /// Also for the first event, so that the node has seen no success.
     StatusOfAll(u16),
+    /// It ends before the last event.
+    StatusUntil {
+        status: u16,
+        until_ms: u64,
+    },
+    /// Two of every three events get 500.
+    ErrorOfPairs,
     Hang,
     /// Every second event hangs, and the others take a second.
     HangOfHalf,
@@ -54,6 +61,8 @@ struct Row {
     /// Events are sent at this interval until the fault ends.
     interval_ms: u64,
     event_type: &'static str,
+    /// This many events have another type, and come first.
+    other_events: usize,
     /// A text in the file, and its replacement.
     edit: [&'static str; 2],
 }
@@ -77,6 +86,10 @@ impl Row {
             Fault::Refused => None,
             Fault::Status(status) => Some((status, 1)),
             Fault::StatusOfOne(status) => Some((if event == 1 { status } else { 200 }, 1)),
+            Fault::StatusUntil { status, until_ms } => {
+                Some((if at_ms < until_ms { status } else { 200 }, 1))
+            }
+            Fault::ErrorOfPairs => Some((if event.is_multiple_of(3) { 200 } else { 500 }, 1)),
             Fault::HangOfHalf if event.is_multiple_of(2) => Some((200, 1_000)),
             Fault::Hang | Fault::HangOfHalf => Some((500, DAY)),
             Fault::Slow(ms) => Some((200, ms)),
@@ -246,7 +259,12 @@ fn through_node(row: Row) -> Outcome {
     for (event, at_ms) in row.events() {
         run_until(at_ms);
         let core = Rc::clone(&process.cores.borrow()[0]);
-        let body = format!(r#"{{"id":"<event {event}>","type":"{}"}}"#, row.event_type);
+        let event_type = if event < row.other_events {
+            "other"
+        } else {
+            row.event_type
+        };
+        let body = format!(r#"{{"id":"<event {event}>","type":"{event_type}"}}"#);
         let receiver = Rc::clone(&process);
         let responses = Rc::clone(&statuses);
         world.sim.spawn(async move {
@@ -320,6 +338,7 @@ const OUTAGE: Row = Row {
     fault_ms: 3 * DAY,
     interval_ms: 12 * HOUR,
     event_type: "update",
+    other_events: 0,
     edit: ["", ""],
 };
 const DEPLOY: Row = Row {
@@ -329,6 +348,7 @@ const DEPLOY: Row = Row {
     fault_ms: HOUR,
     interval_ms: HOUR,
     event_type: "update",
+    other_events: 0,
     edit: ["", ""],
 };
 

@@ -6,7 +6,7 @@ use ankusa_wal::HookId;
 use futures_channel::oneshot;
 
 use super::*;
-use crate::delivery::dispatch::ready::{AWAITED, DECISIONS, UNTRIED};
+use crate::delivery::dispatch::ready::{AWAITED, DECISIONS, LATE, UNTRIED};
 use crate::ingest::reply::{Replier, Reply, ReplyTerms};
 use crate::platform::metrics::added::ReplyResult;
 
@@ -45,7 +45,7 @@ impl<B: Backlog + 'static> Replier for Dispatch<B> {
             !terms.is_decision && !terms.rule.replies_to_events
         });
         if let Some(waiter) = waiter {
-            inner.abandon(&waiter);
+            inner.abandon(&waiter, LATE);
         }
         let Some(result) = result else { return };
         inner.metrics.reply_result(inner.label(sink), result);
@@ -95,15 +95,15 @@ impl<B: Backlog + 'static> Inner<B> {
             && let Some(waiter) = waiters.remove(&id)
         {
             drop(waiters);
-            self.abandon(&waiter);
+            self.abandon(&waiter, UNTRIED);
         }
     }
 
-    /// Handles the row of a request that no longer waits. A decision that this misses becomes a dead letter
+    /// Moves the row of a request that no longer waits to `queue`. A decision that this misses becomes a dead letter
     /// at its turn.
-    fn abandon(&self, waiter: &Waiter) {
+    fn abandon(&self, waiter: &Waiter, queue: usize) {
         let Some(row) = waiter.row else { return };
-        self.scheduler.borrow_mut().requeue(row, UNTRIED);
+        self.scheduler.borrow_mut().requeue(row, queue);
         if !waiter.terms.is_decision {
             self.scheduler
                 .borrow_mut()

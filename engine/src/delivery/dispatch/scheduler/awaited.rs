@@ -47,7 +47,7 @@ impl AwaitedAttempts {
 }
 
 impl Scheduler {
-    /// Moves a ready, untried row to the queue `to`: ahead of its sink's backlog, or behind it again.
+    /// Moves a ready, untried row to the queue `to`.
     pub(crate) fn requeue(&mut self, row: RowId, to: usize) {
         if let Some(at) = self.links.find(row.0)
             && let Place::Ready {

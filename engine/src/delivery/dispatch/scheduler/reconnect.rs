@@ -1,5 +1,7 @@
 //! Ends the waits that an outage has caused, once the sink is back. `outage` has the rules.
 
+use std::collections::BTreeSet;
+
 use ankusa_wal::SinkNo;
 
 use super::{BreakerState, Outcome, Place, RowId, Rows, Scheduler, Verdict};
@@ -65,6 +67,7 @@ impl Scheduler {
         now_ms: u64,
         rows: &impl Rows,
     ) -> Vec<RowId> {
+        self.sync(sink, now_ms);
         let lane = self.lanes.get_mut(sink);
         lane.outage.follow(&lane.gate.health.run);
         let is_failing = lane
@@ -73,12 +76,18 @@ impl Scheduler {
             .results
             .outage_ms(lane.retry().max_ms, now_ms)
             .is_some();
-        let is_delayed = |row: &RowId| {
-            let place = self.links.find(row.0).map(|at| at.place);
-            is_due(*row, sink, rows) && matches!(place, Some(Place::Timer { .. }))
+        let place = |row: &RowId| {
+            let position = self.links.find(row.0)?;
+            is_due(*row, sink, rows).then_some(position.place)
         };
+        let is_delayed = |row: &RowId| matches!(place(row), Some(Place::Timer { .. }));
+        let is_closed = lane.gate.state() == BreakerState::Closed;
         let outage = &mut lane.outage;
-        let mut recovered = std::mem::take(&mut outage.recovered);
+        // The rows that the breaker has held are due already, and only take their place among the others.
+        let (held, mut recovered): (BTreeSet<_>, BTreeSet<_>) =
+            std::mem::take(&mut outage.recovered)
+                .into_iter()
+                .partition(|row| is_closed && matches!(place(row), Some(Place::Ready { .. })));
         recovered.retain(is_delayed);
         if lane.persistence.handler.is_adopted && !recovered.is_empty() {
             outage.prune(|row| is_due(row, sink, rows));
@@ -91,14 +100,14 @@ impl Scheduler {
                     .filter(is_delayed),
             );
         }
-        Vec::from_iter(recovered)
+        held.into_iter().chain(recovered).collect()
     }
 
     /// Makes the rows due. They join one queue, whatever their attempts, so that they keep this order.
     pub(crate) fn end_delays(&mut self, sink: SinkNo, delayed: &[RowId], rows: &impl Rows) {
         for &row in delayed {
             let removed = self.remove(&[(row, sink)]);
-            assert_eq!(removed, [row], "a recovered row waits for its timer");
+            assert_eq!(removed, [row], "a recovered row is scheduled");
             let bucket = self.bucket(row, sink, rows);
             self.enqueue(row, sink, 1, bucket);
         }

@@ -124,3 +124,54 @@ fn explicit_breaker_times_still_delay_events() {
     };
     assert!(on_executor(|| through_node(row)).runs[1].1 >= MINUTE);
 }
+
+#[test]
+fn the_hooks_that_the_breaker_has_held_also_arrive_oldest_first() {
+    let row = Row {
+        fault: Fault::Status(502),
+        fault_ms: 25_000,
+        interval_ms: 1_000,
+        edit: ["concurrency: auto", "concurrency: 1"],
+        ..DEPLOY
+    };
+    let runs = on_executor(|| through_node(row)).runs;
+    assert_eq!(runs.len(), row.events().count());
+    assert!(runs[2..].is_sorted(), "{runs:?}");
+}
+
+#[test]
+fn the_success_of_another_group_releases_an_ordered_one() {
+    let row = Row {
+        fault: Fault::StatusUntil {
+            status: 502,
+            until_ms: 179_000,
+        },
+        fault_ms: 181_000,
+        interval_ms: 10_000,
+        other_events: 19,
+        edit: [
+            "    sinks:\n      - name: app",
+            "    group_by: body.type\n    sinks:\n      - name: app\n        ordered: true",
+        ],
+        ..DEPLOY
+    };
+    assert!(last_run_ms(row) < 185_000);
+}
+
+#[test]
+#[ignore = "slow"]
+fn early_retries_add_few_runs_of_events_that_always_fail() {
+    let requests = |edit| {
+        let row = Row {
+            fault: Fault::ErrorOfPairs,
+            fault_ms: 3 * MINUTE,
+            interval_ms: 6_000,
+            edit,
+            ..DEPLOY
+        };
+        on_executor(|| through_node(row)).requests
+    };
+    let early = requests(["", ""]);
+    let usual = requests(["dispatch:", "dispatch:\n  breaker_open_ms: 1s"]);
+    assert!(10 * early <= 11 * usual, "{early} against {usual}");
+}

@@ -24,6 +24,8 @@ const PATH_BYTES_MAX: usize = 160;
 pub(crate) struct Counts {
     /// New hooks and duplicates.
     pub accepted: u64,
+    /// Those of them from `ankusa send`, which has the node's own secret.
+    pub tests: u64,
     /// By [`Refusal`].
     refused: [u32; Refusal::ALL.len()],
     /// The refused requests that look like a provider's and not like a scanner's, by [`Cause`].
@@ -44,6 +46,7 @@ impl Counts {
 
     pub(crate) fn add(&mut self, other: &Counts) {
         self.accepted += other.accepted;
+        self.tests += other.tests;
         self.quarantined += other.quarantined;
         self.quarantined_plausible += other.quarantined_plausible;
         let ours = self.refused.iter_mut().chain(&mut self.plausible);
@@ -153,9 +156,10 @@ impl Traffic {
     }
 
     /// Counts a new hook or a duplicate.
-    pub(super) fn accepted(&self, source: &Rc<Source>, started_us: u64) {
+    pub(super) fn accepted(&self, source: &Rc<Source>, started_us: u64, is_test: bool) {
         self.update(source, |delta| {
             delta.all.accepted += 1;
+            delta.all.tests += u64::from(is_test);
             delta.accepted_us = Some(started_us as i64);
             (delta.trailing, delta.trailing_us) = (Counts::default(), None);
         });

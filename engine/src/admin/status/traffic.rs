@@ -50,10 +50,16 @@ pub(super) fn problems(report: &Report) -> impl Iterator<Item = Problem> {
     findings.sort_by_key(|(_, found)| Reverse((found.is_ongoing, found.refused)));
     let refusing = findings.into_iter();
     let misdirected = report.unknown_paths.iter().filter(|path| path.is_problem);
-    (refusing.map(|(source, found)| refusing_source(&source.name, found, source.window.accepted)))
-        .chain(report.silent.iter().map(silent_source))
-        .chain(misdirected.map(|path| unknown_path(path, report.accepted)))
-        .chain(dropped_requests(report))
+    (refusing.map(|(source, found)| {
+        refusing_source(
+            &source.name,
+            found,
+            source.window.accepted - source.window.tests,
+        )
+    }))
+    .chain(report.silent.iter().map(silent_source))
+    .chain(misdirected.map(|path| unknown_path(path, report.accepted)))
+    .chain(dropped_requests(report))
 }
 
 fn dropped_requests(report: &Report) -> Option<Problem> {

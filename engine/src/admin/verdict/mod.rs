@@ -145,7 +145,9 @@ impl Report {
                 .flat_map(|own| &own.causes)
                 .any(|cause| cause.is_refusal())
             {
-                true => " There is nothing to do, unless the refusals recur.",
+                true => {
+                    " Make sure with `ankusa status` that the cause has ended, or the retries are refused too. There is nothing else to do."
+                }
                 false => " There is nothing to do.",
             };
         }

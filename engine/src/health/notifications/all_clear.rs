@@ -9,6 +9,16 @@ use super::{Notice, Notices};
 /// The most open problems of its subject that an all-clear quotes.
 const QUOTED_MAX: usize = 3;
 
+/// The codes of a sink whose deliveries fail. Each of the others replaces [`RETRYING`].
+const FAILING: [&str; 5] = [
+    RETRYING,
+    "sink_failing",
+    "sink_rejecting",
+    "sink_timing_out",
+    "sink_event_types_failing",
+];
+const RETRYING: &str = "sink_retrying";
+
 /// The problems that are still open.
 pub(super) struct Open<'a> {
     by_id: &'a Notices,
@@ -33,6 +43,23 @@ impl<'a> Open<'a> {
             }
         }
         Open { by_id, by_owner }
+    }
+
+    fn is_failing(&self, sink: &str) -> bool {
+        let problems = self.by_owner.get(&("sink", sink)).into_iter().flatten();
+        problems
+            .filter_map(|own| own.data["code"].as_str())
+            .any(|code| FAILING.contains(&code))
+    }
+
+    /// Whether `old` has ended only because its sink has become worse.
+    pub(super) fn replaces(&self, old: &Notice) -> bool {
+        old.data["code"] == RETRYING && self.is_failing(old.name())
+    }
+
+    /// Whether the other sinks that `alert` has named all work again.
+    pub(super) fn is_left_alone(&self, alert: &Notice) -> bool {
+        !alert.named.values().any(|sink| self.is_failing(sink))
     }
 
     /// The summary of the event that clears `old`.
@@ -72,7 +99,8 @@ fn good_news(id: &str, data: &Value) -> String {
         code if code == "events_may_be_missed" || !data["loss"].is_null() => {
             format!("The notice {id} is no longer shown.")
         }
-        "sink_failing" | "sink_rejecting" | "sink_timing_out" | "sink_event_types_failing" => {
+        RETRYING => format!("Sink {name} has no more failing deliveries."),
+        code if FAILING.contains(&code) => {
             format!("Sink {name} is no longer failing.")
         }
         "sink_paused" => format!("Sink {name} is no longer paused."),

@@ -44,7 +44,7 @@ pub(super) struct Change {
     has_grown: bool,
     waits: u32,
     due_ms: u64,
-    /// For an all-clear, the state of the incident.
+    /// The state of the incident, for an all-clear or for an alert whose other sinks have recovered.
     summary: String,
 }
 
@@ -62,6 +62,10 @@ impl Change {
                 self.notice.message()
             )
             .into();
+        }
+        if !self.summary.is_empty() {
+            let message = data["message"].as_str().unwrap_or_default();
+            data["message"] = format!("{message} {}", self.summary).into();
         }
         data["summary"] = data["message"].clone();
         data
@@ -106,7 +110,11 @@ impl Ledger {
         let mut earlier = std::mem::take(&mut self.changes);
         let gone = self.known.keys().filter(|id| !current.contains_key(*id));
         for id in current.keys().chain(gone) {
+            let outdated = (self.known.get(id).map(|(old, _)| old)).filter(|old| {
+                !old.named.is_empty() && old.was_alerted() && open.is_left_alone(old)
+            });
             let (notice, is_raised) = match (self.known.get(id), current.get(id)) {
+                (Some((old, _)), None) if open.replaces(old) => continue,
                 (Some((old, _)), None) => (old, false),
                 // A sink that takes only errors must learn that the error has ended.
                 (Some((old, _)), Some(new)) if old.is_error && !new.is_error => (old, false),
@@ -114,6 +122,7 @@ impl Ledger {
                 (Some((old, true)), Some(new))
                     if old.is_error == new.is_error
                         && !new.has_outgrown(old)
+                        && outdated.is_none()
                         && (!new.has_outlasted(old) || named.contains(id)) =>
                 {
                     continue;
@@ -150,6 +159,10 @@ impl Ledger {
             change.notice.server.clone_from(&notice.server);
             if !is_raised {
                 change.summary = open.summary(id, notice);
+            } else if let Some(old) = outdated {
+                let names = Vec::from_iter(old.named.values().map(String::as_str)).join(", ");
+                change.summary = format!("These sinks have recovered: {names}.");
+                change.notice = notice.with_node(old.node());
             }
             if is_raised && notice.is_redundant() {
                 // A cause can appear after its effect. But a sink that was alerted must also get the all-clear, which

@@ -110,6 +110,7 @@ impl Circumstances {
             BacklogOld => [
                 SINK,
                 &[
+                    SinkRetrying,
                     SinkTimingOut,
                     SinkNotPolled,
                     SinkPollsRefused,
@@ -131,12 +132,6 @@ fn scopes(subject: &Subject) -> Vec<Subject> {
         .into_iter()
         .chain(tenant)
         .collect()
-}
-
-/// A few failing hooks can stay for days, and must not hide the other problems of their sink.
-fn may_explain(cause: &Problem, effect: &Problem) -> bool {
-    let is_of_few_hooks = cause.code == Code::SinkRejecting && cause.severity == Severity::Warning;
-    !cause.may_be_repaired && (!is_of_few_hooks || effect.code == Code::BacklogOld)
 }
 
 /// Sets the cause and the server of each problem that has one.
@@ -162,7 +157,7 @@ pub(crate) fn link(all: &mut [Listed], circumstances: &Circumstances) {
         rules[&problem.code]
             .iter()
             .filter_map(find)
-            .filter(|at| may_explain(&all[*at].problem, problem))
+            .filter(|at| !all[*at].problem.may_be_repaired)
             .min_by_key(|at| all[*at].problem.severity)
     }));
     for index in 0..all.len() {
@@ -186,7 +181,12 @@ pub(crate) fn link(all: &mut [Listed], circumstances: &Circumstances) {
         let is_redundant = worst <= problem.severity && problem.loss.is_none();
         let server = circumstances.servers_down.get(&problem.subject);
         all[index].problem.server = server
-            .filter(|_| matches!(problem.code, Code::SinkFailing | Code::SinkRejecting))
+            .filter(|_| {
+                matches!(
+                    problem.code,
+                    Code::SinkFailing | Code::SinkRejecting | Code::SinkRetrying
+                )
+            })
             .cloned();
         all[index].problem.cause = id.map(|id| Cause { id, is_redundant });
     }
@@ -274,8 +274,8 @@ mod tests {
             ..Circumstances::default()
         };
         for (code, source, is_shared) in [
-            (SinkRejecting, "a", true),
-            (SinkRejecting, "b", false),
+            (SinkRetrying, "a", true),
+            (SinkRetrying, "b", false),
             (DeadLetters, "a", false),
         ] {
             let mut set = Set::default();

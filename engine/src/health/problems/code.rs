@@ -186,6 +186,7 @@ codes! {
     SinkPaused = "sink_paused", Sink, Never, Counted;
     SinkPollsRefused = "sink_polls_refused", Sink, General, Counted;
     SinkRejecting = "sink_rejecting", Sink, General, Counted;
+    SinkRetrying = "sink_retrying", Sink, General, Counted;
     SinkRepliesMissed = "sink_replies_missed", Sink, General, Counted;
     SinkRetryAfter = "sink_retry_after", Sink, General, Counted;
     SinkTimingOut = "sink_timing_out", Sink, General, Counted;

@@ -44,6 +44,16 @@ struct Incident {
     plausible: u64,
     last_ms: u64,
     longest_pause_ms: u64,
+    reported: Option<Reported>,
+    /// Only a test hook has followed the refusals.
+    awaits_provider: bool,
+}
+
+/// Since when the refusals have been a finding of one severity.
+#[derive(Clone, Copy, Debug)]
+struct Reported {
+    since_ms: u64,
+    is_ongoing: bool,
 }
 
 impl Incident {
@@ -63,9 +73,21 @@ impl Incident {
         self.plausible += plausible;
     }
 
+    /// Ends the incident. One that was too short for a notification first remains a warning.
+    fn end(&mut self, now_ms: u64, notice_ms: u64) {
+        if now_ms >= self.reported.map_or(now_ms, |own| own.since_ms) + notice_ms {
+            *self = Incident::default();
+        } else {
+            self.last_ms = now_ms;
+            self.awaits_provider = false;
+        }
+    }
+
     fn is_recent(&self, now_ms: u64) -> bool {
         // A scanner needs no repair. If its warning ended with each scan, the next would notify again.
-        self.plausible == 0 || now_ms < self.last_ms + QUIET_MS_MIN.max(3 * self.longest_pause_ms)
+        self.plausible == 0
+            || self.awaits_provider
+            || now_ms < self.last_ms + QUIET_MS_MIN.max(3 * self.longest_pause_ms)
     }
 }
 
@@ -83,16 +105,21 @@ pub(crate) struct Finding {
 }
 
 impl History {
-    pub(super) fn record(&mut self, now_ms: u64, delta: &Delta) {
+    /// A problem is notified when it has lasted for `notice_ms`.
+    pub(super) fn record(&mut self, now_ms: u64, delta: &Delta, notice_ms: u64) {
         self.expire(now_ms);
         for &cause in Cause::ALL {
-            self.incidents[cause as usize].add(
-                now_ms,
-                delta.all.refused(cause),
-                delta.all.plausible(cause),
-            );
-            if delta.all.accepted > 0 && self.has_refused_throughout(cause) {
-                self.note_repair(cause);
+            let was_unbroken = self.has_refused_throughout(cause);
+            let incident = &mut self.incidents[cause as usize];
+            incident.add(now_ms, delta.all.refused(cause), delta.all.plausible(cause));
+            if delta.all.accepted > 0 && (was_unbroken || incident.awaits_provider) {
+                match cause {
+                    Cause::RateLimited => {}
+                    Cause::Verification if delta.all.tests == delta.all.accepted => {
+                        incident.awaits_provider = true;
+                    }
+                    _ => incident.end(now_ms, notice_ms),
+                }
             }
         }
         if self.streak == Counts::default() || delta.all.accepted > 0 {
@@ -108,6 +135,23 @@ impl History {
         }
         self.streak.add(&delta.trailing);
         self.updated_ms = now_ms;
+        if delta.all.refusals().next().is_some() {
+            self.note_findings(now_ms);
+        }
+    }
+
+    fn note_findings(&mut self, since_ms: u64) {
+        for Finding {
+            cause, is_ongoing, ..
+        } in self.findings(since_ms)
+        {
+            let reported = &mut self.incidents[cause as usize].reported;
+            reported.take_if(|own| own.is_ongoing != is_ongoing);
+            reported.get_or_insert(Reported {
+                since_ms,
+                is_ongoing,
+            });
+        }
     }
 
     /// Whether the refusals have not alternated with accepted hooks, so that an accepted one shows a repair.
@@ -188,7 +232,9 @@ impl History {
             let incident = self.incidents[*cause as usize];
             let is_last = *cause != Cause::Unavailable
                 && (self.streak.plausible(*cause) > 0 || self.streak.refused(*cause) >= MANY);
-            let open = Some(incident).filter(|own| is_last || own.is_recent(now_ms));
+            // A rate limit that has refused one burst also refuses the next.
+            let recurs = *cause == Cause::RateLimited;
+            let open = Some(incident).filter(|own| is_last || recurs || own.is_recent(now_ms));
             judge(
                 *cause,
                 &window,
@@ -310,7 +356,7 @@ mod tests {
     /// `Some(is_ongoing)` if the deltas, recorded in order, give a finding.
     fn verdict(deltas: &[Delta]) -> Option<bool> {
         let mut history = History::default();
-        deltas.iter().for_each(|delta| history.record(0, delta));
+        deltas.iter().for_each(|delta| history.record(0, delta, 0));
         history.findings(0).first().map(|found| found.is_ongoing)
     }
 
@@ -352,7 +398,7 @@ mod tests {
     fn a_source_with_rare_hooks_is_reported_until_it_accepts_one() {
         let mut history = History::default();
         for hours in [0, 5, 10] {
-            history.record(hours * WINDOW_MS, &bad(Refusal::NoMatch, true, 1));
+            history.record(hours * WINDOW_MS, &bad(Refusal::NoMatch, true, 1), 0);
         }
         assert!(history.expire(30 * WINDOW_MS));
         let found = history.findings(30 * WINDOW_MS)[0];
@@ -360,7 +406,7 @@ mod tests {
             (found.refused, found.requests, found.is_ongoing),
             (3, None, true)
         );
-        history.record(31 * WINDOW_MS, &good(1));
+        history.record(31 * WINDOW_MS, &good(1), 0);
         assert_eq!(history.findings(31 * WINDOW_MS), []);
     }
 
@@ -369,8 +415,8 @@ mod tests {
         for pause_ms in [2000, 5 * MINUTE_MS] {
             let mut history = History::default();
             for round in 0..10 {
-                history.record(round * pause_ms, &bad(Refusal::NoMatch, true, 1));
-                history.record(round * pause_ms, &good(1));
+                history.record(round * pause_ms, &bad(Refusal::NoMatch, true, 1), 0);
+                history.record(round * pause_ms, &good(1), 0);
             }
             assert_eq!(history.findings(11 * pause_ms).len(), 1);
             assert_eq!(history.findings(12 * pause_ms + MINUTE_MS), []);
@@ -378,15 +424,41 @@ mod tests {
     }
 
     #[test]
+    fn an_accepted_hook_ends_only_an_incident_that_it_shows_repaired_and_that_was_notified() {
+        let mut test = good(1);
+        test.all.tests = 1;
+        for (refusal, accepted, at_ms, reported_minutes) in [
+            (Refusal::NoMatch, vec![good(1)], 40_000, 0),
+            (Refusal::NoMatch, vec![good(1)], 20_000, 1),
+            (Refusal::NoMatch, vec![test, test], 40_000, 50),
+            (Refusal::NoMatch, vec![test, good(1)], 40_000, 0),
+            (Refusal::RateLimited, vec![good(1)], 40_000, 50),
+        ] {
+            let mut history = History::default();
+            history.record(0, &bad(refusal, true, 50), 30_000);
+            for delta in &accepted {
+                history.record(at_ms, delta, 30_000);
+            }
+            let is_reported =
+                |minute: &u64| !history.findings(at_ms + minute * MINUTE_MS).is_empty();
+            assert_eq!(
+                (0..50).filter(is_reported).count(),
+                reported_minutes,
+                "{refusal:?} {accepted:?}"
+            );
+        }
+    }
+
+    #[test]
     fn old_refusals_expire() {
         let mut history = History::default();
-        history.record(0, &bad(Refusal::NoMatch, true, 50));
-        history.record(MINUTE_MS, &good(1));
+        history.record(0, &bad(Refusal::NoMatch, true, 50), 0);
+        history.record(MINUTE_MS, &good(1), 0);
         assert!(
             history.expire(59 * MINUTE_MS) && history.window().refused(Cause::Verification) == 50
         );
         assert!(!history.expire(60 * MINUTE_MS));
-        history.record(WINDOW_MS, &bad(Refusal::NoMatch, true, 50));
+        history.record(WINDOW_MS, &bad(Refusal::NoMatch, true, 50), 0);
         assert!(!history.expire(WINDOW_MS + STREAK_MS));
     }
 

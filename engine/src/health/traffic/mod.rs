@@ -148,6 +148,8 @@ impl TrafficMonitor {
             .extend(core.node.gaps.invalid().continuing(wall_ms));
         let has_fault = gaps::has_fault(core);
         let is_repaired = self.had_fault.replace(has_fault) && !has_fault;
+        let subscriber = super::notifications::subscribed(&config).next();
+        let notice_ms = subscriber.map_or(0, |_| config.lifecycle.problem_delay_ms);
         for (name, delta) in deltas {
             if delta.all.accepted > 0
                 && missing.were_in_use
@@ -162,7 +164,10 @@ impl TrafficMonitor {
             if delta.all.accepted + delta.all.quarantined_plausible + unavailable > 0 {
                 self.watches.borrow_mut().record_hook(&name, wall_ms);
             }
-            histories.entry(name).or_default().record(now_ms, &delta);
+            histories
+                .entry(name)
+                .or_default()
+                .record(now_ms, &delta, notice_ms);
             yield_if_due(&*self.core.host).await;
         }
         let (mut obsolete, mut ordered) = (Vec::new(), BTreeSet::new());

@@ -16,7 +16,7 @@ use crate::ingest::screen::Screening;
 use crate::ingest::sources::Source;
 use crate::ingest::{answers, fingerprint};
 use crate::platform::budget::Amount;
-use crate::syntax::hops;
+use crate::syntax::{TEST_AGENT, hops};
 
 /// The response to a stored request or a handshake, or why the request is refused.
 type Decided = Result<(Option<Outcome>, Response), Kind>;
@@ -41,6 +41,7 @@ impl<D: Disk> Ingest<D> {
         if let Some(throttle) = &self.services.throttle {
             throttle.admit(started_us).await;
         }
+        let is_test = request.head().header("user-agent") == Some(TEST_AGENT.as_bytes());
         let mut reply = None;
         let mut origin = Origin::Marked;
         let decided = self
@@ -63,7 +64,7 @@ impl<D: Disk> Ingest<D> {
             }
             Ok((Some(outcome), response)) => {
                 self.observer.ended(source.index, outcome, micros);
-                self.traffic.accepted(&source, started_us);
+                self.traffic.accepted(&source, started_us, is_test);
                 source.endpoint.success(response)
             }
             Err(kind) => {

@@ -35,7 +35,7 @@ fn a_cancelled_delivery_survives_a_kill_and_a_duplicate_and_is_replayed() {
     sink.status.store(500, SeqCst);
     let id = node.post("pay", &json!({ "id": 2 }));
     node.until("the warning", || {
-        problem(&node, "sink_rejecting").is_object()
+        problem(&node, "sink_retrying").is_object()
     });
     expect(&node, "status", 0, &["pay/out", "500", "hook cancel"]);
     assert_eq!(problem(&node, "dead_letters")["redundant"], false);
@@ -70,6 +70,14 @@ fn a_cancelled_delivery_survives_a_kill_and_a_duplicate_and_is_replayed() {
         &["Cancelled deliveries: 1."],
     );
     assert_eq!(node.get("/v1/audit").1["items"][0]["action"], "hook.cancel");
+    expect(&node, "dlq causes", 0, &["--status cancelled"]);
+    expect(
+        &node,
+        "dlq list --status cancelled --table",
+        0,
+        &[&id, "cancelled"],
+    );
+    assert!(!expect(&node, "dlq list --status unknown", 0, &[]).contains(&id));
     node.kill();
     node.start_again(&[]);
     expect(&node, "sink resume --source pay", 0, &[]);
@@ -86,7 +94,7 @@ fn a_cancelled_delivery_survives_a_kill_and_a_duplicate_and_is_replayed() {
     }
     until_state(&node, &rejected, "delivered");
     assert_eq!(reason(&node, &id), "cancelled");
-    assert!(problem(&node, "sink_rejecting").is_null());
+    assert!(problem(&node, "sink_retrying").is_null());
     expect(&node, "report --check", 1, &["dead"]);
     let replay = json!({ "kind": "dlq", "reason": "cancelled" });
     assert_eq!(node.order("POST", "/v1/replays", &replay).0, 201);

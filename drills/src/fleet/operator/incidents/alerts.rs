@@ -135,7 +135,7 @@ fn failing_events(site: &mut Site, count: usize) -> Result<()> {
     }
     site.provider.state().is_sending = true;
     chat.await_alert("hook cancel")?;
-    let problem = site.node.problem("sink_rejecting")?.to_string();
+    let problem = site.node.problem("sink_retrying")?.to_string();
     require(&problem, &["code/app", "500", "failed repeatedly"])?;
     for all_clear in chat.filtered.containing("cleared on") {
         require(&all_clear, &["failed repeatedly"])?;
@@ -157,7 +157,7 @@ fn failing_events(site: &mut Site, count: usize) -> Result<()> {
         &type_in(&site.node, &cancel, "y")?,
         &["bad-0", "report --check", "ordered"],
     )?;
-    until_gone(&site.node, "sink_rejecting")?;
+    until_gone(&site.node, "sink_retrying")?;
     let attempts = handler.containing("poison").len();
     send(0)?;
     site.node.restart()?;

@@ -49,7 +49,7 @@ fn rejecting(view: &SinkStatus) -> Option<Problem> {
     })
 }
 
-/// It has the ID of [`rejecting`], which therefore stays listed until the rejected hooks have arrived.
+/// It has its own code, so that an acknowledgement of one bad hook does not cover a broken handler.
 fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
     if (view.repeatedly_failed == 0 && !view.has_failed_retry) || !is_active(view) {
         return None;
@@ -74,7 +74,7 @@ fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
     Some(Problem {
         may_be_repaired: !view.still_failing,
         ..Problem::warning(
-            Code::SinkRejecting,
+            Code::SinkRetrying,
             Subject::sink(view.names()),
             message,
             next_step + &remedy::cancel(view),

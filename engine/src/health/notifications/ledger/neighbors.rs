@@ -69,16 +69,24 @@ mod tests {
 
     use super::*;
 
-    /// Lets the sinks of one server fail for a while. Returns what a chat without redundant events shows.
+    /// Lets the sinks of one server fail for a while; `a?` is a warning. Returns what a chat without redundant events shows.
     fn chat(ledger: &mut Ledger, failing: &str) -> Vec<String> {
-        let notice = |name: &str| Notice {
-            is_error: true,
-            server: Some("app".into()),
-            data: json!({
-                "code": "sink_failing", "message": format!("{name} fails."),
-                "subject": { "kind": "sink", "source": name, "name": name },
-            }),
-            ..Notice::default()
+        let notice = |id: &str| {
+            let name = id.trim_end_matches('?');
+            let code = if name == id {
+                "sink_failing"
+            } else {
+                "sink_retrying"
+            };
+            Notice {
+                is_error: name == id,
+                server: Some("app".into()),
+                data: json!({
+                    "code": code, "message": format!("{id} fails."),
+                    "subject": { "kind": "sink", "source": name, "name": name },
+                }),
+                ..Notice::default()
+            }
         };
         let current = failing
             .split_whitespace()
@@ -120,6 +128,25 @@ mod tests {
                 "Sink d is no longer failing."
             ]
         );
+    }
+
+    #[test]
+    fn an_outage_that_becomes_worse_sends_no_all_clear() {
+        let ledger = &mut Ledger::default();
+        assert_eq!(chat(ledger, "a?"), ["a? fails."]);
+        assert_eq!(chat(ledger, "a"), ["a fails."]);
+        assert_eq!(chat(ledger, "").len(), 2);
+    }
+
+    #[test]
+    fn an_alert_is_repeated_once_when_its_other_sinks_have_recovered() {
+        let ledger = &mut Ledger::default();
+        chat(ledger, "a b c");
+        assert_eq!(
+            chat(ledger, "a"),
+            ["a fails. These sinks have recovered: b, c."]
+        );
+        assert_eq!(chat(ledger, ""), ["Sink a is no longer failing."]);
     }
 
     #[test]

@@ -16,6 +16,8 @@ pub(super) enum Measure {
     /// From the sending of an event until the handler has processed it.
     MedianDelaySeconds,
     LongestDelaySeconds,
+    /// The longest of an event for which a buyer waits.
+    CheckoutDelaySeconds,
     Requests,
     /// Runs of the handler's code other than the first of each event.
     RepeatedRuns,
@@ -26,6 +28,8 @@ pub(super) enum Measure {
     ReadMib,
     ChatMessages,
     SourcesInChat,
+    /// All-clears in the chat while the outage lasts.
+    EarlyAllClears,
     /// The exit code of this command.
     Exit(&'static str),
 }
@@ -37,12 +41,13 @@ impl Measure {
             100 * high > (100 + percent) * low + 100 * margin
         };
         match self {
-            Measure::Missing | Measure::DeadLetters => new > old,
+            Measure::Missing | Measure::DeadLetters | Measure::EarlyAllClears => new > old,
             Measure::Refused => exceeds(new, old, 50, 0),
             Measure::Replies => exceeds(old, new, 25, 3),
             Measure::SourcesInChat => exceeds(old, new, 50, 1),
             // One more failed attempt doubles a delay.
             Measure::LongestWaitSeconds
+            | Measure::CheckoutDelaySeconds
             | Measure::MedianDelaySeconds
             | Measure::LongestDelaySeconds => exceeds(new, old, 100, 4),
             Measure::Requests => exceeds(new, old, 50, 5),

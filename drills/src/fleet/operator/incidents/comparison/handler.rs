@@ -62,7 +62,7 @@ impl State {
         let event = event_in(&request.body);
         self.repeated_runs += u64::from(!event.is_some_and(|event| self.has_run.insert(event)));
         // The code also fails if it finds no event.
-        let Some(event) = event.filter(|_| event != self.scenario.bad_event()) else {
+        let Some(event) = event.filter(|event| !self.scenario.always_fails(*event)) else {
             return (500, done);
         };
         self.processed.entry(event).or_insert(done);

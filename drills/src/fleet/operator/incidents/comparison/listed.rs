@@ -18,7 +18,11 @@ struct Listed {
 const LISTED: &[Listed] = &[
     Listed {
         releases: &["0.8.0"],
-        measures: &[Measure::MedianDelaySeconds, Measure::LongestDelaySeconds],
+        measures: &[
+            Measure::MedianDelaySeconds,
+            Measure::LongestDelaySeconds,
+            Measure::CheckoutDelaySeconds,
+        ],
         applies: has_outage_with_responses,
         note: "Delivery can resume later after an outage",
     },
@@ -32,6 +36,12 @@ const LISTED: &[Listed] = &[
         note: "`source remove-sink` and `source delete` wait for running deliveries",
     },
     Listed {
+        releases: &["0.7.0", "0.8.0"],
+        measures: &[Measure::RepeatedRuns],
+        applies: |scenario| scenario.handler.bad_events > 1,
+        note: "Hooks that got 500 in a row are retried together",
+    },
+    Listed {
         releases: &["0.7.0"],
         measures: &[Measure::ChatMessages],
         applies: has_slow_checkouts,
@@ -41,7 +51,7 @@ const LISTED: &[Listed] = &[
         releases: &["0.7.0", "0.8.0"],
         measures: &[Measure::ChatMessages],
         applies: has_outage_of_quiet_sources,
-        note: "A delivery that keeps failing raises the warning `sink_rejecting`",
+        note: "A delivery that keeps failing raises the warning `sink_retrying`",
     },
 ];
 
@@ -58,7 +68,7 @@ fn has_slow_checkouts(scenario: &Scenario) -> bool {
 }
 
 fn removes_failing_sink(scenario: &Scenario) -> bool {
-    scenario.incident == Incident::Command(Routine::RemoveSink) && scenario.handler.fails_one_event
+    scenario.incident == Incident::Command(Routine::RemoveSink) && scenario.handler.bad_events > 0
 }
 
 /// A connection cannot show the end of such an outage.

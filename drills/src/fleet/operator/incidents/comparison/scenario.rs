@@ -25,6 +25,10 @@ pub(super) struct Scenario {
     pub(super) incident: Incident,
     /// They are spread evenly over the incident and the sources. Each source has had one more before.
     pub(super) events: usize,
+    /// This many events precede the first checkout.
+    pub(super) invoices: usize,
+    /// Lines that the operator has added to the file.
+    pub(super) settings: &'static str,
 }
 
 /// All sources deliver to one application.
@@ -36,8 +40,8 @@ pub(super) struct Habits {
     pub(super) ignores_method: bool,
     /// Further requests in a second get 429.
     pub(super) rate_max: Option<u32>,
-    /// The first event of the incident always gets 500.
-    pub(super) fails_one_event: bool,
+    /// This many of the first events of the incident always get 500, in pairs between good ones.
+    pub(super) bad_events: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +89,7 @@ const SHOP: Habits = Habits {
     has_proxy: true,
     ignores_method: false,
     rate_max: None,
-    fails_one_event: false,
+    bad_events: 0,
 };
 const SCRIPT: Habits = Habits {
     workers: 16,
@@ -113,6 +117,8 @@ const DEPLOY: Scenario = Scenario {
         restarts_node: false,
     },
     events: 1,
+    invoices: 0,
+    settings: "",
 };
 const SALE: Scenario = Scenario {
     senders: [Sender::StripeCheckout; 3],
@@ -123,7 +129,7 @@ const SALE: Scenario = Scenario {
 };
 
 /// Ordinary sites that every comparison includes.
-pub(super) const ROWS: [(&str, Scenario); 7] = [
+pub(super) const ROWS: [(&str, Scenario); 12] = [
     ("deploy-script", DEPLOY),
     (
         "broken-script",
@@ -175,10 +181,65 @@ pub(super) const ROWS: [(&str, Scenario); 7] = [
         },
     ),
     (
+        "checkouts-behind-invoices",
+        Scenario {
+            handler: Habits {
+                work_ms: 8_000,
+                ..SERVICE
+            },
+            events: 220,
+            invoices: 200,
+            ..SALE
+        },
+    ),
+    (
+        "failing-events",
+        Scenario {
+            handler: Habits {
+                bad_events: 12,
+                ..SHOP
+            },
+            incident: Incident::Command(Routine::Reload),
+            events: 24,
+            ..DEPLOY
+        },
+    ),
+    (
+        "quiet-outage",
+        Scenario {
+            handler: SHOP,
+            events: 6,
+            ..DEPLOY
+        },
+    ),
+    (
+        "rate-limit",
+        Scenario {
+            sources: 2,
+            handler: SHOP,
+            incident: Incident::Command(Routine::Reload),
+            events: 80,
+            settings: "rate_limits: { per_ip: { rate: 1, burst: 10 } }\n",
+            ..DEPLOY
+        },
+    ),
+    (
+        "overloaded-handler",
+        Scenario {
+            handler: Habits {
+                work_ms: 1_500,
+                ..SHOP
+            },
+            incident: Incident::Burst,
+            events: 60,
+            ..DEPLOY
+        },
+    ),
+    (
         "removed-sink",
         Scenario {
             handler: Habits {
-                fails_one_event: true,
+                bad_events: 1,
                 ..SCRIPT
             },
             incident: Incident::Command(Routine::RemoveSink),
@@ -198,7 +259,7 @@ impl Scenario {
             has_proxy: rng.one_in(2),
             ignores_method: rng.one_in(2),
             rate_max: rng.one_in(4).then_some(10),
-            fails_one_event: rng.one_in(3),
+            bad_events: rng.one_in(3).into(),
             ..pick(rng, &[SHOP, SHOP, SCRIPT, SERVICE])
         };
         let outage = Incident::Outage {
@@ -237,6 +298,7 @@ impl Scenario {
             handler,
             incident,
             events,
+            ..DEPLOY
         }
     }
 
@@ -244,9 +306,16 @@ impl Scenario {
         self.senders[source % self.senders.len()]
     }
 
-    /// The number of the event that always fails.
-    pub(super) fn bad_event(&self) -> Option<usize> {
-        self.handler.fails_one_event.then_some(self.sources)
+    pub(super) fn always_fails(&self, event: usize) -> bool {
+        let index = event.checked_sub(self.sources);
+        index.is_some_and(|index| index % 3 < 2 && index - index / 3 < self.handler.bad_events)
+    }
+
+    pub(super) fn sender_of_event(&self, event: usize) -> Sender {
+        match self.sender_of(event % self.sources) {
+            Sender::StripeCheckout if event < self.invoices => Sender::Stripe,
+            sender => sender,
+        }
     }
 }
 

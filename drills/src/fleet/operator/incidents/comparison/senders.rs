@@ -139,7 +139,7 @@ pub(super) fn send(
 
 fn post(scenario: &Scenario, to: SocketAddr, event: usize) -> Result<Message> {
     let source = event % scenario.sources;
-    let sender = scenario.sender_of(source);
+    let sender = scenario.sender_of_event(event);
     let body = sender.body(event, scenario.body_bytes);
     let request = format!(
         "POST /webhooks/{} HTTP/1.1\r\nhost: {to}\r\ncontent-type: application/json\r\n{}\r\ncontent-length: {}\r\n\r\n{body}",

@@ -124,7 +124,7 @@ impl Side {
     }
 
     fn write_file(&self) -> Result<()> {
-        let mut file = String::new();
+        let mut file = self.scenario.settings.to_owned();
         for source in 0..self.scenario.sources {
             let text = self.init(self.scenario.sender_of(source).preset())?;
             let (_, entry) = text.split_once("\nsources:\n").context("no sources")?;
@@ -187,6 +187,8 @@ impl Side {
             Incident::Burst | Incident::Command(Routine::RemoveSink) => Ok(()),
             Incident::Outage { restarts_node, .. } => {
                 thread::sleep(OUTAGE);
+                let all_clears = self.chat.containing("cleared on").len();
+                self.counts.add(Measure::EarlyAllClears, all_clears as u64);
                 if restarts_node {
                     self.restart()?;
                 }
@@ -235,7 +237,7 @@ impl Side {
         });
         // An event whose response has not reached the node is run again.
         let deadline = Instant::now() + DRAIN_TIMEOUT;
-        let failing = u64::from(self.scenario.handler.fails_one_event);
+        let failing = self.scenario.handler.bad_events as u64;
         let is_waiting = || self.queue("waiting").is_ok_and(|count| count > failing);
         while expected.is_empty() && is_waiting() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(500));
@@ -243,9 +245,9 @@ impl Side {
     }
 
     fn expected<'a>(&self, sent: &'a [Sent]) -> impl Iterator<Item = &'a Sent> + use<'a> {
-        let bad = self.scenario.bad_event();
+        let scenario = self.scenario;
         sent.iter()
-            .filter(move |own| own.is_acknowledged && Some(own.event) != bad)
+            .filter(move |own| own.is_acknowledged && !scenario.always_fails(own.event))
     }
 
     fn queue(&self, member: &str) -> Result<u64> {
@@ -260,6 +262,10 @@ impl Side {
         delays.sort_unstable();
         let missing = self.expected(sent).count() - delays.len();
         let counts = &mut self.counts;
+        let is_checkout = |event| self.scenario.sender_of_event(event) == Sender::StripeCheckout;
+        for own in sent.iter().filter(|own| is_checkout(own.event)) {
+            counts.raise(Measure::CheckoutDelaySeconds, delay(own).unwrap_or(0));
+        }
         for own in sent {
             counts.add(Measure::Refused, u64::from(!own.is_acknowledged));
             counts.add(Measure::Replies, u64::from(own.has_reply));

@@ -7,7 +7,6 @@ use super::calendar::{Calendar, GITHUB, STRIPE};
 use super::{add_source, check, problems, request, run_check, send, settle};
 
 const OF_STRIPE: &str = "--source pay";
-const NOTHING_TO_DO: &str = "There is nothing to do";
 const SLOW_RESTART: &str = "a restart took longer";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -109,8 +108,12 @@ fn judge_day(site: &Site, day: Day) -> Result<()> {
     };
     if day != Day::WrongPath {
         let text = check(node, OF_STRIPE, 75)?;
+        let advice = match day {
+            Day::Reboot => "There is nothing to do.",
+            _ => "that the cause has ended",
+        };
         ensure!(
-            text.contains(NOTHING_TO_DO),
+            text.contains(advice),
             "Stripe's operator is not told that: {text}"
         );
     }

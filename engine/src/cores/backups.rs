@@ -78,6 +78,8 @@ pub(crate) struct Shared {
     pub(crate) oldest_run: AtomicU64,
     /// The intake log in this store has no records below this position.
     pub(crate) log_floor: AtomicU64,
+    /// The bytes that this process has read for uploads.
+    pub(crate) copied_bytes: AtomicU64,
     /// Makes the worker skip its pauses between pieces.
     pub(crate) is_hurried: AtomicBool,
     /// The node is stopping, and a later process can delete the expired backups.

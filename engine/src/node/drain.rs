@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::{BACKUP_TIMEOUT, Node, SHUTDOWN_MARGIN, signals, systemd};
 use crate::cores::message::Event;
+use crate::platform::metrics::Metric;
 
 /// How long a node with a kept socket copies ahead. Providers wait for whatever remains.
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -13,11 +14,18 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT_COPY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The hooks that arrive in this time need no further round of copying.
 const SHORT_ROUND: Duration = Duration::from_millis(500);
+/// A remainder that has grown by less does not show that the store is slower than the traffic.
+const GROWTH_BYTES_MAX: i64 = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A round of copying leaves the hooks that arrive during it, so its duration measures the remainder.
 fn is_another_round_useful(last: Duration, before_last: Option<Duration>) -> bool {
     last > SHORT_ROUND && before_last.is_none_or(|before| last < before * 9 / 10)
+}
+
+/// Whether serving on would only make providers wait longer for the final backup.
+fn is_falling_behind(elapsed: Duration, growth_bytes: i64) -> bool {
+    elapsed > SHORT_COPY_TIMEOUT && growth_bytes > GROWTH_BYTES_MAX
 }
 
 impl Node<'_> {
@@ -67,12 +75,24 @@ impl Node<'_> {
         }
     }
 
-    /// Returns how long the round took, or `None` if it continues beside the shutdown.
+    /// Returns how long the round took, or `None` if no other may follow. An unfinished one continues beside the
+    /// shutdown.
     fn copy_round(&mut self, end: Instant) -> Option<Duration> {
         let began = self.state.system.now();
-        let has_ended = self.backups.copy_ahead();
-        self.serve_until(end, has_ended)
-            .then(|| self.state.system.now() - began)
+        let uncopied_bytes = self.uncopied_bytes();
+        let mut has_ended = self.backups.copy_ahead();
+        self.serve_until(end, |node| {
+            let elapsed = node.state.system.now() - began;
+            has_ended() || is_falling_behind(elapsed, node.uncopied_bytes() - uncopied_bytes)
+        });
+        let may_continue = has_ended() && !self.is_interrupted() && self.state.system.now() < end;
+        may_continue.then(|| self.state.system.now() - began)
+    }
+
+    /// Only its changes have a meaning, because a backup omits finished segments.
+    fn uncopied_bytes(&self) -> i64 {
+        let appended = self.registry.total(Metric::StoreAppendedBytes, 0);
+        appended as i64 - self.backups.shared.copied_bytes.load(Ordering::Relaxed) as i64
     }
 
     fn fail_readiness(&self) {
@@ -105,19 +125,19 @@ impl Node<'_> {
              the signal again to stop now"
         );
         let end = self.state.system.now() + Duration::from_millis(drain_ms);
-        self.serve_until(end, || false);
+        self.serve_until(end, |_| false);
     }
 
     fn is_interrupted(&self) -> bool {
         self.held.iter().any(interrupts)
     }
 
-    /// Returns true when `is_done` does, and false at `end` or after an interruption.
-    fn serve_until(&mut self, end: Instant, mut is_done: impl FnMut() -> bool) -> bool {
-        while !is_done() {
+    /// Returns when `is_done` is true, at `end`, or after an interruption.
+    fn serve_until(&mut self, end: Instant, mut is_done: impl FnMut(&Self) -> bool) {
+        while !is_done(self) {
             let left = self.state.system.until(end);
             if left.is_zero() || self.is_interrupted() {
-                return false;
+                return;
             }
             match self.receive(left.min(POLL_INTERVAL)) {
                 // The later steps handle it. A signal also ends a retirement.
@@ -126,7 +146,6 @@ impl Node<'_> {
                 Ok(_) | Err(_) => {}
             }
         }
-        true
     }
 }
 
@@ -141,6 +160,23 @@ fn interrupts(event: &Event) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_round_is_cut_short_only_if_the_remainder_has_clearly_grown() {
+        for (seconds, growth_bytes, expected) in [
+            (2, 9 << 20, false),
+            (6, 9 << 20, true),
+            (50, 8192, false),
+            (50, -9 << 20, false),
+        ] {
+            let elapsed = Duration::from_secs(seconds);
+            assert_eq!(
+                is_falling_behind(elapsed, growth_bytes),
+                expected,
+                "{seconds} s, {growth_bytes}"
+            );
+        }
+    }
 
     #[test]
     fn rounds_continue_while_the_remainder_is_large_and_shrinks() {

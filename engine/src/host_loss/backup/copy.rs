@@ -262,6 +262,7 @@ impl Throttle {
 
 impl Meter for Throttle {
     fn spend(&mut self, bytes: u64) -> bool {
+        self.shared.copied_bytes.fetch_add(bytes, Ordering::Relaxed);
         let now_us = (self.system.now() - self.began).as_micros() as u64;
         let mut left = Duration::from_micros(lock(&self.pace).spend(now_us, bytes));
         self.pin_deadline += left;

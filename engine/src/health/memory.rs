@@ -133,10 +133,13 @@ pub(crate) fn start(
             }
             *lock(&watch.usage) = usage;
             headroom.set_memory(usage.bytes, limit.bytes);
+            // Under the lock, so that this does not undo a reload.
+            let current = lock(&watch.limits);
             budget.set_limit(Amount::new(
-                limits.capacity(usage).min(limits.hooks),
+                current.capacity(usage).min(current.hooks),
                 u64::MAX,
             ));
+            drop(current);
             if let Some(problem) = limits.problem(usage) {
                 crate::log_limited!(warn, Duration::from_secs(60), "{}", problem.message);
             }

@@ -31,20 +31,14 @@ struct Run {
     outages_before: u64,
 }
 
-/// A sink's current [`Run`] on all shards. Deliveries to a working sink only read the flags.
+/// A sink's current [`Run`] on all shards. Deliveries to a working sink only read the flag.
 #[derive(Debug, Default)]
 pub(super) struct SharedRun {
     has_begun: AtomicBool,
-    has_timeout: AtomicBool,
     run: Mutex<Run>,
 }
 
 impl SharedRun {
-    /// Whether the handler may be overloaded, which early attempts would make worse.
-    pub(super) fn has_timeout(&self) -> bool {
-        self.has_timeout.load(Relaxed)
-    }
-
     /// Counts the hook that waits behind a failed one of its ordered group, and so cannot show the outage itself.
     pub(super) fn add_follower(&self, outcome: Outcome) {
         if may_be_outage(outcome) {
@@ -63,7 +57,6 @@ impl SharedRun {
         if self.has_begun.load(Relaxed) {
             let mut run = lock(&self.run);
             self.has_begun.store(false, Relaxed);
-            self.has_timeout.store(false, Relaxed);
             *run = Run {
                 number: run.number + 1,
                 hooks: 0,
@@ -89,9 +82,14 @@ fn may_be_outage(outcome: Outcome) -> bool {
     is_unavailable && outcome.requested_pause_ms().unwrap_or(0) == 0
 }
 
-/// Whether the handler's code has run and failed. Such a retry uses an attempt even if it is early.
+/// Whether the handler's code has run and failed.
 pub(super) fn is_handler_error(outcome: Outcome) -> bool {
     outcome.failure() == Some(Cause::Status(500))
+}
+
+/// Whether bringing this attempt forward would shorten the hook's retries noticeably.
+pub(super) fn is_scarce(attempt: u32, attempts_max: u32) -> bool {
+    2 * attempt >= attempts_max
 }
 
 #[derive(Default)]
@@ -129,6 +127,13 @@ impl Outage {
         if self.suspended.len() < ROWS_MAX {
             self.suspended.insert(row);
         }
+    }
+
+    /// Withdraws the early retry that the row's last failure has allowed.
+    pub(super) fn keep_delay(&mut self, row: RowId) {
+        self.failed
+            .entry(row)
+            .and_modify(|allows_early| *allows_early = false);
     }
 
     pub(super) fn is_early(&self, row: RowId) -> bool {
@@ -204,7 +209,6 @@ impl Outage {
             outcome.failure(),
             Some(Cause::Timeout | Cause::Status(504 | 524))
         );
-        shared.has_timeout.fetch_or(is_timeout, Relaxed);
         let allows_early = may_be_outage(outcome) && !is_timeout;
         if let Some(known) = self.failed.get_mut(&row) {
             *known = allows_early;

@@ -26,7 +26,7 @@ use super::breaker::{BreakerPolicy, BreakerState};
 use super::gate::Ticket;
 use super::lanes::{LaneConfig, LaneState, Lanes, Load};
 use super::links::{Links, Place};
-use super::outage::is_handler_error;
+use super::outage::{is_handler_error, is_scarce};
 use super::outcome::{Cause, Outcome};
 use super::pace::{Permit, ShardId};
 use super::ready::{QUEUES, is_awaited, is_retry};
@@ -496,7 +496,8 @@ impl Scheduler {
                 && lane.gate.is_early_probe(start.ticket, &self.limits.breaker);
             if is_early_probe || lane.outage.is_early(row) {
                 verdict = verdict.without_limit(&retry, random);
-                if !is_handler_error(outcome) {
+                // A hook that its handler cannot process moves on to longer delays, unless it has few attempts left.
+                if !is_handler_error(outcome) || is_scarce(attempt, retry.attempts_max) {
                     verdict = verdict.uncounted(attempt);
                 }
             }

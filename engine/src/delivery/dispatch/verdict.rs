@@ -4,7 +4,6 @@ use ankusa_wal::state::ATTEMPTS_MAX;
 
 use super::backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
 use super::breaker::BreakerPolicy;
-use super::outage::SharedRun;
 use super::outcome::{Cause, Outcome};
 use crate::config::handler::HandlerRules;
 
@@ -34,8 +33,8 @@ impl Persistence {
     }
 
     /// The sink's breaker settings, given the node's.
-    pub(super) fn breaker(&self, mut node: BreakerPolicy, run: &SharedRun) -> BreakerPolicy {
-        if self.recovers_early() && !run.has_timeout() {
+    pub(super) fn breaker(&self, mut node: BreakerPolicy) -> BreakerPolicy {
+        if self.recovers_early() {
             node.open_ms = ADOPTED_OPEN_MS;
         }
         node

@@ -120,9 +120,7 @@ impl Scheduler {
         let lane = self.lanes.get_mut(sink);
         let gate = &mut lane.gate;
         let (state, wake_ms, closings) = (gate.state(), gate.wake_ms(), gate.closings());
-        let policy = lane
-            .persistence
-            .breaker(self.limits.breaker, &gate.health.run);
+        let policy = lane.persistence.breaker(self.limits.breaker);
         change(gate, &policy);
         gate.sync(&policy, now_ms);
         if gate.closings() != closings {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use ankusa_wal::SinkNo;
 
 use super::{BreakerState, Outcome, Place, RowId, Rows, Scheduler, Verdict};
+use crate::delivery::dispatch::outage::{is_handler_error, is_scarce};
 
 impl Scheduler {
     /// Records a finished attempt. Returns true if the caller must start a task that watches the outage.
@@ -27,6 +28,12 @@ impl Scheduler {
             &lane.persistence,
             &lane.gate.health.run,
         );
+        if let Verdict::RetryIn { attempts, .. } = verdict
+            && is_handler_error(outcome)
+            && is_scarce(attempts + 1, lane.retry().attempts_max)
+        {
+            lane.outage.keep_delay(row);
+        }
         lane.outage.needs_task() && !std::mem::replace(&mut lane.outage.has_task, true)
     }
 

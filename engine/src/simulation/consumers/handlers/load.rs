@@ -80,20 +80,3 @@ fn a_checkout_that_misses_its_wait_stays_ahead_of_the_backlog() {
     let last_checkout = runs.iter().rposition(|(event, _)| *event >= 200).unwrap();
     assert!(last_checkout < 2 * 32, "{runs:?}");
 }
-
-#[test]
-#[ignore = "slow"]
-fn the_timeouts_of_a_proxy_cause_no_early_attempt() {
-    let requests = |edit| {
-        let row = Row {
-            fault: Fault::Status(504),
-            interval_ms: 400,
-            edit,
-            fault_ms: 20_000,
-            ..DEPLOY
-        };
-        on_executor(|| through_node(row)).requests
-    };
-    let usual = requests(["dispatch:", "dispatch:\n  breaker_open_ms: 30s"]);
-    assert_eq!(requests(["", ""]), usual);
-}

@@ -175,3 +175,21 @@ fn early_retries_add_few_runs_of_events_that_always_fail() {
     let usual = requests(["dispatch:", "dispatch:\n  breaker_open_ms: 1s"]);
     assert!(10 * early <= 11 * usual, "{early} against {usual}");
 }
+
+#[test]
+fn a_hook_with_few_attempts_keeps_its_schedule_after_an_error_of_the_handler() {
+    let row = Row {
+        fault: Fault::ErrorOfPairs,
+        fault_ms: 150_000,
+        interval_ms: 5_000,
+        edit: [
+            "base_ms: 10s, max_ms: 60m, max_attempts: 160",
+            "base_ms: 60s, max_ms: 60m, max_attempts: 3, jitter: false",
+        ],
+        ..DEPLOY
+    };
+    let outcome = on_executor(|| through_node(row));
+    assert_eq!(outcome.dead_letters, 0);
+    let (_, first_ms) = outcome.runs.iter().find(|(event, _)| *event == 1).unwrap();
+    assert!((180_000..185_000).contains(first_ms), "{:?}", outcome.runs);
+}

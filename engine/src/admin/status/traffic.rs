@@ -50,16 +50,10 @@ pub(super) fn problems(report: &Report) -> impl Iterator<Item = Problem> {
     findings.sort_by_key(|(_, found)| Reverse((found.is_ongoing, found.refused)));
     let refusing = findings.into_iter();
     let misdirected = report.unknown_paths.iter().filter(|path| path.is_problem);
-    (refusing.map(|(source, found)| {
-        refusing_source(
-            &source.name,
-            found,
-            source.window.accepted - source.window.tests,
-        )
-    }))
-    .chain(report.silent.iter().map(silent_source))
-    .chain(misdirected.map(|path| unknown_path(path, report.accepted)))
-    .chain(dropped_requests(report))
+    (refusing.map(|(source, found)| refusing_source(&source.name, found)))
+        .chain(report.silent.iter().map(silent_source))
+        .chain(misdirected.map(|path| unknown_path(path, report.accepted)))
+        .chain(dropped_requests(report))
 }
 
 fn dropped_requests(report: &Report) -> Option<Problem> {
@@ -79,9 +73,8 @@ fn dropped_requests(report: &Report) -> Option<Problem> {
     })
 }
 
-fn refusing_source(names: &SourceId, found: &Finding, accepted: u64) -> Problem {
-    let others_verify = !found.is_ongoing && accepted > 0;
-    let wrong_secret = super::wrong_secret::next_step(others_verify);
+fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
+    let wrong_secret = super::wrong_secret::next_step(found.others_verify);
     let (code, result, remedy) = match found.cause {
         Cause::Verification => (
             Code::VerificationFailing,

@@ -8,7 +8,7 @@ use crate::config::notes::SECOND_SENDER;
 pub(super) fn next_step(others_verify: bool) -> String {
     let repair = match others_verify {
         true => {
-            "Other requests have verified in the last hour, so look for a second endpoint at the provider, and give it a source with `ankusa source add`. Only if there is none, compare the source's secret with the provider's."
+            "Other requests have verified meanwhile, so look for a second endpoint at the provider, and give it a source with `ankusa source add`. Only if there is none, compare the source's secret with the provider's."
         }
         false => {
             "Compare the source's secret with that of the provider's live endpoint; `ankusa send` cannot check it. If they differ, run `ankusa source rotate-secret --replace`."

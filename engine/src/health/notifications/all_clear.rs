@@ -45,11 +45,12 @@ impl<'a> Open<'a> {
         Open { by_id, by_owner }
     }
 
+    /// A paused sink has not shown that it works again.
     fn is_failing(&self, sink: &str) -> bool {
         let problems = self.by_owner.get(&("sink", sink)).into_iter().flatten();
         problems
             .filter_map(|own| own.data["code"].as_str())
-            .any(|code| FAILING.contains(&code))
+            .any(|code| FAILING.contains(&code) || code == "sink_paused")
     }
 
     /// Whether `old` has ended only because its sink has become worse.
@@ -57,9 +58,10 @@ impl<'a> Open<'a> {
         old.data["code"] == RETRYING && self.is_failing(old.name())
     }
 
-    /// Whether the other sinks that `alert` has named all work again.
-    pub(super) fn is_left_alone(&self, alert: &Notice) -> bool {
-        !alert.named.values().any(|sink| self.is_failing(sink))
+    /// The other sinks that `alert` has named, and that work again.
+    pub(super) fn recovered<'n>(&self, alert: &'n Notice) -> Vec<&'n str> {
+        let names = alert.named.values().map(String::as_str);
+        names.filter(|sink| !self.is_failing(sink)).collect()
     }
 
     /// The summary of the event that clears `old`.

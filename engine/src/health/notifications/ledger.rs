@@ -110,9 +110,11 @@ impl Ledger {
         let mut earlier = std::mem::take(&mut self.changes);
         let gone = self.known.keys().filter(|id| !current.contains_key(*id));
         for id in current.keys().chain(gone) {
-            let outdated = (self.known.get(id).map(|(old, _)| old)).filter(|old| {
-                !old.named.is_empty() && old.was_alerted() && open.is_left_alone(old)
-            });
+            // A sink whose last failure is still the server's may only be waiting for its next attempt.
+            let has_own_cause = current.get(id).is_some_and(|new| new.server.is_none());
+            let outdated = (self.known.get(id).map(|(old, _)| old))
+                .filter(|old| has_own_cause && !old.named.is_empty())
+                .filter(|old| old.was_alerted() && !open.recovered(old).is_empty());
             let (notice, is_raised) = match (self.known.get(id), current.get(id)) {
                 (Some((old, _)), None) if open.replaces(old) => continue,
                 (Some((old, _)), None) => (old, false),
@@ -160,7 +162,7 @@ impl Ledger {
             if !is_raised {
                 change.summary = open.summary(id, notice);
             } else if let Some(old) = outdated {
-                let names = Vec::from_iter(old.named.values().map(String::as_str)).join(", ");
+                let names = open.recovered(old).join(", ");
                 change.summary = format!("These sinks have recovered: {names}.");
                 change.notice = notice.with_node(old.node());
             }

@@ -47,6 +47,7 @@ struct Incident {
     reported: Option<Reported>,
     /// Only a test hook has followed the refusals.
     awaits_provider: bool,
+    others_verify: bool,
 }
 
 /// Since when the refusals have been a finding of one severity.
@@ -102,6 +103,8 @@ pub(crate) struct Finding {
     pub requests: Option<u64>,
     /// Whether the source still refuses its provider's hooks.
     pub is_ongoing: bool,
+    /// Whether a provider's hook was accepted after the first few refusals.
+    pub others_verify: bool,
 }
 
 impl History {
@@ -111,6 +114,8 @@ impl History {
         for &cause in Cause::ALL {
             let was_unbroken = self.has_refused_throughout(cause);
             let incident = &mut self.incidents[cause as usize];
+            incident.others_verify |=
+                incident.plausible >= SEVERAL && delta.all.accepted > delta.all.tests;
             incident.add(now_ms, delta.all.refused(cause), delta.all.plausible(cause));
             if delta.all.accepted > 0 && (was_unbroken || incident.awaits_provider) {
                 match cause {
@@ -283,6 +288,7 @@ fn judge(
         refused: refused.max(in_streak),
         requests: (in_streak <= refused).then(|| window.requests()),
         is_ongoing: is_ongoing && cause != Cause::Unavailable,
+        others_verify: open.others_verify && !is_ongoing,
     })
 }
 
@@ -446,6 +452,18 @@ mod tests {
                 reported_minutes,
                 "{refusal:?} {accepted:?}"
             );
+        }
+    }
+
+    #[test]
+    fn only_a_later_hook_suggests_a_second_sender() {
+        let mut history = History::default();
+        let refusals = bad(Refusal::NoMatch, true, 2);
+        for expected in [false, true] {
+            for delta in [good(1), refusals, refusals] {
+                history.record(0, &delta, 1);
+            }
+            assert_eq!(history.findings(0)[0].others_verify, expected);
         }
     }
 

@@ -149,7 +149,8 @@ impl TrafficMonitor {
         let has_fault = gaps::has_fault(core);
         let is_repaired = self.had_fault.replace(has_fault) && !has_fault;
         let subscriber = super::notifications::subscribed(&config).next();
-        let notice_ms = subscriber.map_or(0, |_| config.lifecycle.problem_delay_ms);
+        // A notification also waits for the periodic check of the status.
+        let notice_ms = subscriber.map_or(0, |_| config.lifecycle.problem_delay_ms * 4 / 3);
         for (name, delta) in deltas {
             if delta.all.accepted > 0
                 && missing.were_in_use

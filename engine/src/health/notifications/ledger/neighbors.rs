@@ -69,18 +69,20 @@ mod tests {
 
     use super::*;
 
-    /// Lets the sinks of one server fail for a while; `a?` is a warning. Returns what a chat without redundant events shows.
+    /// Lets the sinks of one server fail for a while; `a?` is a warning, and `a!` has another cause.
+    /// Returns what a chat without redundant events shows.
     fn chat(ledger: &mut Ledger, failing: &str) -> Vec<String> {
         let notice = |id: &str| {
-            let name = id.trim_end_matches('?');
-            let code = if name == id {
+            let name = id.trim_end_matches(['?', '!']);
+            let is_error = !id.ends_with('?');
+            let code = if is_error {
                 "sink_failing"
             } else {
                 "sink_retrying"
             };
             Notice {
-                is_error: name == id,
-                server: Some("app".into()),
+                is_error,
+                server: (!id.ends_with('!')).then(|| "app".into()),
                 data: json!({
                     "code": code, "message": format!("{id} fails."),
                     "subject": { "kind": "sink", "source": name, "name": name },
@@ -90,7 +92,7 @@ mod tests {
         };
         let current = failing
             .split_whitespace()
-            .map(|name| (name.into(), notice(name)))
+            .map(|name| (name.replace('!', ""), notice(name)))
             .collect();
         let mut shown = Vec::new();
         for now_ms in 0..4 {
@@ -139,12 +141,13 @@ mod tests {
     }
 
     #[test]
-    fn an_alert_is_repeated_once_when_its_other_sinks_have_recovered() {
+    fn an_alert_is_repeated_once_if_its_sink_is_left_with_another_cause() {
         let ledger = &mut Ledger::default();
         chat(ledger, "a b c");
+        assert!(chat(ledger, "a").is_empty());
         assert_eq!(
-            chat(ledger, "a"),
-            ["a fails. These sinks have recovered: b, c."]
+            chat(ledger, "a!"),
+            ["a! fails. These sinks have recovered: b, c."]
         );
         assert_eq!(chat(ledger, ""), ["Sink a is no longer failing."]);
     }

@@ -38,7 +38,7 @@ pub(super) fn conclusions(modes: &[Mode], cores: &[Line<'_>]) -> Vec<String> {
     let of_line = |(name, points): &Line<'_>| {
         let (count, rate) = points.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
         Some(format!(
-            "{name}, recommended settings: the highest rate is {rate:.0} hooks per second, with node.cores {count}."
+            "{name}, recommended settings, which add the archive and an index: the highest rate is {rate:.0} hooks per second, with node.cores {count}."
         ))
     };
     let by_cores = cores.iter().filter_map(of_line);

@@ -53,6 +53,7 @@ mod release_0_5;
 mod release_0_6;
 mod release_0_7;
 mod release_0_8;
+mod release_0_9;
 mod reload;
 mod reload_warnings;
 mod renames;

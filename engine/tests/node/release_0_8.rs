@@ -9,7 +9,7 @@ use super::harness::*;
 use super::release_0_3::{list, unpack};
 use super::release_0_6::start;
 
-fn start_writer(home: &Path, settings: &str) -> Node {
+pub(crate) fn start_writer(home: &Path, settings: &str) -> Node {
     let node = start(&home.join("ankusa.yml"), |text, ingest, admin| {
         let ports = format!("{settings}\nadmin: {{ port: {admin} }}\nhttp: {{ port: {ingest},");
         text.replace(" ./", &format!(" {}/", home.display()))
@@ -19,12 +19,12 @@ fn start_writer(home: &Path, settings: &str) -> Node {
     node
 }
 
-fn old_response(home: &Path, name: &str) -> Value {
+pub(crate) fn old_response(home: &Path, name: &str) -> Value {
     serde_json::from_slice(&fs::read(home.join(name)).unwrap()).unwrap()
 }
 
 /// When the first gap of a source began, and the causes of all.
-fn gaps_of(report: &Value, source: &str) -> (Value, Vec<Value>) {
+pub(crate) fn gaps_of(report: &Value, source: &str) -> (Value, Vec<Value>) {
     let mut missed = report["missed"].as_array().unwrap().iter();
     let own = missed.find(|own| own["source"] == source).expect(source);
     (

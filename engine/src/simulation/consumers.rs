@@ -36,6 +36,7 @@ pub(super) const BEHAVIORS: [Behavior; 5] = [
 
 impl Endpoints for Handle {
     fn can_connect(&self) -> bool {
+        world().count("probe");
         match handlers::current() {
             Some(handler) => handler.is_listening(),
             None => world().behavior.get() != Behavior::Offline,

@@ -179,6 +179,8 @@ fn one_connection_to_eight_cores_uses_the_whole_of_each_limit() {
 
     crate::reload::edit(&node, "max_live_hooks: 1000", "max_live_hooks: 1010");
     node.signal("-HUP");
+    // Another core can still have a cached 200 from before the store was full.
+    node.until_logged("configuration reloaded");
     node.until("the reloaded limit", || ready() == 200);
     assert!((0..10).all(|_| send(&mut streams[0], "app", "").0 == 201));
     assert_eq!(send(&mut streams[0], "app", "").1["error"], "store_full");

@@ -63,8 +63,16 @@ impl Measure {
 
 pub(super) struct Difference {
     pub(super) measure: Measure,
-    old: u64,
-    new: u64,
+    pub(super) old: u64,
+    pub(super) new: u64,
+}
+
+impl Difference {
+    /// Whether the new count is within the margin, apart from an intended `increase`.
+    pub(super) fn is_explained_by(&self, increase: u64) -> bool {
+        let rest = self.new.saturating_sub(increase);
+        !self.measure.is_clearly_worse(self.old, rest)
+    }
 }
 
 impl fmt::Display for Difference {
@@ -84,6 +92,10 @@ impl Counts {
     pub(super) fn raise(&mut self, measure: Measure, value: u64) {
         let highest = self.0.entry(measure).or_default();
         *highest = value.max(*highest);
+    }
+
+    pub(super) fn increase_from(&self, old: &Counts, measure: Measure) -> u64 {
+        self.0[&measure].saturating_sub(old.0[&measure])
     }
 
     fn differences<'a>(&'a self, new: &'a Counts) -> impl Iterator<Item = Difference> + 'a {

@@ -1,6 +1,6 @@
 //! The intended differences from earlier releases. Each quotes its upgrade note.
 
-use super::counts::Measure;
+use super::counts::{Difference, Measure};
 use super::scenario::{Failure, Incident, Routine, Scenario};
 use super::senders::Sender;
 
@@ -12,7 +12,26 @@ struct Listed {
     releases: &'static [&'static str],
     measures: &'static [Measure],
     applies: fn(&Scenario) -> bool,
+    allowance: Allowance,
     note: &'static str,
+}
+
+/// How much of a difference an entry explains. The rest must be within the usual margin.
+#[derive(Clone, Copy)]
+enum Allowance {
+    All,
+    /// One early retry of each event that always fails.
+    RunPerBadEvent,
+    /// An alert and an all-clear for each source that only the new binary names.
+    AlertPerNamedSource,
+}
+
+/// The comparison in which a difference has appeared.
+pub(super) struct Circumstances<'a> {
+    /// The output of `ankusa version`.
+    pub(super) old_version: &'a str,
+    pub(super) scenario: &'a Scenario,
+    pub(super) newly_named_sources: u64,
 }
 
 const LISTED: &[Listed] = &[
@@ -24,6 +43,7 @@ const LISTED: &[Listed] = &[
             Measure::CheckoutDelaySeconds,
         ],
         applies: has_outage_with_responses,
+        allowance: Allowance::All,
         note: "Delivery can resume later after an outage",
     },
     Listed {
@@ -33,32 +53,38 @@ const LISTED: &[Listed] = &[
             Measure::Exit("report --check"),
         ],
         applies: removes_failing_sink,
+        allowance: Allowance::All,
         note: "`source remove-sink` and `source delete` wait for running deliveries",
     },
     Listed {
         releases: &["0.7.0", "0.8.0"],
         measures: &[Measure::RepeatedRuns],
         applies: |scenario| scenario.handler.bad_events > 1,
+        allowance: Allowance::RunPerBadEvent,
         note: "Hooks that got 500 in a row are retried together",
     },
     Listed {
         releases: &["0.7.0"],
         measures: &[Measure::ChatMessages],
         applies: has_slow_checkouts,
+        allowance: Allowance::AlertPerNamedSource,
         note: "If `status` warns that the handler takes longer",
+    },
+    Listed {
+        releases: &["0.8.0"],
+        measures: &[Measure::ChatMessages],
+        applies: |scenario| scenario.incident == Incident::Burst && has_slow_checkouts(scenario),
+        allowance: Allowance::AlertPerNamedSource,
+        note: "A burst of Stripe's checkout events obeys `concurrency: auto`",
     },
     Listed {
         releases: &["0.7.0", "0.8.0"],
         measures: &[Measure::ChatMessages],
-        applies: has_outage_of_quiet_sources,
+        applies: |scenario| matches!(scenario.incident, Incident::Outage { .. }),
+        allowance: Allowance::AlertPerNamedSource,
         note: "A delivery that keeps failing raises the warning `sink_retrying`",
     },
 ];
-
-/// Their breakers stay closed, so those releases name none of them.
-fn has_outage_of_quiet_sources(scenario: &Scenario) -> bool {
-    matches!(scenario.incident, Incident::Outage { .. }) && scenario.events < 2 * scenario.sources
-}
 
 fn has_slow_checkouts(scenario: &Scenario) -> bool {
     let is_slow =
@@ -81,24 +107,55 @@ fn has_outage_with_responses(scenario: &Scenario) -> bool {
     }
 }
 
-/// `old_version` is the output of `ankusa version`.
-pub(super) fn note(
-    old_version: &str,
-    measure: Measure,
-    scenario: &Scenario,
-) -> Option<&'static str> {
-    let version = old_version.split_whitespace().nth(1)?;
+pub(super) fn note(difference: &Difference, seen: &Circumstances<'_>) -> Option<&'static str> {
+    let version = seen.old_version.split_whitespace().nth(1)?;
+    let is_within = |allowance| match allowance {
+        Allowance::All => true,
+        Allowance::RunPerBadEvent => {
+            difference.is_explained_by(seen.scenario.handler.bad_events as u64)
+        }
+        Allowance::AlertPerNamedSource => difference.is_explained_by(2 * seen.newly_named_sources),
+    };
     let excuses = |listed: &&Listed| {
         listed.releases.contains(&version.trim_end_matches("-dev"))
-            && listed.measures.contains(&measure)
-            && (listed.applies)(scenario)
+            && listed.measures.contains(&difference.measure)
+            && (listed.applies)(seen.scenario)
+            && is_within(listed.allowance)
     };
     LISTED.iter().find(excuses).map(|listed| listed.note)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::scenario::ROWS;
     use super::*;
+
+    #[test]
+    fn an_entry_explains_only_its_allowance() {
+        for (row, measure, newly_named_sources, highest) in [
+            ("shared-application", Measure::ChatMessages, 2, 7),
+            ("sale", Measure::ChatMessages, 1, 5),
+            ("failing-events", Measure::RepeatedRuns, 0, 15),
+        ] {
+            let seen = Circumstances {
+                old_version: "ankusa 0.8.0",
+                scenario: &ROWS.iter().find(|(name, _)| *name == row).unwrap().1,
+                newly_named_sources,
+            };
+            let is_listed = |new| {
+                note(
+                    &Difference {
+                        measure,
+                        old: 0,
+                        new,
+                    },
+                    &seen,
+                )
+                .is_some()
+            };
+            assert!(is_listed(highest) && !is_listed(highest + 1), "{row}");
+        }
+    }
 
     #[test]
     fn every_listed_difference_has_its_upgrade_note() {

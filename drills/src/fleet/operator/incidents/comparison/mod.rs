@@ -16,7 +16,7 @@ use std::{fs, thread};
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use self::counts::Counts;
+use self::counts::{Counts, Measure};
 use self::scenario::{ROWS, Scenario};
 use self::side::{Peer, Side};
 use crate::fleet::host::output;
@@ -87,9 +87,14 @@ fn play(scenario: &Scenario, old: &Path, new: &Path, dir: &Path) -> Result<[Coun
 
 fn judge(scenario: &Scenario, old_version: &str, old: &Counts, new: &Counts) -> bool {
     println!("operator:   old/new: {}", old.beside(new));
+    let seen = listed::Circumstances {
+        old_version,
+        scenario,
+        newly_named_sources: new.increase_from(old, Measure::SourcesInChat),
+    };
     let mut has_passed = true;
     for difference in new.regressions_from(old) {
-        match listed::note(old_version, difference.measure, scenario) {
+        match listed::note(&difference, &seen) {
             Some(note) => println!("operator:   listed: {difference}: {note}"),
             None => {
                 println!("operator:   WORSE: {difference}");

@@ -29,6 +29,8 @@ pub(super) struct Scenario {
     pub(super) invoices: usize,
     /// Lines that the operator has added to the file.
     pub(super) settings: &'static str,
+    /// Every sink has `ordered: true`, which needs one core.
+    pub(super) is_ordered: bool,
 }
 
 /// All sources deliver to one application.
@@ -119,6 +121,7 @@ const DEPLOY: Scenario = Scenario {
     events: 1,
     invoices: 0,
     settings: "",
+    is_ordered: false,
 };
 const SALE: Scenario = Scenario {
     senders: [Sender::StripeCheckout; 3],
@@ -129,7 +132,7 @@ const SALE: Scenario = Scenario {
 };
 
 /// Ordinary sites that every comparison includes.
-pub(super) const ROWS: [(&str, Scenario); 12] = [
+pub(super) const ROWS: [(&str, Scenario); 13] = [
     ("deploy-script", DEPLOY),
     (
         "broken-script",
@@ -209,6 +212,16 @@ pub(super) const ROWS: [(&str, Scenario); 12] = [
         Scenario {
             handler: SHOP,
             events: 6,
+            ..DEPLOY
+        },
+    ),
+    (
+        "ordered-outage",
+        Scenario {
+            cores: 1,
+            handler: SHOP,
+            events: 24,
+            is_ordered: true,
             ..DEPLOY
         },
     ),

@@ -131,6 +131,11 @@ impl Side {
             let part = if source == 0 { &text } else { entry };
             file += &part.replace(MODEL, &source_name(source));
         }
+        if self.scenario.is_ordered {
+            let key = "\n        sign_as:";
+            ensure!(file.contains(key), "no sink has sign_as");
+            file = file.replace(key, &format!("\n        ordered: true{key}"));
+        }
         fs::write(self.node.file(), file)?;
         if self.scenario.incident == Incident::Command(Routine::RemoveSink) {
             // A source's only sink cannot be removed.

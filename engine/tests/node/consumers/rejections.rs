@@ -34,7 +34,7 @@ fn rejecting_most_hooks_is_an_error_and_dead_letters_that_multiply_are_notified_
     sink.status.store(200, SeqCst);
     expect(&node, "replay start --yes --wait", 0, &[]);
     node.until("the recovery", || {
-        problem(&node, "sink_rejecting").is_null()
+        problem(&node, "sink_rejecting").is_null() && problem(&node, "sink_retrying").is_null()
     });
 }
 

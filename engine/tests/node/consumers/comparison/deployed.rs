@@ -37,6 +37,7 @@ fn a_redirect_reaches_the_provider_and_completes_an_event_only_if_the_sink_names
     reload(&pair.node, "success_when: status < 500", rule);
     pair.until_queue(0, 0);
     assert!(problem(&pair.node, "sink_rejecting").is_null());
+    assert!(problem(&pair.node, "sink_retrying").is_null());
 }
 
 #[test]
@@ -58,6 +59,7 @@ fn a_rejected_test_hook_is_not_kept_and_its_advice_gives_the_handler_its_public_
         &[],
     );
     assert!(problem(node, "sink_rejecting").is_null());
+    assert!(problem(node, "sink_retrying").is_null());
 
     // A body of the user may be a real event.
     expect(

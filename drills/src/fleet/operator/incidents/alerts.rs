@@ -95,7 +95,10 @@ fn test_mode(site: &mut Site) -> Result<()> {
         step.starts_with(WARNING),
         "this does not warn first: {step}"
     );
-    require(&step, &["--replace"])?;
+    require(
+        &step,
+        &["rotate-secret --source NAME`", "Add `--replace` if"],
+    )?;
 
     site.provider.state().endpoint.secrets = [SECRET, TEST_SECRET];
     until("the advice for a second sender", || {

@@ -139,7 +139,7 @@ mod tests {
         ] {
             let seen = Circumstances {
                 old_version: "ankusa 0.8.0",
-                scenario: &ROWS.iter().find(|(name, _)| *name == row).unwrap().1,
+                scenario: &ROWS.iter().find(|(name, _)| *name == row).expect(row).1,
                 newly_named_sources,
             };
             let is_listed = |new| {

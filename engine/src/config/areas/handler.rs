@@ -13,8 +13,6 @@ pub(crate) struct HandlerRules {
     pub(crate) decides: bool,
     /// Requests that wait for a reply are expected among the events.
     pub(crate) is_interactive: bool,
-    /// The provider also gets the handler's responses to events.
-    pub(crate) replies_to_events: bool,
 }
 
 impl HandlerRules {
@@ -38,7 +36,6 @@ impl HandlerRules {
             signs_as_provider: sink.text("type") == "http" && sink_request::signs_as_provider(sink),
             decides: sink.has("decisions"),
             is_interactive: replies && !has_rare_replies(),
-            replies_to_events: replies && reply::includes_events(sink, source),
         }
     }
 

@@ -97,7 +97,7 @@ impl DecisionRule {
 }
 
 /// Whether a sink with replies gives them for events as well as for decisions.
-pub(super) fn includes_events(sink: &Reader<'_>, source: &Reader<'_>) -> bool {
+fn includes_events(sink: &Reader<'_>, source: &Reader<'_>) -> bool {
     !sink.has("decisions") || providers::facts(&source.text("provider")).reads_replies
 }
 

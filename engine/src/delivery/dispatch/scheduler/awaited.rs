@@ -3,20 +3,20 @@
 //! passes `Retry-After`.
 //!
 //! A decision also passes the automatic limit, and its attempt ends with its wait. An event's attempt goes on,
-//! so a burst could fill the handler's queue. Events therefore exceed the limit only by a reserve, unless that
-//! would cost a reply that the handler gives in time.
+//! so a burst could fill the handler's queue. Events therefore pass the limit only while the handler answers in
+//! time. After that they use a reserve, which keeps them ahead of the backlogs of all sinks of the handler.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ankusa_wal::SinkNo;
 
 use super::pacing::Waiting;
 use super::{LaneState, Place, RowId, Scheduler};
-use crate::delivery::dispatch::pace::ReservedPlace;
-use crate::delivery::dispatch::ready::{DECISIONS, is_awaited, is_retry};
+use crate::delivery::dispatch::pace::{LateAttempt, ReservedPlace};
+use crate::delivery::dispatch::ready::{DECISIONS, LATE, is_awaited, is_retry};
 
-/// With this many late attempts of one shard, the handler no longer replies in time.
-const LATE_MAX: usize = 16;
+/// With this many late attempts, the handler no longer replies in time.
+const LATE_MAX: u32 = 16;
 
 /// Why an attempt may exceed the automatic limit.
 pub(super) enum Exemption {
@@ -28,8 +28,8 @@ pub(super) enum Exemption {
 #[derive(Default)]
 pub(in super::super) struct AwaitedAttempts {
     places: BTreeMap<RowId, ReservedPlace>,
-    /// Those that have outlasted their wait since the last reply.
-    late: BTreeSet<RowId>,
+    /// Those that have outlasted their wait.
+    late: BTreeMap<RowId, LateAttempt>,
 }
 
 impl AwaitedAttempts {
@@ -93,29 +93,40 @@ impl Scheduler {
 
     /// Records that an event's request no longer waits.
     pub(crate) fn note_missed_wait(&mut self, row: RowId, sink: SinkNo) {
-        if self.is_in_flight(row) {
-            self.lanes.get_mut(sink).awaited.late.insert(row);
+        if self.is_in_flight(row)
+            && let lane = self.lanes.get_mut(sink)
+            && let Some(auto) = &lane.pace.auto
+        {
+            lane.awaited.late.insert(row, auto.note_late());
         }
     }
 
     /// Records a reply in time. The late attempts then do not delay others.
     pub(crate) fn note_reply(&mut self, sink: SinkNo) {
-        self.lanes.get_mut(sink).awaited.late.clear();
+        if let Some(auto) = &self.lanes.get_mut(sink).pace.auto {
+            auto.note_reply();
+        }
     }
 
     /// `None` if the first row of `queue` must obey the automatic limit of its sink.
     pub(super) fn exemption(&mut self, sink: SinkNo, queue: usize) -> Option<Exemption> {
-        if !is_awaited(queue) {
+        if !is_awaited(queue) && queue != LATE {
             return None;
         }
         let max = self.auto_limit_max();
         let lane = self.lanes.get_mut(sink);
         let auto = lane.pace.auto.as_ref().filter(|auto| auto.level() < max)?;
-        let expects_reply =
-            lane.persistence.handler.replies_to_events && lane.awaited.late.len() < LATE_MAX;
-        match queue == DECISIONS || expects_reply {
-            true => Some(Exemption::Reply),
-            false => auto.take_reserve().map(Exemption::Reserve),
+        if queue == DECISIONS || (queue != LATE && auto.late_attempts() < LATE_MAX) {
+            return Some(Exemption::Reply);
         }
+        // Only a waiting request justifies an attempt beyond the window that follows refusals.
+        if queue == LATE && lane.window() < u32::MAX {
+            return None;
+        }
+        let LaneState::Live(config) = lane.state else {
+            return None;
+        };
+        auto.take_reserve(lane.in_force(config).concurrency)
+            .map(Exemption::Reserve)
     }
 }

@@ -14,6 +14,8 @@ const SALE: Row = Row {
     event_type: "checkout.session.completed",
     ..OUTAGE
 };
+/// The provider waits for 58 at a time. As many can have just become late, beside the 16 that are allowed.
+const OPEN_MAX: usize = 2 * 58 + 16;
 /// Every event then waits for a reply, for 1.9 seconds.
 const WITH_REPLIES: [&str; 2] = ["decisions: provider", ""];
 
@@ -22,8 +24,25 @@ const WITH_REPLIES: [&str; 2] = ["decisions: provider", ""];
 fn a_sale_runs_no_checkout_twice() {
     let outcome = on_executor(|| through_node(SALE));
     assert_eq!(outcome.runs.len(), SALE.events().count());
-    // The automatic limit starts at 32, and tries 48 before it sees the queue.
-    assert!(outcome.open_max <= 48 + 4, "{}", outcome.open_max);
+    assert!(outcome.open_max <= OPEN_MAX, "{}", outcome.open_max);
+}
+
+#[test]
+#[ignore = "slow"]
+fn checkouts_do_not_wait_while_the_handler_has_free_workers() {
+    let row = Row {
+        fault: Fault::Workers {
+            count: 64,
+            work_ms: 1_000,
+        },
+        fault_ms: 3_000,
+        interval_ms: 18,
+        ..SALE
+    };
+    let runs = on_executor(|| through_node(row)).runs;
+    assert_eq!(runs.len(), row.events().count());
+    let took_ms = runs.last().unwrap().1 - runs[0].1;
+    assert!(took_ms <= row.fault_ms + 100, "{runs:?}");
 }
 
 #[test]
@@ -35,8 +54,7 @@ fn events_whose_replies_are_late_do_not_fill_the_queue_of_the_handler() {
     };
     let outcome = on_executor(|| through_node(row));
     assert_eq!(outcome.runs.len(), row.events().count());
-    // The provider waits for 58 at a time. As many can have just become late, beside the 16 that are allowed.
-    assert!(outcome.open_max <= 2 * 58 + 16, "{}", outcome.open_max);
+    assert!(outcome.open_max <= OPEN_MAX, "{}", outcome.open_max);
 }
 
 #[test]
@@ -73,6 +91,7 @@ fn a_checkout_that_misses_its_wait_stays_ahead_of_the_backlog() {
         fault_ms: 2_160,
         interval_ms: 10,
         other_events: 200,
+        edit: ["concurrency: auto", "concurrency: 32"],
         ..SALE
     };
     let runs = on_executor(|| through_node(row)).runs;

@@ -240,9 +240,11 @@ fn a_hook_without_attempts_waits_until_another_succeeds() {
 }
 
 #[test]
-fn checkouts_pass_a_backlog_only_by_the_reserve_and_keep_it_after_their_wait() {
+fn checkouts_pass_a_backlog_until_they_are_late_and_fill_the_reserve() {
+    /// The backlog, the late attempts and the reserve.
+    const OPEN_MAX: usize = 32 + 16 + 32;
     let pair = Pair::start_with("stripe", |text| {
-        text.replace("reply_timeout_ms: 50s", "reply_timeout_ms: 500")
+        text.replace("reply_timeout_ms: 50s", "reply_timeout_ms: 100")
     });
     let sent = std::cell::Cell::new(0);
     let send = |request: &Message| {
@@ -262,8 +264,8 @@ fn checkouts_pass_a_backlog_only_by_the_reserve_and_keep_it_after_their_wait() {
     pair.node.until_is("/v1/status", "/queue/in_flight", 32);
     pair.node.until("a full reserve", || {
         send(&checkout);
-        pair.adopted.requests.lock().unwrap().len() >= 32 + 4
+        pair.adopted.requests.lock().unwrap().len() >= OPEN_MAX
     });
     send(&checkout);
-    assert_eq!(pair.adopted.requests.lock().unwrap().len(), 32 + 4);
+    assert_eq!(pair.adopted.requests.lock().unwrap().len(), OPEN_MAX);
 }

@@ -71,13 +71,6 @@ const LISTED: &[Listed] = &[
         note: "If `status` warns that the handler takes longer",
     },
     Listed {
-        releases: &["0.8.0"],
-        measures: &[Measure::ChatMessages],
-        applies: |scenario| scenario.incident == Incident::Burst && has_slow_checkouts(scenario),
-        allowance: Allowance::AlertPerNamedSource,
-        note: "A burst of Stripe's checkout events obeys `concurrency: auto`",
-    },
-    Listed {
         releases: &["0.7.0", "0.8.0"],
         measures: &[Measure::ChatMessages],
         applies: |scenario| matches!(scenario.incident, Incident::Outage { .. }),
@@ -134,7 +127,6 @@ mod tests {
     fn an_entry_explains_only_its_allowance() {
         for (row, measure, newly_named_sources, highest) in [
             ("shared-application", Measure::ChatMessages, 2, 7),
-            ("sale", Measure::ChatMessages, 1, 5),
             ("failing-events", Measure::RepeatedRuns, 0, 15),
         ] {
             let seen = Circumstances {

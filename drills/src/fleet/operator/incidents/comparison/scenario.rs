@@ -132,7 +132,7 @@ const SALE: Scenario = Scenario {
 };
 
 /// Ordinary sites that every comparison includes.
-pub(super) const ROWS: [(&str, Scenario); 13] = [
+pub(super) const ROWS: [(&str, Scenario); 14] = [
     ("deploy-script", DEPLOY),
     (
         "broken-script",
@@ -145,6 +145,15 @@ pub(super) const ROWS: [(&str, Scenario); 13] = [
         },
     ),
     ("sale", SALE),
+    (
+        "sale-beside-orders",
+        Scenario {
+            sources: 3,
+            senders: [Sender::StripeCheckout, Sender::Shopify, Sender::Shopify],
+            events: 420,
+            ..SALE
+        },
+    ),
     (
         "busy-bot",
         Scenario {

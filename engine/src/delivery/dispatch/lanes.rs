@@ -19,7 +19,6 @@ use super::health::Hold;
 use super::links::{Fifo, Links};
 use super::outage::Outage;
 use super::ready::{AWAITED, DECISIONS, ReadyRows};
-use super::scheduler::awaited::AwaitedAttempts;
 use super::scheduler::pacing::{LanePace, Waiting};
 use super::verdict::Persistence;
 
@@ -103,7 +102,6 @@ pub(super) struct Lane {
     pub(super) ready: ReadyRows,
     pub(super) persistence: Persistence,
     pub(super) outage: Outage,
-    pub(super) awaited: AwaitedAttempts,
     /// When the backlog began, and when a row of it last started.
     pub(super) waiting_since_ms: u64,
     pub(super) started_ms: u64,
@@ -130,7 +128,6 @@ impl Lane {
             ready: ReadyRows::default(),
             persistence: Persistence::default(),
             outage: Outage::default(),
-            awaited: AwaitedAttempts::default(),
             waiting_since_ms: 0,
             started_ms: 0,
             is_grouped: false,

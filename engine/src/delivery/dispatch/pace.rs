@@ -27,7 +27,7 @@ pub(super) use auto::Sample;
 pub(super) use bucket::ShardId;
 pub(super) use controller::Permit;
 pub(super) use meter::Meter;
-pub(crate) use origin::{AutoShare, LateAttempt, OriginLimit, ReservedPlace};
+pub(crate) use origin::{AutoShare, OriginLimit};
 pub(super) use refusal::{Record, Refusal};
 use state::State;
 pub(super) use state::{Adaptive, Ended, Request, Response, Wait};

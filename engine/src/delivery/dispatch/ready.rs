@@ -18,24 +18,21 @@ pub(super) const AWAITED: usize = QUEUES;
 
 /// The same for decisions.
 pub(super) const DECISIONS: usize = QUEUES + 1;
-/// The queue of untried rows whose requests have stopped waiting. It takes the turns of [`UNTRIED`].
-pub(super) const LATE: usize = QUEUES + 2;
-const ALL_QUEUES: usize = QUEUES + 3;
 
 pub(super) fn is_awaited(queue: usize) -> bool {
     matches!(queue, AWAITED | DECISIONS)
 }
 
 pub(super) fn is_retry(queue: usize) -> bool {
-    (UNTRIED + 1..QUEUES).contains(&queue)
+    queue != UNTRIED && !is_awaited(queue)
 }
 
 /// The queues of one lane.
 #[derive(Default)]
 pub(super) struct ReadyRows {
-    queues: [Turns; ALL_QUEUES],
+    queues: [Turns; QUEUES + 2],
     /// Rows at the front of each queue that have already waited for an open breaker.
-    overdue: [u32; ALL_QUEUES],
+    overdue: [u32; QUEUES + 2],
     /// The queue whose turn is next.
     turn: usize,
 }
@@ -91,10 +88,8 @@ impl ReadyRows {
     }
 
     pub(super) fn pop(&mut self, links: &mut Links, queue: usize) -> Option<u32> {
-        match queue {
-            AWAITED | DECISIONS => {}
-            LATE => self.turn = UNTRIED + 1,
-            _ => self.turn = (queue + 1) % QUEUES,
+        if !is_awaited(queue) {
+            self.turn = (queue + 1) % QUEUES;
         }
         self.overdue[queue] = self.overdue[queue].saturating_sub(1);
         self.queues[queue].pop(links)
@@ -111,34 +106,25 @@ impl ReadyRows {
     }
 
     pub(super) fn clear_overdue(&mut self) {
-        self.overdue = [0; ALL_QUEUES];
+        self.overdue = [0; QUEUES + 2];
     }
 
     /// The non-empty queue with the fewest attempts: its rows are the most likely to succeed.
     pub(super) fn least_tried(&self) -> Option<usize> {
-        (0..ALL_QUEUES)
-            .map(|turn| self.queue_of(turn))
-            .find(|queue| !self.queues[*queue].is_empty())
-    }
-
-    fn queue_of(&self, turn: usize) -> usize {
-        match turn {
-            UNTRIED if !self.queues[LATE].is_empty() => LATE,
-            _ => turn,
-        }
+        self.queues.iter().position(|queue| !queue.is_empty())
     }
 
     /// The next queue, in rotation, whose first row may start under `hold`.
     pub(super) fn next_in_turn(&self, hold: Option<Hold>, may_retry: bool) -> Option<usize> {
-        let mut rotation = (0..QUEUES).map(|step| self.queue_of((self.turn + step) % QUEUES));
+        let mut rotation = (0..QUEUES).map(|step| (self.turn + step) % QUEUES);
         rotation.find(|&queue| {
             let passes = match hold {
                 None => true,
                 Some(Hold::All) => false,
-                Some(Hold::Retries) if !is_retry(queue) => true,
+                Some(Hold::Retries) if queue == UNTRIED => true,
                 Some(Hold::Recent | Hold::Retries) => self.overdue[queue] > 0,
             };
-            passes && !self.queues[queue].is_empty() && (may_retry || !is_retry(queue))
+            passes && !self.queues[queue].is_empty() && (may_retry || queue == UNTRIED)
         })
     }
 }

@@ -34,7 +34,7 @@ use super::turns::NO_GROUP;
 use super::verdict::{Persistence, Verdict, rejection_delay_ms};
 use super::wheel::Wheel;
 
-pub(super) mod awaited;
+mod awaited;
 mod gates;
 mod handler;
 pub(super) mod pacing;
@@ -366,13 +366,9 @@ impl Scheduler {
                 self.lanes.charge(no, 0);
                 return Some(Decision::SinkGone(row, no));
             }
-            let exemption = self.exemption(no, queue);
-            match self.room(no, queue, exemption.is_some(), facts.bytes) {
+            match self.room(no, queue, facts.bytes) {
                 Room::Yes => {
                     if let Some(permit) = self.admit(no, queue) {
-                        if let Some(exemption) = exemption {
-                            self.lanes.get_mut(no).awaited.start(row, exemption);
-                        }
                         let bucket = self.bucket(row, no, rows);
                         return Some(Decision::Start(
                             self.start(row, queue, facts, permit, bucket),
@@ -428,7 +424,6 @@ impl Scheduler {
         });
         let lane = self.lanes.get_mut(sink);
         lane.inflight.remove(bytes);
-        lane.awaited.finish(row);
         if let Some(auto) = &lane.pace.auto {
             auto.finish(1);
         }
@@ -699,7 +694,8 @@ impl Scheduler {
     }
 
     /// Checks the limits against this shard's deliveries, then reserves the node's budgets.
-    fn room(&mut self, sink: SinkNo, queue: usize, is_exempt: bool, bytes: u32) -> Room {
+    fn room(&mut self, sink: SinkNo, queue: usize, bytes: u32) -> Room {
+        let is_exempt = self.may_exceed_limit(sink, queue);
         let (sink_bytes, (tenant_rows, tenant_bytes)) = self.isolation_limits();
         let (node_rows, node_bytes) = (self.limits.inflight_max, self.limits.inflight_bytes_max);
         let lane = self.lanes.get_mut(sink);

@@ -40,6 +40,8 @@ enum Fault {
     /// Two of every three events get 500.
     ErrorOfPairs,
     Hang,
+    /// Only the requests before this time hang.
+    HangUntil(u64),
     /// Every second event hangs, and the others take a second.
     HangOfHalf,
     /// Requests queue for the workers, behind a proxy with a timeout. This does not end with the fault.
@@ -91,7 +93,8 @@ impl Row {
             }
             Fault::ErrorOfPairs => Some((if event.is_multiple_of(3) { 200 } else { 500 }, 1)),
             Fault::HangOfHalf if event.is_multiple_of(2) => Some((200, 1_000)),
-            Fault::Hang | Fault::HangOfHalf => Some((500, DAY)),
+            Fault::HangUntil(until_ms) if at_ms >= until_ms => Some((200, 1)),
+            Fault::Hang | Fault::HangUntil(_) | Fault::HangOfHalf => Some((500, DAY)),
             Fault::Slow(ms) => Some((200, ms)),
         }
     }

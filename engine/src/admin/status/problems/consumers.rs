@@ -198,7 +198,7 @@ fn missed_replies(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
                 "Checkouts from which the buyer returned before sink {sink} had processed the event: {}. Nothing is lost: the events are stored, and delivered as usual.",
                 missed.checkouts
             ),
-            "If your success page needs the handler's result, make the handler respond sooner, or raise the sink's reply_timeout_ms. Otherwise no action is needed.",
+            "If your success page needs the handler's result, make the handler respond sooner, or raise the sink's reply_timeout_ms. If bursts overload the handler, set the sink's concurrency to the number of its workers. Otherwise no action is needed.",
         ));
     }
     let next_step = match ReplyResult::from_word(&missed.last_reason) {

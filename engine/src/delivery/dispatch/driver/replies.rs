@@ -6,7 +6,7 @@ use ankusa_wal::HookId;
 use futures_channel::oneshot;
 
 use super::*;
-use crate::delivery::dispatch::ready::{AWAITED, DECISIONS, LATE, UNTRIED};
+use crate::delivery::dispatch::ready::{AWAITED, DECISIONS, UNTRIED};
 use crate::ingest::reply::{Replier, Reply, ReplyTerms};
 use crate::platform::metrics::added::ReplyResult;
 
@@ -45,7 +45,7 @@ impl<B: Backlog + 'static> Replier for Dispatch<B> {
             !terms.is_decision && !terms.rule.replies_to_events
         });
         if let Some(waiter) = waiter {
-            inner.abandon(&waiter, LATE);
+            inner.abandon(&waiter);
         }
         let Some(result) = result else { return };
         inner.metrics.reply_result(inner.label(sink), result);
@@ -95,19 +95,16 @@ impl<B: Backlog + 'static> Inner<B> {
             && let Some(waiter) = waiters.remove(&id)
         {
             drop(waiters);
-            self.abandon(&waiter, UNTRIED);
+            self.abandon(&waiter);
         }
     }
 
-    /// Moves the row of a request that no longer waits to `queue`. A decision that this misses becomes a dead letter
+    /// Handles the row of a request that no longer waits. A decision that this misses becomes a dead letter
     /// at its turn.
-    fn abandon(&self, waiter: &Waiter, queue: usize) {
+    fn abandon(&self, waiter: &Waiter) {
         let Some(row) = waiter.row else { return };
-        self.scheduler.borrow_mut().requeue(row, queue);
+        self.scheduler.borrow_mut().requeue(row, UNTRIED);
         if !waiter.terms.is_decision {
-            self.scheduler
-                .borrow_mut()
-                .note_missed_wait(row, waiter.sink);
             return;
         }
         if self.scheduler.borrow().is_in_flight(row) {
@@ -169,9 +166,6 @@ impl<B: Backlog + 'static> Inner<B> {
             .as_ref()
             .map(|reply| reply.status())
             .map_err(|missed| *missed);
-        if status.is_ok() {
-            self.scheduler.borrow_mut().note_reply(sink);
-        }
         let _ = waiter.reply.send(reply);
         status
     }

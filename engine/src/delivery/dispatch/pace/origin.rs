@@ -26,42 +26,6 @@ pub(crate) struct OriginLimit {
     inflight: AtomicU32,
     /// The sinks with attempts in flight.
     busy_sinks: AtomicU32,
-    /// The places of the reserve that are taken.
-    reserved: AtomicU32,
-    lateness: Mutex<Lateness>,
-}
-
-#[derive(Debug, Default)]
-struct Lateness {
-    /// The replies that have arrived in time.
-    replies: u64,
-    /// The running attempts that have outlasted their wait since the last of them.
-    attempts: u32,
-}
-
-/// Counts an attempt as late until it is dropped, or until the origin replies in time.
-pub(crate) struct LateAttempt {
-    origin: Arc<OriginLimit>,
-    replies_before: u64,
-}
-
-impl Drop for LateAttempt {
-    fn drop(&mut self) {
-        let mut lateness = lock(&self.origin.lateness);
-        if lateness.replies == self.replies_before {
-            assert!(lateness.attempts > 0, "the attempt was counted");
-            lateness.attempts -= 1;
-        }
-    }
-}
-
-/// A place in the reserve of an origin. Dropping it frees the place.
-pub(crate) struct ReservedPlace(Arc<OriginLimit>);
-
-impl Drop for ReservedPlace {
-    fn drop(&mut self) {
-        self.0.reserved.fetch_sub(1, Relaxed);
-    }
 }
 
 /// One sink's part of an [`OriginLimit`], for all shards. The default has a limit of its own.
@@ -110,35 +74,6 @@ impl AutoShare {
             .saturating_sub(others)
             .max(with_excess.min(equal_share))
             .max(1)
-    }
-
-    pub(in super::super) fn late_attempts(&self) -> u32 {
-        lock(&self.origin.lateness).attempts
-    }
-
-    pub(in super::super) fn note_late(&self) -> LateAttempt {
-        let mut lateness = lock(&self.origin.lateness);
-        lateness.attempts += 1;
-        LateAttempt {
-            origin: Arc::clone(&self.origin),
-            replies_before: lateness.replies,
-        }
-    }
-
-    pub(in super::super) fn note_reply(&self) {
-        let mut lateness = lock(&self.origin.lateness);
-        lateness.replies += 1;
-        lateness.attempts = 0;
-    }
-
-    /// The reserve has `limit` places. Its attempts count towards the level, so the backlogs give way to them.
-    pub(in super::super) fn take_reserve(&self, limit: u32) -> Option<ReservedPlace> {
-        let take = |taken| (taken < limit).then_some(taken + 1);
-        self.origin
-            .reserved
-            .try_update(Relaxed, Relaxed, take)
-            .ok()?;
-        Some(ReservedPlace(Arc::clone(&self.origin)))
     }
 
     pub(in super::super) fn start(&self, attempts: u32) {
@@ -204,20 +139,6 @@ mod tests {
         share.raise_cap();
         assert_eq!(limit_at(2), Some(CAP_MIN + 1));
         assert_eq!(limit_at(CAP_MS), Some(8));
-    }
-
-    #[test]
-    fn the_late_attempts_of_all_sinks_count_until_they_end_or_a_reply_arrives() {
-        let origin = Arc::default();
-        let [first, second] = [(); 2].map(|()| AutoShare::of(Arc::clone(&origin)));
-        let before_reply = [first.note_late(), second.note_late()];
-        assert_eq!(first.late_attempts(), 2);
-        second.note_reply();
-        let after_reply = first.note_late();
-        drop(before_reply);
-        assert_eq!(second.late_attempts(), 1);
-        drop(after_reply);
-        assert_eq!(second.late_attempts(), 0);
     }
 
     #[test]

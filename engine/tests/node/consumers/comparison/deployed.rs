@@ -238,34 +238,3 @@ fn a_hook_without_attempts_waits_until_another_succeeds() {
     pair.until_queue(0, 1);
     assert_eq!(pair.adopted.requests.lock().unwrap().len(), 3);
 }
-
-#[test]
-fn checkouts_pass_a_backlog_until_they_are_late_and_fill_the_reserve() {
-    /// The backlog, the late attempts and the reserve.
-    const OPEN_MAX: usize = 32 + 16 + 32;
-    let pair = Pair::start_with("stripe", |text| {
-        text.replace("reply_timeout_ms: 50s", "reply_timeout_ms: 100")
-    });
-    let sent = std::cell::Cell::new(0);
-    let send = |request: &Message| {
-        let number = sent.replace(sent.get() + 1);
-        let response = exchange(
-            pair.node.ingest,
-            &at(request, &format!("?n={number}")),
-            "hang",
-        );
-        assert_eq!(response.status(), Some(201));
-    };
-    let invoice = pair.of_type("invoice.paid");
-    let checkout = pair.of_type("checkout.session.completed");
-    for _ in 0..40 {
-        send(&invoice);
-    }
-    pair.node.until_is("/v1/status", "/queue/in_flight", 32);
-    pair.node.until("a full reserve", || {
-        send(&checkout);
-        pair.adopted.requests.lock().unwrap().len() >= OPEN_MAX
-    });
-    send(&checkout);
-    assert_eq!(pair.adopted.requests.lock().unwrap().len(), OPEN_MAX);
-}

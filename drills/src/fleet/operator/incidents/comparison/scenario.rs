@@ -132,7 +132,7 @@ const SALE: Scenario = Scenario {
 };
 
 /// Ordinary sites that every comparison includes.
-pub(super) const ROWS: [(&str, Scenario); 14] = [
+pub(super) const ROWS: [(&str, Scenario); 15] = [
     ("deploy-script", DEPLOY),
     (
         "broken-script",
@@ -145,6 +145,18 @@ pub(super) const ROWS: [(&str, Scenario); 14] = [
         },
     ),
     ("sale", SALE),
+    (
+        "slow-checkouts",
+        Scenario {
+            handler: Habits {
+                workers: 512,
+                work_ms: 5_000,
+                ..SERVICE
+            },
+            events: 420,
+            ..SALE
+        },
+    ),
     (
         "sale-beside-orders",
         Scenario {

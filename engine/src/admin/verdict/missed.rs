@@ -167,6 +167,10 @@ impl Rule {
         } else if self.is_refusing {
             "The refusals continue until a hook is accepted. First repair their cause, which `ankusa hook list --state refused` shows."
         } else {
+            // Accepted hooks do not show that every sender has the right secret.
+            if missed.causes.contains(&Cause::Verification) {
+                missed.next_step += " A request with another secret is refused again, so check at the provider that the deliveries have succeeded.";
+            }
             return Some(missed);
         };
         missed.continues = true;

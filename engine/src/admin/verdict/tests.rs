@@ -251,6 +251,16 @@ fn a_gap_is_compared_with_the_retries_of_the_provider() {
 }
 
 #[test]
+fn only_a_failed_verification_warns_that_retries_can_fail_too() {
+    for (cause, warns) in [(Cause::Verification, true), (Cause::Refused, false)] {
+        let record = record([Gap::of_request(cause, HOUR_MS)]);
+        let missed = open(&rule("stripe"), &record, 0..u64::MAX);
+        let has_warning = missed.map(|missed| missed.next_step.contains("refused again"));
+        assert_eq!(has_warning, Some(warns), "{cause:?}");
+    }
+}
+
+#[test]
 fn the_refused_retries_of_one_event_are_one_outage() {
     for (hours, expected) in [
         (&[0, 1, 3, 7, 15, 39, 71][..], Resend::Manual),

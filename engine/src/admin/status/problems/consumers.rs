@@ -195,10 +195,10 @@ fn missed_replies(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
             Code::SinkRepliesMissed,
             Subject::sink(view.names()),
             format!(
-                "Checkouts from which the buyer returned before sink {sink} had processed the event: {}. Nothing is lost: the events are stored, and delivered as usual.",
+                "Checkouts from which the buyer returned before sink {sink} had answered: {}. Nothing is lost: the events are stored, and delivered as usual.",
                 missed.checkouts
             ),
-            "If your success page needs the handler's result, make the handler respond sooner, or raise the sink's reply_timeout_ms. If bursts overload the handler, set the sink's concurrency to the number of its workers. Otherwise no action is needed.",
+            "If your success page needs the handler's result, make the handler respond sooner, or raise the sink's reply_timeout_ms. If bursts overload the handler, set the sink's concurrency to its share of the handler's workers. Otherwise no action is needed.",
         ));
     }
     let next_step = match ReplyResult::from_word(&missed.last_reason) {
@@ -211,11 +211,15 @@ fn missed_replies(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
         }
         _ => "Look for the error in the consumer's log.",
     };
+    let checkouts = match missed.checkouts {
+        0 => String::new(),
+        count => format!(" Checkouts that it did not answer in time: {count}."),
+    };
     Some(Problem::warning(
         Code::SinkRepliesMissed,
         Subject::sink(view.names()),
         format!(
-            "Requests that did not get the reply of sink {sink}: {} (last reason: {}).",
+            "Requests that did not get the reply of sink {sink}: {} (last reason: {}).{checkouts}",
             missed.count - missed.checkouts,
             missed.last_reason
         ),

@@ -187,6 +187,14 @@ fn a_checkout_waits_for_its_first_attempt_and_gets_the_usual_response() {
         "{warning}"
     );
     pair.until_queue(4, 0);
+
+    let decision = pair.of_type("issuing_authorization.request");
+    exchange(pair.node.ingest, &decision, "hang");
+    let warning = problem(&pair.node, "sink_replies_missed")["message"].to_string();
+    assert!(
+        warning.contains(": 1 (last reason") && warning.contains("answer in time: 1."),
+        "{warning}"
+    );
 }
 
 #[test]

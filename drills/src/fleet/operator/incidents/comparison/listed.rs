@@ -22,6 +22,8 @@ enum Allowance {
     All,
     /// One early retry of each event that always fails.
     RunPerBadEvent,
+    /// One failed attempt of each event.
+    RequestPerEvent,
     /// An alert and an all-clear for each source that only the new binary names.
     AlertPerNamedSource,
 }
@@ -45,6 +47,13 @@ const LISTED: &[Listed] = &[
         applies: has_outage_with_responses,
         allowance: Allowance::All,
         note: "Delivery can resume later after an outage",
+    },
+    Listed {
+        releases: &["0.8.0"],
+        measures: &[Measure::Requests],
+        applies: has_outage_with_responses,
+        allowance: Allowance::RequestPerEvent,
+        note: "An adopted handler gets each new hook once during an outage",
     },
     Listed {
         releases: &["0.8.0"],
@@ -104,6 +113,7 @@ pub(super) fn note(difference: &Difference, seen: &Circumstances<'_>) -> Option<
     let version = seen.old_version.split_whitespace().nth(1)?;
     let is_within = |allowance| match allowance {
         Allowance::All => true,
+        Allowance::RequestPerEvent => difference.is_explained_by(seen.scenario.events as u64),
         Allowance::RunPerBadEvent => {
             difference.is_explained_by(seen.scenario.handler.bad_events as u64)
         }
@@ -127,6 +137,7 @@ mod tests {
     fn an_entry_explains_only_its_allowance() {
         for (row, measure, newly_named_sources, highest) in [
             ("shared-application", Measure::ChatMessages, 2, 7),
+            ("broken-script", Measure::Requests, 0, 6),
             ("failing-events", Measure::RepeatedRuns, 0, 15),
         ] {
             let seen = Circumstances {

@@ -199,7 +199,8 @@ FLEET_DRILLS = Lane([
          ignored("with_collector"), needs="go"),
     Part("rolling upgrade", LONG, "with_release ce498686 run_tests", ignored("with_old_release::nodes_of_both_releases"), permits=[Permit.IO_URING]),
     Part("rolling upgrade, 0.3.0", LONG, "with_release b1ef08a7 run_tests", ignored("with_old_release"), permits=[Permit.IO_URING]),
-    Part("comparison with 0.8.0", LONG, f"with_release 0fa0f552 compare_with_release --seed {SEED} --seeds 20", needs="nginx"),
+    Part("comparison with 0.9.0", LONG, f"with_release 4b1cf488 compare_with_release --seed {SEED} --seeds 20", needs="nginx"),
+    Part("rolling upgrade, 0.9.0", LONG, "with_release 4b1cf488 run_tests", ignored("with_old_release::nodes_of_both_releases")),
     Part("rolling upgrade, 0.8.0", LONG, "with_release 0fa0f552 run_tests", ignored("with_old_release::nodes_of_both_releases")),
     Part("rolling upgrade, 0.7.0", LONG, "with_release cb1121a9 run_tests", ignored("with_old_release::nodes_of_both_releases")),
 ])
@@ -245,7 +246,7 @@ LAST = Lane([
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING]),
     Part("install, routine", LONG, f"drills/install routine {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING]),
-    Part("install, routine, from 0.8.0", LONG, f"drills/install upgraded --seed 2 {BINARY}",
+    Part("install, routine, from 0.9.0", LONG, f"drills/install upgraded --seed 2 {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING]),
     Part("install, routine, two hosts", LONG, f"drills/install pair --seed 3 {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING]),

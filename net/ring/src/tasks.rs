@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use async_task::{ScheduleInfo, WithInfo};
@@ -83,6 +84,8 @@ pub(crate) struct Tasks {
     ready: [RefCell<VecDeque<Runnable>>; 5],
     /// Tasks of the running class that have woken themselves. They wait for its next run.
     yielded: RefCell<Vec<Runnable>>,
+    /// See [`Ring::after_ready`].
+    deferred: RefCell<Vec<Box<dyn FnOnce()>>>,
     /// The class that is running, and the end of its time slice.
     pub(crate) running: Cell<Option<(Class, Instant)>>,
     /// How often the running task may still ask [`must_yield`] without a reading of the clock.
@@ -95,6 +98,7 @@ impl Tasks {
             inbox,
             ready: Default::default(),
             yielded: RefCell::default(),
+            deferred: RefCell::default(),
             running: Cell::new(None),
             free_checks: Cell::new(0),
         }
@@ -123,15 +127,20 @@ impl Tasks {
         }
         let (queue, end) = (&self.ready[class as usize], now + slice);
         self.running.set(Some((class, end)));
-        while now < end {
-            let Some(runnable) = queue.borrow_mut().pop_front() else {
-                break;
-            };
-            if let Some(next) = queue.borrow().front() {
-                crate::kernel::prefetch(std::ptr::from_ref(next.metadata()), TASK_LINES);
+        loop {
+            let runnable = queue.borrow_mut().pop_front_if(|_| now < end);
+            if let Some(runnable) = runnable {
+                if let Some(next) = queue.borrow().front() {
+                    crate::kernel::prefetch(std::ptr::from_ref(next.metadata()), TASK_LINES);
+                }
+                self.free_checks.set(FREE_CHECKS);
+                runnable.run();
+            } else {
+                let Some(work) = self.deferred.borrow_mut().pop() else {
+                    break;
+                };
+                work();
             }
-            self.free_checks.set(FREE_CHECKS);
-            runnable.run();
             now = Instant::now();
         }
         self.running.set(None);
@@ -160,6 +169,33 @@ impl Ring {
         let (runnable, task) = builder.spawn_local(|_| task, WithInfo(schedule));
         runnable.schedule();
         task
+    }
+
+    /// How many tasks of the running class are ready, apart from the running one.
+    #[inline]
+    pub fn ready_tasks(&self) -> usize {
+        self.running_queue().map_or(0, |queue| queue.borrow().len())
+    }
+
+    /// Runs `work` when no task of the running class is ready, or at the end of their time slice. The tasks
+    /// that it wakes get the rest of that slice. Call it from one of the ring's tasks.
+    pub fn after_ready(&self, work: Box<dyn FnOnce()>) {
+        assert!(self.running_queue().is_some(), "no task is running");
+        self.tasks.deferred.borrow_mut().push(work);
+    }
+
+    /// Wakes tasks. Those of the running class run before all its other tasks, in this order.
+    pub fn wake_first(&self, wakers: Vec<Waker>) {
+        let before = self.ready_tasks();
+        wakers.into_iter().for_each(Waker::wake);
+        if let Some(queue) = self.running_queue() {
+            queue.borrow_mut().rotate_left(before);
+        }
+    }
+
+    fn running_queue(&self) -> Option<&RefCell<VecDeque<Runnable>>> {
+        let (class, _) = self.tasks.running.get()?;
+        Some(&self.tasks.ready[class as usize])
     }
 }
 

@@ -433,3 +433,46 @@ fn only_the_disk_and_a_busy_core_of_an_old_kernel_count_as_io_wait() {
         }
     }
 }
+
+/// Starts a task that waits for deferred work and then three others, each of which takes `busy`. Returns the order
+/// in which they ended.
+async fn order_around_deferred_work(ring: &'static Ring, busy: Duration) -> Vec<u8> {
+    let order = Rc::new(std::cell::RefCell::new(Vec::new()));
+    let own = Rc::clone(&order);
+    let mut has_waited = false;
+    let waiting = poll_fn(move |cx| {
+        if std::mem::replace(&mut has_waited, true) {
+            own.borrow_mut().push(0);
+            return Poll::Ready(());
+        }
+        assert_eq!(ring.ready_tasks(), 3);
+        let wakers = vec![cx.waker().clone()];
+        ring.after_ready(Box::new(move || ring.wake_first(wakers)));
+        Poll::Pending
+    });
+    let waiting = ring.spawn(Class::Dispatch, waiting);
+    let others = [1, 2, 3].map(|number| {
+        let own = Rc::clone(&order);
+        ring.spawn(Class::Dispatch, async move {
+            std::thread::sleep(busy);
+            own.borrow_mut().push(number);
+        })
+    });
+    waiting.await;
+    for other in others {
+        other.await;
+    }
+    order.take()
+}
+
+#[test]
+fn deferred_work_runs_when_no_task_is_ready_or_the_slice_ends() {
+    on_ring(|ring| async move {
+        assert_eq!(
+            order_around_deferred_work(ring, Duration::ZERO).await.len(),
+            4
+        );
+        let order = order_around_deferred_work(ring, TICK * 5).await;
+        assert_eq!(order[2..], [2, 3], "it waited for later slices");
+    });
+}

@@ -34,6 +34,12 @@ run_tests() { python3 -B drills/gate/rust_tests.py run "$part" "$full" "$@" "$PW
 
 run_tests_as_root() { run_tests "${sudo[@]}"; }
 
+# The emulator has AVX2 and the SHA instructions, but not AVX-512.
+emulated_kernels() {
+  EXPECTED_SHA256_KERNELS='AVX2,SHA instructions' CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER='qemu-x86_64 -cpu max' \
+    some_tests cargo test --locked --package ankusa-sha256 --lib
+}
+
 # rust_lint COMMAND...: each Rust release adds lints, so only the pinned one can fail the gate.
 rust_lint() {
   "$@" || { ! $ANKUSA_CLIPPY && echo "== $part: findings ignored, because this is not the Rust version in Cargo.toml" >>$logs/summary; }

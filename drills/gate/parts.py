@@ -107,6 +107,8 @@ TESTS = Lane([
 
 SERVERS = Lane([
     Part("tests, second tier", SECOND, tests=Tests(marks=[Mark.SECOND_TIER]), paths=PRODUCT),
+    Part("SHA-256 kernels, emulated", SECOND, "emulated_kernels",
+         needs="qemu-x86_64", paths="engine/sha256/", permits=[Permit.DEBIAN_AMD64]),
     Part("tests on MinIO", SECOND, tests=ignored("with_minio"),
          needs="minio", paths=f"{STORE}|engine/src/config/(areas/backup|resolved/(stores|credentials))|engine/src/records/archive/|engine/src/commit/log/bucket/|.*with_minio"),
     Part("bucket policy", SECOND, "some_tests python3 -B drills/manual/bucket_policy.py --verbose",

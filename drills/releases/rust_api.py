@@ -22,7 +22,7 @@ Key = tuple[str, int]  # A crate's name and an item's id in it.
 RECORDED = Path(__file__).parent / "recorded"
 FORMAT_VERSION = 57
 # Crates that serve only the workspace, and can change in any release.
-INTERNAL_CRATES = {"ankusa_releases", "ankusa_ring", "ankusa_sim"}
+INTERNAL_CRATES = {"ankusa_releases", "ankusa_ring", "ankusa_sha256", "ankusa_sim"}
 # Tools for tests and benchmarks. They keep their recorded paths, and get no new ones.
 TOOL_CRATES = {"ankusa_bench", "ankusa_drills", "ankusa_fuzzing", "ankusa_harness"}
 ELIDED = re.compile(r"&(?!')|'_")

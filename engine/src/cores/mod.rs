@@ -54,6 +54,7 @@ pub struct Core {
     pub index: usize,
     /// The core's clocks, task queues and random numbers.
     pub host: Rc<CoreHost>,
+    pub(crate) hasher: Option<Rc<crate::platform::hasher::Hasher>>,
     /// The configuration in effect.
     pub config: RefCell<Arc<Config>>,
     /// The core's endpoint for messages between cores.

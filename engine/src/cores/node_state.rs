@@ -20,6 +20,8 @@ use crate::platform::system::{System, lock};
 pub(crate) struct NodeState {
     pub(crate) system: System,
     pub(crate) backend: Backend,
+    /// How the cores hash several bodies at once, if that is faster on this CPU.
+    pub(crate) hashing: Option<ankusa_sha256::Method>,
     pub(crate) limits: NodeLimits,
     pub(crate) retention: Arc<RetentionHold>,
     pub(crate) erased: Arc<ErasedIds>,
@@ -49,6 +51,7 @@ impl NodeState {
         NodeState {
             system,
             backend: Backend::default(),
+            hashing: None,
             limits: NodeLimits::new(config, shards),
             retention: RetentionHold::new(config.backup.enabled && config.has_wal()).into(),
             erased: Arc::default(),

@@ -3,11 +3,13 @@
 //! Keys are stored and sent to sinks, so their formats must not change. Pure; runs on a shard core.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use aws_lc_rs::digest;
 use serde_json::Value;
 
 use super::{DedupeKey, MissingKey};
+use crate::platform::hasher::{self, Hasher};
 use crate::syntax::document;
 use crate::syntax::path_search::PathSearch;
 
@@ -29,10 +31,14 @@ const ADYEN_SIGNED: [&str; 8] = [
 /// The SHA-256 of the body as received, in hex. An empty body identifies no event.
 pub(super) async fn body_sha256<F: Future<Output = ()>>(
     body: &[u8],
+    hasher: Option<&Rc<Hasher>>,
     pause: &impl Fn() -> F,
 ) -> Result<DedupeKey, MissingKey> {
     if body.is_empty() {
         return Err(MissingKey::Empty);
+    }
+    if let Some(digests) = hasher::join_sha256(hasher, body).await {
+        return in_hex(&digests[0]);
     }
     let in_slices = async || {
         let mut sha256 = digest::Context::new(&digest::SHA256);
@@ -47,8 +53,11 @@ pub(super) async fn body_sha256<F: Future<Output = ()>>(
         // Boxed, so that the hash state does not enlarge the future of every other request.
         false => Box::pin(in_slices()).await,
     };
+    in_hex(sha256.as_ref())
+}
+
+fn in_hex(sha256: &[u8]) -> Result<DedupeKey, MissingKey> {
     let digits = sha256
-        .as_ref()
         .first_chunk::<32>()
         .map(ankusa_wal::internal::hex_pairs);
     digits

@@ -3,10 +3,13 @@
 //! The key is stored with the hook. Replay and startup read the stored key and never extract it
 //! again, so a configuration change does not alter existing keys. Pure; runs on a shard core.
 
+use std::rc::Rc;
+
 use super::body::Chunks;
 use super::plan::KeyBytes;
 use super::{DedupeKey, Extraction, KeyPlan, computed};
 use crate::config::dedupe_key::{ADYEN_KEY, BODY_SHA256_KEY};
+use crate::platform::hasher::Hasher;
 use crate::syntax::{Absence, FormScan, JsonScan, Lookup, Scalar, ScanStep, all_bytes};
 
 /// Content codings that are not decoded.
@@ -57,26 +60,40 @@ impl KeyPlan {
     /// Extracts the key. Awaits `pause` between chunks of the body, so that the caller can yield.
     ///
     /// A composite key needs all its parts: a partial key could be shared by different events.
-    pub(crate) async fn extract<'h, F: Future<Output = ()>>(
+    pub(crate) fn extract<'h, F: Future<Output = ()>>(
         &self,
         headers: impl Fn(&str) -> Lookup<'h>,
         body: &[u8],
         pause: impl Fn() -> F,
+    ) -> impl Future<Output = Result<DedupeKey, MissingKey>> {
+        self.extract_with(headers, body, None, pause)
+    }
+
+    /// Like [`KeyPlan::extract`], and hashes the body together with those of other requests.
+    pub(crate) async fn extract_with<'h, F: Future<Output = ()>>(
+        &self,
+        headers: impl Fn(&str) -> Lookup<'h>,
+        body: &[u8],
+        hasher: Option<&Rc<Hasher>>,
+        pause: impl Fn() -> F,
     ) -> Result<DedupeKey, MissingKey> {
         let mut joined = KeyBytes::new();
         let KeyPlan::Parts(parts) = self else {
-            let key = self.extract_one(&headers, body, &pause).await?;
+            let key = self.extract_one(&headers, body, hasher, &pause).await?;
             if !(matches!(self, KeyPlan::Json(_)) && key.as_bytes().ends_with(SAMPLE_ID_SUFFIX)) {
                 return Ok(key);
             }
             append_part(&mut joined, &key);
-            append_part(&mut joined, &computed::body_sha256(body, &pause).await?);
+            append_part(
+                &mut joined,
+                &computed::body_sha256(body, hasher, &pause).await?,
+            );
             return DedupeKey::of_bytes(&joined).ok_or(MissingKey::Empty);
         };
         for part in parts {
             append_part(
                 &mut joined,
-                &part.extract_one(&headers, body, &pause).await?,
+                &part.extract_one(&headers, body, hasher, &pause).await?,
             );
         }
         DedupeKey::of_bytes(&joined).ok_or(MissingKey::Empty)
@@ -86,10 +103,11 @@ impl KeyPlan {
         &self,
         headers: &impl Fn(&str) -> Lookup<'h>,
         body: &[u8],
+        hasher: Option<&Rc<Hasher>>,
         pause: &impl Fn() -> F,
     ) -> Result<DedupeKey, MissingKey> {
         match self.reserved_name() {
-            Some(BODY_SHA256_KEY) => return computed::body_sha256(body, pause).await,
+            Some(BODY_SHA256_KEY) => return computed::body_sha256(body, hasher, pause).await,
             Some(name) if let Some(paths) = name.strip_prefix(BODY_SHA256_KEY) => {
                 // Boxed, so that the hash state does not enlarge the future of every other request.
                 return Box::pin(computed::body_sha256_except(body, paths, pause)).await;

@@ -22,6 +22,7 @@ use crate::config::Config;
 use crate::ingest::DirectDelivery;
 use crate::log_limited;
 use crate::platform::budget::{Amount, Budgets, Lease, Resource};
+use crate::platform::hasher::Hasher;
 use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
 use crate::platform::names::SinkId;
 use crate::routing::{self, Decision, Filters, Request};
@@ -33,6 +34,7 @@ const NO_SEQ: Seq = Seq(0);
 
 pub(crate) struct Direct {
     host: Rc<dyn Host>,
+    hasher: Option<Rc<Hasher>>,
     metrics: Rc<CoreMetrics>,
     settings: RefCell<Settings>,
     in_flight: RefCell<Lease>,
@@ -68,9 +70,15 @@ pub(crate) struct SinkState {
 
 impl Direct {
     /// It refuses hooks until [`Direct::configure`] is called.
-    pub(crate) fn new(host: Rc<dyn Host>, metrics: Rc<CoreMetrics>, budgets: &Budgets) -> Direct {
+    pub(crate) fn new(
+        host: Rc<dyn Host>,
+        hasher: Option<Rc<Hasher>>,
+        metrics: Rc<CoreMetrics>,
+        budgets: &Budgets,
+    ) -> Direct {
         Direct {
             host,
+            hasher,
             metrics,
             settings: RefCell::default(),
             in_flight: RefCell::new(Lease::new(budgets.get(Resource::Deliveries))),
@@ -143,7 +151,8 @@ impl Direct {
             Outcome::retry(Cause::Timeout)
         };
         sink.state.borrow_mut().in_flight += 1;
-        let (stored, mut report) = (Parsed::new(envelope), Report::default());
+        let (mut stored, mut report) = (Parsed::new(envelope), Report::default());
+        stored.hasher = self.hasher.as_ref();
         let outcome = sink
             .plan
             .attempt(&stored, None, &mut report)

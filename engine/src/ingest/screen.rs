@@ -2,6 +2,8 @@
 //!
 //! Runs on a shard core, in the request's task.
 
+use std::rc::Rc;
+
 use ankusa_net::server::{Head, Request, Response};
 use ankusa_wal::Host;
 use ankusa_wal::hook::Verification;
@@ -11,6 +13,7 @@ use super::sources::Source;
 use super::verify::{Reason, Verified, custom, is_ssl_check, slack_challenge};
 use super::{answers, handshake};
 use crate::config::{OnVerifyFailure, VerifyConfig};
+use crate::platform::hasher::Hasher;
 use crate::routing::yield_if_due;
 use crate::syntax::{Lookup, document};
 
@@ -59,6 +62,17 @@ impl Source {
         now_s: u64,
         host: Option<&dyn Host>,
     ) -> Screening {
+        self.screen_with(request, now_s, host, None).await
+    }
+
+    /// Like [`Source::screen`], and hashes the body together with those of other requests.
+    pub(super) async fn screen_with(
+        &self,
+        request: &Request,
+        now_s: u64,
+        host: Option<&dyn Host>,
+        hasher: Option<&Rc<Hasher>>,
+    ) -> Screening {
         let endpoint = &self.endpoint;
         if !endpoint.allows(request.peer.ip()) {
             let fields = Fields::new(request);
@@ -73,9 +87,9 @@ impl Source {
             || !endpoint.config.handshakes.is_empty()
         {
             // Boxed, so that its state does not enlarge the future of every other request.
-            return Box::pin(self.screen_fields(request, now_s, host)).await;
+            return Box::pin(self.screen_fields(request, now_s, host, hasher)).await;
         }
-        let result = self.verify_headers(request, now_s, host).await;
+        let result = self.verify_headers(request, now_s, host, hasher).await;
         self.conclude(request, result.map_err(Failure::Invalid))
     }
 
@@ -122,14 +136,15 @@ impl Source {
         request: &Request,
         now_s: u64,
         host: Option<&dyn Host>,
+        hasher: Option<&Rc<Hasher>>,
     ) -> Screening {
         let (endpoint, fields) = (&self.endpoint, Fields::new(request));
         let verification = async {
             match &endpoint.verify {
                 VerifyConfig::Custom(config) => {
-                    custom::verify(config, endpoint, &fields, now_s, host).await
+                    custom::verify(config, endpoint, &fields, now_s, host, hasher).await
                 }
-                _ => Ok(self.verify_headers(request, now_s, host).await?),
+                _ => Ok(self.verify_headers(request, now_s, host, hasher).await?),
             }
         };
         let Some(handshake) = handshake::find(&endpoint.config.handshakes, &fields) else {
@@ -205,11 +220,12 @@ impl Source {
         request: &Request,
         now_s: u64,
         host: Option<&dyn Host>,
+        hasher: Option<&Rc<Hasher>>,
     ) -> Result<Verified, Reason> {
         let head = request.head();
         let headers = |name: &str| Lookup::of(name, head.headers());
-        if let Some(result) = self.verifier.verify_short(headers, &request.body, now_s) {
-            return result;
+        if let Some(check) = self.verifier.begin_short(headers, &request.body, now_s)? {
+            return check.finish_with(hasher).await;
         }
         let mut check = self.verifier.begin(headers, now_s)?;
         if request.body.len() <= SHORT_BODY_BYTES.min(check.chunk_bytes()) {

@@ -128,6 +128,7 @@ async fn open_shard(
         );
     }
     core.share_limits(&shard);
+    shard.dispatch.set_hasher(core.hasher.clone());
     let shard = Rc::new(shard);
     crate::records::history::attach(core, &shard);
     core.shards.borrow_mut().push(shard);

@@ -34,6 +34,7 @@ use crate::fleet::{settings, startup};
 use crate::health::lifecycle;
 use crate::ingest::{Acceptor, DirectDelivery, Ingest, PipelineParts};
 use crate::operations::reload;
+use crate::platform::hasher::Hasher;
 use crate::platform::mesh::{Mesh, Port};
 use crate::platform::metrics::Registry;
 use crate::platform::runtime::{CoreHost, next_tick};
@@ -214,14 +215,19 @@ async fn open(start: &Start, node: Arc<NodeState>) -> Result<(Rc<Core>, Rc<Flag>
     let observer =
         CoreObserver::new(&start.registry, start.index, &config).map_err(StartError::Message)?;
     let desk = Rc::new(claim_router(&config, start.index, &port));
+    let hasher = node
+        .hashing
+        .map(|method| Hasher::new(method, Rc::clone(&host) as _));
     let direct = (!config.has_wal()).then(|| {
         let host = Rc::clone(&host) as Rc<dyn Host>;
         let budgets = &node.limits.budgets;
-        Rc::new(Direct::new(host, Rc::clone(&observer.metrics), budgets))
+        let metrics = Rc::clone(&observer.metrics);
+        Rc::new(Direct::new(host, hasher.clone(), metrics, budgets))
     });
     let core = Rc::new(Core {
         index: start.index,
         host: Rc::clone(&host),
+        hasher,
         config: RefCell::new(Arc::clone(&config)),
         port,
         desk,
@@ -426,6 +432,7 @@ async fn serve(
         quarantine: crate::records::quarantine::start(core, Arc::clone(&listener.quarantine)),
         route_log: home.map(|home| home.route_log(Rc::clone(metrics))),
         hashed_keys: home.map(|home| home.dispatch.hashed_keys()),
+        hasher: core.hasher.clone(),
         body_scans: home.map(|home| Rc::clone(&home.body_scans)),
         throttle: home.map(|home| Rc::clone(home.dispatch.throttle())),
         replier: home.map(|home| Rc::new(home.dispatch.clone()) as _),

@@ -75,6 +75,8 @@ pub(crate) fn serve(
     }
     // The simulated host has its own trusted time.
     state.system.trusted = Default::default();
+    // The limits are so low that batches fill, and that some bodies exceed them.
+    state.hashing = Some(ankusa_sha256::Method::portable(512, 1024));
     state.network = Some(Box::new(machine.network));
     if let Some(port) =
         crate::pull::Port::simulated(&config, &outside, &state.system, Box::new(machine.network))

@@ -13,6 +13,7 @@ pub(crate) mod escape;
 pub mod exit;
 pub(crate) mod flag_file;
 pub(crate) mod gaps;
+pub(crate) mod hasher;
 pub(crate) mod http_client;
 pub(crate) mod io_task;
 pub mod logging;

@@ -67,6 +67,7 @@ mod messages;
 
 mod settle;
 mod signed;
+mod signed_bursts;
 
 mod silent;
 mod sink_auth;

@@ -14,7 +14,12 @@ const WRAPPER: &str = r#"#!/bin/sh
 exec valgrind --tool=callgrind --fair-sched=yes --compress-strings=no --compress-pos=no \
   --vgdb-prefix="$0" --callgrind-out-file="$0.out" "$COUNTED_PROGRAM" "$@"
 "#;
-const SHA: [&str; 3] = ["sha1_block", "sha256_block", "sha512_block"];
+const SHA: [&str; 4] = [
+    "sha1_block",
+    "sha256_block",
+    "sha512_block",
+    "ankusa_sha256::kernel",
+];
 const COPIES: [&str; 3] = ["__memcpy_", "__memmove_", "__memset_"];
 
 /// Instructions by kind of function.

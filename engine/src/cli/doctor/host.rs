@@ -28,6 +28,11 @@ pub(super) fn limits(config: &Config) -> Vec<Check> {
     let choice = config.probe_backend();
     let detail = choice.map(|choice| format!("CPUs: {}; {choice}", cpus::usable_count()));
     let mut checks = vec![Check::of("host", detail)];
+    let hashing = ankusa_sha256::Method::fastest().map(|method| method.to_string());
+    checks.push(Check::ok(
+        "SHA-256",
+        hashing.unwrap_or("aws-lc; no vector kernel is faster with this CPU and build".into()),
+    ));
     checks.extend(pinning_warning().map(|text| Check::warning("CPU affinity", text)));
     if matches!(config.node.cores, Cores::List(_)) {
         checks.extend(

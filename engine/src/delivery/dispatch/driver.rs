@@ -9,7 +9,7 @@
 //!
 //! Runs on the shard's core, in the dispatch task class.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::{Rc, Weak};
@@ -41,6 +41,7 @@ use crate::delivery::history::History;
 use crate::ingest::throttle::Throttle;
 use crate::log_limited;
 use crate::platform::budget::Budgets;
+use crate::platform::hasher::Hasher;
 use crate::platform::metrics::minutes::Minute;
 use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
 
@@ -131,6 +132,7 @@ struct Inner<B: Backlog> {
     history: RefCell<History>,
     oldest: Oldest,
     hashed_keys: Rc<HashedKeys>,
+    hasher: OnceCell<Rc<Hasher>>,
     throttle: Rc<Throttle>,
     /// Inclusive ranges of seqs whose rows still have to be scheduled. Adjacent ranges are merged, so the
     /// queue stays short even if it is not drained for a long time. The flag marks new hooks.
@@ -184,6 +186,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 history: RefCell::default(),
                 oldest: Oldest::default(),
                 hashed_keys: Rc::default(),
+                hasher: OnceCell::new(),
                 throttle: Rc::default(),
                 durable: RefCell::default(),
                 batching: Default::default(),
@@ -313,6 +316,13 @@ impl<B: Backlog + 'static> Dispatch<B> {
     /// Applies the limits to all shards with the same `budgets` together. Call it before `start`.
     pub(crate) fn share_limits(&self, budgets: &Arc<Budgets>) {
         self.inner.scheduler.borrow_mut().share_limits(budgets);
+    }
+
+    /// Lets the deliveries of a turn be signed together.
+    pub(crate) fn set_hasher(&self, hasher: Option<Rc<Hasher>>) {
+        if let Some(hasher) = hasher {
+            self.inner.hasher.get_or_init(|| hasher);
+        }
     }
 
     /// Holds requests while this shard's deliveries are behind.

@@ -84,6 +84,7 @@ pub(crate) struct Parsed<'a> {
     pub(crate) attempt: u32,
     /// Says which hashes of the body are known already.
     pub(crate) hashed: Option<&'a crate::dedupe::HashedKeys>,
+    pub(crate) hasher: Option<&'a Rc<crate::platform::hasher::Hasher>>,
 }
 
 impl<'a> Parsed<'a> {
@@ -94,6 +95,7 @@ impl<'a> Parsed<'a> {
             hook,
             attempt: 1,
             hashed: None,
+            hasher: None,
         }
     }
 }

@@ -6,12 +6,14 @@ mod draft;
 mod schemes;
 
 use std::borrow::Cow;
+use std::rc::Rc;
 
 use ankusa_wal::Host;
 use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::json;
+use smallvec::SmallVec;
 
 pub(crate) use self::draft::{Draft, FORM_TYPE};
 pub(crate) use self::schemes::{Schemes, expects_form, fields, header_list, header_names};
@@ -20,6 +22,7 @@ use crate::config::jwt::JwtConfig;
 use crate::config::scheme::{Proof, Scheme};
 use crate::config::{CustomVerify, HmacHash, Secret, SignatureParse, VerifyConfig};
 use crate::ingest::verify::hmac_algorithm;
+use crate::platform::hasher::{self, Digest, Digests, Hasher};
 use crate::syntax::template::{Field, Part, listed_headers};
 use crate::syntax::{JsonPath, document, target};
 
@@ -55,6 +58,7 @@ pub(crate) struct Signer<'a> {
     pub filler: &'a str,
     /// Long work yields to it.
     pub host: Option<&'a dyn Host>,
+    pub hasher: Option<&'a Rc<Hasher>>,
 }
 
 pub(crate) async fn pause(host: Option<&dyn Host>) {
@@ -278,7 +282,7 @@ impl Signer<'_> {
         } else {
             scheme.hashes.last()
         };
-        let algorithm = hmac_algorithm(hash.copied().unwrap_or(HmacHash::Sha256));
+        let hash = hash.copied().unwrap_or(HmacHash::Sha256);
         let prefix = label + &scheme.sig_prefix;
         let old_signature = dialect::signature_after(&prefix, &old);
         let entry = |tag: &[u8]| {
@@ -288,21 +292,27 @@ impl Signer<'_> {
             ]
             .concat()
         };
-        for key in keys {
-            if let (Some(tag), Some(HmacHash::Sha256)) = (&self.body_hmac, hash) {
-                debug_assert!(matches!(
-                    (&scheme.signed[..], self.keys),
-                    ([Part::Body], [_])
-                ));
-                entries.push(entry(tag));
-                continue;
-            }
-            let mut context = hmac::Context::with_key(&hmac::Key::new(algorithm, key.expose()));
+        if let (Some(tag), HmacHash::Sha256) = (&self.body_hmac, hash) {
+            debug_assert!(matches!(
+                (&scheme.signed[..], self.keys),
+                ([Part::Body], [_])
+            ));
+            entries.push(entry(tag));
+        } else {
+            let mut pieces = Vec::new();
             for part in &scheme.signed {
-                let piece = self.piece(part, scheme, &time, draft).await;
-                self.feed(&piece, |slice| context.update(slice)).await;
+                pieces.push(self.piece(part, scheme, &time, draft).await);
             }
-            entries.push(entry(context.sign().as_ref()));
+            if hash == HmacHash::Sha256
+                && scheme.signed.contains(&Part::Body)
+                && let Some(tags) = self.hmacs_in_batch(keys, &pieces).await
+            {
+                entries.extend(tags.iter().map(|tag| entry(tag)));
+            } else {
+                for key in keys {
+                    entries.push(entry(self.hmac(hash, key, &pieces).await.as_ref()));
+                }
+            }
         }
         for (at, field) in scheme.signature_from.iter().enumerate() {
             if at == 0 || draft.get(field).is_some() {
@@ -317,6 +327,20 @@ impl Signer<'_> {
         Ok(())
     }
 
+    async fn hmacs_in_batch(&self, keys: &[Secret], pieces: &[Cow<'_, [u8]>]) -> Option<Digests> {
+        let parts = SmallVec::<[_; 8]>::from_iter(pieces.iter().map(|piece| &piece[..]));
+        hasher::join_hmacs(self.hasher, keys.iter().map(Secret::expose), &parts).await
+    }
+
+    async fn hmac(&self, hash: HmacHash, key: &Secret, pieces: &[Cow<'_, [u8]>]) -> hmac::Tag {
+        let key = hmac::Key::new(hmac_algorithm(hash), key.expose());
+        let mut context = hmac::Context::with_key(&key);
+        for piece in pieces {
+            self.feed(piece, |slice| context.update(slice)).await;
+        }
+        context.sign()
+    }
+
     async fn feed(&self, bytes: &[u8], mut update: impl FnMut(&[u8])) {
         for slice in bytes.chunks(SLICE_BYTES) {
             update(slice);
@@ -324,10 +348,15 @@ impl Signer<'_> {
         }
     }
 
-    async fn sha256(&self, bytes: &[u8]) -> digest::Digest {
+    async fn sha256(&self, bytes: &[u8]) -> Digest {
+        if let Some(digests) = hasher::join_sha256(self.hasher, bytes).await {
+            return digests[0];
+        }
         let mut context = digest::Context::new(&digest::SHA256);
         self.feed(bytes, |slice| context.update(slice)).await;
-        context.finish()
+        let mut sha256 = Digest::default();
+        sha256.copy_from_slice(context.finish().as_ref());
+        sha256
     }
 
     async fn add_signed_fields(

@@ -232,17 +232,20 @@ impl HttpSink {
         added: Additions<'_>,
         response: &mut Response,
     ) -> Result<(), AttemptError> {
-        #[cfg(test)]
-        if let Some(endpoints) = self.context.files.registry.endpoints.get() {
-            let sent = endpoints.post(&self.url.path_and_query, &delivery.hook, self.timeout_ms);
-            *response = sent.await.map_err(SendError::Call)?;
-            return Ok(());
-        }
         let (host, body) = (&*self.context.host, delivery.hook.body);
         let mut id = [0; 36];
         delivery.hook.id.write_text(&mut id);
         let timestamp_s = host.wall_ms() / 1000;
-        let digests = Digests::of(host, &self.signer, &id, timestamp_s, body, added.sha256).await;
+        let digests = Digests::of(host, &self.signer, &id, timestamp_s, body, &added).await;
+        #[cfg(test)]
+        if let Some(endpoints) = self.context.files.registry.endpoints.get() {
+            let unaided = Additions::default();
+            let alone = Digests::of(host, &self.signer, &id, timestamp_s, body, &unaided);
+            assert_eq!(digests, alone.await, "a consumer would reject the hook");
+            let sent = endpoints.post(&self.url.path_and_query, &delivery.hook, self.timeout_ms);
+            *response = sent.await.map_err(SendError::Call)?;
+            return Ok(());
+        }
         let head = RequestHead {
             delivery,
             added,
@@ -292,8 +295,17 @@ impl HttpSink {
         response: &mut Response,
     ) -> Result<(), AttemptError> {
         let signed_body = added.aws.map_or(&[][..], |_| &request.body);
-        let digests =
-            Digests::of(&*self.context.host, &self.signer, b"", 0, signed_body, None).await;
+        // The known SHA-256 is that of the hook.
+        let unaided = Additions::default();
+        let digests = Digests::of(
+            &*self.context.host,
+            &self.signer,
+            b"",
+            0,
+            signed_body,
+            &unaided,
+        )
+        .await;
         let headers = |out: &mut Headers<'_>| {
             for (name, value) in request.headers.iter().chain(&[("user-agent", AGENT)]) {
                 out.add(name, value.as_bytes());

@@ -61,7 +61,7 @@ pub(super) async fn metadata(
 
 async fn body_sha256(host: &dyn Host, delivery: &Delivery<'_>, added: Additions<'_>) -> [u8; 32] {
     let (unsigned, body) = (Signer::default(), delivery.hook.body);
-    Digests::of(host, &unsigned, b"", 0, body, added.sha256)
+    Digests::of(host, &unsigned, b"", 0, body, &added)
         .await
         .sha256
 }

@@ -155,6 +155,7 @@ impl NamedSink {
                 [*original, delivery.hook],
                 added.event_type,
                 stored.hashed,
+                stored.hasher,
                 Some(&*self.host),
             ))
             .await
@@ -173,6 +174,7 @@ impl NamedSink {
         let sha256 =
             known.and_then(|known| known.body_sha256(delivery.hook.id, delivery.hook.dedupe_key?));
         added.sha256 = sha256.as_ref();
+        added.hasher = stored.hasher;
         added.attempt = stored.attempt;
         let outcome = match &self.auth {
             None => self.sink.attempt(&delivery, added, report).await,

@@ -111,7 +111,7 @@ fn content(
     );
     let rewritten = rewriter
         .as_ref()
-        .map(|own| block_on(own.rewrite(hooks, added.event_type, None, None)))
+        .map(|own| block_on(own.rewrite(hooks, added.event_type, None, None, None)))
         .transpose()?;
     if let Some(request) = &rewritten {
         request.apply(&mut delivery.hook);

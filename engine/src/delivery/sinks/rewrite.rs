@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ankusa_wal::hook::Verification;
@@ -19,6 +20,7 @@ use crate::config::{REDACTED, Secret, SinkKind, SinkMethod, VerifyConfig, resolv
 use crate::dedupe::HashedKeys;
 use crate::delivery::signing::{self, Draft, SignError, Signer};
 use crate::expression::{Value, to_json};
+use crate::platform::hasher::Hasher;
 use crate::routing::{Request, RoutingError};
 use crate::syntax::template::{Field, listed_headers};
 use crate::syntax::{
@@ -178,6 +180,7 @@ impl Rewriter {
         [stored, hook]: [Envelope<'a>; 2],
         event: Option<&str>,
         hashed: Option<&HashedKeys>,
+        hasher: Option<&Rc<Hasher>>,
         host: Option<&dyn Host>,
     ) -> Result<Rewritten<'a>, RewriteError> {
         let (rules, origin) = (&*self.rules, Origin::of(&stored, &self.forward.prefix));
@@ -253,6 +256,7 @@ impl Rewriter {
                 now_ms: host.map_or(stored.received_at_ms, |host| host.wall_ms()),
                 filler: &stored.id.to_string(),
                 host,
+                hasher,
             };
             signer.sign(&self.verify, &mut draft).await?;
             draft.headers.retain(|name, _| may_be_set(name.as_bytes()));

@@ -1,6 +1,7 @@
 //! Prepares an attempt of a sink whose source has an event type, or which has `transform` or
 //! `key_from`. Runs on a shard core, in the delivery's task.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ankusa_wal::Envelope;
@@ -8,6 +9,7 @@ use ankusa_wal::Envelope;
 use super::ForwardRule;
 use crate::config::routing::{RoutingConfig, SinkRouting};
 use crate::config::{Config, resolved};
+use crate::platform::hasher::Hasher;
 use crate::routing::{self, EventType, Request, RoutingError, Shaped};
 use crate::syntax::BATCH_CONTEXT;
 
@@ -17,6 +19,7 @@ pub(super) struct Additions<'a> {
     pub(super) event_type: Option<&'a str>,
     /// Of the body, if it is known already.
     pub(super) sha256: Option<&'a [u8; 32]>,
+    pub(super) hasher: Option<&'a Rc<Hasher>>,
     /// The result of `key_from`.
     pub(super) key: Option<&'a str>,
     /// The value of the `Authorization` header.

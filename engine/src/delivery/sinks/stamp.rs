@@ -12,7 +12,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::shaping::Additions;
 use crate::config::Secret;
+use crate::platform::hasher::{self, Input, Joined};
 
 /// Bytes hashed between yield points, summed over all hashes. This takes under a millisecond even without SHA
 /// instructions.
@@ -25,6 +27,8 @@ const TAG_BASE64_BYTES: usize = 44;
 #[derive(Default)]
 pub struct Signer {
     keys: Vec<hmac::Key>,
+    /// The same keys, for a batch.
+    secrets: Vec<Secret>,
 }
 
 impl Signer {
@@ -33,6 +37,7 @@ impl Signer {
         let key = |s: &Secret| hmac::Key::new(hmac::HMAC_SHA256, s.expose());
         Signer {
             keys: secrets.iter().map(key).collect(),
+            secrets: secrets.to_vec(),
         }
     }
 
@@ -79,7 +84,38 @@ pub async fn stamp(
     }
 }
 
+/// What a signature covers before the body.
+fn signed_prefix(id: &[u8], timestamp_s: u64) -> SmallVec<[u8; 64]> {
+    let mut prefix = SmallVec::from_slice(id);
+    prefix.push(b'.');
+    prefix.extend_from_slice(itoa::Buffer::new().format(timestamp_s).as_bytes());
+    prefix.push(b'.');
+    prefix
+}
+
+/// Adds the signatures to the core's batch, and then the SHA-256 if it is not known.
+fn join(
+    signer: &Signer,
+    id: &[u8],
+    timestamp_s: u64,
+    body: &[u8],
+    added: &Additions<'_>,
+) -> Joined {
+    let prefix = signed_prefix(id, timestamp_s);
+    let signed = [&prefix[..], body];
+    let signatures = signer.secrets.iter().map(|secret| Input {
+        secret: Some(secret.expose()),
+        parts: &signed,
+    });
+    let checksum = added.sha256.is_none().then_some(Input {
+        secret: None,
+        parts: &signed[1..],
+    });
+    hasher::join(added.hasher, signatures.chain(checksum))
+}
+
 /// Like [`Stamp`], without an allocation for up to two secrets.
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Digests {
     pub(super) sha256: [u8; 32],
     /// The value of `webhook-signature`; empty without secrets.
@@ -87,19 +123,24 @@ pub(super) struct Digests {
 }
 
 impl Digests {
-    /// Signs `body`, and hashes it unless its SHA-256 is `known`. Yields only if the body is large.
-    pub(super) fn of(
+    /// Signs `body`, and hashes it unless its SHA-256 is in `added`. Waits only for the other deliveries of
+    /// this turn, or if the body is large.
+    pub(super) async fn of(
         host: &dyn Host,
         signer: &Signer,
         id: &[u8],
         timestamp_s: u64,
         body: &[u8],
-        known: Option<&[u8; 32]>,
-    ) -> impl Future<Output = Digests> {
-        Digests::visiting(host, signer, id, timestamp_s, body, known, |_| {})
+        added: &Additions<'_>,
+    ) -> Digests {
+        if let Some(digests) = join(signer, id, timestamp_s, body, added).await {
+            let (tags, computed) = digests.split_at(signer.keys.len());
+            return Digests::new(added.sha256.unwrap_or_else(|| &computed[0]), tags.iter());
+        }
+        Digests::visiting(host, signer, id, timestamp_s, body, added.sha256, |_| {}).await
     }
 
-    /// Like [`Digests::of`], and passes each slice of the body to `each`.
+    /// Like [`Digests::of`] without a batch, and passes each slice of the body to `each`.
     async fn visiting(
         host: &dyn Host,
         signer: &Signer,
@@ -112,11 +153,7 @@ impl Digests {
         let slice_bytes = SLICE_BYTES / (1 + signer.keys.len());
         let begin = |key| {
             let mut mac = hmac::Context::with_key(key);
-            let mut prefix = SmallVec::<[u8; 64]>::from_slice(id);
-            prefix.push(b'.');
-            prefix.extend_from_slice(itoa::Buffer::new().format(timestamp_s).as_bytes());
-            prefix.push(b'.');
-            mac.update(&prefix);
+            mac.update(&signed_prefix(id, timestamp_s));
             mac
         };
         if body.len() <= slice_bytes {
@@ -150,7 +187,7 @@ impl Digests {
         )
     }
 
-    fn new(sha256: &[u8], tags: impl Iterator<Item = hmac::Tag>) -> Digests {
+    fn new(sha256: &[u8], tags: impl Iterator<Item = impl AsRef<[u8]>>) -> Digests {
         let mut digests = Digests {
             sha256: [0; 32],
             signature: SmallVec::new(),
@@ -166,5 +203,33 @@ impl Digests {
             digests.signature.extend_from_slice(&text[..len]);
         }
         digests
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::platform::hasher::tests::ManualTurn;
+
+    #[test]
+    fn deliveries_that_are_signed_together_get_the_headers_of_lone_ones() {
+        let host = ankusa_wal::sim::SimWorld::new(1).host();
+        let (turn, hasher) = ManualTurn::busy();
+        let secrets = [Secret::from("short"), Secret::new(vec![7; 100])];
+        let signers = [0, 1, 2].map(|count| Signer::new(&secrets[..count]));
+        let all = |hasher| {
+            turn.run((0..120).map(async |number: usize| {
+                let added = Additions {
+                    sha256: number.is_multiple_of(2).then_some(&[9; 32]),
+                    hasher,
+                    ..Additions::default()
+                };
+                let body = vec![number as u8; number * 9];
+                let signer = &signers[number % 3];
+                Digests::of(&*host, signer, b"id", number as u64, &body, &added).await
+            }))
+        };
+        assert_eq!(all(Some(&hasher)), all(None));
+        assert!(turn.batches.borrow().iter().any(|tasks| *tasks > 4));
     }
 }

@@ -324,8 +324,11 @@ impl<D: Disk> Ingest<D> {
         let head = request.head();
         let headers = |name: &str| Lookup::of(name, head.headers());
         let query = source.endpoint.query_as_body(request);
+        let body = query.as_deref().unwrap_or(&request.body);
+        // The elements of a request would wait for one batch each.
+        let hasher = (self.services.hasher.as_ref()).filter(|_| hook.element().is_none());
         let mut key = plan
-            .extract(headers, query.as_deref().unwrap_or(&request.body), || {
+            .extract_with(headers, body, hasher, || {
                 crate::routing::yield_if_due(&*self.host)
             })
             .await;

@@ -114,6 +114,7 @@ pub(crate) struct Services<D: Disk> {
     pub(crate) quarantine: Option<Rc<Quarantine<D>>>,
     pub(crate) route_log: Option<RouteLog>,
     pub(crate) hashed_keys: Option<Rc<crate::dedupe::HashedKeys>>,
+    pub(crate) hasher: Option<Rc<crate::platform::hasher::Hasher>>,
     pub(crate) body_scans: Option<Rc<crate::routing::BodyScans>>,
     pub(crate) metrics: Option<Rc<crate::platform::metrics::CoreMetrics>>,
     /// The dispatcher of the home shard.
@@ -173,6 +174,7 @@ impl<D: Disk> Ingest<D> {
             quarantine: None,
             route_log: None,
             hashed_keys: None,
+            hasher: None,
             body_scans: None,
             metrics: None,
             replier: None,

@@ -109,7 +109,9 @@ impl<D: Disk> Ingest<D> {
             return Err(Kind::AddressLimit(limited));
         }
         let received_at_ms = self.host.wall_ms();
-        let screening = source.screen(request, received_at_ms / 1000, Some(&*self.host));
+        let hasher = self.services.hasher.as_ref();
+        let screening =
+            source.screen_with(request, received_at_ms / 1000, Some(&*self.host), hasher);
         let verification = match screening.await {
             Screening::Store(verification) => {
                 *origin = Origin::Verified;

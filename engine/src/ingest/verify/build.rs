@@ -7,7 +7,7 @@
 use aws_lc_rs::hmac;
 use thiserror::Error;
 
-use super::check::{Keys, Kind, Verifier, sha256};
+use super::check::{HmacKeys, Keys, Kind, Verifier, sha256};
 use super::plan::{Plan, github, shopify, slack, standard_webhooks, stripe};
 use crate::config::scheme::Proof;
 use crate::config::{HmacHash, Secret, VerifyConfig};
@@ -153,7 +153,13 @@ fn preset(
 fn hmac_keys(secrets: &[Secret], hash: HmacHash) -> Result<Keys, BuildError> {
     check_secrets(secrets)?;
     let key = |s: &Secret| hmac::Key::new(hmac_algorithm(hash), s.expose());
-    Ok(Keys::Hmac(secrets.iter().map(key).collect()))
+    Ok(Keys::Hmac(HmacKeys {
+        keys: secrets.iter().map(key).collect(),
+        batch_secrets: match hash {
+            HmacHash::Sha256 => secrets.to_vec(),
+            HmacHash::Sha1 | HmacHash::Sha512 => Vec::new(),
+        },
+    }))
 }
 
 /// The scheme and hash of a section that signs only headers and the raw body with HMAC.

@@ -5,6 +5,8 @@
 //! The signature header is checked first, then the timestamp, then the hash. A request with an unreadable
 //! signature or a timestamp outside the tolerance therefore causes no hashing of its body.
 
+use std::rc::Rc;
+
 use aws_lc_rs::{constant_time, digest, hmac};
 use ed25519_dalek::{Signature, StreamVerifier, VerifyingKey};
 
@@ -12,6 +14,8 @@ use super::encoding::SIGNATURE_BYTES_MAX;
 use super::header::{CANDIDATES_MAX, ED25519_CANDIDATES_MAX, Wanted};
 use super::plan::{Plan, Reading};
 use super::{Reason, Verified};
+use crate::config::Secret;
+use crate::platform::hasher::{self, Hasher};
 use crate::syntax::{Lookup, decode_base64};
 
 /// Bytes hashed between two chances to yield, summed over all secrets and signatures. This takes about a
@@ -49,14 +53,20 @@ pub(super) enum Kind {
 }
 
 pub(super) enum Keys {
-    Hmac(Vec<hmac::Key>),
+    Hmac(HmacKeys),
     Ed25519(Vec<VerifyingKey>),
+}
+
+pub(super) struct HmacKeys {
+    pub(super) keys: Vec<hmac::Key>,
+    /// The same keys for a batch. Empty unless the hash function is SHA-256.
+    pub(super) batch_secrets: Vec<Secret>,
 }
 
 impl Keys {
     fn wanted(&self) -> Wanted {
         match self {
-            Keys::Hmac(keys) => Wanted {
+            Keys::Hmac(HmacKeys { keys, .. }) => Wanted {
                 bytes: keys.first().map_or(0, |k| k.algorithm().tag_len()),
                 count_max: CANDIDATES_MAX,
             },
@@ -69,7 +79,7 @@ impl Keys {
 
     fn begin(&self, reading: Reading) -> Result<Check, Reason> {
         Ok(Check(match self {
-            Keys::Hmac(keys) => {
+            Keys::Hmac(HmacKeys { keys, .. }) => {
                 let mut contexts: Vec<_> = keys.iter().map(hmac::Context::with_key).collect();
                 contexts.iter_mut().for_each(|c| c.update(&reading.before));
                 State::Hmac { contexts, reading }
@@ -159,39 +169,25 @@ impl Verifier {
         }
     }
 
-    /// Like [`Verifier::verify`], without an allocation. Returns `None` unless the scheme is an HMAC and
+    /// Like [`Verifier::begin`], without an allocation. Returns `None` unless the scheme is an HMAC and
     /// the body is short enough to be hashed without yielding.
-    pub(crate) fn verify_short<'h>(
-        &self,
+    pub(crate) fn begin_short<'a, 'h>(
+        &'a self,
         headers: impl Fn(&str) -> Lookup<'h>,
-        body: &[u8],
+        body: &'a [u8],
         now_s: u64,
-    ) -> Option<Result<Verified, Reason>> {
-        let Kind::Signed {
-            plans,
-            keys: keys @ Keys::Hmac(secrets),
-        } = &self.kind
-        else {
-            return None;
-        };
-        let verify = || {
-            let reading = read(plans, keys, headers, now_s)?;
-            let tags = secrets.iter().map(|key| {
-                let mut context = hmac::Context::with_key(key);
-                for part in [&reading.before[..], body, &reading.after[..]] {
-                    if !part.is_empty() {
-                        context.update(part);
-                    }
-                }
-                context.sign()
-            });
-            Ok(Verified {
-                signed: true,
-                secret_index: matching_tag(tags, &reading).ok_or(Reason::NoMatch)?,
-                timestamp_s: reading.timestamp_s,
-            })
-        };
-        (body.len() * secrets.len() <= SLICE_BYTES).then(verify)
+    ) -> Result<Option<ShortCheck<'a>>, Reason> {
+        match &self.kind {
+            Kind::Signed {
+                plans,
+                keys: keys @ Keys::Hmac(hmac),
+            } if body.len() * hmac.keys.len() <= SLICE_BYTES => Ok(Some(ShortCheck {
+                hmac,
+                reading: read(plans, keys, headers, now_s)?,
+                body,
+            })),
+            _ => Ok(None),
+        }
     }
 
     /// Verifies a whole body without yielding, for short bodies and work outside the request path.
@@ -201,12 +197,57 @@ impl Verifier {
         body: &[u8],
         now_s: u64,
     ) -> Result<Verified, Reason> {
-        if let Some(result) = self.verify_short(&headers, body, now_s) {
-            return result;
+        if let Some(check) = self.begin_short(&headers, body, now_s)? {
+            return check.finish();
         }
         let mut check = self.begin(headers, now_s)?;
         check.update(body);
         check.finish()
+    }
+}
+
+/// A short request whose headers have passed their checks.
+pub(crate) struct ShortCheck<'a> {
+    hmac: &'a HmacKeys,
+    reading: Reading,
+    body: &'a [u8],
+}
+
+impl ShortCheck<'_> {
+    /// Like [`ShortCheck::finish`], in the core's batch if that is faster.
+    pub(crate) async fn finish_with(
+        &self,
+        hasher: Option<&Rc<Hasher>>,
+    ) -> Result<Verified, Reason> {
+        let secrets = self.hmac.batch_secrets.iter().map(Secret::expose);
+        match hasher::join_hmacs(hasher, secrets, &self.signed()).await {
+            Some(tags) => self.compare(tags.iter()),
+            None => self.finish(),
+        }
+    }
+
+    fn finish(&self) -> Result<Verified, Reason> {
+        self.compare(self.hmac.keys.iter().map(|key| {
+            let mut context = hmac::Context::with_key(key);
+            for part in self.signed() {
+                if !part.is_empty() {
+                    context.update(part);
+                }
+            }
+            context.sign()
+        }))
+    }
+
+    fn signed(&self) -> [&[u8]; 3] {
+        [&self.reading.before, self.body, &self.reading.after]
+    }
+
+    fn compare(&self, tags: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<Verified, Reason> {
+        Ok(Verified {
+            signed: true,
+            secret_index: matching_tag(tags, &self.reading).ok_or(Reason::NoMatch)?,
+            timestamp_s: self.reading.timestamp_s,
+        })
     }
 }
 
@@ -313,7 +354,7 @@ fn read<'h>(
 }
 
 /// The index of the first tag that equals a candidate. Compares all pairs, in constant time.
-fn matching_tag(tags: impl Iterator<Item = hmac::Tag>, reading: &Reading) -> Option<usize> {
+fn matching_tag(tags: impl Iterator<Item = impl AsRef<[u8]>>, reading: &Reading) -> Option<usize> {
     let mut matched = None;
     for (secret_index, tag) in tags.enumerate() {
         for candidate in reading.candidates.iter() {

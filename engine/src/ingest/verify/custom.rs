@@ -4,10 +4,13 @@
 //! The cheap checks come first: a request with an unreadable signature, an old timestamp or another
 //! audience causes no hashing and no download. Runs on a shard core and yields while it hashes.
 
+use std::rc::Rc;
+
 use ankusa_wal::Host;
 use aws_lc_rs::signature::{self, ParsedPublicKey, VerificationAlgorithm};
 use aws_lc_rs::{constant_time, digest, hmac};
 use serde_json::Value;
+use smallvec::SmallVec;
 
 use super::build::hmac_algorithm;
 use super::check::{position, sha256};
@@ -22,6 +25,7 @@ use crate::config::{CustomVerify, HmacHash, Secret, SignatureEncoding};
 use crate::ingest::endpoint::Endpoint;
 use crate::ingest::fields::{Fields, Text, replace, scalar, split};
 use crate::ingest::screen::Failure;
+use crate::platform::hasher::{self, Digests, Hasher};
 use crate::routing::yield_if_due;
 use crate::syntax::template::{Field, Part, listed_headers};
 use crate::syntax::{JsonScan, PublicKey, Scalar, ScanStep, document};
@@ -39,6 +43,7 @@ pub(in crate::ingest) async fn verify(
     fields: &Fields<'_>,
     now_s: u64,
     host: Option<&dyn Host>,
+    hasher: Option<&Rc<Hasher>>,
 ) -> Result<Verified, Failure> {
     if let Proof::Jwt(jwt) = &config.proof {
         return super::jwt::verify(jwt, endpoint, fields, now_s, host).await;
@@ -50,6 +55,8 @@ pub(in crate::ingest) async fn verify(
         element,
         now_s,
         host,
+        // The elements of a request would wait for one batch each.
+        hasher: hasher.filter(|_| config.for_each.is_none()),
     };
     let Some(path) = &config.for_each else {
         return scope(None).verify().await;
@@ -91,6 +98,7 @@ struct Scope<'a> {
     element: Option<&'a Value>,
     now_s: u64,
     host: Option<&'a dyn Host>,
+    hasher: Option<&'a Rc<Hasher>>,
 }
 
 impl<'a> Scope<'a> {
@@ -294,18 +302,37 @@ impl<'a> Scope<'a> {
         signatures: &[Vec<u8>],
     ) -> Option<usize> {
         for (index, secret) in self.config.secrets.iter().enumerate() {
-            let mut context =
-                hmac::Context::with_key(&hmac::Key::new(hmac_algorithm(hash), secret.expose()));
-            self.feed(message, |bytes| context.update(bytes)).await;
-            let tag = context.sign();
-            if signatures
-                .iter()
-                .any(|given| constant_time::verify_slices_are_equal(tag.as_ref(), given).is_ok())
-            {
+            let is_given = |tag: &[u8]| {
+                let is_equal = |given: &Vec<u8>| constant_time::verify_slices_are_equal(tag, given);
+                signatures.iter().any(|given| is_equal(given).is_ok())
+            };
+            let has_matched = match self.hmac_in_batch(hash, secret, message).await {
+                Some(tags) => is_given(&tags[0]),
+                None => is_given(self.hmac(hash, secret, message).await.as_ref()),
+            };
+            if has_matched {
                 return Some(index);
             }
         }
         None
+    }
+
+    async fn hmac_in_batch(
+        &self,
+        hash: HmacHash,
+        secret: &Secret,
+        message: &[Text<'_>],
+    ) -> Option<Digests> {
+        let hasher = self.hasher.filter(|_| hash == HmacHash::Sha256);
+        let parts = SmallVec::<[_; 8]>::from_iter(message.iter().map(|piece| &piece[..]));
+        hasher::join_hmacs(hasher, std::iter::once(secret.expose()), &parts).await
+    }
+
+    async fn hmac(&self, hash: HmacHash, secret: &Secret, message: &[Text<'_>]) -> hmac::Tag {
+        let key = hmac::Key::new(hmac_algorithm(hash), secret.expose());
+        let mut context = hmac::Context::with_key(&key);
+        self.feed(message, |bytes| context.update(bytes)).await;
+        context.sign()
     }
 
     async fn match_public(
@@ -362,6 +389,9 @@ impl<'a> Scope<'a> {
     }
 
     async fn body_sha256(&self) -> Vec<u8> {
+        if let Some(digests) = hasher::join_sha256(self.hasher, self.fields.body).await {
+            return hex::encode(digests[0]).into_bytes();
+        }
         hex::encode(
             self.digest(HmacHash::Sha256, &[self.fields.body.into()])
                 .await,

@@ -216,6 +216,7 @@ pub(crate) fn prepare(
         now_ms: now.as_millisecond() as u64,
         filler: &event_id,
         host: None,
+        hasher: None,
     };
     if is_signed {
         futures_lite::future::block_on(signer.sign(&source.verify, &mut draft))?;

@@ -23,6 +23,7 @@ pub(crate) use start::{
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::LazyLock;
+use std::task::Waker;
 use std::time::Duration;
 
 use ankusa_ring::{Class, ClockId, Ring, clock_us};
@@ -30,6 +31,7 @@ use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Host, TaskClass};
 use glommio::{Latency, Shares, TaskQueueHandle};
 
+use super::hasher::Turn;
 use super::system::System;
 use super::trusted_time::TrustedClock;
 
@@ -253,6 +255,34 @@ impl Host for CoreHost {
         x ^= x >> 27;
         self.random.set(x);
         x.wrapping_mul(0x2545_F491_4F6C_DD1D)
+    }
+}
+
+/// Without a ring, no task ever has company.
+impl Turn for CoreHost {
+    fn ready_tasks(&self) -> usize {
+        if_simulated!(self, |host| host.random() as usize % 4);
+        Ring::installed().map_or(0, Ring::ready_tasks)
+    }
+
+    fn after_ready(&self, work: Box<dyn FnOnce()>) {
+        if_simulated!(self, |host| {
+            // Simulated tasks take no time, so only a delay lets them meet.
+            let turn = host.sleep(Duration::from_micros(host.random() % 500));
+            let task = futures_util::FutureExt::map(turn, |()| work());
+            host.spawn(TaskClass::Ingest, Box::pin(task));
+        });
+        match Ring::current() {
+            Some(ring) => ring.after_ready(work),
+            None => unreachable!("only the tasks of a ring have company"),
+        }
+    }
+
+    fn wake_first(&self, wakers: Vec<Waker>) {
+        match Ring::installed() {
+            Some(ring) => ring.wake_first(wakers),
+            None => wakers.into_iter().for_each(Waker::wake),
+        }
     }
 }
 

@@ -49,6 +49,7 @@ impl<B: Backlog + 'static> Inner<B> {
         let (mut stored, replay) = (Parsed::new(&bytes), self.replayed.of(seq, start.sink));
         stored.attempt = start.attempt;
         stored.hashed = Some(&self.hashed_keys);
+        stored.hasher = self.hasher.get();
         let hook = stored.hook.as_ref().ok();
         let subject = self.subject(start, &stored);
         let reply_by_ms = self.prepare_reply(seq, start.sink, report);

@@ -6,7 +6,7 @@ wal: { type: dual }
 intake:
   type: kafka            # ANKUSA_INTAKE_TYPE=memory: no brokers, a log in ./data-dual.intake
   node_id: try-1         # stays the same when the host is replaced
-  kafka: { brokers: ["127.0.0.1:19091", "127.0.0.1:19092", "127.0.0.1:19093"] }
+  kafka: { brokers: ["127.0.0.1:19091", "127.0.0.1:19092", "127.0.0.1:19093"], compression: lz4 }
 backup:
   enabled: true
   max_age_ms: 1h         # topic retention must be at least twice this

@@ -3,7 +3,7 @@ admin: { token: "${ADMIN_TOKEN}" }
 wal: { type: dual }
 intake:
   type: kafka
-  kafka: { brokers: ["kafka-0.kafka:9092", "kafka-1.kafka:9092", "kafka-2.kafka:9092"] }
+  kafka: { brokers: ["kafka-0.kafka:9092", "kafka-1.kafka:9092", "kafka-2.kafka:9092"], compression: lz4 }
 backup:
   enabled: true
   max_age_ms: 1h

@@ -204,6 +204,8 @@ FLEET_DRILLS = Lane([
     Part("comparison with 0.9.0", LONG, f"with_release 4b1cf488 compare_with_release --seed {SEED} --seeds 20", needs="nginx"),
     Part("rolling upgrade, 0.9.0", LONG, "with_release 4b1cf488 run_tests", ignored("with_old_release::nodes_of_both_releases")),
     Part("rolling upgrade, 0.8.0", LONG, "with_release 0fa0f552 run_tests", ignored("with_old_release::nodes_of_both_releases")),
+    Part("compressed log, 0.9.0", LONG, "ANKUSA_KAFKA=$PWD/drills/kafka with_release 4b1cf488 run_tests",
+         ignored("the_previous_release_recovers_a_compressed_log"), needs="kafka"),
     Part("rolling upgrade, 0.7.0", LONG, "with_release cb1121a9 run_tests", ignored("with_old_release::nodes_of_both_releases")),
 ])
 

@@ -2,6 +2,7 @@
 //! change in any release.
 
 pub use crate::ask::{FedReplay, Feed, stream};
+pub use crate::compression::Compression;
 pub use crate::memory::external::{Appender, Queued, header_names, wrap, wrapped};
 use crate::producer::{Message, Producer, SendError, THROTTLED};
 pub use crate::record::sinks::{SinksOf, join_sinks, split_sinks, write_sinks};
@@ -59,6 +60,28 @@ pub fn live_replicas(log: &crate::jetstream::JetstreamLog) -> crate::Asked<u32> 
 
 /// The connection and durability settings of a core's producer.
 #[cfg(feature = "kafka")]
-pub fn kafka_producer_config(settings: &crate::kafka::KafkaSettings) -> rdkafka::ClientConfig {
-    settings.producer("bare")
+pub fn kafka_producer_config(
+    settings: &crate::kafka::KafkaSettings,
+    compression: Compression,
+) -> rdkafka::ClientConfig {
+    settings.producer("bare", compression)
+}
+
+#[cfg(feature = "kafka")]
+pub use crate::kafka::settings::ClientSettings as KafkaClientSettings;
+
+/// Like [`crate::kafka::KafkaLog::open`], with all settings.
+#[cfg(feature = "kafka")]
+pub fn open_kafka_log(
+    settings: KafkaClientSettings,
+) -> Result<crate::kafka::KafkaLog, crate::AskError> {
+    crate::kafka::KafkaLog::open_with(settings)
+}
+
+/// Like [`Producer::kafka`], with all settings.
+#[cfg(feature = "kafka")]
+pub fn kafka_producer(
+    settings: KafkaClientSettings,
+) -> std::io::Result<(Producer, crate::producer::Driver)> {
+    Producer::kafka_with(settings)
 }

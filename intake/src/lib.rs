@@ -29,6 +29,7 @@ pub mod verify;
 mod ask;
 mod attempts;
 mod certificate;
+mod compression;
 mod replay;
 
 pub use ask::{Answering, question, wait_for};

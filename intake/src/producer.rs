@@ -96,7 +96,18 @@ impl Producer {
         settings: KafkaSettings,
         sasl_extensions: Vec<(String, String)>,
     ) -> io::Result<(Producer, Driver)> {
-        let client = kafka::producer::Client::new(settings, sasl_extensions);
+        Producer::kafka_with(kafka::settings::ClientSettings {
+            kafka: settings,
+            sasl_extensions,
+            compression: crate::compression::Compression::None,
+        })
+    }
+
+    #[cfg(feature = "kafka")]
+    pub(crate) fn kafka_with(
+        settings: kafka::settings::ClientSettings,
+    ) -> io::Result<(Producer, Driver)> {
+        let client = kafka::producer::Client::new(settings);
         // Without an I/O driver, handing a message to a busy thread needs no system call.
         Producer::new(
             Client::Kafka(Box::new(client)),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+#[cfg(feature = "kafka")]
+use ankusa_intake::internal::{Compression, KafkaClientSettings};
 use ankusa_intake::jetstream::{self, Auth, JetstreamSettings};
 #[cfg(feature = "kafka")]
 use ankusa_intake::kafka::{KafkaSettings, Sasl, SaslMechanism, Tls};
@@ -65,10 +67,18 @@ pub(crate) fn kafka(kafka: &KafkaConfig, node: &str, timeout_ms: u64) -> KafkaSe
     }
 }
 
+/// Adds to `settings` what the released type has no fields for.
 #[cfg(feature = "kafka")]
-pub(crate) fn sasl_extensions(kafka: &KafkaConfig) -> Vec<(String, String)> {
+pub(crate) fn kafka_client(
+    settings: KafkaSettings,
+    kafka: &KafkaConfig,
+    compression: Compression,
+) -> KafkaClientSettings {
     let extensions = kafka.sasl.iter().flat_map(|sasl| &sasl.extensions);
-    extensions
-        .map(|(name, value)| (name.clone(), value.expose_str().to_owned()))
-        .collect()
+    let extensions = extensions.map(|(name, value)| (name.clone(), value.expose_str().to_owned()));
+    KafkaClientSettings {
+        kafka: settings,
+        sasl_extensions: extensions.collect(),
+        compression,
+    }
 }

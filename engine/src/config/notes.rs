@@ -9,7 +9,7 @@ use super::egress::managed::{SHARED, SHARED_STEP};
 use super::providers::{Retries, facts};
 use super::resolved::Source;
 use super::values::{Reader, Values};
-use super::{Config, DedupeScope, Env, Loaded, SinkKind, Warning};
+use super::{Config, DedupeScope, Env, IntakeType, Loaded, SinkKind, Warning};
 
 /// Collects the notes that depend only on the configuration. `check-config` adds those about the host.
 pub(super) fn notes(
@@ -43,6 +43,14 @@ pub(super) fn notes(
         note(
             "backup.wait_for_owner".into(),
             "is not set, so a second host that starts with this file stops this node from accepting hooks; set it to true".into(),
+        );
+    }
+    if (config.intake.as_ref()).is_some_and(|intake| intake.kind == IntakeType::Kafka)
+        && !values.present("intake.kafka.compression")
+    {
+        note(
+            "intake.kafka.compression".into(),
+            "is not set, so the node's partition takes fewer hooks and more space than it could; set it to lz4, or to none if a reader of the topic lacks that codec".into(),
         );
     }
     if config.archive.evict_delivered && config.history_max_disk_bytes() == 0 {

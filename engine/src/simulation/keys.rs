@@ -39,7 +39,7 @@ const NOT_DRAWN: [(&str, &str); 8] = [
     (
         "they describe a destination, which confirms, fails or rejects like the simulated one",
         "sinks[].tls sinks[].auth sinks[].path sinks[].max_record_bytes sinks[].topic sinks[].endpoint \
-         sinks[].brokers sinks[].ssl sinks[].sasl sinks[].servers sinks[].subject sinks[].table \
+         sinks[].brokers sinks[].compression sinks[].ssl sinks[].sasl sinks[].servers sinks[].subject sinks[].table \
          sinks[].queue_url sinks[].region sinks[].access_key_id sinks[].secret_access_key \
          sinks[].session_token sinks[].exchange sinks[].exchange_type sinks[].routing_key sinks[].stream \
          sinks[].project sinks[].token sinks[].wait_replicas sinks[].max_length",

@@ -2,6 +2,7 @@
 //! uses an unreachable Kafka.
 
 mod bucket;
+mod compression;
 mod erasure;
 mod kept;
 

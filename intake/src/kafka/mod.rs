@@ -26,7 +26,7 @@ pub(crate) mod producer;
 mod publisher;
 mod raw;
 mod read;
-mod settings;
+pub(crate) mod settings;
 mod side;
 mod stall;
 mod token;
@@ -49,6 +49,7 @@ use self::raw::RawClient;
 use self::settings::ClientSettings;
 use self::side::SideThread;
 use crate::ask::{Asked, lock, stream};
+use crate::compression::Compression;
 use crate::log::{AskError, Bounds, IntakeLog, Readiness, Replay, ReplayRequest, partition_of};
 use crate::verify::{Expected, Verified};
 
@@ -98,10 +99,15 @@ impl KafkaLog {
         kafka: KafkaSettings,
         sasl_extensions: Vec<(String, String)>,
     ) -> Result<KafkaLog, AskError> {
-        let settings = Arc::new(ClientSettings {
+        KafkaLog::open_with(ClientSettings {
             kafka,
             sasl_extensions,
-        });
+            compression: Compression::None,
+        })
+    }
+
+    pub(crate) fn open_with(settings: ClientSettings) -> Result<KafkaLog, AskError> {
+        let settings = Arc::new(settings);
         let thread = |error: std::io::Error| AskError::Unreachable(error.to_string());
         // Create the clients now, so that an invalid setting or file is reported at once.
         let refused = |error: String| AskError::Denied(error);

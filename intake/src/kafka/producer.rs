@@ -34,12 +34,9 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(kafka: KafkaSettings, sasl_extensions: Vec<(String, String)>) -> Client {
+    pub(crate) fn new(settings: ClientSettings) -> Client {
         Client {
-            settings: Arc::new(ClientSettings {
-                kafka,
-                sasl_extensions,
-            }),
+            settings: Arc::new(settings),
             batched: OnceCell::new(),
             unbatched: OnceCell::new(),
         }
@@ -93,7 +90,7 @@ impl Client {
                 topic: topic.to_string(),
                 ..self.settings.kafka.clone()
             },
-            sasl_extensions: self.settings.sasl_extensions.clone(),
+            ..ClientSettings::clone(&self.settings)
         });
         let check = tokio::task::spawn_blocking(move || check_topic(&native, &settings));
         check.await.map_err(|e| SendError::Connect(e.to_string()))?
@@ -111,6 +108,7 @@ impl Client {
             .set("linger.ms", "2")
             .set("max.in.flight.requests.per.connection", "2")
             .set("batch.num.messages", batch_max.to_string())
+            .set("compression.codec", self.settings.compression.word())
             // The partitioner of the Java client.
             .set("partitioner", "murmur2_random")
             // The caller and the broker limit the size.

@@ -24,12 +24,13 @@ use super::codes::{INVALID_TIMESTAMP, failure_of};
 use super::flusher::Flusher;
 use super::keeper::{Chore, Grave, Replacement};
 use super::raw::{FATAL, RawClient, Report, Says};
-use super::settings::KafkaSettings;
+use super::settings::ClientSettings;
 use super::stall::StallClock;
 use crate::attempts::{Attempts, DEADLINE, Key};
+use crate::compression::Compression;
 use crate::log::{Answer, Class, Failure, Outgoing, Publisher, Readiness};
 use crate::record::sinks::SinksOf;
-use crate::record::{HEADERS, HeaderRoom, RecordHead};
+use crate::record::{HEADERS, HeaderRoom, OVERHEAD_BYTES_MAX, RecordHead};
 
 /// Limits on the attempts of one core, in its batch and its client together.
 pub(super) const HELD_RECORDS_MAX: usize = 50_000;
@@ -88,6 +89,8 @@ pub struct KafkaPublisher {
     /// The attempts that the client does not have yet.
     batch: RefCell<Batch>,
     request_bytes: usize,
+    record_bytes_max: usize,
+    compression: Compression,
     stall: RefCell<StallClock>,
     flusher: Flusher,
     /// The last record of the previous batch, until the client reports on it.
@@ -126,7 +129,7 @@ impl KafkaPublisher {
         shared: Shared,
         client: RawClient,
         partition: u32,
-        settings: &KafkaSettings,
+        settings: &ClientSettings,
     ) -> std::io::Result<KafkaPublisher> {
         Ok(KafkaPublisher {
             flusher: Flusher::start(Arc::clone(&shared.wake))?,
@@ -138,6 +141,8 @@ impl KafkaPublisher {
             attempts: RefCell::default(),
             batch: RefCell::default(),
             request_bytes: settings.batch_bytes() as usize,
+            record_bytes_max: settings.max_record_bytes as usize,
+            compression: settings.compression,
             stall: RefCell::new(StallClock::new(settings.publish_timeout_ms)),
             in_flight: Cell::new(None),
             sent_us: Cell::new(0),
@@ -200,16 +205,23 @@ impl KafkaPublisher {
             return;
         };
         let (mut room, mut last) = (HeaderRoom::default(), None);
+        let mut padding = Vec::new();
         let produce = |key: Key, head: RecordHead<'_>, sinks: &[u8], value: &[u8]| {
-            let mut headers = [sinks; HEADERS + 1];
+            let bytes = OVERHEAD_BYTES_MAX + sinks.len() + value.len();
+            padding.resize(
+                self.compression.padding_bytes(bytes, self.record_bytes_max),
+                0,
+            );
+            fastrand::fill(&mut padding);
+            let mut headers = [sinks; HEADERS + 2];
             headers[..HEADERS].copy_from_slice(&head.headers(&mut room));
-            let headers = &headers[..HEADERS + usize::from(!sinks.is_empty())];
+            headers[HEADERS + 1] = &padding;
             #[expect(unsafe_code, reason = "the payload is not copied")]
             // SAFETY: `attempts` shares the payload, and keeps it until the report for `key` is
             // drained and settled. If the client is retired first, `attempts` moves with it into a
             // `Grave`, which waits for the reports. `Bytes` never moves or changes its data.
             let queued =
-                unsafe { client.produce(self.partition, &self.node, headers, value, key.0) };
+                unsafe { client.produce(self.partition, &self.node, &headers, value, key.0) };
             match queued {
                 Ok(()) => last = Some(key),
                 Err(code) => self.fail_unqueued(key, code),

@@ -61,8 +61,8 @@ unsafe impl Send for RawClient {}
 // SAFETY: librdkafka's handles may be used from several threads concurrently.
 unsafe impl Sync for RawClient {}
 
-/// The header names as C strings, in the order of [`crate::record::NAMES`], and then the sinks.
-const C_NAMES: [&CStr; HEADERS + 1] = [
+/// The header names as C strings, in the order of [`crate::record::NAMES`], and then the optional ones.
+const C_NAMES: [&CStr; HEADERS + 2] = [
     c"ankusa_intake_v",
     c"ankusa_intake_kind",
     c"ankusa_intake_node",
@@ -73,6 +73,7 @@ const C_NAMES: [&CStr; HEADERS + 1] = [
     c"ankusa_intake_tenant",
     c"ankusa_intake_source",
     c"ankusa_intake_sinks",
+    c"ankusa_intake_padding",
 ];
 
 /// Wakes the task. It runs on a library thread under the queue's lock, so it must do nothing else.
@@ -99,7 +100,7 @@ impl RawClient {
         role: &str,
         wake: Arc<AtomicWaker>,
     ) -> Result<RawClient, String> {
-        let config = settings.producer(role);
+        let config = settings.producer(role, settings.compression);
         let topic = CString::new(settings.topic.as_str()).map_err(|e| e.to_string())?;
         let native = config.create_native_config().map_err(|e| e.to_string())?;
         let throttle_ms = Arc::new(AtomicU32::new(0));
@@ -150,7 +151,7 @@ impl RawClient {
     }
 
     /// Queues one record without copying `payload`. `headers` has the values of all header names,
-    /// or of a prefix of them.
+    /// or of a prefix of them. An optional header with an empty value is left out.
     ///
     /// # Safety
     /// After `Ok`, `payload` must stay valid and unchanged until the report for `opaque` is
@@ -179,6 +180,8 @@ impl RawClient {
             };
             entry(V::RD_KAFKA_VTYPE_HEADER, Union { header })
         };
+        let mut present = (0..headers.len()).filter(|at| *at < HEADERS || !headers[*at].is_empty());
+        let given = 6 + present.clone().count().min(C_NAMES.len());
         let args: [sys::rd_kafka_vu_t; 6 + C_NAMES.len()] = std::array::from_fn(|at| match at {
             0 => entry(V::RD_KAFKA_VTYPE_RKT, Union { rkt: self.topic }),
             1 => entry(V::RD_KAFKA_VTYPE_PARTITION, Union { i32_: partition }),
@@ -197,9 +200,8 @@ impl RawClient {
             ),
             // No flags: the library neither copies nor frees the payload.
             5 => entry(V::RD_KAFKA_VTYPE_MSGFLAGS, Union { i: 0 }),
-            _ => header(at - 6),
+            _ => header(present.next().unwrap_or(0)),
         });
-        let given = args.len().min(6 + headers.len());
         // SAFETY: the arguments are valid for the call, which copies all of them except the
         // payload. The caller guarantees the payload's lifetime.
         unsafe {

@@ -81,7 +81,10 @@ fn read(
         return Ok(());
     }
     let told = |error: &KafkaError| consumer_error(error, topic);
-    let consumer: BaseConsumer = settings.consumer().create().map_err(|e| told(&e))?;
+    let consumer: BaseConsumer = settings
+        .consumer(settings.compression)
+        .create()
+        .map_err(|e| told(&e))?;
     let read_from = |position: u64| {
         let mut at = TopicPartitionList::new();
         at.add_partition_offset(topic, partition, Offset::Offset(position as i64))?;

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 use rdkafka::ClientConfig;
 
+use crate::compression::Compression;
+
 /// The configurable settings of the Kafka clients.
 #[derive(Clone)]
 pub struct KafkaSettings {
@@ -27,10 +29,14 @@ pub struct KafkaSettings {
 }
 
 /// Everything needed to create a client.
-pub(super) struct ClientSettings {
-    pub(super) kafka: KafkaSettings,
+#[derive(Clone)]
+pub struct ClientSettings {
+    /// The released settings.
+    pub kafka: KafkaSettings,
     /// Names and values sent with an OAUTHBEARER token.
-    pub(super) sasl_extensions: Vec<(String, String)>,
+    pub sasl_extensions: Vec<(String, String)>,
+    /// The codec of the producers. A consumer reads every codec.
+    pub compression: Compression,
 }
 
 impl std::ops::Deref for ClientSettings {
@@ -166,7 +172,7 @@ impl KafkaSettings {
     /// broker handles one request of a connection at a time, including the wait for replication, so
     /// a second request in flight would only queue there. See `batch` and `flusher` for when a
     /// request is sent.
-    pub(crate) fn producer(&self, role: &str) -> ClientConfig {
+    pub(crate) fn producer(&self, role: &str, compression: Compression) -> ClientConfig {
         let mut config = self.common(role);
         let part = |percent: u32| {
             (self.publish_timeout_ms / 100 * percent)
@@ -183,7 +189,8 @@ impl KafkaSettings {
         set("max.in.flight.requests.per.connection", "1");
         set("batch.size", &self.batch_bytes().to_string());
         set("batch.num.messages", &BATCH_RECORDS_MAX.to_string());
-        set("compression.codec", "none");
+        // The client's own thread compresses. It sends a batch plain if that would make it larger.
+        set("compression.codec", compression.word());
         let largest = self.max_record_bytes.saturating_add(RECORD_MARGIN_BYTES);
         set(
             "message.max.bytes",
@@ -204,8 +211,8 @@ impl KafkaSettings {
         config
     }
 
-    /// The consumer of a replay.
-    pub(super) fn consumer(&self) -> ClientConfig {
+    /// The consumer of a replay of records that were written with this codec.
+    pub(super) fn consumer(&self, compression: Compression) -> ClientConfig {
         let mut config = self.common("replay");
         let mut set = |key: &str, value: &str| {
             config.set(key, value);
@@ -217,11 +224,16 @@ impl KafkaSettings {
         set("auto.offset.reset", "error");
         set("enable.partition.eof", "true");
         set("check.crcs", "true");
-        set("fetch.message.max.bytes", "16000000");
+        set(
+            "fetch.message.max.bytes",
+            &compression.fetch_bytes().to_string(),
+        );
         set("fetch.max.bytes", "64000000");
-        set("receive.message.max.bytes", "100000000");
+        // It also limits the buffer for a zstd batch, which the client triples until a record of up to 128 MiB fits.
+        set("receive.message.max.bytes", "500000000");
         set("queued.min.messages", "1000000");
-        set("queued.max.messages.kbytes", "131072");
+        // The client fetches while its queue is below this, so one expanded fetch comes on top.
+        set("queued.max.messages.kbytes", "32768");
         set("fetch.queue.backoff.ms", "1");
         config
     }

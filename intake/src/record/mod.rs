@@ -11,6 +11,7 @@
 //! | `ankusa_intake_id` | the hook id, 36 bytes, hyphenated |
 //! | `ankusa_intake_tenant`, `_source` | for filtering and diagnosis, never authoritative |
 //! | `ankusa_intake_sinks` | optional: the sinks that wanted the hook, separated by commas |
+//! | `ankusa_intake_padding` | optional, on Kafka with zstd: random bytes that no reader uses |
 //!
 //! A probe has only the version, kind and node headers, and no value.
 //!

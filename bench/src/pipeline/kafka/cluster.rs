@@ -3,6 +3,8 @@
 //! Invariants: a [`Topic`] was created by this process, or was named by the user and found empty. Only the former
 //! is deleted.
 
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use ankusa_intake::internal::kafka_producer_config;
@@ -44,6 +46,13 @@ fn unique_name() -> String {
     format!("ankusa-bench-{:012x}", fastrand::u64(..1 << 48))
 }
 
+/// False for a baseline up to release 0.9.0.
+fn can_compress(program: &Path) -> Result<bool> {
+    let reference = Command::new(program).arg("config-reference").output();
+    let reference = reference.with_context(|| format!("running {}", program.display()))?;
+    Ok(String::from_utf8_lossy(&reference.stdout).contains("intake.kafka.compression"))
+}
+
 fn admin_options() -> AdminOptions {
     AdminOptions::new()
         .request_timeout(Some(TIMEOUT))
@@ -69,7 +78,8 @@ impl Cluster {
             Err(AskError::NotFound(_)) if args.topic.is_none() => {}
             Err(error) => bail!("cannot use the topic {}: {error}", settings.topic),
         }
-        let admin: AdminClient<_> = kafka_producer_config(&settings).create()?;
+        let admin: AdminClient<_> =
+            kafka_producer_config(&settings, args.compression()).create()?;
         let metadata = admin
             .inner()
             .fetch_metadata(Some(&settings.topic), TIMEOUT)?;
@@ -154,6 +164,10 @@ impl Topic<'_> {
             "type": "kafka", "node_id": self.node, "topic": self.name, "verify_topic": false,
             "kafka": self.cluster.args.of_node()?,
         });
+        if can_compress(&setup.plan.program)? {
+            setup.config["intake"]["kafka"]["compression"] =
+                self.cluster.args.compression().word().into();
+        }
         setup.config["backup"] = json!({
             "enabled": true, "interval_ms": "1d", "max_age_ms": "2d", "signing_key": SINK_SECRET,
             "store": { "type": "local", "root": root },
@@ -167,7 +181,7 @@ impl Topic<'_> {
 
     /// The connection and durability settings of the node's producer.
     pub(super) fn client_config(&self) -> ClientConfig {
-        kafka_producer_config(&self.cluster.settings)
+        kafka_producer_config(&self.cluster.settings, self.cluster.args.compression())
     }
 }
 

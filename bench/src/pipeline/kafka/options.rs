@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
+use ankusa_intake::internal::Compression;
 use ankusa_intake::kafka::{KafkaSettings, Sasl, SaslMechanism, Tls};
 use anyhow::{Context as _, Result};
+use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueEnum};
 
 /// Other users of the host can read a command line, but not the environment.
@@ -31,6 +33,9 @@ pub(in crate::pipeline) struct KafkaArgs {
     /// Replicas of a temporary topic [default: 3, or all brokers if there are fewer]
     #[arg(long, value_name = "N", requires = "kafka", conflicts_with = "topic", value_parser = clap::value_parser!(u8).range(1..))]
     pub(super) replicas: Option<u8>,
+    /// The codec of the node and of the bare producer [default: lz4]
+    #[arg(long, value_name = "CODEC", requires = "kafka", value_parser = PossibleValuesParser::new(Compression::WORDS))]
+    compression: Option<String>,
     /// Use TLS; --ssl-ca and --ssl-cert imply it
     #[arg(long, requires = "kafka")]
     ssl: bool,
@@ -72,6 +77,11 @@ impl KafkaArgs {
 
     pub(in crate::pipeline) fn has_brokers(&self) -> bool {
         !self.kafka.is_empty()
+    }
+
+    pub(super) fn compression(&self) -> Compression {
+        let chosen = self.compression.as_deref().and_then(Compression::parse);
+        chosen.unwrap_or(Compression::Lz4)
     }
 
     pub(super) fn settings(&self) -> Result<KafkaSettings> {

@@ -77,7 +77,8 @@ impl Brokers for Kafka {
         let intake = &mut host.config["intake"];
         intake["type"] = "kafka".into();
         intake["topic"] = self.topic.as_str().into();
-        intake["kafka"] = json!({ "brokers": BROKERS.split(',').collect::<Vec<_>>() });
+        intake["kafka"] =
+            json!({ "brokers": BROKERS.split(',').collect::<Vec<_>>(), "compression": "lz4" });
     }
 
     fn trim(&mut self, partition: u64, offset: u64) -> Result<()> {

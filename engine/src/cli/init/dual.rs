@@ -233,7 +233,13 @@ impl DualArgs {
         lines.fixed("intake: # confirms each hook before it is acknowledged");
         if let Some(brokers) = &self.kafka {
             lines.fixed("  type: kafka");
-            lines.add(&format!("  kafka: {{ brokers: {} }}", quoted(brokers)), "");
+            lines.add(
+                &format!(
+                    "  kafka: {{ brokers: {}, compression: lz4 }}",
+                    quoted(brokers)
+                ),
+                "",
+            );
         } else if let Some(url) = &self.nats {
             lines.fixed("  type: jetstream");
             lines.add(

@@ -87,8 +87,10 @@ impl Adapter {
                 if let Some(missing) = crate::config::files::missing_for_kafka(&intake.kafka) {
                     return Err(missing);
                 }
-                let extensions = connection::sasl_extensions(&intake.kafka);
-                KafkaLog::open_with_extensions(kafka_settings(intake), extensions)
+                let compression = config.fixed().kafka_compression;
+                let settings =
+                    connection::kafka_client(kafka_settings(intake), &intake.kafka, compression);
+                ankusa_intake::internal::open_kafka_log(settings)
                     .map(Adapter::Kafka)
                     .map_err(|e| format!("intake.kafka: {e}"))
             }

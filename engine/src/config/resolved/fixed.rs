@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_intake::internal::Compression;
 use ipnet::IpNet;
 
 use super::stores::{STORE_KEYS, StoreOptions};
@@ -25,6 +26,7 @@ pub(crate) struct Fixed {
     pub(super) has_bucket_log: bool,
     pub(in crate::config) node_id: Option<String>,
     pub(crate) is_new_node: bool,
+    pub(crate) kafka_compression: Compression,
     pub(super) stores: [StoreOptions; 3],
     pub(crate) backup_bytes_per_s: u64,
     pub(crate) backup_fallback_after: Duration,
@@ -53,6 +55,8 @@ impl Fixed {
             has_bucket_log: root.text("intake.type") == "bucket",
             node_id: root.text_opt("intake.node_id"),
             is_new_node: root.boolean("intake.new_node"),
+            kafka_compression: Compression::parse(&root.text("intake.kafka.compression"))
+                .unwrap_or_default(),
             stores: STORE_KEYS.map(|key| StoreOptions::read(&root.at(key))),
             backup_bytes_per_s: root.int("backup.bytes_per_s"),
             backup_fallback_after: Duration::from_millis(root.int("backup.fallback_after_ms")),

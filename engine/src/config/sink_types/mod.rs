@@ -6,7 +6,7 @@
 
 mod google_pubsub;
 mod jetstream;
-mod kafka;
+pub(crate) mod kafka;
 pub(crate) mod postgres;
 pub(crate) mod pull;
 pub(crate) mod rabbitmq;

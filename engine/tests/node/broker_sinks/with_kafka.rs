@@ -99,6 +99,22 @@ fn records_arrive_with_each_login_and_only_the_oversized_one_is_a_dead_letter() 
 
 #[test]
 #[ignore = "needs Kafka"]
+fn only_a_compressed_record_fits_a_topic_with_a_low_size_limit() {
+    let topic = format!("codecs-{}", std::process::id());
+    script(&["topic", "create", &topic, "1", "max.message.bytes=10000"]);
+    let node = start(["none", "lz4", "zstd"].map(|codec| {
+        let keys = format!("type: kafka, brokers: '{PLAIN}', topic: {topic}, compression: {codec}");
+        (codec, keys)
+    }));
+    let body = json!("x".repeat(20_000));
+    wait_too_large(&node, &node.post("none", &body), "max.message.bytes");
+    for codec in ["lz4", "zstd"] {
+        wait_delivered(&node, &node.post(codec, &body));
+    }
+}
+
+#[test]
+#[ignore = "needs Kafka"]
 fn conforms() {
     let (topic, tls) = (
         format!("conformance-{}", std::process::id()),

@@ -25,6 +25,7 @@ fn settings(sasl: Option<Sasl>) -> ClientSettings {
     ClientSettings {
         kafka,
         sasl_extensions: Vec::new(),
+        compression: Compression::None,
     }
 }
 

@@ -1,5 +1,6 @@
 //! `type: kafka`: one record per hook. The client is in the `intake` crate.
 
+use ankusa_intake::internal::Compression;
 use ankusa_intake::producer::Message;
 
 use super::{Outgoing, Registration, SinkType, Transport};
@@ -16,6 +17,7 @@ pub(super) const TYPE: Registration = Registration {
     keys: &[
         Key::texts("sources.*.sinks.#.brokers", &text::BROKER, "The bootstrap brokers.").required().types(NAMES).live(),
         Key::text("sources.*.sinks.#.key", &text::FIELD, "The fixed key of every record, or with `key_from` of those that have no other. An empty string sends no key, which spreads the records over all partitions.").or_computed("<tenant>/<source>").types(NAMES).live(),
+        Key::word("sources.*.sinks.#.compression", Compression::WORDS, "How the records are compressed. Every consumer of the topic needs the codec.").or("none").types(NAMES).live(),
         Key::map_or("sources.*.sinks.#.ssl", "enabled", "TLS settings. `true` uses the system's CA certificates.").types(NAMES).live(),
         Key::boolean("sources.*.sinks.#.ssl.enabled", "Whether to use TLS.").or("true").live(),
         Key::text("sources.*.sinks.#.ssl.ca", &text::PATH, "PEM file with the CA certificates to trust instead of the system's.").live(),
@@ -32,23 +34,38 @@ pub(super) const TYPE: Registration = Registration {
     read,
 };
 
+#[derive(Debug)]
+pub(crate) struct KafkaSink {
+    pub(crate) connection: KafkaConfig,
+    #[cfg_attr(not(feature = "kafka"), expect(dead_code))]
+    pub(crate) compression: Compression,
+}
+
 fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
     let kafka = KafkaConfig::read(r);
     rules::kafka_client(&kafka, &r.path, &format!("{}.type", r.path), r.values);
     require_address(r, "brokers");
+    let kafka = KafkaSink {
+        connection: kafka,
+        compression: Compression::parse(&r.text("compression")).unwrap_or_default(),
+    };
     let mut sink = BrokerSinkConfig::read(r, dispatch, kafka, r.text("topic"));
     sink.key = r.text_opt("key");
     sink.into_kind()
 }
 
-impl SinkType for KafkaConfig {
+impl SinkType for KafkaSink {
     fn name(&self) -> &'static str {
         NAMES[0]
     }
 
     fn secrets(&self) -> Vec<&Secret> {
-        let extensions = self.sasl.iter().flat_map(|sasl| &sasl.extensions);
-        let password = self.sasl.iter().flat_map(|sasl| &sasl.password);
+        let extensions = self
+            .connection
+            .sasl
+            .iter()
+            .flat_map(|sasl| &sasl.extensions);
+        let password = self.connection.sasl.iter().flat_map(|sasl| &sasl.password);
         password.chain(extensions.map(|(_, value)| value)).collect()
     }
 
@@ -57,7 +74,7 @@ impl SinkType for KafkaConfig {
     }
 
     fn addresses(&self) -> Vec<&str> {
-        self.brokers.iter().map(String::as_str).collect()
+        self.connection.brokers.iter().map(String::as_str).collect()
     }
 
     fn complete<'a>(&self, outgoing: &Outgoing<'a>, message: &mut Message<'a>) {

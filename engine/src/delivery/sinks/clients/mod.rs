@@ -15,16 +15,16 @@ use ankusa_intake::producer::{Driver, Message, Producer, SendError};
 use ankusa_wal::host::LocalFuture;
 use futures_util::future::LocalBoxFuture;
 
+use crate::config::sink_types::kafka::KafkaSink;
 use crate::config::sink_types::{Client, Connector, Failure, Sent, Stored};
-use crate::config::{JetstreamConfig, KafkaConfig, connection};
+use crate::config::{JetstreamConfig, connection};
 
-impl Connector for KafkaConfig {
+impl Connector for KafkaSink {
     #[cfg(feature = "kafka")]
     fn client(&self, timeout: Duration) -> io::Result<(Box<dyn Client>, Driver)> {
-        use crate::config::connection::{kafka, sasl_extensions};
-        let settings = kafka(self, "sink", timeout.as_millis() as u64);
-        let (producer, driver) =
-            ankusa_intake::producer::Producer::kafka(settings, sasl_extensions(self))?;
+        let settings = connection::kafka(&self.connection, "sink", timeout.as_millis() as u64);
+        let settings = connection::kafka_client(settings, &self.connection, self.compression);
+        let (producer, driver) = ankusa_intake::internal::kafka_producer(settings)?;
         Ok((Box::new(producer), driver))
     }
 

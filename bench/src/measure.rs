@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::child::{ThreadTimes, cpu_time, thread_times};
 use crate::hostfacts::{self, BusyMark, busy_mark};
-use crate::load::{self, LoadError, LoadPlan, LoadResult, Probe, Stop};
+use crate::load::{self, LoadError, LoadPlan, LoadResult, Probe, Samples, Stop};
 use crate::report::{Row, load_row, number};
 
 /// A running server to measure.
@@ -118,13 +118,22 @@ impl Probe for Sampler<'_> {
 
 /// Runs and measures one round.
 pub fn measure(subject: &Subject, plan: &LoadPlan) -> Result<Measured, LoadError> {
+    measure_with(subject, plan, None)
+}
+
+/// Like [`measure`]. `samples` replace the plan's bodies.
+pub(crate) fn measure_with(
+    subject: &Subject,
+    plan: &LoadPlan,
+    samples: Option<&Samples>,
+) -> Result<Measured, LoadError> {
     let mut sampler = Sampler {
         subject,
         opened: Sample::default(),
         closed: Sample::default(),
         idle: 0.0,
     };
-    let load = load::run(plan, &mut sampler)?;
+    let load = load::run_with(plan, samples, &mut sampler)?;
     let acks = load.acked_in_window.max(1) as f64;
     let (opened, closed) = (sampler.opened, sampler.closed);
     let us = |from: Duration, to: Duration| to.saturating_sub(from).as_nanos() as f64 / 1000.0;

@@ -14,6 +14,7 @@ use super::plan::{LoadPlan, Pace, Stop};
 use super::probe::{LoadError, Probe};
 use super::request::RequestFactory;
 use super::response::{json_text, json_true};
+use super::samples::Samples;
 use super::schedule::Schedule;
 use super::tally::LoadResult;
 use crate::sys::{self, Epoll, Interest};
@@ -25,11 +26,20 @@ const GRACE_MAX: Duration = Duration::from_secs(10);
 
 /// Runs the plan to its end.
 pub fn run(plan: &LoadPlan, probe: &mut dyn Probe) -> Result<LoadResult, LoadError> {
+    run_with(plan, None, probe)
+}
+
+/// Like [`run`]. `samples` replace the plan's bodies.
+pub(crate) fn run_with(
+    plan: &LoadPlan,
+    samples: Option<&Samples>,
+    probe: &mut dyn Probe,
+) -> Result<LoadResult, LoadError> {
     plan.validate().map_err(LoadError::Plan)?;
     let pinned = plan.core.map(sys::Pinned::to_core).transpose();
     let _pinned = pinned.map_err(io_error("pinning the load thread"))?;
     sys::precise_timers();
-    let mut client = Client::new(plan)?;
+    let mut client = Client::new(plan, samples)?;
     client.connect_all()?;
     client.run(probe)?;
     Ok(client.tally)
@@ -58,7 +68,7 @@ struct Client<'p> {
 }
 
 impl<'p> Client<'p> {
-    fn new(plan: &'p LoadPlan) -> Result<Client<'p>, LoadError> {
+    fn new(plan: &'p LoadPlan, samples: Option<&Samples>) -> Result<Client<'p>, LoadError> {
         let ledger = match &plan.ledger {
             Some(path) => Some(Ledger::create(path).map_err(io_error("creating the ledger"))?),
             None => None,
@@ -66,7 +76,8 @@ impl<'p> Client<'p> {
         let now = Instant::now();
         Ok(Client {
             plan,
-            factory: RequestFactory::new(plan, ledger.is_some()).map_err(LoadError::Plan)?,
+            factory: RequestFactory::with_samples(plan, samples, ledger.is_some())
+                .map_err(LoadError::Plan)?,
             epoll: Epoll::new(512).map_err(io_error("creating the poller"))?,
             connections: (0..plan.connections).map(|_| Connection::new()).collect(),
             idle: VecDeque::with_capacity(plan.connections),

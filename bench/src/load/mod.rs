@@ -11,19 +11,23 @@ mod plan;
 mod probe;
 mod request;
 mod response;
+mod samples;
 mod schedule;
 pub(crate) mod sign;
 mod tally;
+mod webhooks;
 
 #[cfg(test)]
 mod tests;
 
 pub use client::run;
+pub(crate) use client::run_with;
 pub use plan::{BodyPlan, LoadPlan, Pace, Stop};
 pub use probe::{LoadError, NoProbe, Probe};
 pub(crate) use request::sha256;
 pub use request::{Prepared, RequestFactory};
 pub use response::{Answer, Framing, ResponseError, parse};
+pub(crate) use samples::Samples;
 pub use schedule::Schedule;
 pub use sign::{Scheme, Signer};
 pub(crate) use tally::pooled_us;

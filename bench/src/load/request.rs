@@ -3,11 +3,15 @@
 //! There is one template per body size. It is patched in place, so an unsigned request costs only a few dozen
 //! written bytes. If the size allows, the body is the JSON `{"id":"<run>-<seq>","p":"…"}`. The `id` is
 //! unique, so it can serve as a dedupe key.
+//!
+//! With samples, there is one template for each, and only the key header is unique. A sample is signed once per
+//! run, because a signature for each request would make the generator slower than a proxy.
 
 use aws_lc_rs::digest;
 
 use super::plan::LoadPlan;
-use super::sign::Signer;
+use super::samples::Samples;
+use super::sign::{Scheme, Signer};
 
 /// `<16 hex digits of the run>-<16 hex digits of the seq>`.
 const ID_BYTES: usize = 33;
@@ -16,11 +20,16 @@ const BODY_BETWEEN: &[u8] = b"\",\"p\":\"";
 const BODY_AFTER: &[u8] = b"\"}";
 const FRAME_BYTES: usize = BODY_BEFORE.len() + ID_BYTES + BODY_BETWEEN.len() + BODY_AFTER.len();
 
+/// A reused signature stays far within a provider's tolerance.
+const SIGNATURE_LIFETIME_S: u64 = 60;
+
 /// Builds the requests of a plan.
 pub struct RequestFactory {
     templates: Vec<Template>,
     signer: Option<Signer>,
     digests: bool,
+    /// Whether a body's signature is valid for all its requests.
+    reuses_signatures: bool,
     /// The buffer for signed requests, whose head differs each time.
     signed: Vec<u8>,
 }
@@ -40,22 +49,39 @@ struct Template {
     /// The offsets of the seq's digits in the body and (below) in the key header.
     body_id_at: Option<usize>,
     key_at: Option<usize>,
+    /// The signature headers of the last request, and their time.
+    signature: Vec<u8>,
+    signed_s: Option<u64>,
 }
 
 impl RequestFactory {
     /// A factory for the plan; `digests` asks for the SHA-256 of each body.
     pub fn new(plan: &LoadPlan, digests: bool) -> Result<RequestFactory, String> {
+        RequestFactory::with_samples(plan, None, digests)
+    }
+
+    pub(super) fn with_samples(
+        plan: &LoadPlan,
+        samples: Option<&Samples>,
+        digests: bool,
+    ) -> Result<RequestFactory, String> {
         let signer = match &plan.signature {
             Some((scheme, secret)) => Some(Signer::new(*scheme, secret)?),
             None => None,
         };
-        let templates = plan
-            .body
-            .sizes
-            .iter()
-            .map(|size| Template::new(plan, *size))
-            .collect();
+        let filled = |size: &usize| {
+            let mut body = Vec::new();
+            let id_at = append_body(&mut body, plan.run, *size);
+            Template::new(plan, &body, id_at)
+        };
+        let of_sample = |body: &Vec<u8>| Template::new(plan, body, None);
+        let templates = match samples {
+            None => plan.body.sizes.iter().map(filled).collect(),
+            Some(samples) => samples.bodies().iter().map(of_sample).collect(),
+        };
+        let signs_id = matches!(plan.signature, Some((Scheme::StandardWebhooks, _)));
         Ok(RequestFactory {
+            reuses_signatures: samples.is_some() && !signs_id,
             templates,
             signer,
             digests,
@@ -82,7 +108,14 @@ impl RequestFactory {
         let mut id = [0u8; 20];
         id[..4].copy_from_slice(b"msg_");
         write_hex(&mut id[4..], seq);
-        signer.append_headers(&mut self.signed, &id, unix_s(), body);
+        let now_s = unix_s();
+        let is_fresh = |signed_s| now_s < signed_s + SIGNATURE_LIFETIME_S;
+        if !(self.reuses_signatures && template.signed_s.is_some_and(is_fresh)) {
+            template.signature.clear();
+            signer.append_headers(&mut template.signature, &id, now_s, body);
+            template.signed_s = Some(now_s);
+        }
+        self.signed.extend_from_slice(&template.signature);
         self.signed.extend_from_slice(b"\r\n");
         self.signed.extend_from_slice(body);
         Prepared {
@@ -93,7 +126,9 @@ impl RequestFactory {
 }
 
 impl Template {
-    fn new(plan: &LoadPlan, body_bytes: usize) -> Template {
+    /// `id_at` is the offset of the seq's digits in the body.
+    fn new(plan: &LoadPlan, body: &[u8], id_at: Option<usize>) -> Template {
+        let body_bytes = body.len();
         let mut head = format!(
             "POST {} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json\r\nContent-Length: {body_bytes}\r\n",
             plan.path, plan.target
@@ -110,12 +145,14 @@ impl Template {
         head.push_str("\r\n");
         let mut bytes = head.into_bytes();
         let body_at = bytes.len();
-        let body_id_at = append_body(&mut bytes, plan.run, body_bytes).map(|at| body_at + at);
+        bytes.extend_from_slice(body);
         Template {
             bytes,
             body_at,
-            body_id_at,
+            body_id_at: id_at.map(|at| body_at + at),
             key_at,
+            signature: Vec::new(),
+            signed_s: None,
         }
     }
 
@@ -167,7 +204,6 @@ pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::sign::Scheme;
     use super::*;
 
     fn plan(size: usize) -> LoadPlan {

@@ -9,12 +9,12 @@ use anyhow::{Context as _, Result};
 use super::delay::DelayProxy;
 use super::kafka::{self, BareProducer, Cluster, KafkaArgs};
 use super::latency::Series;
-use super::rig::{Rig, Running, Setup, at_rate, check, closed_loop};
+use super::rig::{Rig, Running, Setup, check, closed_loop};
 use super::{PipelineArgs, ratio};
 use crate::child::IntakePlan;
 use crate::intake::rig::{BROKERS, Brokers, Topic};
 use crate::load::LoadPlan;
-use crate::measure::{Round, measure};
+use crate::measure::Round;
 use crate::report::Report;
 use crate::sys;
 
@@ -114,13 +114,11 @@ pub(super) fn measure_round(
             warmup: round.warmup,
             ..closed_loop(subject, &round)
         };
-        series
-            .times
-            .during(running, || Ok(measure(subject, &plan)?))?
+        series.times.during(running, || running.measure(&plan))?
     } else {
         series
             .times
-            .during(running, || at_rate(subject, &round, series.rate))?
+            .during(running, || running.at_rate(&round, series.rate))?
     };
     let name = series.title(label);
     check(report, &name, &measured)?;

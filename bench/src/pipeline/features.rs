@@ -76,7 +76,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
         }
         subjects.push(running);
     }
-    let all = throughput::alternate(rig, report, "features", &subjects, rig.args.bodies[0])?;
+    let all = throughput::alternate(rig, report, "features", &subjects)?;
     let cpu = throughput::cpu_together(rig, &subjects)?;
     let (peak, series) = footprint(&subjects[0])?;
     for ((running, rounds), own_cpu) in subjects.iter().zip(&all).zip(&cpu).skip(1) {

@@ -8,10 +8,10 @@ use hdrhistogram::Histogram;
 
 use super::ack_times::{AckTimes, PARTS};
 use super::ratio;
-use super::rig::{Rig, Setup, at_rate, check};
+use super::rig::{Rig, Running, Setup, check};
 use crate::device::{self, DevicePlan};
 use crate::load::pooled_us;
-use crate::measure::{Round, Subject};
+use crate::measure::Round;
 use crate::report::Report;
 
 /// The name of the series with the device's own latency.
@@ -118,7 +118,7 @@ fn alternate(
                 let name = series.title(label);
                 let measured = series
                     .times
-                    .during(running, || at_rate(&running.subject, &round, series.rate))?;
+                    .during(running, || running.at_rate(&round, series.rate))?;
                 check(report, &name, &measured)?;
                 running.settle()?;
                 report.row(measured.row(&name, &round));
@@ -130,7 +130,7 @@ fn alternate(
             let (proxy, series) = (&subjects[subjects.len() - 1], &mut all[subjects.len() + 1]);
             series
                 .rounds
-                .push(during_syncs(&proxy.subject, round, series.rate, &device)?);
+                .push(during_syncs(proxy, round, series.rate, &device)?);
         }
     }
     by_rate
@@ -151,7 +151,7 @@ fn alternate(
 
 /// The latency of `subject` while the generator's core syncs the device without pause.
 fn during_syncs(
-    subject: &Subject,
+    running: &Running,
     round: Round,
     rate: u32,
     device: &DevicePlan,
@@ -166,7 +166,7 @@ fn during_syncs(
         ..device.clone()
     };
     let syncs = std::thread::spawn(move || device::run(&device));
-    let measured = at_rate(subject, &round, rate);
+    let measured = running.at_rate(&round, rate);
     syncs
         .join()
         .map_err(|_| anyhow!("the sync thread panicked"))??;

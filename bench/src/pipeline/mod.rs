@@ -5,6 +5,7 @@
 
 mod ack_times;
 mod actions;
+mod bodies;
 mod boot;
 mod cores;
 mod dead_letters;
@@ -33,14 +34,15 @@ mod throughput;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use serde_json::json;
 
-use crate::args::{BenchArgs, NodeArgs, parse_duration, parse_size};
+use crate::args::{BenchArgs, NodeArgs, parse_duration};
 use crate::hostfacts;
 use crate::report::{Figure, Report};
 
+use bodies::Bodies;
 use features::Feature;
 use rig::Rig;
 
@@ -96,6 +98,17 @@ enum Part {
     Incident,
 }
 
+impl Part {
+    /// Whether it can send `webhooks` or a directory. The others need a unique ID in each body.
+    fn takes_samples(self) -> bool {
+        use Part::{Backlog, Dual, Latency, Modes, NewStore, Sustained, Throughput};
+        matches!(
+            self,
+            Throughput | Sustained | NewStore | Modes | Latency | Backlog | Dual
+        )
+    }
+}
+
 /// Options of `pipeline` and `report`.
 #[derive(Args, Debug)]
 struct CommonArgs {
@@ -109,9 +122,9 @@ struct CommonArgs {
     /// Connections of the load generator
     #[arg(short, long, default_value_t = 256, value_name = "N")]
     connections: usize,
-    /// Body sizes for throughput; all other measurements use the first
-    #[arg(long, default_value = "1024,10240", value_delimiter = ',', value_name = "BYTES", value_parser = parse_size)]
-    bodies: Vec<usize>,
+    /// What to send: a size in bytes, `webhooks` for generated JSON of 10 KB on average, or a directory with one body per file. Throughput uses each; all other measurements use the first
+    #[arg(long, default_value = "1024,10240", value_delimiter = ',', value_name = "BODIES", value_parser = Bodies::parse)]
+    bodies: Vec<Bodies>,
     /// Hooks per second at which latency is measured
     #[arg(long, default_value = "1000,5000,10000", value_delimiter = ',', value_name = "PER_S", value_parser = clap::value_parser!(u32).range(1..))]
     rates: Vec<u32>,
@@ -213,18 +226,29 @@ fn parse_variant(text: &str) -> Result<Variant, &'static str> {
 impl CommonArgs {
     fn report(&self, name: &'static str) -> Report {
         let bench = &self.bench;
+        let body_bytes = Vec::from_iter(self.bodies.iter().map(Bodies::mean_bytes));
+        let bodies = Vec::from_iter(self.bodies.iter().map(Bodies::to_string));
         let settings = json!({
-            "connections": self.connections, "body_bytes": self.bodies, "rates": self.rates,
+            "connections": self.connections, "bodies": bodies, "body_bytes": body_bytes, "rates": self.rates,
             "rounds": bench.rounds, "duration_s": bench.duration.as_secs_f64(),
             "warmup_s": bench.warmup.as_secs_f64(), "sync": self.node.sync,
             "groups_inflight": self.node.groups_inflight,
         });
-        Report::new(name, hostfacts::gather(Some(&self.node.data)), settings)
+        let mut report = Report::new(name, hostfacts::gather(Some(&self.node.data)), settings);
+        for warning in self.bodies.iter().filter_map(Bodies::warning) {
+            report.warn(warning);
+        }
+        report
     }
 }
 
 /// Runs the command. If a part fails, the results before it are still written.
 pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
+    let has_samples = args.common.bodies.iter().any(|own| own.samples().is_some());
+    ensure!(
+        !has_samples || args.parts.iter().all(|part| part.takes_samples()),
+        "--bodies must be sizes, except for the parts throughput, sustained, new-store, modes, latency, backlog and dual"
+    );
     let rig = Rig::start(&args.common)?;
     let mut report = args.common.report("pipeline");
     let result = args.parts.iter().try_for_each(|part| match part {

@@ -1,4 +1,4 @@
-//! The whole job in disk mode, on Kafka and on a bucket, beside nginx, in the same rounds.
+//! The whole job in disk mode, on Kafka and on a bucket, beside nginx and a bare producer, in the same rounds.
 //!
 //! All threads of a subject share one core. MinIO's data is in memory, because a real bucket does not share the
 //! node's disk.
@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result};
 use serde_json::json;
 
 use super::delay::DelayProxy;
+use super::kafka::{BARE, BareProducer, Cluster, KafkaArgs, records};
 use super::latency::Series;
 use super::rig::{RemoveOnDrop, Rig, Running};
 use super::{PipelineArgs, dual, ratio, throughput};
@@ -25,7 +26,8 @@ const BUCKET_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Result<()> {
     let script = args.kafka.as_deref();
-    let brokers = Brokers::new(script.context("the part `modes` needs --kafka")?)?;
+    Brokers::new(script.context("the part `modes` needs --kafka")?)?;
+    let cluster = Cluster::connect(&KafkaArgs::plain(BROKERS, 3))?;
     let core = rig.args.bench.load_core;
     let dir = RemoveOnDrop(fresh_dir("/dev/shm/ankusa-bench-modes".as_ref())?);
     let server = minio::start(&args.minio, &dir.0, free_address()?, core)?;
@@ -44,7 +46,9 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
         setups
     });
     for setup in &mut kafka {
-        topics.push(dual::enable(setup, &brokers, BROKERS)?);
+        let topic = cluster.topic()?;
+        topic.enable(setup)?;
+        topics.push(topic);
         setup.plan.is_floating = false;
     }
     for (index, setup) in bucket.iter_mut().enumerate() {
@@ -56,13 +60,35 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
         setup.config["backup"] = minio::backup(&format!("http://{front}"));
     }
     let subjects = rig.beside_proxy([disk, kafka, bucket].into_iter().flatten().collect())?;
-    at_full_speed(rig, report, &subjects)?;
-    at_constant_rate(rig, report, &subjects)
+    let on_kafka = &subjects[topics.len()..][..topics.len()];
+    let bare = {
+        let _inherited = Pinned::to_core(rig.args.bench.server_core)?;
+        BareProducer::beside(rig, &on_kafka[0], &topics[0])?
+    };
+    at_full_speed(rig, report, &subjects, &bare)?;
+    for (running, topic) in on_kafka.iter().zip(&topics) {
+        // The newest records must be the node's own.
+        throughput::deliver(rig, running, &rig.round(0))?;
+        running.settle()?;
+        let name = format!("{LABEL}, {}: on a broker", running.subject.name);
+        report.add(name, "B/hook", &[records::newest(topic)?.bytes_per_hook]);
+    }
+    at_constant_rate(rig, report, &subjects, &bare)
 }
 
 /// `subjects` has the builds of each mode in turn, and then nginx.
-fn at_full_speed(rig: &Rig<'_>, report: &mut Report, subjects: &[Running]) -> Result<()> {
-    let all = throughput::alternate(rig, report, LABEL, subjects, rig.args.bodies[0])?;
+fn at_full_speed(
+    rig: &Rig<'_>,
+    report: &mut Report,
+    subjects: &[Running],
+    bare: &BareProducer,
+) -> Result<()> {
+    let mut bare_rates = Vec::new();
+    let all = throughput::alternate_with(rig, report, LABEL, subjects, |round| {
+        bare_rates.push(bare.highest_rate(round)?);
+        Ok(())
+    })?;
+    report.add(format!("{LABEL}, {BARE}: confirmed"), "1/s", &bare_rates);
     let name = |index: usize| &subjects[index].subject.name;
     let nginx = subjects.len() - 1;
     let builds = nginx / MODES.len();
@@ -89,18 +115,26 @@ fn at_full_speed(rig: &Rig<'_>, report: &mut Report, subjects: &[Running]) -> Re
     Ok(())
 }
 
-fn at_constant_rate(rig: &Rig<'_>, report: &mut Report, subjects: &[Running]) -> Result<()> {
+fn at_constant_rate(
+    rig: &Rig<'_>,
+    report: &mut Report,
+    subjects: &[Running],
+    bare: &BareProducer,
+) -> Result<()> {
     let rate = rig.args.rates[0];
     let series = |running: &Running| Series::new(&running.subject.name, rate);
     let mut all: Vec<Series> = subjects.iter().map(series).collect();
+    let mut floor = Series::new(BARE, rate);
     for mut round in rig.rounds() {
         // Enough for a wait of half a second. With more, many requests would be the first on their connection.
         round.connections = round.connections.min(rate.div_ceil(2) as usize);
         for (running, series) in subjects.iter().zip(&mut all) {
             dual::measure_round(report, LABEL, running, series, round)?;
         }
+        floor.rounds.push(bare.measure(report, &round, rate)?);
     }
     all.iter()
+        .chain([&floor])
         .for_each(|series| series.summarize(report, LABEL));
     Ok(())
 }

@@ -30,6 +30,10 @@ fn without_default_rates(option: Arg) -> Arg {
     )
 }
 
+fn with_webhooks(option: Arg) -> Arg {
+    if_quick("webhooks")(option.default_value("webhooks,1024"))
+}
+
 /// Options of `report`.
 #[derive(Args, Debug)]
 #[command(
@@ -37,7 +41,7 @@ fn without_default_rates(option: Arg) -> Arg {
     mut_arg("rounds", if_quick("2")),
     mut_arg("duration", if_quick("1500ms")),
     mut_arg("warmup", if_quick("300ms")),
-    mut_arg("bodies", if_quick("1024"))
+    mut_arg("bodies", with_webhooks)
 )]
 pub(crate) struct ReportArgs {
     #[command(flatten)]

@@ -9,11 +9,12 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::CommonArgs;
+use super::bodies::Bodies;
 use super::nginx::Nginx;
 use crate::child::{Node, NodePlan};
 use crate::ingest::node_subject;
 use crate::load::{LoadPlan, LoadResult, Pace, Scheme, Stop};
-use crate::measure::{Measured, Round, Subject, measure};
+use crate::measure::{Measured, Round, Subject, measure, measure_with};
 
 pub(super) const SINK_SECRET: &str = "whsec_b25seS1mb3ItYS1iZW5jaG1hcmstMDEyMzQ1Njc4OQ==";
 pub(super) const PROVIDER_SECRET: &str = "only-for-a-benchmark";
@@ -40,6 +41,8 @@ pub(super) struct Setup {
 /// A running subject.
 pub(super) struct Running {
     pub(super) subject: Subject,
+    /// What [`Running::measure`] sends, if that is a set of samples.
+    pub(super) bodies: Bodies,
     process: Process,
 }
 
@@ -129,6 +132,7 @@ impl<'a> Rig<'a> {
         let _dir = (!self.args.node.keep).then(|| RemoveOnDrop(setup.plan.dir.clone()));
         Ok(Running {
             subject: self.subject(&setup, &node),
+            bodies: self.args.bodies[0].clone(),
             process: Process::Node {
                 node,
                 setup: Box::new(setup),
@@ -163,6 +167,7 @@ impl<'a> Rig<'a> {
                 pid: nginx.server.pid(),
                 device: None,
             },
+            bodies: self.args.bodies[0].clone(),
             process: Process::Proxy { _nginx: nginx },
         });
         Ok(all)
@@ -174,9 +179,11 @@ impl<'a> Rig<'a> {
     }
 
     pub(super) fn round(&self, number: usize) -> Round {
-        self.args
-            .bench
-            .round(number, self.args.connections, self.args.bodies[0])
+        self.args.bench.round(
+            number,
+            self.args.connections,
+            self.args.bodies[0].mean_bytes(),
+        )
     }
 }
 
@@ -206,6 +213,15 @@ impl Setup {
 }
 
 impl Running {
+    pub(super) fn measure(&self, plan: &LoadPlan) -> Result<Measured> {
+        Ok(measure_with(&self.subject, plan, self.bodies.samples())?)
+    }
+
+    /// Measures one round at a constant rate.
+    pub(super) fn at_rate(&self, round: &Round, rate: u32) -> Result<Measured> {
+        self.measure(&open_loop(&self.subject, round, rate))
+    }
+
     pub(super) fn node(&self) -> Result<&Node> {
         match &self.process {
             Process::Node { node, .. } => Ok(node),
@@ -273,17 +289,20 @@ pub(super) fn closed_loop(subject: &Subject, round: &Round) -> LoadPlan {
     }
 }
 
-/// Measures one round at a constant rate.
+/// Like [`Running::at_rate`], always with bodies of the round's size.
 pub(super) fn at_rate(subject: &Subject, round: &Round, rate: u32) -> Result<Measured> {
-    let plan = LoadPlan {
+    Ok(measure(subject, &open_loop(subject, round, rate))?)
+}
+
+fn open_loop(subject: &Subject, round: &Round, rate: u32) -> LoadPlan {
+    LoadPlan {
         pace: Pace::Open {
             rate: rate.into(),
             ramp: Duration::ZERO,
         },
         warmup: round.warmup,
         ..closed_loop(subject, round)
-    };
-    Ok(measure(subject, &plan)?)
+    }
 }
 
 /// Polls `is_done` every 5 ms.

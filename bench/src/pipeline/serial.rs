@@ -91,7 +91,7 @@ fn serial_share(shares: &BTreeMap<String, f64>) -> f64 {
 }
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
-    for &body_bytes in &rig.args.bodies {
+    for body_bytes in rig.args.bodies.iter().map(super::Bodies::mean_bytes) {
         let label = format!("production, {body_bytes} B");
         let mut setup = rig.setup("production");
         features::enable(Feature::Production, &mut setup)?;

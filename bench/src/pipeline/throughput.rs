@@ -8,7 +8,7 @@ use anyhow::{Result, anyhow};
 use super::ratio;
 use super::rig::{Rig, Running, check, closed_loop, drain, fill, wait_for};
 use crate::child::cpu_time;
-use crate::measure::{Measured, Round, measure};
+use crate::measure::{Measured, Round};
 use crate::report::{Report, Summary, number};
 
 /// Hooks per subject in [`cpu_together`], for each second of `--duration`.
@@ -23,13 +23,16 @@ pub(super) struct Rounds {
     pub(super) settle_s: Vec<f64>,
 }
 
-/// Returns the node's median rate for each body size.
+/// Returns the node's median rate for each of `--bodies`.
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<Vec<f64>> {
     let mut rates = Vec::new();
-    for &body in &rig.args.bodies {
-        let subjects = rig.beside_proxy(rig.setups())?;
-        let label = format!("{body} B");
-        let all = alternate(rig, report, &label, &subjects, body)?;
+    for bodies in &rig.args.bodies {
+        let mut subjects = rig.beside_proxy(rig.setups())?;
+        for running in &mut subjects {
+            running.bodies = bodies.clone();
+        }
+        let label = bodies.to_string();
+        let all = alternate(rig, report, &label, &subjects)?;
         for (running, rounds) in subjects.iter().zip(&all).skip(1) {
             let name = format!("{label}, ankusa over {}", running.subject.name);
             report.figure(ratio(name, &all[0].rate, &rounds.rate));
@@ -45,8 +48,19 @@ pub(super) fn alternate(
     report: &mut Report,
     label: &str,
     subjects: &[Running],
-    body_bytes: usize,
 ) -> Result<Vec<Rounds>> {
+    alternate_with(rig, report, label, subjects, |_| Ok(()))
+}
+
+/// Like [`alternate`], and calls `after_round` when all subjects have had a round.
+pub(super) fn alternate_with(
+    rig: &Rig<'_>,
+    report: &mut Report,
+    label: &str,
+    subjects: &[Running],
+    mut after_round: impl FnMut(&Round) -> Result<()>,
+) -> Result<Vec<Rounds>> {
+    let body_bytes = subjects[0].bodies.mean_bytes();
     let duration = rig.args.bench.warmup;
     for running in subjects {
         deliver(
@@ -86,6 +100,7 @@ pub(super) fn alternate(
             row.push(("delivered_per_s", number(rate)));
             report.row(row);
         }
+        after_round(&round)?;
     }
     for (running, rounds) in subjects.iter().zip(&all) {
         let name = format!("{label}, {}", running.subject.name);
@@ -130,7 +145,7 @@ pub(super) fn cpu_together(rig: &Rig<'_>, subjects: &[Running]) -> Result<Vec<Ve
 pub(super) fn deliver(rig: &Rig<'_>, running: &Running, round: &Round) -> Result<(Measured, f64)> {
     let before = rig.consumer.received()?;
     let start = Instant::now();
-    let measured = measure(&running.subject, &closed_loop(&running.subject, round))?;
+    let measured = running.measure(&closed_loop(&running.subject, round))?;
     let hooks = measured.load.acked.len();
     if running.delivers_by_http() {
         wait_for("deliveries", || {

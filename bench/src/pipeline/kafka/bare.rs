@@ -1,29 +1,32 @@
 //! The floor of an acknowledgement on Kafka: a librdkafka producer that serves no HTTP and writes no disk.
 //!
-//! It sends a copy of one of the node's records to the node's partition, with `acks=all`. Like the node, it
+//! It sends copies of the node's records to the node's partition, with `acks=all`. Like the node, it
 //! collects the records that become due until the previous batch is confirmed.
 
+use std::cell::Cell;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use hdrhistogram::Histogram;
-use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaResult;
 use rdkafka::message::{Header, Headers, OwnedHeaders, OwnedMessage};
 use rdkafka::producer::{BaseRecord, DeliveryResult, ProducerContext, ThreadedProducer};
-use rdkafka::{ClientContext, Message, Offset, TopicPartitionList};
+use rdkafka::{ClientContext, Message};
 
-use super::BARE;
 use super::cluster::{TIMEOUT, Topic};
-use crate::load::new_histogram;
+use super::{BARE, records};
+use crate::load::{LoadPlan, Stop, new_histogram};
 use crate::measure::Round;
 use crate::pipeline::latency::Series;
-use crate::pipeline::rig::{Rig, Running, fill};
+use crate::pipeline::rig::{Rig, Running, closed_loop};
 use crate::report::Report;
 use crate::sys;
 
 const BATCH_RECORDS_MAX: usize = 10_000;
+/// The copies fill more than one request, so that none has a record twice.
+const COPIED_BYTES: usize = 2 << 20;
+const COPIED_RECORDS_MAX: usize = 2_000;
 
 /// The result of one record.
 struct Confirmation {
@@ -31,7 +34,7 @@ struct Confirmation {
     latency: KafkaResult<Duration>,
 }
 
-/// Its channel holds at most one batch.
+/// Its channel holds at most the open records.
 struct Confirmations(Sender<Confirmation>);
 
 impl ClientContext for Confirmations {}
@@ -52,44 +55,58 @@ impl ProducerContext for Confirmations {
 pub(in crate::pipeline) struct BareProducer {
     producer: ThreadedProducer<Confirmations>,
     confirmations: Receiver<Confirmation>,
-    record: OwnedMessage,
+    /// The node's records, each with the headers of its copy.
+    records: Vec<(OwnedMessage, OwnedHeaders)>,
+    sent: Cell<usize>,
     key: String,
-    headers: OwnedHeaders,
     cpu: usize,
 }
 
+/// The headers of a record, with `key` in place of the node's ID.
+fn renamed_headers(record: &OwnedMessage, key: &str) -> OwnedHeaders {
+    let mut headers = OwnedHeaders::new();
+    for header in record.headers().into_iter().flat_map(Headers::iter) {
+        let value = if header.value == record.key() {
+            Some(key.as_bytes())
+        } else {
+            header.value
+        };
+        headers = headers.insert(Header {
+            key: header.key,
+            value,
+        });
+    }
+    headers
+}
+
 impl BareProducer {
-    /// Sends hooks to `node`, which writes to `topic`, and copies the last one's record.
+    /// Sends hooks to `node`, which writes to `topic`, and copies their records.
     pub(in crate::pipeline) fn beside(
         rig: &Rig<'_>,
         node: &Running,
         topic: &Topic<'_>,
     ) -> Result<BareProducer> {
         let round = Round {
-            connections: 1,
+            connections: 16,
             ..rig.round(0)
         };
-        fill(&node.subject, &round, 3)?;
-        let record = last_record(topic)?;
-        ensure!(
-            record.key() == Some(topic.node.as_bytes())
-                && record.payload().map_or(0, <[u8]>::len) >= round.body_bytes,
-            "another program writes to the topic {}",
-            topic.name
-        );
+        let hooks = (COPIED_BYTES / round.body_bytes.max(1)).clamp(3, COPIED_RECORDS_MAX);
+        node.measure(&LoadPlan {
+            stop: Stop::Count(hooks as u64),
+            ..closed_loop(&node.subject, &round)
+        })?;
+        node.settle()?;
         // The node must not take the copies for the records of its replacement.
         let key = topic.node.to_uppercase();
-        let mut headers = OwnedHeaders::new();
-        for header in record.headers().into_iter().flat_map(Headers::iter) {
-            let value = if header.value == record.key() {
-                Some(key.as_bytes())
-            } else {
-                header.value
-            };
-            headers = headers.insert(Header {
-                key: header.key,
-                value,
-            });
+        let mut records = Vec::new();
+        for record in records::newest(topic)?.kept {
+            ensure!(
+                record.key() == Some(topic.node.as_bytes()),
+                "another program writes to the topic {}",
+                topic.name
+            );
+            let headers = renamed_headers(&record, &key);
+            records.push((record, headers));
         }
         let (sender, confirmations) = channel();
         let producer = topic
@@ -101,9 +118,9 @@ impl BareProducer {
         let bare = BareProducer {
             producer,
             confirmations,
-            record,
+            records,
+            sent: Cell::new(0),
             key,
-            headers,
             cpu: rig.args.bench.server_core,
         };
         // Opens the connection.
@@ -113,7 +130,7 @@ impl BareProducer {
     }
 
     /// The latencies of one round, from when each record was due.
-    pub(super) fn measure(
+    pub(in crate::pipeline) fn measure(
         &self,
         report: &mut Report,
         round: &Round,
@@ -154,44 +171,38 @@ impl BareProducer {
         Ok(latencies)
     }
 
+    /// The records per second that the partition confirms while as many are open as the round has connections.
+    pub(in crate::pipeline) fn highest_rate(&self, round: &Round) -> Result<f64> {
+        let _pinned = sys::Pinned::to_core(self.cpu)?;
+        let began = Instant::now();
+        let mut sent = 0;
+        let mut confirmed = 0;
+        loop {
+            while sent - confirmed < round.connections && began.elapsed() < round.duration {
+                self.send(Instant::now())?;
+                sent += 1;
+            }
+            if confirmed == sent {
+                return Ok(confirmed as f64 / began.elapsed().as_secs_f64());
+            }
+            self.next_confirmation()?.latency?;
+            confirmed += 1;
+        }
+    }
+
     fn send(&self, due: Instant) -> Result<()> {
-        let record = BaseRecord::with_opaque_to(self.record.topic(), Box::new(due))
-            .partition(self.record.partition())
+        let number = self.sent.replace(self.sent.get() + 1);
+        let (original, headers) = &self.records[number % self.records.len()];
+        let record = BaseRecord::with_opaque_to(original.topic(), Box::new(due))
+            .partition(original.partition())
             .key(&self.key)
-            .headers(self.headers.clone())
-            .payload(self.record.payload().unwrap_or_default());
+            .headers(headers.clone())
+            .payload(original.payload().unwrap_or_default());
         Ok(self.producer.send(record).map_err(|(error, _)| error)?)
     }
 
     fn next_confirmation(&self) -> Result<Confirmation> {
         let next = self.confirmations.recv_timeout(TIMEOUT);
         next.context("the brokers do not confirm the bare producer's records")
-    }
-}
-
-fn last_record(topic: &Topic<'_>) -> Result<OwnedMessage> {
-    let consumer: BaseConsumer = topic
-        .client_config()
-        // The client requires a group, but neither joins it nor commits to it.
-        .set("group.id", "ankusa-bench")
-        .set("enable.auto.commit", "false")
-        .create()?;
-    let mut position = TopicPartitionList::new();
-    position.add_partition_offset(&topic.name, topic.partition(), Offset::OffsetTail(1))?;
-    consumer.assign(&position)?;
-    let began = Instant::now();
-    let mut cause = "timed out".to_owned();
-    loop {
-        match consumer.poll(Duration::from_millis(100)) {
-            Some(Ok(record)) => return Ok(record.detach()),
-            // Reading needs no permission for the group.
-            Some(Err(error)) => cause = error.to_string(),
-            None => {}
-        }
-        ensure!(
-            began.elapsed() < TIMEOUT,
-            "cannot read the topic {}: {cause}",
-            topic.name
-        );
     }
 }

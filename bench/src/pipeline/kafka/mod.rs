@@ -3,6 +3,7 @@
 mod bare;
 mod cluster;
 mod options;
+pub(super) mod records;
 
 use anyhow::Result;
 

@@ -24,11 +24,15 @@ pub(super) fn conclusions(modes: &[Mode], cores: &[Line<'_>]) -> Vec<String> {
     let of_mode = |mode: &Mode| {
         let rate = mode.middle_rate();
         let node = mode.find(NODE, rate)?;
+        let on_broker = mode.broker_bytes.map_or(String::new(), |bytes| {
+            format!(" Each replica on the brokers stores {bytes:.0} bytes per hook.")
+        });
         Some(format!(
-            "{}: one core accepts and delivers {:.0} hooks per second. At {rate} per second, the median \
+            "{}: one core accepts and delivers {:.0} hooks per second, of {} bytes on average.{on_broker} At {rate} per second, the median \
              acknowledgement takes {:.2} ms, and the 99th percentile {:.1} ms. The {} alone has a median of {:.2} ms.",
             mode.name,
             mode.limit,
+            mode.body_bytes,
             node.pooled_ms(50.0),
             node.pooled_ms(99.0),
             mode.floor,

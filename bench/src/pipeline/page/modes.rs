@@ -20,6 +20,10 @@ pub(super) struct Mode {
     pub(super) file_prefix: &'static str,
     /// Hooks accepted and delivered per second.
     pub(super) limit: f64,
+    /// What a broker stores for a hook at that rate.
+    pub(super) broker_bytes: Option<f64>,
+    /// The mean size of a body.
+    pub(super) body_bytes: usize,
     /// In ascending order, and never empty.
     pub(super) rates: Vec<u32>,
     /// The name of the series that shows what the storage alone takes.
@@ -60,6 +64,8 @@ pub(super) fn disk(rig: &Rig<'_>, report: &mut Report) -> Result<Mode> {
         name: "disk",
         file_prefix: "",
         limit,
+        broker_bytes: None,
+        body_bytes: rig.args.bodies[0].mean_bytes(),
         floor: latency::DEVICE_SYNC,
         series: latency::delivering(rig, report, &rates)?,
         rates,
@@ -73,7 +79,13 @@ pub(super) fn kafka(rig: &Rig<'_>, report: &mut Report, topic: &Topic<'_>) -> Re
     topic.enable(&mut setup)?;
     let node = [rig.node(setup)?];
     let bare = BareProducer::beside(rig, &node[0], topic)?;
-    let rounds = throughput::alternate(rig, report, name, &node, rig.args.bodies[0])?;
+    let rounds = throughput::alternate(rig, report, name, &node)?;
+    let broker_bytes = kafka::records::newest(topic)?.bytes_per_hook;
+    report.add(
+        format!("{name}, {NODE}: on a broker"),
+        "B/hook",
+        &[broker_bytes],
+    );
     let limit = Summary::of(&rounds[0].rate).median;
     let rates = rates(&rig.args.rates, limit);
     let by_rate = kafka::beside_bare(rig, report, name, &node, &bare, &rates)?;
@@ -81,6 +93,8 @@ pub(super) fn kafka(rig: &Rig<'_>, report: &mut Report, topic: &Topic<'_>) -> Re
         name,
         file_prefix: "kafka-",
         limit,
+        broker_bytes: Some(broker_bytes),
+        body_bytes: rig.args.bodies[0].mean_bytes(),
         rates,
         floor: kafka::BARE,
         series: by_rate.into_iter().flatten().collect(),

@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::load::{LoadPlan, Scheme};
-use crate::measure::{Measured, Round, measure};
+use crate::measure::{Measured, Round, measure_with};
 use crate::peers::server::free_address;
 use crate::pipeline::features::{ARCHIVE_ROLL_MS, Feature, enable};
 use crate::pipeline::kafka::Cluster;
@@ -123,10 +123,14 @@ fn setup(rig: &Rig<'_>, name: &str, cpus: &[usize], sink: SocketAddr) -> Result<
     let source = &mut setup.config["sources"]["demo"];
     *source = rig::source(sink);
     source["verify"] = json!({ "type": "stripe", "secret": PROVIDER_SECRET });
-    source["dedupe"] = json!({ "json": "id" });
     // `ankusa init` writes this.
     setup.config["dispatch"] = json!({ "concurrency": "auto" });
     enable(Feature::Production, &mut setup)?;
+    match rig.args.bodies[0].samples() {
+        // Samples repeat, so their key stays in a header. They may also be events of a test mode.
+        Some(_) => setup.sink()["when"] = json!("body.livemode != 'never' and body.id != 'never'"),
+        None => setup.config["sources"]["demo"]["dedupe"] = json!({ "json": "id" }),
+    }
     Ok(setup)
 }
 
@@ -217,22 +221,26 @@ fn measure_cores(
 /// Sends hooks at full speed from each of `cpus`.
 fn send(running: &Running, round: &Round, cpus: &[usize]) -> Result<Vec<Measured>> {
     let subject = &running.subject;
-    let plan = |&load_core: &usize| LoadPlan {
-        signature: Some((Scheme::Stripe, PROVIDER_SECRET.to_owned())),
-        key_header: None,
-        ..rig::closed_loop(
+    let samples = running.bodies.samples();
+    let plan = |&load_core: &usize| {
+        let plan = rig::closed_loop(
             subject,
             &Round {
                 load_core,
                 ..*round
             },
-        )
+        );
+        LoadPlan {
+            signature: Some((Scheme::Stripe, PROVIDER_SECRET.to_owned())),
+            key_header: plan.key_header.filter(|_| samples.is_some()),
+            ..plan
+        }
     };
     let plans: Vec<_> = cpus.iter().map(plan).collect();
     std::thread::scope(|scope| {
         let threads: Vec<_> = plans
             .iter()
-            .map(|plan| scope.spawn(move || measure(subject, plan)))
+            .map(|plan| scope.spawn(move || measure_with(subject, plan, samples)))
             .collect();
         let mut loads = Vec::new();
         for thread in threads {

@@ -45,7 +45,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64, jars: &Path) -
         report,
         running.node()?,
         (own.0, "/default/lone/app"),
-        rig.args.bodies[0],
+        rig.args.bodies[0].mean_bytes(),
     )?;
 
     let dir = rig.directory();

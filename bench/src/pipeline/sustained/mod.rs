@@ -233,9 +233,10 @@ fn trial(rig: &Rig<'_>, running: &Running, round: &Round, rate: f64) -> Result<T
     let slots_before = slots(running)?;
     let (begun, cpu) = (Instant::now(), cpu_time(subject.pid)?);
     let start = OnceLock::new();
+    let samples = running.bodies.samples();
     let mut backlog_s = Vec::new();
     let load = std::thread::scope(|scope| -> Result<_> {
-        let load = scope.spawn(|| load::run(&plan, &mut Start(&start)));
+        let load = scope.spawn(|| load::run_with(&plan, samples, &mut Start(&start)));
         while !load.is_finished() {
             std::thread::sleep(SAMPLE_INTERVAL.min(round.duration / 20));
             let delivered = rig.consumer.received()? - before;

@@ -8,7 +8,7 @@ use crate::config::values::Reader;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HandlerRules {
     pub(crate) is_adopted: bool,
-    signs_as_provider: bool,
+    pub(crate) signs_as_provider: bool,
     /// The sink has `decisions`.
     pub(crate) decides: bool,
     /// Requests that wait for a reply are expected among the events.

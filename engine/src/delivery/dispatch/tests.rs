@@ -4,6 +4,8 @@
 mod auto;
 mod consumers;
 mod driving;
+mod failures;
+mod failures_rig;
 mod fairness;
 mod limited;
 mod model;

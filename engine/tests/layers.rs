@@ -1,4 +1,5 @@
-//! Checks that each top-level module of the engine imports only from the layers below it.
+//! Checks that each top-level module of the engine imports only from the layers below it, and the same for
+//! the directories of `delivery/dispatch`.
 //!
 //! Test files are exempt: a test may assemble higher layers around the code that it tests.
 
@@ -30,6 +31,18 @@ const LAYERS: [&str; 21] = [
     "admin",
     "node",
     "cli",
+];
+
+/// The directories of `delivery/dispatch`, likewise. The last may import everything.
+const DISPATCH: [&str; 8] = [
+    "outcome",
+    "pace",
+    "health",
+    "retry",
+    "queue",
+    "scheduler",
+    "store",
+    "driver",
 ];
 
 fn src() -> PathBuf {
@@ -138,4 +151,50 @@ fn the_check_finds_each_spelling_of_an_upward_import() {
         assert_eq!(violations(line, config, 2), [line]);
     }
     assert!(violations("use crate::syntax::Lookup;\n// crate::node", config, 2).is_empty());
+}
+
+/// The lines of a file in `DISPATCH[layer]` that name anything in `dispatch` other than that directory or a lower
+/// one. That includes the names which `dispatch` exports again. `depth` is the number of `super::` that lead there.
+fn dispatch_violations(text: &str, layer: usize, depth: usize) -> Vec<&str> {
+    let is_allowed = |path: &str| {
+        let (first, _) = path.split_once("::").unwrap_or_default();
+        DISPATCH[..=layer].contains(&first)
+    };
+    let is_violation = |line: &&str| {
+        ["dispatch::".into(), "super::".repeat(depth)]
+            .iter()
+            .any(|prefix: &String| !line.split(prefix).skip(1).all(is_allowed))
+    };
+    let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    (product.lines())
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .filter(is_violation)
+        .collect()
+}
+
+#[test]
+fn the_directories_of_dispatch_import_in_one_direction() {
+    let dispatch = src().join("delivery/dispatch");
+    let mut found = Vec::new();
+    for file in source_files(&dispatch) {
+        let relative = file.strip_prefix(&dispatch).unwrap();
+        let first = relative.iter().next().unwrap();
+        if first == "mod.rs" || first == DISPATCH[DISPATCH.len() - 1] {
+            continue;
+        }
+        let layer = DISPATCH.iter().position(|name| first == *name);
+        let layer = layer.unwrap_or_else(|| panic!("{} is in no layer", relative.display()));
+        let depth = relative.iter().count() - usize::from(file.ends_with("mod.rs"));
+        for line in dispatch_violations(&fs::read_to_string(&file).unwrap(), layer, depth) {
+            found.push(format!("{}: {}", relative.display(), line.trim()));
+        }
+    }
+    assert!(found.is_empty(), "upward imports:\n{}", found.join("\n"));
+    for line in [
+        "use crate::delivery::dispatch::retry::verdict::Verdict;",
+        "use crate::delivery::dispatch::Verdict;",
+        "use super::super::{Cause, pace::Pacer};",
+    ] {
+        assert_eq!(dispatch_violations(line, 1, 2), [line]);
+    }
 }

@@ -1,41 +1,27 @@
 //! Dispatch: at-least-once delivery of durable hooks.
 //!
-//! [`scheduler`] makes the decisions, without I/O or a clock. It uses intrusive lists (`links`), a timer
-//! wheel (`wheel`), fair queues and concurrency windows (`lanes`), the backoff, circuit breakers (`gate`
-//! per shard, `health` per node) and pacing (`pace`). [`driver`] executes the decisions, and reaches the store through
-//! [`backlog`]. Everything runs on the shard's core.
+//! | Directory | Its part in a hook's way |
+//! |---|---|
+//! | `store` | Finds the rows that are due, reads their hooks and records results |
+//! | `queue` | Holds a row until its group, its due time and its turn allow an attempt |
+//! | [`scheduler`] | Decides which row starts next, without I/O or a clock |
+//! | [`driver`] | Makes the attempt |
+//! | [`outcome`] | Says what its result means |
+//! | `retry` | Decides what becomes of the hook |
+//! | `health` | Decides whether the sink is failing |
+//! | `pace` | Decides how fast the sink gets hooks |
+//!
+//! A directory imports only from those before it in this order: `outcome`, `pace`, `health`, `retry`, `queue`,
+//! `scheduler`, `store`, `driver`. Everything runs on the shard's core.
 
-pub mod backlog;
-pub mod backoff;
-pub mod breaker;
-pub(crate) mod dead_code;
 pub mod driver;
-pub mod gauges;
-pub mod lanes;
-pub(crate) mod lease;
-pub mod outcome;
-pub mod plan;
-pub mod scheduler;
-pub mod verdict;
-
-mod added_cause;
-mod deadlines;
-mod demand;
-mod event_types;
-mod gate;
 mod health;
-mod links;
-mod oldest;
-mod outage;
+pub mod outcome;
 mod pace;
-mod ready;
-mod replayed;
-mod results;
-mod sequence;
-mod sink_pace;
-mod turns;
-mod unapplied;
-mod wheel;
+mod queue;
+mod retry;
+pub mod scheduler;
+mod store;
 
 #[cfg(test)]
 mod tests;
@@ -44,21 +30,41 @@ pub use ankusa_wal::state::RowId;
 pub use backlog::{Backlog, StoreBacklog};
 pub use backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
 pub use breaker::{Breaker, BreakerPolicy, BreakerState};
-pub(crate) use demand::Demand;
 pub(crate) use driver::Cancelled;
 pub use driver::Dispatch;
 pub use gauges::Gauges;
-pub use health::SinkHealth;
+pub use health::breaker;
+pub(crate) use health::results::Symptoms;
+pub use health::shared::SinkHealth;
 pub use lanes::{LaneConfig, LaneState, Load, TenantNo};
 pub use outcome::{Cause, Outcome};
+pub(crate) use pace::sink_pace::SinkPace;
 pub(crate) use pace::{AutoShare, OriginLimit};
 pub use plan::{Attempt, Plan, SinkTable, Target, limits};
 pub(crate) use plan::{Parsed, Report};
-pub(crate) use results::Symptoms;
+pub(crate) use queue::demand::Demand;
+pub(crate) use queue::lease;
+pub(crate) use retry::dead_code;
+pub use retry::{backoff, verdict};
 pub use scheduler::{Counts, Decision, Limits, RowFacts, Rows, Scheduler, Start};
-pub(crate) use sink_pace::SinkPace;
+pub use store::backlog;
 pub(crate) use verdict::Persistence;
 pub use verdict::{DeadReason, Verdict};
+
+pub mod gauges {
+    //! Dispatch gauges, summed over the shards of a core.
+    pub use super::scheduler::gauges::*;
+}
+
+pub mod lanes {
+    //! Fair scheduling between tenants and sinks.
+    pub use super::scheduler::lanes::*;
+}
+
+pub mod plan {
+    //! The dispatcher's view of a sink.
+    pub use super::driver::plan::*;
+}
 
 /// The log and `status` report a `Retry-After` of at least this length.
 pub(crate) const LONG_PAUSE_MS: u64 = 30_000;

@@ -7,7 +7,8 @@ use std::pin::pin;
 use ankusa_wal::mutations;
 
 use super::*;
-use crate::delivery::dispatch::{LONG_PAUSE_MS, dead_code};
+use crate::delivery::dispatch::LONG_PAUSE_MS;
+use crate::delivery::dispatch::retry::dead_code;
 use crate::platform::system::lock;
 
 impl<B: Backlog + 'static> Inner<B> {

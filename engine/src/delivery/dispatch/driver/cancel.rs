@@ -3,7 +3,7 @@
 use ankusa_wal::state::RowState;
 
 use super::*;
-use crate::delivery::dispatch::dead_code::CANCELLED;
+use crate::delivery::dispatch::retry::dead_code::CANCELLED;
 
 /// What has become of a delivery that was to be cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,9 @@ use ankusa_wal::{Envelope, ShardId, mutations};
 use super::record::Subject;
 use super::*;
 use crate::config::sink_types::pull::{LEASE_MAX, LEASES_MAX};
-use crate::delivery::dispatch::lease::{Grant, Lease, LeaseError, Receipt, Settlement, Summary};
+use crate::delivery::dispatch::queue::lease::{
+    Grant, Lease, LeaseError, Receipt, Settlement, Summary,
+};
 
 const LEASE_MS_MAX: u64 = LEASE_MAX.as_millis() as u64;
 /// How long a request waits for room in the store's queue, or for the end of an offer of its message.

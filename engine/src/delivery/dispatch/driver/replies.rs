@@ -6,7 +6,7 @@ use ankusa_wal::HookId;
 use futures_channel::oneshot;
 
 use super::*;
-use crate::delivery::dispatch::ready::{AWAITED, DECISIONS, UNTRIED};
+use crate::delivery::dispatch::queue::ready::{AWAITED, DECISIONS, UNTRIED};
 use crate::ingest::reply::{Replier, Reply, ReplyTerms};
 use crate::platform::metrics::added::ReplyResult;
 

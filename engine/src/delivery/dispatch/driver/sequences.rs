@@ -7,10 +7,10 @@ use ankusa_wal::state::{RowState, State};
 use ankusa_wal::{Envelope, HookId, SinkName};
 use futures_lite::FutureExt;
 
+use super::plan::Grouping;
 use super::*;
-use crate::delivery::dispatch::dead_code::CANCELLED;
-use crate::delivery::dispatch::plan::Grouping;
-use crate::delivery::dispatch::sequence::{Sequence, Step};
+use crate::delivery::dispatch::queue::sequence::{Sequence, Step};
+use crate::delivery::dispatch::retry::dead_code::CANCELLED;
 use crate::ingest::reply::deciding_sink;
 use crate::routing::{self, GroupKey};
 

@@ -6,7 +6,7 @@ use ankusa_wal::internal::tally::{self, Owner};
 use ankusa_wal::state::RowState;
 
 use super::*;
-use crate::delivery::dispatch::health::LogEvent;
+use crate::delivery::dispatch::health::shared::LogEvent;
 use crate::delivery::dispatch::{FAILED_ATTEMPTS, SinkPace, Symptoms};
 
 /// A failed attempt.

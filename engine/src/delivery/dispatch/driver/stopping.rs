@@ -1,7 +1,7 @@
 //! The deliveries that a stopping node waits for while its dispatcher still runs. Runs on the shard's core.
 
+use super::deadlines::Running;
 use super::*;
-use crate::delivery::dispatch::deadlines::Running;
 
 /// The work of one dispatcher from the start of a shutdown.
 pub(crate) struct LastWork<B: Backlog> {

@@ -33,15 +33,15 @@ const FORGET_MS: u64 = 600_000;
 
 /// An attempt that has ended.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) struct Sample {
+pub(crate) struct Sample {
     /// `None` if it failed.
-    pub(in super::super) took_ms: Option<u64>,
+    pub(crate) took_ms: Option<u64>,
     /// The node's attempts in flight to the consumer, including this one.
-    pub(in super::super) level: u32,
-    pub(in super::super) has_backlog: bool,
+    pub(crate) level: u32,
+    pub(crate) has_backlog: bool,
     /// The first and the highest value of the limit.
-    pub(in super::super) initial: u32,
-    pub(in super::super) max: u32,
+    pub(crate) initial: u32,
+    pub(crate) max: u32,
 }
 
 #[derive(Debug, Default)]

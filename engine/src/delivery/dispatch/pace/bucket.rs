@@ -12,7 +12,7 @@ pub(super) const LATE_MS_STRICT: u64 = 2;
 const PLACE_KEPT_MS: u64 = 500;
 
 /// Identifies a shard in the queue.
-pub(in super::super) type ShardId = u64;
+pub(crate) type ShardId = u64;
 
 #[derive(Debug, Default)]
 pub(super) struct Bucket {

@@ -36,7 +36,7 @@ const NOISY_SHARE: f64 = 0.15;
 /// What the controller knew when an attempt started. The default stands for an attempt that
 /// started before pacing did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct Permit {
+pub(crate) struct Permit {
     /// Attempts are numbered from 1 in the order of their start.
     pub(super) serial: u64,
     /// The attempts in flight, including this one.

@@ -6,7 +6,7 @@ const PERIOD_MS: u64 = 5_000;
 const SAMPLES_MAX: u8 = 64;
 
 #[derive(Debug, Default)]
-pub(in super::super) struct Meter {
+pub(crate) struct Meter {
     since_ms: u64,
     count: u32,
     /// The deliveries of the previous period, unless the lane was idle.
@@ -17,7 +17,7 @@ pub(in super::super) struct Meter {
 }
 
 impl Meter {
-    pub(in super::super) fn count(&mut self, took_ms: u64, now_ms: u64) {
+    pub(crate) fn count(&mut self, took_ms: u64, now_ms: u64) {
         self.samples = (self.samples + 1).min(SAMPLES_MAX);
         self.mean_ms += (took_ms as f32 - self.mean_ms) / f32::from(self.samples);
         let age_ms = now_ms.saturating_sub(self.since_ms);
@@ -31,11 +31,11 @@ impl Meter {
     }
 
     /// The deliveries per second of one connection that is always busy.
-    pub(in super::super) fn per_slot(&self) -> Option<f64> {
+    pub(crate) fn per_slot(&self) -> Option<f64> {
         (self.mean_ms >= 0.1).then(|| 1000.0 / f64::from(self.mean_ms))
     }
 
-    pub(in super::super) fn per_second(&self, now_ms: u64) -> f64 {
+    pub(crate) fn per_second(&self, now_ms: u64) -> f64 {
         let age_ms = now_ms.saturating_sub(self.since_ms);
         let (count, span_ms) = match self.previous {
             _ if age_ms >= 2 * PERIOD_MS => return 0.0,

@@ -44,29 +44,29 @@ impl AutoShare {
     }
 
     /// `None` before the first result.
-    pub(in super::super) fn origin_limit(&self) -> Option<u32> {
+    pub(crate) fn origin_limit(&self) -> Option<u32> {
         let limits = [&self.origin.limit, &self.origin.cap].map(|limit| limit.load(Relaxed));
         limits.into_iter().filter(|limit| *limit > 0).min()
     }
 
-    pub(in super::super) fn cap(&self, limit: u32, now_ms: u64) {
+    pub(crate) fn cap(&self, limit: u32, now_ms: u64) {
         self.origin.cap_until_ms.store(now_ms + CAP_MS, Relaxed);
         self.origin.cap.store(limit.max(CAP_MIN), Relaxed);
     }
 
-    pub(in super::super) fn raise_cap(&self) {
+    pub(crate) fn raise_cap(&self) {
         let raise = |cap: u32| (cap > 0).then(|| cap.saturating_add(1));
         let _ = self.origin.cap.try_update(Relaxed, Relaxed, raise);
     }
 
     /// The attempts in flight to the origin.
-    pub(in super::super) fn level(&self) -> u32 {
+    pub(crate) fn level(&self) -> u32 {
         self.origin.inflight.load(Relaxed)
     }
 
     /// How many attempts this sink may have in flight. A sink with less than an equal share may exceed
     /// `limit` by an eighth, which makes the others give way. So a path that hangs cannot stop the other paths.
-    pub(in super::super) fn allowance(&self, limit: u32) -> u32 {
+    pub(crate) fn allowance(&self, limit: u32) -> u32 {
         let others = self.level().saturating_sub(self.inflight.load(Relaxed));
         let equal_share = limit / self.origin.busy_sinks.load(Relaxed).max(1);
         let with_excess = (limit + limit.div_ceil(8)).saturating_sub(others);
@@ -76,14 +76,14 @@ impl AutoShare {
             .max(1)
     }
 
-    pub(in super::super) fn start(&self, attempts: u32) {
+    pub(crate) fn start(&self, attempts: u32) {
         self.origin.inflight.fetch_add(attempts, Relaxed);
         if attempts > 0 && self.inflight.fetch_add(attempts, Relaxed) == 0 {
             self.origin.busy_sinks.fetch_add(1, Relaxed);
         }
     }
 
-    pub(in super::super) fn finish(&self, attempts: u32) {
+    pub(crate) fn finish(&self, attempts: u32) {
         let before = self.origin.inflight.fetch_sub(attempts, Relaxed);
         assert!(before >= attempts, "more ended than started");
         if attempts > 0 && self.inflight.fetch_sub(attempts, Relaxed) == attempts {
@@ -93,7 +93,7 @@ impl AutoShare {
 
     /// Records a result. Returns whether it is a failure that a rise of the limit may have caused, which must
     /// not open the breaker.
-    pub(in super::super) fn sample(&self, sample: Sample, now_ms: u64) -> bool {
+    pub(crate) fn sample(&self, sample: Sample, now_ms: u64) -> bool {
         let mut search = lock(&self.origin.search);
         if now_ms >= self.origin.cap_until_ms.load(Relaxed) {
             self.origin.cap.store(0, Relaxed);
@@ -106,7 +106,7 @@ impl AutoShare {
     }
 
     /// Returns to the first limit.
-    pub(in super::super) fn restart(&self) {
+    pub(crate) fn restart(&self) {
         let mut search = lock(&self.origin.search);
         *search = AutoLimit::default();
         self.origin.limit.store(0, Relaxed);

@@ -1,6 +1,6 @@
 //! Recognizes the responses that may mean overload, and tells bad hooks from unlucky ones. Pure.
 
-use crate::delivery::dispatch::{Cause, Outcome, RETRY_AFTER_MS_MAX};
+use crate::delivery::dispatch::outcome::{Cause, Outcome, RETRY_AFTER_MS_MAX};
 
 /// After this many streaks, a hook's refusals no longer lower the pace.
 const STREAKS_SUSPECT: u8 = 3;
@@ -10,16 +10,16 @@ const STREAKS_EXCUSED: u8 = 10;
 
 /// A response that may mean overload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) struct Refusal {
+pub(crate) struct Refusal {
     /// The response names a rate limit: a 429, or a broker's quota error.
     pub(super) is_rate_limit: bool,
     pub(super) is_timeout: bool,
     /// The `Retry-After`, or 0.
-    pub(in super::super) pause_ms: u64,
+    pub(crate) pause_ms: u64,
 }
 
 impl Refusal {
-    pub(in super::super) fn of(outcome: Outcome) -> Option<Refusal> {
+    pub(crate) fn of(outcome: Outcome) -> Option<Refusal> {
         let Outcome::Retry { cause, .. } = outcome else {
             return None;
         };
@@ -37,8 +37,8 @@ impl Refusal {
 
 /// The refusals of one hook. The default stands for a hook that has had none.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in super::super) struct Record {
-    pub(in super::super) refusals: u32,
+pub(crate) struct Record {
+    pub(crate) refusals: u32,
     /// The number of streaks with a refusal of this hook. The consumer accepted another hook
     /// between any two of them.
     streaks: u8,
@@ -64,7 +64,7 @@ impl Record {
     }
 
     /// Whether the load may still be the reason for the refusals.
-    pub(in super::super) fn is_excused(self) -> bool {
+    pub(crate) fn is_excused(self) -> bool {
         self.streaks <= STREAKS_EXCUSED
     }
 }

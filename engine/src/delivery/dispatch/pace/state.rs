@@ -17,28 +17,28 @@ const RAMP_INTERVAL_MS: u64 = 1_000;
 
 /// An attempt that is ready to start.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) struct Request {
-    pub(in super::super) shard: ShardId,
-    pub(in super::super) is_retry: bool,
+pub(crate) struct Request {
+    pub(crate) shard: ShardId,
+    pub(crate) is_retry: bool,
     /// A breaker probe obeys only the configured rate, and so does an attempt for which a request waits.
-    pub(in super::super) is_probe: bool,
+    pub(crate) is_probe: bool,
     /// The node's attempts in flight to the sink, including this one.
-    pub(in super::super) level: u32,
+    pub(crate) level: u32,
     /// The configured attempts per second, and the burst.
-    pub(in super::super) rate: Option<(f64, u32)>,
+    pub(crate) rate: Option<(f64, u32)>,
 }
 
 /// The attempt must wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) struct Wait {
-    pub(in super::super) until_ms: u64,
+pub(crate) struct Wait {
+    pub(crate) until_ms: u64,
     /// A first attempt could start now.
-    pub(in super::super) is_for_retries: bool,
+    pub(crate) is_for_retries: bool,
 }
 
 /// The result of an attempt, as far as it concerns the pace.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) enum Response {
+pub(crate) enum Response {
     Accepted,
     Refused(Refusal),
     Other,
@@ -46,28 +46,28 @@ pub(in super::super) enum Response {
 
 /// An attempt that has ended.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) struct Ended {
-    pub(in super::super) permit: Permit,
-    pub(in super::super) response: Response,
+pub(crate) struct Ended {
+    pub(crate) permit: Permit,
+    pub(crate) response: Response,
     /// The sink has a configured rate.
-    pub(in super::super) has_rate: bool,
-    pub(in super::super) took_ms: u64,
+    pub(crate) has_rate: bool,
+    pub(crate) took_ms: u64,
     /// The node's other attempts in flight to the sink.
-    pub(in super::super) others: u32,
+    pub(crate) others: u32,
     /// The time since the consumer last accepted a hook.
-    pub(in super::super) quiet_ms: u64,
+    pub(crate) quiet_ms: u64,
 }
 
 /// The adaptive limits of a sink.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in super::super) struct Adaptive {
-    pub(in super::super) rate: Option<f64>,
-    pub(in super::super) window: Option<u32>,
+pub(crate) struct Adaptive {
+    pub(crate) rate: Option<f64>,
+    pub(crate) window: Option<u32>,
     /// The hooks per second that the consumer has accepted, while they determine the rate.
-    pub(in super::super) estimate: Option<f64>,
-    pub(in super::super) is_ramping: bool,
+    pub(crate) estimate: Option<f64>,
+    pub(crate) is_ramping: bool,
     /// The consumer is refusing all hooks, and the attempts are spaced.
-    pub(in super::super) is_refusing: bool,
+    pub(crate) is_refusing: bool,
 }
 
 #[derive(Debug, Default)]

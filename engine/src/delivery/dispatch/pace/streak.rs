@@ -15,13 +15,13 @@ const HOOKS_MIN: u32 = 3;
 
 /// What a refusal says about the consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct Diagnosis {
+pub(crate) struct Diagnosis {
     /// The consumer has accepted a hook recently, so the attempt need not count.
-    pub(in super::super) is_overload: bool,
+    pub(crate) is_overload: bool,
     /// Older attempts are still in flight and may succeed.
-    pub(in super::super) is_undecided: bool,
+    pub(crate) is_undecided: bool,
     /// The breaker must not open yet.
-    pub(in super::super) defers_breaker: bool,
+    pub(crate) defers_breaker: bool,
 }
 
 /// The refusals since the consumer last accepted a hook.

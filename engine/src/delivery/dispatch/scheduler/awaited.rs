@@ -7,7 +7,7 @@ use ankusa_wal::SinkNo;
 
 use super::pacing::Waiting;
 use super::{LaneState, Place, RowId, Scheduler};
-use crate::delivery::dispatch::ready::{is_awaited, is_retry};
+use crate::delivery::dispatch::queue::ready::{is_awaited, is_retry};
 
 impl Scheduler {
     /// Moves a ready, untried row to the queue `to`: ahead of its sink's backlog, or behind it again.

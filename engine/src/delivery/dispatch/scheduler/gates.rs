@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use ankusa_wal::SinkNo;
 
+use super::lanes::LaneState;
 use super::{BreakerPolicy, BreakerState, RowId, Rows, Scheduler, Wheel};
-use crate::delivery::dispatch::Symptoms;
-use crate::delivery::dispatch::gate::Gate;
-use crate::delivery::dispatch::health::SinkHealth;
-use crate::delivery::dispatch::lanes::LaneState;
+use crate::delivery::dispatch::health::gate::Gate;
+use crate::delivery::dispatch::health::results::Symptoms;
+use crate::delivery::dispatch::health::shared::SinkHealth;
 
 /// A "retry now" in progress. A timer wheel cannot be searched by sink, so it is replaced, and the
 /// old one is emptied in slices.

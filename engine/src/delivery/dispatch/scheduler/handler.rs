@@ -3,11 +3,11 @@
 
 use super::{Outcome, Scheduler, Start, Ticket, Verdict};
 use crate::config::handler::HandlerRules;
-use crate::delivery::dispatch::DeadReason;
+use crate::delivery::dispatch::retry::verdict::DeadReason;
 
 /// Why a delivery has no retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Single {
+pub(crate) enum Single {
     /// A decision whose request waits, or which an operator replays.
     Decision,
     /// A decision whose provider has received the handler's 4xx.
@@ -43,7 +43,7 @@ pub(super) fn for_breaker(
 
 impl Scheduler {
     /// Like [`Scheduler::finish`], for a delivery that has no retries.
-    pub(in super::super) fn finish_single(
+    pub(crate) fn finish_single(
         &mut self,
         start: Start,
         single: Single,

@@ -11,13 +11,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ankusa_wal::SinkNo;
 
+use super::lanes::LaneState;
 use super::{BreakerState, Outcome, RowId, Scheduler, Start, Verdict};
 use crate::delivery::ReplayId;
+use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::pace::sink_pace::SinkPace;
 use crate::delivery::dispatch::pace::{
     AutoShare, Diagnosis, Ended, Meter, Permit, Record, Refusal, Request, Response, Sample, ShardId,
 };
-use crate::delivery::dispatch::ready;
-use crate::delivery::dispatch::{Cause, Demand, LaneState, RetryPolicy, SinkPace};
+use crate::delivery::dispatch::queue::demand::Demand;
+use crate::delivery::dispatch::queue::ready;
+use crate::delivery::dispatch::retry::backoff::RetryPolicy;
 
 /// Limit on the refused rows that a lane remembers. Others are treated as if refused for the first
 /// time.
@@ -25,7 +29,7 @@ const RECORDS_MAX: usize = 4096;
 /// The longest delay after an overload response without `Retry-After`. The pacer adds its own.
 const OVERLOAD_DELAY_MS_MAX: u64 = 1_000;
 /// A smaller backlog is released without a ramp.
-pub(in super::super) const RAMP_BACKLOG_MIN: u32 = 4;
+pub(crate) const RAMP_BACKLOG_MIN: u32 = 4;
 /// A replay does not slow a lane that already makes this many deliveries per second.
 const RAMP_BUSY_RATE: f64 = 20.0;
 
@@ -34,7 +38,7 @@ const STALL_MS: u64 = 40_000;
 
 /// The rows of a lane that wait for the pacer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in super::super) enum Waiting {
+pub(crate) enum Waiting {
     #[default]
     None,
     Retries,
@@ -43,12 +47,12 @@ pub(in super::super) enum Waiting {
 
 /// The pacing settings and state of one lane.
 #[derive(Debug, Default)]
-pub(in super::super) struct LanePace {
+pub(crate) struct LanePace {
     is_adaptive: bool,
     /// Set with `concurrency: auto`.
-    pub(in super::super) auto: Option<Arc<AutoShare>>,
+    pub(crate) auto: Option<Arc<AutoShare>>,
     rate: Option<(f64, u32)>,
-    pub(in super::super) waiting: Waiting,
+    pub(crate) waiting: Waiting,
     /// The lane's earliest entry in the scheduler's timers.
     timer_ms: Option<u64>,
     records: BTreeMap<u32, Record>,

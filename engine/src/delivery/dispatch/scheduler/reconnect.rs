@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ankusa_wal::SinkNo;
 
 use super::{BreakerState, Outcome, Place, RowId, Rows, Scheduler, Verdict};
-use crate::delivery::dispatch::outage::{is_handler_error, is_scarce};
+use crate::delivery::dispatch::retry::outage::{is_handler_error, is_scarce};
 
 impl Scheduler {
     /// Records a finished attempt. Returns true if the caller must start a task that watches the outage.

@@ -9,8 +9,10 @@ use std::task::Waker;
 
 use ankusa_wal::{SinkName, SinkNo};
 
+use super::lanes::TenantNo;
 use super::{BreakerState, LaneState, Room, Scheduler};
-use crate::delivery::dispatch::{Demand, Outcome, TenantNo};
+use crate::delivery::dispatch::outcome::Outcome;
+use crate::delivery::dispatch::queue::demand::Demand;
 use crate::platform::budget::{Amount, Budgets, FairLease, Resource, Signal};
 
 struct SinkLeases {

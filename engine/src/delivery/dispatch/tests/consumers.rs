@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::sim::{SimRng, SimWorld};
+use ankusa_wal::state::RowId;
 use ankusa_wal::{DeliveryState, Seq, SinkName, SinkNo};
 
 use super::super::{
-    Attempt, BreakerState, Cause, Dispatch, Limits, Outcome, Plan, RetryPolicy, RowId, Rows as _,
+    Attempt, BreakerState, Cause, Dispatch, Limits, Outcome, Plan, RetryPolicy, Rows as _,
     Scheduler, SinkHealth, SinkTable, Target,
 };
 use super::driving::FakeBacklog;

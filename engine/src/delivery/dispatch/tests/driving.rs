@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::sim::{SimHost, SimWorld};
+use ankusa_wal::state::RowId;
 use ankusa_wal::{Delivery, DeliveryState, Host, ReadError, Seq, SinkName, SinkNo, TaskClass};
 
 use super::super::{
-    Attempt, Backlog, DeadReason, Dispatch, Limits, Outcome, Plan, RetryPolicy, RowFacts, RowId,
-    Rows, SinkTable, Target,
+    Attempt, Backlog, DeadReason, Dispatch, Limits, Outcome, Plan, RetryPolicy, RowFacts, Rows,
+    SinkTable, Target,
 };
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::Cause;

@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 
 use ankusa_wal::SinkNo;
+use ankusa_wal::state::RowId;
 
-use super::super::lanes::{QUANTUM, ROW_COST};
+use super::super::scheduler::lanes::{QUANTUM, ROW_COST};
 use super::super::{
-    BreakerState, DeadReason, Decision, LaneConfig, LaneState, Limits, Outcome, RetryPolicy, RowId,
+    BreakerState, DeadReason, Decision, LaneConfig, LaneState, Limits, Outcome, RetryPolicy,
     Scheduler, Start, TenantNo, Verdict,
 };
 use super::{Table, live};

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use ankusa_wal::SinkNo;
+use ankusa_wal::state::RowId;
 use proptest::prelude::*;
 
 use super::super::{
     BreakerPolicy, BreakerState, Decision, LaneConfig, LaneState, Limits, Outcome, RetryPolicy,
-    RowId, Scheduler, Start, TenantNo, Verdict,
+    Scheduler, Start, TenantNo, Verdict,
 };
 use super::Table;
 use crate::delivery::dispatch::Cause;

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::sim::{SimRng, SimWorld};
+use ankusa_wal::state::RowId;
 use ankusa_wal::{Delivery, DeliveryState, ReadError, Seq, SinkName, SinkNo};
 
 use super::super::{
-    Attempt, Backlog, Cause, Dispatch, Limits, Outcome, Plan, RetryPolicy, RowFacts, RowId, Rows,
+    Attempt, Backlog, Cause, Dispatch, Limits, Outcome, Plan, RetryPolicy, RowFacts, Rows,
     SinkHealth, SinkPace, SinkTable, Target,
 };
 use super::limited::{Answer, Limit, Limiter};

@@ -2,10 +2,10 @@
 
 use proptest::prelude::*;
 
-use super::super::backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
-use super::super::breaker::{Breaker, BreakerPolicy, BreakerState};
-use super::super::links::Links;
-use super::super::wheel::{DELAY_MS_MAX, TICK_MS, Wheel};
+use super::super::health::breaker::{Breaker, BreakerPolicy, BreakerState};
+use super::super::queue::links::Links;
+use super::super::queue::wheel::{DELAY_MS_MAX, TICK_MS, Wheel};
+use super::super::retry::backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
 
 #[test]
 fn backoff_stays_between_half_and_whole_of_the_doubling_delay() {

@@ -1,0 +1,239 @@
+//! The dispatcher's view of a sink: its delivery target and current settings.
+//!
+//! This is the interface between the driver and the configuration. Runs on a shard core.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ankusa_net::internal::Response;
+use ankusa_wal::SinkName;
+use ankusa_wal::format::{Envelope, FormatError};
+
+use crate::config::DispatchConfig;
+use crate::delivery::ReplayId;
+use crate::delivery::dispatch::health::breaker::BreakerPolicy;
+use crate::delivery::dispatch::health::shared::SinkHealth;
+use crate::delivery::dispatch::outcome::Outcome;
+use crate::delivery::dispatch::queue::lease::Grant;
+use crate::delivery::dispatch::retry::backoff::RetryPolicy;
+use crate::delivery::dispatch::scheduler::Limits;
+use crate::delivery::sinks::NamedSink;
+use crate::platform::metrics::SinkLabel;
+
+/// The future of one attempt. It stays on its core.
+pub type Attempt<'a> = Pin<Box<dyn Future<Output = Outcome> + 'a>>;
+
+/// A sink to which hooks can be delivered.
+pub trait Target {
+    /// Makes one attempt to deliver a hook's envelope. `replay` is the replay job that requested it, if any.
+    ///
+    /// # Cancel safety
+    /// Dropping the future abandons the attempt. The sink may still have received the hook.
+    fn deliver<'a>(&'a self, envelope: &'a [u8], replay: Option<ReplayId>) -> Attempt<'a>;
+
+    /// The state that all shards share for this sink. With `None`, each shard has its own breaker.
+    fn health(&self) -> Option<Arc<SinkHealth>> {
+        None
+    }
+
+    /// A hash of the address and credentials. A reload that changes it closes the breaker.
+    fn fingerprint(&self) -> u64 {
+        0
+    }
+
+    /// The HTTP status and body of the attempt that just completed. Call it before the next `await`.
+    fn take_response(&self) -> Option<(u16, bytes::Bytes)> {
+        None
+    }
+
+    /// The error text of the attempt that just completed. Call it before the next `await`.
+    fn take_error(&self) -> Option<String> {
+        None
+    }
+
+    /// Whether the pace adapts to overload responses. Not offered to other programs.
+    #[doc(hidden)]
+    fn adapts_pace(&self) -> bool {
+        false
+    }
+
+    /// Whether the concurrency follows the response time. Not offered to other programs.
+    #[doc(hidden)]
+    fn has_auto_concurrency(&self) -> bool {
+        false
+    }
+
+    /// The limit on attempts per second of all shards, and its burst. Not offered to other programs.
+    #[doc(hidden)]
+    fn rate_limit(&self) -> Option<(f64, u32)> {
+        None
+    }
+
+    /// The node's own sinks are called directly, without a boxed future. Not offered to other programs.
+    #[doc(hidden)]
+    fn as_named_sink(&self) -> Option<&NamedSink> {
+        None
+    }
+}
+
+/// The bytes of an envelope, and the result of parsing them.
+pub(crate) struct Parsed<'a> {
+    pub(crate) bytes: &'a [u8],
+    pub(crate) hook: Result<Envelope<'a>, FormatError>,
+    /// The number of the attempt that is about to be made.
+    pub(crate) attempt: u32,
+    /// Says which hashes of the body are known already.
+    pub(crate) hashed: Option<&'a crate::dedupe::HashedKeys>,
+    pub(crate) hasher: Option<&'a Rc<crate::platform::hasher::Hasher>>,
+}
+
+impl<'a> Parsed<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Parsed<'a> {
+        let hook = Envelope::parse(bytes);
+        Parsed {
+            bytes,
+            hook,
+            attempt: 1,
+            hashed: None,
+            hasher: None,
+        }
+    }
+}
+
+/// The details of an attempt, for operators. Its buffer can be reused for the next attempt.
+#[derive(Default)]
+pub(crate) struct Report {
+    /// The status is 0 if there was no HTTP response.
+    pub(crate) response: Response,
+    pub(crate) error: Option<String>,
+    /// The table already had a row with the hook's idempotency key.
+    pub(crate) is_skipped: bool,
+    /// The result says nothing about the sink.
+    pub(crate) is_unsigned_test: bool,
+    /// Set for a handler that expects its provider.
+    pub(crate) event_type: Option<crate::routing::EventType>,
+    /// The shard that makes the attempt, for the receipt of a pull sink. The caller sets it.
+    pub(crate) shard: ankusa_wal::ShardId,
+    /// Set if a consumer has pulled the message. The attempt then ends with the lease.
+    pub(crate) lease: Option<Grant>,
+}
+
+impl Report {
+    /// The target of a redirect, or else the start of the response's body. It can contain secrets.
+    pub(crate) fn excerpt(&self) -> Option<String> {
+        let bytes = self
+            .response
+            .location
+            .as_deref()
+            .unwrap_or(&self.response.body);
+        let text = String::from_utf8_lossy(&bytes[..bytes.len().min(256)]);
+        let text = Vec::from_iter(text.split_whitespace()).join(" ");
+        (self.response.status != 0 && !text.is_empty()).then_some(text)
+    }
+
+    /// Empties the report, and frees the buffer of a large response.
+    pub(crate) fn clear(&mut self) {
+        const KEPT_BYTES_MAX: usize = 1024;
+        (self.response.status, self.error) = (0, None);
+        self.is_skipped = false;
+        self.is_unsigned_test = false;
+        self.event_type = None;
+        self.response.location = None;
+        self.response.relay = None;
+        let response = &mut self.response;
+        for buffer in [
+            &mut response.body,
+            &mut response.content_type,
+            &mut response.content_encoding,
+        ] {
+            buffer.clear();
+            buffer.shrink_to(KEPT_BYTES_MAX);
+        }
+    }
+}
+
+/// The current configuration of a sink.
+#[derive(Clone)]
+pub struct Plan {
+    /// The destination of deliveries.
+    pub target: Rc<dyn Target>,
+    /// Maximum concurrent attempts of all shards that share their limits.
+    pub concurrency: u32,
+    /// Retry settings.
+    pub retry: RetryPolicy,
+    /// The timeout of one attempt.
+    pub timeout_ms: u64,
+    /// Whether deliveries to the sink are paused.
+    pub paused: bool,
+    /// The sink's metric label.
+    pub label: SinkLabel,
+}
+
+impl Plan {
+    /// Like [`Target::deliver`], and describes the attempt in `report`, which must be empty.
+    pub(crate) async fn attempt(
+        &self,
+        stored: &Parsed<'_>,
+        replay: Option<ReplayId>,
+        report: &mut Report,
+    ) -> Outcome {
+        if let Some(sink) = self.target.as_named_sink() {
+            return sink.attempt(stored, replay, report).await;
+        }
+        let outcome = self.target.deliver(stored.bytes, replay).await;
+        report.error = self.target.take_error();
+        if let Some((status, body)) = self.target.take_response() {
+            (report.response.status, report.response.body) = (status, body.into());
+        }
+        outcome
+    }
+}
+
+/// How a sink treats the groups of its hooks. Not offered to other programs.
+#[doc(hidden)]
+pub struct Grouping {
+    pub(crate) routing: Arc<crate::config::routing::RoutingConfig>,
+    pub(crate) rules: crate::config::grouping::SequenceRules,
+}
+
+impl PartialEq for Grouping {
+    fn eq(&self, other: &Grouping) -> bool {
+        let [own, other] =
+            [self, other].map(|of| (of.rules, &of.routing.group_by, &of.routing.event_type));
+        own == other
+    }
+}
+
+/// The currently configured sinks.
+pub trait SinkTable {
+    /// The sink of this name; `None` when it is not configured any more.
+    fn plan(&self, name: &SinkName) -> Option<Plan>;
+
+    /// Not offered to other programs.
+    #[doc(hidden)]
+    fn grouping(&self, _name: &SinkName) -> Option<Grouping> {
+        None
+    }
+
+    /// Whether the sink's plan is built on demand, and should not be requested before it is needed.
+    fn is_on_demand(&self, _name: &SinkName) -> bool {
+        false
+    }
+}
+
+/// A shard's share of the node's limits, given `shards` active shards and a node-wide limit of `inflight`
+/// deliveries.
+pub fn limits(config: &DispatchConfig, inflight: u64, shards: usize) -> Limits {
+    let clamped = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
+    let node = Limits {
+        inflight_max: clamped(inflight),
+        inflight_bytes_max: config.max_inflight_bytes,
+        breaker: BreakerPolicy {
+            failures: clamped(config.breaker_failures),
+            open_ms: config.breaker_open_ms,
+            open_ms_max: config.breaker_max_open_ms,
+        },
+    };
+    Limits::share(node, clamped(shards as u64))
+}

@@ -1,0 +1,167 @@
+//! The circuit breaker state machine. Each shard runs one per sink to time its probes; `gate` opens and
+//! closes it according to the node-wide failure count.
+//!
+//! | State | Event | Next state |
+//! |---|---|---|
+//! | closed | failure, below the limit of consecutive failures | closed |
+//! | closed | failure that reaches the limit | open for the first period |
+//! | closed | success | closed, failure count reset |
+//! | open | the period ends, or a connection succeeds again | half open |
+//! | open | an older attempt succeeds or fails | open, unchanged |
+//! | half open | a probe starts | probing |
+//! | half open | an older attempt succeeds or fails | half open, unchanged |
+//! | probing | the probe succeeds | closed |
+//! | probing | the probe fails | open for twice the period, up to the maximum |
+//! | probing | the probe is not sent | half open |
+//! | probing | an older attempt succeeds or fails | probing, unchanged |
+//!
+//! An older attempt is one that started before the breaker opened. Rows that wait for an open breaker use up
+//! no attempts. The functions are pure.
+
+/// Settings of the breakers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BreakerPolicy {
+    /// Consecutive failures that open the breaker.
+    pub failures: u32,
+    /// First open period, milliseconds.
+    pub open_ms: u64,
+    /// Longest open period, milliseconds.
+    pub open_ms_max: u64,
+}
+
+impl Default for BreakerPolicy {
+    fn default() -> BreakerPolicy {
+        BreakerPolicy {
+            failures: 5,
+            open_ms: 30_000,
+            open_ms_max: 300_000,
+        }
+    }
+}
+
+/// The state of a circuit breaker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BreakerState {
+    /// Deliveries run.
+    Closed,
+    /// No delivery starts until the open period ends.
+    Open {
+        /// When the breaker becomes half open, in monotonic milliseconds.
+        until_ms: u64,
+    },
+    /// The next row is the probe.
+    HalfOpen,
+    /// The probe is in flight; nothing else starts.
+    Probing,
+}
+
+/// One sink's breaker.
+#[derive(Clone, Copy, Debug)]
+pub struct Breaker {
+    state: BreakerState,
+    failures_in_a_row: u32,
+    period_ms: u64,
+}
+
+impl Breaker {
+    /// A closed breaker.
+    pub fn new() -> Breaker {
+        Breaker {
+            state: BreakerState::Closed,
+            failures_in_a_row: 0,
+            period_ms: 0,
+        }
+    }
+
+    /// The current state.
+    pub fn state(&self) -> BreakerState {
+        self.state
+    }
+
+    /// Whether another attempt may start while `inflight` of at most `window` are running. The probe may
+    /// start even if hanging attempts fill the window.
+    pub fn admits(&self, inflight: u32, window: u32) -> bool {
+        match self.state {
+            BreakerState::Closed => inflight < window,
+            BreakerState::HalfOpen => true,
+            BreakerState::Open { .. } | BreakerState::Probing => false,
+        }
+    }
+
+    /// Records the start of an attempt. Returns true if it is the probe.
+    pub fn start(&mut self) -> bool {
+        let probe = self.state == BreakerState::HalfOpen;
+        if probe {
+            self.state = BreakerState::Probing;
+        }
+        probe
+    }
+
+    /// Makes the breaker half open if its open period has ended. Returns true if the state changed.
+    pub fn tick(&mut self, now_ms: u64) -> bool {
+        let ended = matches!(self.state, BreakerState::Open { until_ms } if until_ms <= now_ms);
+        if ended {
+            self.state = BreakerState::HalfOpen;
+        }
+        ended
+    }
+
+    /// The length of the last open period.
+    pub(crate) fn period_ms(&self) -> u64 {
+        self.period_ms
+    }
+
+    /// Allows a probe now. The sink may still be starting, so the next periods are short.
+    pub(crate) fn end_period(&mut self) {
+        self.tick(u64::MAX);
+        self.period_ms = self.period_ms.min(500);
+    }
+
+    /// Records a successful attempt. Returns true if the state changed.
+    pub fn success(&mut self, probe: bool) -> bool {
+        match (self.state, probe) {
+            (BreakerState::Closed, _) => {
+                self.failures_in_a_row = 0;
+                false
+            }
+            (BreakerState::Probing, true) => {
+                *self = Breaker::new();
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Records a failed attempt. If that opens the breaker, returns the end of the open period.
+    pub fn failure(&mut self, policy: &BreakerPolicy, probe: bool, now_ms: u64) -> Option<u64> {
+        self.period_ms = match (self.state, probe) {
+            (BreakerState::Closed, _) => {
+                self.failures_in_a_row += 1;
+                if self.failures_in_a_row < policy.failures {
+                    return None;
+                }
+                policy.open_ms
+            }
+            (BreakerState::Probing, true) => {
+                self.period_ms.saturating_mul(2).min(policy.open_ms_max)
+            }
+            _ => return None,
+        };
+        let until_ms = now_ms + self.period_ms;
+        self.state = BreakerState::Open { until_ms };
+        Some(until_ms)
+    }
+
+    /// Records that a started attempt was not sent. If it was the probe, another probe may start.
+    pub fn forget(&mut self, probe: bool) {
+        if probe && self.state == BreakerState::Probing {
+            self.state = BreakerState::HalfOpen;
+        }
+    }
+}
+
+impl Default for Breaker {
+    fn default() -> Breaker {
+        Breaker::new()
+    }
+}

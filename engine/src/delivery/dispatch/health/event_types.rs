@@ -1,0 +1,118 @@
+//! The event types that a handler accepts, and those that fail. Pure.
+
+use std::collections::BTreeMap;
+
+use crate::delivery::dispatch::outcome::{Cause, Outcome};
+use crate::delivery::dispatch::pace::Refusal;
+
+/// Further types of a sink are not tracked.
+const TYPES_MAX: usize = 256;
+/// The most types that `status` names.
+const NAMED_MAX: usize = 20;
+/// The failed hooks in a row after which a type is named although it has been accepted before.
+const FAILURES_MIN: u32 = 3;
+
+#[derive(Debug, Default)]
+pub(crate) struct EventTypes {
+    by_name: BTreeMap<String, TypeResults>,
+    successes: u64,
+    /// The hooks that were rejected since the last success, except those of unused types.
+    pub(crate) unexplained_rejections: u32,
+}
+
+#[derive(Debug, Default)]
+struct TypeResults {
+    was_accepted: bool,
+    failures_in_a_row: u32,
+    /// The sink's `successes` at the first of these failures.
+    failing_since: Option<u64>,
+    /// The last failure has a status with which handlers decline an event.
+    is_declined: bool,
+    /// A new hook was accepted after a declined one, and no retry has succeeded since.
+    is_selective: bool,
+}
+
+impl TypeResults {
+    fn fails_among_successes(&self, successes: u64) -> bool {
+        self.failing_since.is_some_and(|since| since < successes)
+    }
+
+    fn is_unused(&self, successes: u64) -> bool {
+        !self.was_accepted && self.is_declined && self.fails_among_successes(successes)
+    }
+}
+
+impl EventTypes {
+    /// Records an attempt. Returns whether it is the rejection of a type that has never been accepted.
+    pub(crate) fn note(&mut self, name: &str, outcome: Outcome, attempt: u32) -> bool {
+        if outcome == Outcome::Delivered {
+            self.successes += 1;
+            self.unexplained_rejections = 0;
+        } else if outcome.failure().and_then(Cause::status).is_none()
+            || Refusal::of(outcome).is_some()
+        {
+            return false;
+        }
+        if self.by_name.len() < TYPES_MAX && !self.by_name.contains_key(name) {
+            self.by_name.insert(name.into(), TypeResults::default());
+        }
+        let Some(results) = self.by_name.get_mut(name) else {
+            return false;
+        };
+        if outcome == Outcome::Delivered {
+            *results = TypeResults {
+                was_accepted: true,
+                is_selective: attempt == 1 && (results.is_selective || results.is_declined),
+                ..TypeResults::default()
+            };
+            return false;
+        }
+        let rejection = outcome.rejection();
+        results.is_declined = matches!(rejection, Some(Cause::Status(_)));
+        results.failing_since.get_or_insert(self.successes);
+        if attempt == 1 {
+            results.failures_in_a_row = results.failures_in_a_row.saturating_add(1);
+            if rejection.is_some() && !results.is_unused(self.successes) {
+                self.unexplained_rejections = self.unexplained_rejections.saturating_add(1);
+            }
+        }
+        rejection.is_some() && !results.was_accepted
+    }
+
+    /// Forgets the failures, because the operator has repaired the sink.
+    pub(crate) fn reset(&mut self) {
+        self.unexplained_rejections = 0;
+        for results in self.by_name.values_mut() {
+            *results = TypeResults {
+                was_accepted: results.was_accepted,
+                ..TypeResults::default()
+            };
+        }
+    }
+
+    /// The types that fail, although another has succeeded since.
+    pub(crate) fn failing(&self) -> Vec<String> {
+        self.names(|of| {
+            of.fails_among_successes(self.successes)
+                && (!of.was_accepted || of.failures_in_a_row >= FAILURES_MIN)
+        })
+    }
+
+    /// Those of them that the handler has only ever declined.
+    pub(crate) fn unused(&self) -> Vec<String> {
+        self.names(|of| of.is_unused(self.successes))
+    }
+
+    /// The types of which the handler accepts some events and declines others.
+    pub(crate) fn partly_accepted(&self) -> Vec<String> {
+        self.names(|of| of.is_selective)
+    }
+
+    fn names(&self, is_named: impl Fn(&TypeResults) -> bool) -> Vec<String> {
+        let named = self.by_name.iter().filter(|(_, results)| is_named(results));
+        named
+            .take(NAMED_MAX)
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+}

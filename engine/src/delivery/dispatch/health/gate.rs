@@ -1,0 +1,207 @@
+//! Decides, from the results of earlier attempts, which deliveries one shard may send to a sink.
+//!
+//! Failures are counted in the node-wide [`SinkHealth`], which opens and closes the breaker for all
+//! shards. The gate mirrors that state into a local [`Breaker`], which times this shard's probes.
+//! Each shard probes with its own hooks: a single probe for the node could always come from a shard
+//! that has only bad ones.
+//!
+//! An error status or a timeout may be caused by the hook, and the only way to find out is to send
+//! other hooks. Such failures therefore count once per hook, and after one of them fails a probe,
+//! the breaker no longer holds back first attempts.
+//!
+//! No I/O and no clock. Runs on the shard's core.
+
+use std::sync::Arc;
+
+use ankusa_wal::state::RowId;
+
+use super::breaker::{Breaker, BreakerPolicy, BreakerState};
+use super::shared::{Hold, Phase, SinkHealth, Streak};
+use crate::delivery::dispatch::outcome::{Cause, Outcome, RETRY_AFTER_MS_MAX};
+
+/// The circumstances in which an attempt started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ticket {
+    closings: u64,
+    pub(crate) is_retry: bool,
+    is_probe: bool,
+    /// The breaker was not closed, so a success closes it.
+    is_trial: bool,
+}
+
+/// One shard's view of a sink's health.
+#[derive(Default)]
+pub(crate) struct Gate {
+    pub(crate) health: Arc<SinkHealth>,
+    seen: Streak,
+    seen_pause_ms: u64,
+    seen_reconnects: u64,
+    is_paused: bool,
+    breaker: Breaker,
+    /// `None` while the breaker is closed.
+    hold: Option<Hold>,
+    /// This shard's rows that are counted in the streak: at most `BreakerPolicy::failures`.
+    counted: Vec<RowId>,
+    /// How often the breaker closed or was reset. Failures of earlier attempts are not counted.
+    closings: u64,
+    /// The value of `closings` after the last reset.
+    reset_at: u64,
+}
+
+impl Gate {
+    pub(crate) fn state(&self) -> BreakerState {
+        self.breaker.state()
+    }
+
+    pub(crate) fn hold(&self) -> Option<Hold> {
+        self.hold
+    }
+
+    pub(crate) fn closings(&self) -> u64 {
+        self.closings
+    }
+
+    /// The end of the `Retry-After` pause, if one is in force.
+    pub(crate) fn paused_until_ms(&self) -> Option<u64> {
+        self.is_paused.then_some(self.seen_pause_ms)
+    }
+
+    /// When [`Gate::sync`] must be called because a pause or an open period ends.
+    pub(crate) fn wake_ms(&self) -> Option<u64> {
+        match self.state() {
+            BreakerState::Open { until_ms } if !self.is_paused => Some(until_ms),
+            _ => self.paused_until_ms(),
+        }
+    }
+
+    /// Whether another shard changed the shared state since the last [`Gate::sync`].
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.health.streak() != self.seen
+            || self.health.paused_until_ms() != self.seen_pause_ms
+            || self.health.reconnects() != self.seen_reconnects
+    }
+
+    /// Catches up with the shared state and the time.
+    pub(crate) fn sync(&mut self, policy: &BreakerPolicy, now_ms: u64) {
+        let streak = self.health.streak();
+        if streak.epoch != self.seen.epoch {
+            self.counted.clear();
+            self.breaker = Breaker::new();
+            self.closings += u64::from(self.hold.take().is_some());
+        }
+        if let (Phase::Open { since_ms, hold }, None) = (streak.phase, self.hold) {
+            let at_once = BreakerPolicy {
+                failures: 1,
+                ..*policy
+            };
+            self.breaker.failure(&at_once, false, since_ms);
+            self.hold = Some(hold);
+        }
+        let reconnects = self.health.reconnects();
+        if std::mem::replace(&mut self.seen_reconnects, reconnects) != reconnects {
+            self.breaker.end_period();
+        }
+        self.seen = streak;
+        self.seen_pause_ms = self.health.paused_until_ms();
+        self.is_paused = self.seen_pause_ms > now_ms;
+        self.breaker.tick(now_ms);
+    }
+
+    /// Starts over with `health`. The results of attempts in flight will be ignored.
+    pub(crate) fn attach(&mut self, health: Arc<SinkHealth>) {
+        let closings = self.closings + 1;
+        *self = Gate {
+            health,
+            closings,
+            reset_at: closings,
+            ..Gate::default()
+        };
+    }
+
+    /// Records the start of an attempt.
+    pub(crate) fn start(&mut self, is_retry: bool) -> Ticket {
+        Ticket {
+            closings: self.closings,
+            is_retry,
+            is_probe: self.breaker.start(),
+            is_trial: self.hold.is_some(),
+        }
+    }
+
+    /// Whether the attempt overlapped a time in which the sink as a whole was failing.
+    pub(crate) fn was_failing(&self, ticket: Ticket) -> bool {
+        self.hold.is_some() || ticket.closings != self.closings
+    }
+
+    /// Whether the attempt is a retry that probes the sink sooner than `policy` would.
+    pub(crate) fn is_early_probe(&self, ticket: Ticket, policy: &BreakerPolicy) -> bool {
+        ticket.is_probe && ticket.is_retry && self.breaker.period_ms() < policy.open_ms
+    }
+
+    /// Whether the row has failed before, and no delivery has succeeded since.
+    pub(crate) fn has_counted(&self, row: RowId) -> bool {
+        self.counted.contains(&row)
+    }
+
+    /// Records the result of an attempt. Call [`Gate::sync`] before and after. Without `may_open`,
+    /// a failure is counted, and the breaker opens at a later one.
+    pub(crate) fn finish(
+        &mut self,
+        ticket: Ticket,
+        row: RowId,
+        outcome: Outcome,
+        may_open: bool,
+        policy: &BreakerPolicy,
+        now_ms: u64,
+    ) {
+        let pause_ms = outcome.requested_pause_ms();
+        if let Some(pause_ms) = pause_ms
+            && ticket.closings >= self.reset_at
+        {
+            self.health.pause(now_ms + pause_ms.min(RETRY_AFTER_MS_MAX));
+        }
+        if ticket.closings != self.closings {
+            return;
+        }
+        let cause = match outcome {
+            Outcome::BLOCKED => Cause::Busy,
+            Outcome::Retry { cause, .. } if pause_ms.is_none() => cause,
+            Outcome::Permanent { cause } if cause.may_reject_every_hook() => cause,
+            Outcome::Retry { .. }
+            | Outcome::NotMade { .. }
+            | Outcome::Permanent {
+                cause: Cause::TRANSFORM,
+            } => {
+                return self.breaker.forget(ticket.is_probe);
+            }
+            // A rejection of this hook's content shows that the sink works.
+            Outcome::Delivered | Outcome::Permanent { .. } => {
+                return self.health.end_streak(ticket.is_trial);
+            }
+        };
+        let holds_all = !cause.may_depend_on_hook() || cause == Cause::Status(429);
+        if ticket.is_trial {
+            self.breaker.failure(policy, ticket.is_probe, now_ms);
+            if holds_all {
+                self.hold = Some(Hold::All);
+            } else if ticket.is_probe {
+                self.hold = Some(Hold::Retries);
+            }
+        } else if self.hold.is_none() {
+            let is_due = matches!(self.seen.phase, Phase::Closed { failures, .. } if failures >= policy.failures);
+            let is_counted = cause.may_depend_on_hook() && self.counted.contains(&row);
+            if (is_due && !may_open) || (is_counted && !is_due) {
+                return;
+            }
+            let limit = if may_open { policy.failures } else { u32::MAX };
+            self.counted.push(row);
+            let hold = match outcome {
+                _ if holds_all => Hold::All,
+                Outcome::REFUSED => Hold::Retries,
+                _ => Hold::Recent,
+            };
+            self.health
+                .count_failure(limit, hold, ticket.is_retry, now_ms);
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! What the recent attempts of all shards say about a sink. Deliveries to a working sink only read it.
+
+use std::sync::Mutex;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+
+use super::event_types::EventTypes;
+use crate::delivery::dispatch::outcome::{Cause, Outcome, QUICK_RETRIES};
+use crate::delivery::dispatch::pace::Refusal;
+use crate::platform::metrics::added::ReplyResult;
+use crate::platform::system::lock;
+
+/// The number of hooks that are remembered.
+const WINDOW: u32 = 30;
+/// The fewest rejections that matter. This many equal results in a row outweigh the rest of the window.
+const RUN: u32 = 5;
+/// The same for rejections that a working handler can intend: of decisions, and of types that it does not use.
+const LONG_RUN: u32 = 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct Results {
+    /// One bit per hook, set if it was rejected. The newest is the lowest, and a 1 precedes the oldest.
+    rejections: AtomicU32,
+    has_succeeded: AtomicBool,
+    /// The first failure since the last success, or 0.
+    failing_since_ms: AtomicU64,
+    has_retry_timed_out: AtomicBool,
+    /// A retry has failed directly after a success, and no retry has succeeded since.
+    fails_among_successes: AtomicBool,
+    /// A hook was redirected, and no retry has succeeded since.
+    has_redirected: AtomicBool,
+    has_rejected_test: AtomicBool,
+    missed_replies: Mutex<Option<MissedReplies>>,
+    /// The events and the decisions that a handler has rejected since its last success.
+    rejections_in_a_row: AtomicU32,
+    refusals_in_a_row: AtomicU32,
+    was_last_failure_rejection: AtomicBool,
+    pub(crate) event_types: Mutex<EventTypes>,
+}
+
+/// The replies that were missed since the node started.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MissedReplies {
+    pub(crate) count: u64,
+    pub(crate) last_reason: ReplyResult,
+    /// On the wall clock.
+    pub(crate) last_at_ms: u64,
+    /// Those of `count` whose response only waited for the attempt, and needed no reply.
+    pub(crate) checkouts: u64,
+    /// The time of the last of the others.
+    pub(crate) last_reply_at_ms: Option<u64>,
+}
+
+/// What `status` reports about a sink whose breaker may be closed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Symptoms {
+    pub(crate) is_rejecting: bool,
+    pub(crate) is_refusing_decisions: bool,
+    pub(crate) failing_event_types: Vec<String>,
+    pub(crate) unused_event_types: Vec<String>,
+    pub(crate) partly_accepted_event_types: Vec<String>,
+    pub(crate) is_redirecting: bool,
+    /// A test hook was rejected, and no hook has succeeded yet.
+    pub(crate) has_rejected_test: bool,
+    /// The last attempt has failed, or retries fail while other hooks succeed.
+    pub(crate) is_still_failing: bool,
+    /// Whether the last retry timed out.
+    pub(crate) is_timing_out: bool,
+    /// The first failure since the last success, on the monotonic clock.
+    pub(crate) failing_since_ms: Option<u64>,
+    pub(crate) missed_replies: Option<MissedReplies>,
+}
+
+impl Results {
+    pub(crate) fn note(&self, outcome: Outcome, is_retry: bool, now_ms: u64) {
+        match outcome {
+            Outcome::NotMade { .. } => return,
+            Outcome::Delivered => {
+                self.push(false);
+                self.end_runs();
+            }
+            Outcome::Permanent { .. } => self.push(true),
+            // A bad hook counts once, and overload not at all.
+            Outcome::Retry { cause, .. } => {
+                if !is_retry && cause.status().is_some() && Refusal::of(outcome).is_none() {
+                    self.push(true);
+                }
+            }
+        }
+        if is_retry {
+            self.has_retry_timed_out
+                .store(outcome.failure() == Some(Cause::Timeout), Relaxed);
+        }
+        let is_failing = self.failing_since_ms.load(Relaxed) > 0;
+        if is_retry && (outcome == Outcome::Delivered || !is_failing) {
+            self.fails_among_successes
+                .store(outcome != Outcome::Delivered, Relaxed);
+        }
+        if outcome != Outcome::Delivered {
+            self.note_failing(now_ms);
+        } else if is_failing || !self.has_succeeded.load(Relaxed) {
+            self.failing_since_ms.store(0, Relaxed);
+            self.has_succeeded.store(true, Relaxed);
+        }
+    }
+
+    pub(crate) fn note_failing(&self, now_ms: u64) {
+        if self.failing_since_ms.load(Relaxed) == 0 {
+            self.failing_since_ms.store(now_ms.max(1), Relaxed);
+        }
+    }
+
+    /// Records whether the `attempt`th attempt of an event was rejected.
+    pub(crate) fn note_rejection(&self, outcome: Outcome, attempt: u32) {
+        if outcome.failure().is_none() {
+            return;
+        }
+        let is_rejection = outcome.rejection().is_some();
+        self.was_last_failure_rejection.store(is_rejection, Relaxed);
+        // A hook counts once, but after a restart there may be nothing except old retries.
+        let counts = attempt == 1
+            || (attempt > QUICK_RETRIES && !self.has_succeeded.load(Relaxed))
+            || (matches!(outcome, Outcome::Permanent { .. }) && !self.rejects_every_hook());
+        if is_rejection && counts {
+            self.rejections_in_a_row.fetch_add(1, Relaxed);
+        }
+    }
+
+    pub(crate) fn note_redirect(&self, outcome: Outcome, attempt: u32) {
+        let is_redirect = matches!(outcome.failure(), Some(Cause::Redirect(_)));
+        if is_redirect || (attempt > 1 && outcome == Outcome::Delivered) {
+            self.has_redirected.store(is_redirect, Relaxed);
+        }
+    }
+
+    pub(crate) fn note_rejected_test(&self) {
+        self.has_rejected_test.store(true, Relaxed);
+    }
+
+    pub(crate) fn note_refusal(&self) {
+        self.refusals_in_a_row.fetch_add(1, Relaxed);
+    }
+
+    fn rejections_in_a_row(&self) -> u32 {
+        self.rejections_in_a_row.load(Relaxed)
+    }
+
+    /// Whether the status of a further rejection says nothing about its hook.
+    pub(crate) fn rejects_every_hook(&self) -> bool {
+        self.rejections_in_a_row() >= RUN
+    }
+
+    pub(crate) fn was_last_failure_rejection(&self) -> bool {
+        self.was_last_failure_rejection.load(Relaxed)
+    }
+
+    fn end_runs(&self) {
+        for run in [&self.rejections_in_a_row, &self.refusals_in_a_row] {
+            if run.load(Relaxed) > 0 {
+                run.store(0, Relaxed);
+            }
+        }
+    }
+
+    fn push(&self, is_rejected: bool) {
+        let _ = self.rejections.try_update(Relaxed, Relaxed, |old| {
+            let mut new = (old.max(1) << 1) | u32::from(is_rejected);
+            if new.ilog2() > WINDOW {
+                new = (new % (1 << WINDOW)) | (1 << WINDOW);
+            }
+            (new != old).then_some(new)
+        });
+    }
+
+    /// For how long every attempt has failed, if that is at least `min_ms`. Without any success, the outage
+    /// may have begun before the node started, so there is no minimum.
+    pub(crate) fn outage_ms(&self, min_ms: u64, now_ms: u64) -> Option<u64> {
+        let since_ms = self.failing_since_ms.load(Relaxed);
+        let for_ms = now_ms.saturating_sub(since_ms);
+        (since_ms > 0 && (for_ms >= min_ms || !self.has_succeeded.load(Relaxed))).then_some(for_ms)
+    }
+
+    pub(crate) fn note_missed_reply(
+        &self,
+        last_reason: ReplyResult,
+        last_at_ms: u64,
+        is_checkout: bool,
+    ) {
+        let mut missed = lock(&self.missed_replies);
+        let count = missed.map_or(0, |missed| missed.count) + 1;
+        *missed = Some(MissedReplies {
+            count,
+            last_reason,
+            last_at_ms,
+            checkouts: missed.map_or(0, |missed| missed.checkouts) + u64::from(is_checkout),
+            last_reply_at_ms: match is_checkout {
+                true => missed.and_then(|missed| missed.last_reply_at_ms),
+                false => Some(last_at_ms),
+            },
+        });
+    }
+
+    /// Forgets the rejections and timeouts, because the operator has repaired the sink.
+    pub(crate) fn reset(&self) {
+        self.rejections.store(0, Relaxed);
+        self.end_runs();
+        for flag in [
+            &self.has_retry_timed_out,
+            &self.has_redirected,
+            &self.fails_among_successes,
+            &self.has_rejected_test,
+        ] {
+            flag.store(false, Relaxed);
+        }
+        lock(&self.event_types).reset();
+    }
+
+    pub(crate) fn symptoms(&self) -> Symptoms {
+        let bits = self.rejections.load(Relaxed).max(1);
+        let rejected = bits.count_ones() - 1;
+        let is_majority = 2 * rejected > bits.ilog2() && bits.trailing_zeros() < RUN;
+        let types = lock(&self.event_types);
+        let has_succeeded = self.has_succeeded.load(Relaxed);
+        let run_max = if has_succeeded && types.unexplained_rejections < RUN {
+            LONG_RUN
+        } else {
+            RUN
+        };
+        Symptoms {
+            is_rejecting: self.rejections_in_a_row() >= run_max
+                || (rejected >= RUN && (is_majority || bits.trailing_ones() >= RUN)),
+            is_refusing_decisions: self.refusals_in_a_row.load(Relaxed) >= LONG_RUN,
+            failing_event_types: types.failing(),
+            unused_event_types: types.unused(),
+            partly_accepted_event_types: types.partly_accepted(),
+            is_redirecting: self.has_redirected.load(Relaxed),
+            has_rejected_test: !has_succeeded && self.has_rejected_test.load(Relaxed),
+            failing_since_ms: Some(self.failing_since_ms.load(Relaxed)).filter(|ms| *ms > 0),
+            is_still_failing: self.failing_since_ms.load(Relaxed) > 0
+                || self.fails_among_successes.load(Relaxed),
+            is_timing_out: self.has_retry_timed_out.load(Relaxed),
+            missed_replies: *lock(&self.missed_replies),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sink_is_rejecting_while_most_recent_hooks_get_an_error_status() {
+        // A dot is a success, 4 a 400, 5 a 500, r a 500 to a retry, and o a 429.
+        for (history, expected) in [
+            ("4".repeat(4), false),
+            ("44444".into(), true),
+            (".".repeat(100) + "45454", true),
+            ("45.".repeat(40), true),
+            ("4..".repeat(40), false),
+            ("4".repeat(100) + ".....", false),
+            ("5rrrrrrrr".into(), false),
+            ("oooooooo.".into(), false),
+        ] {
+            let results = Results::default();
+            for result in history.chars() {
+                let outcome = match result {
+                    '.' => Outcome::Delivered,
+                    '4' => Outcome::Permanent {
+                        cause: Cause::Status(400),
+                    },
+                    'o' => Outcome::retry(Cause::Status(429)),
+                    _ => Outcome::retry(Cause::Status(500)),
+                };
+                results.note(outcome, result == 'r', 1);
+            }
+            assert_eq!(results.symptoms().is_rejecting, expected, "{history}");
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The state of a sink that all shards of a node share: the failure count, whether the breaker is
+//! open, the end of a `Retry-After` pause, and the pace.
+//!
+//! Deliveries to a working sink only read it, so the cache line is not contended. Each atomic is
+//! self-contained and publishes no other memory, so relaxed ordering is enough. Times are the
+//! callers' monotonic milliseconds, which have the same origin on every core.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::failures::SharedRun;
+use super::results::Results;
+use crate::delivery::dispatch::pace::Pacer;
+
+/// Shortest interval between two log lines about the same event of one sink.
+const LOG_INTERVAL_MS: u64 = 10_000;
+
+/// Node-wide state of one sink. Every shard must be given the same instance.
+#[derive(Debug, Default)]
+pub struct SinkHealth {
+    /// A packed [`Streak`].
+    streak: AtomicU64,
+    paused_until_ms: AtomicU64,
+    /// By [`LogEvent`]: when it may be logged again.
+    next_log_ms: [AtomicU64; 4],
+    /// How often an operator or a reload has asked for a new start.
+    resets: AtomicU64,
+    /// How often a probe has found that an outage is over.
+    reconnects: AtomicU64,
+    pub(crate) pacer: Pacer,
+    pub(crate) results: Results,
+    pub(crate) run: SharedRun,
+}
+
+/// The deliveries that an open breaker holds back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hold {
+    /// All of them: the failure does not depend on the hook.
+    All = 1,
+    /// All except those that have already waited for an earlier opening.
+    Recent = 2,
+    /// As `Recent`, but first attempts are also made.
+    Retries = 3,
+}
+
+/// The failures since the sink last worked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Streak {
+    /// Changes when a streak ends, so that a shard notices an end that it did not witness.
+    pub(crate) epoch: u32,
+    pub(crate) phase: Phase,
+}
+
+/// Whether a streak has opened the breaker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Closed { failures: u32, has_retries: bool },
+    Open { since_ms: u64, hold: Hold },
+}
+
+/// Events whose log lines are rate-limited per sink.
+#[derive(Clone, Copy)]
+pub(crate) enum LogEvent {
+    AttemptFailed,
+    BreakerOpened,
+    BreakerClosed,
+    Paused,
+}
+
+impl SinkHealth {
+    pub(crate) fn streak(&self) -> Streak {
+        Streak::unpack(self.streak.load(Relaxed))
+    }
+
+    /// Counts a failure, and opens the breaker with `hold` at the `limit`th. A streak that includes
+    /// retries may consist of known bad hooks, so it does not hold back first attempts.
+    pub(crate) fn count_failure(&self, limit: u32, hold: Hold, is_retry: bool, now_ms: u64) {
+        self.update(|streak| {
+            let Phase::Closed {
+                failures,
+                has_retries,
+            } = streak.phase
+            else {
+                return None;
+            };
+            let (failures, has_retries) = (failures + 1, has_retries || is_retry);
+            let phase = match hold {
+                _ if failures < limit => Phase::Closed {
+                    failures,
+                    has_retries,
+                },
+                Hold::Recent if has_retries => Phase::Open {
+                    since_ms: now_ms,
+                    hold: Hold::Retries,
+                },
+                hold => Phase::Open {
+                    since_ms: now_ms,
+                    hold,
+                },
+            };
+            Some(Streak { phase, ..streak })
+        });
+    }
+
+    /// Ends the streak, if there is one. An open breaker closes only with `may_close`.
+    pub(crate) fn end_streak(&self, may_close: bool) {
+        self.update(|streak| {
+            let ends = match streak.phase {
+                Phase::Closed { failures, .. } => failures > 0,
+                Phase::Open { .. } => may_close,
+            };
+            ends.then_some(Streak {
+                epoch: streak.epoch + 1,
+                ..Streak::default()
+            })
+        });
+    }
+
+    pub(crate) fn paused_until_ms(&self) -> u64 {
+        self.paused_until_ms.load(Relaxed)
+    }
+
+    /// Pauses the sink. A pause that ends later stays in force.
+    pub(crate) fn pause(&self, until_ms: u64) {
+        self.paused_until_ms.fetch_max(until_ms, Relaxed);
+    }
+
+    /// Closes the breaker and ends the pause.
+    pub(crate) fn reset(&self) {
+        self.end_streak(true);
+        self.results.reset();
+        self.paused_until_ms.store(0, Relaxed);
+        self.resets.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn resets(&self) -> u64 {
+        self.resets.load(Relaxed)
+    }
+
+    pub(crate) fn note_reconnect(&self) {
+        self.reconnects.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn reconnects(&self) -> u64 {
+        self.reconnects.load(Relaxed)
+    }
+
+    /// True for one caller per interval and event.
+    pub(crate) fn may_log(&self, event: LogEvent, now_ms: u64) -> bool {
+        let renew = |next_ms| (now_ms >= next_ms).then_some(now_ms + LOG_INTERVAL_MS);
+        let next_ms = &self.next_log_ms[event as usize];
+        next_ms.try_update(Relaxed, Relaxed, renew).is_ok()
+    }
+
+    /// Applies `change` atomically; writes nothing when it returns `None`.
+    fn update(&self, change: impl Fn(Streak) -> Option<Streak>) {
+        let packed = |word| change(Streak::unpack(word)).map(Streak::pack);
+        let _ = self.streak.try_update(Relaxed, Relaxed, packed);
+    }
+}
+
+/// From the highest bit: epoch (22 bits, wraps), hold or 0 for closed (2), payload (40).
+impl Streak {
+    const PAYLOAD: u64 = (1 << 40) - 1;
+
+    fn pack(self) -> u64 {
+        let (tag, payload) = match self.phase {
+            Phase::Closed {
+                failures,
+                has_retries,
+            } => (0, (u64::from(failures) << 1) | u64::from(has_retries)),
+            Phase::Open { since_ms, hold } => (hold as u64, since_ms & Streak::PAYLOAD),
+        };
+        (u64::from(self.epoch) << 42) | (tag << 40) | payload
+    }
+
+    fn unpack(word: u64) -> Streak {
+        let payload = word & Streak::PAYLOAD;
+        let open = |hold| Phase::Open {
+            since_ms: payload,
+            hold,
+        };
+        Streak {
+            epoch: (word >> 42) as u32,
+            phase: match (word >> 40) & 3 {
+                0 => Phase::Closed {
+                    failures: (payload >> 1) as u32,
+                    has_retries: payload & 1 == 1,
+                },
+                1 => open(Hold::All),
+                2 => open(Hold::Recent),
+                _ => open(Hold::Retries),
+            },
+        }
+    }
+}
+
+impl Default for Streak {
+    fn default() -> Streak {
+        Streak::unpack(0)
+    }
+}

@@ -1,0 +1,119 @@
+//! A sink's current pace as operators see it: what limits it, and the time to drain. Pure.
+
+use super::Adaptive;
+use crate::platform::metrics::added::PaceLimit;
+
+/// The pace of a sink on one shard, or on several together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SinkPace {
+    pub(crate) rate: Option<f64>,
+    pub(crate) concurrency: u32,
+    pub(crate) is_auto: bool,
+    pub(crate) adaptive: Adaptive,
+    /// The sink is paused, or its breaker is not closed.
+    pub(crate) is_stopped: bool,
+    pub(crate) has_old_backlog: bool,
+    /// A delivery of the backlog has started recently.
+    pub(crate) is_moving: bool,
+    /// The remaining time of a `Retry-After`, or of the wait for a token.
+    pub(crate) pause_ms: u64,
+    pub(crate) lacks_token: bool,
+    pub(crate) delivered_per_second: f64,
+    pub(crate) arrivals_per_second: f64,
+    pub(crate) due: u64,
+    /// The attempts in flight on all shards, and the deliveries per second that each one stands for.
+    pub(crate) in_flight: u32,
+    pub(crate) per_slot: Option<f64>,
+}
+
+impl SinkPace {
+    /// Adds another shard. The limits are the node's, so they are the same on each.
+    pub(crate) fn plus(self, other: SinkPace) -> SinkPace {
+        SinkPace {
+            is_stopped: self.is_stopped || other.is_stopped,
+            has_old_backlog: self.has_old_backlog || other.has_old_backlog,
+            is_moving: self.is_moving || other.is_moving,
+            delivered_per_second: self.delivered_per_second + other.delivered_per_second,
+            arrivals_per_second: self.arrivals_per_second + other.arrivals_per_second,
+            due: self.due + other.due,
+            in_flight: self.in_flight.max(other.in_flight),
+            per_slot: self.per_slot.or(other.per_slot),
+            ..self
+        }
+    }
+
+    /// Whether attempts that get no response hold up the other deliveries.
+    pub(crate) fn is_hanging(&self) -> bool {
+        self.has_old_backlog
+            && !self.is_moving
+            && self.in_flight > 0
+            && !self.is_stopped
+            && self.pause_ms == 0
+    }
+
+    /// The limit on attempts per second that is in force.
+    pub(crate) fn rate_limit(&self) -> Option<f64> {
+        self.rate
+            .into_iter()
+            .chain(self.adaptive.rate)
+            .reduce(f64::min)
+    }
+
+    /// The limit on concurrent attempts that is in force.
+    pub(crate) fn concurrency_limit(&self) -> u32 {
+        self.concurrency
+            .min(self.adaptive.window.unwrap_or(u32::MAX))
+    }
+
+    /// `None` if no delivery waits for the pace.
+    pub(crate) fn limited_by(&self) -> Option<PaceLimit> {
+        let is_full = self.in_flight >= self.concurrency_limit();
+        let is_lowered = self.rate_limit() != self.rate;
+        let limit = if (self.due == 0 && self.pause_ms == 0) || self.is_stopped {
+            return None;
+        } else if self.lacks_token {
+            PaceLimit::Token
+        } else if self.adaptive.is_refusing || self.pause_ms > 0 {
+            PaceLimit::Overload
+        } else if is_full && self.concurrency_limit() == self.concurrency {
+            if self.is_auto {
+                PaceLimit::Auto
+            } else {
+                PaceLimit::Concurrency
+            }
+        } else if is_lowered && self.adaptive.is_ramping && !is_full {
+            PaceLimit::Ramp
+        } else if is_lowered || is_full {
+            PaceLimit::Overload
+        } else if self.rate.is_some() {
+            PaceLimit::Rate
+        } else {
+            self.adaptive.window.map(|_| PaceLimit::Overload)?
+        };
+        Some(limit)
+    }
+
+    /// The time in which the due deliveries are made at the current pace, if no others arrive.
+    /// While a limit applies, the times of the shards add up to that of the node.
+    /// `None` if the sink is stopped, has no token or waits for a longer `Retry-After`, or if its pace
+    /// is unknown.
+    pub(crate) fn drain_ms(&self) -> Option<u64> {
+        if self.due == 0 && self.pause_ms == 0 {
+            return Some(0);
+        }
+        // The measured rate is the last resort: it covers one shard, and a quota makes it uneven.
+        let of_slots = (self.per_slot).map(|rate| rate * f64::from(self.concurrency_limit()));
+        let limits = [self.rate, self.adaptive.estimate, of_slots];
+        let limit = limits.into_iter().flatten().reduce(f64::min);
+        let per_second = match self.limited_by() {
+            Some(PaceLimit::Overload) if self.adaptive.window.is_none() => self.adaptive.estimate,
+            Some(PaceLimit::Token) => return None,
+            Some(_) => limit,
+            None => None,
+        };
+        let per_second = per_second.unwrap_or(self.delivered_per_second);
+        (per_second > 0.0 && !self.is_stopped)
+            .then(|| (self.due as f64 * 1000.0 / per_second).round() as u64)
+            .filter(|drain_ms| *drain_ms >= self.pause_ms)
+    }
+}

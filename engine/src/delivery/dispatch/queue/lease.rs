@@ -1,0 +1,180 @@
+//! The leases of one shard's pull sinks, and the requests that change them. No I/O and no clock.
+//!
+//! A leased row is outside the scheduler, so it holds no delivery slot and no body.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ankusa_wal::state::RowId;
+use ankusa_wal::{Envelope, HookId, Seq, ShardId, SinkNo};
+use siphasher::sip::SipHasher13;
+
+use crate::delivery::dispatch::outcome::Cause;
+
+/// Names one receive of one stored hook. It stays valid across restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Receipt {
+    pub(crate) shard: ShardId,
+    pub(crate) seq: Seq,
+    /// A hash of the hook's ID. A store that is restored from a backup can give the seq to another hook.
+    pub(crate) hook: u64,
+    /// The low bits of the attempt's number.
+    pub(crate) attempt: u32,
+}
+
+impl Receipt {
+    pub(crate) const HOOK_BITS: u32 = 40;
+    pub(crate) const ATTEMPT_BITS: u32 = 10;
+
+    pub(crate) fn new(shard: ShardId, seq: Seq, id: HookId, attempt: u32) -> Receipt {
+        Receipt {
+            shard,
+            seq,
+            hook: Self::hash(id),
+            attempt: attempt % (1 << Self::ATTEMPT_BITS),
+        }
+    }
+
+    fn hash(id: HookId) -> u64 {
+        SipHasher13::new().hash(&id.0) % (1 << Self::HOOK_BITS)
+    }
+
+    pub(crate) fn is_of_hook(&self, id: HookId) -> bool {
+        self.hook == Self::hash(id) || ankusa_wal::mutations::is("receipt_ignores_hook_id")
+    }
+
+    pub(crate) fn is_of_attempt(&self, attempt: u32) -> bool {
+        self.attempt == attempt % (1 << Self::ATTEMPT_BITS)
+    }
+}
+
+/// A consumer's request about a message that it has received.
+pub(crate) struct Settlement {
+    pub(crate) receipt: Receipt,
+    /// The time from now at which the lease ends. `None` deletes the message.
+    pub(crate) length_ms: Option<u64>,
+    /// The status or failure of the consumer's handler, with its body or error text.
+    pub(crate) response: Option<(Cause, String)>,
+}
+
+impl Settlement {
+    /// The result if the message no longer exists.
+    pub(crate) fn without_message(&self) -> Result<(), LeaseError> {
+        self.length_ms.map_or(Ok(()), |_| Err(LeaseError::Unknown))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
+pub(crate) enum LeaseError {
+    #[error(
+        "The receipt handle is not valid for this queue, or its message has left the queue or was received again."
+    )]
+    Unknown,
+    #[error("A lease must end within 12 hours of the receive.")]
+    TooLong,
+    #[error("The node cannot record the change now. Repeat the request.")]
+    Busy,
+}
+
+/// What the history records of a hook, besides its ID.
+#[derive(Default)]
+pub(crate) struct Summary {
+    pub(crate) key: Box<[u8]>,
+    pub(crate) body_bytes: u32,
+}
+
+impl Summary {
+    pub(crate) fn of(hook: &Envelope<'_>) -> Summary {
+        Summary {
+            key: hook.dedupe_key.unwrap_or_default().into(),
+            body_bytes: hook.body.len() as u32,
+        }
+    }
+}
+
+/// Tells the dispatcher that a consumer has received a message.
+pub(crate) struct Grant {
+    pub(crate) length_ms: u64,
+    /// Counts the lease in its queue until it is dropped.
+    pub(crate) token: Arc<()>,
+    pub(crate) summary: Summary,
+}
+
+pub(crate) struct Lease {
+    pub(crate) seq: Seq,
+    pub(crate) since_ms: u64,
+    pub(crate) until_ms: u64,
+    /// The attempt that fails if the lease expires. A lease that was resumed after a restart or an expiry has none.
+    pub(crate) attempt: Option<(u32, Summary)>,
+    pub(crate) _token: Arc<()>,
+}
+
+#[derive(Default)]
+pub(crate) struct Leases {
+    by_sink: BTreeMap<SinkNo, BTreeMap<RowId, Lease>>,
+    ends: BTreeSet<(u64, SinkNo, RowId)>,
+    /// The sinks whose leases are being cancelled, each with the next row.
+    cancelled: BTreeMap<SinkNo, RowId>,
+    /// Deleted messages that the store may still show as due.
+    pub(crate) deleted: BTreeSet<(Seq, SinkNo)>,
+}
+
+impl Leases {
+    pub(crate) fn count(&self) -> u32 {
+        self.ends.len() as u32
+    }
+
+    pub(crate) fn count_of(&self, sink: SinkNo) -> u32 {
+        self.by_sink.get(&sink).map_or(0, |rows| rows.len() as u32)
+    }
+
+    /// Row IDs are reused, so the seq must match too.
+    pub(crate) fn get(&self, sink: SinkNo, row: RowId, seq: Seq) -> Option<&Lease> {
+        self.by_sink
+            .get(&sink)?
+            .get(&row)
+            .filter(|lease| lease.seq == seq)
+    }
+
+    pub(crate) fn insert(&mut self, sink: SinkNo, row: RowId, lease: Lease) {
+        self.remove(sink, row);
+        self.ends.insert((lease.until_ms, sink, row));
+        self.by_sink.entry(sink).or_default().insert(row, lease);
+    }
+
+    pub(crate) fn remove(&mut self, sink: SinkNo, row: RowId) -> Option<Lease> {
+        let lease = self.by_sink.get_mut(&sink)?.remove(&row)?;
+        self.ends.remove(&(lease.until_ms, sink, row));
+        Some(lease)
+    }
+
+    /// Makes [`Leases::pop_ended`] return the sink's leases, without their attempts.
+    pub(crate) fn cancel(&mut self, sink: SinkNo) {
+        if self.count_of(sink) > 0 {
+            self.cancelled.insert(sink, RowId(0));
+        }
+    }
+
+    pub(crate) fn next_end_ms(&self) -> Option<u64> {
+        self.ends.first().map(|(until_ms, ..)| *until_ms)
+    }
+
+    pub(crate) fn pop_ended(&mut self, now_ms: u64) -> Option<(SinkNo, RowId, Lease)> {
+        while let Some((sink, from)) = self.cancelled.pop_first() {
+            if let Some((&row, _)) = self.by_sink.get(&sink)?.range(from..).next() {
+                self.cancelled.insert(sink, RowId(row.0 + 1));
+                let lease = self.remove(sink, row)?;
+                return Some((
+                    sink,
+                    row,
+                    Lease {
+                        attempt: None,
+                        ..lease
+                    },
+                ));
+            }
+        }
+        let &(_, sink, row) = self.ends.first().filter(|end| end.0 <= now_ms)?;
+        Some((sink, row, self.remove(sink, row)?))
+    }
+}

@@ -1,0 +1,130 @@
+//! The due rows of one sink, queued by their number of failed attempts, so that a new hook never
+//! waits behind the retries of bad ones.
+//!
+//! Runs on the shard's core.
+
+use ankusa_wal::SinkNo;
+
+use super::links::{Links, Place, Position};
+use super::turns::Turns;
+use crate::delivery::dispatch::health::shared::Hold;
+
+/// Queues for rows with 0, 1, 2 and more failed attempts.
+pub(crate) const QUEUES: usize = 4;
+/// The queue of rows that have not been tried.
+pub(crate) const UNTRIED: usize = 0;
+/// The queue of untried rows whose requests wait for a reply. It goes before the others.
+pub(crate) const AWAITED: usize = QUEUES;
+
+/// The same for decisions.
+pub(crate) const DECISIONS: usize = QUEUES + 1;
+
+pub(crate) fn is_awaited(queue: usize) -> bool {
+    matches!(queue, AWAITED | DECISIONS)
+}
+
+pub(crate) fn is_retry(queue: usize) -> bool {
+    queue != UNTRIED && !is_awaited(queue)
+}
+
+/// The queues of one lane.
+#[derive(Default)]
+pub(crate) struct ReadyRows {
+    queues: [Turns; QUEUES + 2],
+    /// Rows at the front of each queue that have already waited for an open breaker.
+    overdue: [u32; QUEUES + 2],
+    /// The queue whose turn is next.
+    turn: usize,
+}
+
+impl ReadyRows {
+    pub(crate) fn count(&self) -> u32 {
+        self.queues.iter().map(Turns::count).sum()
+    }
+
+    pub(crate) fn head(&self, queue: usize) -> Option<u32> {
+        self.queues[queue].head()
+    }
+
+    pub(crate) fn heads(&self) -> impl Iterator<Item = u32> {
+        self.queues.iter().flat_map(Turns::heads)
+    }
+
+    pub(crate) fn push(
+        &mut self,
+        links: &mut Links,
+        row: u32,
+        sink: SinkNo,
+        attempts: u32,
+        bucket: u16,
+    ) {
+        self.push_to(
+            (attempts as usize).min(QUEUES - 1),
+            links,
+            row,
+            sink,
+            bucket,
+        );
+    }
+
+    pub(crate) fn push_to(
+        &mut self,
+        queue: usize,
+        links: &mut Links,
+        row: u32,
+        sink: SinkNo,
+        bucket: u16,
+    ) {
+        self.queues[queue].push(
+            links,
+            row,
+            bucket,
+            Place::Ready {
+                sink,
+                queue: queue as u8,
+                bucket,
+            },
+        );
+    }
+
+    pub(crate) fn pop(&mut self, links: &mut Links, queue: usize) -> Option<u32> {
+        if !is_awaited(queue) {
+            self.turn = (queue + 1) % QUEUES;
+        }
+        self.overdue[queue] = self.overdue[queue].saturating_sub(1);
+        self.queues[queue].pop(links)
+    }
+
+    pub(crate) fn remove(&mut self, links: &mut Links, at: Position, queue: usize, bucket: u16) {
+        self.queues[queue].remove(links, at, bucket);
+        self.overdue[queue] = self.overdue[queue].min(self.queues[queue].count());
+    }
+
+    /// Marks all queued rows as having waited for an open breaker.
+    pub(crate) fn mark_overdue(&mut self) {
+        self.overdue = self.queues.each_ref().map(Turns::count);
+    }
+
+    pub(crate) fn clear_overdue(&mut self) {
+        self.overdue = [0; QUEUES + 2];
+    }
+
+    /// The non-empty queue with the fewest attempts: its rows are the most likely to succeed.
+    pub(crate) fn least_tried(&self) -> Option<usize> {
+        self.queues.iter().position(|queue| !queue.is_empty())
+    }
+
+    /// The next queue, in rotation, whose first row may start under `hold`.
+    pub(crate) fn next_in_turn(&self, hold: Option<Hold>, may_retry: bool) -> Option<usize> {
+        let mut rotation = (0..QUEUES).map(|step| (self.turn + step) % QUEUES);
+        rotation.find(|&queue| {
+            let passes = match hold {
+                None => true,
+                Some(Hold::All) => false,
+                Some(Hold::Retries) if queue == UNTRIED => true,
+                Some(Hold::Recent | Hold::Retries) => self.overdue[queue] > 0,
+            };
+            passes && !self.queues[queue].is_empty() && (may_retry || queue == UNTRIED)
+        })
+    }
+}

@@ -1,0 +1,439 @@
+//! Decides when the rows of a sink with `debounce` or `ordered` enter the scheduler. No I/O and no clock.
+//!
+//! A row waits until its group has been read, then in the group's *burst* if the sink debounces, and then in
+//! the group's *chain* if the sink is ordered. Only the first row of a chain is in the scheduler. Groups are
+//! compared by their whole keys. Nothing here is stored: after a restart the chains are built again from the
+//! seqs, and the rows of open bursts are all delivered.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::rc::Rc;
+
+use ankusa_wal::{HookId, Seq, mutations};
+
+use crate::config::grouping::SequenceRules;
+use crate::routing::GroupKey;
+
+/// Limit on the bursts of a sink on one shard, and on its chains. A further burst ends the one that would end
+/// next. At the limit of chains, later rows wait unread.
+const GROUPS_MAX: usize = 100_000;
+/// A burst ends early at this many hooks.
+const BURST_HOOKS_MAX: usize = 10_000;
+
+type Key = Rc<GroupKey>;
+
+/// What the caller must do next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Schedule the row, and report its end.
+    Deliver(Seq),
+    /// Discard the row, because this hook is delivered in its place.
+    Supersede(Seq, HookId),
+}
+
+struct Burst {
+    hooks: Vec<(HookId, Seq)>,
+    began_ms: u64,
+    end_ms: u64,
+}
+
+struct Chain {
+    head: Seq,
+    waiting: BTreeSet<Seq>,
+}
+
+/// The waiting rows of one sink on one shard.
+#[derive(Default)]
+pub(crate) struct Sequence {
+    rules: SequenceRules,
+    /// With each row, whether this process has accepted its hook.
+    unread: BTreeMap<Seq, bool>,
+    /// The rows in bursts and chains.
+    members: BTreeMap<Seq, Key>,
+    bursts: BTreeMap<Key, Burst>,
+    ends: BTreeSet<(u64, Key)>,
+    chains: BTreeMap<Key, Chain>,
+    /// The chains whose first row is a dead letter.
+    blocked: BTreeSet<Seq>,
+    /// The last chain that [`Sequence::heads_to_check`] has returned.
+    checked: Option<Key>,
+    steps: VecDeque<Step>,
+}
+
+impl Sequence {
+    pub(crate) fn new(rules: SequenceRules) -> Sequence {
+        Sequence {
+            rules,
+            ..Sequence::default()
+        }
+    }
+
+    /// Takes a row. Only hooks that are `is_new` are debounced: a replayed, recovered or rescued hook may be
+    /// older than its id or its seq suggests.
+    pub(crate) fn add(&mut self, seq: Seq, is_new: bool) {
+        match self.members.get(&seq) {
+            // A replay has made it due again, or its row id was still in use when it was scheduled.
+            Some(key) if self.chains.get(key).is_some_and(|chain| chain.head == seq) => {
+                self.blocked.remove(&seq);
+                self.steps.push_back(Step::Deliver(seq));
+            }
+            Some(_) => {}
+            None if is_new || self.rules.is_ordered => {
+                self.unread.entry(seq).or_insert(is_new);
+            }
+            None if self.unread.contains_key(&seq) => {}
+            None => self.steps.push_back(Step::Deliver(seq)),
+        }
+    }
+
+    pub(crate) fn waits_for(&self, seq: Seq) -> Option<&'static str> {
+        match self.chains.get(self.members.get(&seq)?) {
+            Some(chain) if chain.head == seq => None,
+            Some(chain) if chain.waiting.contains(&seq) => match self.blocked.contains(&chain.head)
+            {
+                true => Some("dead_letter"),
+                false => Some("earlier_hook"),
+            },
+            _ => Some("debounce"),
+        }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.chains.len() >= GROUPS_MAX
+    }
+
+    fn has_excess_burst(&self) -> bool {
+        self.bursts.len() > GROUPS_MAX
+    }
+
+    /// Whether other rows of the group wait for this one.
+    pub(crate) fn has_followers(&self, seq: Seq) -> bool {
+        let chain = self.members.get(&seq).and_then(|key| self.chains.get(key));
+        chain.is_some_and(|chain| !chain.waiting.is_empty())
+    }
+
+    /// Call it before an attempt. Returns true if the row must leave the scheduler instead, because a replay
+    /// has put an earlier row into its chain.
+    pub(crate) fn gives_way(&mut self, seq: Seq) -> bool {
+        let chain = self
+            .members
+            .get(&seq)
+            .and_then(|key| self.chains.get_mut(key));
+        let Some(chain) = chain.filter(|chain| chain.head == seq) else {
+            return false;
+        };
+        let Some(earlier) = chain.waiting.first().copied().filter(|first| *first < seq) else {
+            return false;
+        };
+        chain.waiting.remove(&earlier);
+        chain.waiting.insert(seq);
+        chain.head = earlier;
+        self.steps.push_back(Step::Deliver(earlier));
+        true
+    }
+
+    /// The row whose group must be read next.
+    pub(crate) fn next_unread(&self) -> Option<Seq> {
+        self.unread
+            .keys()
+            .next()
+            .copied()
+            .filter(|_| !self.is_full() && !self.has_excess_burst())
+    }
+
+    /// Places a row in its group, unless an earlier row has been added since [`Sequence::next_unread`].
+    pub(crate) fn place(&mut self, seq: Seq, id: HookId, key: GroupKey, now_ms: u64) {
+        let Some(entry) = self
+            .unread
+            .first_entry()
+            .filter(|first| *first.key() == seq)
+        else {
+            return;
+        };
+        let is_new = entry.remove();
+        let known = self.chains.get_key_value(&key).map(|(known, _)| known);
+        let known = known.or(self.bursts.get_key_value(&key).map(|(known, _)| known));
+        let key = known.cloned().unwrap_or_else(|| Rc::new(key));
+        let Some(debounce) = self.rules.debounce.filter(|_| is_new && !key.is_empty()) else {
+            return self.pass(seq, key);
+        };
+        let burst = self.bursts.entry(Rc::clone(&key)).or_insert(Burst {
+            hooks: Vec::new(),
+            began_ms: now_ms,
+            end_ms: now_ms,
+        });
+        self.ends.remove(&(burst.end_ms, Rc::clone(&key)));
+        burst.hooks.push((id, seq));
+        burst.end_ms = match burst.hooks.len() < BURST_HOOKS_MAX {
+            true => (now_ms + debounce.quiet_ms).min(burst.began_ms + debounce.max_ms),
+            false => now_ms,
+        };
+        self.ends.insert((burst.end_ms, Rc::clone(&key)));
+        self.members.insert(seq, key);
+    }
+
+    /// Hands a row whose hook cannot be read to the scheduler, which reports and retries that.
+    pub(crate) fn skip(&mut self, seq: Seq) {
+        if self.unread.remove(&seq).is_some() {
+            self.steps.push_back(Step::Deliver(seq));
+        }
+    }
+
+    fn pass(&mut self, seq: Seq, key: Key) {
+        if self.rules.is_ordered && !mutations::is("order_ignored") {
+            self.members.insert(seq, Rc::clone(&key));
+            if let Some(chain) = self.chains.get_mut(&key) {
+                chain.waiting.insert(seq);
+                return;
+            }
+            let waiting = BTreeSet::new();
+            self.chains.insert(key, Chain { head: seq, waiting });
+        }
+        self.steps.push_back(Step::Deliver(seq));
+    }
+
+    /// When the next burst ends.
+    pub(crate) fn next_end_ms(&self) -> Option<u64> {
+        self.ends.first().map(|(end_ms, _)| *end_ms)
+    }
+
+    /// The next step at `now_ms`. `is_due` says whether a row still needs a delivery.
+    pub(crate) fn next(&mut self, now_ms: u64, is_due: impl Fn(Seq) -> bool) -> Option<Step> {
+        while self.steps.is_empty() && (self.next_end_ms()? <= now_ms || self.has_excess_burst()) {
+            let (_, key) = self.ends.pop_first()?;
+            let mut hooks = self.bursts.remove(&key)?.hooks;
+            hooks.retain(|(_, seq)| self.members.remove(seq).is_some() && is_due(*seq));
+            // The ids of one core increase. A hook from quarantine has the id of its arrival.
+            hooks.sort_unstable();
+            if mutations::is("debounce_keeps_oldest") {
+                hooks.reverse();
+            }
+            if let Some((newest, seq)) = hooks.pop() {
+                // First, so that after a crash no older hook is delivered without the newest following it.
+                self.steps
+                    .extend(hooks.iter().map(|(_, old)| Step::Supersede(*old, newest)));
+                self.pass(seq, key);
+            }
+        }
+        self.steps.pop_front()
+    }
+
+    /// Prepares a waiting row to become a dead letter: it takes no part in a burst, but keeps a place in the
+    /// order. Returns whether the row waits here.
+    pub(crate) fn withdraw(&mut self, seq: Seq) -> bool {
+        if let Some(is_new) = self.unread.get_mut(&seq) {
+            *is_new = false;
+            return true;
+        }
+        let Some(key) = self.members.get(&seq).cloned() else {
+            return false;
+        };
+        if let Some(burst) = self.bursts.get_mut(&key)
+            && let Some(at) = burst.hooks.iter().position(|(_, own)| *own == seq)
+        {
+            burst.hooks.swap_remove(at);
+            if self.rules.blocks {
+                self.pass(seq, key);
+            }
+        }
+        !self.blocked.contains(&seq)
+    }
+
+    /// Records that a row is finished, or is a dead letter.
+    pub(crate) fn end(&mut self, seq: Seq, is_dead: bool) {
+        let key = self.members.get(&seq).cloned();
+        let chain = key.as_ref().and_then(|key| self.chains.get_mut(key));
+        if is_dead && self.rules.blocks {
+            self.blocked
+                .extend(chain.map(|chain| chain.head).filter(|head| *head == seq));
+            return;
+        }
+        self.unread.remove(&seq);
+        self.members.remove(&seq);
+        self.blocked.remove(&seq);
+        let Some((chain, key)) = chain.zip(key.as_ref()) else {
+            return;
+        };
+        if chain.head != seq {
+            chain.waiting.remove(&seq);
+        } else if let Some(next) = chain.waiting.pop_first() {
+            chain.head = next;
+            self.steps.push_back(Step::Deliver(next));
+        } else {
+            self.chains.remove(key);
+        }
+    }
+
+    /// The first rows of the next `count` chains, in rotation. A purge or an erasure ends a row without notice.
+    pub(crate) fn heads_to_check(&mut self, count: usize) -> Vec<Seq> {
+        let from = self
+            .checked
+            .take()
+            .map_or(Bound::Unbounded, Bound::Excluded);
+        let chains = Vec::from_iter(self.chains.range((from, Bound::Unbounded)).take(count));
+        self.checked = chains.get(count - 1).map(|(key, _)| Rc::clone(key));
+        chains.iter().map(|(_, chain)| chain.head).collect()
+    }
+
+    pub(crate) fn has_chains(&self) -> bool {
+        !self.chains.is_empty()
+    }
+
+    /// The number of rows that wait outside the scheduler.
+    pub(crate) fn waiting(&self) -> usize {
+        self.unread.len() + self.members.len() - self.chains.len() + self.steps.len()
+    }
+
+    /// The dead letters that block a group, oldest first.
+    pub(crate) fn blocked(&self) -> &BTreeSet<Seq> {
+        &self.blocked
+    }
+
+    /// Every row that it holds. The memory is freed in steps too, and a step that only does that is `None`.
+    pub(crate) fn into_rows(self) -> impl Iterator<Item = Option<Seq>> {
+        let steps = self
+            .steps
+            .into_iter()
+            .map(|(Step::Deliver(seq) | Step::Supersede(seq, _))| seq);
+        let rows = steps
+            .chain(self.members.into_keys())
+            .chain(self.unread.into_keys());
+        let chains = self
+            .chains
+            .into_values()
+            .flat_map(|chain| chain.waiting.into_iter().chain([chain.head]));
+        rows.map(Some)
+            .chain(chains.chain(self.blocked).map(|_| None))
+            .chain(self.bursts.into_values().map(|_| None))
+            .chain(self.ends.into_iter().map(|_| None))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Step::{Deliver, Supersede};
+    use super::*;
+    use crate::config::grouping::Debounce;
+
+    const ORDERED: SequenceRules = SequenceRules {
+        debounce: None,
+        is_ordered: true,
+        blocks: false,
+    };
+    const DEBOUNCED: SequenceRules = SequenceRules {
+        debounce: Some(Debounce {
+            quiet_ms: 10,
+            max_ms: 25,
+        }),
+        is_ordered: false,
+        blocks: false,
+    };
+
+    fn id(n: u64) -> HookId {
+        HookId(u128::from(n).to_be_bytes())
+    }
+
+    fn arrive(sequence: &mut Sequence, n: u64, key: &str, now_ms: u64) {
+        sequence.add(Seq(n), true);
+        sequence.place(Seq(n), id(n), GroupKey::new(key), now_ms);
+    }
+
+    fn steps(sequence: &mut Sequence, now_ms: u64) -> Vec<Step> {
+        std::iter::from_fn(|| sequence.next(now_ms, |_| true)).collect()
+    }
+
+    #[test]
+    fn a_cancelled_hook_supersedes_nothing() {
+        let s = &mut Sequence::new(DEBOUNCED);
+        (1..=3).for_each(|n| arrive(s, n, "a", 0));
+        assert!(s.withdraw(Seq(3)));
+        s.end(Seq(3), true);
+        assert!(!s.withdraw(Seq(3)));
+        assert_eq!(steps(s, 10), [Supersede(Seq(1), id(2)), Deliver(Seq(2))]);
+        assert_eq!(s.waiting(), 0);
+    }
+
+    #[test]
+    fn a_burst_ends_when_it_is_quiet_or_at_its_limit() {
+        let s = &mut Sequence::new(DEBOUNCED);
+        for (n, key, now_ms) in [
+            (1, "a", 0),
+            (2, "b", 1),
+            (3, "", 2),
+            (4, "", 2),
+            (5, "a", 9),
+        ] {
+            arrive(s, n, key, now_ms);
+        }
+        s.add(Seq(6), false);
+        assert_eq!(steps(s, 10), [3, 4, 6].map(|n| Deliver(Seq(n))));
+        assert_eq!(steps(s, 11), [Deliver(Seq(2))]);
+        arrive(s, 7, "a", 18);
+        assert_eq!(steps(s, 24), []);
+        assert_eq!(
+            steps(s, 25),
+            [
+                Supersede(Seq(1), id(7)),
+                Supersede(Seq(5), id(7)),
+                Deliver(Seq(7))
+            ]
+        );
+        assert_eq!(s.waiting(), 0);
+    }
+
+    #[test]
+    fn neither_an_erased_nor_an_older_hook_supersedes() {
+        let s = &mut Sequence::new(DEBOUNCED);
+        (5..=6).for_each(|n| arrive(s, n, "a", 0));
+        s.add(Seq(7), true);
+        s.place(Seq(7), id(1), GroupKey::new("a"), 0);
+        assert_eq!(
+            s.next(10, |seq| seq != Seq(6)),
+            Some(Supersede(Seq(7), id(5)))
+        );
+        assert_eq!(steps(s, 10), [Deliver(Seq(5))]);
+    }
+
+    #[test]
+    fn groups_beyond_the_limit_wait_and_no_two_are_merged() {
+        let (s, count) = (&mut Sequence::new(ORDERED), GROUPS_MAX as u64);
+        (0..count).for_each(|n| arrive(s, n, &n.to_string(), 0));
+        s.add(Seq(count), true);
+        assert_eq!((steps(s, 0).len(), s.next_unread()), (GROUPS_MAX, None));
+        let heads = [(); 2].map(|()| s.heads_to_check(60_000)).concat();
+        assert_eq!(BTreeSet::from_iter(heads).len(), GROUPS_MAX);
+        s.end(Seq(0), false);
+        assert_eq!(s.next_unread(), Some(Seq(count)));
+    }
+
+    #[test]
+    fn a_burst_beyond_the_limit_ends_the_oldest() {
+        let (s, count) = (&mut Sequence::new(DEBOUNCED), GROUPS_MAX as u64);
+        (0..count).for_each(|n| arrive(s, n, &n.to_string(), n.min(2)));
+        assert_eq!(steps(s, 2), []);
+        for n in 0..2 {
+            s.add(Seq(count + n), true);
+            assert_eq!(s.next_unread(), Some(Seq(count + n)));
+            arrive(s, count + n, &format!("new {n}"), 3);
+            assert_eq!((steps(s, 3), s.is_full()), (vec![Deliver(Seq(n))], false));
+        }
+        assert_eq!((steps(s, 13).len(), s.waiting()), (GROUPS_MAX, 0));
+    }
+
+    #[test]
+    fn a_dead_letter_releases_or_blocks_its_group() {
+        for blocks in [false, true] {
+            let s = &mut Sequence::new(SequenceRules { blocks, ..ORDERED });
+            (1..=2).for_each(|n| arrive(s, n, "a", 0));
+            assert_eq!(steps(s, 0), [Deliver(Seq(1))]);
+            s.end(Seq(1), true);
+            if blocks {
+                assert_eq!((steps(s, 0), s.blocked().len()), (vec![], 1));
+                s.add(Seq(1), false);
+                assert_eq!((steps(s, 0), s.blocked().len()), (vec![Deliver(Seq(1))], 0));
+                s.end(Seq(1), false);
+            }
+            assert_eq!(steps(s, 0), [Deliver(Seq(2))]);
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Packs the last failure of a dead letter into its stored reason byte, so that the failure survives
+//! a restart and takes no extra memory.
+//!
+//! | Byte | Meaning |
+//! |---|---|
+//! | 1 to 15 | A [`DeadReason`] alone, or [`CANCELLED`] |
+//! | 16 to 135 | `permanent`, plus the index of the failure |
+//! | 136 to 255 | `attempts_exhausted`, plus the index of the failure |
+//!
+//! The tables below define the indexes. They are part of the storage format.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use super::verdict::DeadReason;
+use crate::delivery::dispatch::outcome::{Cause, added_cause};
+
+/// An operator has cancelled the delivery. Releases up to 0.8.0 show such a dead letter without a reason.
+pub(crate) const CANCELLED: u8 = 6;
+const PERMANENT: u8 = 16;
+const EXHAUSTED: u8 = 136;
+
+/// Indexes from 0. The added causes follow, below [`FIRST_STATUS`].
+const CAUSES: &[Cause] = &[
+    Cause::Timeout,
+    Cause::Resolve,
+    Cause::Egress,
+    Cause::Connect,
+    Cause::Tls,
+    Cause::Protocol,
+    Cause::Busy,
+    Cause::File,
+    Cause::Unsendable,
+    Cause::Unreadable,
+    Cause::TooLarge,
+    Cause::Broker,
+];
+const FIRST_STATUS: usize = 16;
+const _: () = assert!(CAUSES.len() + added_cause::TABLE.len() <= FIRST_STATUS);
+/// The registered error statuses, and those that common proxies add.
+const STATUSES: [RangeInclusive<u16>; 4] = [300..=308, 400..=451, 490..=530, 598..=599];
+
+/// The causes without a status, in the order of their indexes.
+fn causes() -> impl Iterator<Item = Cause> {
+    let added = (0..added_cause::TABLE.len()).map(Cause::from_added);
+    CAUSES.iter().copied().chain(added)
+}
+
+/// The byte to store. A failure that has no index is stored as unknown.
+pub(crate) fn encode(reason: DeadReason, cause: Option<Cause>) -> u8 {
+    let index = cause.and_then(|cause| match cause.status() {
+        Some(status) => {
+            Some(FIRST_STATUS + STATUSES.into_iter().flatten().position(|s| s == status)?)
+        }
+        None => causes().position(|known| known == cause),
+    });
+    match (reason, index) {
+        (DeadReason::Permanent, Some(index)) => PERMANENT + index as u8,
+        (DeadReason::AttemptsExhausted, Some(index)) => EXHAUSTED + index as u8,
+        _ => reason.code(),
+    }
+}
+
+/// The [`DeadReason::code`] in a stored byte.
+pub(crate) fn reason_code(code: u8) -> u8 {
+    match code {
+        EXHAUSTED.. => DeadReason::AttemptsExhausted.code(),
+        PERMANENT..EXHAUSTED => DeadReason::Permanent.code(),
+        _ => code,
+    }
+}
+
+/// The reason in a stored byte, as operators see it.
+pub(crate) fn reason_word(code: u8) -> Option<&'static str> {
+    match code {
+        CANCELLED => Some("cancelled"),
+        _ => DeadReason::from_code(code).map(DeadReason::word),
+    }
+}
+
+/// The last failure in a stored byte.
+pub(crate) fn cause(code: u8) -> Option<Cause> {
+    if code == DeadReason::TooLarge.code() {
+        return Some(Cause::TooLarge);
+    }
+    let index = usize::from(code.checked_sub(PERMANENT)? % (EXHAUSTED - PERMANENT));
+    let Some(index) = index.checked_sub(FIRST_STATUS) else {
+        return causes().nth(index);
+    };
+    Some(match STATUSES.into_iter().flatten().nth(index)? {
+        status @ 300..=399 => Cause::Redirect(status),
+        status => Cause::Status(status),
+    })
+}
+
+/// Selects dead letters by their last failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StatusFilter {
+    Status(u16),
+    /// The first digit of the status.
+    Class(u16),
+    NoResponse(Cause),
+    Cancelled,
+    Unknown,
+}
+
+impl StatusFilter {
+    /// Parses `404`, `5xx`, a cause such as `timeout`, `cancelled` or `unknown`. Rejects a status that is never
+    /// stored, because it could not match.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let text = text.to_ascii_lowercase();
+        match (text.as_bytes(), text.parse::<u16>()) {
+            (b"cancelled", _) => Some(Self::Cancelled),
+            (b"unknown", _) => Some(Self::Unknown),
+            ([digit @ b'3'..=b'5', b'x', b'x'], _) => Some(Self::Class(u16::from(digit - b'0'))),
+            (_, Ok(status)) => STATUSES
+                .iter()
+                .any(|range| range.contains(&status))
+                .then_some(Self::Status(status)),
+            _ => causes()
+                .find(|cause| cause.word() == text)
+                .map(Self::NoResponse),
+        }
+    }
+
+    /// Whether a dead letter with this stored byte is selected.
+    pub(crate) fn matches(self, code: u8) -> bool {
+        let cause = cause(code);
+        let status = cause.and_then(Cause::status);
+        match self {
+            Self::Status(wanted) => status == Some(wanted),
+            Self::Class(class) => status.is_some_and(|status| status / 100 == class),
+            Self::NoResponse(wanted) => cause == Some(wanted),
+            Self::Cancelled => code == CANCELLED,
+            Self::Unknown => cause.is_none() && code != CANCELLED,
+        }
+    }
+}
+
+impl StatusFilter {
+    /// Whether a failed attempt with this status and [`Cause`] text is selected.
+    pub(crate) fn matches_attempt(self, status: Option<u16>, failure: &str) -> bool {
+        match self {
+            Self::Status(wanted) => status == Some(wanted),
+            Self::Class(class) => status.is_some_and(|status| status / 100 == class),
+            Self::NoResponse(wanted) => failure == wanted.word(),
+            Self::Cancelled | Self::Unknown => false,
+        }
+    }
+}
+
+impl fmt::Display for StatusFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Status(status) => write!(f, "{status}"),
+            Self::Class(class) => write!(f, "{class}xx"),
+            Self::NoResponse(cause) => write!(f, "{cause}"),
+            Self::Cancelled => f.write_str("cancelled"),
+            Self::Unknown => f.write_str("unknown"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_status_is_stored_exactly_or_as_unknown() {
+        for reason in [DeadReason::Permanent, DeadReason::AttemptsExhausted] {
+            for status in 100..1000 {
+                let code = encode(reason, Some(Cause::Status(status)));
+                let expected = StatusFilter::parse(&status.to_string()).map(|_| status);
+                assert_eq!(cause(code).and_then(Cause::status), expected);
+                assert_eq!(DeadReason::from_code(code), Some(reason));
+            }
+            for &known in CAUSES {
+                assert_eq!(cause(encode(reason, Some(known))), Some(known));
+            }
+        }
+    }
+
+    #[test]
+    fn stored_bytes_keep_their_meaning() {
+        let cases = [
+            (1, "unknown"),
+            (6, "cancelled"),
+            (45, "404"),
+            (136, "timeout"),
+            (139, "connect"),
+            (255, "5xx"),
+        ];
+        for (own, text) in cases {
+            let filter = StatusFilter::parse(text).unwrap();
+            assert_eq!(filter.to_string(), text);
+            for (code, _) in cases {
+                assert_eq!(filter.matches(code), code == own, "{text} {code}");
+            }
+        }
+    }
+}

@@ -1,0 +1,728 @@
+//! Decides which delivery starts next, without I/O or a clock.
+//!
+//! The scheduler tracks every undelivered row of one shard: ready in its sink's lane, on the timer wheel, or
+//! in flight. It also owns the concurrency windows, the breakers and the fair queues. The caller supplies
+//! monotonic time in milliseconds, and randomness. A row's sink, attempt count and size are looked up through
+//! [`Rows`], so a row costs 4 bytes here and no copy can disagree with the store.
+//!
+//! Invariants:
+//!
+//! - A row is in one place at a time, and never in flight twice.
+//! - No row is dropped while it is due in the store.
+//! - A row starts only after the caller has reported it as durable.
+//! - A row never starts before its due time, except after `retry_now` or the end of an outage.
+//! - A row never starts while its sink is paused, or its breaker or its pace blocks it. `awaited` has the
+//!   exceptions.
+//!
+//! The scheduler persists nothing: the caller writes each [`Verdict`]. Runs on the shard's core.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use ankusa_wal::SinkNo;
+use ankusa_wal::state::RowId;
+
+use self::lanes::{LaneConfig, LaneState, Lanes, Load};
+use crate::delivery::dispatch::health::breaker::{BreakerPolicy, BreakerState};
+use crate::delivery::dispatch::health::gate::Ticket;
+use crate::delivery::dispatch::outcome::{Cause, Outcome};
+use crate::delivery::dispatch::pace::{Permit, ShardId};
+use crate::delivery::dispatch::queue::links::{Links, Place};
+use crate::delivery::dispatch::queue::ready::{QUEUES, is_awaited, is_retry};
+use crate::delivery::dispatch::queue::turns::NO_GROUP;
+use crate::delivery::dispatch::queue::wheel::Wheel;
+use crate::delivery::dispatch::retry::outage::{is_handler_error, is_scarce, may_be_outage};
+use crate::delivery::dispatch::retry::verdict::{Persistence, Verdict, rejection_delay_ms};
+
+mod awaited;
+mod gates;
+pub(super) mod gauges;
+mod handler;
+pub(super) mod lanes;
+pub(crate) mod pacing;
+mod reconnect;
+mod windows;
+
+pub(crate) use handler::Single;
+
+/// The stored properties of a row that scheduling needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RowFacts {
+    /// The row's sink.
+    pub sink: SinkNo,
+    /// Bytes of the hook.
+    pub bytes: u32,
+    /// Attempts that failed so far.
+    pub attempts: u32,
+}
+
+/// Looks up rows in the store.
+pub trait Rows {
+    /// The row's facts; `None` when it is not (or no longer) due for delivery.
+    fn facts(&self, row: RowId) -> Option<RowFacts>;
+
+    /// The bucket of the row's group. Not offered to other programs.
+    #[doc(hidden)]
+    fn bucket(&self, _row: RowId) -> u16 {
+        NO_GROUP
+    }
+}
+
+/// The delivery limits of one core.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Limit on rows in flight.
+    pub inflight_max: u32,
+    /// Limit on bytes in flight. A larger row may be in flight alone.
+    pub inflight_bytes_max: u64,
+    /// Breaker settings.
+    pub breaker: BreakerPolicy,
+}
+
+impl Limits {
+    /// A core's share of the node's limits. The byte limit has a minimum, so that one large hook does not
+    /// block the others.
+    pub fn share(node: Limits, cores: u32) -> Limits {
+        let cores = cores.max(1);
+        Limits {
+            inflight_max: node.inflight_max.div_ceil(cores).max(1),
+            inflight_bytes_max: (node.inflight_bytes_max / u64::from(cores))
+                .max(node.inflight_bytes_max.min(16 << 20)),
+            breaker: node.breaker,
+        }
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            inflight_max: 4096,
+            inflight_bytes_max: 128 << 20,
+            breaker: BreakerPolicy::default(),
+        }
+    }
+}
+
+/// A delivery to make. Pass it to [`Scheduler::finish`] exactly once.
+#[derive(Debug, PartialEq, Eq)]
+#[must_use = "a started row is in flight until it is finished"]
+pub struct Start {
+    /// The row to deliver.
+    pub row: RowId,
+    /// The row's sink.
+    pub sink: SinkNo,
+    /// Which attempt this is, from 1.
+    pub attempt: u32,
+    /// Bytes of the hook.
+    pub bytes: u32,
+    ticket: Ticket,
+    permit: Permit,
+    started_ms: u64,
+    bucket: u16,
+    /// Whether rows of its group wait behind it. The caller sets it before [`Scheduler::finish`].
+    pub(crate) has_followers: bool,
+    /// The time since the hook arrived. The caller sets it likewise.
+    pub(crate) age_ms: u64,
+    /// The handler has rejected the hook, and has accepted none of its event type.
+    pub(crate) is_unwanted_type: bool,
+    pub(crate) single: Option<Single>,
+}
+
+/// The action that [`Scheduler::next`] requests.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Deliver this row.
+    Start(Start),
+    /// The row's sink was removed. The scheduler has released the row, and the caller must record it as a
+    /// dead letter.
+    SinkGone(RowId, SinkNo),
+}
+
+/// Counts of rows and sinks, for gauges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Rows that are due and not in flight, including held ones.
+    pub ready_count: u32,
+    /// Rows waiting for their due time.
+    pub scheduled_count: u32,
+    /// Rows and bytes in flight.
+    pub inflight: Load,
+    /// Ready rows of sinks that are paused (or not known yet).
+    pub held_count: u32,
+    /// Sinks that are paused.
+    pub paused_sinks_count: u32,
+    /// Configured, unpaused sinks whose breaker is not closed.
+    pub open_breakers_count: u32,
+}
+
+/// The scheduler of one shard.
+pub struct Scheduler {
+    limits: Limits,
+    links: Links,
+    wheel: Wheel,
+    lanes: Lanes,
+    inflight: Load,
+    ready_count: u32,
+    /// When open periods, `Retry-After` pauses and waits for the pace end. Outdated entries have no effect.
+    reopenings: BinaryHeap<Reverse<(u64, u16)>>,
+    has_new_timer: bool,
+    shard_id: ShardId,
+    breaker_transitions: u64,
+    /// Sinks whose breaker is not closed.
+    open_breakers: Vec<SinkNo>,
+    expedited: gates::Expedited,
+    /// `None` if the limits apply to this shard alone.
+    windows: Option<windows::Windows>,
+    /// The last time that the caller supplied.
+    now_ms: u64,
+}
+
+impl Scheduler {
+    /// An empty scheduler.
+    pub fn new(limits: Limits, now_ms: u64) -> Scheduler {
+        Scheduler {
+            limits,
+            links: Links::default(),
+            wheel: Wheel::new(now_ms),
+            lanes: Lanes::default(),
+            inflight: Load::default(),
+            ready_count: 0,
+            reopenings: BinaryHeap::new(),
+            has_new_timer: false,
+            shard_id: pacing::new_shard_id(),
+            breaker_transitions: 0,
+            open_breakers: Vec::new(),
+            expedited: gates::Expedited::default(),
+            windows: None,
+            now_ms,
+        }
+    }
+
+    /// Replaces the limits on a reload.
+    pub fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
+    /// Sets a sink's configuration state. Its rows, breaker and attempts in flight are kept.
+    pub fn set_sink(&mut self, sink: SinkNo, state: LaneState) {
+        self.lanes.set_state(sink, state);
+    }
+
+    /// The configuration state last set for a sink.
+    pub fn sink(&self, sink: SinkNo) -> LaneState {
+        self.lanes
+            .get(sink)
+            .map_or(LaneState::Unknown, |lane| lane.state)
+    }
+
+    /// The number of a sink's rows that are ready, and the number in flight.
+    pub fn sink_load(&self, sink: SinkNo) -> (u32, u32) {
+        self.lanes
+            .get(sink)
+            .map_or((0, 0), |lane| (lane.ready.count(), lane.inflight.rows))
+    }
+
+    /// The state of the sink's breaker.
+    pub fn breaker(&self, sink: SinkNo) -> BreakerState {
+        self.lanes
+            .get(sink)
+            .map_or(BreakerState::Closed, |lane| lane.gate.state())
+    }
+
+    /// Pauses or resumes a sink; false when it is not configured.
+    pub fn set_paused(&mut self, sink: SinkNo, paused: bool) -> bool {
+        let LaneState::Live(config) = self.sink(sink) else {
+            return false;
+        };
+        self.lanes
+            .set_state(sink, LaneState::Live(LaneConfig { paused, ..config }));
+        true
+    }
+
+    /// Schedules a durable row that is due in `left_ms` (0 means now). Does nothing and returns false if the
+    /// row is already scheduled or needs no delivery.
+    pub fn add(&mut self, row: RowId, left_ms: u64, now_ms: u64, rows: &impl Rows) -> bool {
+        if !self.links.is_free(row.0) {
+            return false;
+        }
+        let Some(facts) = rows.facts(row) else {
+            return false;
+        };
+        let lane = self.lanes.get_mut(facts.sink);
+        lane.pace.forget(row);
+        lane.note_arrival(now_ms);
+        let wait_ms = match lane.state {
+            LaneState::Gone => 0,
+            LaneState::Live(config) => config.retry.clamp_ms(left_ms),
+            LaneState::Unknown => lane.retry().clamp_ms(left_ms),
+        };
+        if !self
+            .wheel
+            .insert(&mut self.links, row.0, now_ms + wait_ms, now_ms)
+        {
+            self.make_ready(row, facts, rows);
+        }
+        true
+    }
+
+    /// Takes rows out of their sinks' lanes and off the timers, and returns those that were there. The
+    /// cost does not depend on the number of waiting rows.
+    pub(crate) fn remove(&mut self, rows: &[(RowId, SinkNo)]) -> Vec<RowId> {
+        let mut removed = Vec::new();
+        for (row, _) in rows {
+            let Some(at) = self.links.find(row.0) else {
+                continue;
+            };
+            match at.place {
+                Place::Ready {
+                    sink,
+                    queue,
+                    bucket,
+                } => {
+                    let ready = &mut self.lanes.get_mut(sink).ready;
+                    ready.remove(&mut self.links, at, queue.into(), bucket);
+                    self.ready_count -= 1;
+                    self.lanes.refresh(sink);
+                }
+                Place::Timer { wheel, level, slot } => {
+                    let replaced = self.expedited.wheels.iter_mut().find(|old| old.id == wheel);
+                    let wheel = replaced.unwrap_or(&mut self.wheel);
+                    wheel.remove(&mut self.links, at, level.into(), slot.into());
+                }
+            }
+            removed.push(*row);
+        }
+        removed
+    }
+
+    pub(crate) fn is_in_flight(&self, row: RowId) -> bool {
+        self.links.is_held(row.0)
+    }
+
+    pub(crate) fn has(&self, row: RowId) -> bool {
+        !self.links.is_free(row.0)
+    }
+
+    /// Advances time: rows that have fallen due become ready, and expired breakers become half open. Handles
+    /// at most `budget` rows, and returns true if more work remains.
+    pub fn advance(&mut self, now_ms: u64, rows: &impl Rows, budget: u32) -> bool {
+        self.now_ms = now_ms;
+        while let Some(&Reverse((until_ms, no))) = self.reopenings.peek() {
+            if until_ms > now_ms {
+                break;
+            }
+            self.reopenings.pop();
+            self.lanes.get_mut(SinkNo(no)).pace.timer_fired(now_ms);
+            self.change_gate(SinkNo(no), now_ms, |_, _| {});
+        }
+        let has_more = self.expedite(now_ms, rows, budget);
+        for _ in 0..budget {
+            let Some(row) = self.wheel.pop_due(&mut self.links, now_ms) else {
+                return has_more;
+            };
+            if let Some(facts) = rows.facts(RowId(row)) {
+                self.make_ready(RowId(row), facts, rows);
+            }
+        }
+        true
+    }
+
+    /// When `advance` next has work to do, unless another event comes first.
+    pub fn next_wake_ms(&self) -> Option<u64> {
+        let reopening = self
+            .reopenings
+            .peek()
+            .map(|Reverse((until_ms, _))| *until_ms);
+        match (self.wheel.next_due_ms(), reopening) {
+            (Some(a), Some(b)) => Some(a.min(b)),
+            (a, b) => a.or(b),
+        }
+    }
+
+    /// Returns the next action, or `None` if nothing can start now.
+    pub fn next(&mut self, rows: &impl Rows) -> Option<Decision> {
+        loop {
+            let Some(no) = self.lanes.turn() else {
+                if let Some(windows) = &mut self.windows {
+                    windows.node.cancel();
+                }
+                return None;
+            };
+            self.sync(no, self.now_ms);
+            let lane = self.lanes.get_mut(no);
+            let Some(queue) = lane.next_queue() else {
+                continue;
+            };
+            let row = RowId(lane.ready.head(queue)?);
+            let facts = rows.facts(row);
+            let Some(facts) = facts.filter(|facts| facts.sink == no) else {
+                // The row was finished in the meantime, or its id was reused for another row.
+                self.take_ready(no, queue);
+                if let Some(facts) = facts {
+                    self.make_ready(row, facts, rows);
+                }
+                continue;
+            };
+            if lane.state == LaneState::Gone {
+                self.take_ready(no, queue);
+                self.lanes.charge(no, 0);
+                return Some(Decision::SinkGone(row, no));
+            }
+            match self.room(no, queue, facts.bytes) {
+                Room::Yes => {
+                    if let Some(permit) = self.admit(no, queue) {
+                        let bucket = self.bucket(row, no, rows);
+                        return Some(Decision::Start(
+                            self.start(row, queue, facts, permit, bucket),
+                        ));
+                    }
+                }
+                Room::NotForRetry => self.lanes.get_mut(no).retries_full = true,
+                Room::NotForLane => self.lanes.get_mut(no).full = true,
+                Room::NotForTenant => {
+                    let tenant = self.lanes.get_mut(no).tenant();
+                    self.lanes.tenant_mut(tenant).full = true;
+                }
+                // IMPORTANT: no row may overtake the one whose turn it is. Otherwise small rows could starve
+                // a large one.
+                Room::NotForCore => return None,
+            }
+        }
+    }
+
+    /// Ends an attempt whose row id no longer belongs to its hook. Frees its capacity and updates the sink's
+    /// breaker, but decides nothing about the row.
+    pub fn let_go(&mut self, start: Start, outcome: Outcome, now_ms: u64) {
+        let sink = start.sink;
+        self.sync(sink, now_ms);
+        let finding = self.report(&start, outcome, now_ms);
+        self.lanes.get_mut(sink).pace.forget(start.row);
+        self.release(start, outcome, finding, now_ms);
+        self.lanes.refresh(sink);
+    }
+
+    /// Frees the attempt's place in the windows and reports its outcome to the sink's gate.
+    fn release(&mut self, start: Start, outcome: Outcome, finding: pacing::Finding, now_ms: u64) {
+        let Start {
+            row,
+            sink,
+            bytes,
+            ticket,
+            ..
+        } = start;
+        self.links.release(row.0);
+        self.inflight.remove(bytes);
+        if let Some(windows) = &mut self.windows {
+            windows.each(sink, ticket.is_retry, |lease| lease.finish(bytes.into()));
+        }
+        let outcome = self.end_lease(sink).unwrap_or(outcome);
+        let lane = self.lanes.get_mut(sink);
+        let tenant = lane.tenant();
+        let for_breaker = handler::for_breaker(lane.persistence.handler, ticket, outcome);
+        self.change_gate(sink, now_ms, |gate, policy| {
+            let (ticket, outcome) = for_breaker;
+            let may_open = !finding.diagnosis.defers_breaker;
+            gate.finish(ticket, row, outcome, may_open, policy, now_ms);
+        });
+        let lane = self.lanes.get_mut(sink);
+        lane.inflight.remove(bytes);
+        if let Some(auto) = &lane.pace.auto {
+            auto.finish(1);
+        }
+        lane.retries_inflight -= u32::from(ticket.is_retry);
+        lane.full = false;
+        lane.retries_full &= !ticket.is_retry;
+        let tenant = self.lanes.tenant_mut(tenant);
+        tenant.inflight.remove(bytes);
+        tenant.full = false;
+    }
+
+    /// Ends an attempt and returns the verdict to persist. `random` is 64 random bits for the backoff.
+    pub fn finish(&mut self, start: Start, outcome: Outcome, now_ms: u64, random: u64) -> Verdict {
+        let Start {
+            row,
+            sink,
+            attempt,
+            bucket,
+            ..
+        } = start;
+        self.sync(sink, now_ms);
+        let finding = self.report(&start, outcome, now_ms);
+        let lane = self.lanes.get_mut(sink);
+        let was_failing = lane.gate.was_failing(start.ticket);
+        let results = &lane.gate.health.results;
+        let rejection = (outcome.rejection()).filter(|_| lane.persistence.handler.is_adopted);
+        let for_hook = match (outcome, rejection) {
+            (Outcome::Permanent { .. }, Some(cause)) if results.rejects_every_hook() => {
+                Outcome::retry(cause)
+            }
+            _ => outcome,
+        };
+        let mut verdict = Verdict::decide(for_hook, attempt, was_failing, &lane.retry(), random);
+        if rejection.is_some() {
+            verdict = verdict.limit_rejections(&lane.retry(), start.age_ms);
+        }
+        let mut verdict = finding.amend(verdict, attempt, &lane.retry(), random);
+        if start.has_followers && (was_failing || lane.gate.has_counted(row)) {
+            verdict = verdict.during_outage(outcome, &lane.retry(), &self.limits.breaker, random);
+            // The hook that waits behind this one cannot show the outage itself.
+            if may_be_outage(outcome) {
+                lane.gate.health.run.add_hook();
+            }
+        }
+        if lane.persistence.handler.expects_provider() {
+            results.note_rejection(outcome, attempt);
+        }
+        results.note_redirect(outcome, attempt);
+        match start.is_unwanted_type {
+            true => results.note_failing(now_ms),
+            false => results.note(outcome, start.ticket.is_retry, now_ms),
+        }
+        if outcome != Outcome::Delivered {
+            let retry = lane.retry();
+            // One bad hook also stops all successes of an ordered sink, so that needs an open breaker.
+            if verdict.is_exhausted()
+                && (was_failing || !start.has_followers)
+                && let Some(failing_ms) = results.outage_ms(retry.max_ms, now_ms)
+                && failing_ms < lane.persistence.outage_ms
+            {
+                // Waiting for as long as the outage has lasted doubles the delay.
+                verdict = verdict
+                    .without_limit(&retry, random)
+                    .not_before(failing_ms.min(retry.max_ms));
+                lane.outage.suspend(row);
+            }
+            let is_early_probe = lane.persistence.recovers_early()
+                && lane.gate.is_early_probe(start.ticket, &self.limits.breaker);
+            if is_early_probe || lane.outage.is_early(row) {
+                verdict = verdict.without_limit(&retry, random);
+                // A hook that its handler cannot process moves on to longer delays, unless it has few attempts left.
+                if !is_handler_error(outcome) || is_scarce(attempt, retry.attempts_max) {
+                    verdict = verdict.uncounted(attempt);
+                }
+            }
+            if outcome.failure() == Some(Cause::Timeout) {
+                verdict = verdict.not_before(lane.persistence.timeout_delay_ms.min(retry.max_ms));
+            }
+            if rejection.is_some() {
+                verdict = verdict.not_before(rejection_delay_ms(&retry, attempt, random));
+            }
+        }
+        if matches!(verdict, Verdict::Delivered | Verdict::Dead { .. }) {
+            lane.pace.forget(row);
+        }
+        // The row of a removed sink becomes a dead letter at once, like the rest of its backlog.
+        let is_gone = lane.state == LaneState::Gone;
+        self.release(start, outcome, finding, now_ms);
+        let again = match (verdict, outcome) {
+            (Verdict::RetryIn { delay_ms, attempts }, _) => Some((delay_ms, attempts)),
+            (_, Outcome::NotMade { again_ms, .. }) => Some((again_ms, attempt - 1)),
+            _ => None,
+        };
+        if let Some((again_ms, attempts)) = again
+            && (is_gone
+                || !self
+                    .wheel
+                    .insert(&mut self.links, row.0, now_ms + again_ms, now_ms))
+        {
+            self.enqueue(row, sink, attempts, bucket);
+        }
+        self.lanes.refresh(sink);
+        verdict
+    }
+
+    /// Computes the gauges. This visits every lane, so do not call it for every event.
+    pub fn counts(&self) -> Counts {
+        let expedited: u32 = self.expedited.wheels.iter().map(Wheel::count).sum();
+        let mut counts = Counts {
+            ready_count: self.ready_count,
+            scheduled_count: self.wheel.count() + expedited,
+            inflight: self.inflight,
+            ..Counts::default()
+        };
+        for (_, lane) in self.lanes.iter() {
+            if lane.is_held() {
+                counts.held_count += lane.ready.count();
+            }
+            if let LaneState::Live(config) = lane.state {
+                // A paused sink gets no probes and its breaker cannot close, so it is not counted.
+                let is_open = !config.paused && lane.gate.state() != BreakerState::Closed;
+                counts.paused_sinks_count += u32::from(config.paused);
+                counts.open_breakers_count += u32::from(is_open);
+            }
+        }
+        counts
+    }
+
+    /// The first row of each queue of each lane. A lane's longest-waiting row is among them.
+    pub fn heads(&self) -> impl Iterator<Item = (SinkNo, RowId)> {
+        self.lanes
+            .iter()
+            .flat_map(|(no, lane)| lane.ready.heads().map(move |row| (no, RowId(row))))
+    }
+
+    /// Like [`Scheduler::heads`], within a limit that the grouped lanes share. Above it, a lane's
+    /// longest-waiting row may be missing.
+    pub(crate) fn sampled_heads(&self) -> impl Iterator<Item = (SinkNo, RowId)> {
+        const HEADS_MAX: usize = 16_384;
+        let grouped = self
+            .lanes
+            .iter()
+            .filter(|(_, lane)| lane.is_grouped && lane.ready.count() > 0);
+        let share = (HEADS_MAX / grouped.count().max(1)).max(QUEUES);
+        self.lanes.iter().flat_map(move |(no, lane)| {
+            lane.ready
+                .heads()
+                .take(share)
+                .map(move |row| (no, RowId(row)))
+        })
+    }
+
+    /// The number of breaker state changes so far.
+    pub fn breaker_transitions(&self) -> u64 {
+        self.breaker_transitions
+    }
+
+    /// Rows in flight.
+    pub fn inflight(&self) -> Load {
+        self.inflight
+    }
+
+    /// Bytes of memory held.
+    pub fn memory_bytes(&self) -> usize {
+        self.links.bytes() + self.lanes.bytes() + self.wheel.bytes() + size_of::<Scheduler>()
+    }
+
+    pub(crate) fn set_persistence(&mut self, sink: SinkNo, persistence: Persistence) {
+        self.lanes.get_mut(sink).persistence = persistence;
+    }
+
+    /// Sets whether the sink serves the groups of its rows in turn, and whether it is `ordered`.
+    pub(crate) fn set_grouped(&mut self, sink: SinkNo, is_grouped: bool, is_ordered: bool) {
+        self.lanes.get_mut(sink).is_ordered = is_ordered;
+        self.lanes.get_mut(sink).is_grouped =
+            is_grouped && !ankusa_wal::mutations::is("groups_share_a_queue");
+    }
+
+    fn bucket(&mut self, row: RowId, sink: SinkNo, rows: &impl Rows) -> u16 {
+        match self.lanes.get_mut(sink).is_grouped {
+            true => rows.bucket(row),
+            false => NO_GROUP,
+        }
+    }
+
+    fn make_ready(&mut self, row: RowId, facts: RowFacts, rows: &impl Rows) {
+        let bucket = self.bucket(row, facts.sink, rows);
+        self.enqueue(row, facts.sink, facts.attempts, bucket);
+    }
+
+    fn enqueue(&mut self, row: RowId, sink: SinkNo, attempts: u32, bucket: u16) {
+        let lane = self.lanes.get_mut(sink);
+        lane.note_arrival(self.now_ms);
+        let attempts = attempts.max(lane.pace.was_refused(row).into());
+        lane.ready
+            .push(&mut self.links, row.0, sink, attempts, bucket);
+        self.ready_count += 1;
+        self.lanes.refresh(sink);
+    }
+
+    fn take_ready(&mut self, sink: SinkNo, queue: usize) {
+        if self
+            .lanes
+            .get_mut(sink)
+            .ready
+            .pop(&mut self.links, queue)
+            .is_some()
+        {
+            self.ready_count -= 1;
+        }
+    }
+
+    fn start(
+        &mut self,
+        row: RowId,
+        queue: usize,
+        facts: RowFacts,
+        permit: Permit,
+        bucket: u16,
+    ) -> Start {
+        let sink = facts.sink;
+        self.take_ready(sink, queue);
+        self.links.hold(row.0);
+        self.lanes.charge(sink, facts.bytes);
+        let lane = self.lanes.get_mut(sink);
+        if !is_awaited(queue) {
+            lane.started_ms = self.now_ms;
+        }
+        let probe = lane.gate.state() == BreakerState::HalfOpen;
+        let ticket = lane.gate.start(is_retry(queue));
+        lane.retries_inflight += u32::from(ticket.is_retry);
+        lane.inflight.add(facts.bytes);
+        if let Some(auto) = &lane.pace.auto {
+            auto.start(1);
+        }
+        let tenant = lane.tenant();
+        self.lanes.tenant_mut(tenant).inflight.add(facts.bytes);
+        self.inflight.add(facts.bytes);
+        if let Some(windows) = &mut self.windows {
+            windows.each(sink, ticket.is_retry, |lease| {
+                lease.start(facts.bytes.into())
+            });
+        }
+        self.breaker_transitions += u64::from(probe);
+        Start {
+            row,
+            sink,
+            attempt: facts.attempts + 1,
+            bytes: facts.bytes,
+            ticket,
+            permit,
+            started_ms: self.now_ms,
+            bucket,
+            has_followers: false,
+            age_ms: 0,
+            is_unwanted_type: false,
+            single: None,
+        }
+    }
+
+    /// Returns the byte limit of a sink, and the row and byte limits of a tenant. They keep one
+    /// slow sink or busy tenant from filling the window, and apply only if there are others.
+    fn isolation_limits(&self) -> (u64, (u32, u64)) {
+        let (rows, bytes) = (self.limits.inflight_max, self.limits.inflight_bytes_max);
+        let (other_lanes, other_tenants) = self.lanes.is_shared();
+        let of_tenant = match other_tenants {
+            true => (rows.div_ceil(2), bytes / 2),
+            false => (u32::MAX, u64::MAX),
+        };
+        (if other_lanes { bytes / 8 } else { u64::MAX }, of_tenant)
+    }
+
+    /// Checks the limits against this shard's deliveries, then reserves the node's budgets.
+    fn room(&mut self, sink: SinkNo, queue: usize, bytes: u32) -> Room {
+        let is_exempt = self.may_exceed_limit(sink, queue);
+        let (sink_bytes, (tenant_rows, tenant_bytes)) = self.isolation_limits();
+        let (node_rows, node_bytes) = (self.limits.inflight_max, self.limits.inflight_bytes_max);
+        let lane = self.lanes.get_mut(sink);
+        let (of_lane, window, tenant) = (lane.inflight, lane.window(), lane.tenant());
+        let of_tenant = self.lanes.tenant_mut(tenant).inflight;
+        let window = if is_exempt { u32::MAX } else { window };
+        if !of_lane.has_room(bytes, window, sink_bytes) {
+            Room::NotForLane
+        } else if !of_tenant.has_room(bytes, tenant_rows, tenant_bytes) {
+            Room::NotForTenant
+        } else if !self.inflight.has_room(bytes, node_rows, node_bytes) {
+            Room::NotForCore
+        } else {
+            self.reserve(sink, is_retry(queue), is_exempt, bytes)
+        }
+    }
+}
+
+enum Room {
+    Yes,
+    NotForRetry,
+    NotForLane,
+    NotForTenant,
+    NotForCore,
+}

@@ -1,0 +1,55 @@
+//! Tests of dispatch: each component alone, and the scheduler against a naive model.
+#![allow(clippy::unwrap_used)]
+
+mod added_causes;
+mod auto;
+mod consumers;
+mod driving;
+mod failures;
+mod failures_rig;
+mod fairness;
+mod limited;
+mod model;
+mod node_limits;
+mod pacing;
+mod pacing_rig;
+mod parts;
+mod stored;
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+
+use ankusa_wal::SinkNo;
+use ankusa_wal::state::RowId;
+
+use super::{LaneConfig, LaneState, RetryPolicy, RowFacts, Rows, TenantNo};
+
+/// A fake store that returns the row facts that a test has put in it.
+#[derive(Default)]
+pub(super) struct Table(pub(super) RefCell<HashMap<u32, RowFacts>>);
+
+impl Table {
+    pub(super) fn put(&self, row: u32, sink: u16, bytes: u32) {
+        let facts = RowFacts {
+            sink: SinkNo(sink),
+            bytes,
+            attempts: 0,
+        };
+        self.0.borrow_mut().insert(row, facts);
+    }
+}
+
+impl Rows for Table {
+    fn facts(&self, row: RowId) -> Option<RowFacts> {
+        self.0.borrow().get(&row.0).copied()
+    }
+}
+
+pub(super) fn live(tenant: u32) -> LaneState {
+    LaneState::Live(LaneConfig {
+        tenant: TenantNo(tenant),
+        concurrency: 32,
+        retry: RetryPolicy::default(),
+        paused: false,
+    })
+}

@@ -6,13 +6,11 @@ use std::mem::discriminant;
 use crate::admin::api::{SinkStatus, Status};
 use crate::config::{Config, SinkKind};
 use crate::cores::Core;
+use crate::delivery::dispatch::dead_code::cause_named;
 use crate::fleet::{self, configuration};
 use crate::health::problems::Subject;
 use crate::health::problems::causes::Circumstances;
 use crate::routing::yield_if_due;
-
-/// The failures that do not depend on the path of a URL.
-const OF_SERVER: [&str; 5] = ["connect", "resolve", "tls", "status:502", "status:503"];
 
 pub(super) async fn of(core: &Core, config: &Config, view: &Status) -> Circumstances {
     let mut servers_down = BTreeMap::new();
@@ -32,10 +30,8 @@ pub(super) async fn of(core: &Core, config: &Config, view: &Status) -> Circumsta
 }
 
 fn server_down(config: &Config, sink: &SinkStatus) -> Option<String> {
-    sink.failure
-        .last_failure
-        .as_deref()
-        .filter(|failure| OF_SERVER.contains(failure))?;
+    cause_named(sink.failure.last_failure.as_deref()?)
+        .filter(|cause| cause.meaning().is_of_server)?;
     match &config
         .source(&sink.tenant, &sink.source)?
         .sink(&sink.sink)?

@@ -78,8 +78,9 @@ impl<B: Backlog + 'static> Inner<B> {
         if reply_by_ms.is_some() {
             outcome = self.relay(start, seq, outcome, report);
         }
-        if start.single.is_none()
-            && (outcome.rejection().is_some() || outcome.failure() == Some(Cause::Status(500)))
+        let attempted = Attempted::of(outcome);
+        if let (None, Some(failure)) = (start.single, attempted.failure())
+            && matches!(failure.meaning.blame, Blame::Rejected | Blame::Error)
             && let Some((sink, hook)) = plan.target.as_named_sink().zip(hook)
             && sink.is_generated_test(hook)
         {
@@ -89,7 +90,7 @@ impl<B: Backlog + 'static> Inner<B> {
         if let (Some(name), None) = (&report.event_type, start.single) {
             let mut scheduler = self.scheduler.borrow_mut();
             let mut types = lock(&scheduler.health(start.sink).results.event_types);
-            start.is_unwanted_type = types.note(name.as_str(), outcome, start.attempt);
+            start.is_unwanted_type = types.note(name.as_str(), attempted, start.attempt);
         }
         let ended_us = self.host.mono_us();
         let ended = Clocks {
@@ -142,9 +143,8 @@ impl<B: Backlog + 'static> Inner<B> {
 
     pub(super) fn finish(&self, mut start: Start, seq: Option<Seq>, outcome: Outcome, now: Clocks) {
         let (row, sink, attempt) = (start.row, start.sink, start.attempt);
-        start.has_followers =
-            outcome != Outcome::Delivered && seq.is_some_and(|seq| self.has_followers(seq, sink));
-        if outcome.rejection().is_some() {
+        if outcome.failure().is_some() {
+            start.has_followers = seq.is_some_and(|seq| self.has_followers(seq, sink));
             let received_ms = self.backlog.received_ms(row).unwrap_or(now.wall_ms);
             start.age_ms = now.wall_ms.saturating_sub(received_ms);
         }

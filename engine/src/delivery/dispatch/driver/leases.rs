@@ -12,6 +12,7 @@ use crate::config::sink_types::pull::{LEASE_MAX, LEASES_MAX};
 use crate::delivery::dispatch::queue::lease::{
     Grant, Lease, LeaseError, Receipt, Settlement, Summary,
 };
+use crate::delivery::dispatch::retry::decide::{Circumstances, decide};
 
 const LEASE_MS_MAX: u64 = LEASE_MAX.as_millis() as u64;
 /// How long a request waits for room in the store's queue, or for the end of an offer of its message.
@@ -317,7 +318,15 @@ impl<B: Backlog + 'static> Inner<B> {
         if let (Some(attempt), LaneState::Live(lane)) = (&lease.attempt, state) {
             let outcome = Outcome::retry(failure.0);
             self.record_lease(message, attempt, outcome, Some(failure), took_ms);
-            verdict = Verdict::decide(outcome, attempt.0, false, &lane.retry, self.host.random());
+            let circumstances = Circumstances {
+                retry: lane.retry,
+                attempt: attempt.0,
+                random: self.host.random(),
+                ..Circumstances::default()
+            };
+            if let Attempted::Failed(failure) = Attempted::of(outcome) {
+                verdict = decide(failure, &circumstances).verdict;
+            }
         }
         let (attempts, left_ms) = match verdict {
             Verdict::Dead { attempts, reason } => {

@@ -26,7 +26,7 @@ use self::plan::{Parsed, Plan, Report, SinkTable};
 use crate::dedupe::HashedKeys;
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::health::breaker::BreakerState;
-use crate::delivery::dispatch::outcome::{Cause, Outcome};
+use crate::delivery::dispatch::outcome::{Attempted, Blame, Cause, ForSink, Outcome};
 use crate::delivery::dispatch::queue::lease::{Leases, Summary};
 use crate::delivery::dispatch::retry::verdict::{DeadReason, Verdict};
 use crate::delivery::dispatch::scheduler::gauges::Gauges;

@@ -181,11 +181,11 @@ impl<B: Backlog + 'static> Inner<B> {
     ) -> Outcome {
         match self.reply(Some(seq), start.sink, outcome, report) {
             _ if start.single != Some(Single::Decision) => outcome,
-            Ok(408 | 429 | 500..) => outcome,
-            Ok(400..) => {
+            Ok(status) if Cause::Status(status).meaning().blame == Blame::Rejected => {
                 start.single = Some(Single::Refused);
                 Outcome::Delivered
             }
+            Ok(status) if Cause::Status(status).is_error_status() => outcome,
             Ok(_) => Outcome::Delivered,
             Err(_) if outcome != Outcome::Delivered => outcome,
             Err(ReplyResult::Timeout) => Outcome::retry(Cause::Timeout),

@@ -226,7 +226,7 @@ impl<B: Backlog + 'static> Inner<B> {
     pub(super) fn cancel(&self, start: Start) {
         self.scheduler
             .borrow_mut()
-            .let_go(start, Outcome::CANCELLED, self.now_ms());
+            .end_attempt(start, ForSink::NOTHING, self.now_ms());
     }
 
     /// Queues a batch of the rows of replaced sequences for scheduling. Returns true if more may remain.

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::delivery::dispatch::outcome::{Cause, Outcome};
-use crate::delivery::dispatch::pace::Refusal;
+use crate::delivery::dispatch::outcome::{Attempted, Cause};
 
 /// Further types of a sink are not tracked.
 const TYPES_MAX: usize = 256;
@@ -44,14 +43,14 @@ impl TypeResults {
 
 impl EventTypes {
     /// Records an attempt. Returns whether it is the rejection of a type that has never been accepted.
-    pub(crate) fn note(&mut self, name: &str, outcome: Outcome, attempt: u32) -> bool {
-        if outcome == Outcome::Delivered {
-            self.successes += 1;
-            self.unexplained_rejections = 0;
-        } else if outcome.failure().and_then(Cause::status).is_none()
-            || Refusal::of(outcome).is_some()
-        {
-            return false;
+    pub(crate) fn note(&mut self, name: &str, result: Attempted, attempt: u32) -> bool {
+        match result {
+            Attempted::Delivered => {
+                self.successes += 1;
+                self.unexplained_rejections = 0;
+            }
+            Attempted::Failed(own) if own.cause.status().is_some() && !own.may_be_overload() => {}
+            _ => return false,
         }
         if self.by_name.len() < TYPES_MAX && !self.by_name.contains_key(name) {
             self.by_name.insert(name.into(), TypeResults::default());
@@ -59,24 +58,23 @@ impl EventTypes {
         let Some(results) = self.by_name.get_mut(name) else {
             return false;
         };
-        if outcome == Outcome::Delivered {
+        let Attempted::Failed(failure) = result else {
             *results = TypeResults {
                 was_accepted: true,
                 is_selective: attempt == 1 && (results.is_selective || results.is_declined),
                 ..TypeResults::default()
             };
             return false;
-        }
-        let rejection = outcome.rejection();
-        results.is_declined = matches!(rejection, Some(Cause::Status(_)));
+        };
+        results.is_declined = failure.is_rejection() && matches!(failure.cause, Cause::Status(_));
         results.failing_since.get_or_insert(self.successes);
         if attempt == 1 {
             results.failures_in_a_row = results.failures_in_a_row.saturating_add(1);
-            if rejection.is_some() && !results.is_unused(self.successes) {
+            if failure.is_rejection() && !results.is_unused(self.successes) {
                 self.unexplained_rejections = self.unexplained_rejections.saturating_add(1);
             }
         }
-        rejection.is_some() && !results.was_accepted
+        failure.is_rejection() && !results.was_accepted
     }
 
     /// Forgets the failures, because the operator has repaired the sink.

@@ -1,4 +1,4 @@
-//! The failures of a sink since its last success.
+//! The failures of a sink since its last success, on all shards. Deliveries to a working sink only read a flag.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -9,7 +9,16 @@ use crate::platform::system::lock;
 /// A run of this many failed hooks is an outage.
 const OUTAGE_HOOKS_MIN: u64 = 2;
 
-/// The hooks that have failed since a sink's last success.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Failures {
+    /// The time of the first.
+    pub(crate) since_ms: Option<u64>,
+    pub(crate) rejected_events: u32,
+    pub(crate) refused_decisions: u32,
+    pub(crate) run: Run,
+}
+
+/// The hooks that have failed in a row, in a way that an outage explains.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Run {
     pub(crate) number: u64,
@@ -18,34 +27,63 @@ pub(crate) struct Run {
     pub(crate) outages_before: u64,
 }
 
-/// A sink's current [`Run`] on all shards. Deliveries to a working sink only read the flag.
 #[derive(Debug, Default)]
-pub(crate) struct SharedRun {
-    has_begun: AtomicBool,
-    run: Mutex<Run>,
+pub(crate) struct SharedFailures {
+    has_any: AtomicBool,
+    failures: Mutex<Failures>,
 }
 
-impl SharedRun {
-    pub(crate) fn add_hook(&self) -> Run {
-        let mut run = lock(&self.run);
-        self.has_begun.store(true, Relaxed);
-        run.hooks += 1;
-        *run
+impl SharedFailures {
+    pub(crate) fn current(&self) -> Failures {
+        *lock(&self.failures)
     }
 
-    pub(crate) fn current(&self) -> Run {
-        *lock(&self.run)
+    /// Returns the state after `change`.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Failures)) -> Failures {
+        let mut own = lock(&self.failures);
+        change(&mut own);
+        let has_counts = own.rejected_events > 0 || own.refused_decisions > 0 || own.run.hooks > 0;
+        self.has_any
+            .store(has_counts || own.since_ms.is_some(), Relaxed);
+        *own
     }
 
+    /// Records a failure. Returns whether it is the first.
+    pub(crate) fn begin(&self, now_ms: u64) -> bool {
+        let mut is_first = false;
+        self.change(|own| {
+            is_first = own.since_ms.is_none();
+            own.since_ms.get_or_insert(now_ms.max(1));
+        });
+        is_first
+    }
+
+    pub(crate) fn add_to_run(&self) -> Run {
+        self.change(|own| own.run.hooks += 1).run
+    }
+
+    /// Records that the handler has accepted an event or a decision.
+    #[inline]
     pub(crate) fn end(&self) {
-        if self.has_begun.load(Relaxed) {
-            let mut run = lock(&self.run);
-            self.has_begun.store(false, Relaxed);
-            *run = Run {
-                number: run.number + 1,
-                hooks: 0,
-                outages_before: run.outages_before + u64::from(run.hooks >= OUTAGE_HOOKS_MIN),
-            };
+        if self.has_any.load(Relaxed) {
+            self.change(|own| {
+                *own = Failures {
+                    run: own.run,
+                    ..Failures::default()
+                }
+            });
+        }
+    }
+
+    /// Records any completed delivery. A refused decision and a test hook also show that the handler is up.
+    #[inline]
+    pub(crate) fn end_run(&self) {
+        if self.has_any.load(Relaxed) {
+            self.change(|Failures { run, .. }| {
+                run.number += u64::from(run.hooks > 0);
+                run.outages_before += u64::from(run.hooks >= OUTAGE_HOOKS_MIN);
+                run.hooks = 0;
+            });
         }
     }
 }

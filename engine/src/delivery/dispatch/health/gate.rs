@@ -16,8 +16,8 @@ use std::sync::Arc;
 use ankusa_wal::state::RowId;
 
 use super::breaker::{Breaker, BreakerPolicy, BreakerState};
-use super::shared::{Hold, Phase, SinkHealth, Streak};
-use crate::delivery::dispatch::outcome::{Cause, Outcome, RETRY_AFTER_MS_MAX};
+use super::shared::{Phase, SinkHealth, Streak};
+use crate::delivery::dispatch::outcome::{ForBreaker, ForSink, Hold};
 
 /// The circumstances in which an attempt started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,59 +149,44 @@ impl Gate {
         &mut self,
         ticket: Ticket,
         row: RowId,
-        outcome: Outcome,
+        result: ForSink,
         may_open: bool,
         policy: &BreakerPolicy,
         now_ms: u64,
     ) {
-        let pause_ms = outcome.requested_pause_ms();
-        if let Some(pause_ms) = pause_ms
+        if let Some(pause_ms) = result.pause_ms
             && ticket.closings >= self.reset_at
         {
-            self.health.pause(now_ms + pause_ms.min(RETRY_AFTER_MS_MAX));
+            self.health.pause(now_ms + pause_ms);
         }
         if ticket.closings != self.closings {
             return;
         }
-        let cause = match outcome {
-            Outcome::BLOCKED => Cause::Busy,
-            Outcome::Retry { cause, .. } if pause_ms.is_none() => cause,
-            Outcome::Permanent { cause } if cause.may_reject_every_hook() => cause,
-            Outcome::Retry { .. }
-            | Outcome::NotMade { .. }
-            | Outcome::Permanent {
-                cause: Cause::TRANSFORM,
-            } => {
-                return self.breaker.forget(ticket.is_probe);
-            }
-            // A rejection of this hook's content shows that the sink works.
-            Outcome::Delivered | Outcome::Permanent { .. } => {
-                return self.health.end_streak(ticket.is_trial);
-            }
+        let (hold, is_once_per_hook, is_retry) = match result.breaker {
+            ForBreaker::Nothing => return self.breaker.forget(ticket.is_probe),
+            ForBreaker::Success => return self.health.end_streak(ticket.is_trial),
+            ForBreaker::Failure {
+                hold,
+                is_once_per_hook,
+                counts_as_retry,
+            } => (hold, is_once_per_hook, ticket.is_retry || counts_as_retry),
         };
-        let holds_all = !cause.may_depend_on_hook() || cause == Cause::Status(429);
         if ticket.is_trial {
             self.breaker.failure(policy, ticket.is_probe, now_ms);
-            if holds_all {
+            if hold == Hold::All {
                 self.hold = Some(Hold::All);
             } else if ticket.is_probe {
                 self.hold = Some(Hold::Retries);
             }
         } else if self.hold.is_none() {
             let is_due = matches!(self.seen.phase, Phase::Closed { failures, .. } if failures >= policy.failures);
-            let is_counted = cause.may_depend_on_hook() && self.counted.contains(&row);
+            let is_counted = is_once_per_hook && self.counted.contains(&row);
             if (is_due && !may_open) || (is_counted && !is_due) {
                 return;
             }
             let limit = if may_open { policy.failures } else { u32::MAX };
             self.counted.push(row);
-            let hold = match outcome {
-                _ if holds_all => Hold::All,
-                Outcome::REFUSED => Hold::Retries,
-                _ => Hold::Recent,
-            };
-            self.health
-                .count_failure(limit, hold, ticket.is_retry, now_ms);
+            self.health.count_failure(limit, hold, is_retry, now_ms);
         }
     }
 }

@@ -2,11 +2,11 @@
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use super::event_types::EventTypes;
-use crate::delivery::dispatch::outcome::{Cause, Outcome, QUICK_RETRIES};
-use crate::delivery::dispatch::pace::Refusal;
+use super::failures::SharedFailures;
+use crate::delivery::dispatch::outcome::{Attempted, Blame, Cause, FailedAttempt, QUICK_RETRIES};
 use crate::platform::metrics::added::ReplyResult;
 use crate::platform::system::lock;
 
@@ -22,8 +22,7 @@ pub(crate) struct Results {
     /// One bit per hook, set if it was rejected. The newest is the lowest, and a 1 precedes the oldest.
     rejections: AtomicU32,
     has_succeeded: AtomicBool,
-    /// The first failure since the last success, or 0.
-    failing_since_ms: AtomicU64,
+    pub(crate) failures: SharedFailures,
     has_retry_timed_out: AtomicBool,
     /// A retry has failed directly after a success, and no retry has succeeded since.
     fails_among_successes: AtomicBool,
@@ -31,9 +30,6 @@ pub(crate) struct Results {
     has_redirected: AtomicBool,
     has_rejected_test: AtomicBool,
     missed_replies: Mutex<Option<MissedReplies>>,
-    /// The events and the decisions that a handler has rejected since its last success.
-    rejections_in_a_row: AtomicU32,
-    refusals_in_a_row: AtomicU32,
     was_last_failure_rejection: AtomicBool,
     pub(crate) event_types: Mutex<EventTypes>,
 }
@@ -72,64 +68,58 @@ pub(crate) struct Symptoms {
 }
 
 impl Results {
-    pub(crate) fn note(&self, outcome: Outcome, is_retry: bool, now_ms: u64) {
-        match outcome {
-            Outcome::NotMade { .. } => return,
-            Outcome::Delivered => {
-                self.push(false);
-                self.end_runs();
-            }
-            Outcome::Permanent { .. } => self.push(true),
-            // A bad hook counts once, and overload not at all.
-            Outcome::Retry { cause, .. } => {
-                if !is_retry && cause.status().is_some() && Refusal::of(outcome).is_none() {
-                    self.push(true);
-                }
-            }
-        }
+    #[inline]
+    pub(crate) fn note_success(&self, is_retry: bool) {
+        self.push(false);
+        self.failures.end();
         if is_retry {
-            self.has_retry_timed_out
-                .store(outcome.failure() == Some(Cause::Timeout), Relaxed);
+            self.has_retry_timed_out.store(false, Relaxed);
+            self.fails_among_successes.store(false, Relaxed);
         }
-        let is_failing = self.failing_since_ms.load(Relaxed) > 0;
-        if is_retry && (outcome == Outcome::Delivered || !is_failing) {
-            self.fails_among_successes
-                .store(outcome != Outcome::Delivered, Relaxed);
-        }
-        if outcome != Outcome::Delivered {
-            self.note_failing(now_ms);
-        } else if is_failing || !self.has_succeeded.load(Relaxed) {
-            self.failing_since_ms.store(0, Relaxed);
+        if !self.has_succeeded.load(Relaxed) {
             self.has_succeeded.store(true, Relaxed);
         }
     }
 
-    pub(crate) fn note_failing(&self, now_ms: u64) {
-        if self.failing_since_ms.load(Relaxed) == 0 {
-            self.failing_since_ms.store(now_ms.max(1), Relaxed);
+    pub(crate) fn note(&self, result: Attempted, is_retry: bool, now_ms: u64) {
+        let failure = match result {
+            Attempted::Delivered => return self.note_success(is_retry),
+            Attempted::Unsent { .. } => return,
+            Attempted::Failed(failure) => failure,
+        };
+        // A bad hook counts once, and overload not at all.
+        let has_error_status = failure.cause.status().is_some() && !failure.may_be_overload();
+        if failure.is_permanent || (has_error_status && !is_retry) {
+            self.push(true);
+        }
+        let follows_success = self.failures.begin(now_ms);
+        if is_retry {
+            self.has_retry_timed_out
+                .store(failure.meaning.blame == Blame::Slow, Relaxed);
+            self.fails_among_successes
+                .fetch_or(follows_success, Relaxed);
         }
     }
 
     /// Records whether the `attempt`th attempt of an event was rejected.
-    pub(crate) fn note_rejection(&self, outcome: Outcome, attempt: u32) {
-        if outcome.failure().is_none() {
-            return;
-        }
-        let is_rejection = outcome.rejection().is_some();
-        self.was_last_failure_rejection.store(is_rejection, Relaxed);
+    pub(crate) fn note_rejection(&self, failure: FailedAttempt, attempt: u32) {
+        self.was_last_failure_rejection
+            .store(failure.is_rejection(), Relaxed);
         // A hook counts once, but after a restart there may be nothing except old retries.
         let counts = attempt == 1
             || (attempt > QUICK_RETRIES && !self.has_succeeded.load(Relaxed))
-            || (matches!(outcome, Outcome::Permanent { .. }) && !self.rejects_every_hook());
-        if is_rejection && counts {
-            self.rejections_in_a_row.fetch_add(1, Relaxed);
+            || (failure.is_permanent && !self.rejects_every_hook());
+        if failure.is_rejection() && counts {
+            self.failures.change(|own| own.rejected_events += 1);
         }
     }
 
-    pub(crate) fn note_redirect(&self, outcome: Outcome, attempt: u32) {
-        let is_redirect = matches!(outcome.failure(), Some(Cause::Redirect(_)));
-        if is_redirect || (attempt > 1 && outcome == Outcome::Delivered) {
-            self.has_redirected.store(is_redirect, Relaxed);
+    #[inline]
+    pub(crate) fn note_redirect(&self, cause: Option<Cause>, attempt: u32) {
+        match cause {
+            Some(Cause::Redirect(_)) => self.has_redirected.store(true, Relaxed),
+            None if attempt > 1 => self.has_redirected.store(false, Relaxed),
+            _ => {}
         }
     }
 
@@ -137,29 +127,13 @@ impl Results {
         self.has_rejected_test.store(true, Relaxed);
     }
 
-    pub(crate) fn note_refusal(&self) {
-        self.refusals_in_a_row.fetch_add(1, Relaxed);
-    }
-
-    fn rejections_in_a_row(&self) -> u32 {
-        self.rejections_in_a_row.load(Relaxed)
-    }
-
     /// Whether the status of a further rejection says nothing about its hook.
     pub(crate) fn rejects_every_hook(&self) -> bool {
-        self.rejections_in_a_row() >= RUN
+        self.failures.current().rejected_events >= RUN
     }
 
     pub(crate) fn was_last_failure_rejection(&self) -> bool {
         self.was_last_failure_rejection.load(Relaxed)
-    }
-
-    fn end_runs(&self) {
-        for run in [&self.rejections_in_a_row, &self.refusals_in_a_row] {
-            if run.load(Relaxed) > 0 {
-                run.store(0, Relaxed);
-            }
-        }
     }
 
     fn push(&self, is_rejected: bool) {
@@ -175,9 +149,8 @@ impl Results {
     /// For how long every attempt has failed, if that is at least `min_ms`. Without any success, the outage
     /// may have begun before the node started, so there is no minimum.
     pub(crate) fn outage_ms(&self, min_ms: u64, now_ms: u64) -> Option<u64> {
-        let since_ms = self.failing_since_ms.load(Relaxed);
-        let for_ms = now_ms.saturating_sub(since_ms);
-        (since_ms > 0 && (for_ms >= min_ms || !self.has_succeeded.load(Relaxed))).then_some(for_ms)
+        let for_ms = now_ms.saturating_sub(self.failures.current().since_ms?);
+        (for_ms >= min_ms || !self.has_succeeded.load(Relaxed)).then_some(for_ms)
     }
 
     pub(crate) fn note_missed_reply(
@@ -203,7 +176,10 @@ impl Results {
     /// Forgets the rejections and timeouts, because the operator has repaired the sink.
     pub(crate) fn reset(&self) {
         self.rejections.store(0, Relaxed);
-        self.end_runs();
+        self.failures.change(|own| {
+            own.rejected_events = 0;
+            own.refused_decisions = 0;
+        });
         for flag in [
             &self.has_retry_timed_out,
             &self.has_redirected,
@@ -219,6 +195,7 @@ impl Results {
         let bits = self.rejections.load(Relaxed).max(1);
         let rejected = bits.count_ones() - 1;
         let is_majority = 2 * rejected > bits.ilog2() && bits.trailing_zeros() < RUN;
+        let failures = self.failures.current();
         let types = lock(&self.event_types);
         let has_succeeded = self.has_succeeded.load(Relaxed);
         let run_max = if has_succeeded && types.unexplained_rejections < RUN {
@@ -227,16 +204,16 @@ impl Results {
             RUN
         };
         Symptoms {
-            is_rejecting: self.rejections_in_a_row() >= run_max
+            is_rejecting: failures.rejected_events >= run_max
                 || (rejected >= RUN && (is_majority || bits.trailing_ones() >= RUN)),
-            is_refusing_decisions: self.refusals_in_a_row.load(Relaxed) >= LONG_RUN,
+            is_refusing_decisions: failures.refused_decisions >= LONG_RUN,
             failing_event_types: types.failing(),
             unused_event_types: types.unused(),
             partly_accepted_event_types: types.partly_accepted(),
             is_redirecting: self.has_redirected.load(Relaxed),
             has_rejected_test: !has_succeeded && self.has_rejected_test.load(Relaxed),
-            failing_since_ms: Some(self.failing_since_ms.load(Relaxed)).filter(|ms| *ms > 0),
-            is_still_failing: self.failing_since_ms.load(Relaxed) > 0
+            failing_since_ms: failures.since_ms,
+            is_still_failing: failures.since_ms.is_some()
                 || self.fails_among_successes.load(Relaxed),
             is_timing_out: self.has_retry_timed_out.load(Relaxed),
             missed_replies: *lock(&self.missed_replies),
@@ -247,6 +224,7 @@ impl Results {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::delivery::dispatch::Outcome;
 
     #[test]
     fn a_sink_is_rejecting_while_most_recent_hooks_get_an_error_status() {
@@ -271,7 +249,7 @@ mod tests {
                     'o' => Outcome::retry(Cause::Status(429)),
                     _ => Outcome::retry(Cause::Status(500)),
                 };
-                results.note(outcome, result == 'r', 1);
+                results.note(Attempted::of(outcome), result == 'r', 1);
             }
             assert_eq!(results.symptoms().is_rejecting, expected, "{history}");
         }

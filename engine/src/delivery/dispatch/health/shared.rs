@@ -8,8 +8,8 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::failures::SharedRun;
 use super::results::Results;
+use crate::delivery::dispatch::outcome::Hold;
 use crate::delivery::dispatch::pace::Pacer;
 
 /// Shortest interval between two log lines about the same event of one sink.
@@ -29,21 +29,10 @@ pub struct SinkHealth {
     reconnects: AtomicU64,
     pub(crate) pacer: Pacer,
     pub(crate) results: Results,
-    pub(crate) run: SharedRun,
 }
 
-/// The deliveries that an open breaker holds back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hold {
-    /// All of them: the failure does not depend on the hook.
-    All = 1,
-    /// All except those that have already waited for an earlier opening.
-    Recent = 2,
-    /// As `Recent`, but first attempts are also made.
-    Retries = 3,
-}
-
-/// The failures since the sink last worked.
+/// The failures since the sink last worked. Unlike those in `failures`, a rejection ends them too, and only an
+/// attempt that began after the opening closes the breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Streak {
     /// Changes when a streak ends, so that a shard notices an end that it did not witness.

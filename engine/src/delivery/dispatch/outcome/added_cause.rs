@@ -2,40 +2,15 @@
 //!
 //! A new variant of [`Cause`] would break exhaustive matches. An added cause is therefore carried as a
 //! [`Cause::Status`] above the range of HTTP. The methods of `Cause` and the stored byte of a dead
-//! letter look it up in [`TABLE`], so a new cause needs only a row there and a constant.
+//! letter look it up in [`TABLE`], so a new cause needs only a row there, a constant and its row in `meaning`.
 
 use super::Cause;
 
 /// The status that carries the first row. An HTTP status has three digits.
 const FIRST_CARRIER: u16 = 1000;
 
-/// One added cause.
-pub(crate) struct AddedCause {
-    /// Its name in `last_failure`, logs and filters.
-    pub word: &'static str,
-    /// Whether another hook could succeed. If not, an open breaker holds every hook.
-    pub may_depend_on_hook: bool,
-}
-
-/// The position of a row is stored in dead letters, so new rows go at the end.
-pub(crate) const TABLE: &[AddedCause] = &[
-    AddedCause {
-        word: "throttled",
-        may_depend_on_hook: false,
-    },
-    AddedCause {
-        word: "transform",
-        may_depend_on_hook: true,
-    },
-    AddedCause {
-        word: "token",
-        may_depend_on_hook: false,
-    },
-    AddedCause {
-        word: "success_when",
-        may_depend_on_hook: true,
-    },
-];
+/// The names in `last_failure`, logs and filters. Dead letters store the position, so new rows go at the end.
+pub(crate) const TABLE: &[&str] = &["throttled", "transform", "token", "success_when"];
 
 impl Cause {
     /// The broker refused the message because the client exceeds a quota.
@@ -52,10 +27,12 @@ impl Cause {
         Cause::Status(FIRST_CARRIER + row as u16)
     }
 
-    /// The row of this cause, if it is an added one.
-    pub(crate) fn added(self) -> Option<&'static AddedCause> {
+    /// The name of this cause, if it is an added one.
+    pub(super) fn added_word(self) -> Option<&'static str> {
         match self {
-            Cause::Status(carrier) => TABLE.get(usize::from(carrier.checked_sub(FIRST_CARRIER)?)),
+            Cause::Status(carrier) => TABLE
+                .get(usize::from(carrier.checked_sub(FIRST_CARRIER)?))
+                .copied(),
             _ => None,
         }
     }

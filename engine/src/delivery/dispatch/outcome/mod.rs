@@ -1,8 +1,14 @@
-//! The outcomes and failure causes of delivery attempts, with the names that operators see.
+//! The outcomes and failure causes of delivery attempts, with the names that operators see, and what each
+//! means.
 
 pub(crate) mod added_cause;
+mod attempted;
+mod meaning;
 
 use std::fmt;
+
+pub(crate) use attempted::{Attempted, FailedAttempt, ForBreaker, ForPace, ForSink};
+pub(crate) use meaning::{Blame, Early, Hold, IfPermanent, Load, Probe};
 
 /// The longest Retry-After that is honoured, milliseconds.
 pub const RETRY_AFTER_MS_MAX: u64 = 3_600_000;
@@ -55,46 +61,11 @@ impl Outcome {
         again_ms: 100,
     };
 
-    /// Says nothing about the sink.
-    pub(crate) const CANCELLED: Outcome = Outcome::NotMade {
-        cause: Cause::Busy,
-        again_ms: 0,
-    };
-
-    /// Shows that the sink works, although it has not taken the hook.
-    pub(crate) const BAD_HOOK: Outcome = Outcome::Permanent {
-        cause: Cause::Status(400),
-    };
-
     /// The cause, if an attempt was made and failed.
     pub(crate) fn failure(self) -> Option<Cause> {
         match self {
             Outcome::Retry { cause, .. } | Outcome::Permanent { cause } => Some(cause),
             Outcome::Delivered | Outcome::NotMade { .. } => None,
-        }
-    }
-
-    /// The cause, if it is a redirect, or a 4xx that does not ask for a later attempt.
-    pub(crate) fn rejection(self) -> Option<Cause> {
-        self.failure().filter(|cause| {
-            matches!(cause, Cause::Redirect(_) | Cause::Status(400..500))
-                && !matches!(cause, Cause::Status(408 | 429))
-        })
-    }
-
-    /// The `Retry-After` of a response that is retried, or the wait for a token. It applies to the
-    /// whole sink.
-    pub(crate) fn requested_pause_ms(self) -> Option<u64> {
-        match self {
-            Outcome::Retry {
-                cause: cause @ Cause::Status(_),
-                retry_after_ms,
-            } if cause.added().is_none() => retry_after_ms,
-            Outcome::NotMade {
-                cause: Cause::TOKEN,
-                again_ms,
-            } => Some(again_ms),
-            _ => None,
         }
     }
 
@@ -147,42 +118,16 @@ impl Cause {
     /// The HTTP status, if the sink responded.
     pub(crate) fn status(self) -> Option<u16> {
         match self {
-            _ if self.added().is_some() => None,
+            _ if self.added_word().is_some() => None,
             Cause::Status(status) | Cause::Redirect(status) => Some(status),
             _ => None,
         }
     }
 
-    /// Whether the sink would reject any hook: the credentials are wrong (401) or the endpoint is gone (410).
-    /// A 403 or 404 may concern only one hook.
-    pub fn is_of_every_hook(self) -> bool {
-        matches!(self, Cause::Status(401 | 410))
-    }
-
-    /// Whether a rejection may be about the credentials or the route rather than the hook.
-    pub(crate) fn may_reject_every_hook(self) -> bool {
-        self.is_of_every_hook() || matches!(self, Cause::Status(403 | 404))
-    }
-
-    /// Whether the sink may have seen the hook before failing, so that another hook could succeed.
-    pub(crate) fn may_depend_on_hook(self) -> bool {
-        if let Some(added) = self.added() {
-            return added.may_depend_on_hook;
-        }
-        matches!(
-            self,
-            Cause::Status(_)
-                | Cause::Redirect(_)
-                | Cause::Timeout
-                | Cause::Protocol
-                | Cause::Broker
-        )
-    }
-
     /// The fixed name of the cause, for metrics and listings.
     pub fn word(self) -> &'static str {
         match self {
-            Cause::Status(_) => self.added().map_or("status", |added| added.word),
+            Cause::Status(_) => self.added_word().unwrap_or("status"),
             Cause::Redirect(_) => "redirect",
             Cause::Timeout => "timeout",
             Cause::Resolve => "resolve",

@@ -1,6 +1,6 @@
-//! Recognizes the responses that may mean overload, and tells bad hooks from unlucky ones. Pure.
+//! The responses that may mean overload, and the record that tells bad hooks from unlucky ones. Pure.
 
-use crate::delivery::dispatch::outcome::{Cause, Outcome, RETRY_AFTER_MS_MAX};
+use crate::delivery::dispatch::outcome::Load;
 
 /// After this many streaks, a hook's refusals no longer lower the pace.
 const STREAKS_SUSPECT: u8 = 3;
@@ -15,22 +15,15 @@ pub(crate) struct Refusal {
     pub(super) is_rate_limit: bool,
     pub(super) is_timeout: bool,
     /// The `Retry-After`, or 0.
-    pub(crate) pause_ms: u64,
+    pub(super) pause_ms: u64,
 }
 
 impl Refusal {
-    pub(crate) fn of(outcome: Outcome) -> Option<Refusal> {
-        let Outcome::Retry { cause, .. } = outcome else {
-            return None;
-        };
-        let is_rate_limit = cause == Cause::Status(429) || cause == Cause::THROTTLED;
-        let is_timeout = cause == Cause::Timeout || outcome == Outcome::CONNECT_TIMEOUT;
-        let is_unavailable = cause == Cause::Status(503) || cause == Cause::NO_SUCCESS;
-        let pause_ms = outcome.requested_pause_ms().unwrap_or(0);
-        (is_rate_limit || is_timeout || is_unavailable).then_some(Refusal {
-            is_rate_limit,
-            is_timeout,
-            pause_ms: pause_ms.min(RETRY_AFTER_MS_MAX),
+    pub(crate) fn of(load: Load, pause_ms: Option<u64>) -> Option<Refusal> {
+        (load != Load::Unknown).then_some(Refusal {
+            is_rate_limit: load == Load::Limited,
+            is_timeout: load == Load::Late,
+            pause_ms: pause_ms.unwrap_or(0),
         })
     }
 }

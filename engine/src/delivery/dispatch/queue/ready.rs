@@ -7,7 +7,7 @@ use ankusa_wal::SinkNo;
 
 use super::links::{Links, Place, Position};
 use super::turns::Turns;
-use crate::delivery::dispatch::health::shared::Hold;
+use crate::delivery::dispatch::outcome::Hold;
 
 /// Queues for rows with 0, 1, 2 and more failed attempts.
 pub(crate) const QUEUES: usize = 4;

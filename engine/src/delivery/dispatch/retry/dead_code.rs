@@ -46,6 +46,14 @@ fn causes() -> impl Iterator<Item = Cause> {
     CAUSES.iter().copied().chain(added)
 }
 
+/// The cause that is shown as `text`, such as `status:502`.
+pub(crate) fn cause_named(text: &str) -> Option<Cause> {
+    match text.strip_prefix("status:") {
+        Some(status) => status.parse().ok().map(Cause::Status),
+        None => causes().find(|cause| cause.word() == text),
+    }
+}
+
 /// The byte to store. A failure that has no index is stored as unknown.
 pub(crate) fn encode(reason: DeadReason, cause: Option<Cause>) -> u8 {
     let index = cause.and_then(|cause| match cause.status() {

@@ -2,5 +2,6 @@
 
 pub mod backoff;
 pub(crate) mod dead_code;
+pub(crate) mod decide;
 pub(crate) mod outage;
 pub mod verdict;

@@ -10,40 +10,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use ankusa_wal::state::RowId;
 
 use super::verdict::Persistence;
-use crate::delivery::dispatch::health::failures::{Run, SharedRun};
-use crate::delivery::dispatch::outcome::{Cause, Outcome};
+use crate::delivery::dispatch::health::failures::{Run, SharedFailures};
+use crate::delivery::dispatch::outcome::{Blame, Early, FailedAttempt, Probe};
 
-/// The limit of each set of rows. Further rows keep their delay.
+/// The limit of each table of rows. Further rows keep their delay.
 const ROWS_MAX: usize = 4096;
 /// A hook that crashes its handler causes an outage and a recovery with each attempt.
 const EARLY_FAILURES_MAX: u8 = 3;
 
-/// Whether a handler that is down can cause this. A rejection and `Retry-After` have their own delays.
-pub(crate) fn may_be_outage(outcome: Outcome) -> bool {
-    let is_unavailable = matches!(
-        outcome.failure(),
-        Some(
-            Cause::Status(500..600)
-                | Cause::Connect
-                | Cause::Resolve
-                | Cause::Tls
-                | Cause::Protocol
-                | Cause::Timeout
-        )
-    );
-    is_unavailable && outcome.requested_pause_ms().unwrap_or(0) == 0
+/// The signs for which a failed row waits.
+#[derive(Default, PartialEq, Eq)]
+struct Waiting {
+    for_connection: bool,
+    /// Set if the row has failed in the current run: whether the end of the run releases it.
+    in_run: Option<bool>,
+    /// Only `outage_ms` keeps the row from becoming a dead letter, so any success releases it.
+    is_suspended: bool,
 }
 
-/// Whether the handler's code has run and failed.
-pub(crate) fn is_handler_error(outcome: Outcome) -> bool {
-    outcome.failure() == Some(Cause::Status(500))
-}
-
-/// Whether bringing this attempt forward would shorten the hook's retries noticeably.
-pub(crate) fn is_scarce(attempt: u32, attempts_max: u32) -> bool {
-    2 * attempt >= attempts_max
-}
-
+/// The early retries of a row. Unlike [`Waiting`], they outlast an outage.
 #[derive(Default)]
 struct EarlyRetries {
     failures: u8,
@@ -54,38 +39,55 @@ struct EarlyRetries {
 #[derive(Default)]
 pub(crate) struct Outage {
     pub(crate) has_task: bool,
-    /// The rows whose connection was refused. `None` if no probe is needed.
-    unconnected: Option<BTreeSet<RowId>>,
-    /// The rows that have failed in `run`, and whether their last attempt allows an early retry.
-    failed: BTreeMap<RowId, bool>,
+    pub(crate) needs_probe: bool,
     run: Run,
-    /// The rows whose outage is over, until the scheduler takes them.
-    pub(crate) recovered: BTreeSet<RowId>,
+    waiting: BTreeMap<RowId, Waiting>,
     early: BTreeMap<RowId, EarlyRetries>,
-    /// The rows that only `outage_ms` keeps from becoming dead letters.
-    pub(crate) suspended: BTreeSet<RowId>,
+    /// The rows whose outage is over. The driver takes them at once.
+    pub(crate) recovered: BTreeSet<RowId>,
 }
 
 impl Outage {
     pub(crate) fn needs_task(&self) -> bool {
-        self.needs_probe() || !self.failed.is_empty() || !self.suspended.is_empty()
+        self.needs_probe || !self.waiting.is_empty()
     }
 
-    pub(crate) fn needs_probe(&self) -> bool {
-        self.unconnected.is_some()
+    /// `None` at the limit.
+    fn record(&mut self, row: RowId) -> Option<&mut Waiting> {
+        (self.waiting.len() < ROWS_MAX || self.waiting.contains_key(&row))
+            .then(|| self.waiting.entry(row).or_default())
+    }
+
+    /// Changes every record, and drops those that wait for nothing.
+    fn change_all(
+        waiting: &mut BTreeMap<RowId, Waiting>,
+        mut change: impl FnMut(RowId, &mut Waiting),
+    ) {
+        waiting.retain(|row, own| {
+            change(*row, own);
+            *own != Waiting::default()
+        });
     }
 
     pub(crate) fn suspend(&mut self, row: RowId) {
-        if self.suspended.len() < ROWS_MAX {
-            self.suspended.insert(row);
+        if let Some(own) = self.record(row) {
+            own.is_suspended = true;
         }
+    }
+
+    pub(crate) fn take_suspended(&mut self) -> Vec<RowId> {
+        let mut rows = Vec::new();
+        Self::change_all(&mut self.waiting, |row, own| {
+            rows.extend(std::mem::take(&mut own.is_suspended).then_some(row));
+        });
+        rows
     }
 
     /// Withdraws the early retry that the row's last failure has allowed.
     pub(crate) fn keep_delay(&mut self, row: RowId) {
-        self.failed
-            .entry(row)
-            .and_modify(|allows_early| *allows_early = false);
+        if let Some(own) = self.waiting.get_mut(&row) {
+            own.in_run = own.in_run.map(|_| false);
+        }
     }
 
     pub(crate) fn is_early(&self, row: RowId) -> bool {
@@ -109,103 +111,106 @@ impl Outage {
 
     /// Stops looking for the end of an outage if neither a row nor the breaker waits for it.
     pub(crate) fn end_if_idle(&mut self, is_breaker_open: bool, is_due: impl Fn(RowId) -> bool) {
-        self.unconnected
-            .take_if(|rows| !is_breaker_open && !rows.iter().copied().any(&is_due));
-        if !self.failed.keys().copied().any(&is_due) {
-            self.failed.clear();
+        let has_due = |waits: fn(&Waiting) -> bool| {
+            (self.waiting.iter()).any(|(row, own)| waits(own) && is_due(*row))
+        };
+        let keeps_run = has_due(|own| own.in_run.is_some());
+        self.needs_probe &= is_breaker_open || has_due(|own| own.for_connection);
+        Self::change_all(&mut self.waiting, |_, own| {
+            own.for_connection &= self.needs_probe;
+            own.in_run.take_if(|_| !keeps_run);
+        });
+    }
+
+    #[inline]
+    pub(crate) fn note_success(&mut self, row: RowId, shared: &SharedFailures) {
+        shared.end_run();
+        if !self.waiting.is_empty() || !self.early.is_empty() {
+            self.forget(row);
+            self.follow(shared);
         }
     }
 
-    pub(crate) fn note_attempt(
+    /// Forgets a row that is not retried.
+    pub(crate) fn forget(&mut self, row: RowId) {
+        self.waiting.remove(&row);
+        self.early.remove(&row);
+    }
+
+    pub(crate) fn note_failure(
         &mut self,
         row: RowId,
-        outcome: Outcome,
-        is_retried: bool,
+        failure: FailedAttempt,
         sink: &Persistence,
-        shared: &SharedRun,
+        shared: &SharedFailures,
     ) {
-        if outcome == Outcome::Delivered {
-            shared.end();
-        }
         self.follow(shared);
+        let for_connection = sink.is_probed && failure.meaning.probe == Probe::Yes;
+        self.needs_probe |= for_connection;
+        let was_in_run = self.record(row).map(|own| own.in_run.is_some());
+        let joins_run =
+            was_in_run == Some(false) && sink.recovers_early() && failure.early() != Early::Never;
+        if joins_run {
+            self.enter(shared.add_to_run());
+        }
         self.recovered.remove(&row);
-        if sink.is_probed && outcome == Outcome::retry(Cause::Connect) {
-            let rows = self.unconnected.get_or_insert_default();
-            if rows.len() < ROWS_MAX {
-                rows.insert(row);
+        if let Some(own) = self.record(row) {
+            own.for_connection = for_connection;
+            if joins_run || own.in_run.is_some() {
+                own.in_run = Some(failure.early() == Early::Retried);
             }
-        } else if let Some(rows) = &mut self.unconnected {
-            rows.remove(&row);
+            if *own == Waiting::default() {
+                self.waiting.remove(&row);
+            }
         }
-        if sink.recovers_early() && outcome != Outcome::Delivered {
-            self.note_failure(row, outcome, shared);
-        }
-        if !is_retried {
-            self.early.remove(&row);
-            self.failed.remove(&row);
-            self.suspended.remove(&row);
-        } else if let Some(early) = self.early.get_mut(&row)
+        if let Some(early) = self.early.get_mut(&row)
             && std::mem::take(&mut early.is_pending)
         {
-            let was_sent = outcome.failure().is_some_and(Cause::may_depend_on_hook);
-            early.failures = match is_handler_error(outcome) {
-                true => EARLY_FAILURES_MAX,
-                false => early.failures + u8::from(was_sent),
+            early.failures = match failure.meaning.blame {
+                Blame::Error => EARLY_FAILURES_MAX,
+                _ => early.failures + u8::from(failure.meaning.was_seen),
             };
         }
     }
 
-    fn note_failure(&mut self, row: RowId, outcome: Outcome, shared: &SharedRun) {
-        // After a timeout, the node's or a proxy's, the handler may still be processing the hook.
-        let is_timeout = matches!(
-            outcome.failure(),
-            Some(Cause::Timeout | Cause::Status(504 | 524))
-        );
-        let allows_early = may_be_outage(outcome) && !is_timeout;
-        if let Some(known) = self.failed.get_mut(&row) {
-            *known = allows_early;
-        } else if may_be_outage(outcome) && self.failed.len() < ROWS_MAX {
-            self.enter(shared.add_hook());
-            self.failed.insert(row, allows_early);
-        }
-    }
-
     /// Catches up with the successes of all shards.
-    pub(crate) fn follow(&mut self, shared: &SharedRun) {
-        if !self.failed.is_empty() {
-            self.enter(shared.current());
+    pub(crate) fn follow(&mut self, shared: &SharedFailures) {
+        if !self.waiting.is_empty() {
+            self.enter(shared.current().run);
         }
     }
 
     fn enter(&mut self, run: Run) {
         let before = std::mem::replace(&mut self.run, run);
-        if run.outages_before != before.outages_before {
-            let allowed = self
-                .failed
-                .iter()
-                .filter(|(_, allows_early)| **allows_early);
-            self.recovered.extend(allowed.map(|(row, _)| *row));
-        }
         if run.number != before.number {
-            self.failed.clear();
+            let was_outage = run.outages_before != before.outages_before;
+            Self::change_all(&mut self.waiting, |row, own| {
+                if own.in_run.take() == Some(true) && was_outage {
+                    self.recovered.insert(row);
+                }
+            });
         }
     }
 
     /// Records that a probe has connected.
     pub(crate) fn note_connection(&mut self) {
-        self.recovered
-            .extend(self.unconnected.take().into_iter().flatten());
+        self.needs_probe = false;
+        Self::change_all(&mut self.waiting, |row, own| {
+            self.recovered
+                .extend(std::mem::take(&mut own.for_connection).then_some(row));
+        });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::delivery::dispatch::outcome::{Attempted, Cause, Outcome};
 
     /// Each step is a hook's letter and its result. Hooks `a` and `c` are on one shard, and `b` and `d` on another.
     /// Returns the hooks that are retried early.
     fn early_retries(history: &str, sink: &Persistence) -> String {
-        let shared = SharedRun::default();
+        let shared = SharedFailures::default();
         let mut shards = [Outage::default(), Outage::default()];
         let mut retried = String::new();
         for step in history.split_whitespace() {
@@ -219,14 +224,11 @@ mod tests {
                 },
                 status => Outcome::retry(Cause::Status(status.parse().expect("a status"))),
             };
-            let is_retried = outcome != Outcome::Delivered;
-            shards[usize::from(hook - b'a') % 2].note_attempt(
-                RowId(hook.into()),
-                outcome,
-                is_retried,
-                sink,
-                &shared,
-            );
+            let own = &mut shards[usize::from(hook - b'a') % 2];
+            match Attempted::of(outcome).failure() {
+                Some(failure) => own.note_failure(RowId(hook.into()), failure, sink, &shared),
+                None => own.note_success(RowId(hook.into()), &shared),
+            }
             for shard in &mut shards {
                 shard.follow(&shared);
                 let rows = std::mem::take(&mut shard.recovered).into_iter();

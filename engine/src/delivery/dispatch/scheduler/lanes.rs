@@ -15,7 +15,7 @@ use ankusa_wal::SinkNo;
 use super::pacing::{LanePace, Waiting};
 use crate::delivery::dispatch::health::breaker::BreakerState;
 use crate::delivery::dispatch::health::gate::Gate;
-use crate::delivery::dispatch::health::shared::Hold;
+use crate::delivery::dispatch::outcome::Hold;
 use crate::delivery::dispatch::queue::links::{Fifo, Links};
 use crate::delivery::dispatch::queue::ready::{AWAITED, DECISIONS, ReadyRows};
 use crate::delivery::dispatch::retry::backoff::RetryPolicy;

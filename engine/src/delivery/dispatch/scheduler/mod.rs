@@ -14,7 +14,7 @@
 //! - A row never starts while its sink is paused, or its breaker or its pace blocks it. `awaited` has the
 //!   exceptions.
 //!
-//! The scheduler persists nothing: the caller writes each [`Verdict`]. Runs on the shard's core.
+//! The scheduler persists nothing: the caller writes each verdict. Runs on the shard's core.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -25,25 +25,23 @@ use ankusa_wal::state::RowId;
 use self::lanes::{LaneConfig, LaneState, Lanes, Load};
 use crate::delivery::dispatch::health::breaker::{BreakerPolicy, BreakerState};
 use crate::delivery::dispatch::health::gate::Ticket;
-use crate::delivery::dispatch::outcome::{Cause, Outcome};
 use crate::delivery::dispatch::pace::{Permit, ShardId};
 use crate::delivery::dispatch::queue::links::{Links, Place};
 use crate::delivery::dispatch::queue::ready::{QUEUES, is_awaited, is_retry};
 use crate::delivery::dispatch::queue::turns::NO_GROUP;
 use crate::delivery::dispatch::queue::wheel::Wheel;
-use crate::delivery::dispatch::retry::outage::{is_handler_error, is_scarce, may_be_outage};
-use crate::delivery::dispatch::retry::verdict::{Persistence, Verdict, rejection_delay_ms};
+use crate::delivery::dispatch::retry::verdict::Persistence;
 
 mod awaited;
+mod finish;
 mod gates;
 pub(super) mod gauges;
-mod handler;
 pub(super) mod lanes;
 pub(crate) mod pacing;
 mod reconnect;
 mod windows;
 
-pub(crate) use handler::Single;
+pub(crate) use finish::Single;
 
 /// The stored properties of a row that scheduling needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -388,147 +386,6 @@ impl Scheduler {
                 Room::NotForCore => return None,
             }
         }
-    }
-
-    /// Ends an attempt whose row id no longer belongs to its hook. Frees its capacity and updates the sink's
-    /// breaker, but decides nothing about the row.
-    pub fn let_go(&mut self, start: Start, outcome: Outcome, now_ms: u64) {
-        let sink = start.sink;
-        self.sync(sink, now_ms);
-        let finding = self.report(&start, outcome, now_ms);
-        self.lanes.get_mut(sink).pace.forget(start.row);
-        self.release(start, outcome, finding, now_ms);
-        self.lanes.refresh(sink);
-    }
-
-    /// Frees the attempt's place in the windows and reports its outcome to the sink's gate.
-    fn release(&mut self, start: Start, outcome: Outcome, finding: pacing::Finding, now_ms: u64) {
-        let Start {
-            row,
-            sink,
-            bytes,
-            ticket,
-            ..
-        } = start;
-        self.links.release(row.0);
-        self.inflight.remove(bytes);
-        if let Some(windows) = &mut self.windows {
-            windows.each(sink, ticket.is_retry, |lease| lease.finish(bytes.into()));
-        }
-        let outcome = self.end_lease(sink).unwrap_or(outcome);
-        let lane = self.lanes.get_mut(sink);
-        let tenant = lane.tenant();
-        let for_breaker = handler::for_breaker(lane.persistence.handler, ticket, outcome);
-        self.change_gate(sink, now_ms, |gate, policy| {
-            let (ticket, outcome) = for_breaker;
-            let may_open = !finding.diagnosis.defers_breaker;
-            gate.finish(ticket, row, outcome, may_open, policy, now_ms);
-        });
-        let lane = self.lanes.get_mut(sink);
-        lane.inflight.remove(bytes);
-        if let Some(auto) = &lane.pace.auto {
-            auto.finish(1);
-        }
-        lane.retries_inflight -= u32::from(ticket.is_retry);
-        lane.full = false;
-        lane.retries_full &= !ticket.is_retry;
-        let tenant = self.lanes.tenant_mut(tenant);
-        tenant.inflight.remove(bytes);
-        tenant.full = false;
-    }
-
-    /// Ends an attempt and returns the verdict to persist. `random` is 64 random bits for the backoff.
-    pub fn finish(&mut self, start: Start, outcome: Outcome, now_ms: u64, random: u64) -> Verdict {
-        let Start {
-            row,
-            sink,
-            attempt,
-            bucket,
-            ..
-        } = start;
-        self.sync(sink, now_ms);
-        let finding = self.report(&start, outcome, now_ms);
-        let lane = self.lanes.get_mut(sink);
-        let was_failing = lane.gate.was_failing(start.ticket);
-        let results = &lane.gate.health.results;
-        let rejection = (outcome.rejection()).filter(|_| lane.persistence.handler.is_adopted);
-        let for_hook = match (outcome, rejection) {
-            (Outcome::Permanent { .. }, Some(cause)) if results.rejects_every_hook() => {
-                Outcome::retry(cause)
-            }
-            _ => outcome,
-        };
-        let mut verdict = Verdict::decide(for_hook, attempt, was_failing, &lane.retry(), random);
-        if rejection.is_some() {
-            verdict = verdict.limit_rejections(&lane.retry(), start.age_ms);
-        }
-        let mut verdict = finding.amend(verdict, attempt, &lane.retry(), random);
-        if start.has_followers && (was_failing || lane.gate.has_counted(row)) {
-            verdict = verdict.during_outage(outcome, &lane.retry(), &self.limits.breaker, random);
-            // The hook that waits behind this one cannot show the outage itself.
-            if may_be_outage(outcome) {
-                lane.gate.health.run.add_hook();
-            }
-        }
-        if lane.persistence.handler.expects_provider() {
-            results.note_rejection(outcome, attempt);
-        }
-        results.note_redirect(outcome, attempt);
-        match start.is_unwanted_type {
-            true => results.note_failing(now_ms),
-            false => results.note(outcome, start.ticket.is_retry, now_ms),
-        }
-        if outcome != Outcome::Delivered {
-            let retry = lane.retry();
-            // One bad hook also stops all successes of an ordered sink, so that needs an open breaker.
-            if verdict.is_exhausted()
-                && (was_failing || !start.has_followers)
-                && let Some(failing_ms) = results.outage_ms(retry.max_ms, now_ms)
-                && failing_ms < lane.persistence.outage_ms
-            {
-                // Waiting for as long as the outage has lasted doubles the delay.
-                verdict = verdict
-                    .without_limit(&retry, random)
-                    .not_before(failing_ms.min(retry.max_ms));
-                lane.outage.suspend(row);
-            }
-            let is_early_probe = lane.persistence.recovers_early()
-                && lane.gate.is_early_probe(start.ticket, &self.limits.breaker);
-            if is_early_probe || lane.outage.is_early(row) {
-                verdict = verdict.without_limit(&retry, random);
-                // A hook that its handler cannot process moves on to longer delays, unless it has few attempts left.
-                if !is_handler_error(outcome) || is_scarce(attempt, retry.attempts_max) {
-                    verdict = verdict.uncounted(attempt);
-                }
-            }
-            if outcome.failure() == Some(Cause::Timeout) {
-                verdict = verdict.not_before(lane.persistence.timeout_delay_ms.min(retry.max_ms));
-            }
-            if rejection.is_some() {
-                verdict = verdict.not_before(rejection_delay_ms(&retry, attempt, random));
-            }
-        }
-        if matches!(verdict, Verdict::Delivered | Verdict::Dead { .. }) {
-            lane.pace.forget(row);
-        }
-        // The row of a removed sink becomes a dead letter at once, like the rest of its backlog.
-        let is_gone = lane.state == LaneState::Gone;
-        self.release(start, outcome, finding, now_ms);
-        let again = match (verdict, outcome) {
-            (Verdict::RetryIn { delay_ms, attempts }, _) => Some((delay_ms, attempts)),
-            (_, Outcome::NotMade { again_ms, .. }) => Some((again_ms, attempt - 1)),
-            _ => None,
-        };
-        if let Some((again_ms, attempts)) = again
-            && (is_gone
-                || !self
-                    .wheel
-                    .insert(&mut self.links, row.0, now_ms + again_ms, now_ms))
-        {
-            self.enqueue(row, sink, attempts, bucket);
-        }
-        self.lanes.refresh(sink);
-        verdict
     }
 
     /// Computes the gauges. This visits every lane, so do not call it for every event.

@@ -12,22 +12,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ankusa_wal::SinkNo;
 
 use super::lanes::LaneState;
-use super::{BreakerState, Outcome, RowId, Scheduler, Start, Verdict};
+use super::{BreakerState, RowId, Scheduler, Start};
 use crate::delivery::ReplayId;
-use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::outcome::{ForPace, ForSink};
 use crate::delivery::dispatch::pace::sink_pace::SinkPace;
 use crate::delivery::dispatch::pace::{
     AutoShare, Diagnosis, Ended, Meter, Permit, Record, Refusal, Request, Response, Sample, ShardId,
 };
 use crate::delivery::dispatch::queue::demand::Demand;
 use crate::delivery::dispatch::queue::ready;
-use crate::delivery::dispatch::retry::backoff::RetryPolicy;
 
 /// Limit on the refused rows that a lane remembers. Others are treated as if refused for the first
 /// time.
 const RECORDS_MAX: usize = 4096;
-/// The longest delay after an overload response without `Retry-After`. The pacer adds its own.
-const OVERLOAD_DELAY_MS_MAX: u64 = 1_000;
 /// A smaller backlog is released without a ramp.
 pub(crate) const RAMP_BACKLOG_MIN: u32 = 4;
 /// A replay does not slow a lane that already makes this many deliveries per second.
@@ -86,33 +83,7 @@ impl LanePace {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Finding {
     pub(super) diagnosis: Diagnosis,
-    record: Record,
-    pause_ms: u64,
-}
-
-impl Finding {
-    /// Replaces `verdict` if the consumer's load may have caused the failure of this attempt.
-    pub(super) fn amend(
-        self,
-        verdict: Verdict,
-        attempt: u32,
-        retry: &RetryPolicy,
-        random: u64,
-    ) -> Verdict {
-        let is_last = verdict.is_exhausted();
-        let is_overload = self.diagnosis.is_overload || (self.diagnosis.is_undecided && is_last);
-        if !is_overload || !self.record.is_excused() {
-            return verdict;
-        }
-        let delay_ms = match self.pause_ms {
-            0 => (retry.delay_ms(self.record.refusals, random)).min(OVERLOAD_DELAY_MS_MAX),
-            pause_ms => pause_ms,
-        };
-        Verdict::RetryIn {
-            attempts: attempt - 1,
-            delay_ms,
-        }
-    }
+    pub(super) record: Record,
 }
 
 pub(super) fn new_shard_id() -> ShardId {
@@ -241,26 +212,21 @@ impl Scheduler {
     }
 
     /// Reports an attempt to the pacer. Call it before the attempt leaves the windows.
-    pub(super) fn report(&mut self, start: &Start, outcome: Outcome, now_ms: u64) -> Finding {
+    pub(super) fn report(&mut self, start: &Start, result: ForSink, now_ms: u64) -> Finding {
         let auto_max = self.auto_limit_max();
         let lane = self.lanes.get_mut(start.sink);
-        let outcome = match outcome.rejection() {
-            Some(_) if lane.persistence.handler.expects_provider() => Outcome::BAD_HOOK,
-            _ => outcome,
-        };
         let (pace, pacer) = (&mut lane.pace, &lane.gate.health.pacer);
-        let lacks_token =
-            matches!(outcome, Outcome::NotMade { cause, .. } if cause == Cause::TOKEN);
-        pacer.set_lacks_token(lacks_token);
-        let response = match outcome {
-            Outcome::Permanent { cause } if cause == Cause::TRANSFORM => Response::Other,
-            // A rejection of the hook's content also shows that the consumer had capacity.
-            Outcome::Delivered => Response::Accepted,
-            Outcome::Permanent { cause } if !cause.may_reject_every_hook() => Response::Accepted,
-            _ => Refusal::of(outcome).map_or(Response::Other, Response::Refused),
+        pacer.set_lacks_token(result.pace == ForPace::NoToken);
+        let response = match result.pace {
+            ForPace::Delivered | ForPace::Answered => Response::Accepted,
+            ForPace::Failed(load) => {
+                Refusal::of(load, result.pause_ms).map_or(Response::Other, Response::Refused)
+            }
+            ForPace::Nothing | ForPace::NoToken => Response::Other,
         };
+        let is_delivered = matches!(result.pace, ForPace::Delivered);
         let took_ms = now_ms.saturating_sub(start.started_ms);
-        if outcome == Outcome::Delivered {
+        if is_delivered {
             pace.meter.count(took_ms, now_ms);
         }
         let level = || {
@@ -270,9 +236,9 @@ impl Scheduler {
         };
         let mut finding = Finding::default();
         // The failed retries of a bad hook say nothing about the consumer's load.
-        let has_failed = matches!(outcome, Outcome::Retry { .. }) && start.attempt <= 2;
+        let has_failed = matches!(result.pace, ForPace::Failed(_)) && start.attempt <= 2;
         if let Some(auto) = &pace.auto
-            && (has_failed || outcome == Outcome::Delivered)
+            && (has_failed || is_delivered)
             && let LaneState::Live(config) = lane.state
         {
             let sample = Sample {
@@ -287,10 +253,8 @@ impl Scheduler {
         if !pace.is_adaptive {
             return finding;
         }
-        match response {
-            Response::Accepted => pacer.note_accepted(now_ms),
-            Response::Refused(refusal) => finding.pause_ms = refusal.pause_ms,
-            Response::Other => {}
+        if let Response::Accepted = response {
+            pacer.note_accepted(now_ms);
         }
         let is_refused = matches!(response, Response::Refused(_));
         if !is_refused && !pacer.is_active() {

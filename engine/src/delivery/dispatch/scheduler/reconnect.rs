@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use ankusa_wal::SinkNo;
 
-use super::{BreakerState, Outcome, Place, RowId, Rows, Scheduler, Verdict};
-use crate::delivery::dispatch::retry::outage::{is_handler_error, is_scarce};
+use super::{BreakerState, Place, RowId, Rows, Scheduler};
+use crate::delivery::dispatch::outcome::{Attempted, Blame, Outcome};
+use crate::delivery::dispatch::retry::decide::is_scarce;
+use crate::delivery::dispatch::retry::verdict::Verdict;
 
 impl Scheduler {
     /// Records a finished attempt. Returns true if the caller must start a task that watches the outage.
@@ -16,23 +18,26 @@ impl Scheduler {
         outcome: Outcome,
         verdict: Verdict,
     ) -> bool {
-        if matches!(outcome, Outcome::NotMade { .. }) {
-            return false;
-        }
         let lane = self.lanes.get_mut(sink);
-        let is_retried = matches!(verdict, Verdict::RetryIn { .. });
-        lane.outage.note_attempt(
-            row,
-            outcome,
-            is_retried,
-            &lane.persistence,
-            &lane.gate.health.run,
-        );
-        if let Verdict::RetryIn { attempts, .. } = verdict
-            && is_handler_error(outcome)
-            && is_scarce(attempts + 1, lane.retry().attempts_max)
-        {
-            lane.outage.keep_delay(row);
+        let shared = &lane.gate.health.results.failures;
+        match Attempted::of(outcome) {
+            Attempted::Unsent { .. } => return false,
+            Attempted::Delivered => lane.outage.note_success(row, shared),
+            Attempted::Failed(failure) => {
+                lane.outage
+                    .note_failure(row, failure, &lane.persistence, shared);
+                let attempts_max = lane.retry().attempts_max;
+                let is_error = failure.meaning.blame == Blame::Error;
+                match verdict {
+                    Verdict::RetryIn { attempts, .. }
+                        if is_error && is_scarce(attempts + 1, attempts_max) =>
+                    {
+                        lane.outage.keep_delay(row)
+                    }
+                    Verdict::RetryIn { .. } => {}
+                    _ => lane.outage.forget(row),
+                }
+            }
         }
         lane.outage.needs_task() && !std::mem::replace(&mut lane.outage.has_task, true)
     }
@@ -51,7 +56,7 @@ impl Scheduler {
 
     pub(crate) fn needs_probe(&mut self, sink: SinkNo) -> bool {
         let lane = self.lanes.get_mut(sink);
-        lane.outage.needs_probe() && !lane.is_held()
+        lane.outage.needs_probe && !lane.is_held()
     }
 
     /// Lets the breaker of every shard try a row, because a probe has connected. Only a delivery closes it.
@@ -76,7 +81,7 @@ impl Scheduler {
     ) -> Vec<RowId> {
         self.sync(sink, now_ms);
         let lane = self.lanes.get_mut(sink);
-        lane.outage.follow(&lane.gate.health.run);
+        lane.outage.follow(&lane.gate.health.results.failures);
         let is_failing = lane
             .gate
             .health
@@ -101,11 +106,7 @@ impl Scheduler {
             recovered.retain(|row| outage.allow_early(*row));
         }
         if !is_failing {
-            recovered.extend(
-                std::mem::take(&mut outage.suspended)
-                    .into_iter()
-                    .filter(is_delayed),
-            );
+            recovered.extend(outage.take_suspended().into_iter().filter(is_delayed));
         }
         held.into_iter().chain(recovered).collect()
     }

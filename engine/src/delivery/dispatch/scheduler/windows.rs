@@ -11,7 +11,6 @@ use ankusa_wal::{SinkName, SinkNo};
 
 use super::lanes::TenantNo;
 use super::{BreakerState, LaneState, Room, Scheduler};
-use crate::delivery::dispatch::outcome::Outcome;
 use crate::delivery::dispatch::queue::demand::Demand;
 use crate::platform::budget::{Amount, Budgets, FairLease, Resource, Signal};
 
@@ -102,12 +101,11 @@ impl Scheduler {
         self.lanes.get(sink)?.pace.demand.as_deref()
     }
 
-    /// For a pull sink, lets the other shards use the place of an attempt that has ended, and returns
-    /// the outcome for the breaker. That never opens, because one consumer's failure must not stop others.
-    pub(super) fn end_lease(&mut self, sink: SinkNo) -> Option<Outcome> {
+    /// For a pull sink, lets the other shards use the place of an attempt that has ended. `None` for other sinks.
+    pub(super) fn end_lease(&mut self, sink: SinkNo) -> Option<()> {
         let demand = self.lanes.get_mut(sink).pace.demand.as_ref()?;
         demand.finished(self.windows.as_ref()?.node_inflight(sink));
-        Some(Outcome::Delivered)
+        Some(())
     }
 
     /// Reserves the node's budgets for a delivery that fits this shard's windows. With `is_exempt`, it needs no

@@ -2,19 +2,16 @@
 
 use super::super::dead_code::{self, StatusFilter};
 use super::super::outcome::added_cause::TABLE;
-use super::super::{Cause, DeadReason, Outcome};
+use super::super::{Cause, DeadReason};
 
 #[test]
 fn an_added_cause_is_shown_stored_and_filtered_by_its_word_and_is_no_status() {
-    for (row, added) in TABLE.iter().enumerate() {
+    for (row, &word) in TABLE.iter().enumerate() {
         let cause = Cause::from_added(row);
-        assert_eq!(
-            (cause.word(), &*cause.to_string()),
-            (added.word, added.word)
-        );
+        assert_eq!((cause.word(), &*cause.to_string()), (word, word));
         assert_eq!(cause.status(), None);
-        let filter = StatusFilter::parse(added.word).unwrap();
-        assert_eq!(filter.to_string(), added.word);
+        let filter = StatusFilter::parse(word).unwrap();
+        assert_eq!(filter.to_string(), word);
         for reason in [DeadReason::Permanent, DeadReason::AttemptsExhausted] {
             let code = dead_code::encode(reason, Some(cause));
             assert_eq!(dead_code::cause(code), Some(cause));
@@ -31,6 +28,5 @@ fn throttling_keeps_its_stored_byte_and_concerns_the_whole_sink() {
         dead_code::encode(DeadReason::AttemptsExhausted, Some(cause)),
         148
     );
-    assert!(!cause.may_depend_on_hook());
-    assert_eq!(Outcome::retry(cause).requested_pause_ms(), None);
+    assert!(!cause.meaning().was_seen);
 }

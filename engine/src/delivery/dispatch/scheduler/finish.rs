@@ -1,0 +1,234 @@
+//! Ends an attempt: tells the pacer, the breaker and the sink's records, and schedules the retry.
+
+use super::lanes::LaneState;
+use super::pacing::Finding;
+use super::{Scheduler, Start};
+use crate::delivery::dispatch::outcome::{Attempted, Early, FailedAttempt, ForSink, Outcome};
+use crate::delivery::dispatch::retry::decide::{Circumstances, decide};
+use crate::delivery::dispatch::retry::verdict::{DeadReason, Verdict};
+
+/// Why a delivery has no retries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Single {
+    /// A decision whose request waits, or which an operator replays.
+    Decision,
+    /// A decision whose provider has received the handler's 4xx.
+    Refused,
+    /// A decision whose request has ended. It is not sent.
+    Expired,
+    /// A test hook without the signature that the handler checks.
+    UnsignedTest,
+    /// An event that `send` has made up, and that the handler cannot process.
+    RejectedTest,
+}
+
+impl Scheduler {
+    /// Ends an attempt and returns the verdict to persist. `random` is 64 random bits for the backoff.
+    pub fn finish(&mut self, start: Start, outcome: Outcome, now_ms: u64, random: u64) -> Verdict {
+        match Attempted::of(outcome) {
+            Attempted::Delivered => self.finish_delivered(start, now_ms),
+            result => self.finish_undelivered(start, result, now_ms, random),
+        }
+    }
+
+    fn finish_delivered(&mut self, start: Start, now_ms: u64) -> Verdict {
+        let results = &self.health(start.sink).results;
+        results.note_redirect(None, start.attempt);
+        results.note_success(start.ticket.is_retry);
+        self.end_attempt(start, ForSink::DELIVERED, now_ms);
+        Verdict::Delivered
+    }
+
+    fn finish_undelivered(
+        &mut self,
+        start: Start,
+        result: Attempted,
+        now_ms: u64,
+        random: u64,
+    ) -> Verdict {
+        let Start {
+            row,
+            sink,
+            attempt,
+            bucket,
+            ..
+        } = start;
+        self.sync(sink, now_ms);
+        let for_sink = result.for_sink(self.lanes.get_mut(sink).persistence.handler);
+        let finding = self.report(&start, for_sink, now_ms);
+        let verdict = result.failure().map_or(Verdict::Unchanged, |failure| {
+            self.judge(&start, failure, finding, now_ms, random)
+        });
+        self.release(start, for_sink, finding, now_ms);
+        let again = match (verdict, result) {
+            (Verdict::RetryIn { delay_ms, attempts }, _) => Some((delay_ms, attempts)),
+            (_, Attempted::Unsent { again_ms, .. }) => Some((again_ms, attempt - 1)),
+            _ => None,
+        };
+        let lane = self.lanes.get_mut(sink);
+        if let Some((again_ms, attempts)) = again {
+            // The row of a removed sink becomes a dead letter at once, like the rest of its backlog.
+            if lane.state == LaneState::Gone
+                || !self
+                    .wheel
+                    .insert(&mut self.links, row.0, now_ms + again_ms, now_ms)
+            {
+                self.enqueue(row, sink, attempts, bucket);
+            }
+        } else {
+            lane.pace.forget(row);
+        }
+        self.lanes.refresh(sink);
+        verdict
+    }
+
+    /// Adds the failure to the sink's records, and decides the verdict. The breaker has not seen it yet.
+    fn judge(
+        &mut self,
+        start: &Start,
+        failure: FailedAttempt,
+        finding: Finding,
+        now_ms: u64,
+        random: u64,
+    ) -> Verdict {
+        let lane = self.lanes.get_mut(start.sink);
+        let results = &lane.gate.health.results;
+        let was_sink_failing = lane.gate.was_failing(start.ticket);
+        let rejects_every_hook = results.rejects_every_hook();
+        let stalls_group =
+            start.has_followers && (was_sink_failing || lane.gate.has_counted(start.row));
+        // The hook that waits behind this one cannot show the outage itself.
+        if stalls_group && failure.early() != Early::Never {
+            results.failures.add_to_run();
+        }
+        if lane.persistence.handler.expects_provider() {
+            results.note_rejection(failure, start.attempt);
+        }
+        results.note_redirect(Some(failure.cause), start.attempt);
+        if start.is_unwanted_type {
+            results.failures.begin(now_ms);
+        } else {
+            results.note(Attempted::Failed(failure), start.ticket.is_retry, now_ms);
+        }
+        let is_early_probe = lane.persistence.recovers_early()
+            && lane.gate.is_early_probe(start.ticket, &self.limits.breaker);
+        let circumstances = Circumstances {
+            retry: lane.retry(),
+            sink: lane.persistence,
+            breaker: self.limits.breaker,
+            attempt: start.attempt,
+            age_ms: start.age_ms,
+            was_sink_failing,
+            rejects_every_hook,
+            load: match finding.record.is_excused() {
+                true => finding.diagnosis,
+                false => Default::default(),
+            },
+            refusals: finding.record.refusals,
+            has_followers: start.has_followers,
+            stalls_group,
+            outage_ms: results.outage_ms(lane.retry().max_ms, now_ms),
+            is_early: is_early_probe || lane.outage.is_early(start.row),
+            random,
+        };
+        let decided = decide(failure, &circumstances);
+        if decided.is_suspended {
+            lane.outage.suspend(start.row);
+        }
+        decided.verdict
+    }
+
+    /// Like [`Scheduler::finish`], for a delivery that has no retries.
+    pub(crate) fn finish_single(
+        &mut self,
+        start: Start,
+        single: Single,
+        outcome: Outcome,
+        now_ms: u64,
+    ) -> Verdict {
+        let attempts = start.attempt - u32::from(single == Single::Expired);
+        let lane = self.lanes.get_mut(start.sink);
+        let results = &lane.gate.health.results;
+        let result = Attempted::of(outcome);
+        let for_sink = match single {
+            Single::Expired | Single::UnsignedTest => ForSink::NOTHING,
+            Single::RejectedTest => {
+                results.note_rejected_test();
+                ForSink::NOTHING
+            }
+            Single::Refused => {
+                results.failures.change(|own| own.refused_decisions += 1);
+                ForSink::ANSWERED
+            }
+            Single::Decision => {
+                results.note(result, false, now_ms);
+                // A decision has a short deadline and its own code, so events may still succeed.
+                match result.failure() {
+                    Some(failure) if failure.meaning.was_seen => ForSink::NOTHING,
+                    _ => result.for_sink(lane.persistence.handler),
+                }
+            }
+        };
+        self.end_attempt(start, for_sink, now_ms);
+        match result {
+            Attempted::Delivered => Verdict::Delivered,
+            _ => Verdict::Dead {
+                attempts,
+                reason: DeadReason::Permanent,
+            },
+        }
+    }
+
+    /// Ends an attempt whose row id no longer belongs to its hook. Frees its capacity and updates the sink's
+    /// breaker, but decides nothing about the row.
+    pub fn let_go(&mut self, start: Start, outcome: Outcome, now_ms: u64) {
+        let handler = self.lanes.get_mut(start.sink).persistence.handler;
+        self.end_attempt(start, Attempted::of(outcome).for_sink(handler), now_ms);
+    }
+
+    /// Ends an attempt whose row leaves the scheduler.
+    pub(crate) fn end_attempt(&mut self, start: Start, for_sink: ForSink, now_ms: u64) {
+        let sink = start.sink;
+        self.sync(sink, now_ms);
+        let finding = self.report(&start, for_sink, now_ms);
+        self.lanes.get_mut(sink).pace.forget(start.row);
+        self.release(start, for_sink, finding, now_ms);
+        self.lanes.refresh(sink);
+    }
+
+    /// Frees the attempt's place in the windows and reports its result to the sink's gate.
+    fn release(&mut self, start: Start, for_sink: ForSink, finding: Finding, now_ms: u64) {
+        let Start {
+            row,
+            sink,
+            bytes,
+            ticket,
+            ..
+        } = start;
+        self.links.release(row.0);
+        self.inflight.remove(bytes);
+        if let Some(windows) = &mut self.windows {
+            windows.each(sink, ticket.is_retry, |lease| lease.finish(bytes.into()));
+        }
+        // The breaker of a pull sink never opens, because one consumer's failure must not stop others.
+        let for_sink = self
+            .end_lease(sink)
+            .map_or(for_sink, |()| ForSink::DELIVERED);
+        self.change_gate(sink, now_ms, |gate, policy| {
+            let may_open = !finding.diagnosis.defers_breaker;
+            gate.finish(ticket, row, for_sink, may_open, policy, now_ms);
+        });
+        let lane = self.lanes.get_mut(sink);
+        lane.inflight.remove(bytes);
+        if let Some(auto) = &lane.pace.auto {
+            auto.finish(1);
+        }
+        lane.retries_inflight -= u32::from(ticket.is_retry);
+        lane.full = false;
+        lane.retries_full &= !ticket.is_retry;
+        let tenant = lane.tenant();
+        let tenant = self.lanes.tenant_mut(tenant);
+        tenant.inflight.remove(bytes);
+        tenant.full = false;
+    }
+}

@@ -19,7 +19,12 @@ pub enum Destination {
 
 /// Connects, logs in and looks up a topic or subject. Publishes nothing.
 pub async fn check_destination(producer: &Producer, name: &str) -> Result<Destination, SendError> {
-    producer.check(name.into()).await
+    producer.check(name.into(), true).await
+}
+
+/// Whether [`check_destination`] would succeed. It does not read the settings of a topic, which takes a second client.
+pub async fn is_reachable(producer: &Producer, name: &str) -> bool {
+    producer.check(name.into(), false).await.is_ok()
 }
 
 /// Copies the headers that a message borrows.

@@ -141,12 +141,17 @@ impl Producer {
     }
 
     /// Looks up a topic or subject without publishing.
-    pub(crate) async fn check(&self, destination: Arc<str>) -> Result<Destination, SendError> {
+    #[cfg_attr(not(feature = "kafka"), expect(unused_variables))]
+    pub(crate) async fn check(
+        &self,
+        destination: Arc<str>,
+        reads_settings: bool,
+    ) -> Result<Destination, SendError> {
         let client = Arc::clone(&self.client);
         let task = self.runtime.spawn(async move {
             match &*client {
                 #[cfg(feature = "kafka")]
-                Client::Kafka(client) => client.check(destination).await,
+                Client::Kafka(client) => client.check(destination, reads_settings).await,
                 Client::Jetstream(client) => client.check(&destination).await,
             }
         });

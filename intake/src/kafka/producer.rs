@@ -82,7 +82,11 @@ impl Client {
     }
 
     /// Reads the metadata of a topic. Runs on the producer's thread.
-    pub(crate) async fn check(&self, topic: Arc<str>) -> Result<Destination, SendError> {
+    pub(crate) async fn check(
+        &self,
+        topic: Arc<str>,
+        reads_settings: bool,
+    ) -> Result<Destination, SendError> {
         let native = self.batched.get_or_try_init(|| async { self.open(10_000) });
         let native = Arc::clone(native.await?);
         let settings = Arc::new(ClientSettings {
@@ -92,7 +96,13 @@ impl Client {
             },
             ..ClientSettings::clone(&self.settings)
         });
-        let check = tokio::task::spawn_blocking(move || check_topic(&native, &settings));
+        let check = tokio::task::spawn_blocking(move || {
+            let found = check_topic(&native, &settings)?;
+            Ok(match reads_settings {
+                true => check_settings(&settings, found),
+                false => Destination::Found(found),
+            })
+        });
         check.await.map_err(|e| SendError::Connect(e.to_string()))?
     }
 
@@ -160,7 +170,7 @@ fn check_settings(settings: &Arc<ClientSettings>, found: String) -> Destination 
     Destination::Unknown(format!("{found}; {risk}"))
 }
 
-fn check_topic(native: &Native, settings: &Arc<ClientSettings>) -> Result<Destination, SendError> {
+fn check_topic(native: &Native, settings: &ClientSettings) -> Result<String, SendError> {
     let metadata = native
         .client()
         .fetch_metadata(Some(&settings.kafka.topic), CHECK_TIMEOUT);
@@ -180,9 +190,9 @@ fn check_topic(native: &Native, settings: &Arc<ClientSettings>) -> Result<Destin
             "partition {} has no leader",
             partition.id()
         ))),
-        None => Ok(check_settings(
-            settings,
-            format!("the topic exists; partitions: {}", partitions.len()),
+        None => Ok(format!(
+            "the topic exists; partitions: {}",
+            partitions.len()
         )),
     }
 }

@@ -173,6 +173,11 @@ pub(crate) trait Client: Send + Sync {
         &'a self,
         destination: &'a str,
     ) -> LocalBoxFuture<'a, Result<Destination, SendError>>;
+
+    /// Whether the server accepts a login and answers about the destination.
+    fn probe<'a>(&'a self, destination: &'a str) -> LocalBoxFuture<'a, bool> {
+        Box::pin(async move { self.check(destination).await.is_ok() })
+    }
 }
 
 /// Builds the requests to a service and reads its responses. Pure.

@@ -88,6 +88,19 @@ impl BrokerSink {
         }
     }
 
+    /// Whether the broker accepts a login and knows the destination. Publishes nothing.
+    pub(super) async fn can_connect(&self) -> Option<bool> {
+        match (&self.link, self.config.kind.transport()) {
+            (Link::Http(http), _) => Some(http.can_connect().await),
+            (Link::Client(shared), Transport::Client(connector)) => {
+                shared
+                    .probe(connector, &self.destination, &*self.host)
+                    .await
+            }
+            _ => None,
+        }
+    }
+
     /// Makes one attempt, and puts the error text in `report`.
     ///
     /// # Cancel safety

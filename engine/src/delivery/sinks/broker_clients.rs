@@ -8,11 +8,15 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use ankusa_intake::producer::SendError;
+use ankusa_wal::Host;
+use futures_lite::FutureExt;
 use tokio::sync::Semaphore;
 
+use super::{PROBE_INTERVAL_MS, PROBE_TIMEOUT_MS};
 use crate::config::broker_sinks::{BrokerSinkConfig, ClientKey};
 use crate::config::cpus;
 use crate::config::sink_types::{Client, Connector};
+use crate::platform::system::lock;
 
 /// Limit on running clients. Each has several threads and connections.
 const RUNNING_MAX: usize = 64;
@@ -35,6 +39,14 @@ pub(super) struct SharedClient {
     timeout: Duration,
     starting: Mutex<()>,
     threads: Threads,
+    /// By destination. All cores and sinks share a probe, because each is a login.
+    probes: Mutex<BTreeMap<Arc<str>, LastProbe>>,
+}
+
+struct LastProbe {
+    /// `None` while it runs, unless the one before it has failed.
+    has_connected: Option<bool>,
+    next_ms: u64,
 }
 
 impl Default for Clients {
@@ -69,11 +81,57 @@ impl Clients {
             timeout: Duration::from_millis(config.timeout_ms),
             starting: Mutex::default(),
             threads: self.threads.clone(),
+            probes: Mutex::default(),
         })
     }
 }
 
 impl SharedClient {
+    /// Whether the destination is reachable, according to a new or a recent probe.
+    pub(super) async fn probe(
+        &self,
+        connector: &dyn Connector,
+        destination: &Arc<str>,
+        host: &dyn Host,
+    ) -> Option<bool> {
+        let last = |has_connected, after_ms| LastProbe {
+            has_connected,
+            next_ms: host.mono_us() / 1_000 + after_ms,
+        };
+        {
+            let mut probes = lock(&self.probes);
+            let now_ms = host.mono_us() / 1_000;
+            probes.retain(|_, own| now_ms < own.next_ms + PROBE_INTERVAL_MS);
+            let before = probes.get(destination);
+            if let Some(recent) = before.filter(|own| now_ms < own.next_ms) {
+                return recent.has_connected;
+            }
+            let failure = before
+                .and_then(|own| own.has_connected)
+                .filter(|is_up| !is_up);
+            probes.insert(
+                Arc::clone(destination),
+                last(failure, PROBE_TIMEOUT_MS + PROBE_INTERVAL_MS),
+            );
+        }
+        let probe = async {
+            match self.get(connector) {
+                Ok(client) => client.probe(destination).await,
+                Err(_) => false,
+            }
+        };
+        let timeout = async {
+            host.sleep(Duration::from_millis(PROBE_TIMEOUT_MS)).await;
+            false
+        };
+        let has_connected = Some(probe.or(timeout).await);
+        lock(&self.probes).insert(
+            Arc::clone(destination),
+            last(has_connected, PROBE_INTERVAL_MS),
+        );
+        has_connected
+    }
+
     /// The client, which is started if it does not run yet.
     pub(super) fn get(&self, connector: &dyn Connector) -> Result<&dyn Client, SendError> {
         if let Some(client) = self.client.get() {

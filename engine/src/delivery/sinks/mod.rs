@@ -62,6 +62,10 @@ pub use table::{CoreSinks, TableError};
 use crate::config::{EgressConfig, SinkConfig, SinkKind, SourceConfig};
 use crate::delivery::dispatch::{Outcome, Report};
 
+/// The time between two connections that test whether a sink is back, and the timeout of each.
+pub(crate) const PROBE_INTERVAL_MS: u64 = 2_000;
+const PROBE_TIMEOUT_MS: u64 = 2_000;
+
 /// A hook to be delivered: its envelope, read in place.
 #[derive(Clone, Copy, Debug)]
 pub struct Delivery<'a> {

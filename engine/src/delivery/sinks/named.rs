@@ -78,10 +78,12 @@ impl NamedSink {
             && memchr::memmem::find(hook.body, TEST_FIELD.as_bytes()).is_some()
     }
 
-    pub(crate) async fn can_connect(&self) -> bool {
+    /// Whether a connection without a hook succeeds. `None` if that is not known yet.
+    pub(crate) async fn can_connect(&self) -> Option<bool> {
         match &self.sink {
-            Sink::Http(http) => http.can_connect().await,
-            _ => false,
+            Sink::Http(http) => Some(http.can_connect().await),
+            Sink::Broker(broker) => broker.can_connect().await,
+            _ => None,
         }
     }
 

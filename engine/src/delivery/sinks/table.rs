@@ -169,6 +169,7 @@ impl CoreSinks {
             let auto_share = http
                 .filter(|_| pacing.is_auto)
                 .map(|http| context.files.registry.auto_share(&key, http.url.origin()));
+            let is_broker = matches!(built, Sink::Broker(_)) && sink.pull().is_none();
             let persistence = Persistence {
                 outage_ms: config.delivery.outage_ms,
                 // A handler that was written for its provider does not expect overlapping attempts.
@@ -176,7 +177,8 @@ impl CoreSinks {
                     .filter(|_| handler.expects_provider())
                     .map_or(0, |http| http.timeout_ms),
                 handler,
-                is_probed: http.is_some() && !config.delivery.has_breaker_periods,
+                is_probed: (http.is_some() || is_broker) && !config.delivery.has_breaker_periods,
+                is_broker,
             };
             let concurrency = match &built {
                 Sink::Broker(broker) => broker.concurrency(),

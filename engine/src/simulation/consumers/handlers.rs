@@ -22,11 +22,16 @@ use crate::simulation::{World, provider, world};
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
+const CONNECT_TIMEOUT_MS: u64 = 5_000;
 const PROXY_TIMEOUT_MS: u64 = 30_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Refused,
+    DroppedPackets,
+    WrongCertificate,
+    /// The handshake succeeds, and the request fails.
+    RejectedClientCertificate,
     Status(u16),
     /// Only for the second event.
     StatusOfOne(u16),
@@ -77,7 +82,7 @@ impl Row {
             .enumerate()
     }
 
-    /// The status and the duration of a request. `None` if the connection is refused.
+    /// The status and the duration of a request. `None` if the connection fails.
     fn response(self, event: usize, at_ms: u64) -> Option<(u16, u64)> {
         match self.fault {
             Fault::StatusOfAll(status) => {
@@ -85,7 +90,10 @@ impl Row {
             }
             Fault::Workers { work_ms, .. } => Some((200, work_ms)),
             _ if event == 0 || at_ms >= self.fault_ms => Some((200, 1)),
-            Fault::Refused => None,
+            Fault::Refused
+            | Fault::DroppedPackets
+            | Fault::WrongCertificate
+            | Fault::RejectedClientCertificate => None,
             Fault::Status(status) => Some((status, 1)),
             Fault::StatusOfOne(status) => Some((if event == 1 { status } else { 200 }, 1)),
             Fault::StatusUntil { status, until_ms } => {
@@ -122,6 +130,7 @@ pub(super) struct Handler {
     /// The event and the time of each run that has processed one.
     runs: RefCell<Vec<(usize, u64)>>,
     requests: Cell<u64>,
+    failed_connections: Cell<u64>,
     /// When each request that has queued for a worker ends, in order.
     ends_ms: RefCell<Vec<u64>>,
     open_max: Cell<usize>,
@@ -149,6 +158,7 @@ impl Handler {
     pub(super) fn is_listening(&self) -> bool {
         let at_ms = world().now_ms() - self.began_ms;
         self.row.response(usize::MAX, at_ms).is_some()
+            || matches!(self.row.fault, Fault::RejectedClientCertificate)
     }
 
     /// Queues a request for the workers, and returns the time until it ends.
@@ -164,8 +174,17 @@ impl Handler {
 
     pub(super) async fn receive(&self, event: usize, timeout_ms: u64) -> Result<u16, CallError> {
         let at_ms = world().now_ms() - self.began_ms;
-        let refused = || CallError::Connect(std::io::ErrorKind::ConnectionRefused.into());
-        let (mut status, mut took_ms) = self.row.response(event, at_ms).ok_or_else(refused)?;
+        let Some((mut status, mut took_ms)) = self.row.response(event, at_ms) else {
+            self.failed_connections.update(|count| count + 1);
+            return Err(match self.row.fault {
+                Fault::Refused => CallError::Connect(std::io::ErrorKind::ConnectionRefused.into()),
+                Fault::DroppedPackets => {
+                    world().sleep_ms(CONNECT_TIMEOUT_MS).await;
+                    CallError::ConnectTimeout(CONNECT_TIMEOUT_MS)
+                }
+                _ => CallError::Tls(std::io::ErrorKind::InvalidData.into()),
+            });
+        };
         self.requests.update(|count| count + 1);
         self.runs
             .borrow_mut()
@@ -186,6 +205,7 @@ impl Handler {
 struct Outcome {
     runs: Vec<(usize, u64)>,
     requests: u64,
+    failed_connections: u64,
     open_max: usize,
     replies: usize,
     dead_letters: usize,
@@ -247,6 +267,7 @@ fn through_node(row: Row) -> Outcome {
         began_ms: world.now_ms(),
         runs: RefCell::default(),
         requests: Cell::new(0),
+        failed_connections: Cell::new(0),
         ends_ms: RefCell::default(),
         open_max: Cell::new(0),
         tick: Cell::new(Duration::from_millis(row.fault_ms / 2_000)),
@@ -311,6 +332,7 @@ fn through_node(row: Row) -> Outcome {
         problems: status.unwrap().unwrap()["problems"].to_string(),
         runs: handler.runs.take(),
         requests: handler.requests.get(),
+        failed_connections: handler.failed_connections.get(),
         dead_letters: process
             .stored()
             .iter()

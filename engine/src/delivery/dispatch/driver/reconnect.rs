@@ -1,8 +1,8 @@
 //! Watches for the end of a sink's outage. A probe is a connection without a request. Runs on the shard's core.
 
 use super::*;
+use crate::delivery::sinks::PROBE_INTERVAL_MS;
 
-const PROBE_INTERVAL_MS: u64 = 2_000;
 /// How soon a shard notices the success of another.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -55,11 +55,11 @@ impl<B: Backlog + 'static> Inner<B> {
             .cloned()
             .flatten();
         if let Some(target) = plan.as_ref().and_then(|plan| plan.target.as_named_sink())
-            && target.can_connect().await
+            && let Some(has_connected) = target.can_connect().await
         {
             self.scheduler
                 .borrow_mut()
-                .note_connection(sink, self.now_ms());
+                .note_probe(sink, has_connected, self.now_ms());
             self.wake();
         }
     }

@@ -67,9 +67,15 @@ pub(crate) enum Early {
 }
 
 /// Whether the node tries connections without a request, and retries the hook when one succeeds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Probe {
+    #[default]
     No,
+    /// As `Twice`, but only for a broker, whose client reports an outage in this way too.
+    Login,
+    /// A probe must fail first. One that connects at once does not share the hook's fault: a server rejects a client
+    /// certificate only after the handshake.
+    Twice,
     Yes,
 }
 
@@ -111,13 +117,13 @@ impl Meaning {
             Status(524)                   => row(Suspect,  true,  Recent,  Unknown, Others,  No,    Works,    false),
             Status(501..600)              => row(Suspect,  true,  Recent,  Unknown, Retried, No,    Works,    false),
             Status(_)                     => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Works,    false),
-            Cause::Timeout                => row(Slow,     true,  Recent,  Late,    Others,  No,    Works,    false),
+            Cause::Timeout                => row(Slow,     true,  Recent,  Late,    Others,  Login, Works,    false),
             Cause::Protocol               => row(Suspect,  true,  Recent,  Unknown, Retried, No,    Works,    false),
-            Connect if is_marked          => row(Innocent, false, All,     Late,    Retried, No,    Works,    true),
+            Connect if is_marked          => row(Innocent, false, All,     Late,    Retried, Twice, Works,    true),
             Connect                       => row(Innocent, false, All,     Unknown, Retried, Yes,   Works,    true),
-            Cause::Resolve | Cause::Tls   => row(Innocent, false, All,     Unknown, Retried, No,    Works,    true),
+            Cause::Resolve | Cause::Tls   => row(Innocent, false, All,     Unknown, Retried, Twice, Works,    true),
             Broker if is_marked           => row(Suspect,  true,  Retries, Unknown, Never,   No,    Works,    false),
-            Broker                        => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Works,    false),
+            Broker                        => row(Suspect,  true,  Recent,  Unknown, Never,   Login, Works,    false),
             Cause::Egress | Cause::Busy | Cause::File | Cause::Unsendable | Cause::Unreadable | Cause::TooLarge
                                           => row(Innocent, false, All,     Unknown, Never,   No,    Works,    false),
         }

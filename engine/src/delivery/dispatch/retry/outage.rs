@@ -2,7 +2,7 @@
 //!
 //! A handler gets no request that is not a hook, so only two things show the end of an outage:
 //!
-//! - A connection succeeds after one was refused.
+//! - A connection succeeds after one has failed.
 //! - An adopted handler accepts a hook after several have failed in a row. A single one may be at fault itself.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,7 @@ struct EarlyRetries {
 #[derive(Default)]
 pub(crate) struct Outage {
     pub(crate) has_task: bool,
-    pub(crate) needs_probe: bool,
+    pub(crate) probe: Probe,
     run: Run,
     waiting: BTreeMap<RowId, Waiting>,
     early: BTreeMap<RowId, EarlyRetries>,
@@ -49,7 +49,7 @@ pub(crate) struct Outage {
 
 impl Outage {
     pub(crate) fn needs_task(&self) -> bool {
-        self.needs_probe || !self.waiting.is_empty()
+        self.probe != Probe::No || !self.waiting.is_empty()
     }
 
     /// `None` at the limit.
@@ -115,9 +115,11 @@ impl Outage {
             (self.waiting.iter()).any(|(row, own)| waits(own) && is_due(*row))
         };
         let keeps_run = has_due(|own| own.in_run.is_some());
-        self.needs_probe &= is_breaker_open || has_due(|own| own.for_connection);
+        if !is_breaker_open && !has_due(|own| own.for_connection) {
+            self.probe = Probe::No;
+        }
         Self::change_all(&mut self.waiting, |_, own| {
-            own.for_connection &= self.needs_probe;
+            own.for_connection &= self.probe != Probe::No;
             own.in_run.take_if(|_| !keeps_run);
         });
     }
@@ -145,8 +147,8 @@ impl Outage {
         shared: &SharedFailures,
     ) {
         self.follow(shared);
-        let for_connection = sink.is_probed && failure.meaning.probe == Probe::Yes;
-        self.needs_probe |= for_connection;
+        let probe = sink.probe(failure.meaning.probe);
+        self.probe = self.probe.max(probe);
         let was_in_run = self.record(row).map(|own| own.in_run.is_some());
         let joins_run =
             was_in_run == Some(false) && sink.recovers_early() && failure.early() != Early::Never;
@@ -155,7 +157,7 @@ impl Outage {
         }
         self.recovered.remove(&row);
         if let Some(own) = self.record(row) {
-            own.for_connection = for_connection;
+            own.for_connection = probe != Probe::No;
             if joins_run || own.in_run.is_some() {
                 own.in_run = Some(failure.early() == Early::Retried);
             }
@@ -192,13 +194,19 @@ impl Outage {
         }
     }
 
-    /// Records that a probe has connected.
-    pub(crate) fn note_connection(&mut self) {
-        self.needs_probe = false;
+    /// Records the result of a probe. Returns whether it shows the end of an outage.
+    pub(crate) fn note_probe(&mut self, has_connected: bool) -> bool {
+        if !has_connected {
+            self.probe = Probe::Yes;
+            return false;
+        }
+        let has_ended = std::mem::take(&mut self.probe) == Probe::Yes;
         Self::change_all(&mut self.waiting, |row, own| {
-            self.recovered
-                .extend(std::mem::take(&mut own.for_connection).then_some(row));
+            if std::mem::take(&mut own.for_connection) && has_ended {
+                self.recovered.insert(row);
+            }
         });
+        has_ended
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::config::handler::HandlerRules;
 use crate::delivery::dispatch::health::breaker::BreakerPolicy;
+use crate::delivery::dispatch::outcome::Probe;
 
 /// The first open period of an adopted sink's breaker. Most outages are deploys of a few seconds.
 const ADOPTED_OPEN_MS: u64 = 1_000;
@@ -16,12 +17,24 @@ pub(crate) struct Persistence {
     pub(crate) handler: HandlerRules,
     /// Whether the node looks for the end of an outage. If not, the operator's breaker times apply.
     pub(crate) is_probed: bool,
+    pub(crate) is_broker: bool,
 }
 
 impl Persistence {
     /// Whether hooks are tried early to find the end of an outage, and retried early after it.
     pub(crate) fn recovers_early(&self) -> bool {
         self.is_probed && self.handler.is_adopted
+    }
+
+    /// The probe that follows a failure, given that of the table.
+    pub(crate) fn probe(&self, usual: Probe) -> Probe {
+        match usual {
+            _ if !self.is_probed => Probe::No,
+            // A broker's client can report one unreachable server while others answer the probe.
+            Probe::Login | Probe::Yes if self.is_broker => Probe::Twice,
+            Probe::Login => Probe::No,
+            probe => probe,
+        }
     }
 
     /// The sink's breaker settings, given the node's.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ankusa_wal::SinkNo;
 
 use super::{BreakerState, Place, RowId, Rows, Scheduler};
-use crate::delivery::dispatch::outcome::{Attempted, Blame, Outcome};
+use crate::delivery::dispatch::outcome::{Attempted, Blame, Outcome, Probe};
 use crate::delivery::dispatch::retry::decide::is_scarce;
 use crate::delivery::dispatch::retry::verdict::Verdict;
 
@@ -56,15 +56,16 @@ impl Scheduler {
 
     pub(crate) fn needs_probe(&mut self, sink: SinkNo) -> bool {
         let lane = self.lanes.get_mut(sink);
-        lane.outage.needs_probe && !lane.is_held()
+        lane.outage.probe != Probe::No && !lane.is_held()
     }
 
-    /// Lets the breaker of every shard try a row, because a probe has connected. Only a delivery closes it.
-    pub(crate) fn note_connection(&mut self, sink: SinkNo, now_ms: u64) {
+    /// At the end of an outage, lets the breaker of every shard try a row. Only a delivery closes it.
+    pub(crate) fn note_probe(&mut self, sink: SinkNo, has_connected: bool, now_ms: u64) {
         let lane = self.lanes.get_mut(sink);
-        lane.outage.note_connection();
-        lane.gate.health.note_reconnect();
-        self.sync(sink, now_ms);
+        if lane.outage.note_probe(has_connected) {
+            lane.gate.health.note_reconnect();
+            self.sync(sink, now_ms);
+        }
     }
 
     /// Whether an attempt of this shard has ended an outage, so that [`Scheduler::take_recovered`] has rows.

@@ -78,13 +78,14 @@ pub(super) fn failures() -> Vec<(String, Outcome)> {
 }
 
 pub(super) fn sinks() -> [(&'static str, Persistence); 5] {
-    let broker = Persistence {
+    let http = Persistence {
         outage_ms: 100_000,
+        is_probed: true,
         ..Persistence::default()
     };
-    let http = Persistence {
-        is_probed: true,
-        ..broker
+    let broker = Persistence {
+        is_broker: true,
+        ..http
     };
     let handler = |is_adopted, is_probed| Persistence {
         timeout_delay_ms: 10_000,

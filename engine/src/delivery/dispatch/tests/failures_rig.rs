@@ -163,9 +163,7 @@ impl Rig {
         if own.scheduler.needs_probe(SINK) && self.now_ms >= *next_probe_ms {
             *next_probe_ms = self.now_ms + PROBE_INTERVAL_MS;
             self.probes += 1;
-            if can_connect {
-                own.scheduler.note_connection(SINK, self.now_ms);
-            }
+            own.scheduler.note_probe(SINK, can_connect, self.now_ms);
         }
         self.release(shard);
     }

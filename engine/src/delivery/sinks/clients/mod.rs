@@ -60,4 +60,8 @@ impl Client for Producer {
     ) -> LocalBoxFuture<'a, Result<Destination, SendError>> {
         Box::pin(check_destination(self, destination))
     }
+
+    fn probe<'a>(&'a self, destination: &'a str) -> LocalBoxFuture<'a, bool> {
+        Box::pin(ankusa_intake::internal::is_reachable(self, destination))
+    }
 }

@@ -7,8 +7,7 @@ use ankusa_net::internal::try_connect;
 use futures_lite::FutureExt;
 
 use super::HttpSink;
-
-const PROBE_TIMEOUT_MS: u64 = 2_000;
+use crate::delivery::sinks::PROBE_TIMEOUT_MS;
 
 impl HttpSink {
     async fn timeout<T>(&self, after_ms: u64) -> Option<T> {

@@ -193,3 +193,38 @@ fn a_hook_with_few_attempts_keeps_its_schedule_after_an_error_of_the_handler() {
     let (_, first_ms) = outcome.runs.iter().find(|(event, _)| *event == 1).unwrap();
     assert!((180_000..185_000).contains(first_ms), "{:?}", outcome.runs);
 }
+
+#[test]
+fn delivery_resumes_within_seconds_after_dropped_packets_or_a_wrong_certificate() {
+    for (fault, fault_ms, interval_ms) in [
+        (Fault::DroppedPackets, 200_000, 10_000),
+        (Fault::WrongCertificate, 70_000, 5_000),
+        (Fault::WrongCertificate, 40_000, 40_000),
+    ] {
+        let row = Row {
+            fault,
+            fault_ms,
+            interval_ms,
+            ..DEPLOY
+        };
+        let last_ms = last_run_ms(row);
+        assert!(last_ms < fault_ms + 6_000, "{row:?}: {last_ms}");
+    }
+}
+
+#[test]
+fn probes_do_not_use_up_the_attempts_of_a_rejected_client_certificate() {
+    let row = Row {
+        fault: Fault::RejectedClientCertificate,
+        fault_ms: 2 * MINUTE,
+        edit: ["max_attempts: 160", "max_attempts: 6"],
+        ..DEPLOY
+    };
+    let outcome = on_executor(|| through_node(row));
+    assert_eq!((outcome.runs.len(), outcome.dead_letters), (2, 0));
+    assert!(
+        outcome.failed_connections <= 5,
+        "{}",
+        outcome.failed_connections
+    );
+}

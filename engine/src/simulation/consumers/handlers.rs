@@ -44,6 +44,8 @@ enum Fault {
     },
     /// Two of every three events get 500.
     ErrorOfPairs,
+    /// The events from the second to the seventh get this status.
+    StatusOfSix(u16),
     Hang,
     /// Only the requests before this time hang.
     HangUntil(u64),
@@ -96,6 +98,7 @@ impl Row {
             | Fault::RejectedClientCertificate => None,
             Fault::Status(status) => Some((status, 1)),
             Fault::StatusOfOne(status) => Some((if event == 1 { status } else { 200 }, 1)),
+            Fault::StatusOfSix(status) => Some((if event <= 6 { status } else { 200 }, 1)),
             Fault::StatusUntil { status, until_ms } => {
                 Some((if at_ms < until_ms { status } else { 200 }, 1))
             }

@@ -64,6 +64,8 @@ pub(crate) enum Early {
     Others,
     /// The failure is a sign of an outage, and the hook is retried at its end.
     Retried,
+    /// As `Retried`. The hook may be the cause, so while others succeed, that adds only one run to its attempts.
+    Once,
 }
 
 /// Whether the node tries connections without a request, and retries the hook when one succeeds.
@@ -110,15 +112,15 @@ impl Meaning {
             Status(401 | 403 | 404 | 410) => row(Rejected, true,  Recent,  Unknown, Never,   No,    Counts,   false),
             Status(400..500)              => row(Rejected, true,  Recent,  Unknown, Never,   No,    Works,    false),
             Redirect(_)                   => row(Rejected, true,  Recent,  Unknown, Never,   No,    Works,    false),
-            Status(500)                   => row(Error,    true,  Recent,  Unknown, Retried, No,    Works,    false),
-            Status(502)                   => row(Innocent, true,  Recent,  Unknown, Retried, No,    Works,    true),
+            Status(500)                   => row(Error,    true,  Recent,  Unknown, Once,    No,    Works,    false),
+            Status(502)                   => row(Innocent, true,  Recent,  Unknown, Once,    No,    Works,    true),
             Status(503)                   => row(Innocent, true,  Recent,  Shed,    Retried, No,    Works,    true),
             Status(504)                   => row(Innocent, true,  Recent,  Unknown, Others,  No,    Works,    false),
             Status(524)                   => row(Suspect,  true,  Recent,  Unknown, Others,  No,    Works,    false),
-            Status(501..600)              => row(Suspect,  true,  Recent,  Unknown, Retried, No,    Works,    false),
+            Status(501..600)              => row(Suspect,  true,  Recent,  Unknown, Once,    No,    Works,    false),
             Status(_)                     => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Works,    false),
             Cause::Timeout                => row(Slow,     true,  Recent,  Late,    Others,  Login, Works,    false),
-            Cause::Protocol               => row(Suspect,  true,  Recent,  Unknown, Retried, No,    Works,    false),
+            Cause::Protocol               => row(Suspect,  true,  Recent,  Unknown, Once,    No,    Works,    false),
             Connect if is_marked          => row(Innocent, false, All,     Late,    Retried, Twice, Works,    true),
             Connect                       => row(Innocent, false, All,     Unknown, Retried, Yes,   Works,    true),
             Cause::Resolve | Cause::Tls   => row(Innocent, false, All,     Unknown, Retried, Twice, Works,    true),

@@ -33,6 +33,24 @@ struct Waiting {
 struct EarlyRetries {
     failures: u8,
     is_pending: bool,
+    /// An early attempt has failed, although another hook had succeeded since the attempt before it.
+    has_extra_run: bool,
+    /// The row has failed in a long outage. Its delay is then long too, and a handler can be slow to come back.
+    has_seen_outage: bool,
+}
+
+impl EarlyRetries {
+    fn is_spent(&self) -> bool {
+        self.has_extra_run && !self.has_seen_outage
+    }
+}
+
+/// The state of the sink when an attempt has failed.
+pub(crate) struct Timing {
+    /// The breaker has tried the hook sooner than `breaker_open_ms` would.
+    pub(crate) is_early_probe: bool,
+    /// Nothing has succeeded for that long.
+    pub(crate) is_long_outage: bool,
 }
 
 /// The state of one sink on one shard.
@@ -90,18 +108,48 @@ impl Outage {
         }
     }
 
-    pub(crate) fn is_early(&self, row: RowId) -> bool {
-        self.early.get(&row).is_some_and(|early| early.is_pending)
+    /// `None` at the limit.
+    fn early_retries(&mut self, row: RowId) -> Option<&mut EarlyRetries> {
+        (self.early.len() < ROWS_MAX || self.early.contains_key(&row))
+            .then(|| self.early.entry(row).or_default())
+    }
+
+    /// Returns whether the failed attempt counts as early, and records that. Call it before [`Outage::note_failure`].
+    pub(crate) fn note_timing(
+        &mut self,
+        row: RowId,
+        failure: FailedAttempt,
+        timing: Timing,
+        shared: &SharedFailures,
+    ) -> bool {
+        let is_released = self.early.get(&row).is_some_and(|early| early.is_pending);
+        let sees_outage = timing.is_long_outage && failure.early() != Early::Never;
+        if !is_released && !timing.is_early_probe && !sees_outage {
+            return false;
+        }
+        self.follow(shared);
+        let follows_success = self
+            .waiting
+            .get(&row)
+            .is_none_or(|own| own.in_run.is_none());
+        let is_extra = follows_success
+            && matches!(failure.early(), Early::Once | Early::Others)
+            && !failure.may_be_overload();
+        let Some(early) = self.early_retries(row) else {
+            return timing.is_early_probe;
+        };
+        early.has_seen_outage |= sees_outage;
+        let is_early = is_released || (timing.is_early_probe && !(is_extra && early.is_spent()));
+        early.has_extra_run |= is_early && is_extra;
+        is_early
     }
 
     /// Returns whether the row may be retried early, and records that.
     pub(crate) fn allow_early(&mut self, row: RowId) -> bool {
-        if self.early.len() >= ROWS_MAX && !self.early.contains_key(&row) {
-            return false;
-        }
-        let early = self.early.entry(row).or_default();
-        early.is_pending = early.failures < EARLY_FAILURES_MAX;
-        early.is_pending
+        self.early_retries(row).is_some_and(|early| {
+            early.is_pending = early.failures < EARLY_FAILURES_MAX;
+            early.is_pending
+        })
     }
 
     /// Forgets the early retries of the rows that were finished without an attempt.
@@ -156,10 +204,15 @@ impl Outage {
             self.enter(shared.add_to_run());
         }
         self.recovered.remove(&row);
+        let is_released_by_success = match failure.early() {
+            Early::Retried => true,
+            Early::Once => !self.early.get(&row).is_some_and(EarlyRetries::is_spent),
+            Early::Never | Early::Others => false,
+        };
         if let Some(own) = self.record(row) {
             own.for_connection = probe != Probe::No;
             if joins_run || own.in_run.is_some() {
-                own.in_run = Some(failure.early() == Early::Retried);
+                own.in_run = Some(is_released_by_success);
             }
             if *own == Waiting::default() {
                 self.waiting.remove(&row);
@@ -225,6 +278,7 @@ mod tests {
             let hook = step.as_bytes()[0];
             let outcome = match &step[1..] {
                 "200" => Outcome::Delivered,
+                "-long" => Outcome::retry(Cause::Status(502)),
                 "-late" => Outcome::retry(Cause::Timeout),
                 "-pause" => Outcome::Retry {
                     cause: Cause::Status(503),
@@ -234,7 +288,14 @@ mod tests {
             };
             let own = &mut shards[usize::from(hook - b'a') % 2];
             match Attempted::of(outcome).failure() {
-                Some(failure) => own.note_failure(RowId(hook.into()), failure, sink, &shared),
+                Some(failure) => {
+                    let timing = Timing {
+                        is_early_probe: false,
+                        is_long_outage: step.ends_with("-long"),
+                    };
+                    own.note_timing(RowId(hook.into()), failure, timing, &shared);
+                    own.note_failure(RowId(hook.into()), failure, sink, &shared);
+                }
                 None => own.note_success(RowId(hook.into()), &shared),
             }
             for shard in &mut shards {
@@ -274,7 +335,9 @@ mod tests {
             ("a-late b502 c200", "b"),
             ("a504 b524 c200", ""),
             ("a502 b502 a400 c200", "b"),
-            (&"a502 b502 c200 ".repeat(10), "ababab"),
+            (&"a502 b502 c200 ".repeat(10), "ab"),
+            (&"a503 b503 c200 ".repeat(10), "ababab"),
+            (&format!("a-long {}", "a502 b502 c200 ".repeat(10)), "abaa"),
             (&"a500 b500 c200 ".repeat(10), "ab"),
         ] {
             assert_eq!(early_retries(history, &adopted), expected, "{history}");

@@ -5,6 +5,7 @@ use super::pacing::Finding;
 use super::{Scheduler, Start};
 use crate::delivery::dispatch::outcome::{Attempted, Early, FailedAttempt, ForSink, Outcome};
 use crate::delivery::dispatch::retry::decide::{Circumstances, decide};
+use crate::delivery::dispatch::retry::outage::Timing;
 use crate::delivery::dispatch::retry::verdict::{DeadReason, Verdict};
 
 /// Why a delivery has no retries.
@@ -110,8 +111,15 @@ impl Scheduler {
         } else {
             results.note(Attempted::Failed(failure), start.ticket.is_retry, now_ms);
         }
-        let is_early_probe = lane.persistence.recovers_early()
-            && lane.gate.is_early_probe(start.ticket, &self.limits.breaker);
+        let failing_ms = results.outage_ms(0, now_ms).unwrap_or(0);
+        let timing = Timing {
+            is_early_probe: lane.gate.is_early_probe(start.ticket, &self.limits.breaker),
+            is_long_outage: failing_ms >= self.limits.breaker.open_ms,
+        };
+        let is_early = lane.persistence.recovers_early()
+            && lane
+                .outage
+                .note_timing(start.row, failure, timing, &results.failures);
         let circumstances = Circumstances {
             retry: lane.retry(),
             sink: lane.persistence,
@@ -128,7 +136,7 @@ impl Scheduler {
             has_followers: start.has_followers,
             stalls_group,
             outage_ms: results.outage_ms(lane.retry().max_ms, now_ms),
-            is_early: is_early_probe || lane.outage.is_early(start.row),
+            is_early,
             random,
         };
         let decided = decide(failure, &circumstances);

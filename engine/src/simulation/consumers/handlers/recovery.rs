@@ -228,3 +228,20 @@ fn probes_do_not_use_up_the_attempts_of_a_rejected_client_certificate() {
         outcome.failed_connections
     );
 }
+
+#[test]
+fn beside_successes_early_retries_add_at_most_one_run() {
+    for status in [500, 502, 530] {
+        let row = Row {
+            fault: Fault::StatusOfSix(status),
+            fault_ms: 40_000,
+            interval_ms: 1_000,
+            edit: ["max_attempts: 160", "max_attempts: 2"],
+            ..DEPLOY
+        };
+        let outcome = on_executor(|| through_node(row));
+        let failed_runs = outcome.requests - outcome.runs.len() as u64;
+        assert_eq!(outcome.dead_letters, 6, "{status}");
+        assert!(failed_runs <= 6 * (2 + 1), "{status}: {failed_runs}");
+    }
+}

@@ -199,6 +199,8 @@ responses! {
         pub hanging: bool,
         /// The last retry timed out, and hooks are waiting.
         pub timing_out: bool,
+        /// In the last two minutes, an HTTP request timed out while others succeeded slowly, and hooks are waiting.
+        pub queueing: bool,
         /// Null if no reply was missed since the node started.
         pub missed_replies: Option<MissedReplies>,
         #[serde(flatten)]

@@ -18,6 +18,8 @@ use crate::shard::Shard;
 
 /// The most sinks in a response.
 pub(super) const SINKS_MAX: usize = 1000;
+/// For how long a timeout beside slow successes is reported.
+const QUEUEING_MS: u64 = 2 * 60_000;
 
 #[derive(Default)]
 pub(super) struct SinkRow {
@@ -188,6 +190,10 @@ pub(super) async fn views(
             hanging: row.kind == Some("http")
                 && row.waiting > row.load.in_flight
                 && row.load.pace.is_some_and(|pace| pace.is_hanging()),
+            queueing: row.kind == Some("http")
+                && row.waiting > 0
+                && (symptoms.slow_timeout_ms)
+                    .is_some_and(|at_ms| host.mono_us() / 1000 < at_ms + QUEUEING_MS),
             timing_out: symptoms.is_timing_out && row.waiting > 0,
             missed_replies: symptoms.missed_replies.map(|missed| MissedReplies {
                 count: missed.count,

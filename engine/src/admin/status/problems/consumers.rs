@@ -18,7 +18,9 @@ pub(super) fn problems(view: &SinkStatus, now_ms: u64) -> impl Iterator<Item = P
             .or_else(|| redirecting(view))
             .or_else(|| rejected_test(view, now_ms)),
         failing_event_types(view),
-        hanging(view).or_else(|| timing_out(view, now_ms)),
+        queueing(view)
+            .or_else(|| hanging(view))
+            .or_else(|| timing_out(view, now_ms)),
     ];
     let unexplained = failing_deliveries(view).filter(|_| failures.iter().all(Option::is_none));
     failures
@@ -155,6 +157,19 @@ fn failing_event_types(view: &SinkStatus) -> Option<Problem> {
         ),
         next_step,
     ))
+}
+
+fn queueing(view: &SinkStatus) -> Option<Problem> {
+    (view.queueing && is_active(view)).then(|| {
+        let sink = view.names().full_name();
+        let backlog = backlog_of(view);
+        Problem::warning(
+            Code::SinkTimingOut,
+            Subject::sink(view.names()),
+            format!("Requests to sink {sink} time out while others succeed slowly. The consumer may process them twice.{backlog}"),
+            remedy::next_step(view),
+        )
+    })
 }
 
 fn hanging(view: &SinkStatus) -> Option<Problem> {

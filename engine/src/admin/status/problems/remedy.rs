@@ -52,6 +52,7 @@ pub(super) fn repair(sink: &SinkStatus) -> String {
         }
         ("status", _) => "Look for the error in the consumer's log".into(),
         ("success_when", _) => "Compare the response with the sink's success_when".into(),
+        ("timeout", _) if sink.queueing => "Set the sink's concurrency to the number of the consumer's workers, and its timeout_ms above the time of one request. Reload".into(),
         ("timeout", _) => "Make the consumer respond sooner, or raise the sink's timeout_ms".into(),
         ("connect" | "resolve", _) => "Check the address, and that the server runs".into(),
         ("tls", _) => "Check the server's certificate and the sink's tls settings".into(),

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 use super::event_types::EventTypes;
 use super::failures::SharedFailures;
@@ -24,6 +24,7 @@ pub(crate) struct Results {
     has_succeeded: AtomicBool,
     pub(crate) failures: SharedFailures,
     has_retry_timed_out: AtomicBool,
+    slow_timeout_ms: AtomicU64,
     /// A retry has failed directly after a success, and no retry has succeeded since.
     fails_among_successes: AtomicBool,
     /// A hook was redirected, and no retry has succeeded since.
@@ -62,6 +63,8 @@ pub(crate) struct Symptoms {
     pub(crate) is_still_failing: bool,
     /// Whether the last retry timed out.
     pub(crate) is_timing_out: bool,
+    /// When an attempt last timed out while others succeeded slowly, on the monotonic clock.
+    pub(crate) slow_timeout_ms: Option<u64>,
     /// The first failure since the last success, on the monotonic clock.
     pub(crate) failing_since_ms: Option<u64>,
     pub(crate) missed_replies: Option<MissedReplies>,
@@ -123,6 +126,10 @@ impl Results {
         }
     }
 
+    pub(crate) fn note_slow_timeout(&self, now_ms: u64) {
+        self.slow_timeout_ms.store(now_ms, Relaxed);
+    }
+
     pub(crate) fn note_rejected_test(&self) {
         self.has_rejected_test.store(true, Relaxed);
     }
@@ -176,6 +183,7 @@ impl Results {
     /// Forgets the rejections and timeouts, because the operator has repaired the sink.
     pub(crate) fn reset(&self) {
         self.rejections.store(0, Relaxed);
+        self.slow_timeout_ms.store(0, Relaxed);
         self.failures.change(|own| {
             own.rejected_events = 0;
             own.refused_decisions = 0;
@@ -216,6 +224,7 @@ impl Results {
             is_still_failing: failures.since_ms.is_some()
                 || self.fails_among_successes.load(Relaxed),
             is_timing_out: self.has_retry_timed_out.load(Relaxed),
+            slow_timeout_ms: Some(self.slow_timeout_ms.load(Relaxed)).filter(|ms| *ms > 0),
             missed_replies: *lock(&self.missed_replies),
         }
     }

@@ -30,6 +30,11 @@ impl Meter {
         self.count = self.count.saturating_add(1);
     }
 
+    /// Whether deliveries have been made shortly before or during an attempt that took `took_ms`, and take at least a quarter of that.
+    pub(crate) fn is_slow_beside(&self, took_ms: u64, now_ms: u64) -> bool {
+        self.since_ms + 2 * PERIOD_MS + took_ms > now_ms && 4.0 * self.mean_ms >= took_ms as f32
+    }
+
     /// The deliveries per second of one connection that is always busy.
     pub(crate) fn per_slot(&self) -> Option<f64> {
         (self.mean_ms >= 0.1).then(|| 1000.0 / f64::from(self.mean_ms))

@@ -3,7 +3,9 @@
 use super::lanes::LaneState;
 use super::pacing::Finding;
 use super::{Scheduler, Start};
-use crate::delivery::dispatch::outcome::{Attempted, Early, FailedAttempt, ForSink, Outcome};
+use crate::delivery::dispatch::outcome::{
+    Attempted, Blame, Early, FailedAttempt, ForSink, Outcome,
+};
 use crate::delivery::dispatch::retry::decide::{Circumstances, decide};
 use crate::delivery::dispatch::retry::outage::Timing;
 use crate::delivery::dispatch::retry::verdict::{DeadReason, Verdict};
@@ -104,6 +106,9 @@ impl Scheduler {
         }
         if lane.persistence.handler.expects_provider() {
             results.note_rejection(failure, start.attempt);
+        }
+        if failure.meaning.blame == Blame::Slow && lane.pace.is_slow_beside(start, now_ms) {
+            results.note_slow_timeout(now_ms);
         }
         results.note_redirect(Some(failure.cause), start.attempt);
         if start.is_unwanted_type {

@@ -72,6 +72,12 @@ impl LanePace {
         self.records.remove(&row.0);
     }
 
+    /// Whether other deliveries succeed, but slowly, beside an attempt that has timed out.
+    pub(super) fn is_slow_beside(&self, start: &Start, now_ms: u64) -> bool {
+        self.meter
+            .is_slow_beside(now_ms.saturating_sub(start.started_ms), now_ms)
+    }
+
     pub(super) fn timer_fired(&mut self, now_ms: u64) {
         if self.timer_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
             self.waiting = Waiting::None;

@@ -103,3 +103,38 @@ fn timeouts_of_a_proxy_behind_a_queue_lower_the_automatic_limit() {
     let repeated_runs = outcome.runs.len() - row.events().count();
     assert!(repeated_runs <= 40, "{repeated_runs}");
 }
+
+#[test]
+fn the_advice_for_timeouts_in_the_queue_of_a_slow_handler_ends_the_repeats() {
+    let row = Row {
+        fault: Fault::Workers {
+            count: 4,
+            work_ms: 7_500,
+        },
+        fault_ms: 90_000,
+        interval_ms: 1_000,
+        ..OUTAGE
+    };
+    let unchanged = on_executor(|| through_node(row));
+    let advice =
+        "Set the sink's concurrency to the number of the consumer's workers, and its timeout_ms";
+    assert!(
+        unchanged.problems.contains(advice),
+        "{}",
+        unchanged.problems
+    );
+    let repaired = Row {
+        edit: [
+            "      - name: app\n",
+            "      - name: app\n        concurrency: 4\n",
+        ],
+        ..row
+    };
+    let outcome = on_executor(|| through_node(repaired));
+    assert_eq!(outcome.runs.len(), row.events().count());
+    assert!(
+        !outcome.problems.contains("sink_timing_out"),
+        "{}",
+        outcome.problems
+    );
+}

@@ -87,7 +87,7 @@ export async function deadLetters(context) {
       ["Hook", (item) => [hookLink(item), item.decision && small("decision")]],
       ["Sink", fullName],
       ["Cause", (item) => [words(item.last_failure ?? item.reason), small(code(item.response || item.error))]],
-      ["Attempts", (item) => number(item.attempts)],
+      ["Attempts", (item) => number(Math.max(item.requests ?? 0, item.attempts))],
       ["Failed", (item) => time(item.died_at)],
       preview.column,
     ],

@@ -45,7 +45,7 @@ const DELIVERY_COLUMNS = [
       small(item.waits_for ? `waits for ${words(item.waits_for)}` : item.reason && words(item.reason)),
     ],
   ],
-  ["Attempts", (item) => number(item.attempts)],
+  ["Attempts", (item) => number(item.requests ?? item.attempts)],
   ["Last result", (item) => (item.last_status ? `HTTP ${item.last_status}` : words(item.last_failure))],
 ];
 
@@ -181,8 +181,18 @@ function timeline({ received_at, events, deliveries, refusal_reason, quarantine_
     const after = at && received_at && at > received_at && ` (+${duration(at - received_at)})`;
     return h("li", { class: tone }, h("p", {}, text), small([time(at), after || null]), small(detail));
   };
+  /**
+   * Counts back from the last request, because the oldest events may be missing.
+   * @param {Attempt} event
+   */
+  const ordinal = (event) => {
+    const sent = events.filter(({ sink, result }) => sink === event.sink && ["failed", "delivered"].includes(result));
+    const requests = deliveries.find(({ sink }) => sink === event.sink)?.requests ?? sent.length;
+    return requests - sent.length + sent.indexOf(event) + 1;
+  };
   /** @param {Attempt} event */
-  const attempt = ({ result, sink, at, attempt, status, failure, duration_ms, response, error, superseded_by }) => {
+  const attempt = (event) => {
+    const { result, sink, at, status, failure, duration_ms, response, error, superseded_by } = event;
     if (superseded_by)
       return step("muted", at, `Superseded for ${sink}`, link("hook", { id: superseded_by }, superseded_by));
     if (result === "skipped") return step("muted", at, "No sink's filter matched");
@@ -191,7 +201,7 @@ function timeline({ received_at, events, deliveries, refusal_reason, quarantine_
     if (result === "expired") return step("muted", at, "Expired in quarantine");
     if (result === "handed_over") return step("muted", at, `Handed to another node for ${sink}`);
     const answer = [status ? `HTTP ${status}` : failure && words(failure), duration(duration_ms)].filter(Boolean);
-    const text = result === "delivered" ? `Delivered to ${sink}` : `Attempt ${attempt} to ${sink} failed`;
+    const text = result === "delivered" ? `Delivered to ${sink}` : `Attempt ${ordinal(event)} to ${sink} failed`;
     return step(result === "delivered" ? "good" : "bad", at, `${text}: ${answer.join(", ")}`, code(response || error));
   };
   const steps = events.map((event) => ({ at: event.at, item: attempt(event) }));

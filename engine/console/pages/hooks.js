@@ -20,7 +20,6 @@ const ATTEMPT_COLUMNS = [
   ["Time", (event) => time(event.at)],
   ["Sink", fullName],
   ["Result", (event) => badge(event.result)],
-  ["Attempt", (event) => number(event.attempt)],
   ["Duration", (event) => duration(event.duration_ms)],
   [
     "Response",
@@ -74,7 +73,7 @@ export async function waiting(context) {
       ["Hook", hookLink],
       ["Sink", fullName],
       ["Waits for", (item) => words(item.waits_for)],
-      ["Attempts", (item) => number(item.attempts)],
+      ["Attempts", (item) => number(Math.max(item.requests ?? 0, item.attempts))],
       ["Received", (item) => time(item.received_at)],
       ["Due", (item) => time(item.due_at)],
     ],

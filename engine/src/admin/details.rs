@@ -1,12 +1,12 @@
 //! `details=true`: adds the dedupe key and the last failure to a page of dead or waiting deliveries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::format::Envelope;
-use ankusa_wal::{Disk, HookId, Host};
+use ankusa_wal::{Disk, HookId, Host, SinkNo};
 
 use super::api::{Details, LastAttempt, Names};
 use super::gather::every_shard;
@@ -33,6 +33,13 @@ struct Row {
     sink: Option<String>,
 }
 
+/// The failures of the delivery at a position in the page.
+struct Found {
+    index: usize,
+    last: EventView,
+    requests: u32,
+}
+
 /// The details and the last failure of each delivery that is still stored, after its position in
 /// `page`. The page consists of hook ids and sink names.
 pub(super) async fn of_page<'a>(
@@ -54,19 +61,26 @@ pub(super) async fn of_page<'a>(
     let mut found: Vec<_> = shards.await?.into_iter().flatten().collect();
     add_from_disk(core, &rows, &mut found).await;
     let decisions = BTreeSet::from_iter(every_shard(core, rows, decisions).await?.concat());
-    let found = found.into_iter().map(|(index, event)| {
-        let details = Details {
-            decision: decisions.contains(&index),
-            dedupe_key: event.dedupe_key,
-            response: event.response.filter(|_| is_admin),
-            error: event.error,
-        };
-        let last = LastAttempt {
-            last_status: event.status,
-            last_failure: event.failure,
-        };
-        (index, details, last)
-    });
+    let found = found.into_iter().map(
+        |Found {
+             index,
+             last: event,
+             requests,
+         }| {
+            let details = Details {
+                decision: decisions.contains(&index),
+                dedupe_key: event.dedupe_key,
+                response: event.response.filter(|_| is_admin),
+                error: event.error,
+                requests,
+            };
+            let last = LastAttempt {
+                last_status: event.status,
+                last_failure: event.failure,
+            };
+            (index, details, last)
+        },
+    );
     Ok(found.collect())
 }
 
@@ -94,12 +108,10 @@ async fn decisions(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>, page: Arc<[Row]>)
 }
 
 /// Adds the failures that are no longer in memory, as after a restart.
-async fn add_from_disk(core: &Rc<Core>, rows: &[Row], found: &mut [(usize, EventView)]) {
+async fn add_from_disk(core: &Rc<Core>, rows: &[Row], found: &mut [Found]) {
     let row = |index: usize| Some(&rows[rows.binary_search_by_key(&index, |row| row.index).ok()?]);
-    let missing = found.iter().filter(|(_, event)| event.failure.is_none());
-    let ids: BTreeSet<HookId> = missing
-        .filter_map(|(index, _)| Some(row(*index)?.id))
-        .collect();
+    let missing = found.iter().filter(|own| own.last.failure.is_none());
+    let ids: BTreeSet<HookId> = missing.filter_map(|own| Some(row(own.index)?.id)).collect();
     if ids.is_empty() || crate::records::history::status(core).is_none() {
         return;
     }
@@ -110,17 +122,15 @@ async fn add_from_disk(core: &Rc<Core>, rows: &[Row], found: &mut [(usize, Event
     let Ok(page) = search.find(core, None, rows.len(), time_limit).await else {
         return;
     };
-    for (index, event) in found
-        .iter_mut()
-        .filter(|(_, event)| event.failure.is_none())
-    {
-        let failure = row(*index).and_then(|row| {
+    for own in found.iter_mut().filter(|own| own.last.failure.is_none()) {
+        let failures = row(own.index).and_then(|row| {
             let hook = page.rows.iter().find(|hook| hook.trace.id == row.id)?;
-            let mut events = hook.trace.views().into_iter();
-            events.rfind(|event| event.failure.is_some() && event.sink == row.sink)
+            let events = hook.trace.views().into_iter();
+            Some(events.filter(|event| event.failure.is_some() && event.sink == row.sink))
         });
-        if let Some(failure) = failure {
-            *event = failure;
+        for failure in failures.into_iter().flatten() {
+            own.last = failure;
+            own.requests += 1;
         }
         if core.host.must_yield() {
             core.host.yield_now().await;
@@ -128,11 +138,7 @@ async fn add_from_disk(core: &Rc<Core>, rows: &[Row], found: &mut [(usize, Event
     }
 }
 
-async fn details<D: Disk>(
-    host: &dyn Host,
-    shard: &Shard<D>,
-    page: &[Row],
-) -> Vec<(usize, EventView)> {
+async fn details<D: Disk>(host: &dyn Host, shard: &Shard<D>, page: &[Row]) -> Vec<Found> {
     let seq_of = |id| {
         let state = shard.store.state();
         Some(state.hook(state.slot_of_id(id)?)?.seq)
@@ -142,11 +148,15 @@ async fn details<D: Disk>(
         .filter_map(|row| Some((row, seq_of(row.id)?)))
         .collect();
     let ids: foldhash::HashSet<HookId> = own.iter().map(|(row, _)| row.id).collect();
-    let mut seen = BTreeSet::new();
+    let mut counts = BTreeMap::<_, u32>::new();
     let is_last_failure = |Entry { event, .. }: &Entry<'_>| {
         matches!(event.kind, EventKind::Failed(_))
             && ids.contains(&event.id)
-            && seen.insert((event.id, event.sink))
+            && *counts
+                .entry((event.id, event.sink))
+                .and_modify(|count| *count += 1)
+                .or_insert(1)
+                == 1
     };
     // The limit leaves room for failures at the hooks' other sinks.
     let failures = events(
@@ -173,7 +183,18 @@ async fn details<D: Disk>(
                 .dedupe_key
                 .map(|key| String::from_utf8_lossy(key).into_owned());
         }
-        details.push((row.index, detail));
+        let is_own = |sink| {
+            let state = shard.store.state();
+            state.names().get(sink).map(|own| &*own.name) == row.sink.as_ref().map(String::as_bytes)
+        };
+        let mut of_hook = counts.range((row.id, SinkNo(0))..=(row.id, SinkNo(u16::MAX)));
+        details.push(Found {
+            index: row.index,
+            last: detail,
+            requests: of_hook
+                .find(|((_, sink), _)| is_own(*sink))
+                .map_or(0, |(_, count)| *count),
+        });
         if host.must_yield() {
             host.yield_now().await;
         }

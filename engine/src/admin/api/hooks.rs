@@ -89,6 +89,8 @@ responses! {
         /// The first 256 bytes of the response body. Null for the read-only token.
         pub response: Option<String>,
         pub error: Option<String>,
+        /// The failed requests that the history has, including those that have used no attempt.
+        pub requests: u32,
     }
 
     pub(crate) struct Waiting {
@@ -99,7 +101,7 @@ responses! {
         pub id: String,
         #[serde(flatten)]
         pub names: Names,
-        /// Failed attempts so far.
+        /// The attempts that count toward `max_attempts`.
         pub attempts: u16,
         /// Milliseconds since 1970.
         pub received_at: u64,
@@ -159,6 +161,9 @@ responses! {
         pub sink: Option<String>,
         /// Null only in a hook's history, if the number is no longer known.
         pub attempts: Option<u16>,
+        /// Only in a hook's history: the requests that were sent, including those that have used no attempt.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub requests: Option<u32>,
         #[cfg_attr(test, schemars(extend("enum" = ["due", "dead", "finished"])))]
         pub state: String,
         /// For a due delivery: the earliest time of the next attempt.
@@ -346,5 +351,12 @@ responses! {
         pub complete: bool,
         /// Pass it as `until` to continue an incomplete search.
         pub searched_from: u64,
+    }
+}
+
+impl Details {
+    /// The requests that were sent for a delivery that has used `attempts`. The history may have lost some.
+    pub(crate) fn requests(details: Option<&Details>, attempts: u16) -> u32 {
+        details.map_or(0, |own| own.requests).max(attempts.into())
     }
 }

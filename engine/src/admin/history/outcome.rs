@@ -60,7 +60,8 @@ fn resolve_delivery(delivery: &mut Delivery, events: &[&EventView]) {
             .rev()
             .filter(|event| event.sink == delivery.sink)
     };
-    let attempt = own().find(|event| matches!(event.result.as_str(), "delivered" | "failed"));
+    let requests = || own().filter(|event| matches!(event.result.as_str(), "delivered" | "failed"));
+    let attempt = requests().next();
     // A retired node records the handover at its next start, after the other node's result.
     let result = own().find(|event| event.result != "handed_over");
     let last = result
@@ -78,6 +79,9 @@ fn resolve_delivery(delivery: &mut Delivery, events: &[&EventView]) {
         _ => "unknown",
     };
     delivery.outcome = Some(outcome.into());
+    // The history may have lost some.
+    delivery.requests =
+        (delivery.attempts).map(|used| (requests().count() as u32).max(used.into()));
     if delivery
         .last
         .as_ref()
@@ -95,6 +99,27 @@ fn resolve_delivery(delivery: &mut Delivery, events: &[&EventView]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn requests_include_those_that_have_used_no_attempt() {
+        for (attempts, failures, requests) in [(0, 2, 2), (5, 2, 5), (0, 0, 0)] {
+            let failure = EventView {
+                result: "failed".into(),
+                failure: Some("status:503".into()),
+                ..EventView::default()
+            };
+            let mut delivery = Delivery {
+                state: "due".into(),
+                attempts: Some(attempts),
+                ..Delivery::default()
+            };
+            resolve_delivery(&mut delivery, &vec![&failure; failures]);
+            assert_eq!(
+                (delivery.attempts, delivery.requests),
+                (Some(attempts), Some(requests))
+            );
+        }
+    }
 
     #[test]
     fn a_hook_is_delivered_only_if_every_sink_confirmed_it() {

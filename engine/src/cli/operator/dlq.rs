@@ -81,7 +81,10 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
                         (_, true) => short_date(item.died_at),
                         _ => date(item.died_at),
                     },
-                    unless_narrow(text(item.attempts)),
+                    unless_narrow(text(crate::admin::api::Details::requests(
+                        item.details.as_ref(),
+                        item.attempts,
+                    ))),
                     failure,
                     unless_narrow(
                         format.key(

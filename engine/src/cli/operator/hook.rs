@@ -384,7 +384,10 @@ pub(super) fn waiting_table(items: &[WaitingDelivery], response: &Value) -> Stri
             crate::cli::scope::node_of(response, "items", row),
             path(item.names.parts()),
             date(item.received_at),
-            text(item.attempts),
+            text(crate::admin::api::Details::requests(
+                item.details.as_ref(),
+                item.attempts,
+            )),
             last_result(&item.last),
             text(&item.waits_for),
             text(item.details.as_ref().map(|details| &details.dedupe_key)),

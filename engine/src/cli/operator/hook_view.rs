@@ -122,7 +122,7 @@ fn delivery_row(delivery: &Delivery) -> [String; 5] {
     [
         text(&delivery.sink),
         text(&delivery.outcome),
-        text(delivery.attempts),
+        text(delivery.requests.or(delivery.attempts.map(u32::from))),
         last_result(&delivery.last),
         detail,
     ]
